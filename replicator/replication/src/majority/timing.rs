@@ -58,7 +58,7 @@ pub(super) async fn beat(raft: MajorityRaft, timing: RaftTiming) {
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            _ = clock.tick() => {}
+            _ = clock.tick(), if raft.is_leader() => {}
             changed = metrics.changed() => if changed.is_err() { return },
         }
         if raft.is_leader() && raft.trigger().heartbeat().await.is_err() {
