@@ -10,6 +10,7 @@
 //! In each round a node asks for digests at a few indexes: its latest entries in previous rounds, which slower replicas
 //! have applied by now, its newest checkpoints, and the position of its image, whose digests the others then keep. An
 //! answer has 10 to 40 bytes for each index, whatever the load. The comparison doesn't use the replication thread.
+//! While no entries arrive and all replicas are equal, only every fourth round takes place.
 //!
 //! There are no false alarms: only committed entries are compared, of the same history and at the same index.
 
@@ -54,6 +55,8 @@ use crate::{
 const ASKED_MAX: usize = 64;
 const PERIOD: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How many rounds in a row are skipped while the cluster is idle, and the last round found all replicas equal.
+const IDLE_ROUNDS_SKIPPED: u32 = 3;
 /// In each round, the last entries of this many earlier rounds are compared again, since some replicas may not have
 /// applied them before.
 const PROBES: usize = 6;
@@ -91,6 +94,28 @@ pub(crate) struct Rounds {
     /// When to rebuild the machine next. None means immediately.
     rebuild_at: Option<Instant>,
     reached: ReplicaPositions,
+    /// This node's progress in the last round, if all other replicas had the same state then.
+    settled: Option<OwnProgress>,
+    /// How many rounds in a row were skipped.
+    skipped: u32,
+}
+
+/// What can change on this node between two rounds. While it stays the same, there is nothing new to compare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct OwnProgress {
+    /// Identifies the machine, which a rebuild replaces.
+    machine: u64,
+    applied: LogIndex,
+    image: Option<LogIndex>,
+}
+
+impl Rounds {
+    /// Whether the next round is skipped, because it would repeat the last one.
+    fn skips(&mut self, progress: Option<OwnProgress>) -> bool {
+        let skips = progress.is_some() && progress == self.settled && self.skipped < IDLE_ROUNDS_SKIPPED;
+        self.skipped = if skips { self.skipped + 1 } else { 0 };
+        skips
+    }
 }
 
 /// What one comparison round has found.
@@ -128,6 +153,11 @@ impl Comparison {
     }
 
     async fn round(&mut self) -> Result<(), StorageError> {
+        let progress = self.progress();
+        if self.rounds.skips(progress) {
+            return Ok(());
+        }
+        self.rounds.settled = None;
         let members = self.running.members();
         let others: Vec<&Member> = members.iter().filter(|member| self.is_other(member)).collect();
         let quarantine = self.applier.quarantine.clone();
@@ -139,6 +169,10 @@ impl Comparison {
         let found = self.compared(&answers, others.len() + 1);
         if found.outvoted.is_none() && found.tied.is_none() {
             found.confirmed.into_iter().for_each(|index| quarantine.record_confirmed(index));
+            let is_level = |(_, answer): &(_, DigestsAnswer)| {
+                Some(answer.applied) == progress.map(|own| own.applied) && !answer.quarantined && !answer.disputed
+            };
+            self.rounds.settled = progress.filter(|_| answers.len() == others.len() && answers.iter().all(is_level));
         }
         self.conclude(&members, &answers, found).await?;
         self.reassign_primary_if_needed(&answers).await;
@@ -150,6 +184,16 @@ impl Comparison {
             (self.rounds.attempts, self.rounds.rebuild_at) = (0, None);
         }
         Ok(())
+    }
+
+    /// Returns this node's progress, or None unless it has a trusted machine that has applied all committed entries.
+    fn progress(&self) -> Option<OwnProgress> {
+        let quarantine = &self.applier.quarantine;
+        let (machine, applied) = (quarantine.digests.machine(), quarantine.digests.last()?);
+        let image = self.images.newest().map(|image| image.position.index);
+        let is_current = self.running.strategy.progress().committed == Some(applied);
+        let is_sound = self.applier.state.borrow().halted.is_none() && quarantine.divergence().is_none();
+        (is_current && is_sound).then_some(OwnProgress { machine, applied, image })
     }
 
     /// Whether the member is another replica with a vote.
@@ -394,4 +438,20 @@ pub(crate) fn answer(
         quarantined: divergence.as_ref().is_some_and(|found| found.outvoted),
         disputed: divergence.is_some_and(|found| !found.outvoted),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_are_skipped_only_while_nothing_changes_and_not_for_ever() {
+        let at = |applied| Some(OwnProgress { machine: 1, applied: LogIndex(applied), image: None });
+        let mut rounds = Rounds::default();
+        assert!(!rounds.skips(None) && !rounds.skips(at(7)), "no round has found the replicas equal");
+        rounds.settled = at(7);
+        assert_eq!([(); 5].map(|()| rounds.skips(at(7))), [true, true, true, false, true]);
+        assert!(!rounds.skips(at(8)), "an entry was applied");
+        assert!(!rounds.skips(None), "the machine lags or isn't trusted");
+    }
 }

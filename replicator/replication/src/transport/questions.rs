@@ -81,8 +81,8 @@ pub enum PeerRequest {
         /// An entry that the sender has. A receiver that has it too also has the same entries before it.
         anchor: Position,
     },
-    /// Asks for the machine's digests at these indexes. Sent to each replica twice a second, and to locate a difference
-    /// or confirm an image. Answered by [`DigestsAnswer`].
+    /// Asks for the machine's digests at these indexes. Sent to each replica up to twice a second, and to locate a
+    /// difference or confirm an image. Answered by [`DigestsAnswer`].
     Digests {
         history: (ClusterId, Lineage),
         indexes: Vec<LogIndex>,
