@@ -332,8 +332,8 @@ impl Strategy for Majority {
         }
     }
 
-    /// Waits for the end of the server's metrics. The others change with every entry, which would wake the task each
-    /// time.
+    /// Waits until openraft closes its `server_metrics` channel. Its `metrics` channel changes with every entry, which
+    /// would wake this task each time.
     fn stopped(&self) -> BoxFuture<'static, String> {
         let (mut server, metrics, applied) = (self.raft.server_metrics(), self.raft.metrics(), self.applied.clone());
         let group = async move {

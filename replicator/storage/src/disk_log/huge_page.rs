@@ -30,7 +30,7 @@ pub(super) struct HugePage {
 }
 
 impl HugePage {
-    /// Returns a page of zeros.
+    /// Maps [`HUGE_PAGE_BYTES`] of zeroed memory, and asks the kernel to back it with one huge page.
     pub(super) fn new() -> io::Result<Self> {
         let access = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: this creates a new mapping at an address that the kernel chooses.
