@@ -18,8 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use replicator_machine::{
-    Command, Entry, Genesis, Limits, Machine, ModuleSource, Outcome, RequestResult,
-    bench::{DisabledTracking, with_second_copy_up_to},
+    Command, Entry, Genesis, Limits, Machine, ModuleSource, Outcome, RequestResult, bench::ImitatedHost,
     engine_fingerprint,
 };
 use replicator_types::{ClusterId, Lineage, ModuleHash, Position, Seed, Sequence, SessionId};
@@ -280,14 +279,14 @@ fn main() {
     }
     if wanted("image: once") {
         println!("where the host keeps the memory once:");
-        with_second_copy_up_to(0, || {
+        ImitatedHost::SecondCopyUpTo(0).runs(|| {
             images(512, 1);
             rollbacks(512, 1_000);
         });
     }
     if wanted("image: copies") {
         println!("where written pages can't be told:");
-        DisabledTracking::All.during(|| {
+        ImitatedHost::WithoutPageMap.runs(|| {
             rollbacks(64, 100);
             images(64, 1);
         });

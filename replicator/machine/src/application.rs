@@ -513,7 +513,7 @@ mod tests {
             application.journal.take_copy(&mut application.live).unwrap();
             application
         };
-        let (twice, once) = (run(), crate::room::with_second_copy_up_to(0, run));
+        let (twice, once) = (run(), crate::imitation::ImitatedHost::SecondCopyUpTo(0).runs(run));
         assert!(once.memory() == twice.memory());
         assert_eq!(once.journal.page_sum(), twice.journal.page_sum());
         assert_eq!(once.journal.second_copy_bytes(), 0);

@@ -1,7 +1,7 @@
-//! Exposes parts of the machine for its benchmarks and tests, and switches that imitate other hosts. Anything here
+//! Exposes parts of the machine for its benchmarks and tests, and a switch that imitates other hosts. Anything here
 //! may change.
 
-pub use crate::{room::with_second_copy_up_to, written::DisabledTracking};
+pub use crate::imitation::ImitatedHost;
 
 use std::time::{Duration, Instant};
 

@@ -36,6 +36,7 @@ mod guest;
 mod halt;
 mod history;
 mod image;
+mod imitation;
 mod instrument;
 mod logins;
 mod machine;

@@ -25,19 +25,27 @@
 //! the pages of a few calls: 0.05 ms with 64 MiB, and 0.2 ms with 512 MiB. A trap after `memory.grow` also costs a new
 //! instance and page table: 10 ms for each GiB, and 1 µs at the first access to each page.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::{
+    io::Errno,
+    time::{ClockId, clock_gettime},
+};
 
 use crate::{
     guest::{CallFingerprint, GlobalBits, Guest, HEADER_BYTES, Input},
     halt::Halt,
+    imitation::ImitatedHost,
     memory::{HostMemoryError, MemoryFile},
     page_sums::PageSums,
     room,
     shadow::{FrozenMemory, PAGE_BYTES, Shadow},
-    written::{DisabledTracking, WriteTracker},
+    written::WriteTracker,
 };
 
 /// A new rollback copy is due when the calls stored since the last one have more bytes than this.
@@ -96,19 +104,21 @@ pub struct CopyDuration {
 }
 
 impl CopyDuration {
-    fn now() -> Self {
-        let now = |clock| clock_gettime(clock).try_into().unwrap_or_default();
-        Self { clock: now(ClockId::Monotonic), thread: now(ClockId::ThreadCPUTime) }
-    }
-
-    fn until_now(self) -> Self {
-        let now = Self::now();
-        Self { clock: now.clock.saturating_sub(self.clock), thread: now.thread.saturating_sub(self.thread) }
+    /// Returns the time since the wall clock showed `began`, and the thread's CPU clock `thread_began`. The CPU time is
+    /// limited to the wall time, so that both are repeatable where the simulation replaces the wall clock.
+    fn since((began, thread_began): (Instant, Duration)) -> Self {
+        let (thread, clock) = (thread_time().saturating_sub(thread_began), began.elapsed());
+        Self { clock, thread: thread.min(clock) }
     }
 
     fn max(self, other: Self) -> Self {
         Self { clock: self.clock.max(other.clock), thread: self.thread.max(other.thread) }
     }
+}
+
+/// Returns how much CPU time the current thread has used.
+fn thread_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 /// How the pages are found that the module has written since the last rollback copy.
@@ -126,7 +136,8 @@ impl WriteDetection {
     fn of(file: &MemoryFile) -> Self {
         match WriteTracker::new(file.live(), file.capacity) {
             Some(tracker) => Self::Tracked(tracker),
-            None if !DisabledTracking::All.is_now() && MemoryFile::can_find_private_pages() => Self::PrivatePages,
+            None if ImitatedHost::current() == Some(ImitatedHost::WithoutPageMap) => Self::Unknown,
+            None if MemoryFile::can_find_private_pages() => Self::PrivatePages,
             None => Self::Unknown,
         }
     }
@@ -190,7 +201,7 @@ impl Journal {
     }
 
     pub(crate) fn take_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
-        let began = CopyDuration::now();
+        let began = (Instant::now(), thread_time());
         let size = guest.memory().len();
         let written = self.find_written(true, size, guest.file())?;
         if self.can_find_written() {
@@ -213,7 +224,7 @@ impl Journal {
         self.adapt_copy_interval(written_bytes / PAGE_BYTES);
         self.calls.clear();
         (self.bytes, self.fuel) = (0, 0);
-        self.longest_copy = self.longest_copy.max(began.until_now());
+        self.longest_copy = self.longest_copy.max(CopyDuration::since(began));
         if was_in_file {
             // The next calls may write as many pages again, and each takes memory until the next copy.
             room::reserve(written_bytes)?;
@@ -252,8 +263,9 @@ impl Journal {
     fn write_to_file(&mut self, guest: &Guest, written: &[Range<usize>]) -> Result<(), HostMemoryError> {
         let updated = self.shadow.update(guest.memory(), written);
         self.torn = updated.as_ref().err().map(ToString::to_string);
-        if let Err(error) = &updated {
-            self.stop_tracking(error); // The tracker has forgotten these pages, but they are still private.
+        if updated.is_err() {
+            // The tracker has forgotten these pages, but they are still private.
+            self.written = WriteDetection::PrivatePages;
         }
         updated?;
         // A page that can't be dropped equals that of the file, so it only takes up memory.
@@ -283,7 +295,7 @@ impl Journal {
         if let WriteDetection::Tracked(tracker) = &self.written {
             match tracker.written(protect) {
                 Ok(written) => (ranges, tracked) = (written, tracker.bytes.min(size)),
-                Err(error) => self.stop_tracking(&error),
+                Err(error) => self.stop_tracking(error),
             }
         }
         let rest = tracked..size;
@@ -296,7 +308,7 @@ impl Journal {
         if let WriteDetection::Tracked(tracker) = &mut self.written
             && let Err(error) = tracker.extend_to(size)
         {
-            self.stop_tracking(&error);
+            self.stop_tracking(error);
         }
     }
 
@@ -318,7 +330,7 @@ impl Journal {
     }
 
     /// Finds written pages in a slower way from now on, or treats every page as written.
-    fn stop_tracking(&mut self, error: &dyn std::fmt::Display) {
+    fn stop_tracking(&mut self, error: Errno) {
         tracing::warn!(%error, "the kernel no longer reports which pages the module wrote, so its calls are slower");
         self.written = if self.shadow.is_in_file() { WriteDetection::PrivatePages } else { WriteDetection::Unknown };
     }
@@ -355,7 +367,7 @@ impl Journal {
         if let WriteDetection::Tracked(tracker) = &mut self.written
             && let Err(error) = tracker.protect_again(&written)
         {
-            self.stop_tracking(&error);
+            self.stop_tracking(error);
         }
         Ok(())
     }

@@ -6,7 +6,6 @@
 //! and the node goes on replicating. The available memory never influences a result: the logged limits alone do.
 
 use std::{
-    cell::Cell,
     path::{Path, PathBuf},
     sync::{
         LazyLock,
@@ -19,7 +18,7 @@ use rustix::{
     io,
 };
 
-use crate::memory::HostMemoryError;
+use crate::{imitation::ImitatedHost, memory::HostMemoryError};
 
 /// Where control groups are mounted, for both versions.
 const ROOT: &str = "/sys/fs/cgroup";
@@ -30,11 +29,6 @@ const UNLIMITED: u64 = 1 << 50;
 
 /// The memory that a busy node needs besides that of the module, mostly for the log's cache and for clients.
 const NODE_BYTES: u64 = 256 << 20;
-
-thread_local! {
-    /// Replaces the result of [`second_copy_bytes_max`] on this thread.
-    static SECOND_COPY_BYTES_MAX: Cell<Option<u64>> = const { Cell::new(None) };
-}
 
 /// A control group, which may have a memory limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,19 +117,12 @@ pub fn host_memory_limit() -> Option<u64> {
 /// How large a second copy of the module's memory may become on this host.
 pub(crate) fn second_copy_bytes_max() -> u64 {
     static INSTALLED: LazyLock<Option<u64>> = LazyLock::new(|| installed_bytes(&read(Path::new("/proc/meminfo"))?));
-    SECOND_COPY_BYTES_MAX.get().unwrap_or_else(|| {
-        let host = host_memory_limit().into_iter().chain(*INSTALLED).min().unwrap_or(UNLIMITED);
-        // An image or a swap can take as much as the module's memory for a while.
-        host.saturating_sub(NODE_BYTES) / 3
-    })
-}
-
-/// Calls `run` as if this host had room for a second copy of the module's memory only up to `bytes`.
-pub fn with_second_copy_up_to<T>(bytes: u64, run: impl FnOnce() -> T) -> T {
-    let before = SECOND_COPY_BYTES_MAX.replace(Some(bytes));
-    let done = run();
-    SECOND_COPY_BYTES_MAX.set(before);
-    done
+    if let Some(ImitatedHost::SecondCopyUpTo(bytes)) = ImitatedHost::current() {
+        return bytes;
+    }
+    let host = host_memory_limit().into_iter().chain(*INSTALLED).min().unwrap_or(UNLIMITED);
+    // An image or a swap can take as much as the module's memory for a while.
+    host.saturating_sub(NODE_BYTES) / 3
 }
 
 /// Returns the machine's memory, given the content of `/proc/meminfo`.

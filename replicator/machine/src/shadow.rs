@@ -15,8 +15,7 @@
 //!
 //! The reader doesn't hold the lock while it copies a chunk, since it may be a low-priority thread that the system
 //! suspends for long at any moment. It takes the chunk's saved pages afterwards, so these include whatever has changed
-//! meanwhile. A waiting writer goes before the reader: it holds the turnstile while it waits, and the reader must pass
-//! that first.
+//! meanwhile. A waiting writer gets the lock before the reader.
 
 use std::{
     ops::Range,
@@ -42,8 +41,9 @@ pub(crate) struct Shadow {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// The memory's file, if it holds the chunks.
+    /// The memory's file, if new chunks are written there instead of to a second copy.
     file: Option<Arc<MemoryFile>>,
+    /// Gives the writer priority: it holds this lock while it waits for `chunks`, and the reader must pass it first.
     turnstile: Mutex<()>,
     chunks: Mutex<Chunks>,
 }
@@ -61,7 +61,18 @@ enum Chunk {
     /// A second copy. The thread that reads a frozen shadow may hold another reference to it.
     Own(Arc<[u8]>),
     /// The memory's file has the chunk at its usual place.
-    InFile,
+    InFile(Arc<MemoryFile>),
+}
+
+impl Chunk {
+    /// Reads the bytes of this chunk that belong at the address `at`.
+    fn read(&self, at: usize, bytes: &mut [u8]) -> io::Result<()> {
+        match self {
+            Self::Own(own) => bytes.copy_from_slice(&own[at % CHUNK_BYTES..][..bytes.len()]),
+            Self::InFile(file) => file.read(at, bytes)?,
+        }
+        Ok(())
+    }
 }
 
 /// The progress of the thread that reads a frozen copy, and the old pages that it still needs.
@@ -83,7 +94,7 @@ impl Shadow {
     /// Returns a shadow that is the first `bytes` bytes of `file`. From now on, only the shadow may write to them.
     pub(crate) fn in_file(file: &Arc<MemoryFile>, bytes: usize) -> Result<Self, HostMemoryError> {
         let mut chunks = vec![None; bytes / CHUNK_BYTES];
-        pieces(&file.pages(0..bytes)?).for_each(|(number, _)| chunks[number] = Some(Chunk::InFile));
+        pieces(&file.pages(0..bytes)?).for_each(|(number, _)| chunks[number] = Some(Chunk::InFile(Arc::clone(file))));
         let chunks = Mutex::new(Chunks { chunks, frozen: None });
         Ok(Self { shared: Arc::new(Shared { file: Some(Arc::clone(file)), turnstile: Mutex::default(), chunks }) })
     }
@@ -103,7 +114,7 @@ impl Shadow {
         for (number, piece) in pieces(ranges) {
             let chunk = &mut chunks[number];
             if let (Some(frozen), Some(chunk)) = (frozen.as_mut(), &chunk) {
-                frozen.save_pages(&piece, |at, page| self.shared.read(chunk, at, page))?;
+                frozen.save_pages(&piece, |at, page| chunk.read(at, page))?;
             }
             self.shared.write(chunk, piece.start, &memory[piece])?;
         }
@@ -135,7 +146,7 @@ impl Shadow {
         let chunks = self.shared.lock();
         for (number, piece) in pieces(ranges) {
             match &chunks.chunks[number] {
-                Some(chunk) => self.shared.read(chunk, piece.start, &mut memory[piece])?,
+                Some(chunk) => chunk.read(piece.start, &mut memory[piece])?,
                 None => memory[piece].fill(0),
             }
         }
@@ -177,21 +188,12 @@ impl Shared {
         self.lock()
     }
 
-    /// Reads the bytes of `chunk` that belong at the address `at`.
-    fn read(&self, chunk: &Chunk, at: usize, bytes: &mut [u8]) -> io::Result<()> {
-        match chunk {
-            Chunk::Own(chunk) => bytes.copy_from_slice(&chunk[at % CHUNK_BYTES..][..bytes.len()]),
-            Chunk::InFile => self.file.as_ref().expect("it has the chunk").read(at, bytes)?,
-        }
-        Ok(())
-    }
-
     /// Writes the bytes of `chunk` that belong at the address `at`.
     fn write(&self, chunk: &mut Option<Chunk>, at: usize, bytes: &[u8]) -> io::Result<()> {
         let start = at % CHUNK_BYTES;
         match (&self.file, chunk) {
             (Some(file), chunk) => {
-                *chunk = Some(Chunk::InFile);
+                chunk.get_or_insert_with(|| Chunk::InFile(Arc::clone(file)));
                 file.write(at, bytes)?;
             }
             (None, Some(Chunk::Own(own))) => Arc::make_mut(own)[start..][..bytes.len()].copy_from_slice(bytes),
@@ -245,7 +247,7 @@ impl FrozenMemory {
     /// Copies the next chunk that isn't known to be all zeros into `buffer`, and returns its number.
     pub(crate) fn next(&mut self, buffer: &mut [u8; CHUNK_BYTES]) -> io::Result<Option<usize>> {
         let Some((number, chunk)) = self.find_next() else { return Ok(None) };
-        self.shared.read(&chunk, number * CHUNK_BYTES, buffer)?;
+        chunk.read(number * CHUNK_BYTES, buffer)?;
         self.finish(number, buffer);
         Ok(Some(number))
     }

@@ -164,7 +164,7 @@ fn chunk_changed_during_a_read_is_read_as_it_was() {
         let (number, chunk) = frozen.find_next().unwrap();
         memory.fill(2);
         shadow.update(&memory, from_ref(&whole)).unwrap();
-        frozen.shared.read(&chunk, 0, &mut buffer).unwrap();
+        chunk.read(0, &mut buffer).unwrap();
         frozen.finish(number, &mut buffer);
         assert!(number == 0 && buffer.iter().all(|byte| *byte == 1));
         assert_eq!(frozen.next(&mut buffer).unwrap(), Some(1));

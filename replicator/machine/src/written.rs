@@ -8,7 +8,7 @@
 //! faults at all. Where the kernel doesn't offer it (an older version, or a sandbox that forbids the call), there is no
 //! tracker, and private pages are used instead ([`crate::shadow`]).
 
-use std::{cell::Cell, ops::Range, os::fd::OwnedFd, sync::Once};
+use std::{ops::Range, os::fd::OwnedFd, sync::Once};
 
 use rustix::{
     io,
@@ -16,7 +16,10 @@ use rustix::{
     mm::{UserfaultfdFlags, userfaultfd},
 };
 
-use crate::pagemap::{PageFilter, add_range, check, scan_all};
+use crate::{
+    imitation::ImitatedHost,
+    pagemap::{PageFilter, add_range, check, scan_all},
+};
 
 // The following definitions are from Linux's include/uapi/linux/userfaultfd.h.
 const USER_MODE_ONLY: u32 = 1;
@@ -40,34 +43,6 @@ type WriteProtect = [u64; 3];
 /// Up to this many ranges are write-protected one by one. For more, scanning the whole memory again is quicker.
 const RANGES_PROTECTED_SINGLY: usize = 128;
 
-thread_local! {
-    static DISABLED: Cell<DisabledTracking> = const { Cell::new(DisabledTracking::Nothing) };
-}
-
-/// Which methods of finding written pages are disabled on this thread, to test the others.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
-pub enum DisabledTracking {
-    Nothing,
-    /// Tracking by the kernel is disabled, as in a container that forbids userfaultfd.
-    KernelTracking,
-    /// Both ways to find written pages are disabled, so every page counts as written.
-    All,
-}
-
-impl DisabledTracking {
-    /// Calls `run` with these methods of finding written pages disabled.
-    pub fn during<T>(self, run: impl FnOnce() -> T) -> T {
-        let before = DISABLED.replace(self);
-        let done = run();
-        DISABLED.set(before);
-        done
-    }
-
-    pub(crate) fn is_now(self) -> bool {
-        DISABLED.get() >= self
-    }
-}
-
 #[derive(Debug)]
 pub(crate) struct WriteTracker {
     uffd: OwnedFd,
@@ -82,7 +57,7 @@ impl WriteTracker {
     ///
     /// The mapping must exist for as long as the tracker is used.
     pub(crate) fn new(base: usize, capacity: usize) -> Option<Self> {
-        if DisabledTracking::KernelTracking.is_now() {
+        if let Some(ImitatedHost::WithoutUserfaultfd | ImitatedHost::WithoutPageMap) = ImitatedHost::current() {
             return None;
         }
         match Self::try_new(base, capacity) {

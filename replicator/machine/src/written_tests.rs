@@ -122,7 +122,7 @@ fn more_ranges_than_fit_one_scan_are_reported() {
 #[test]
 fn no_tracker_exists_if_the_kernel_refuses_tracking() {
     let live = Live::new();
-    DisabledTracking::KernelTracking.during(|| assert!(WriteTracker::new(live.0, CAPACITY).is_none()));
+    ImitatedHost::WithoutUserfaultfd.runs(|| assert!(WriteTracker::new(live.0, CAPACITY).is_none()));
     assert_eq!(WriteTracker::new(live.0, CAPACITY).is_some(), tracks());
 }
 

@@ -8,40 +8,21 @@ use std::{
 use bytes::Bytes;
 use replicator_machine::{
     AppliedEntry, Command, Entry, Genesis, Halt, Limits, Machine, ModuleSource, Outcome, QueryOutcome, RequestRefusal,
-    RequestResult, Trap,
-    bench::{DisabledTracking, with_second_copy_up_to},
-    engine_fingerprint,
+    RequestResult, Trap, bench::ImitatedHost, engine_fingerprint,
 };
 use replicator_types::{ClusterId, Lineage, ModuleHash, Position, Seed, Sequence, SessionId};
 use sha2::Digest as _;
 
 pub(crate) const TICK_US: i64 = 1_000_000;
 
-/// A host that keeps the rollback copy, or finds written pages, in another way than usual.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Host {
-    Without(DisabledTracking),
-    /// Has room for a second copy of the memory up to this many wasm pages.
-    SecondCopyUpTo(u64),
-}
-
-/// The last ones change their way when the memory of a test's module grows.
-pub(crate) const UNUSUAL_HOSTS: &[Host] = &[
-    Host::Without(DisabledTracking::KernelTracking),
-    Host::Without(DisabledTracking::All),
-    Host::SecondCopyUpTo(0),
-    Host::SecondCopyUpTo(1),
-    Host::SecondCopyUpTo(2),
+/// The last two hosts drop their second copy when the memory of a test's module grows beyond one or two wasm pages.
+pub(crate) const UNUSUAL_HOSTS: &[ImitatedHost] = &[
+    ImitatedHost::WithoutUserfaultfd,
+    ImitatedHost::WithoutPageMap,
+    ImitatedHost::SecondCopyUpTo(0),
+    ImitatedHost::SecondCopyUpTo(1 << 16),
+    ImitatedHost::SecondCopyUpTo(2 << 16),
 ];
-
-impl Host {
-    pub(crate) fn runs<T>(self, run: impl FnOnce() -> T) -> T {
-        match self {
-            Self::Without(tracking) => tracking.during(run),
-            Self::SecondCopyUpTo(pages) => with_second_copy_up_to(pages << 16, run),
-        }
-    }
-}
 
 #[derive(Default)]
 pub(crate) struct Modules(Mutex<HashMap<ModuleHash, Bytes>>);

@@ -1,0 +1,33 @@
+//! Lets tests and benchmarks run the machine as on a host with less memory or another kernel.
+
+use std::cell::Cell;
+
+thread_local! {
+    static IMITATED: Cell<Option<ImitatedHost>> = const { Cell::new(None) };
+}
+
+/// A host that keeps the rollback copy, or finds written pages, in another way than usual.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImitatedHost {
+    /// The kernel doesn't track written pages, as in a container that forbids userfaultfd.
+    WithoutUserfaultfd,
+    /// Written pages can't be found at all, as without `/proc`.
+    WithoutPageMap,
+    /// There is room for a second copy of the module's memory only up to this many bytes.
+    SecondCopyUpTo(u64),
+}
+
+impl ImitatedHost {
+    /// Calls `run` while the current thread imitates this host.
+    pub fn runs<T>(self, run: impl FnOnce() -> T) -> T {
+        let before = IMITATED.replace(Some(self));
+        let done = run();
+        IMITATED.set(before);
+        done
+    }
+
+    /// Returns the host that the current thread imitates, if any.
+    pub(crate) fn current() -> Option<Self> {
+        IMITATED.get()
+    }
+}
