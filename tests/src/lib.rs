@@ -18,6 +18,7 @@ mod old;
 mod programs;
 mod provider;
 mod residents;
+mod sandbox;
 mod scenario;
 mod street;
 mod wire;
@@ -34,6 +35,7 @@ pub use programs::{cache_dir, chat, module, replicator, source, wrong_replicator
 pub use provider::{Habits, LoginPage, Provider, read_http_request};
 pub use replicator_cluster::{NodeProcess, PATIENCE, Proxy, SmallDisk, free_ports, wait_until, wait_until_within};
 pub use residents::Residents;
+pub use sandbox::without_userfaultfd;
 pub use scenario::{MODES, Scenario, print_notice, scenario};
 pub use street::{Address, Way};
 pub use wire::{Requests, last_sequence, metadata, reason, request, within};

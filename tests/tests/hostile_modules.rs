@@ -11,6 +11,7 @@ use replicator_client::{
 };
 use replicator_tests::{
     Cluster, Requests as _, Scenario, metadata, module, reason, request, scenario, wait_until, within,
+    without_userfaultfd,
 };
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -159,6 +160,38 @@ fn replaying_a_trap_gives_the_same_digest() {
         // Replayed traps are no news.
         let (traps, log) = (cluster.status(follower).await?.traps, cluster[follower].log_since(since)?);
         ensure!(traps == 0 && !log.contains("trapped"), "{traps} traps are reported again: {log}");
+        Ok(())
+    });
+}
+
+#[test]
+fn node_in_a_container_keeps_the_memory_once_and_stays_equal_to_the_others() {
+    scenario(async |s| {
+        let mut cluster = hostile_cluster(s).await?;
+        let primary = cluster.wait_primary().await?;
+        let contained = cluster.others(primary)[0];
+        let mut node = cluster.node(primary).await?;
+        let (session, mut sequence) = (node.session(0).await?, 0);
+        // The first start replays the log. The second one loads an image that was taken with one copy.
+        for _ in 0..2 {
+            cluster.kill(&[contained])?;
+            let process = &mut cluster[contained];
+            without_userfaultfd(|| process.start(&[]))?;
+            cluster.wait_serves(contained).await?;
+            for (evil, _) in EVIL {
+                node.execute(request(&session, sequence + 1, "c")).await?;
+                sequence += 2;
+                trapped_everywhere(&cluster, &session, sequence, evil).await?;
+                let counts = call_counts(&cluster).await?;
+                ensure!(counts.iter().all(|count| *count == counts[0]), "after {evil:?}: {counts:?}");
+            }
+            cluster.verify().await?;
+            cluster.replicator(&["snapshot", "take", &cluster[contained].name]).await?.exits(0)?;
+        }
+        // With two copies, the live memory is a shared mapping of its file. With one, it is a private mapping.
+        let maps = std::fs::read_to_string(format!("/proc/{}/maps", cluster[contained].pid().context("it runs")?))?;
+        let mappings: Vec<&str> = maps.lines().filter(|line| line.contains("replicator-memory")).collect();
+        ensure!(!mappings.is_empty() && !mappings.iter().any(|line| line.contains(" rw-s ")), "{mappings:#?}");
         Ok(())
     });
 }
