@@ -5,6 +5,7 @@ use std::{
     path::Path,
 };
 
+use nix::sys::statvfs::statvfs;
 use rustix::process::{Resource, getrlimit};
 
 use crate::StorageError;
@@ -13,9 +14,9 @@ const BLOCK_BYTES: u64 = 4 << 10;
 
 /// Returns the free space that this process may use on the disk of `path`, which must exist.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64, StorageError> {
-    let stat =
-        rustix::fs::statvfs(path).map_err(|error| StorageError::io("ask for the free space of", path)(error.into()))?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    // Unlike rustix, nix calls the C library, whose function the simulation replaces.
+    let stat = statvfs(path).map_err(|error| StorageError::io("ask for the free space of", path)(error.into()))?;
+    Ok(stat.blocks_available().saturating_mul(stat.fragment_size()))
 }
 
 /// Returns `wanted`, or the size limit for files of this process (`ulimit -f`) in whole blocks if that is less.

@@ -30,21 +30,14 @@ fn replica_joins_its_chain_while_all_disks_are_slow() {
 }
 
 #[test]
-fn real_nodes_survive_power_failures_a_blank_disk_and_a_new_module() {
-    let output = simulate(&["--seed", "1090", "--nodes", "real"]);
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{printed}");
-    for fault in ["PowerLossOfAll=", "BlankDisk=", "Activation=", "FlippedBit=", "FullDisk="] {
+fn real_nodes_survive_many_faults_in_the_same_way_each_time() {
+    let [first, second] = [(); 2].map(|()| simulate(&["--seed", "1103", "--nodes", "real"]));
+    let printed = String::from_utf8_lossy(&first.stdout);
+    assert!(first.status.success(), "{printed}");
+    for fault in ["PowerLossOfAll=", "BlankDisk=", "Activation=", "FlippedBit=", "FullDisk=", "Image="] {
         assert!(printed.contains(fault), "the seed has no {fault} any more, so choose another one: {printed}");
     }
-}
-
-/// Some other seeds repeat their faults and their number of answers, but not the hash of their trace.
-#[test]
-fn real_nodes_run_in_the_same_way_each_time() {
-    let [first, second] = [(); 2].map(|()| simulate(&["--seed", "1081", "--nodes", "real"]));
-    assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stdout));
-    assert_eq!(first.stdout, second.stdout);
+    assert_eq!(printed, String::from_utf8_lossy(&second.stdout));
 }
 
 #[test]

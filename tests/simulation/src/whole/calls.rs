@@ -346,6 +346,20 @@ unsafe extern "C" fn unlink(name: *const c_char) -> c_int {
     if is_simulated() { unsynced::change_name(unsafe { path(name) }, None, call) } else { call() }
 }
 
+/// Reports the same free space in each run, 16 GiB. On a full disk, nodes find out when a write fails, as with a quota.
+///
+/// # Safety
+/// `stat` must be valid for writes.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn statvfs(_name: *const c_char, stat: *mut libc::statvfs) -> c_int {
+    // SAFETY: the caller passes a valid pointer, and the struct has only numbers.
+    unsafe {
+        stat.write_bytes(0, 1);
+        ((*stat).f_frsize, (*stat).f_bavail) = (4 << 10, 4 << 20);
+    }
+    0
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn fdatasync(file: c_int) -> c_int {
     sync(libc::SYS_fdatasync, file)

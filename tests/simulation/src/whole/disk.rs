@@ -69,8 +69,9 @@ pub(super) fn flush() {
 
 /// Closes all files in a folder whose program was stopped, as Linux does at the end of a process.
 pub(super) fn close_files(folder: &Path) {
+    let Ok(folder) = folder.canonicalize() else { return }; // No file was opened in a folder that doesn't exist.
     let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let in_folder = open.filter(|entry| fs::read_link(entry.path()).is_ok_and(|file| file.starts_with(folder)));
+    let in_folder = open.filter(|entry| fs::read_link(entry.path()).is_ok_and(|file| file.starts_with(&folder)));
     let files: Vec<c_int> = in_folder.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for file in files.into_iter().filter(|file| !unsynced::is_own(*file)) {
         // SAFETY: the threads that used this file never run again.

@@ -47,8 +47,11 @@ const MEMORY_BYTES_MIN: u64 = 1 << 30;
 /// The beginning of the name of a process's folder. The process id follows.
 const PREFIX: &str = "simulation-";
 
-/// The folder of the nodes of this process.
+/// The real path of the folder of the nodes of this process, which is its working directory.
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+/// The name by which nodes know this folder. It is the same in each run, because errors that name files are sent to
+/// clients, and the lengths of messages are part of the trace.
+const FOLDER_ALIAS: &str = "/proc/self/cwd";
 
 /// Whether the current thread belongs to a simulation of real nodes.
 pub(crate) fn is_simulated() -> bool {
@@ -57,12 +60,12 @@ pub(crate) fn is_simulated() -> bool {
 
 /// Returns the folder with the folders of all nodes.
 fn folder() -> Option<&'static Path> {
-    FOLDER.get().map(PathBuf::as_path)
+    FOLDER.get().map(|_| Path::new(FOLDER_ALIAS))
 }
 
 /// Removes the files of the nodes.
 pub(crate) fn clean_up() {
-    if let Some(folder) = folder() {
+    if let Some(folder) = FOLDER.get() {
         let _ = fs::remove_dir_all(folder); // What remains is in a folder for temporary files.
     }
 }
@@ -79,10 +82,10 @@ fn make_folder() -> &'static Path {
         }
     }
     let folder = FOLDER.get_or_init(|| parent.join(format!("{PREFIX}{}", process::id())));
-    if let Err(error) = fs::create_dir_all(folder) {
+    if let Err(error) = fs::create_dir_all(folder).and_then(|()| env::set_current_dir(folder)) {
         fail(&format!("can't create {}: {error}", folder.display()));
     }
-    folder
+    Path::new(FOLDER_ALIAS)
 }
 
 /// Reads a module that `make` has built.
