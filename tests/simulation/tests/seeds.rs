@@ -29,6 +29,17 @@ fn replica_joins_its_chain_while_all_disks_are_slow() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
+/// Seed 1090 runs in majority mode. The other seeds with real nodes run chains.
+#[test]
+fn real_nodes_survive_power_failures_a_blank_disk_and_a_new_module() {
+    let output = simulate(&["--seed", "1090", "--nodes", "real"]);
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{printed}");
+    for fault in ["PowerLossOfAll=", "BlankDisk=", "Activation=", "FlippedBit=", "FullDisk="] {
+        assert!(printed.contains(fault), "the seed has no {fault} any more, so choose another one: {printed}");
+    }
+}
+
 #[test]
 fn real_nodes_survive_many_faults_in_the_same_way_each_time() {
     let [first, second] = [(); 2].map(|()| simulate(&["--seed", "1103", "--nodes", "real"]));
