@@ -1,4 +1,4 @@
-//! Starts processes with the restriction of a container that changes how a node works.
+//! Starts nodes under a seccomp filter that forbids userfaultfd, as Docker does.
 
 use std::{collections::BTreeMap, env::consts::ARCH, thread};
 

@@ -172,7 +172,7 @@ fn node_in_a_container_keeps_the_memory_once_and_stays_equal_to_the_others() {
         let contained = cluster.others(primary)[0];
         let mut node = cluster.node(primary).await?;
         let (session, mut sequence) = (node.session(0).await?, 0);
-        // The first start replays the log. The second one loads an image that was taken with one copy.
+        // The restricted node restarts twice: first from its log, then from an image that it took while restricted.
         for _ in 0..2 {
             cluster.kill(&[contained])?;
             let process = &mut cluster[contained];

@@ -1,4 +1,4 @@
-//! Lets tests and benchmarks run the machine as on a host with less memory or another kernel.
+//! Lets tests and benchmarks imitate a computer with little memory, or with a kernel that lacks some features.
 
 use std::cell::Cell;
 
@@ -18,7 +18,7 @@ pub enum ImitatedHost {
 }
 
 impl ImitatedHost {
-    /// Calls `run` while the current thread imitates this host.
+    /// Calls `run`. Meanwhile, state machines on the current thread behave as if they ran on this kind of host.
     pub fn runs<T>(self, run: impl FnOnce() -> T) -> T {
         let before = IMITATED.replace(Some(self));
         let done = run();

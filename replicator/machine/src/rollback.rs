@@ -104,8 +104,8 @@ pub struct CopyDuration {
 }
 
 impl CopyDuration {
-    /// Returns the time since the wall clock showed `began`, and the thread's CPU clock `thread_began`. The CPU time is
-    /// limited to the wall time, so that both are repeatable where the simulation replaces the wall clock.
+    /// Returns the elapsed time since `began`, and this thread's CPU time since `thread_began`. The CPU time is capped
+    /// at the elapsed time: the simulation replaces `Instant`, but not the CPU clock, and needs repeatable results.
     fn since((began, thread_began): (Instant, Duration)) -> Self {
         let (thread, clock) = (thread_time().saturating_sub(thread_began), began.elapsed());
         Self { clock, thread: thread.min(clock) }

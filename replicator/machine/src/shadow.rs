@@ -41,9 +41,10 @@ pub(crate) struct Shadow {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// The memory's file, if new chunks are written there instead of to a second copy.
+    /// The file that backs the module's memory, if the chunks are stored in it. None if they are stored on the heap.
     file: Option<Arc<MemoryFile>>,
-    /// Gives the writer priority: it holds this lock while it waits for `chunks`, and the reader must pass it first.
+    /// Gives the apply thread priority over the thread that reads a frozen copy. The apply thread holds this mutex
+    /// while it waits for `chunks`, and the reader locks and releases this mutex before it locks `chunks`.
     turnstile: Mutex<()>,
     chunks: Mutex<Chunks>,
 }

@@ -10,7 +10,7 @@
 //! In each round a node asks for digests at a few indexes: its latest entries in previous rounds, which slower replicas
 //! have applied by now, its newest checkpoints, and the position of its image, whose digests the others then keep. An
 //! answer has 10 to 40 bytes for each index, whatever the load. The comparison doesn't use the replication thread.
-//! While no entries arrive and all replicas are equal, only every fourth round takes place.
+//! While no log entries arrive and all replicas are equal, they are compared only every two seconds.
 //!
 //! There are no false alarms: only committed entries are compared, of the same history and at the same index.
 
@@ -100,7 +100,7 @@ pub(crate) struct Rounds {
     skipped: u32,
 }
 
-/// What can change on this node between two rounds. While it stays the same, there is nothing new to compare.
+/// This node's applied index and newest image. While they are unchanged, comparing the replicas again finds nothing new.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct OwnProgress {
     /// Identifies the machine, which a rebuild replaces.
@@ -186,7 +186,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Returns this node's progress, or None unless it has a trusted machine that has applied all committed entries.
+    /// Returns how far this node has applied the log. None if its state machine is missing, halted, quarantined, or
+    /// behind the commit index.
     fn progress(&self) -> Option<OwnProgress> {
         let quarantine = &self.applier.quarantine;
         let (machine, applied) = (quarantine.digests.machine(), quarantine.digests.last()?);

@@ -47,10 +47,10 @@ const MEMORY_BYTES_MIN: u64 = 1 << 30;
 /// The beginning of the name of a process's folder. The process id follows.
 const PREFIX: &str = "simulation-";
 
-/// The real path of the folder of the nodes of this process, which is its working directory.
+/// The directory that holds the data folders of all simulated nodes. It is this process's working directory.
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-/// The name by which nodes know this folder. It is the same in each run, because errors that name files are sent to
-/// clients, and the lengths of messages are part of the trace.
+/// The path by which nodes reach [`FOLDER`]. It has no process id in it: paths appear in error messages, which would
+/// otherwise change the hash of a seed's trace from run to run.
 const FOLDER_ALIAS: &str = "/proc/self/cwd";
 
 /// Whether the current thread belongs to a simulation of real nodes.
