@@ -331,7 +331,7 @@ mod tests {
     fn wasmtime_version_is_one_with_verified_results() {
         let manifest = include_str!("../../../Cargo.toml");
         assert!(
-            manifest.contains("\nwasmtime = { version = \"=48.0.11\""),
+            manifest.contains("\nwasmtime = { version = \"=48.0.12\""),
             "docs/decisions.md says what to do for another one"
         );
     }
