@@ -11,27 +11,28 @@ fn target() -> PathBuf {
     target.canonicalize().unwrap_or(target)
 }
 
-fn built(path: &str) -> PathBuf {
-    built_by(path, "run `make` first, which builds programs and modules")
-}
-
-fn built_by(path: &str, how: &str) -> PathBuf {
-    let path = target().join(path);
-    assert!(path.is_file(), "{} is not there: {how}", path.display());
+fn built(path: PathBuf) -> PathBuf {
+    assert!(path.is_file(), "{} is not there: `make test` builds the programs and modules first", path.display());
     path
 }
 
+/// A program that was built with the same profile as this test, which is in `PROFILE/deps`.
+fn program(name: &str) -> PathBuf {
+    let test = env::current_exe().expect("Linux knows the path of each program");
+    built(test.ancestors().nth(2).expect("Cargo puts tests two folders below the target folder").join(name))
+}
+
 pub fn replicator() -> PathBuf {
-    built("release/replicator")
+    program("replicator")
 }
 
 pub fn chat() -> PathBuf {
-    built("release/chat")
+    program("chat")
 }
 
 /// The program `wrong-replicator`, which is `replicator` with planted faults.
 pub fn wrong_replicator() -> PathBuf {
-    built_by("release/wrong-replicator", "run `cargo build --release -p replicator-wrong` first, as `make test` does")
+    program("wrong-replicator")
 }
 
 /// A folder that is kept between test runs. For example, `.ci/run` installs Python with gRPC in `python`.
@@ -47,7 +48,7 @@ pub fn source() -> PathBuf {
 
 /// A built module, such as `chat`, `echo` or `counter`.
 pub fn module(name: &str) -> PathBuf {
-    built(&format!("modules/{name}.wasm"))
+    built(target().join(format!("modules/{name}.wasm")))
 }
 
 /// The folder for locks between the test processes of this checkout.
