@@ -78,6 +78,13 @@ fn start(run: &Run) -> Output {
     output.unwrap_or_else(|error| fail(&format!("can't run this program: {error}")))
 }
 
+/// Repeats a failing run without its planted fault, if it has one. A failure then shows that the planted fault may not
+/// have been the cause, so it doesn't count as found.
+fn failure_without_bug(run: &Run) -> Option<Failure> {
+    run.bug.as_ref()?;
+    Failure::of(&start(&Run { bug: None, ..run.clone() }))
+}
+
 /// Prints the result of a run without a failure, and adds the counts in its last line to `sums`.
 fn show_result(output: &Output, sums: &mut BTreeMap<String, u64>) {
     let text = String::from_utf8_lossy(&output.stdout);
@@ -135,6 +142,10 @@ impl Search {
             return false;
         };
         println!("{}", failure.what);
+        if let Some(other) = failure_without_bug(&run) {
+            println!("That doesn't count for the planted fault. Without it, {}", other.what);
+            return true;
+        }
         let (short, shortest) = reduce(run.clone(), &failure);
         let count_of = |run: &Run| run.faults.as_ref().map_or(failure.faults.len(), Vec::len);
         println!("\nThe same with {} of {} faults:", count_of(&short), failure.faults.len());
@@ -151,8 +162,14 @@ impl Search {
         let mut are_all_found = true;
         for bug in bugs::names_for(kind.are_real) {
             let (count, found) = self.run(&Run { bug: Some(bug.to_owned()), ..kind.clone() }, |_| ());
-            are_all_found &= found.is_some();
-            let what = found.map_or_else(|| "NOT FOUND".to_owned(), |(_, failure)| failure.what);
+            let (is_found, what) = match found {
+                None => (false, "NOT FOUND".to_owned()),
+                Some((run, failure)) => match failure_without_bug(&run) {
+                    None => (true, failure.what),
+                    Some(other) => (false, format!("NOT FOUND. Even without it, {}", other.what)),
+                },
+            };
+            are_all_found &= is_found;
             println!("{bug}: {count} seeds. {what}");
         }
         are_all_found
