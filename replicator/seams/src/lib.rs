@@ -14,7 +14,7 @@ mod web;
 
 use std::{
     fmt, io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     os::fd::OwnedFd,
     path::PathBuf,
     pin::Pin,
@@ -81,6 +81,16 @@ pub trait Network: Send + Sync + 'static {
     /// Listens on `address` (`host:port`). `slots` limits the number of connections. Returns the address that was
     /// bound.
     fn listen(&self, address: String, slots: ConnectionSlots) -> BoxFuture<'static, io::Result<(String, Incoming)>>;
+
+    /// Connects to a server outside the cluster, at an address for which `may_connect` is true.
+    fn connect_to_web<'a>(
+        &self,
+        host: &'a str,
+        port: u16,
+        may_connect: &'a (dyn Fn(IpAddr) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<Box<dyn Io>, WebError>> {
+        web::connect(host, port, may_connect).boxed()
+    }
 
     /// When the certificates expire that this node uses. Empty without TLS.
     fn certificate_expiries(&self) -> Vec<CertificateExpiry> {

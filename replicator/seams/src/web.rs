@@ -15,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::Io;
+use crate::{Io, Network};
 
 /// How long to try one of a host's addresses. In some networks, those of IPv6 lead nowhere.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -49,9 +49,10 @@ fn describe(error: &hyper::Error) -> String {
 /// # Errors
 /// If there is no complete answer, or its body has more than `body_bytes_max` bytes.
 pub async fn send_to_web(
+    network: &dyn Network,
     request: Request<Bytes>,
     body_bytes_max: usize,
-    may_connect: impl Fn(IpAddr) -> bool,
+    may_connect: impl Fn(IpAddr) -> bool + Sync,
 ) -> Result<Response<Bytes>, WebError> {
     let (mut parts, body) = request.into_parts();
     let is_https = match parts.uri.scheme_str() {
@@ -62,10 +63,10 @@ pub async fn send_to_web(
     let authority = parts.uri.authority().ok_or(WebError::NotWeb)?;
     let port = authority.port_u16().unwrap_or(if is_https { 443 } else { 80 });
     let host = authority.host().trim_matches(['[', ']']);
-    let stream = connect(host, port, may_connect).await?;
+    let stream = network.connect_to_web(host, port, &may_connect).await?;
     let stream: Box<dyn Io> = match is_https {
         true => Box::new(replicator_tls::connect_to_web(host, stream).await?),
-        false => Box::new(stream),
+        false => stream,
     };
     let (mut sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await?;
 
@@ -91,7 +92,11 @@ pub async fn send_to_web(
 }
 
 /// Connects to the first of a host's addresses that answers.
-async fn connect(host: &str, port: u16, may_connect: impl Fn(IpAddr) -> bool) -> Result<TcpStream, WebError> {
+pub(crate) async fn connect(
+    host: &str,
+    port: u16,
+    may_connect: impl Fn(IpAddr) -> bool,
+) -> Result<Box<dyn Io>, WebError> {
     let (mut failure, mut forbidden) = (None, None);
     for address in lookup_host((host, port)).await? {
         if !may_connect(address.ip()) {
@@ -99,7 +104,7 @@ async fn connect(host: &str, port: u16, may_connect: impl Fn(IpAddr) -> bool) ->
             continue;
         }
         match timeout(CONNECT_MAX, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Ok(stream)) => return Ok(Box::new(stream)),
             Ok(Err(error)) => failure = Some(error),
             Err(_) => failure = Some(io::ErrorKind::TimedOut.into()),
         }
@@ -118,6 +123,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::TcpNetwork;
 
     /// Starts a server that answers one request with these bytes. Returns its port, and the request that it gets.
     async fn serve(answer: &'static str) -> (u16, tokio::task::JoinHandle<String>) {
@@ -140,7 +146,10 @@ mod tests {
     #[tokio::test]
     async fn request_names_the_host_without_its_user() {
         let (port, served) = serve("HTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nok").await;
-        let answer = send_to_web(get(format!("http://ann:pw@127.0.0.1:{port}?x=1")), 2, |_| true).await.unwrap();
+        let answer =
+            send_to_web(&TcpNetwork::default(), get(format!("http://ann:pw@127.0.0.1:{port}?x=1")), 2, |_| true)
+                .await
+                .unwrap();
         assert_eq!((answer.status().as_u16(), &answer.body()[..]), (201, &b"ok"[..]));
         let request = served.await.unwrap();
         assert!(request.starts_with("GET /?x=1 HTTP/1.1\r\n"), "{request}");
@@ -150,7 +159,9 @@ mod tests {
     #[tokio::test]
     async fn forbidden_address_gets_no_connection() {
         let (port, served) = serve("").await;
-        let error = send_to_web(get(format!("http://localhost:{port}")), 2, |_| false).await.unwrap_err();
+        let error = send_to_web(&TcpNetwork::default(), get(format!("http://localhost:{port}")), 2, |_| false)
+            .await
+            .unwrap_err();
         assert!(matches!(error, WebError::ForbiddenAddress { .. }), "{error}");
         assert!(!served.is_finished());
     }
@@ -158,7 +169,9 @@ mod tests {
     #[tokio::test]
     async fn too_large_answer_is_refused() {
         let (port, _) = serve("HTTP/1.1 200 OK\r\n\r\nlong").await;
-        let error = send_to_web(get(format!("http://127.0.0.1:{port}")), 3, |_| true).await.unwrap_err();
+        let error = send_to_web(&TcpNetwork::default(), get(format!("http://127.0.0.1:{port}")), 3, |_| true)
+            .await
+            .unwrap_err();
         assert!(matches!(error, WebError::TooLarge(3)), "{error}");
     }
 }

@@ -7,7 +7,7 @@ use hyper::{
     Method, Response, Uri,
     header::{AUTHORIZATION, COOKIE, LOCATION},
 };
-use replicator_seams::{WebError, catch_panic, send_to_web};
+use replicator_seams::{Network, WebError, catch_panic, send_to_web};
 
 use super::{
     filling::{FillError, has_secret, take_user},
@@ -64,6 +64,7 @@ pub(super) fn host_of(url: &str) -> Result<(String, u16), String> {
 
 /// Sends a request, and returns the answer, whatever its status is. Follows redirects of GET and HEAD.
 pub(super) async fn attempt(
+    network: &dyn Network,
     hosts: &Arc<Vec<FetchHost>>,
     request: &FetchRequest,
     key: &str,
@@ -81,7 +82,8 @@ pub(super) async fn attempt(
         // Panics are caught above, so the task fails only if the node's shutdown cancels it.
         let filled = filled.map_err(|error| AttemptError::Passing(error.to_string()))?;
         let filled = filled.map_err(|panicked| AttemptError::Final(panicked.to_string()))??;
-        let response = send_to_web(filled, body_bytes_max, |address| hosts[index].may_connect(address)).await?;
+        let response =
+            send_to_web(network, filled, body_bytes_max, |address| hosts[index].may_connect(address)).await?;
         let Some(location) = redirect(&request.method, &response) else { return Ok(response) };
         request = request.redirected(&location)?;
     }

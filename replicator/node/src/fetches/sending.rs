@@ -155,7 +155,7 @@ impl Sender {
         let slot = self.slots.acquire(&host).await;
         let began = Instant::now();
         // Many requests may wait for their turn. So only those that are sent have memory for it.
-        let attempted = Box::pin(attempt(&self.hosts, request, key, body_bytes_max));
+        let attempted = Box::pin(attempt(&*self.seams.network, &self.hosts, request, key, body_bytes_max));
         let attempted = timeout(ATTEMPT_MAX, attempted).await;
         let late = || AttemptError::Passing(format!("{host} didn't answer within {} s", ATTEMPT_MAX.as_secs()));
         let attempted = attempted.unwrap_or_else(|_| Err(late()));

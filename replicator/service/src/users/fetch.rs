@@ -7,7 +7,7 @@ use hyper::{
     body::Bytes,
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE},
 };
-use replicator_seams::send_to_web;
+use replicator_seams::{TcpNetwork, send_to_web};
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,7 +61,7 @@ async fn send(source: &str, form: Option<Form>) -> Result<Response, String> {
     }
     let fields = Bytes::from(form.map(|form| form.fields).unwrap_or_default());
     let request = request.header(ACCEPT, "application/json").body(fields).map_err(|error| named(error.to_string()))?;
-    let answered = timeout(TIMEOUT, send_to_web(request, BYTES_MAX, |_| true)).await;
+    let answered = timeout(TIMEOUT, send_to_web(&TcpNetwork::default(), request, BYTES_MAX, |_| true)).await;
     let response = answered.map_err(|_| named("no answer in time".to_owned()))?;
     let response = response.map_err(|error| named(error.to_string()))?;
     Ok(Response { status: response.status(), body: response.into_body().to_vec() })
