@@ -12,7 +12,7 @@ use std::{
 };
 
 use replicator_machine::{Outcome, RequestRefusal};
-use replicator_types::{Digest, DiskId, Epoch, Position, Seed};
+use replicator_types::{Digest, DiskId, Epoch, Position, Seed, is_planted};
 use tokio::sync::{mpsc, oneshot};
 
 use super::latency::{ExecutionTimes, RequestMetrics};
@@ -64,6 +64,11 @@ struct EntryWaiter {
     since: Epoch,
     /// How often the entry was sent to `primary` since the epoch `since`.
     copies: u32,
+    /// Whether `primary` is this node.
+    is_own: bool,
+    /// Whether a copy was sent to another node that was the primary before `primary`. If that copy is delayed until
+    /// this other node is the primary again, it still reaches the log.
+    may_have_strays: bool,
     arrived_at: Instant,
     /// When the entry was first sent to a primary.
     sent_at: Option<Instant>,
@@ -75,7 +80,8 @@ impl EntryWaiter {
         // Copies of the entry that this node proposed as the primary of an earlier epoch can't reach the log any more,
         // so the count starts again. Copies sent to another node still can.
         if self.primary != Some(primary) || is_own && epoch > self.since {
-            (self.primary, self.since, self.copies) = (Some(primary), epoch, 0);
+            self.may_have_strays |= self.copies > 0 && !self.is_own;
+            (self.primary, self.is_own, self.since, self.copies) = (Some(primary), is_own, epoch, 0);
         }
         self.copies = self.copies.saturating_add(1);
     }
@@ -87,7 +93,7 @@ impl EntryWaiter {
 
     /// Handles the machine's refusal of one copy of the entry, which was proposed in epoch `refused`. Returns whether
     /// another copy, from a repeated proposal, may still be executed. Once the log contains a copy that the last
-    /// primary proposed, all copies from earlier primaries come before it or are lost.
+    /// primary proposed, all copies that earlier primaries proposed come before it or are lost.
     fn on_refused_copy(&mut self, refused: Epoch) -> bool {
         let is_of_last = refused >= self.since;
         let may_come = self.proposed > 1 && (self.copies > 1 || !is_of_last);
@@ -166,8 +172,18 @@ impl Waiters {
             if waiting.entries.len() >= self.entries_max || waiting.bytes + bytes > self.bytes_max {
                 break;
             }
-            let (proposed, primary, since, copies) = (0, None, Epoch(0), 0);
-            let waiter = EntryWaiter { reply, bytes, proposed, primary, since, copies, arrived_at, sent_at: None };
+            let waiter = EntryWaiter {
+                reply,
+                bytes,
+                proposed: 0,
+                primary: None,
+                since: Epoch(0),
+                copies: 0,
+                is_own: false,
+                may_have_strays: false,
+                arrived_at,
+                sent_at: None,
+            };
             waiting.entries.insert(seed, waiter);
             waiting.bytes += bytes;
             added += 1;
@@ -252,20 +268,25 @@ impl Waiters {
     /// for several entries; returns the others, to be sent.
     ///
     /// If an entry was refused, but a later copy of it might be accepted and may still come, its client goes on
-    /// waiting.
+    /// waiting. If that copy is most likely lost, the client is told that the outcome is unknown.
     #[must_use]
     pub(crate) fn complete(&self, applied: impl Iterator<Item = (Seed, EntryOutcome)>) -> Vec<OwnOutcome> {
         let now = Instant::now();
         let mut waiting = self.lock();
         let mut answers = Vec::new();
         for (seed, done) in applied {
-            if is_transient(&done.outcome)
+            let is_transient = is_transient(&done.outcome);
+            if is_transient
                 && let Some(waiter) = waiting.entries.get_mut(&seed)
                 && waiter.on_refused_copy(done.position.epoch)
             {
                 continue; // The client goes on waiting for another copy of the entry.
             }
             let Some(waiter) = waiting.remove(seed) else { continue };
+            if is_transient && waiter.proposed > 1 && waiter.may_have_strays {
+                waiter.reply.send(seed, Err(NodeError::OutcomeUnknown));
+                continue;
+            }
             waiting.answers.count(&done.outcome, waiter.arrived_at, waiter.sent_at.unwrap_or(now), now);
             match waiter.reply {
                 ReplyTo::One(reply) => answers.push((reply, done)),
@@ -300,13 +321,48 @@ impl Waiters {
 }
 
 /// Whether an entry with this outcome was refused, but a later copy of it in the log may still be accepted.
-const fn is_transient(outcome: &Outcome) -> bool {
-    matches!(
-        outcome,
-        Outcome::Refused(
-            RequestRefusal::Gap { .. } | RequestRefusal::WindowFull { .. } | RequestRefusal::SessionsFull { .. }
-        )
-    )
+/// Each new outcome and refusal needs a decision here, or a client may be told "no effect" wrongly (safety rule 14).
+fn is_transient(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Refused(refusal) => match refusal {
+            RequestRefusal::RepliesFull { .. } => !is_planted("refused-but-executed"),
+            // Other entries fill the gap, free room, raise the limit or begin the history. A session's id depends on
+            // the index of the copy.
+            RequestRefusal::Gap { .. }
+            | RequestRefusal::WindowFull { .. }
+            | RequestRefusal::SessionsFull { .. }
+            | RequestRefusal::TooLarge { .. }
+            | RequestRefusal::NoGenesis
+            | RequestRefusal::SessionIdTaken => true,
+            // A used number, an ended session, an ended lineage and the time before the genesis never return.
+            RequestRefusal::Stale { .. }
+            | RequestRefusal::Reused { .. }
+            | RequestRefusal::SessionExpired
+            | RequestRefusal::LineageMismatch
+            | RequestRefusal::SecondGenesis => false,
+        },
+        // The machine remembers the seed of a refused activation or change of limits, and refuses all later copies. The
+        // engine changes only with a restart of all nodes, which no copy outlasts.
+        Outcome::ActivationRefused(_)
+        | Outcome::LimitsRefused(_)
+        | Outcome::UpgradeRefused { .. }
+        // The other outcomes are no refusals.
+        | Outcome::Genesis
+        | Outcome::SessionOpened { .. }
+        | Outcome::SessionClosed { .. }
+        | Outcome::Kept { .. }
+        | Outcome::Ticked { .. }
+        | Outcome::Executed { .. }
+        | Outcome::Recovered { .. }
+        | Outcome::Activated { .. }
+        | Outcome::Upgraded
+        | Outcome::SetBack { .. }
+        | Outcome::LevelRaised { .. }
+        | Outcome::LimitsSet
+        | Outcome::LoggedIn
+        | Outcome::LoggedOut { .. }
+        | Outcome::FetchAnswered { .. } => false,
+    }
 }
 
 #[cfg(test)]
@@ -358,16 +414,41 @@ mod tests {
     }
 
     #[test]
-    fn sequence_gap_is_not_final_while_another_copy_is_pending() {
-        let waiters = Waiters::new(10, 1_000);
-        let mut receiver = waiters.add(SEED, 10).unwrap();
-        propose(&waiters, 1);
-        propose(&waiters, 1);
-        let gap = Outcome::Refused(RequestRefusal::Gap { last: replicator_types::Sequence(1) });
-        assert!(waiters.complete([(SEED, done(gap))].into_iter()).is_empty());
-        assert!(receiver.try_recv().is_err());
-        answer(&waiters, done(Outcome::Genesis));
-        assert_eq!(receiver.try_recv().unwrap().unwrap().outcome, Outcome::Genesis);
+    fn refusal_that_can_pass_is_not_final_while_another_copy_is_pending() {
+        let last = replicator_types::Sequence(1);
+        for refusal in [
+            RequestRefusal::Gap { last },
+            RequestRefusal::WindowFull { last },
+            RequestRefusal::RepliesFull { max: 1 },
+            RequestRefusal::SessionsFull { max: 1 },
+            RequestRefusal::TooLarge { bytes: 2, max: 1 },
+            RequestRefusal::NoGenesis,
+            RequestRefusal::SessionIdTaken,
+        ] {
+            let waiters = Waiters::new(10, 1_000);
+            let mut receiver = waiters.add(SEED, 10).unwrap();
+            propose(&waiters, 1);
+            propose(&waiters, 1);
+            answer(&waiters, done(Outcome::Refused(refusal.clone())));
+            assert!(receiver.try_recv().is_err(), "{refusal:?}");
+            answer(&waiters, done(Outcome::Genesis));
+            assert_eq!(receiver.try_recv().unwrap().unwrap().outcome, Outcome::Genesis);
+        }
+    }
+
+    #[test]
+    fn refusal_is_an_unknown_outcome_if_a_copy_for_an_earlier_primary_is_missing() {
+        for (refused_in, is_unknown) in [(&[2][..], true), (&[1, 2], false)] {
+            let waiters = Waiters::new(10, 1_000);
+            let mut receiver = waiters.add(SEED, 10).unwrap();
+            propose(&waiters, 1);
+            propose(&waiters, 2);
+            for epoch in refused_in {
+                let full = done(Outcome::Refused(RequestRefusal::RepliesFull { max: 8 }));
+                answer(&waiters, EntryOutcome { position: Position::new(*epoch, 9), ..full });
+            }
+            assert_eq!(matches!(receiver.try_recv().unwrap(), Err(NodeError::OutcomeUnknown)), is_unknown);
+        }
     }
 
     #[test]

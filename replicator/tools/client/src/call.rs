@@ -45,7 +45,7 @@ pub(crate) struct Attempts<'a> {
     pub(crate) limit: Duration,
     attempt_count: u32,
     /// Whether a failed attempt may have executed the request.
-    unknown: bool,
+    pub(crate) unknown: bool,
     /// The last failure for which a node gave a reason. If none did, the last failure.
     cause: Option<Box<Status>>,
     /// The connection that the last attempt used.
@@ -97,8 +97,20 @@ impl<'a> Attempts<'a> {
                 self.timed_out(node, sent, whole);
                 Ok(None)
             }
-            Err(failure) => self.handle_failure(node, retry::of_call_failure(failure, sequence)).map(|()| None),
+            Err(failure) => self.handle_call_failure(node, failure, sequence).map(|()| None),
         }
+    }
+
+    /// Like [`Self::handle_failure`], for the failed attempt of request `sequence`.
+    fn handle_call_failure(&mut self, node: NodeRef, failure: CallFailure, sequence: u64) -> Result<()> {
+        self.unknown |= matches!(failure, CallFailure::RepeatStatus(_));
+        self.handle_failure(node, retry::of_call_failure(failure, sequence)).map_err(|error| {
+            if self.unknown && sequence > 0 && error.may_pass() {
+                self.unknown_despite(&error, sequence)
+            } else {
+                error
+            }
+        })
     }
 
     /// Chooses the next node and connects to it. After a failure, records it and returns `None`.
@@ -203,6 +215,12 @@ impl<'a> Attempts<'a> {
         self.cause.clone().unwrap_or_else(|| Box::new(Status::deadline_exceeded("no time was left")))
     }
 
+    /// The error of a request that was refused, while an earlier attempt may still execute it.
+    pub(crate) fn unknown_despite(&self, refusal: &Error, sequence: u64) -> Error {
+        let cause = Status::unavailable(format!("an attempt had no answer, and a later one was refused: {refusal}"));
+        Error::OutcomeUnknown { sequence: Sequence(sequence), waited: self.began.elapsed(), cause: Box::new(cause) }
+    }
+
     /// The error of a call whose deadline has passed. The outcome is unknown if an attempt may have executed the
     /// request `sequence`.
     pub(crate) fn exhausted(&self, sequence: Option<u64>) -> Error {
@@ -301,8 +319,10 @@ where
 
 #[cfg(test)]
 mod tests {
+    use replicator_proto::replicator::v1 as pb;
+
     use super::*;
-    use crate::session::tests::unreachable;
+    use crate::{error::ErrorReason, session::tests::unreachable};
 
     #[test]
     fn retry_delay_doubles_up_to_its_maximum() {
@@ -313,6 +333,19 @@ mod tests {
             let pause = attempts.next_pause();
             assert!(pause >= longest / 2 && pause <= longest, "{pause:?} at {longest:?}");
             longest = (longest * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    #[tokio::test]
+    async fn refusal_by_a_limit_is_an_unknown_outcome_after_an_attempt_without_an_answer() {
+        for sent in [false, true] {
+            let session = unreachable();
+            let pool = session.client().pool();
+            let (mut attempts, node) = (Attempts::new(pool), Route::new(pool).next(pool));
+            attempts.timed_out(node, sent, false);
+            let full = pb::Error { reason: ErrorReason::WindowFull.into(), code: 8, ..Default::default() };
+            let error = attempts.handle_call_failure(node, CallFailure::Refused(Box::new(full)), 1).unwrap_err();
+            assert_eq!(error.is_outcome_unknown(), sent, "{error}");
         }
     }
 

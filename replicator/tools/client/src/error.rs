@@ -227,6 +227,11 @@ impl Error {
         )
     }
 
+    /// Whether this is a refusal by a limit, which another copy of the same request may not meet.
+    pub(crate) const fn may_pass(&self) -> bool {
+        matches!(self, Self::WindowFull { .. } | Self::RequestTooLarge { .. })
+    }
+
     /// Whether the request was refused because of its number, and the client has corrected the session's numbers since.
     /// The same request can then be sent again at once.
     #[must_use]

@@ -73,7 +73,14 @@ impl Pipeline {
         let client = session.client().clone();
         let (submissions, queue) = mpsc::channel(window);
         let failure = Arc::new(OnceLock::new());
-        let driver = Driver { session: session.clone(), sequencer, queue, open: true, failure: Arc::clone(&failure) };
+        let driver = Driver {
+            session: session.clone(),
+            sequencer,
+            queue,
+            open: true,
+            in_doubt_below: 0,
+            failure: Arc::clone(&failure),
+        };
         let driver = tokio::spawn(driver.run());
         Self { client, window, permits: Arc::new(Semaphore::new(window)), submissions, failure, driver }
     }

@@ -135,6 +135,11 @@ impl Sequencer {
         Some((first.sequence, first.request.clone()))
     }
 
+    /// Removes and returns the caller that waits for request `sequence`.
+    pub(crate) fn take_caller(&mut self, sequence: u64) -> Option<Reply> {
+        self.unsettled.iter_mut().find(|one| one.sequence == sequence)?.reply.take()
+    }
+
     /// Keeps an outcome without a caller until [`Sequencer::take_found`].
     pub(crate) fn keep(&mut self, sequence: u64, outcome: Result<Executed>) {
         self.found.push_back((Sequence(sequence), outcome));

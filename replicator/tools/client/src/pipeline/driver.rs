@@ -32,6 +32,8 @@ pub(super) struct Driver {
     pub(super) queue: mpsc::Receiver<Submission>,
     /// Whether the pipeline still accepts requests.
     pub(super) open: bool,
+    /// Requests below this number were sent on a stream that has failed, so an earlier attempt may still execute them.
+    pub(super) in_doubt_below: u64,
     pub(super) failure: Arc<OnceLock<Error>>,
 }
 
@@ -93,6 +95,9 @@ impl Driver {
         let first = self.sequencer.floor();
         // Requests from this number on haven't been sent on this stream.
         let mut unsent = first;
+        if std::mem::take(&mut attempts.unknown) {
+            self.in_doubt_below = self.sequencer.next();
+        }
         let mut stalled = self.next_answer(attempts);
         loop {
             for (sequence, request) in self.sequencer.to_send().filter(|&(sequence, _)| sequence >= unsent) {
@@ -162,6 +167,13 @@ impl Driver {
             Err(retry) => return attempts.handle_failure(node, retry).map(|()| false),
         };
         self.session.saw_outcome(&outcome);
+        if let Err(refusal) = &outcome
+            && refusal.may_pass()
+            && sequence < self.in_doubt_below
+            && let Some(Reply { sender, .. }) = self.sequencer.take_caller(sequence)
+        {
+            let _ = sender.send(Err(attempts.unknown_despite(refusal, sequence))); // fails only if nobody waits
+        }
         match self.sequencer.settle(sequence, outcome, first) {
             Step::Settled(unclaimed) => {
                 attempts.succeeded(node);
@@ -198,7 +210,7 @@ mod tests {
     async fn driver(session: &Session) -> Driver {
         let (sequencer, ..) = session.begin("x".into(), Duration::ZERO).await.unwrap();
         let (queue, failure) = (mpsc::channel(1).1, Arc::default());
-        Driver { session: session.clone(), sequencer, queue, open: false, failure }
+        Driver { session: session.clone(), sequencer, queue, open: false, in_doubt_below: 0, failure }
     }
 
     #[tokio::test]
@@ -218,6 +230,21 @@ mod tests {
         drop(driver);
         let found = session.resolve().await;
         assert!(matches!(found.as_deref(), Ok([(Sequence(1), Ok(_)), (Sequence(2), Ok(_))])), "{found:?}");
+    }
+
+    #[tokio::test]
+    async fn refusal_by_a_limit_is_an_unknown_outcome_after_an_attempt_without_an_answer() {
+        let full = pb::Error { reason: ErrorReason::WindowFull.into(), code: 8, ..Default::default() };
+        for in_doubt_below in [0, 3] {
+            let session = unreachable();
+            let mut driver = Driver { in_doubt_below, ..driver(&session).await };
+            let pool = session.client().pool();
+            let (mut attempts, node) = (Attempts::new(pool), Route::new(pool).next(pool));
+            let ((sender, told), now) = (oneshot::channel(), Instant::now());
+            driver.sequencer.push("y".into(), Some(Reply { sender, began: now, deadline: now }), None);
+            driver.settle(&mut attempts, node, 2, Err(CallFailure::Refused(Box::new(full.clone()))), true).unwrap();
+            assert_eq!(told.await.unwrap().unwrap_err().is_outcome_unknown(), in_doubt_below > 2);
+        }
     }
 
     #[tokio::test]
