@@ -114,13 +114,22 @@ impl Application {
     /// Restores the module from an image: the memory size, the globals and the input address come from `head`, and
     /// `fill` writes the memory, which is zero at first.
     ///
-    /// No code of the module runs. Values that are impossible for this module are refused before any memory is
-    /// allocated for them.
+    /// No code of the module runs.
     pub(crate) fn restore(
         prepared: Arc<CompiledModule>,
         head: &Head,
         fill: impl FnOnce(&mut [u8]) -> Result<(), ImageError>,
     ) -> Result<Self, ImageError> {
+        let mut live = Self::instance_for(prepared, head)?;
+        live.file().clear(0..live.memory().len()).map_err(Halt::from)?; // clear the module's data segments
+        live.grow_to(usize::try_from(head.memory_bytes).expect("at most the limit, which was a usize"))?;
+        fill(live.memory_mut())?;
+        Ok(Self::from_guest(live)?)
+    }
+
+    /// Creates an instance with the globals and the input address of `head`, but still with the module's initial
+    /// memory. Refuses values that are impossible for this module.
+    pub(crate) fn instance_for(prepared: Arc<CompiledModule>, head: &Head) -> Result<Guest, ImageError> {
         let (limits, bytes, globals) = (&head.metadata.genesis.limits, head.memory_bytes, &head.globals[..]);
         prepared.info.fits(limits).map_err(Halt::from)?;
         let mut live = Guest::for_state(prepared, limits)?;
@@ -129,8 +138,6 @@ impl Application {
         if bytes % PAGE_BYTES as u64 != 0 || bytes > most || bytes < least as u64 {
             return Err(impossible_image(&format!("a memory of {bytes} bytes; it can have {least} to {most}")));
         }
-        live.file().clear(0..least).map_err(Halt::from)?; // clear the module's data segments
-        live.grow_to(usize::try_from(bytes).expect("at most the limit, which was a usize"))?;
         if globals.len() != live.globals().len() {
             return Err(impossible_image(&format!("{} mutable globals", globals.len())));
         }
@@ -138,10 +145,11 @@ impl Application {
         if !live.globals().eq(globals.iter().copied()) {
             return Err(impossible_image("such values in its globals"));
         }
-        let input = usize::try_from(head.input).ok().filter(|&input| (input as u64) < bytes);
-        input.and_then(|input| live.set_input(input).ok()).ok_or_else(|| impossible_image("its input there"))?;
-        fill(live.memory_mut())?;
-        Ok(Self::from_guest(live)?)
+        if head.input == 0 || head.input.saturating_add(live.input_room() as u64) > bytes {
+            return Err(impossible_image("its input there"));
+        }
+        live.input = usize::try_from(head.input).expect("it is within the memory");
+        Ok(live)
     }
 
     /// Sets the cluster's feature level, which affects what the module may do.

@@ -122,7 +122,7 @@ impl PendingFetches {
         Some(fetch)
     }
 
-    fn insert(&mut self, id: FetchId, fetch: PendingFetch) {
+    pub(crate) fn insert(&mut self, id: FetchId, fetch: PendingFetch) {
         self.len += 1;
         self.bytes += fetch.cost();
         self.fingerprint = self.fingerprint.wrapping_add(fetch.fingerprint(&id));

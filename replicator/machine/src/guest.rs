@@ -211,7 +211,7 @@ impl Guest {
 
     /// Returns the minimum size of the module's input buffer.
     #[inline]
-    const fn input_room(&self) -> usize {
+    pub(crate) const fn input_room(&self) -> usize {
         self.input_capacity() + if self.wants_users { USER_FIELD_BYTES_MAX } else { 0 }
     }
 

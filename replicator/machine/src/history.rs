@@ -1,9 +1,9 @@
 //! The replicated metadata of a cluster: its genesis entry, log time, past and active modules, and wasm engine.
 
-use replicator_types::{Lineage, ModuleHash, Position, Seed, is_planted};
+use replicator_types::{FEATURE_LEVEL, Lineage, ModuleHash, Position, Seed, is_planted};
 use serde::{Deserialize, Serialize};
 
-use crate::{activation::ActivationRefusal, entry::Genesis, limits::Limit};
+use crate::{activation::ActivationRefusal, entry::Genesis, halt::Halt, limits::Limit};
 
 /// How many modules the history keeps, each with the position of its activation. Beyond it, the oldest one except the
 /// first is dropped. No node has to replay as many activations from its log.
@@ -72,6 +72,14 @@ impl HistoryMetadata {
     #[inline]
     pub(crate) fn lineage(&self) -> Lineage {
         *self.lineages.last().expect("a history has a lineage")
+    }
+
+    /// Checks that this program knows the feature level, and that the limits are in their ranges.
+    pub(crate) fn check_supported(&self) -> Result<(), Halt> {
+        if self.level > FEATURE_LEVEL {
+            return Err(Halt::FeatureLevel { needed: self.level, known: FEATURE_LEVEL });
+        }
+        self.genesis.limits.validate().map_err(|error| Halt::LimitsRefused(error.to_string()))
     }
 
     /// Returns the current value of a limit.

@@ -17,6 +17,7 @@ use replicator_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    engine::CompiledModule,
     fetches::PendingFetches,
     guest::GlobalBits,
     halt::Halt,
@@ -32,6 +33,7 @@ mod pages;
 pub(crate) mod reading;
 
 use frames::{FrameKind, FrameWriter};
+pub use reading::ImageChecker;
 
 /// The newest format version of an image and its head that this program reads. It is written from feature level 3 on.
 pub const IMAGE_VERSION: u8 = 4;
@@ -50,6 +52,7 @@ pub struct Image {
     pub(crate) fetches: PendingFetches,
     pub(crate) pushes: RetainedPushes,
     pub(crate) memory: FrozenMemory,
+    pub(crate) module: Arc<CompiledModule>,
     /// Lets the machine detect whether this image still exists.
     pub(crate) marker: Arc<()>,
 }
@@ -115,7 +118,7 @@ pub enum ImageError {
         found: u8,
     },
     /// The image contains an invalid value.
-    #[error("the image is damaged, in what ends at byte {offset}: {what}; fetch it again, or take another one")]
+    #[error("the image has an invalid value, which ends at byte {offset}: {what}")]
     Malformed {
         /// Offset up to which the image was read.
         offset: u64,
@@ -225,6 +228,12 @@ impl Image {
         self.head.metadata.history.engine()
     }
 
+    /// Returns a checker for the bytes that [`Self::write_to`] writes.
+    #[must_use]
+    pub fn checker(&self) -> ImageChecker {
+        ImageChecker { module: Arc::clone(&self.module) }
+    }
+
     /// Writes the image in pieces of up to 1 MiB, while the machine can continue. If `out` fails or panics, the image
     /// is dropped. Flushing and syncing is up to the caller.
     ///
@@ -233,7 +242,7 @@ impl Image {
     pub fn write_to(self, out: &mut dyn io::Write) -> io::Result<ImageSummary> {
         // Drop this image's marker last, in every case, because the machine may take another image as soon as it is
         // gone.
-        let Self { marker: _marker, memory, pushes, fetches, logins, sessions, head } = self;
+        let Self { marker: _marker, memory, pushes, fetches, logins, sessions, head, module: _ } = self;
         let mut frames = FrameWriter::new(out, head.version())?;
         frames.record(FrameKind::Head, |bytes| bytes.extend_from_slice(&head.encode()))?;
         // Write the sessions first, because the machine copies every part of the table that changes while the image

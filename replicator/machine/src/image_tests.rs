@@ -70,8 +70,15 @@ fn forged(head: &Head, sections: &[Section]) -> Vec<u8> {
     bytes
 }
 
+/// Restores a machine, and asserts that the checker of written images agrees about their format.
 fn read(bytes: &[u8]) -> Result<Machine, ImageError> {
-    Machine::from_image(&mut &bytes[..], modules())
+    let restored = Machine::from_image(&mut &bytes[..], modules());
+    if !matches!(restored, Err(ImageError::Refused(Halt::EngineMismatch { .. } | Halt::ModuleMissing(_)))) {
+        let module = engine::prepare(engine::hash(&modules().0), &modules().0).expect("it is valid");
+        let checked = ImageChecker { module }.check(&mut &bytes[..]);
+        assert_eq!(checked.err().map(|error| error.to_string()), restored.as_ref().err().map(ToString::to_string));
+    }
+    restored
 }
 
 /// Checks that the image is refused with the expected error.
@@ -185,28 +192,19 @@ fn pages_must_have_the_canonical_encoding() {
 }
 
 #[test]
-fn sessions_must_be_ordered_and_within_the_limits() {
+fn sessions_must_be_ordered_and_complete() {
     let of = |count| head_with(|head| head.sessions = count);
     let sessions = |records: &[Vec<u8>]| [(2, records.concat())];
     assert_refused(&of(2), &sessions(&[session(3, 1, 0)]), "1 sessions instead of 2");
     assert_refused(&of(1), &sessions(&[session(3, 1, 0), session(4, 1, 0)]), "more than 1 sessions");
-    assert_refused(&of(3), &sessions(&[session(3, 1, 0), session(4, 1, 0), session(5, 1, 0)]), "more than 2 sessions");
     assert_refused(&of(2), &sessions(&[session(4, 1, 0), session(3, 1, 0)]), "isn't in its place");
     assert_refused(&of(2), &sessions(&[session(3, 1, 0), session(3, 1, 0)]), "isn't in its place");
     assert_refused(&of(1), &sessions(&[session(3, 0, 0)]), "0 outcomes, from 0 on");
     assert_refused(&of(1), &sessions(&[session(3, u64::MAX, 1)]), "1 outcomes, from 18446744073709551615 on");
-    assert_refused(&of(1), &sessions(&[session(3, 1, 3)]), "3 outcomes");
+    assert_refused(&of(1), &sessions(&[session(3, 1, 65_537)]), "65537 outcomes");
     assert_refused(&of(1), &sessions(&[session(3, 1, 1)]), "isn't complete");
-    assert_refused(&of(1), &sessions(&[session(3, 1, 1), outcome(0, &[0; 101])]), "outcome of 101 bytes");
     assert_refused(&of(1), &sessions(&[session(3, 1, 1), outcome(12, b"")]), "outcome of the kind 12");
     assert_refused(&of(1), &sessions(&[session(3, 1, 1), outcome(1, &[255])]), "no text");
-    assert_refused(
-        &of(1),
-        &sessions(&[session(3, 1, 1), outcome(1, &[b'a'; (16 << 10) + 1])]),
-        "outcome of 16385 bytes",
-    );
-    let full = [session(3, 1, 2), outcome(0, &[0; 100]), outcome(0, &[])];
-    assert_refused(&of(1), &sessions(&full), "more than a full window");
     assert_refused(&of(1), &sessions(&[session(3, 1, 0)[..43].to_vec()]), "cut off by its section's end");
     assert_refused(
         &of(1),
@@ -217,7 +215,7 @@ fn sessions_must_be_ordered_and_within_the_limits() {
 }
 
 #[test]
-fn logins_must_be_ordered_and_within_the_limits() {
+fn logins_must_be_ordered_and_complete() {
     let of = |count| head_with(|head| (head.metadata.level, head.logins) = (3, count));
     let login = |hash, name: &[u8]| [&[hash; 32][..], &[0; 8], &(name.len() as u32).to_le_bytes(), name].concat();
     let logins = |records: &[Vec<u8>]| [(6, records.concat())];
@@ -227,41 +225,47 @@ fn logins_must_be_ordered_and_within_the_limits() {
     assert_refused(&of(1), &logins(&[ann.clone(), ended.clone()]), "more than 1 logins");
     assert_refused(&of(2), &logins(&[ended, ann.clone()]), "isn't in its place");
     assert_refused(&of(2), &logins(&[ann.clone(), ann]), "isn't in its place");
-    assert_refused(&of(1), &logins(&[login(1, &[b'a'; 513])]), "user's name of 513 bytes");
+    assert_refused(&of(1), &logins(&[login(1, &[b'a'; 513])]), "513 bytes");
     assert_refused(&of(1), &logins(&[login(1, &[255])]), "no text");
 }
 
 #[test]
-fn fetches_must_be_ordered_and_within_the_limits() {
-    let of = |count| {
-        let of =
-            |head: &mut Head| (head.metadata.level, head.metadata.kept_reply_bytes, head.fetches) = (3, 2_200, count);
-        head_with(of)
-    };
+fn fetches_must_be_ordered_and_complete() {
+    let of = |count| head_with(|head| (head.metadata.level, head.fetches) = (3, count));
     let fetch = |id, bytes: usize| [&[id; 16][..], &[0; 36], &(bytes as u32).to_le_bytes(), &vec![1; bytes]].concat();
     let fetches = |records: &[Vec<u8>]| [(7, records.concat())];
     assert!(read(&forged(&of(2), &fetches(&[fetch(1, 76), fetch(2, 76)]))).is_ok());
     assert_refused(&of(2), &fetches(&[fetch(1, 1)]), "1 fetches instead of 2");
-    assert_refused(&of(1), &fetches(&[fetch(1, 1), fetch(2, 1)]), "more fetches than 1");
-    assert_refused(&of(2), &fetches(&[fetch(1, 76), fetch(2, 77)]), "or than 2200 bytes");
+    assert_refused(&of(1), &fetches(&[fetch(1, 1), fetch(2, 1)]), "more than 1 fetches");
     assert_refused(&of(2), &fetches(&[fetch(2, 1), fetch(1, 1)]), "isn't in its place");
-    assert_refused(&of(1), &fetches(&[fetch(1, 101)]), "a fetch of 101 bytes");
 }
 
 #[test]
-fn pushes_must_be_ordered_and_within_the_limits() {
+fn pushes_must_be_ordered_and_complete() {
     let of = |count| head_with(|head| head.pushes = count);
     let pushes = |records: &[Vec<u8>]| [(3, records.concat())];
     assert_refused(&of(2), &pushes(&[push(1, 1)]), "1 pushes instead of 2");
-    assert_refused(&of(1), &pushes(&[push(1, 1), push(2, 1)]), "more pushes than 1");
+    assert_refused(&of(1), &pushes(&[push(1, 1), push(2, 1)]), "more than 1 pushes");
     assert_refused(&of(3), &pushes(&[push(1, 100), push(2, 9)]), "2 pushes instead of 3");
-    assert_refused(&of(3), &pushes(&[push(1, 90), push(2, 90), push(3, 90)]), "more pushes than 3, or than 300 bytes");
     assert_refused(&of(2), &pushes(&[push(2, 1), push(1, 1)]), "isn't in its place");
     assert_refused(&of(2), &pushes(&[push(2, 1), push(2, 1)]), "isn't in its place");
-    assert_refused(&of(1), &pushes(&[push(2, 101)]), "push of 101 bytes");
     let trimmed =
         head_with(|head| (head.pushes, head.trimmed) = (1, Some(PushCursor::end_of(replicator_types::LogIndex(2)))));
     assert_refused(&trimmed, &pushes(&[push(2, 1)]), "isn't in its place");
+}
+
+#[test]
+fn state_beyond_the_current_limits_is_accepted() {
+    let head = head_with(|head| {
+        (head.metadata.level, head.metadata.kept_reply_bytes) = (3, 1_000);
+        (head.sessions, head.fetches, head.pushes) = (3, 1, 2);
+    });
+    let overfull = [session(3, 1, 3), outcome(0, &[0; 100]), outcome(0, &[]), outcome(0, &[0; 101])].concat();
+    let sessions = [overfull, session(4, 1, 0), session(5, 1, 0)].concat();
+    let fetch = [&[1; 52][..], &101_u32.to_le_bytes(), &[1; 101]].concat();
+    let pushes = [push(1, 200), push(2, 200)].concat();
+    let machine = read(&forged(&head, &[(2, sessions), (7, fetch), (3, pushes)])).expect("limits can be lowered");
+    assert_eq!((machine.stats().sessions, machine.pending_fetches().len()), (3, 1));
 }
 
 #[test]

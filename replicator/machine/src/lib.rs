@@ -65,7 +65,7 @@ pub use entry::{Command, Entry, Genesis};
 pub use fetches::{PendingFetch, PendingFetches};
 pub use halt::Halt;
 pub use history::ModuleSpan;
-pub use image::{IMAGE_VERSION, Image, ImageError, ImageSummary, ImageUnavailable};
+pub use image::{IMAGE_VERSION, Image, ImageChecker, ImageError, ImageSummary, ImageUnavailable};
 pub use limits::Limits;
 pub use load::{LoadError, ModuleInfo};
 pub use logins::{LOGINS_MAX, LogOut, Login, LoginTable, USER_LOGINS_MAX};

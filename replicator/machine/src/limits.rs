@@ -21,6 +21,12 @@ pub const PAGE_BYTES: usize = 64 << 10;
 /// Upper bound of `request_bytes`. An entry with its metadata must fit a log record and a message between nodes.
 pub const REQUEST_BYTES_MAX: u64 = 8 << 20;
 
+/// Upper bound of `output_bytes`.
+pub(crate) const OUTPUT_BYTES_MAX: u64 = 256 << 20;
+
+/// Upper bound of `session_window`.
+pub(crate) const SESSION_WINDOW_MAX: u64 = 1 << 16;
+
 /// Minimum time to live of a session, in ticks. The session clock may advance by two ticks at once, so a shorter
 /// session could expire at the first tick after it was opened.
 pub const SESSION_TTL_TICKS_MIN: u64 = 3;
@@ -105,16 +111,17 @@ impl Limits {
     }
 
     /// Returns the range of `limit`, which may depend on the other limits.
-    fn range(&self, limit: Limit) -> RangeInclusive<u64> {
+    #[must_use]
+    pub fn range(&self, limit: Limit) -> RangeInclusive<u64> {
         let ttl_min = self.tick_us.saturating_mul(SESSION_TTL_TICKS_MIN);
         let year_us = 366 * 24 * 3_600_000_000;
         match limit {
             Limit::ApplyFuel | Limit::QueryFuel => 10_000..=1_000_000_000_000,
             Limit::MemoryPages => 1..=65_535,
             Limit::RequestBytes => 1..=REQUEST_BYTES_MAX,
-            Limit::OutputBytes => 64..=256 << 20,
+            Limit::OutputBytes => 64..=OUTPUT_BYTES_MAX,
             Limit::Sessions => 1..=1 << 20,
-            Limit::SessionWindow => 1..=1 << 16,
+            Limit::SessionWindow => 1..=SESSION_WINDOW_MAX,
             Limit::TickUs => 1_000..=3_600_000_000,
             Limit::SessionTtlMaxUs => ttl_min..=year_us,
             Limit::SessionTtlUs => ttl_min..=self.session_ttl_max_us,

@@ -155,7 +155,7 @@ impl Logins {
         self.by_user.range(from..).take_while(|(other, ..)| other == user).map(|(.., hash)| *hash).collect()
     }
 
-    fn insert(&mut self, hash: LoginHash, login: Login) {
+    pub(crate) fn insert(&mut self, hash: LoginHash, login: Login) {
         self.fingerprint = self.fingerprint.wrapping_add(login.fingerprint(&hash));
         self.by_end.insert((login.ends_us, hash));
         self.by_user.extend(login.user.clone().map(|user| (user, login.ends_us, hash)));

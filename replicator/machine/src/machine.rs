@@ -27,7 +27,7 @@ use crate::{
     history::{HistoryMetadata, ModuleSpan, first_level},
     image::{
         Head, Image, ImageError, ImageUnavailable,
-        reading::{self, RestoredParts},
+        reading::{self, Tables},
     },
     limits::Fullness,
     load::ModuleInfo,
@@ -352,21 +352,22 @@ impl Machine {
         };
         let (sessions, pushes) = (state.sessions.clone(), state.pushes.clone());
         let (logins, fetches) = (state.logins.table.clone(), state.fetches.clone());
-        Ok(Image { head, sessions, logins, fetches, pushes, memory, marker })
+        let module = state.application.compiled_module();
+        Ok(Image { head, sessions, logins, fetches, pushes, memory, module, marker })
     }
 
     /// Restores a machine from an image, which is read to its end. The result equals the original in everything that
     /// affects results.
     ///
-    /// Memory is only allocated for data that was really read, and within the limits in the image's genesis entry. No
-    /// code of the module runs. 1 GiB takes about a second.
+    /// Memory is only allocated for data that was really read. No code of the module runs. 1 GiB
+    /// takes about a second.
     ///
     /// # Errors
     /// If the image is damaged, truncated or has another format, or if this node can't continue from it.
     /// [`ImageError::Refused`] with [`Halt::ModuleMissing`] names a module to fetch first.
     pub fn from_image(image: &mut dyn Read, modules: Arc<dyn ModuleSource>) -> Result<Self, ImageError> {
         let restored = reading::read(image, |head| load_active_module(&head.metadata, modules.as_ref()))?;
-        let RestoredParts { head, sessions, logins, fetches, pushes, mut application } = restored;
+        let (head, Tables { sessions, logins, fetches, pushes }, mut application) = restored;
         let sessions = if is_planted("lost-sessions") { Sessions::default() } else { sessions };
         let Head { position, digest, metadata, .. } = head;
         application.set_level(metadata.level);

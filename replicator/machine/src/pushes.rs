@@ -112,7 +112,7 @@ impl RetainedPushes {
         self.iter().map(|kept| kept.push.payload.len() as u64).max().unwrap_or(0)
     }
 
-    fn add(&mut self, push: RetainedPush) {
+    pub(crate) fn add(&mut self, push: RetainedPush) {
         let cost = cost(&push.push.payload);
         self.len += 1;
         self.bytes += cost;

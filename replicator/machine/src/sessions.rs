@@ -33,8 +33,6 @@ use crate::{
 
 mod encoding;
 
-pub(crate) use encoding::MESSAGE_BYTES_MAX;
-
 /// The outcome of an executed request, and the hash of the request.
 #[derive(Debug, Clone)]
 struct StoredOutcome {
@@ -209,7 +207,7 @@ impl Sessions {
         self.insert(id, session);
     }
 
-    fn insert(&mut self, id: SessionId, session: Session) {
+    pub(crate) fn insert(&mut self, id: SessionId, session: Session) {
         self.result_bytes += session.result_bytes;
         let before = self.part_mut(&id).insert(id, session);
         assert!(before.is_none(), "session {id} was opened twice");

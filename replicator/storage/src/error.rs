@@ -80,6 +80,14 @@ pub enum StorageError {
         /// The version in the file, and the supported one.
         source: CodecError,
     },
+    /// The file is as it was written, and this program can't interpret it. All replicas may have the same file, so it
+    /// must never be deleted or overwritten.
+    #[error(
+        "{}: this program can't read it, although its checksums are right: {what}. The program is at fault, and not the disk. Nothing was \
+         changed; keep the folder, report this, and start the node with a newer program",
+        path.display()
+    )]
+    Misread { path: PathBuf, what: String },
     /// The given positions don't continue the log, which is unchanged.
     #[error("the log ends at {}: {what}", end(*last))]
     NotContiguous {
@@ -190,8 +198,8 @@ impl fmt::Display for FirstFailure {
 }
 
 impl StorageError {
-    /// Whether a file's content is damaged, or unknown after a failed fsync, or has a format version that this program
-    /// doesn't read. Other I/O errors may be temporary, so they are no damage.
+    /// Whether a file's content is damaged, or unknown after a failed fsync, or has a format that this program doesn't
+    /// read. Other I/O errors may be temporary, so they are no damage.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
         matches!(
@@ -200,6 +208,7 @@ impl StorageError {
                 | Self::DamagedSnapshot { .. }
                 | Self::DamagedSave { .. }
                 | Self::Version { .. }
+                | Self::Misread { .. }
                 | Self::NotDurable { .. }
                 | Self::Failed(FirstFailure { is_damage: true, .. })
         )
@@ -254,6 +263,10 @@ impl StorageError {
     pub(crate) fn version(path: impl Into<PathBuf>) -> impl FnOnce(CodecError) -> Self {
         let path = path.into();
         move |source| Self::Version { path, source }
+    }
+
+    pub(crate) fn misread(path: impl Into<PathBuf>, what: impl Into<String>) -> Self {
+        Self::Misread { path: path.into(), what: what.into() }
     }
 
     pub(crate) fn damaged(path: impl Into<PathBuf>, offset: impl Into<Option<u64>>, what: impl Into<String>) -> Self {

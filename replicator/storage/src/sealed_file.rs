@@ -41,6 +41,28 @@ pub(crate) fn decode<T: Format>(
     }
     codec::decode(body).map_err(|source| match source {
         CodecError::Version { .. } => StorageError::version(path)(source),
-        other => damaged(other.to_string()),
+        other => StorageError::misread(path, other.to_string()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+
+    #[derive(Debug, Serialize, Deserialize)]
+    struct Value<T>(T);
+
+    impl<T: Serialize + serde::de::DeserializeOwned> Format for Value<T> {
+        const WHAT: &'static str = "value";
+    }
+
+    #[test]
+    fn undecodable_value_with_a_right_checksum_is_no_damage() {
+        let (magic, path) = (b"RPLTEST\n", Path::new("file"));
+        let damaged = |what| StorageError::damaged(path, None, what);
+        let decoded = decode::<Value<bool>>(magic, path, &encode(magic, &Value(7_u8)), damaged);
+        assert!(matches!(decoded, Err(StorageError::Misread { .. })), "{decoded:?}");
+    }
 }

@@ -6,42 +6,27 @@ use bytes::Bytes;
 use replicator_types::{FetchId, LogIndex};
 
 use super::{PendingFetch, PendingFetches};
-use crate::{
-    image::{
-        ImageError,
-        frames::{FrameKind, FrameWriter, Records},
-    },
-    limits::Limits,
+use crate::image::{
+    ImageError,
+    frames::{FrameKind, FrameWriter, Records},
 };
 
 impl PendingFetches {
-    /// Reads `count` fetches, which may take up to `bytes_max` bytes.
+    /// Reads `count` fetches, and passes each to `keep`.
     pub(crate) fn read(
         records: &mut Records<'_, '_>,
         count: u64,
-        bytes_max: u64,
-        limits: &Limits,
-    ) -> Result<Self, ImageError> {
-        let (mut fetches, mut last) = (Self::default(), None);
-        while records.has_next()? {
+        keep: impl FnMut(FetchId, PendingFetch),
+    ) -> Result<(), ImageError> {
+        let read = |records: &mut Records<'_, '_>| {
             let id = FetchId(records.array()?);
-            if last.is_some_and(|last| last >= id) {
-                return Err(records.malformed(format!("fetch {id} isn't in its place")));
-            }
-            last = Some(id);
             let (index, ordinal) = (LogIndex(records.u64()?), records.u32()?);
             let began_us = records.array().map(i64::from_le_bytes)?;
             let token = records.array()?;
-            let request = Bytes::copy_from_slice(records.bytes("a fetch", limits.output_bytes as usize)?);
-            fetches.insert(id, PendingFetch { index, ordinal, began_us, request, token });
-            if fetches.bytes > bytes_max || fetches.len as u64 > count {
-                return Err(records.malformed(format!("more fetches than {count}, or than {bytes_max} bytes of them")));
-            }
-        }
-        if fetches.len as u64 != count {
-            return Err(records.malformed(format!("{} fetches instead of {count}", fetches.len)));
-        }
-        Ok(fetches)
+            let request = Bytes::copy_from_slice(records.bytes()?);
+            Ok((id, PendingFetch { index, ordinal, began_us, request, token }))
+        };
+        records.read_ordered("fetches", count, None, read, keep)
     }
 
     pub(crate) fn write(&self, frames: &mut FrameWriter<'_>) -> io::Result<()> {

@@ -5,11 +5,14 @@ use std::io::{self, Read, Write};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{IMAGE_VERSION, IMAGE_VERSION_MIN, ImageError};
+use crate::limits::OUTPUT_BYTES_MAX;
 
 const MAGIC: [u8; 7] = *b"RPLIMAG";
 const HEADER_BYTES: usize = 5;
 /// No more records are added to a frame that has reached this size.
-pub(crate) const FRAME_BYTES: usize = 256 << 10;
+const FRAME_BYTES: usize = 256 << 10;
+/// The largest frame of records: it was almost full before the longest possible record was added.
+const RECORDS_BYTES_MAX: usize = FRAME_BYTES + OUTPUT_BYTES_MAX as usize + 128;
 /// Payload buffers grow in steps of this size, so that a wrong length can't allocate more.
 const GROWTH_BYTES: usize = 1 << 20;
 
@@ -213,8 +216,6 @@ impl<'a> FrameReader<'a> {
 pub(crate) struct Records<'r, 'a> {
     frames: &'r mut FrameReader<'a>,
     kind: FrameKind,
-    /// Maximum size of a payload.
-    max: usize,
     payload: Vec<u8>,
     /// How many bytes of the payload were read.
     taken: usize,
@@ -223,8 +224,33 @@ pub(crate) struct Records<'r, 'a> {
 impl<'r, 'a> Records<'r, 'a> {
     /// Creates a reader for the records of `kind`. The header of the frame that follows the previous kind must have
     /// been read already.
-    pub(super) const fn new(frames: &'r mut FrameReader<'a>, kind: FrameKind, max: usize) -> Self {
-        Self { frames, kind, max, payload: Vec::new(), taken: 0 }
+    pub(super) const fn new(frames: &'r mut FrameReader<'a>, kind: FrameKind) -> Self {
+        Self { frames, kind, payload: Vec::new(), taken: 0 }
+    }
+
+    /// Reads all records by `read`, and passes each to `keep`. There must be `count`, and their keys must ascend,
+    /// beginning after `last`. `what` names them in errors.
+    pub(crate) fn read_ordered<K: Copy + Ord, V>(
+        &mut self,
+        what: &str,
+        count: u64,
+        mut last: Option<K>,
+        read: impl Fn(&mut Self) -> Result<(K, V), ImageError>,
+        mut keep: impl FnMut(K, V),
+    ) -> Result<(), ImageError> {
+        let mut found = 0;
+        while self.has_next()? {
+            if found == count {
+                return Err(self.malformed(format!("more than {count} {what}")));
+            }
+            let (key, value) = read(self)?;
+            if last.replace(key) >= Some(key) {
+                return Err(self.malformed(format!("one of the {what} isn't in its place")));
+            }
+            keep(key, value);
+            found += 1;
+        }
+        if found == count { Ok(()) } else { Err(self.malformed(format!("{found} {what} instead of {count}"))) }
     }
 
     /// Whether there is another record. If there is none, the header of the next kind's first frame was read already.
@@ -240,7 +266,7 @@ impl<'r, 'a> Records<'r, 'a> {
         if self.frames.frame.0 != self.kind {
             return Ok(false);
         }
-        self.frames.payload(self.max, &mut self.payload)?;
+        self.frames.payload(RECORDS_BYTES_MAX, &mut self.payload)?;
         if self.payload.is_empty() { Err(self.malformed("a section without records")) } else { Ok(true) }
     }
 
@@ -248,14 +274,11 @@ impl<'r, 'a> Records<'r, 'a> {
         self.frames.malformed(what)
     }
 
-    /// Reads a length of at most `max`, and as many bytes. `what` names the field in errors.
-    pub(crate) fn bytes(&mut self, what: &str, max: usize) -> Result<&[u8], ImageError> {
+    /// Reads a length, and as many bytes.
+    pub(crate) fn bytes(&mut self) -> Result<&[u8], ImageError> {
         let len = self.u32()? as usize;
         if len > self.payload.len() - self.taken {
             return Err(self.malformed("a record is longer than its section"));
-        }
-        if len > max {
-            return Err(self.malformed(format!("{what} of {len} bytes, where there may be {max}")));
         }
         self.taken += len;
         Ok(&self.payload[self.taken - len..self.taken])

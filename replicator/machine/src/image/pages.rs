@@ -41,9 +41,14 @@ pub(super) fn write(mut memory: FrozenMemory, frames: &mut FrameWriter<'_>) -> i
     Ok(count)
 }
 
-/// Reads runs into `memory`, which must be all zeros. Begins with the frame whose header was read last, and stops at
-/// the header of the end frame.
-pub(super) fn read(frames: &mut FrameReader<'_>, memory: &mut [u8]) -> Result<(), ImageError> {
+/// Reads the runs of a memory of `memory_bytes` bytes into `memory`, which must be all zeros. Without it, only checks
+/// them. Begins with the frame whose header was read last, and stops at the header of the end frame.
+pub(super) fn read(
+    frames: &mut FrameReader<'_>,
+    memory_bytes: u64,
+    mut memory: Option<&mut [u8]>,
+) -> Result<(), ImageError> {
+    let mut scratch = Vec::new();
     let mut least = 0;
     while let (FrameKind::Pages, len) = frames.frame {
         let pages = len.saturating_sub(NUMBER_BYTES) / PAGE_BYTES;
@@ -57,9 +62,17 @@ pub(super) fn read(frames: &mut FrameReader<'_>, memory: &mut [u8]) -> Result<()
         if (first > 0 && first == least && !first.is_multiple_of(RUN_PAGES)) || first % RUN_PAGES + pages > RUN_PAGES {
             return Err(frames.malformed(format!("a run of pages that isn't cut where it should be, at page {first}")));
         }
-        let run = memory.get_mut(first * PAGE_BYTES..(first + pages) * PAGE_BYTES);
-        let run = run.ok_or_else(|| frames.malformed(format!("page {first} and so on, beyond the memory")))?;
-        room::reserve(run.len()).map_err(Halt::from)?;
+        let place = first * PAGE_BYTES..(first + pages) * PAGE_BYTES;
+        if place.end as u64 > memory_bytes {
+            return Err(frames.malformed(format!("page {first} and so on, beyond the memory")));
+        }
+        let run = if let Some(memory) = &mut memory {
+            room::reserve(place.len()).map_err(Halt::from)?;
+            &mut memory[place]
+        } else {
+            scratch.resize(place.len(), 0);
+            &mut scratch[..]
+        };
         frames.exact(run)?;
         if let Some(zero) = run.chunks_exact(PAGE_BYTES).position(is_zero) {
             return Err(frames.malformed(format!("page {} is there, and zero", first + zero)));

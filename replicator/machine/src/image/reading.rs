@@ -1,42 +1,70 @@
-//! Restores the parts of a machine from an image.
+//! Restores the parts of a machine from an image, or only checks that this is possible.
+//!
+//! The reader checks the format, and never compares sessions, fetches or pushes with the cluster's limits. These decide
+//! what the machine adds to its state, and may have been lowered since. Refusing the result would stop all replicas.
 
 use std::{io::Read, sync::Arc};
 
 use super::{
     Head, ImageError,
-    frames::{FRAME_BYTES, FrameKind, FrameReader, Records},
+    frames::{FrameKind, FrameReader, Records},
     pages,
 };
 use crate::{
-    application::Application,
-    engine::CompiledModule,
-    fetches::PendingFetches,
-    halt::Halt,
-    limits::REQUEST_BYTES_MAX,
-    logins::Logins,
-    pushes::RetainedPushes,
-    sessions::{MESSAGE_BYTES_MAX, Sessions},
+    application::Application, engine::CompiledModule, fetches::PendingFetches, halt::Halt, limits::REQUEST_BYTES_MAX,
+    logins::Logins, pushes::RetainedPushes, sessions::Sessions,
 };
 
 /// Maximum payload size of the first frame: the application's configuration, and the other fields.
 const HEAD_BYTES_MAX: usize = REQUEST_BYTES_MAX as usize + (128 << 10);
 
-/// The parts of a machine that was restored from an image.
-pub(crate) struct RestoredParts {
-    pub(crate) head: Head,
+/// The parts of a machine that an image has records for.
+pub(crate) struct Tables {
     pub(crate) sessions: Sessions,
     pub(crate) logins: Logins,
     pub(crate) fetches: PendingFetches,
     pub(crate) pushes: RetainedPushes,
-    pub(crate) application: Application,
 }
 
-/// Reads a complete image. `prepare` checks the genesis and the history, and provides the module.
+/// Reads a complete image. `prepare` checks the engine, and provides the module.
 pub(crate) fn read(
     input: &mut dyn Read,
     prepare: impl FnOnce(&Head) -> Result<Arc<CompiledModule>, Halt>,
-) -> Result<RestoredParts, ImageError> {
+) -> Result<(Head, Tables, Application), ImageError> {
     let mut frames = FrameReader::new(input)?;
+    let head = read_head(&mut frames)?;
+    let prepared = prepare(&head)?;
+    let tables = read_tables(&mut frames, &head, true)?;
+    let fill = |memory: &mut [u8]| pages::read(&mut frames, head.memory_bytes, Some(memory));
+    let application = Application::restore(prepared, &head, fill)?;
+    frames.finish()?;
+    Ok((head, tables, application))
+}
+
+/// Checks that this program can restore a written image. It comes from [`Image::checker`](super::Image::checker).
+#[derive(Debug)]
+pub struct ImageChecker {
+    pub(super) module: Arc<CompiledModule>,
+}
+
+impl ImageChecker {
+    /// Reads the image to its end like [`Machine::from_image`](crate::Machine::from_image), but drops each record at
+    /// once, and so needs little memory. Accepts an image for another engine.
+    ///
+    /// # Errors
+    /// If no machine could be restored from the image.
+    pub fn check(self, image: &mut dyn Read) -> Result<(), ImageError> {
+        let mut frames = FrameReader::new(image)?;
+        let head = read_head(&mut frames)?;
+        head.metadata.check_supported()?;
+        read_tables(&mut frames, &head, false)?;
+        Application::instance_for(self.module, &head)?;
+        pages::read(&mut frames, head.memory_bytes, None)?;
+        frames.finish()
+    }
+}
+
+fn read_head(frames: &mut FrameReader<'_>) -> Result<Head, ImageError> {
     frames.header(FrameKind::Head)?;
     if frames.frame.0 != FrameKind::Head {
         return Err(frames.malformed("it has no head"));
@@ -48,20 +76,27 @@ pub(crate) fn read(
         return Err(frames.malformed("a history without a lineage"));
     }
     head.metadata.history.check(&head.metadata.genesis, head.position).map_err(|what| frames.malformed(what))?;
-    let prepared = prepare(&head)?;
-    let limits = &head.metadata.genesis.limits;
+    Ok(head)
+}
 
+/// Reads all records. The returned tables are empty unless `keeps_records` is true.
+fn read_tables(frames: &mut FrameReader<'_>, head: &Head, keeps_records: bool) -> Result<Tables, ImageError> {
+    let limits = &head.metadata.genesis.limits;
+    let (mut sessions, mut logins, mut fetches) = (Sessions::default(), Logins::default(), PendingFetches::default());
+    let mut pushes = RetainedPushes::new(limits.retained_push_bytes);
+    pushes.trimmed = head.trimmed;
     frames.header(FrameKind::Sessions)?;
-    // The largest possible frame was almost full before the longest possible record was added.
-    let max = FRAME_BYTES + (limits.output_bytes as usize).max(MESSAGE_BYTES_MAX) + 128;
-    let sessions = Sessions::read(&mut Records::new(&mut frames, FrameKind::Sessions, max), head.sessions, limits)?;
-    let logins = Logins::read(&mut Records::new(&mut frames, FrameKind::Logins, max), head.logins)?;
-    let fetches = &mut Records::new(&mut frames, FrameKind::Fetches, max);
-    let fetches = PendingFetches::read(fetches, head.fetches, head.metadata.kept_reply_bytes_max(), limits)?;
-    let mut records = Records::new(&mut frames, FrameKind::Pushes, max);
-    let pushes = RetainedPushes::read(&mut records, head.pushes, head.trimmed, limits)?;
-    drop(records); // free the buffer before the memory is filled
-    let application = Application::restore(prepared, &head, |memory| pages::read(&mut frames, memory))?;
-    frames.finish()?;
-    Ok(RestoredParts { head, sessions, logins, fetches, pushes, application })
+    Sessions::read(&mut Records::new(frames, FrameKind::Sessions), head.sessions, limits, |id, session| {
+        keeps_records.then(|| sessions.insert(id, session));
+    })?;
+    Logins::read(&mut Records::new(frames, FrameKind::Logins), head.logins, |hash, login| {
+        keeps_records.then(|| logins.insert(hash, login));
+    })?;
+    PendingFetches::read(&mut Records::new(frames, FrameKind::Fetches), head.fetches, |id, fetch| {
+        keeps_records.then(|| fetches.insert(id, fetch));
+    })?;
+    RetainedPushes::read(&mut Records::new(frames, FrameKind::Pushes), head.pushes, head.trimmed, |push| {
+        keeps_records.then(|| pushes.add(push));
+    })?;
+    Ok(Tables { sessions, logins, fetches, pushes })
 }

@@ -2,33 +2,23 @@
 
 use std::{io, sync::Arc};
 
-use replicator_types::{LoginHash, USER_BYTES_MAX, User};
+use replicator_types::{LoginHash, User};
 
-use super::{LOGINS_MAX, Login, LoginTable, Logins};
+use super::{Login, LoginTable, Logins};
 use crate::image::{
     ImageError,
     frames::{FrameKind, FrameWriter, Records},
 };
 
 impl Logins {
-    /// Reads `count` logins.
-    pub(crate) fn read(records: &mut Records<'_, '_>, count: u64) -> Result<Self, ImageError> {
-        let (mut logins, mut last, max) = (Self::default(), None, count.min(LOGINS_MAX as u64));
-        while records.has_next()? {
-            let hash = LoginHash(records.array()?);
-            if last.is_some_and(|last| last >= hash) {
-                return Err(records.malformed(format!("login {hash} isn't in its place")));
-            }
-            last = Some(hash);
-            if logins.len() as u64 >= max {
-                return Err(records.malformed(format!("more than {max} logins")));
-            }
-            logins.insert(hash, Login::read(records)?);
-        }
-        if logins.len() as u64 != count {
-            return Err(records.malformed(format!("{} logins instead of {count}", logins.len())));
-        }
-        Ok(logins)
+    /// Reads `count` logins, and passes each to `keep`.
+    pub(crate) fn read(
+        records: &mut Records<'_, '_>,
+        count: u64,
+        keep: impl FnMut(LoginHash, Login),
+    ) -> Result<(), ImageError> {
+        let read = |records: &mut Records<'_, '_>| Ok((LoginHash(records.array()?), Login::read(records)?));
+        records.read_ordered("logins", count, None, read, keep)
     }
 }
 
@@ -42,7 +32,7 @@ impl Login {
     /// Reads the rest of a login, after its hash.
     fn read(records: &mut Records<'_, '_>) -> Result<Self, ImageError> {
         let ends_us = records.array().map(i64::from_le_bytes)?;
-        let name = records.bytes("a user's name", USER_BYTES_MAX)?.to_vec();
+        let name = records.bytes()?.to_vec();
         let name = String::from_utf8(name).map_err(|_| records.malformed("a user's name that is no text"))?;
         let user = User::try_from(name).map_err(|error| records.malformed(error.to_string()))?;
         Ok(Self { user: (!user.as_str().is_empty()).then(|| Arc::new(user)), ends_us })

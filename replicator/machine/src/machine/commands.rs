@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use replicator_types::{FEATURE_LEVEL, Lineage, ModuleHash, Position, Seed, Sequence, SessionId, User};
+use replicator_types::{Lineage, ModuleHash, Position, Seed, Sequence, SessionId, User};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::{ModuleSource, State};
@@ -343,15 +343,12 @@ pub(super) fn load_active_module(
     metadata: &HistoryMetadata,
     modules: &dyn ModuleSource,
 ) -> Result<Arc<CompiledModule>, Halt> {
-    let HistoryMetadata { genesis, history, .. } = metadata;
+    let history = &metadata.history;
     let ours = engine::engine_fingerprint();
     if history.engine() != ours {
         return Err(Halt::EngineMismatch { logged: history.engine().to_owned(), ours });
     }
-    if metadata.level > FEATURE_LEVEL {
-        return Err(Halt::FeatureLevel { needed: metadata.level, known: FEATURE_LEVEL });
-    }
-    genesis.limits.validate().map_err(|error| Halt::LimitsRefused(error.to_string()))?;
+    metadata.check_supported()?;
     load(history.active(), modules)
 }
 

@@ -5,45 +5,29 @@ use std::io;
 use bytes::Bytes;
 use replicator_types::LogIndex;
 
-use super::{PushCursor, RetainedPush, RetainedPushes, cost};
+use super::{PushCursor, RetainedPush, RetainedPushes};
 use crate::{
     image::{
         ImageError,
         frames::{FrameKind, FrameWriter, Records},
     },
-    limits::Limits,
     outcome::Push,
 };
 
 impl RetainedPushes {
-    /// Reads `count` pushes from an image. They must all come after `trimmed`, the last push that was dropped.
+    /// Reads `count` pushes, and passes each to `keep`. They must all come after `trimmed`, the last push that was
+    /// dropped.
     pub(crate) fn read(
         records: &mut Records<'_, '_>,
         count: u64,
         trimmed: Option<PushCursor>,
-        limits: &Limits,
-    ) -> Result<Self, ImageError> {
-        let mut pushes = Self { trimmed, ..Self::new(limits.retained_push_bytes) };
-        let mut last = trimmed;
-        while records.has_next()? {
+        mut keep: impl FnMut(RetainedPush),
+    ) -> Result<(), ImageError> {
+        let read = |records: &mut Records<'_, '_>| {
             let cursor = PushCursor { index: LogIndex(records.u64()?), ordinal: records.u32()? };
-            let to = records.array()?;
-            let payload = Bytes::copy_from_slice(records.bytes("a push", limits.output_bytes as usize)?);
-            if last.is_some_and(|last| last >= cursor) {
-                let PushCursor { index, ordinal } = cursor;
-                return Err(records.malformed(format!("push {ordinal} of entry {index} isn't in its place")));
-            }
-            last = Some(cursor);
-            let max = pushes.bytes_max;
-            if pushes.bytes + cost(&payload) > max || pushes.len as u64 >= count {
-                return Err(records.malformed(format!("more pushes than {count}, or than {max} bytes of them")));
-            }
-            pushes.add(RetainedPush { cursor, push: Push { to, payload } });
-        }
-        if pushes.len as u64 != count {
-            return Err(records.malformed(format!("{} pushes instead of {count}", pushes.len)));
-        }
-        Ok(pushes)
+            Ok((cursor, Push { to: records.array()?, payload: Bytes::copy_from_slice(records.bytes()?) }))
+        };
+        records.read_ordered("pushes", count, trimmed, read, |cursor, push| keep(RetainedPush { cursor, push }))
     }
 
     /// Writes all pushes, and frees each chunk as soon as it is written.

@@ -5,7 +5,7 @@
 use std::{collections::VecDeque, io};
 
 use bytes::Bytes;
-use replicator_types::{Digest, Position, SessionId, codec};
+use replicator_types::{Digest, Position, SessionId, codec, is_planted};
 
 use super::{SHARED, Session, Sessions, StoredOutcome};
 use crate::{
@@ -13,36 +13,26 @@ use crate::{
         ImageError,
         frames::{FrameKind, FrameWriter, Records},
     },
-    limits::Limits,
+    limits::{Limits, SESSION_WINDOW_MAX},
     outcome::{RequestResult, Trap, TrapKind},
 };
-
-/// Maximum size of a trap's message: a panic message of 4 KiB, in which each invalid byte was replaced by a character
-/// of three bytes.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 /// Tag of an outcome that is a reply. The tag of a trap is 1 plus the number of its kind.
 const REPLY: u8 = 0;
 
 impl Sessions {
-    /// Reads a table of `count` sessions.
-    pub(crate) fn read(records: &mut Records<'_, '_>, count: u64, limits: &Limits) -> Result<Self, ImageError> {
-        let (mut sessions, mut last, max) = (Self::default(), None, count.min(limits.sessions.into()));
-        while records.has_next()? {
+    /// Reads `count` sessions, and passes each to `keep`.
+    pub(crate) fn read(
+        records: &mut Records<'_, '_>,
+        count: u64,
+        limits: &Limits,
+        keep: impl FnMut(SessionId, Session),
+    ) -> Result<(), ImageError> {
+        let read = |records: &mut Records<'_, '_>| {
             let id = SessionId(records.array()?);
-            if last.is_some_and(|last| last >= id) {
-                return Err(records.malformed(format!("session {id} isn't in its place")));
-            }
-            last = Some(id);
-            if sessions.len() as u64 >= max {
-                return Err(records.malformed(format!("more than {max} sessions")));
-            }
-            sessions.insert(id, Session::read(id, records, limits)?);
-        }
-        if sessions.len() as u64 != count {
-            return Err(records.malformed(format!("{} sessions instead of {count}", sessions.len())));
-        }
-        Ok(sessions)
+            Ok((id, Session::read(id, records, limits)?))
+        };
+        records.read_ordered("sessions", count, None, read, keep)
     }
 
     pub(crate) fn write(self, frames: &mut FrameWriter<'_>) -> io::Result<()> {
@@ -64,7 +54,7 @@ impl Session {
             shared @ SHARED.. => (shared - SHARED, true),
             count => (count, false),
         };
-        if count > limits.session_window || floor == 0 || floor.checked_add(count.into()).is_none() {
+        if u64::from(count) > SESSION_WINDOW_MAX || floor == 0 || floor.checked_add(count.into()).is_none() {
             return Err(records.malformed(format!("session {id} has {count} outcomes, from {floor} on")));
         }
         let mut session = Self { ttl_us, deadline_us, floor, outcomes: VecDeque::new(), result_bytes: 0, is_shared };
@@ -72,10 +62,10 @@ impl Session {
             if !records.has_next()? {
                 return Err(records.malformed(format!("session {id} isn't complete")));
             }
-            if session.result_bytes >= limits.output_bytes.into() {
+            if is_planted("strict-image-reader") && session.result_bytes >= limits.output_bytes.into() {
                 return Err(records.malformed(format!("session {id} has more than a full window")));
             }
-            let StoredOutcome { request_hash, result, position, digest } = StoredOutcome::read(records, limits)?;
+            let StoredOutcome { request_hash, result, position, digest } = StoredOutcome::read(records)?;
             session.store(request_hash, result, position, digest);
         }
         Ok(session)
@@ -107,13 +97,12 @@ impl StoredOutcome {
         bytes.extend_from_slice(text);
     }
 
-    fn read(records: &mut Records<'_, '_>, limits: &Limits) -> Result<Self, ImageError> {
+    fn read(records: &mut Records<'_, '_>) -> Result<Self, ImageError> {
         let request_hash = records.array().map(u128::from_le_bytes)?;
         let position = Position::new(records.u64()?, records.u64()?);
         let digest = Digest(records.u64()?);
         let [tag] = records.array()?;
-        let max = if tag == REPLY { limits.output_bytes as usize } else { MESSAGE_BYTES_MAX };
-        let text = records.bytes("an outcome", max)?;
+        let text = records.bytes()?;
         let result = if tag == REPLY {
             RequestResult::Reply(Bytes::copy_from_slice(text))
         } else {

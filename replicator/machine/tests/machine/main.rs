@@ -1,6 +1,7 @@
 //! Tests the state machine through its public interface: hostile guests, rollbacks, sessions, time, queries, pushes,
 //! and upgrades of modules and of the engine.
 
+mod boundaries;
 mod checkpoints;
 mod corpus;
 mod counter_c;

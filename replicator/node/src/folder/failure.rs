@@ -27,7 +27,7 @@ impl StartError {
     pub const fn is_damage(&self) -> bool {
         match self {
             // A newer program can read the files.
-            Self::Storage(StorageError::Version { .. }) => false,
+            Self::Storage(StorageError::Version { .. } | StorageError::Misread { .. }) => false,
             Self::Storage(error) => error.is_damage(),
             Self::Damage(_) => true,
             Self::Io(_) | Self::Refused(_) | Self::Stopped(_) => false,

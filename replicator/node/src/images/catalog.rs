@@ -5,18 +5,38 @@
 //! contains only applied entries. If openraft were told of a fetched image that isn't loaded yet, it would never
 //! install an image of that position, and would purge beyond the end of its log.
 
-use std::sync::PoisonError;
+use std::{mem, sync::PoisonError};
 
 use replicator_replication::{Image, Images as _};
-use replicator_storage::{ImageListing, ImageManifest, StorageError};
+use replicator_storage::{ImageListing, ImageManifest, Repair, StorageError};
 use replicator_types::{LogIndex, Position};
 
 use super::{KEPT, NodeImages};
+use crate::folder::IMAGES;
 
 impl NodeImages {
-    /// Lists the images with a readable manifest, oldest first.
+    /// Lists the images with a readable manifest, oldest first, except those that are known to be damaged.
     pub(super) fn list_readable_images(&self) -> Result<Vec<ImageManifest>, StorageError> {
-        Ok(self.store.list()?.into_iter().filter_map(|entry| entry.manifest.ok()).collect())
+        let mut listed = self.store.list()?;
+        let damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
+        listed.retain(|entry| damaged.iter().all(|(position, _)| *position != entry.position));
+        Ok(listed.into_iter().filter_map(|entry| entry.manifest.ok()).collect())
+    }
+
+    /// Removes the images that were found damaged, and data files without a manifest. Call it when the machine has
+    /// loaded the image of `loaded`, or needs none. A damaged image of that position was replaced by a peer's.
+    pub(super) fn remove_damaged(&self, loaded: Option<Position>) -> Result<(), StorageError> {
+        let damaged = mem::take(&mut *self.damaged.lock().unwrap_or_else(PoisonError::into_inner));
+        for (position, why) in damaged {
+            if Some(position) != loaded {
+                self.store.remove(position)?;
+            }
+            let what = format!(
+                "the image of {position} was damaged ({why}) and is removed; an older one, or one of a peer's, does"
+            );
+            self.folder.note_repairs(&[Repair::new(&self.folder.dir.path().join(IMAGES), None, what)]);
+        }
+        self.store.remove_unlisted()
     }
 
     /// Returns the newest image that contains nothing after index `good`.

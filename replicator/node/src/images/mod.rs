@@ -5,6 +5,9 @@
 //! ([`fetching`]), sent to peers ([`serving`]), and saved to a file for operators ([`saving`]). Two images are kept,
 //! with the log from the older one on. So a follower that was away for a while needs only the log, and a damaged image
 //! only makes the next replay longer.
+//!
+//! *Invariant:* an image is deleted, and the log before it purged, only when this program has read a replacement (safety
+//! rule 22).
 
 mod catalog;
 mod fetching;
@@ -31,7 +34,7 @@ use replicator_seams::{Environment, catch_panic};
 use replicator_storage::{
     DiskLog, ImageManifest, ImageReceiver, ImageStore, ImageStoreOptions, Log, Repair, StorageError,
 };
-use replicator_types::{LogIndex, Position};
+use replicator_types::{LogIndex, Position, is_planted};
 use tokio::{
     runtime::Handle,
     sync::{oneshot, watch},
@@ -74,6 +77,12 @@ enum ImageUnusable {
     /// The image file is damaged.
     #[error("{0}")]
     Damaged(String),
+    /// The checksums of the file are right, and this program refuses its content. All replicas probably have such an
+    /// image.
+    #[error(
+        "this program can't read it, although its checksums are right: {0}. The program is at fault, and not the disk"
+    )]
+    Misread(String),
     /// The disk can't read the file, at least now.
     #[error(transparent)]
     Unread(StorageError),
@@ -89,6 +98,7 @@ impl From<StorageError> for ImageUnusable {
     fn from(error: StorageError) -> Self {
         match error {
             StorageError::DamagedSnapshot { .. } | StorageError::NoSnapshot { .. } => Self::Damaged(error.to_string()),
+            StorageError::Misread { what, .. } => Self::Misread(what),
             error if error.is_unread() => Self::Unread(error),
             _ => Self::Refused(error.to_string()),
         }
@@ -103,10 +113,12 @@ impl From<ImageError> for ImageUnusable {
                 Ok(error) => error.into(),
                 Err(source) => Self::Refused(format!("at byte {offset}: {source}")),
             },
+            ImageError::Malformed { .. } if is_planted("strict-image-reader") => Self::Damaged(error.to_string()),
+            // The store has verified each byte that it gave to the machine.
             ImageError::Truncated { .. }
             | ImageError::NotAnImage
             | ImageError::Malformed { .. }
-            | ImageError::Damaged { .. } => Self::Damaged(error.to_string()),
+            | ImageError::Damaged { .. } => Self::Misread(error.to_string()),
             ImageError::Refused(halt @ Halt::HostMemory(_)) => Self::TooLarge(halt.to_string()),
             ImageError::Version { .. } | ImageError::Refused(_) => Self::Refused(error.to_string()),
         }
@@ -136,6 +148,9 @@ pub struct NodeImages {
     runtime: Handle,
     /// The newest image that the machine has taken or loaded.
     newest: RwLock<Option<Image>>,
+    /// The images that were found damaged at the start, with the reasons. They aren't offered to peers, and are kept
+    /// until the machine has its state from elsewhere.
+    damaged: Mutex<Vec<(Position, String)>>,
     /// The log up to this position is replaced by images, and may be purged.
     purgeable: watch::Sender<Option<Position>>,
     history: RwLock<ImageHistory>,
@@ -180,6 +195,7 @@ impl NodeImages {
             config,
             runtime: Handle::current(),
             newest: RwLock::default(),
+            damaged: Mutex::default(),
             purgeable: watch::Sender::new(None),
             history: RwLock::default(),
             due_at: AtomicU64::new(config.log_bytes),
@@ -236,6 +252,7 @@ impl NodeImages {
                 }
             }
         }
+        self.remove_damaged(from.as_ref().map(ImageManifest::position))?;
         let Some(manifest) = from else { return Ok(()) };
         let position = manifest.position();
         self.set_newest(&manifest);
@@ -271,19 +288,20 @@ impl NodeImages {
                     tracing::error!(%position, %error, "can't read an image; leaving it unchanged");
                     unread = Some(error);
                 }
-                // Remove the damaged image. Otherwise the log before it would be purged, and peers could fetch the
-                // damaged image.
                 Err(ImageUnusable::Damaged(error)) => {
-                    tracing::error!(%position, error, "an image is damaged, and is removed");
-                    self.store.remove(position)?;
-                    let what = format!(
-                        "the image of {position} was damaged ({error}) and is removed; an older one, or one of a peer's, does"
-                    );
-                    self.folder.note_repairs(&[Repair::new(&self.folder.dir.path().join(IMAGES), None, what)]);
+                    tracing::error!(%position, error, "an image is damaged, and is removed once it is replaced");
+                    self.damaged.lock().unwrap_or_else(PoisonError::into_inner).push((position, error));
+                    if is_planted("strict-image-reader") {
+                        self.remove_damaged(None)?;
+                    }
                 }
                 Err(error) => {
+                    let remedy = match error {
+                        ImageUnusable::Misread(_) => "keep the folder, report this, and use a newer program",
+                        _ => "use the program that wrote it",
+                    };
                     return Err(StartError::Refused(format!(
-                        "can't go on from the image of {position} in this node's folder: {error}. It is left as it is; use the program that wrote it"
+                        "can't go on from the image of {position} in this node's folder: {error}. It is left as it is; {remedy}"
                     )));
                 }
             }

@@ -242,3 +242,66 @@ async fn rebuilt_machine_stops_at_the_engine_barrier() {
     node.applier.send_work(Work::Apply(vec![(later, None)], oneshot::channel().0)).await;
     assert_eq!(node.requests.state_hash().await.expect("it answers").1, barrier.index);
 }
+
+/// Stores the newest image of the node again, with right checksums, after `change` has changed its content.
+fn rewrite_newest_image(node: &Node, change: impl FnOnce(&mut Vec<u8>)) {
+    let store = &node.images.store;
+    let manifest = store.latest().expect("a folder").expect("an image");
+    let mut bytes = Vec::new();
+    io::copy(&mut store.open_image(manifest.position()).expect("it is there"), &mut bytes).expect("it is whole");
+    change(&mut bytes);
+    let mut writer = store.begin(manifest.info).expect("room");
+    io::Write::write_all(&mut writer, &bytes).expect("room");
+    writer.finish().expect("room");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unreadable_image_with_right_checksums_is_kept_and_stops_the_start() {
+    let changes: [fn(&mut Vec<u8>); 4] = [
+        |bytes| bytes[0] = 0,
+        |bytes| bytes[8] = 99,
+        |bytes| bytes.truncate(20),
+        |bytes| *bytes.last_mut().expect("a hash") ^= 1,
+    ];
+    let dir = tempfile::tempdir().expect("a folder");
+    let (node, running, mut writes) = alone(dir.path()).await;
+    for change in changes {
+        take_next(&node, &running, &mut writes).await;
+        rewrite_newest_image(&node, change);
+        let before = node.images.list_readable_images().expect("a folder");
+        let error = node.images.load_initial_image().await.expect_err("the image makes no sense");
+        assert!(!error.is_damage() && error.to_string().contains("The program is at fault"), "{error}");
+        assert_eq!(node.images.list_readable_images().expect("a folder"), before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_image_that_this_program_cannot_read_fails_its_check() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (node, running, mut writes) = alone(dir.path()).await;
+    take_next(&node, &running, &mut writes).await;
+    rewrite_newest_image(&node, |bytes| bytes[8] = 99);
+    let image = node.applier.ask(Work::Image).await.expect("the machine runs").expect("no other one");
+    let written = node.images.store.open_image(node.images.newest().expect("an image").position).expect("it is there");
+    let checked = node.images.check_written(image.checker(), written);
+    assert!(matches!(checked, Err(StorageError::Misread { .. })), "{checked:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_image_is_kept_until_it_is_replaced() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (node, running, mut writes) = alone(dir.path()).await;
+    take_next(&node, &running, &mut writes).await;
+    for file in std::fs::read_dir(dir.path().join(IMAGES)).expect("a folder") {
+        let path = file.expect("a file").path();
+        if path.extension().is_some_and(|ending| ending == "image") {
+            std::fs::write(path, "damaged").expect("room");
+        }
+    }
+    let images = &node.images;
+    assert!(images.newest_here(None).await.expect("damage is no error").0.is_none());
+    assert_eq!(images.store.list().expect("a folder").len(), 1);
+    assert!(images.open_for(Position::default(), None, 0).expect("a folder").is_none(), "peers don't get it");
+    images.load_initial_image().await.expect("the log is complete");
+    assert!(images.store.list().expect("a folder").is_empty());
+}

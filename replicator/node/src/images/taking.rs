@@ -5,13 +5,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use replicator_machine::ImageUnavailable;
+use replicator_machine::{Halt, ImageChecker, ImageError, ImageUnavailable};
 use replicator_replication::{Image, Images as _};
-use replicator_storage::{ImageInfo, StorageError};
-use replicator_types::Position;
+use replicator_storage::{ImageInfo, ImageReader, StorageError};
+use replicator_types::{Position, is_planted};
 
 use super::{KEPT, NodeImages};
-use crate::{apply::Work, error::NodeError, folder::run_low_priority, replica::RunningReplica};
+use crate::{
+    apply::Work,
+    error::NodeError,
+    folder::{IMAGES, run_low_priority},
+    replica::RunningReplica,
+};
 
 /// The shortest time between two images, however small `log_bytes` is. A node that has fetched an image also needs the
 /// log after it. If newer images let this log be purged before the node asks for it, the node would need a newer image,
@@ -167,9 +172,9 @@ impl NodeImages {
         let images = self.clone();
         // Use a low-priority thread: the log and the clients go first, and an image can take longer.
         let written = run_low_priority(&*self.seams.threads, "image-write", move || {
-            let mut writer = images.store.begin(info)?;
+            let (mut writer, checker) = (images.store.begin(info)?, image.checker());
             let summary = image.write_to(&mut writer).map_err(|error| images.write_error(error))?;
-            let manifest = writer.finish()?;
+            let manifest = writer.finish_checked(|written| images.check_written(checker, written))?;
             images.set_newest(&manifest);
             if images.applier.quarantine.is_silent() {
                 // The state was found wrong while this image was written, so the deletion of untrusted images has
@@ -204,6 +209,20 @@ impl NodeImages {
             "took an image"
         );
         Ok(taken)
+    }
+
+    /// Checks that this program can read a new image. Otherwise the image must not replace the log or an older image.
+    pub(super) fn check_written(&self, checker: ImageChecker, mut written: ImageReader) -> Result<(), StorageError> {
+        match checker.check(&mut written) {
+            Ok(()) => Ok(()),
+            Err(_) if is_planted("strict-image-reader") => Ok(()),
+            Err(ImageError::Read { source, .. }) => Err(self.write_error(source)),
+            Err(ImageError::Refused(halt @ Halt::HostMemory(_))) => Err(self.write_error(std::io::Error::other(halt))),
+            Err(error) => {
+                let what = format!("the new image is dropped, because {error}");
+                Err(StorageError::Misread { path: self.folder.dir.path().join(IMAGES), what })
+            }
+        }
     }
 
     /// On a full disk, deletes all images but the newest undamaged one, and purges the log before it.

@@ -141,11 +141,13 @@ pub(crate) fn extent(field: [u8; SIZE_FIELD_BYTES], tag: LogTag, offset: u64) ->
 /// Decodes the record at the global offset `offset`. None if its checksum is wrong. The caller has checked the size
 /// field.
 pub(crate) fn decode(bytes: &[u8], tag: LogTag, offset: u64) -> Option<Decoded<'_>> {
-    let hash = xxh3_64_with_seed(bytes.get(HASHED_FROM..)?, seed(tag, offset));
-    if bytes[8..HASHED_FROM] != hash.to_be_bytes() {
-        return None;
-    }
-    parse(bytes)
+    if has_right_checksum(bytes, tag, offset) { parse(bytes) } else { None }
+}
+
+/// Whether `bytes` are a record as it was written at the global offset `offset`. The caller has checked the size field.
+pub(crate) fn has_right_checksum(bytes: &[u8], tag: LogTag, offset: u64) -> bool {
+    let hash = |hashed| xxh3_64_with_seed(hashed, seed(tag, offset)).to_be_bytes();
+    bytes.get(HASHED_FROM..).is_some_and(|hashed| bytes[8..HASHED_FROM] == hash(hashed))
 }
 
 /// Decodes the record at the global offset `offset`. None unless `bytes` is exactly one intact record.

@@ -111,12 +111,37 @@ impl SegmentReader {
     }
 
     /// Returns the size of the record at this offset of the file, if there is an intact one.
+    ///
+    /// # Errors
+    /// If the record is intact, but makes no sense. Otherwise it would be overwritten, as a torn tail or as damage.
     fn whole_record(&mut self, at: u64) -> Result<Option<u64>, StorageError> {
         let (tag, offset) = (self.tag, self.offset(at));
         let field = self.window.read(at, SIZE_FIELD_BYTES)?.first_chunk().copied().unwrap_or_default();
         let Extent::Record(taken) = record::extent(field, tag, offset) else { return Ok(None) };
         let bytes = self.window.read(at, taken)?;
-        let whole = bytes.len() == taken && record::decode(bytes, tag, offset).is_some();
-        Ok(whole.then_some(taken as u64))
+        if bytes.len() != taken || !record::has_right_checksum(bytes, tag, offset) {
+            return Ok(None);
+        }
+        if record::parse(bytes).is_none() {
+            return Err(StorageError::misread(self.window.path(), format!("the record at byte {at} is unknown")));
+        }
+        Ok(Some(taken as u64))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{record::Change, *};
+
+    #[test]
+    fn unknown_record_with_a_right_checksum_is_no_gap() {
+        let (scratch, tag) = (tempfile::tempdir().unwrap(), LogTag(4));
+        let mut bytes = vec![0; SEGMENT_HEADER_BYTES as usize];
+        record::encode(&mut bytes, tag, 0, 0, Change::TruncateAfter(None), b"only appends have a payload");
+        let path = scratch.path().join("segment");
+        std::fs::write(&path, bytes).unwrap();
+        let mut reader = SegmentReader::new(Window::open(&path).unwrap(), tag, 0);
+        let step = reader.next();
+        assert!(matches!(step, Err(StorageError::Misread { .. })), "{step:?}");
     }
 }

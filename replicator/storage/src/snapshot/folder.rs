@@ -84,9 +84,12 @@ fn remove_images(dir: &Path, position: Position, kept: Option<&Path>) -> Result<
     atomic_file::sync_dir(dir)
 }
 
-/// Deletes what a crash has left: unfinished files, and data files without a manifest. Keeps a partly received image.
-/// If a manifest can't be read, deletes no data file of its position, since it may belong to that manifest.
-pub(super) fn clean(dir: &Path) -> Result<(), StorageError> {
+/// Deletes the unfinished files that a crash has left. Keeps a partly received image.
+///
+/// With `is_state_safe`, also deletes data files without a manifest. Otherwise it keeps them, since the manifest of the
+/// only image may have been lost. If a manifest can't be read, deletes no data file of its position, since it may belong
+/// to that manifest.
+pub(super) fn clean(dir: &Path, is_state_safe: bool) -> Result<(), StorageError> {
     let receiving = ImageManifest::read(&dir.join(receiver::MANIFEST_FILE)).ok().flatten();
     if let Some(receiving) = &receiving
         && manifest(dir, receiving.position()).is_ok_and(|installed| installed.as_ref() == Some(receiving))
@@ -109,7 +112,10 @@ pub(super) fn clean(dir: &Path) -> Result<(), StorageError> {
                         let back = dir.join(receiver::IMAGE_FILE);
                         fs::rename(&path, &back).map_err(StorageError::io("rename", &path))?;
                     }
-                    Ok(_) => drop(atomic_file::remove(&path)?),
+                    // Another data file of this position has replaced this one.
+                    Ok(Some(_)) => drop(atomic_file::remove(&path)?),
+                    Ok(None) if is_state_safe => drop(atomic_file::remove(&path)?),
+                    Ok(None) => {}
                 }
             }
             Name::Foreign => tracing::warn!(file = %path.display(), "not a file of replicator's; left alone"),

@@ -84,7 +84,7 @@ impl NodeDir {
         let path = self.path().join(name);
         let claim = Arc::new(self.claim(&path)?);
         atomic_file::create_dir(&path)?;
-        folder::clean(&path)?;
+        folder::clean(&path, false)?;
         Ok(ImageStore { path, options, dir: self.clone(), _claim: claim })
     }
 }
@@ -170,6 +170,13 @@ impl ImageStore {
     pub fn remove(&self, position: Position) -> Result<(), StorageError> {
         let _changing = self.dir.lock_files(FileKind::Snapshots);
         folder::remove(&self.path, position)
+    }
+
+    /// Removes the data files that have no manifest, durably. The caller must know that the log or an image replaces
+    /// them, and must not be writing an image.
+    pub fn remove_unlisted(&self) -> Result<(), StorageError> {
+        let _changing = self.dir.lock_files(FileKind::Snapshots);
+        folder::clean(&self.path, true)
     }
 
     /// Removes all but the `kept` newest images with an undamaged manifest (at least one). Damaged images older than

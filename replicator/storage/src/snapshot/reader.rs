@@ -150,7 +150,10 @@ impl ImageReader {
         if header.stored_bytes == header.image_bytes {
             self.chunk.copy_from_slice(&self.stored);
         } else if lz4_flex::block::decompress_into(&self.stored, &mut self.chunk).ok() != Some(header.image_bytes) {
-            return Err(self.data.damaged(at, "a chunk can't be decompressed"));
+            return Err(StorageError::misread(
+                &self.data.path,
+                format!("the chunk at byte {at} can't be decompressed"),
+            ));
         }
         Ok(())
     }

@@ -1,13 +1,14 @@
 //! Writes an image, compressing it chunk by chunk.
 
 use std::{
+    fs::File,
     io::{self, Write},
     mem,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use super::{
-    ImageInfo, ImageManifest, ImageStore,
+    ImageInfo, ImageManifest, ImageReader, ImageStore,
     background_file::BackgroundFile,
     chunk::{self, CHUNK_BYTES_MAX, ChunkHeader, FileHeader, HEADER_BYTES},
 };
@@ -64,8 +65,31 @@ impl ImageWriter {
     /// # Errors
     /// If something can't be written or fsynced, or [`StorageError::Full`] if the disk has no space. The file is
     /// deleted.
-    pub fn finish(mut self) -> Result<ImageManifest, StorageError> {
+    pub fn finish(self) -> Result<ImageManifest, StorageError> {
+        self.finish_after(|_, _| Ok(()))
+    }
+
+    /// Like [`Self::finish`], but first lets `check` read the image back from the disk. Until it has passed, the image
+    /// isn't listed and replaces nothing.
+    ///
+    /// # Errors
+    /// Also that of `check`.
+    pub fn finish_checked<E: From<StorageError>>(
+        self,
+        check: impl FnOnce(ImageReader) -> Result<(), E>,
+    ) -> Result<ImageManifest, E> {
+        self.finish_after(|path, manifest| {
+            let file = atomic_file::retry_shortage(|| File::open(path)).map_err(StorageError::io("open", path))?;
+            check(ImageReader::within(path, file, 0, manifest.clone())?)
+        })
+    }
+
+    fn finish_after<E: From<StorageError>>(
+        mut self,
+        check: impl FnOnce(&Path, &ImageManifest) -> Result<(), E>,
+    ) -> Result<ImageManifest, E> {
         let manifest = self.finish_file().map_err(|error| self.full_or(error))?;
+        check(&self.path, &manifest)?;
         self.store.install(&self.path, &manifest).map_err(|error| self.full_or(error))?;
         Ok(manifest)
     }

@@ -187,3 +187,30 @@ fn damaged_image_is_repaired_from_a_peer() {
     }
     println!("snapshot: {mended} bytes flipped, all found, and the same again from a peer");
 }
+
+#[test]
+fn data_file_outlasts_the_loss_of_its_manifest() {
+    let scratch = folder();
+    write(&store(scratch.path()), INDEX, b"the only copy");
+    fs::remove_file(manifest_path(scratch.path())).unwrap();
+    let store = store(scratch.path());
+    let path = only_image(scratch.path());
+    store.remove_unlisted().unwrap();
+    assert!(!path.exists());
+}
+
+#[test]
+fn image_that_fails_its_check_replaces_nothing() {
+    let scratch = folder();
+    let store = store(scratch.path());
+    write(&store, INDEX, b"readable");
+    let mut writer = store.begin(crate::images::info(INDEX)).unwrap();
+    std::io::Write::write_all(&mut writer, b"unreadable").unwrap();
+    let finished = writer.finish_checked(|written| {
+        assert_eq!(read(written).unwrap(), b"unreadable");
+        Err(StorageError::Misread { path: PathBuf::new(), what: "nonsense".into() })
+    });
+    assert!(matches!(finished, Err(StorageError::Misread { .. })), "{finished:?}");
+    assert_eq!(read_at(&store, INDEX), b"readable");
+    assert_eq!(fs::read_dir(scratch.path().join(SNAPSHOTS)).unwrap().count(), 2);
+}

@@ -62,6 +62,7 @@ fn only_complete_images_survive_a_kill() {
         for index in &found {
             assert_eq!(read_at(&store, *index), image(*index, BYTES));
         }
+        store.remove_unlisted().unwrap();
         assert_eq!(names(scratch.path()).len(), 2 * found.len());
     }
 }
