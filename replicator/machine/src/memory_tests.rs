@@ -1,8 +1,8 @@
 //! Tests the mappings behind linear memories, without a wasm instance.
 
-use super::*;
+use rustix::param::page_size;
 
-const PAGE: usize = 4 << 10;
+use super::*;
 
 fn mapping(view_of: Option<&Mapping>, size: usize) -> Mapping {
     Mapping::new(view_of.map(|live| Arc::clone(&live.file)), size, 1 << 30, 32 << 20).unwrap()
@@ -15,39 +15,39 @@ fn bytes(mapping: &mut Mapping) -> &mut [u8] {
 
 #[test]
 fn view_reads_live_memory_and_its_writes_stay_private() {
-    let mut live = mapping(None, 16 * PAGE);
+    let mut live = mapping(None, 16 * page_size());
     bytes(&mut live)[5] = 1;
-    let mut view = mapping(Some(&live), 16 * PAGE);
+    let mut view = mapping(Some(&live), 16 * page_size());
     assert_eq!(bytes(&mut view)[5], 1);
     bytes(&mut view)[5] = 2;
-    bytes(&mut view)[9 * PAGE] = 3;
-    assert_eq!((bytes(&mut live)[5], bytes(&mut live)[9 * PAGE]), (1, 0));
-    live.file.discard_view(16 * PAGE).unwrap();
-    assert_eq!((bytes(&mut view)[5], bytes(&mut view)[9 * PAGE]), (1, 0));
+    bytes(&mut view)[9 * page_size()] = 3;
+    assert_eq!((bytes(&mut live)[5], bytes(&mut live)[9 * page_size()]), (1, 0));
+    live.file.discard_view(16 * page_size()).unwrap();
+    assert_eq!((bytes(&mut view)[5], bytes(&mut view)[9 * page_size()]), (1, 0));
 }
 
 #[test]
 fn pages_written_by_a_view_are_listed() {
-    let mut live = mapping(None, 256 * PAGE);
+    let mut live = mapping(None, 256 * page_size());
     bytes(&mut live).fill(7);
-    let mut view = mapping(Some(&live), 256 * PAGE);
+    let mut view = mapping(Some(&live), 256 * page_size());
     let file = Arc::clone(&live.file);
-    let pages = || file.private_pages(256 * PAGE);
+    let pages = || file.private_pages(256 * page_size());
     let Some(none) = pages() else { return }; // the kernel is too old
     assert!(none.is_empty(), "{none:?}");
     assert!(bytes(&mut view).iter().all(|&byte| byte == 7));
     assert!(pages().unwrap().is_empty(), "reading makes no page private");
     for page in [0, 1, 7, 255] {
-        bytes(&mut view)[page * PAGE + 77] = 8;
+        bytes(&mut view)[page * page_size() + 77] = 8;
     }
-    let expected = [0..2 * PAGE, 7 * PAGE..8 * PAGE, 255 * PAGE..256 * PAGE];
+    let expected = [0..2 * page_size(), 7 * page_size()..8 * page_size(), 255 * page_size()..256 * page_size()];
     assert_eq!(pages().unwrap(), expected);
-    file.discard_view(256 * PAGE).unwrap();
+    file.discard_view(256 * page_size()).unwrap();
     assert!(pages().unwrap().is_empty());
     bytes(&mut view).fill(9);
     assert!(pages().is_none(), "too many");
-    file.discard_view(256 * PAGE).unwrap();
-    (0..SCAN_REGIONS_MAX + 2).for_each(|i| bytes(&mut view)[2 * i * PAGE] = 8);
+    file.discard_view(256 * page_size()).unwrap();
+    (0..SCAN_REGIONS_MAX + 2).for_each(|i| bytes(&mut view)[2 * i * page_size()] = 8);
     assert!(pages().is_none(), "too scattered");
 }
 
@@ -55,7 +55,7 @@ fn pages_written_by_a_view_are_listed() {
 fn memory_grows_in_place_with_zeros() {
     let mut live = mapping(None, 0);
     let base = live.as_ptr();
-    for size in [16 * PAGE, 16 * PAGE, 64 * PAGE] {
+    for size in [16 * page_size(), 16 * page_size(), 64 * page_size()] {
         live.grow_to(size).unwrap();
         assert_eq!((live.byte_size(), live.as_ptr()), (size, base));
         assert!(bytes(&mut live).iter().all(|&byte| byte == 0));
@@ -64,60 +64,60 @@ fn memory_grows_in_place_with_zeros() {
 
 #[test]
 fn view_writes_beyond_live_memory_use_no_space_in_the_file() {
-    let mut live = mapping(None, 16 * PAGE);
+    let mut live = mapping(None, 16 * page_size());
     bytes(&mut live).fill(1);
-    let mut view = mapping(Some(&live), 16 * PAGE);
+    let mut view = mapping(Some(&live), 16 * page_size());
     let mut written = 16;
     for size in [32, 64] {
-        view.grow_to(size * PAGE).unwrap();
-        let (old, new) = bytes(&mut view)[16 * PAGE..].split_at((written - 16) * PAGE);
+        view.grow_to(size * page_size()).unwrap();
+        let (old, new) = bytes(&mut view)[16 * page_size()..].split_at((written - 16) * page_size());
         assert!(old.iter().all(|&byte| byte == 2) && new.iter().all(|&byte| byte == 0));
         bytes(&mut view).fill(2);
         written = size;
     }
-    let ranges = live.file.pages(0..64 * PAGE).unwrap();
-    assert_eq!((ranges.len(), ranges[0].clone()), (1, 0..16 * PAGE));
-    live.grow_to(64 * PAGE).unwrap();
-    assert!(bytes(&mut live)[16 * PAGE..].iter().all(|&byte| byte == 0));
+    let ranges = live.file.pages(0..64 * page_size()).unwrap();
+    assert_eq!((ranges.len(), ranges[0].clone()), (1, 0..16 * page_size()));
+    live.grow_to(64 * page_size()).unwrap();
+    assert!(bytes(&mut live)[16 * page_size()..].iter().all(|&byte| byte == 0));
 }
 
 #[test]
 fn dropped_view_does_not_affect_the_next_one() {
-    let live = mapping(None, PAGE);
-    let old = mapping(Some(&live), PAGE);
-    let mut new = mapping(Some(&live), PAGE);
+    let live = mapping(None, page_size());
+    let old = mapping(Some(&live), page_size());
+    let mut new = mapping(Some(&live), page_size());
     drop(old);
     bytes(&mut new)[0] = 1;
-    live.file.discard_view(PAGE).unwrap();
+    live.file.discard_view(page_size()).unwrap();
     assert_eq!(bytes(&mut new)[0], 0);
 }
 
 #[test]
 fn memory_can_not_outgrow_its_file() {
-    let mut live = mapping(None, PAGE);
-    Arc::get_mut(&mut live.file).expect("nobody else has it").bytes = 4 * PAGE;
-    live.grow_to(4 * PAGE).unwrap();
-    assert!(live.grow_to(5 * PAGE).unwrap_err().is::<HostMemoryError>(), "the host's limit, and no result");
+    let mut live = mapping(None, page_size());
+    Arc::get_mut(&mut live.file).expect("nobody else has it").bytes = 4 * page_size();
+    live.grow_to(4 * page_size()).unwrap();
+    assert!(live.grow_to(5 * page_size()).unwrap_err().is::<HostMemoryError>(), "the host's limit, and no result");
 }
 
 #[test]
 fn private_memory_is_rolled_back_by_dropping_its_pages() {
-    let mut live = mapping(None, 64 * PAGE);
+    let mut live = mapping(None, 64 * page_size());
     let file = Arc::clone(&live.file);
-    bytes(&mut live)[5 * PAGE] = 1;
-    file.make_live_private(64 * PAGE).unwrap();
+    bytes(&mut live)[5 * page_size()] = 1;
+    file.make_live_private(64 * page_size()).unwrap();
     let private = |from: usize| {
-        let ranges = file.private_live_pages(from * PAGE..64 * PAGE).unwrap();
-        ranges.into_iter().map(|range| (range.start / PAGE, range.end / PAGE)).collect::<Vec<_>>()
+        let ranges = file.private_live_pages(from * page_size()..64 * page_size()).unwrap();
+        ranges.into_iter().map(|range| (range.start / page_size(), range.end / page_size())).collect::<Vec<_>>()
     };
     for page in [6, 5, 40] {
-        bytes(&mut live)[page * PAGE] = 2;
+        bytes(&mut live)[page * page_size()] = 2;
     }
     assert_eq!((private(0), private(6)), (vec![(5, 7), (40, 41)], vec![(6, 7), (40, 41)]));
-    let mut view = mapping(Some(&live), 64 * PAGE);
-    assert_eq!(bytes(&mut view)[5 * PAGE], 1, "the file is unchanged");
+    let mut view = mapping(Some(&live), 64 * page_size());
+    assert_eq!(bytes(&mut view)[5 * page_size()], 1, "the file is unchanged");
 
-    file.discard_live(5 * PAGE..7 * PAGE).unwrap();
-    assert_eq!([5, 6, 40].map(|page| bytes(&mut live)[page * PAGE]), [1, 0, 2]);
+    file.discard_live(5 * page_size()..7 * page_size()).unwrap();
+    assert_eq!([5, 6, 40].map(|page| bytes(&mut live)[page * page_size()]), [1, 0, 2]);
     assert_eq!(private(0), [(40, 41)]);
 }

@@ -8,6 +8,7 @@ use rustix::{
     fs::{Mode, OFlags, open},
     io::{self, pread},
     ioctl::{Ioctl, IoctlOutput, Opcode, ioctl, opcode},
+    param::page_size,
 };
 
 // The following definitions are from Linux's include/uapi/linux/fs.h.
@@ -165,7 +166,7 @@ pub(crate) fn scan(
     // SAFETY: `arguments` and `regions` outlive the call. Protecting pages doesn't change their bytes.
     match (unsafe { ioctl(pagemap, Scan(&mut arguments)) }, find) {
         (Err(io::Errno::NOTTY), PageFilter::Private { pages_max }) => {
-            read_private(pagemap, addresses, pages_max, regions)
+            read_private(pagemap, page_size(), addresses, pages_max, regions)
         }
         (found, _) => Ok((found?, arguments.walk_end as usize)),
     }
@@ -185,13 +186,14 @@ pub(crate) fn page_faults() -> i64 {
 const ENTRY_IS_FILE: u64 = 1 << 61;
 const ENTRY_IS_SWAPPED: u64 = 1 << 62;
 const ENTRY_IS_PRESENT: u64 = 1 << 63;
-const PAGE_BYTES: usize = 4 << 10;
 /// How many page entries are read at once.
 const ENTRIES: usize = 1 << 12;
 
-/// Does the scan [`PageFilter::Private`] on kernels without PAGEMAP_SCAN.
+/// Does the scan [`PageFilter::Private`] on kernels without PAGEMAP_SCAN. `pagemap` has an entry for each
+/// page of the host, whose size is `page_bytes`: 4, 16 or 64 KiB.
 fn read_private(
     pagemap: &OwnedFd,
+    page_bytes: usize,
     addresses: &Range<usize>,
     pages_max: u64,
     regions: &mut [PageRegion],
@@ -199,14 +201,14 @@ fn read_private(
     let (mut buffer, mut found, mut pages, room) = (vec![0; ENTRIES * 8], 0, 0, regions.len());
     let mut at = addresses.start;
     while at < addresses.end {
-        let wanted = ((addresses.end - at) / PAGE_BYTES).min(ENTRIES) * 8;
-        let read = pread(pagemap, &mut buffer[..wanted], (at / PAGE_BYTES * 8) as u64)?;
+        let wanted = ((addresses.end - at) / page_bytes).min(ENTRIES) * 8;
+        let read = pread(pagemap, &mut buffer[..wanted], (at / page_bytes * 8) as u64)?;
         if read < 8 {
             return Err(io::Errno::IO);
         }
         for entry in buffer[..read].chunks_exact(8) {
             let entry = u64::from_le_bytes(entry.try_into().expect("they are eight"));
-            let end = at + PAGE_BYTES;
+            let end = at + page_bytes;
             if entry & ENTRY_IS_FILE == 0 && entry & (ENTRY_IS_PRESENT | ENTRY_IS_SWAPPED) != 0 {
                 match regions[..found].last_mut() {
                     Some(last) if last.end == at as u64 => last.end = end as u64,
@@ -242,24 +244,24 @@ mod tests {
     fn scanning_and_reading_the_pagemap_find_the_same_private_pages() {
         const PAGES: usize = 3 * ENTRIES;
         let file = memfd_create("pagemap-tests", MemfdFlags::CLOEXEC).unwrap();
-        ftruncate(&file, (PAGES * PAGE_BYTES) as u64).unwrap();
+        ftruncate(&file, (PAGES * page_size()) as u64).unwrap();
         let (access, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE);
         // SAFETY: a new mapping that nothing else refers to.
-        let start = unsafe { mmap(ptr::null_mut(), PAGES * PAGE_BYTES, access, flags, &file, 0) }.unwrap();
+        let start = unsafe { mmap(ptr::null_mut(), PAGES * page_size(), access, flags, &file, 0) }.unwrap();
         let base = start.expose_provenance();
         for page in [0, 1, 2, 7, ENTRIES - 1, ENTRIES, PAGES - 1] {
             // SAFETY: within the mapping.
-            unsafe { start.cast::<u8>().add(page * PAGE_BYTES).write(1) };
+            unsafe { start.cast::<u8>().add(page * page_size()).write(1) };
         }
         // SAFETY: within the mapping. Reading doesn't make a page private.
-        assert_eq!(unsafe { start.cast::<u8>().add(9 * PAGE_BYTES).read() }, 0);
+        assert_eq!(unsafe { start.cast::<u8>().add(9 * page_size()).read() }, 0);
         let pagemap = open("/proc/self/pagemap", OFlags::RDONLY, Mode::empty()).unwrap();
-        let addresses = base..base + PAGES * PAGE_BYTES;
+        let addresses = base..base + PAGES * page_size();
         for (regions_max, pages_max) in [(8, 0), (3, 0), (8, 5)] {
             let mut read = vec![PageRegion::default(); regions_max];
-            let (found, walked) = read_private(&pagemap, &addresses, pages_max, &mut read).unwrap();
+            let (found, walked) = read_private(&pagemap, page_size(), &addresses, pages_max, &mut read).unwrap();
             let pages =
-                |region: &PageRegion| region.after(base).start / PAGE_BYTES..region.after(base).end / PAGE_BYTES;
+                |region: &PageRegion| region.after(base).start / page_size()..region.after(base).end / page_size();
             let read: Vec<_> = read[..found].iter().map(pages).collect();
             let all = [0..3, 7..8, ENTRIES - 1..ENTRIES + 1, PAGES - 1..PAGES];
             assert!(all.starts_with(&read) || pages_max > 0, "{read:?}");
@@ -269,6 +271,20 @@ mod tests {
             assert_eq!(read, scanned[..found].iter().map(pages).collect::<Vec<_>>());
         }
         // SAFETY: the mapping is this test's own, and is no longer used.
-        unsafe { munmap(start, PAGES * PAGE_BYTES) }.unwrap();
+        unsafe { munmap(start, PAGES * page_size()) }.unwrap();
+    }
+
+    #[test]
+    fn pagemap_is_read_by_the_page_size_of_the_host() {
+        let pagemap = memfd_create("pagemap-tests", MemfdFlags::CLOEXEC).unwrap();
+        let (private, shared) = (ENTRY_IS_PRESENT, ENTRY_IS_PRESENT | ENTRY_IS_FILE);
+        io::write(&pagemap, [private, shared, private, private, 0, private].map(u64::to_le_bytes).as_flattened())
+            .unwrap();
+        for page in [4 << 10, 16 << 10, 64 << 10] {
+            let mut regions = [PageRegion::default(); 4];
+            let (found, walked) = read_private(&pagemap, page, &(page..6 * page), 0, &mut regions).unwrap();
+            let found: Vec<_> = regions[..found].iter().map(|region| region.after(0)).collect();
+            assert_eq!((found, walked), (vec![2 * page..4 * page, 5 * page..6 * page], 6 * page));
+        }
     }
 }

@@ -5,12 +5,12 @@ use std::{io::Read, os::unix::process::CommandExt, process::Command, ptr, slice}
 use rustix::{
     fs::{MemfdFlags, ftruncate, memfd_create},
     mm::{MapFlags, MprotectFlags, ProtFlags, mmap, mprotect, munmap},
+    param::page_size,
 };
 
 use super::*;
 use crate::pagemap::REGIONS;
 
-const PAGE: usize = 4 << 10;
 const CAPACITY: usize = 1 << 30;
 
 /// A shared mapping like that of the live memory.
@@ -45,7 +45,7 @@ impl Drop for Live {
 
 /// Returns each range of written pages as its first page and the one after its last.
 fn pages(tracker: &WriteTracker, protect: bool) -> Vec<(usize, usize)> {
-    tracker.written(protect).unwrap().iter().map(|range| (range.start / PAGE, range.end / PAGE)).collect()
+    tracker.written(protect).unwrap().iter().map(|range| (range.start / page_size(), range.end / page_size())).collect()
 }
 
 fn pipe_into(buffer: &mut [u8]) {
@@ -62,8 +62,8 @@ fn tracks() -> bool {
 #[test]
 fn written_pages_are_reported_until_write_protected_again() {
     let mut live = Live::new();
-    let size = 4_096 * PAGE;
-    live.bytes(size)[5 * PAGE..9 * PAGE].fill(1);
+    let size = 4_096 * page_size();
+    live.bytes(size)[5 * page_size()..9 * page_size()].fill(1);
     let Some(mut tracker) = WriteTracker::new(live.0, CAPACITY) else { return }; // the kernel is too old
     assert!(pages(&tracker, true).is_empty(), "nothing is tracked yet");
     tracker.extend_to(size).unwrap();
@@ -74,47 +74,47 @@ fn written_pages_are_reported_until_write_protected_again() {
     assert!(pages(&tracker, false).is_empty(), "reading is no writing, not even where there was no page");
 
     let bytes = live.bytes(size);
-    bytes[6 * PAGE + 9] = 2;
-    bytes[4_095 * PAGE] = 2;
+    bytes[6 * page_size() + 9] = 2;
+    bytes[4_095 * page_size()] = 2;
     bytes[0] = 0;
-    pipe_into(&mut bytes[100 * PAGE + 5..][..PAGE]); // writes by the kernel count too
+    pipe_into(&mut bytes[100 * page_size() + 5..][..page_size()]); // writes by the kernel count too
     let expected = [(0, 1), (6, 7), (100, 102), (4_095, 4_096)];
     assert_eq!(pages(&tracker, false), expected);
     assert_eq!(pages(&tracker, true), expected);
     assert!(pages(&tracker, true).is_empty());
 
-    live.bytes(size)[6 * PAGE] = 3;
-    tracker.protect_again(slice::from_ref(&(6 * PAGE..7 * PAGE))).unwrap();
+    live.bytes(size)[6 * page_size()] = 3;
+    tracker.protect_again(slice::from_ref(&(6 * page_size()..7 * page_size()))).unwrap();
     assert!(pages(&tracker, false).is_empty());
-    live.bytes(size)[6 * PAGE] = 4;
+    live.bytes(size)[6 * page_size()] = 4;
     assert_eq!(pages(&tracker, false), [(6, 7)]);
 }
 
 #[test]
 fn grown_memory_is_tracked_after_extending_the_tracker() {
     let mut live = Live::new();
-    live.bytes(16 * PAGE).fill(1);
+    live.bytes(16 * page_size()).fill(1);
     let Some(mut tracker) = WriteTracker::new(live.0, CAPACITY) else { return }; // the kernel is too old
-    tracker.extend_to(16 * PAGE).unwrap();
-    live.bytes(32 * PAGE)[20 * PAGE] = 1;
+    tracker.extend_to(16 * page_size()).unwrap();
+    live.bytes(32 * page_size())[20 * page_size()] = 1;
     assert!(pages(&tracker, true).is_empty());
-    tracker.extend_to(32 * PAGE).unwrap();
-    assert_eq!(tracker.bytes, 32 * PAGE);
-    live.bytes(32 * PAGE)[15 * PAGE..17 * PAGE].fill(2);
+    tracker.extend_to(32 * page_size()).unwrap();
+    assert_eq!(tracker.bytes, 32 * page_size());
+    live.bytes(32 * page_size())[15 * page_size()..17 * page_size()].fill(2);
     assert_eq!(pages(&tracker, true), [(15, 17)]);
 }
 
 #[test]
 fn more_ranges_than_fit_one_scan_are_reported() {
     let mut live = Live::new();
-    let size = 5 * REGIONS * PAGE;
+    let size = 5 * REGIONS * page_size();
     live.bytes(size).fill(1);
     let Some(mut tracker) = WriteTracker::new(live.0, CAPACITY) else { return }; // the kernel is too old
     tracker.extend_to(size).unwrap();
     let scattered: Vec<_> = (0..5 * REGIONS).step_by(2).map(|page| (page, page + 1)).collect();
-    scattered.iter().for_each(|(page, _)| live.bytes(size)[page * PAGE] = 2);
+    scattered.iter().for_each(|(page, _)| live.bytes(size)[page * page_size()] = 2);
     assert_eq!(pages(&tracker, false), scattered);
-    let ranges: Vec<_> = scattered.iter().map(|(start, end)| start * PAGE..end * PAGE).collect();
+    let ranges: Vec<_> = scattered.iter().map(|(start, end)| start * page_size()..end * page_size()).collect();
     tracker.protect_again(&ranges).unwrap();
     assert!(pages(&tracker, true).is_empty());
 }
