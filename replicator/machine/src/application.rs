@@ -17,7 +17,8 @@ use crate::{
     load::ModuleInfo,
     outcome::{QueryOutcome, RequestResult, Trap, TrapKind},
     query::QueryInstance,
-    rollback::{Call, CopyDuration, Journal},
+    rollback::{CopyDuration, Journal},
+    room,
     shadow::FrozenMemory,
     swap::{self, SwapError},
 };
@@ -188,11 +189,11 @@ impl Application {
         fetch_bytes_max: u64,
     ) -> Result<Option<Result<Output, Trap>>, Halt> {
         let user = self.user_field(user);
-        let call = Call { header: context.header(&user), user, payload: payload.clone() };
+        let call = &Input { header: &context.header(&user), user: &user, payload };
         if self.recorded.is_none() {
             return self.execute(call, reply_bytes_max, fetch_bytes_max);
         }
-        let input = [&call.header[..], &call.user[..], &call.payload[..]].concat();
+        let input = [&call.header[..], call.user, call.payload].concat();
         let called = self.execute(call, reply_bytes_max, fetch_bytes_max)?;
         let result = called.as_ref().map(|called| match called {
             Ok(output) => RequestResult::Reply(output.reply.clone()),
@@ -207,14 +208,17 @@ impl Application {
     #[inline]
     fn execute(
         &mut self,
-        call: Call,
+        call: &Input<'_>,
         reply_bytes_max: usize,
         fetch_bytes_max: u64,
     ) -> Result<Option<Result<Output, Trap>>, Halt> {
         if let Some(view) = &mut self.view {
             view.live_has_changed();
         }
-        match self.live.apply(&call.input()) {
+        if self.journal.is_torn {
+            self.journal.take_copy(&mut self.live)?;
+        }
+        match self.live.apply(call) {
             Ok(called) if called.output.reply.len() > reply_bytes_max => self.roll_back().map(|()| None),
             Ok(called) => {
                 if !called.output.fetches.is_empty()
@@ -307,7 +311,7 @@ impl Application {
     /// Returns a copy of the live instance. Calls to it have no effect on the state.
     pub(crate) fn fork(&mut self) -> Result<Guest, Halt> {
         self.view = None; // the file supports only one view at a time
-        self.journal.update_file(&mut self.live)?;
+        self.journal.update_file(&mut self.live, room::wait_for)?;
         QueryInstance::new(&self.live)?.into_fork(&mut self.live)
     }
 
@@ -361,7 +365,7 @@ impl Application {
     fn try_query(&mut self, context: &Context, user: Option<&User>, request: &[u8]) -> Result<QueryOutcome, Halt> {
         let user = self.user_field(user);
         let input = Input { header: &context.header(&user), user: &user, payload: request };
-        self.journal.update_file(&mut self.live)?;
+        self.journal.update_file(&mut self.live, room::reserve)?;
         let view = match &mut self.view {
             Some(view) => view,
             empty => empty.insert(QueryInstance::new(&self.live)?),
@@ -423,6 +427,8 @@ fn index_of(header: &[u8; HEADER_BYTES]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
     use super::*;
     use crate::engine;
 
@@ -470,10 +476,49 @@ mod tests {
         assert!(call(&mut application, b"m").expect("the state is intact").is_ok());
     }
 
+    /// Returns an application that keeps its memory once, and has calls since its last rollback copy.
+    fn with_one_copy() -> Application {
+        let mut application = crate::imitation::ImitatedHost::SecondCopyUpTo(0).runs(|| begun(8));
+        assert!(call(&mut application, b"c").unwrap().is_ok());
+        application
+    }
+
+    #[test]
+    fn rollback_is_right_after_a_query_has_panicked_during_a_copy() {
+        let (mut interrupted, mut whole) = (with_one_copy(), with_one_copy());
+        for application in [&mut interrupted, &mut whole] {
+            assert!(call(application, b"m").unwrap().is_ok());
+            application.journal.take_copy(&mut application.live).unwrap();
+            assert!(call(application, b"Lthese bytes reach a page that the next calls leave alone").unwrap().is_ok());
+        }
+        crate::rollback::PANICS_IN_COPY.set(true);
+        assert!(catch_unwind(AssertUnwindSafe(|| query(&mut interrupted, b"c"))).is_err());
+        interrupted.drop_query_instance();
+        for application in [&mut interrupted, &mut whole] {
+            assert!(call(application, b"u").unwrap().is_err());
+        }
+        assert!(interrupted.memory() == whole.memory());
+        assert_eq!(query(&mut interrupted, b"c"), query(&mut whole, b"c"));
+        assert_eq!(interrupted.fingerprint().unwrap(), whole.fingerprint().unwrap());
+    }
+
+    #[test]
+    fn short_lack_of_memory_fails_a_query_and_only_delays_entries() {
+        let mut application = with_one_copy();
+        room::REFUSALS.set(1);
+        assert!(
+            matches!(query(&mut application, b"c"), RequestResult::Trap(trap) if trap.kind == TrapKind::OutOfMemory)
+        );
+        assert!(call(&mut application, b"c").unwrap().is_ok());
+        room::REFUSALS.set(1);
+        application.freeze().expect("the rollback copy waits for memory");
+        assert_eq!(room::REFUSALS.get(), 0);
+    }
+
     fn pages(application: &Application) -> usize {
         let file = application.live.file();
         let ranges = file.pages(0..file.capacity).unwrap();
-        ranges.iter().map(|range| range.len() / 4_096).sum()
+        ranges.iter().map(|range| range.len() / rustix::param::page_size()).sum()
     }
 
     #[test]

@@ -330,7 +330,7 @@ impl Mapping {
                         self.file.bytes >> 10
                     )));
                 }
-                retry_shortage(|| room::reserve((size - self.size).min(GROWTH_RESERVE_BYTES_MAX)), |_| true)?;
+                room::wait_for((size - self.size).min(GROWTH_RESERVE_BYTES_MAX))?;
                 self.file.live_bytes.store(size, Ordering::Relaxed);
             } else {
                 self.map_beyond_file(size)?;

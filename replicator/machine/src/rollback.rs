@@ -26,12 +26,12 @@
 //! instance and page table: 10 ms for each GiB, and 1 µs at the first access to each page.
 
 use std::{
+    mem,
     ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use rustix::{
     io::Errno,
     time::{ClockId, clock_gettime},
@@ -79,19 +79,27 @@ const REPLAY_CALLS: usize = 8;
 /// A rollback whose repeated calls used more fuel than this takes a new copy.
 const REPLAY_FUEL: u64 = 1 << 15;
 
-/// The input of a call. Successful calls are stored, to be repeated after a rollback.
+#[cfg(test)]
+thread_local! {
+    /// Makes the next rollback copy panic after it has found the written pages.
+    pub(crate) static PANICS_IN_COPY: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// The input of a successful call, which is repeated after a rollback.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) header: [u8; HEADER_BYTES],
-    /// The user field of the header. May be empty.
-    pub(crate) user: Bytes,
-    pub(crate) payload: Bytes,
+    user_bytes: usize,
+    /// The user field of the header, followed by the payload. It is a copy, because the payload of an entry would keep
+    /// the buffer of its whole batch in memory.
+    body: Box<[u8]>,
 }
 
 impl Call {
     #[inline]
     pub(crate) fn input(&self) -> Input<'_> {
-        Input { header: &self.header, user: &self.user, payload: &self.payload }
+        let (user, payload) = self.body.split_at(self.user_bytes);
+        Input { header: &self.header, user, payload }
     }
 }
 
@@ -147,8 +155,9 @@ impl WriteDetection {
 #[derive(Debug)]
 pub(crate) struct Journal {
     shadow: Shadow,
-    /// Why the shadow has only some pages of the last copy, and so is useless until the next one. None if it is whole.
-    torn: Option<String>,
+    /// Whether the last copy was interrupted by an error or a panic, which the machine survives in a query. The shadow
+    /// then has only some of the pages, and is useless until the next copy.
+    pub(crate) is_torn: bool,
     pub(crate) memory_bytes: usize,
     /// The module's globals at the time of the rollback copy.
     pub(crate) globals: Vec<GlobalBits>,
@@ -187,7 +196,7 @@ impl Journal {
     fn empty(file: &MemoryFile) -> Self {
         Self {
             shadow: Shadow::default(),
-            torn: None,
+            is_torn: false,
             memory_bytes: 0,
             globals: Vec::new(),
             written: WriteDetection::of(file),
@@ -200,13 +209,24 @@ impl Journal {
         }
     }
 
+    /// Takes a new rollback copy. Waits if the host is short of memory.
     pub(crate) fn take_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
+        self.take_copy_with(guest, room::wait_for)
+    }
+
+    fn take_copy_with(&mut self, guest: &mut Guest, reserve: room::Reserve) -> Result<(), Halt> {
+        if mem::replace(&mut self.is_torn, true) && self.shadow.is_in_file() {
+            // The tracker has forgotten the pages of the interrupted copy, but those that weren't moved are still private.
+            self.written = WriteDetection::PrivatePages;
+        }
         let began = (Instant::now(), thread_time());
         let size = guest.memory().len();
         let written = self.find_written(true, size, guest.file())?;
         if self.can_find_written() {
             self.sums.update(guest.memory(), &written);
         }
+        #[cfg(test)]
+        assert!(!PANICS_IN_COPY.take(), "the test interrupts this copy");
         let was_in_file = self.shadow.is_in_file();
         if was_in_file {
             self.write_to_file(guest, &written)?;
@@ -223,19 +243,19 @@ impl Journal {
         let written_bytes: usize = written.iter().map(Range::len).sum();
         self.adapt_copy_interval(written_bytes / PAGE_BYTES);
         self.calls.clear();
-        (self.bytes, self.fuel) = (0, 0);
+        (self.bytes, self.fuel, self.is_torn) = (0, 0, false);
         self.longest_copy = self.longest_copy.max(CopyDuration::since(began));
         if was_in_file {
             // The next calls may write as many pages again, and each takes memory until the next copy.
-            room::reserve(written_bytes)?;
+            reserve(written_bytes)?;
         }
         Ok(())
     }
 
     /// Makes the memory's file equal to the live memory, so that a view of the file can read the present state.
     #[inline]
-    pub(crate) fn update_file(&mut self, guest: &mut Guest) -> Result<(), Halt> {
-        if !self.calls.is_empty() && self.shadow.is_in_file() { self.take_copy(guest) } else { Ok(()) }
+    pub(crate) fn update_file(&mut self, guest: &mut Guest, reserve: room::Reserve) -> Result<(), Halt> {
+        if !self.calls.is_empty() && self.shadow.is_in_file() { self.take_copy_with(guest, reserve) } else { Ok(()) }
     }
 
     /// Decides whether the shadow stays a second copy of the memory, and reserves the room for these ranges if it does.
@@ -243,7 +263,7 @@ impl Journal {
         let missing = self.shadow.missing_bytes(written);
         match self.written {
             WriteDetection::PrivatePages => Ok(false),
-            WriteDetection::Unknown => room::reserve(missing).map(|()| true),
+            WriteDetection::Unknown => room::wait_for(missing).map(|()| true),
             WriteDetection::Tracked(_) if missing == 0 => Ok(true),
             WriteDetection::Tracked(_) => {
                 let bytes = (self.shadow.own_bytes() + missing) as u64;
@@ -260,14 +280,8 @@ impl Journal {
     }
 
     /// Moves the written pages, which are private pages of the live memory, to the shadow in the memory's file.
-    fn write_to_file(&mut self, guest: &Guest, written: &[Range<usize>]) -> Result<(), HostMemoryError> {
-        let updated = self.shadow.update(guest.memory(), written);
-        self.torn = updated.as_ref().err().map(ToString::to_string);
-        if updated.is_err() {
-            // The tracker has forgotten these pages, but they are still private.
-            self.written = WriteDetection::PrivatePages;
-        }
-        updated?;
+    fn write_to_file(&self, guest: &Guest, written: &[Range<usize>]) -> Result<(), HostMemoryError> {
+        self.shadow.update(guest.memory(), written)?;
         // A page that can't be dropped equals that of the file, so it only takes up memory.
         written.iter().for_each(|range| drop(guest.file().discard_live(range.clone())));
         Ok(())
@@ -337,9 +351,11 @@ impl Journal {
 
     /// Stores a successful call that used `fuel`. Returns whether a new rollback copy is due.
     #[inline]
-    pub(crate) fn record_call(&mut self, call: Call, fingerprint: CallFingerprint, fuel: u64) -> bool {
+    pub(crate) fn record_call(&mut self, input: &Input<'_>, fingerprint: CallFingerprint, fuel: u64) -> bool {
+        let body = [input.user, input.payload].concat().into();
+        let call = Call { header: *input.header, user_bytes: input.user.len(), body };
         self.fuel += fuel;
-        self.bytes += size_of::<(Call, CallFingerprint)>() + call.payload.len();
+        self.bytes += size_of::<(Call, CallFingerprint)>() + call.body.len();
         self.calls.push((call, fingerprint));
         let memory = self.memory_bytes;
         if self.can_find_written() {
@@ -353,9 +369,7 @@ impl Journal {
 
     /// Makes the memory of `guest` equal to the rollback copy again, up to the copy's size.
     pub(crate) fn restore_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
-        if let Some(why) = self.torn.clone() {
-            return Err(HostMemoryError(why).into());
-        }
+        assert!(!self.is_torn, "an interrupted copy is repeated before the next call");
         let (size, file) = (self.memory_bytes, &Arc::clone(guest.file()));
         if self.shadow.is_in_file() && matches!(self.written, WriteDetection::PrivatePages) {
             // Dropping all pages costs no more than finding the private ones, and makes further rollbacks cheap.

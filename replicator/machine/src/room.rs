@@ -2,8 +2,9 @@
 //! those of its container.
 //!
 //! The kernel kills a process that exceeds them without a message, and after a restart the same log entry would get it
-//! killed again. So the module's memory is requested here first. If it isn't available, the machine halts and says why,
-//! and the node goes on replicating. The available memory never influences a result: the logged limits alone do.
+//! killed again. So the module's memory is requested here first. If it isn't available, the machine waits, as other
+//! memory may be freed soon. After a minute it halts and says why, and the node goes on replicating. The available memory
+//! never influences a result: the logged limits alone do.
 
 use std::{
     path::{Path, PathBuf},
@@ -18,7 +19,7 @@ use rustix::{
     io,
 };
 
-use crate::{imitation::ImitatedHost, memory::HostMemoryError};
+use crate::{imitation::ImitatedHost, memory::HostMemoryError, patience::retry_shortage};
 
 /// Where control groups are mounted, for both versions.
 const ROOT: &str = "/sys/fs/cgroup";
@@ -131,11 +132,29 @@ fn installed_bytes(meminfo: &str) -> Option<u64> {
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
+/// [`reserve`] or [`wait_for`].
+pub(crate) type Reserve = fn(usize) -> Result<(), HostMemoryError>;
+
+/// Like [`reserve`], but outlasts a short peak of other memory. For memory without which the machine halts.
+pub(crate) fn wait_for(bytes: usize) -> Result<(), HostMemoryError> {
+    retry_shortage(|| reserve(bytes), |_| true)
+}
+
+#[cfg(test)]
+thread_local! {
+    /// How many of the next reservations fail.
+    pub(crate) static REFUSALS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
+}
+
 /// Checks that the system allows this process `bytes` more memory.
 ///
 /// Asks the kernel again only after a quarter of what was left has been used.
 pub(crate) fn reserve(bytes: usize) -> Result<(), HostMemoryError> {
     static GRANTED: AtomicU64 = AtomicU64::new(0);
+    #[cfg(test)]
+    if REFUSALS.replace(REFUSALS.get().saturating_sub(1)) > 0 {
+        return Err(HostMemoryError("the container is full".to_owned()));
+    }
     let bytes = bytes as u64;
     if GRANTED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |granted| granted.checked_sub(bytes)).is_ok() {
         return Ok(());

@@ -10,7 +10,7 @@ use crate::{
     halt::Halt,
     instrument,
     load::LoadError,
-    memory::{HostMemoryError, MemoryFile, with_memory},
+    memory::{MemoryFile, with_memory},
     outcome::TrapKind,
     room,
 };
@@ -114,7 +114,7 @@ pub(crate) struct Host {
     /// Whether the instance is answering a query.
     pub(crate) answers_query: bool,
     /// Checks that the system allows this process so many more bytes.
-    pub(crate) reserve: fn(usize) -> Result<(), HostMemoryError>,
+    pub(crate) reserve: room::Reserve,
 }
 
 impl ResourceLimiter for Host {

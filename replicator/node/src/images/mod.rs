@@ -56,6 +56,8 @@ use crate::{
 
 /// How many images a node keeps.
 const KEPT: usize = 2;
+/// The pauses between the attempts to load an image while memory is short.
+const MEMORY_PAUSES_SECS: &[u64] = &[1, 2, 4, 8, 15, 30];
 
 /// The transfer of the last image that this node needed to catch up.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -328,8 +330,10 @@ impl NodeImages {
     }
 
     /// Creates a machine from the image of this position. If the host has too little memory for two machines, the
-    /// current one is dropped first; with `only_wrong`, only if its state is known to be wrong.
+    /// current one is dropped first; with `only_wrong`, only if its state is known to be wrong. If memory is still
+    /// short then, that may be a peak of the node's other memory, so the attempt is repeated for a minute.
     async fn load_machine(self: &Arc<Self>, position: Position, only_wrong: bool) -> Result<Machine, ImageUnusable> {
+        let mut pauses = [].iter();
         loop {
             let images = self.clone();
             // Use a thread of normal priority: the node can't answer clients before this is done.
@@ -349,10 +353,13 @@ impl NodeImages {
                 Ok(Ok(machine)) => return Ok(machine),
                 Ok(Err(hash)) => self.shelf.fetch_until_found(hash).await,
                 Err(ImageUnusable::TooLarge(why)) => {
-                    if !self.drop_machine(only_wrong).await {
-                        return Err(ImageUnusable::TooLarge(why));
+                    if self.drop_machine(only_wrong).await {
+                        tracing::warn!(%position, why, "freed the old state machine to load an image");
+                        pauses = MEMORY_PAUSES_SECS.iter();
+                    } else {
+                        let pause = pauses.next().ok_or(ImageUnusable::TooLarge(why))?;
+                        tokio::time::sleep(Duration::from_secs(*pause)).await;
                     }
-                    tracing::warn!(%position, why, "freed the old state machine to load an image");
                 }
                 Err(error) => return Err(error),
             }
