@@ -40,13 +40,12 @@ limits_are_refused() { # limits_are_refused REASON: checks that limits can't be 
   [[ $refused == *"$1"* ]] || fail "the refusal doesn't say that $1: $refused"
 }
 
-for mode in majority chain; do
+for upgrade in majority:dc0fdca:1 chain:3ba8a200:2 majority:8d513a82:3; do
   # The released program, its feature level, and why it refuses the folder in the end.
-  if [ "$mode" = majority ]; then
-    commit=dc0fdca level=1 remedy="format version 3, this program reads 2; use the program that wrote it"
-  else
-    commit=3ba8a200 level=2 remedy="start this node with the program that the other nodes run"
-  fi
+  IFS=: read -r mode commit level <<<"$upgrade"
+  remedy="start this node with the program that the other nodes run"
+  [ "$level" != 1 ] || remedy="format version 3, this program reads 2; use the program that wrote it"
+  rm -rf "${dir:?}/$mode"-*
   rm -f "$old"
   xz -dc "$released/$commit/replicator.xz" >"$old"
   chmod +x "$old"

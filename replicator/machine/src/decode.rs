@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::{
     fetches::NewFetch,
     outcome::{Push, Trap, TrapKind},
+    pushes::PUSH_OVERHEAD_BYTES,
 };
 
 const RECORD_HEADER_BYTES: usize = 24;
@@ -29,6 +30,14 @@ pub(crate) struct Output {
     pub(crate) pushes: Vec<Push>,
     pub(crate) logs: Vec<String>,
     pub(crate) fetches: Vec<NewFetch>,
+}
+
+impl Output {
+    /// Returns the size of the pushes and log lines. Each counts with the overhead of a retained push.
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        let sizes = self.pushes.iter().map(|push| push.payload.len()).chain(self.logs.iter().map(String::len));
+        sizes.map(|bytes| bytes as u64 + PUSH_OVERHEAD_BYTES).sum()
+    }
 }
 
 /// Decodes the output list of a guest call. Copies each reply and push once, into its own allocation. If the call

@@ -54,6 +54,10 @@ pub(crate) const fn first_level() -> u8 {
     1
 }
 
+/// The feature level from which on the limits also count the memory around short replies, and bound the output of all
+/// calls for one entry together.
+pub(crate) const OVERHEAD_LEVEL: u8 = 4;
+
 impl HistoryMetadata {
     pub(crate) fn begin(genesis: Genesis, time_us: i64) -> Self {
         let (history, lineages) = (History::begin(&genesis), vec![genesis.lineage]);

@@ -35,8 +35,8 @@ pub(crate) mod reading;
 use frames::{FrameKind, FrameWriter};
 pub use reading::ImageChecker;
 
-/// The newest format version of an image and its head that this program reads. It is written from feature level 3 on.
-pub const IMAGE_VERSION: u8 = 4;
+/// The newest format version of an image and its head that this program reads. It is written from feature level 4 on.
+pub const IMAGE_VERSION: u8 = 5;
 /// The oldest format version of an image that this program reads. It has no field for the feature level, which is 1.
 pub(crate) const IMAGE_VERSION_MIN: u8 = 2;
 
@@ -164,7 +164,7 @@ impl Format for Head {
     const VERSION: u8 = IMAGE_VERSION_MIN;
 }
 
-/// The additional fields from version 3 on: the feature level, and the limit `kept_reply_bytes`. In version 4, the
+/// The additional fields from version 3 on: the feature level, and the limit `kept_reply_bytes`. From version 4 on, the
 /// numbers of logins and of pending fetches follow.
 type HeadExtension = (u8, u64);
 
@@ -182,7 +182,7 @@ impl Head {
             let extension: HeadExtension = (self.metadata.level, self.metadata.kept_reply_bytes);
             codec::encode_body(&extension, &mut bytes);
         }
-        if self.version() == IMAGE_VERSION {
+        if self.version() >= 4 {
             codec::encode_body(&(self.logins, self.fetches), &mut bytes);
         }
         bytes
@@ -190,7 +190,7 @@ impl Head {
 
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let (mut head, extension, logins, fetches): (Self, HeadExtension, u64, u64) = match bytes.split_first() {
-            Some((&IMAGE_VERSION, body)) => codec::decode_body(Self::WHAT, body)?,
+            Some((4..=IMAGE_VERSION, body)) => codec::decode_body(Self::WHAT, body)?,
             Some((3, body)) => {
                 let (head, extension) = codec::decode_body(Self::WHAT, body)?;
                 (head, extension, 0, 0)

@@ -79,6 +79,8 @@ struct State {
     logins: Logins,
     fetches: PendingFetches,
     pushes: RetainedPushes,
+    /// Size of the pushes and log lines of the current entry's calls, other than for a request.
+    output_bytes: u64,
     /// Points to the marker in the last image. While that image exists, no other one can be taken.
     image: Weak<()>,
 }
@@ -372,7 +374,8 @@ impl Machine {
         let Head { position, digest, metadata, .. } = head;
         application.set_level(metadata.level);
         let (awaits_engine, image) = (false, Weak::new());
-        let state = State { metadata, awaits_engine, application, sessions, logins, fetches, pushes, image };
+        let state =
+            State { metadata, awaits_engine, application, sessions, logins, fetches, pushes, output_bytes: 0, image };
         let digest = RunningDigest::after(digest);
         Ok(Self { modules, applied: Some(position), digest, state: Some(state), halted: None })
     }

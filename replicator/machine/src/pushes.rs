@@ -23,7 +23,7 @@ const CHUNK_PUSHES: usize = 512;
 const CHUNK_BYTES: u64 = 64 << 10;
 
 /// Overhead that each push counts in addition to its payload, so that empty pushes are limited too.
-const PUSH_OVERHEAD_BYTES: u64 = 64;
+pub(crate) const PUSH_OVERHEAD_BYTES: u64 = 64;
 
 /// The position of a push in the history: the entry, and the push's ordinal in it.
 ///

@@ -20,6 +20,7 @@
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     hash::{BuildHasherDefault, Hasher},
+    ops::{Add, Sub},
     sync::Arc,
 };
 
@@ -27,11 +28,48 @@ use replicator_types::{Digest, Position, Sequence, SessionId, is_planted};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_128};
 
 use crate::{
+    history::OVERHEAD_LEVEL,
     limits::Limits,
     outcome::{Outcome, RequestRefusal, RequestResult},
 };
 
 mod encoding;
+
+/// Overhead that each stored outcome counts in addition to its reply: its place in the session's queue, the queue's spare
+/// capacity, and the allocations of the reply.
+const OUTCOME_OVERHEAD_BYTES: u64 = 256;
+
+/// How much one session stores, or several together.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StoredSize {
+    /// Total size of the replies and trap messages.
+    result_bytes: u64,
+    outcomes: u64,
+}
+
+impl StoredSize {
+    /// Returns how much counts towards the limit `kept_reply_bytes` at this feature level.
+    #[inline]
+    pub(crate) const fn counted_bytes(self, level: u8) -> u64 {
+        self.result_bytes + if level >= OVERHEAD_LEVEL { self.outcomes * OUTCOME_OVERHEAD_BYTES } else { 0 }
+    }
+}
+
+impl Add for StoredSize {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { result_bytes: self.result_bytes + other.result_bytes, outcomes: self.outcomes + other.outcomes }
+    }
+}
+
+impl Sub for StoredSize {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self { result_bytes: self.result_bytes - other.result_bytes, outcomes: self.outcomes - other.outcomes }
+    }
+}
 
 /// The outcome of an executed request, and the hash of the request.
 #[derive(Debug, Clone)]
@@ -52,7 +90,7 @@ pub(crate) struct Session {
     /// The outcomes from `floor` to the last executed request, without gaps. Invariant: at most `session_window`.
     outcomes: VecDeque<StoredOutcome>,
     /// Total size of the replies and trap messages in `outcomes`.
-    pub(crate) result_bytes: u64,
+    result_bytes: u64,
     /// Whether a node executes requests of many callers in this session. They reach the module without a session.
     pub(crate) is_shared: bool,
 }
@@ -65,6 +103,11 @@ impl Session {
     fn count(&self) -> u32 {
         let count = u32::try_from(self.outcomes.len()).expect("a window has 2^16 outcomes at most");
         if self.is_shared { SHARED + count } else { count }
+    }
+
+    #[inline]
+    pub(crate) fn stored(&self) -> StoredSize {
+        StoredSize { result_bytes: self.result_bytes, outcomes: self.outcomes.len() as u64 }
     }
 
     /// Returns the last executed sequence number. 0 if there is none.
@@ -126,6 +169,11 @@ impl Session {
             self.result_bytes -= dropped.result.bytes() as u64;
             self.floor += 1;
         }
+        // No limit counts the capacity of a window that was full once.
+        let needed = self.outcomes.len() + 1;
+        if self.outcomes.capacity() > 3 * needed {
+            self.outcomes.shrink_to(2 * needed);
+        }
         self.extend_deadline(clock_us);
     }
 
@@ -162,13 +210,13 @@ const TABLE_PARTS: usize = 1 << 8;
 pub(crate) struct Sessions {
     parts: Vec<Arc<Table>>,
     len: usize,
-    /// The sum of `result_bytes` of all sessions. Whoever changes a session's outcomes must update it.
-    pub(crate) result_bytes: u64,
+    /// What all sessions store together. Whoever changes a session's outcomes must update it.
+    pub(crate) stored: StoredSize,
 }
 
 impl Default for Sessions {
     fn default() -> Self {
-        Self { parts: vec![Arc::default(); TABLE_PARTS], len: 0, result_bytes: 0 }
+        Self { parts: vec![Arc::default(); TABLE_PARTS], len: 0, stored: StoredSize::default() }
     }
 }
 
@@ -186,12 +234,12 @@ impl Sessions {
         self.part_mut(id).get_mut(id)
     }
 
-    /// Returns a session, and the sum of `result_bytes` of all sessions, which the caller must update if it changes the
+    /// Returns a session, and what all sessions store together, which the caller must update if it changes the
     /// session's outcomes.
     #[inline]
-    pub(crate) fn get_mut_with_sum(&mut self, id: &SessionId) -> Option<(&mut Session, &mut u64)> {
+    pub(crate) fn get_mut_with_sum(&mut self, id: &SessionId) -> Option<(&mut Session, &mut StoredSize)> {
         let part = Arc::make_mut(&mut self.parts[part_of(id)]);
-        Some((part.get_mut(id)?, &mut self.result_bytes))
+        Some((part.get_mut(id)?, &mut self.stored))
     }
 
     #[inline]
@@ -208,7 +256,7 @@ impl Sessions {
     }
 
     pub(crate) fn insert(&mut self, id: SessionId, session: Session) {
-        self.result_bytes += session.result_bytes;
+        self.stored = self.stored + session.stored();
         let before = self.part_mut(&id).insert(id, session);
         assert!(before.is_none(), "session {id} was opened twice");
         self.len += 1;
@@ -218,7 +266,7 @@ impl Sessions {
     pub(crate) fn close(&mut self, id: &SessionId) -> Option<Session> {
         let closed = self.part_mut(id).remove(id)?;
         self.len -= 1;
-        self.result_bytes -= closed.result_bytes;
+        self.stored = self.stored - closed.stored();
         Some(closed)
     }
 

@@ -22,8 +22,9 @@ pub enum Limit {
     SnapshotFuel,
     RestoreFuel,
     ChunkBytes,
-    /// Maximum number of bytes of replies that are stored for all sessions together, from feature level 2 on. It also
-    /// applies to the pending fetches, which are counted separately. Range: 64 KiB to 64 GiB. Default: a quarter of
+    /// Maximum number of bytes of replies that are stored for all sessions together, from feature level 2 on. From
+    /// level 4 on, each counts 256 bytes of overhead. The limit also applies to the pending fetches, which are counted
+    /// separately. Range: 64 KiB to 64 GiB. Default: a quarter of
     /// `memory_pages`, but at least `output_bytes`.
     KeptReplyBytes,
 }

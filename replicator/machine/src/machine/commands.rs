@@ -15,7 +15,7 @@ use crate::{
     entry::{Command, Entry, Genesis},
     fetches::PendingFetches,
     halt::Halt,
-    history::HistoryMetadata,
+    history::{HistoryMetadata, OVERHEAD_LEVEL},
     logins::Logins,
     outcome::{AppliedEntry, Outcome, RequestRefusal, RequestResult, Trap},
     pushes::RetainedPushes,
@@ -35,6 +35,7 @@ impl State {
             pushes: RetainedPushes::new(genesis.limits.retained_push_bytes),
             awaits_engine: false,
             metadata,
+            output_bytes: 0,
             image: Weak::new(),
         })
     }
@@ -47,6 +48,7 @@ impl State {
         digest: &mut RunningDigest,
     ) -> Result<AppliedEntry, Halt> {
         self.metadata.time_us = self.metadata.time_us.max(entry.time_us);
+        self.output_bytes = 0;
         let context = self.context(position, entry.seed);
         let applied = match &entry.command {
             Command::Request { session, .. }
@@ -174,23 +176,29 @@ impl State {
         request: &Bytes,
         digest: &mut RunningDigest,
     ) -> Result<AppliedEntry, Halt> {
-        let Some((session, kept_bytes)) = self.sessions.get_mut_with_sum(&context.client) else {
+        let Some((session, all)) = self.sessions.get_mut_with_sum(&context.client) else {
             return Ok(RequestRefusal::SessionExpired.into());
         };
         let metadata = &self.metadata;
-        let others_bytes = *kept_bytes - session.result_bytes;
+        let others = *all - session.stored();
         let admitted =
             session.admit(context.sequence, acked_below, request, metadata.clock_us, &metadata.genesis.limits);
-        let own_bytes = session.result_bytes;
-        *kept_bytes = others_bytes + own_bytes;
+        *all = others + session.stored();
         let hash = match admitted {
             Ok(hash) => hash,
             Err(answer) => return Ok(answer.into()),
         };
         let reply_bytes_max = match metadata.level {
             1 => usize::MAX,
-            _ => reply_bytes_max(metadata.kept_reply_bytes_max(), others_bytes, own_bytes),
+            level => reply_bytes_max(
+                metadata.kept_reply_bytes_max(),
+                others.counted_bytes(level),
+                session.stored().counted_bytes(level),
+            ),
         };
+        if reply_bytes_max == 0 && metadata.level >= OVERHEAD_LEVEL {
+            return Ok(RequestRefusal::RepliesFull { max: metadata.kept_reply_bytes_max() }.into());
+        }
         let mut context = *context;
         if session.is_shared {
             (context.client, context.sequence) = (SessionId::default(), Sequence(0));
@@ -202,10 +210,10 @@ impl State {
             Some(Err(trap)) => (RequestResult::Trap(trap), Vec::new(), Vec::new(), Vec::new()),
             None => return Ok(RequestRefusal::RepliesFull { max: metadata.kept_reply_bytes_max() }.into()),
         };
-        *kept_bytes += result.bytes() as u64;
         let position = context.position;
         let digest = digest.fold_executed(position, position, &result, &pushes);
         session.store(hash, result.clone(), position, digest);
+        *all = others + session.stored();
         let outcome = Outcome::Executed { result, position, digest };
         let mut applied = AppliedEntry { outcome, pushes, logs, fetches: Vec::new() };
         for (ordinal, fetch) in fetches.into_iter().enumerate() {
@@ -242,9 +250,15 @@ impl State {
         *clock_us = clock_us.saturating_add(passed_us.min(2 * genesis.limits.tick_us));
         *ticked_at_us = *time_us;
         self.logins.expire(*time_us);
-        let expired = self.sessions.expired(*clock_us);
-        let outcome = Outcome::Ticked { expired: count_of(&expired) };
-        let mut applied = self.end_sessions(expired, context, outcome)?;
+        let (mut applied, mut expired) = (AppliedEntry::from(Outcome::Ticked { expired: 0 }), 0);
+        for session in self.sessions.expired(*clock_us) {
+            if self.is_output_full() {
+                break; // The next tick continues.
+            }
+            self.end_session(session, context, &mut applied)?;
+            expired += 1;
+        }
+        applied.outcome = Outcome::Ticked { expired };
         if self.application.has_timers() {
             self.run_timers(context, &mut applied)?;
         } else if self.application.info().wants_ticks() {
@@ -291,11 +305,22 @@ impl State {
     ) -> Result<AppliedEntry, Halt> {
         let mut applied = AppliedEntry::from(outcome);
         for session in ended {
-            if self.sessions.close(&session).is_some_and(|closed| !closed.is_shared) {
-                self.notify_module(Context { kind: CallKind::Disconnect, client: session, ..context }, &mut applied)?;
-            }
+            self.end_session(session, context, &mut applied)?;
         }
         Ok(applied)
+    }
+
+    fn end_session(&mut self, session: SessionId, context: Context, applied: &mut AppliedEntry) -> Result<(), Halt> {
+        if self.sessions.close(&session).is_some_and(|closed| !closed.is_shared) {
+            self.notify_module(Context { kind: CallKind::Disconnect, client: session, ..context }, applied)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the current entry must put off further timers and expiries. The output of all its calls is in memory at
+    /// once, and each call may have `output_bytes`.
+    pub(super) fn is_output_full(&self) -> bool {
+        self.metadata.level >= OVERHEAD_LEVEL && self.output_bytes >= self.metadata.genesis.limits.output_bytes.into()
     }
 
     /// Calls the module for an event that isn't a request. A reply is ignored, and a trap leaves no effect. The caller
@@ -314,6 +339,7 @@ impl State {
     ) -> Result<Result<Bytes, Trap>, Halt> {
         let fetch_bytes_max = self.metadata.kept_reply_bytes_max().saturating_sub(self.fetches.bytes());
         Ok(self.application.call(&context, payload, fetch_bytes_max)?.map(|output| {
+            self.output_bytes += output.counted_bytes();
             applied.pushes.extend(output.pushes);
             applied.logs.extend(output.logs);
             for fetch in output.fetches {

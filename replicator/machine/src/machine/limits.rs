@@ -110,7 +110,7 @@ impl State {
     /// Returns the use of the limit `kept_reply_bytes`, which applies to the stored replies and to the pending fetches
     /// separately.
     fn kept_bytes(&self) -> u64 {
-        self.sessions.result_bytes.max(self.fetches.bytes())
+        self.sessions.stored.counted_bytes(self.metadata.level).max(self.fetches.bytes())
     }
 }
 

@@ -22,7 +22,7 @@ const ROLLBACK_FUEL_DIVISOR: u64 = 1_000;
 const INEXACT_FUEL_DIVISOR: u64 = 100;
 
 impl State {
-    /// Runs the timers that are due. Stops when they have used as much fuel as a request may use.
+    /// Runs the timers that are due. Stops when they have used as much fuel or output as a request may use.
     pub(super) fn run_timers(&mut self, context: Context, applied: &mut AppliedEntry) -> Result<(), Halt> {
         let fuel_max = self.metadata.genesis.limits.apply_fuel;
         let mut fuel = 0;
@@ -41,7 +41,7 @@ impl State {
                 }
             }
             fuel += self.application.fuel.wrapping_sub(fuel_before);
-            if fuel >= fuel_max {
+            if fuel >= fuel_max || self.is_output_full() {
                 break;
             }
         }

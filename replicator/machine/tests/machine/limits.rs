@@ -60,7 +60,7 @@ fn entries_and_images_stay_compatible_until_the_level_is_raised() {
     let refused = node.set(Limit::Sessions, 9);
     assert_eq!(refused, Outcome::LimitsRefused(LimitsRefusal::Level { level: 1 }));
     let mut node = node.raised();
-    assert_eq!((node.machine.level(), image_version(&mut node)), (Some(FEATURE_LEVEL), 4));
+    assert_eq!((node.machine.level(), image_version(&mut node)), (Some(FEATURE_LEVEL), FEATURE_LEVEL + 1));
     let (_, raised) = node.log.last().expect("there is an entry");
     assert_eq!(codec::encode(raised)[0], 3, "released programs name the version that they don't know");
     assert_eq!(codec::decode::<replicator_machine::Entry>(&codec::encode(raised)).expect("this one does"), *raised);
@@ -182,13 +182,46 @@ fn long_reply_is_refused_when_kept_replies_exceed_their_limit() {
 }
 
 #[test]
+fn empty_replies_count_towards_their_limit_from_level_4_on() {
+    for (level, stored) in [(3, 300), (4, 256)] {
+        let mut node = Node::with(&hostile(), replicator_machine::Limits { session_window: 300, ..limits() });
+        node.apply(Command::RaiseLevel { level });
+        assert_eq!(node.set(Limit::KeptReplyBytes, 64 << 10), Outcome::LimitsSet);
+        let (client, mut other) = (node.open(), node.open());
+        let outcomes = (1..=300).map(|sequence| node.send_as(&client, sequence, 0, b"e").outcome);
+        assert_eq!(outcomes.filter(|outcome| matches!(outcome, Outcome::Executed { .. })).count() as u64, stored);
+        assert_eq!(node.reply(&mut other, &[b'e'; 4_097]).len(), 4_096, "other clients aren't locked out");
+        node.send_as(&client, stored + 1, stored + 1, b"e");
+        assert_eq!(node.used(Limit::KeptReplyBytes), 4_096 + if level == 4 { 2 * 256 } else { 0 });
+        node.assert_lasts();
+    }
+}
+
+#[test]
+fn sessions_expire_at_later_ticks_once_the_output_of_a_tick_is_full() {
+    for (level, expected) in [(3, [5, 0, 0]), (4, [2, 2, 1])] {
+        // The module pushes one byte at each disconnect.
+        let mut node = Node::with(&hostile(), replicator_machine::Limits { output_bytes: 100, ..limits() });
+        node.apply(Command::RaiseLevel { level });
+        for _ in 0..5 {
+            node.apply(Command::OpenSession { ttl_us: 1 });
+        }
+        let expired = [(); 4].map(|()| {
+            node.time_us += 2 * TICK_US;
+            node.tick()
+        });
+        assert_eq!(expired[1..], expected);
+    }
+}
+
+#[test]
 fn image_of_a_higher_feature_level_is_refused() {
     let mut node = Node::new().raised();
     let mut image = Vec::new();
     node.machine.image().expect("no other one").write_to(&mut image).expect("a vector takes it");
-    image[7] = 5;
+    image[7] = FEATURE_LEVEL + 2;
     let refused = Machine::from_image(&mut &image[..], node.modules.clone()).err().expect("it is of a later program");
-    assert!(matches!(refused, ImageError::Version { found: 5 }), "{refused}");
+    assert!(matches!(refused, ImageError::Version { found } if found == image[7]), "{refused}");
 }
 
 #[test]

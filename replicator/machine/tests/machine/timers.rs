@@ -14,7 +14,8 @@ fn module() -> Vec<u8> {
 }
 
 fn raised() -> Node {
-    let mut node = Node::with(&module(), limits());
+    // There is room for the pushes of as many timers as an entry runs.
+    let mut node = Node::with(&module(), replicator_machine::Limits { output_bytes: 100_000, ..limits() });
     node.apply(Command::RaiseLevel { level: FEATURE_LEVEL });
     node
 }
