@@ -216,6 +216,8 @@ fn temporary_files_are_removed_and_unknown_ones_kept() {
     let opened = store(scratch.path());
     assert_eq!(indexes(&opened), [1, 2]);
     assert_eq!(read_at(&opened, 1), b"one");
+    assert!(dir.join(&leftovers[2]).exists(), "it may be the last copy");
+    opened.remove_unlisted().unwrap();
     let mut expected = [before, ["readme", "1-2.manifest", "x.new", "folder"].map(String::from).to_vec()].concat();
     expected.sort();
     assert_eq!(names(scratch.path()), expected);
