@@ -302,3 +302,49 @@ fn module_new_uses_an_existing_sdk_and_refuses_invalid_names() {
         Ok(())
     });
 }
+
+/// Only a real module can tell string literals from other text.
+#[test]
+fn new_service_sends_secrets_only_where_its_author_has_put_them() {
+    const SERVICE: &str = r#"
+        use service::*;
+
+        #[derive(Default, serde::Serialize, serde::Deserialize)]
+        pub struct Notifier {}
+
+        #[service(app = "notifier", schema = 1)]
+        impl Notifier {
+            fn notify(&mut self, cx: &mut Context, server: String, text: String) {
+                let on_stack: [u8; 10] = text.as_bytes().try_into().unwrap();
+                let request = Request::get(&format!("http://{server}/{text}?q={text}&key={{secret:k}}"))
+                    .header("x-literal", "{secret:k}")
+                    .header("x-heap", &text)
+                    .header("x-stack", std::str::from_utf8(&on_stack).unwrap());
+                cx.fetch(request, Timer::Sent {});
+            }
+
+            #[timer]
+            fn sent(&mut self, _answer: &Answer) {}
+        }
+    "#;
+    scenario(async |s| {
+        s.may_take(4); // Builds a crate.
+        let reader = Reader::new(s)?;
+        reader.run("replicator module new notifier").await?.exits(0)?;
+        fs::write(reader.folder.join("notifier/src/lib.rs"), SERVICE)?;
+        reader.run("cd notifier && cargo build --release --target wasm32-unknown-unknown").await?.exits(0)?;
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let (host, key) = (server.local_addr()?.to_string(), s.file("key", "s3cret")?);
+        let settings = format!("[[fetch_host]]\nhost = \"{host}\"\nsecret_files = {{ k = {key:?} }}\n");
+        let mut cluster = s.prepare_with(1, 0, &settings).await?;
+        cluster.start_all().await?;
+        cluster.init(&reader.folder.join("notifier/target/wasm32-unknown-unknown/release/notifier.wasm"), &[]).await?;
+        cluster.replicator(&["call", "notify", &host, "{secret:k}"]).await?.exits(0)?;
+        let (head, _) = replicator_tests::read_http_request(&mut server.accept().await?.0).await?;
+        let url = "GET /%7Bsecret:k}?q=%7Bsecret:k}&key=s3cret HTTP/1.1";
+        for expected in [url, "x-literal: s3cret", "x-heap: {secret:k}", "x-stack: {secret:k}"] {
+            ensure!(head.lines().any(|line| line == expected), "{expected} is missing: {head}");
+        }
+        Ok(())
+    });
+}

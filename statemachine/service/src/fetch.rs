@@ -7,6 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     Context, TimerId,
     context::{Later, json},
+    placeholders::{PLACEHOLDER, escape_header, escape_url, is_literal},
 };
 
 /// An HTTP request to another server. [`Context::fetch`] sends it.
@@ -14,8 +15,18 @@ use crate::{
 /// `{secret:NAME}` in the URL or in a header stands for a secret. The node that sends the request fills it in, so the
 /// secret is neither in the module nor in the log. A user and password in the URL, as in
 /// `https://ann:{secret:mail}@mail.example/send`, are sent as basic authentication.
+///
+/// A text that is computed at run time may come from a user. So its placeholders count only in places for credentials,
+/// such as the header `authorization` or the parameter `api_key`, and are sent as text elsewhere. A string literal may
+/// have them anywhere. [`secrets_in`](Self::secrets_in) allows further places.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request(Message);
+pub struct Request {
+    message: Message,
+    /// Indexes of the lines that are string literals with placeholders.
+    literal_lines: Vec<usize>,
+    /// Names of the lines in which the author allows any placeholder.
+    secret_lines: Vec<String>,
+}
 
 impl Request {
     /// Creates a request with another method than those below.
@@ -25,7 +36,8 @@ impl Request {
     #[must_use]
     #[track_caller]
     pub fn new(method: &str, url: &str) -> Self {
-        Self(Message::default().with(":method", method).with(":url", url))
+        let empty = Self { message: Message::default(), literal_lines: Vec::new(), secret_lines: Vec::new() };
+        empty.with(":method", method).with(":url", url)
     }
 
     /// Creates a GET request.
@@ -78,13 +90,13 @@ impl Request {
     pub fn header(self, name: &str, value: &str) -> Self {
         let is_name = |c: u8| c.is_ascii_alphanumeric() || b"-_.".contains(&c);
         assert!(!name.is_empty() && name.bytes().all(is_name), "{name:?} isn't the name of a header");
-        Self(self.0.with(name, value))
+        self.with(name, value)
     }
 
     /// Sends these bytes.
     #[must_use]
     pub fn body(mut self, body: impl Into<Vec<u8>>) -> Self {
-        self.0.body = body.into();
+        self.message.body = body.into();
         self
     }
 
@@ -106,14 +118,51 @@ impl Request {
     /// minutes.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
-        Self(self.0.with(":timeout-ms", &timeout.as_millis().to_string()))
+        self.with(":timeout-ms", &timeout.as_millis().to_string())
     }
 
     /// Also fills in secrets in the body. Never do this with a text that a user has written: the user could write
     /// `{secret:NAME}`.
     #[must_use]
     pub fn secrets_in_body(self) -> Self {
-        Self(self.0.with(":secrets", "body"))
+        self.with(":secrets", "body")
+    }
+
+    /// Fills in all secrets in the header with this name, or in the URL if `place` is `":url"`. Never do this with a
+    /// text that a user has written.
+    #[must_use]
+    pub fn secrets_in(mut self, place: &str) -> Self {
+        self.secret_lines.push(place.to_owned());
+        self
+    }
+
+    #[track_caller]
+    fn with(mut self, name: &str, value: &str) -> Self {
+        if value.contains(PLACEHOLDER) && is_literal(value) {
+            self.literal_lines.push(self.message.lines.len());
+        }
+        Self { message: self.message.with(name, value), ..self }
+    }
+
+    /// Returns the message for the node, in which placeholders that a user may have written are escaped. Also returns
+    /// the name of a line that had one.
+    fn escape(self) -> (Message, Option<String>) {
+        let Self { mut message, literal_lines, secret_lines } = self;
+        let count: usize = message.lines.iter().map(|(_, value)| value.matches(PLACEHOLDER).count()).sum();
+        let has_one_placeholder = count == 1 && message.get(":secrets").is_none();
+        let mut changed = None;
+        for (index, (name, value)) in message.lines.iter_mut().enumerate() {
+            let is_allowed = secret_lines.iter().any(|allowed| allowed.eq_ignore_ascii_case(name));
+            if is_allowed || literal_lines.contains(&index) || !value.contains(PLACEHOLDER) {
+                continue;
+            }
+            let escaped =
+                if name == ":url" { escape_url(value, has_one_placeholder) } else { escape_header(name, value) };
+            if escaped != *value {
+                (*value, changed) = (escaped, Some(name.clone()));
+            }
+        }
+        (message, changed)
     }
 }
 
@@ -200,7 +249,13 @@ impl Context<'_> {
     /// In a query, which can't change anything.
     #[track_caller]
     pub fn fetch(&mut self, request: Request, call: impl Later) -> TimerId {
-        self.begin_fetch(&request.0.encode(), call)
+        let (message, escaped_line) = request.escape();
+        if let Some(name) = escaped_line {
+            self.log(&format!(
+                "a placeholder in {name} is sent as text, because a user may have written it; see Request::secrets_in"
+            ));
+        }
+        self.begin_fetch(&message.encode(), call)
     }
 }
 
@@ -261,8 +316,8 @@ mod tests {
             .form(&[("to", "+49 30"), ("text", "ä&b")]);
         let expected = ":method: POST\n:url: https://sms.example/send\nauthorization: Bearer {secret:sms}\n\
                         :timeout-ms: 5000\ncontent-type: application/x-www-form-urlencoded\n\nto=%2B49+30&text=%C3%A4%26b";
-        assert_eq!(String::from_utf8(request.0.encode()).unwrap(), expected);
-        assert_eq!(Message::parse(&request.0.encode()), request.0);
+        assert_eq!(String::from_utf8(request.message.encode()).unwrap(), expected);
+        assert_eq!(Message::parse(&request.message.encode()), request.message);
     }
 
     #[test]
@@ -279,5 +334,24 @@ mod tests {
         assert_eq!(answer(":status: 404\n\nno").success().unwrap_err(), "the server answered 404: no");
         assert_eq!(answer(":error: too late\n\n").success().unwrap_err(), "too late");
         assert!(answer("").success().is_err());
+    }
+
+    #[test]
+    fn only_placeholders_of_the_author_reach_the_node() {
+        // In native tests all texts count as literals.
+        let computed = |request| Request { literal_lines: Vec::new(), ..request };
+        let sent = |request: Request, name| request.escape().0.get(name).unwrap().to_owned();
+        let titled = || Request::get("https://a.example").header("Title", "{secret:k}");
+        assert_eq!(sent(titled(), "Title"), "{secret:k}");
+        assert_eq!(sent(computed(titled()), "Title"), "{secret:}k}");
+        assert_eq!(computed(titled()).escape().1.as_deref(), Some("Title"));
+        assert_eq!(sent(computed(titled().secrets_in("title")), "Title"), "{secret:k}");
+
+        let hook = || computed(Request::post("https://a.example/{secret:k}"));
+        assert_eq!(sent(hook(), ":url"), "https://a.example/{secret:k}");
+        for other in [hook().header("authorization", "{secret:k}"), hook().secrets_in_body()] {
+            assert_eq!(sent(other.clone(), ":url"), "https://a.example/%7Bsecret:k}");
+            assert_eq!(sent(other.secrets_in(":url"), ":url"), "https://a.example/{secret:k}");
+        }
     }
 }

@@ -97,6 +97,7 @@ mod hosted;
 mod interface;
 mod message_pack;
 mod once;
+mod placeholders;
 mod requests;
 mod returned;
 mod saved;

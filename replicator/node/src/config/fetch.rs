@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, env, fmt, fs, io, net::IpAddr, path::PathBuf};
 
+use hyper::header::HeaderName;
 use serde::Deserialize;
 
 use super::{ConfigError, IpRange};
@@ -20,6 +21,37 @@ pub struct FetchHost {
     /// Environment variables with secrets that requests to this host may contain, by the secrets' names.
     #[serde(default)]
     pub secret_variables: BTreeMap<String, String>,
+    /// The only places of a request in which secrets are filled in. None allows all.
+    pub secret_places: Option<Vec<SecretPlace>>,
+}
+
+/// A part of a request that may contain secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub enum SecretPlace {
+    /// A header. The user and the password of a URL are sent in `authorization`.
+    Header(HeaderName),
+    /// The value of the URL's parameter with this name.
+    Parameter(String),
+    Path,
+    Body,
+}
+
+impl TryFrom<String> for SecretPlace {
+    type Error = ConfigError;
+
+    fn try_from(text: String) -> Result<Self, ConfigError> {
+        match (text.as_str(), text.strip_prefix('?')) {
+            (":path", _) => Ok(Self::Path),
+            (":body", _) => Ok(Self::Body),
+            (_, Some(name)) if !name.is_empty() && !name.contains(['=', '&']) => Ok(Self::Parameter(name.to_owned())),
+            _ => text.parse().map(Self::Header).map_err(|_| ConfigError::Value {
+                value: text,
+                expected: "place for secrets",
+                remedy: "write the name of a header, ?NAME for a parameter of the URL, :path or :body",
+            }),
+        }
+    }
 }
 
 /// Why a secret can't be filled in.
@@ -39,6 +71,12 @@ impl FetchHost {
         is_public(address)
             || self.host.names_address(address)
             || self.private_addresses.iter().any(|range| range.contains(address))
+    }
+
+    /// Whether secrets are filled in at this place of a request. Elsewhere a placeholder is sent as text.
+    #[must_use]
+    pub fn allows_secrets_in(&self, place: &SecretPlace) -> bool {
+        self.secret_places.as_ref().is_none_or(|places| places.contains(place))
     }
 
     /// Reads a secret from its file or environment variable. Whitespace around it doesn't count.
@@ -231,5 +269,12 @@ mod tests {
         assert_eq!(sms.read_secret("sms").unwrap(), "s3cret");
         assert!(matches!(sms.read_secret("gone"), Err(SecretError::Unreadable { .. })));
         assert!(matches!(host("\"mail.example\"").read_secret("sms"), Err(SecretError::Unknown { .. })));
+    }
+
+    #[test]
+    fn misspelt_place_for_secrets_is_refused() {
+        for bad in ["", "?", "?key=", ":url", "x api key"] {
+            assert!(SecretPlace::try_from(bad.to_owned()).is_err(), "{bad}");
+        }
     }
 }

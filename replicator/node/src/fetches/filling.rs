@@ -12,7 +12,7 @@ use hyper::{
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::message::FetchRequest;
-use crate::config::{FetchHost, SecretError};
+use crate::config::{FetchHost, SecretError, SecretPlace};
 
 /// The header by which a server recognises the repetition of a request.
 const KEY_HEADER: &str = "idempotency-key";
@@ -54,12 +54,17 @@ impl FetchRequest {
     /// Fills in the secrets of `host`. `key` tells the server that repetitions are the same request. Reads files.
     pub(super) fn fill_in(&self, host: &FetchHost, key: &str) -> Result<Request<Bytes>, FillError> {
         let (url, user) = take_user(&self.url);
-        let mut request = Request::builder().method(&self.method).uri(fill(&url, host, encode)?);
+        let mut request = Request::builder().method(&self.method).uri(fill_url(&url, host)?);
         for (name, value) in &self.headers {
-            request = request.header(name, fill(value, host, str::to_owned)?);
+            request = request.header(name, fill(value, host, &SecretPlace::Header(name.clone()), str::to_owned)?);
         }
         if let Some(user) = user {
-            let user = fill(&percent_decode_str(user).decode_utf8_lossy(), host, str::to_owned)?;
+            let user = fill(
+                &percent_decode_str(user).decode_utf8_lossy(),
+                host,
+                &SecretPlace::Header(AUTHORIZATION),
+                str::to_owned,
+            )?;
             request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(user)));
         }
         let is_read = matches!(self.method, Method::GET | Method::HEAD);
@@ -71,7 +76,7 @@ impl FetchRequest {
                 let is_form = self.headers.iter().any(|(name, value)| {
                     name == CONTENT_TYPE && value.starts_with("application/x-www-form-urlencoded")
                 });
-                fill(text, host, if is_form { encode } else { str::to_owned })?.into()
+                fill(text, host, &SecretPlace::Body, if is_form { encode } else { str::to_owned })?.into()
             }
             _ => self.body.clone(),
         };
@@ -83,14 +88,30 @@ fn encode(secret: &str) -> String {
     utf8_percent_encode(secret, ENCODED).to_string()
 }
 
-/// Replaces each placeholder by the host's secret of this name.
-fn fill(text: &str, host: &FetchHost, encode: fn(&str) -> String) -> Result<String, SecretError> {
+/// Fills in the path and the parameters of a URL.
+fn fill_url(url: &str, host: &FetchHost) -> Result<String, SecretError> {
+    let (path, query) = url.split_at(url.find('?').map_or(url.len(), |at| at + 1));
+    let mut filled = fill(path, host, &SecretPlace::Path, encode)?;
+    for parameter in query.split_inclusive('&') {
+        let name = parameter.split_once('=').map_or("", |(name, _)| name);
+        filled += &fill(parameter, host, &SecretPlace::Parameter(name.to_owned()), encode)?;
+    }
+    Ok(filled)
+}
+
+/// Replaces each placeholder by the host's secret of this name, if the host allows secrets in `place`. A placeholder
+/// without a name stands for the text `{secret:`.
+fn fill(text: &str, host: &FetchHost, place: &SecretPlace, encode: fn(&str) -> String) -> Result<String, SecretError> {
     let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
     while let Some((before, after)) = rest.split_once(PLACEHOLDER)
         && let Some((name, after)) = after.split_once('}')
     {
         filled += before;
-        filled += &encode(&host.read_secret(name)?);
+        filled += &match name {
+            "" => PLACEHOLDER.to_owned(),
+            name if host.allows_secrets_in(place) => encode(&host.read_secret(name)?),
+            name => format!("{PLACEHOLDER}{name}}}"),
+        };
         rest = after;
     }
     Ok(filled + rest)
@@ -101,9 +122,14 @@ mod tests {
     use super::*;
 
     fn filled(request: &str) -> Result<Request<Bytes>, FillError> {
+        filled_with("", request)
+    }
+
+    /// Fills in a request for a host that also has these settings.
+    fn filled_with(settings: &str, request: &str) -> Result<Request<Bytes>, FillError> {
         let secret = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(secret.path(), "a+b/c\n").unwrap();
-        let host = format!("host = \"sms.example\"\nsecret_files = {{ sms = {:?} }}", secret.path());
+        let host = format!("host = \"sms.example\"\nsecret_files = {{ sms = {:?} }}\n{settings}", secret.path());
         let request = FetchRequest::parse(&Bytes::from(request.to_owned())).unwrap();
         request.fill_in(&toml::from_str(&host).unwrap(), "k1")
     }
@@ -140,5 +166,31 @@ mod tests {
     fn unknown_secret_is_an_error() {
         let error = filled(":url: https://sms.example\nx-key: {secret:mail}\n\n").unwrap_err().to_string();
         assert_eq!(error, "the configuration has no secret \"mail\" for sms.example");
+    }
+
+    #[test]
+    fn escaped_placeholder_is_sent_as_text() {
+        let request = filled(":url: https://sms.example\ntitle: {secret:}sms} {secret:}} {secret:sms}\n\n").unwrap();
+        assert_eq!(request.headers()["title"], "{secret:sms} {secret:} a+b/c");
+    }
+
+    #[test]
+    fn secrets_go_only_to_the_places_that_the_operator_lists() {
+        let request = ":url: https://u:{secret:sms}@sms.example/{secret:sms}?key={secret:sms}&q=?key={secret:sms}\n\
+                       :secrets: body\nx-key: {secret:sms}\ntitle: {secret:sms}\n\n{secret:sms}";
+        let places = ["authorization", ":path", "?key", "?q", "X-Key", "title", ":body"];
+        for allowed in places {
+            let sent = filled_with(&format!("secret_places = [{allowed:?}]"), request).unwrap();
+            let header = |name| sent.headers()[name].to_str().unwrap();
+            let user = String::from_utf8(BASE64_STANDARD.decode(&header("authorization")[6..]).unwrap()).unwrap();
+            let (key, q) = sent.uri().query().unwrap().split_once('&').unwrap();
+            let body = std::str::from_utf8(sent.body()).unwrap();
+            let texts = [&*user, sent.uri().path(), key, q, header("x-key"), header("title"), body];
+            for (place, text) in places.into_iter().zip(texts) {
+                assert_eq!(text.ends_with("{secret:sms}"), place != allowed, "{allowed} is listed; {place} is {text}");
+            }
+        }
+        let unknown = filled_with("secret_places = []", ":url: https://sms.example\ntitle: {secret:mail}\n\n");
+        assert_eq!(unknown.unwrap().headers()["title"], "{secret:mail}");
     }
 }
