@@ -3,39 +3,73 @@
 //! Each node records the changes that it carries out for operators, and all primaries that it sees. The command merges
 //! the records of all nodes.
 
-use std::sync::Arc;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use replicator_replication::{GroupView, Strategy};
 use replicator_seams::Clock;
-use replicator_storage::{NodeDir, RecordedChange, StorageError};
+use replicator_storage::{ChangeList, NodeDir, RecordedChange, StorageError};
 use tokio::task::JoinHandle;
 
 use crate::folder::{NodeFolder, blocking};
+
+/// An operator's queries as the same user are recorded once in each period of this length, because `query --watch` and
+/// the console repeat them all the time.
+const QUERY_PERIOD_US: i64 = 10 * 60 * 1_000_000;
+/// How many recorded queries are remembered. Beyond that, repetitions are recorded again.
+const QUERIES_MAX: usize = 1_000;
 
 /// This node's records.
 pub struct Changes {
     dir: NodeDir,
     node: String,
     clock: Arc<dyn Clock>,
+    /// The period, the operator and the user of queries that are recorded.
+    queries: Mutex<BTreeSet<(i64, String, String)>>,
 }
 
 impl Changes {
     pub(crate) fn new(folder: &NodeFolder, node: &str, clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { dir: folder.dir.clone(), node: node.to_owned(), clock })
+        Arc::new(Self { dir: folder.dir.clone(), node: node.to_owned(), clock, queries: Mutex::default() })
     }
 
     /// Logs and records a change that this node has carried out for the operator `user`. The returned task ends when
     /// the record is durable, and needn't be awaited.
-    pub fn record_change(&self, user: &str, change: String) -> JoinHandle<()> {
-        tracing::info!(user, change, "an operator has changed the cluster");
+    pub fn record_change(&self, list: ChangeList, user: &str, change: String) -> JoinHandle<()> {
+        match list {
+            ChangeList::Cluster => tracing::info!(user, change, "an operator has changed the cluster"),
+            ChangeList::Requests | ChangeList::Queries => {
+                tracing::info!(user, change, "an operator has acted as a user")
+            }
+        }
         let time_us = self.clock.now_us();
-        self.store(RecordedChange { time_us, epoch: 0, node: self.node.clone(), user: user.to_owned(), what: change })
+        self.store(
+            list,
+            RecordedChange { time_us, epoch: 0, node: self.node.clone(), user: user.to_owned(), what: change },
+        )
     }
 
-    fn store(&self, change: RecordedChange) -> JoinHandle<()> {
+    /// Records durably that `operator` sends a query as `user`, unless this period has such a record already.
+    pub async fn record_query(&self, operator: &str, user: &str) {
+        let is_new = {
+            let mut queries = self.queries.lock().unwrap_or_else(PoisonError::into_inner);
+            if queries.len() >= QUERIES_MAX {
+                queries.pop_first();
+            }
+            queries.insert((self.clock.now_us() / QUERY_PERIOD_US, operator.to_owned(), user.to_owned()))
+        };
+        if is_new {
+            // Fails only when the node ends.
+            let _ = self.record_change(ChangeList::Queries, operator, format!("send queries as {user}")).await;
+        }
+    }
+
+    fn store(&self, list: ChangeList, change: RecordedChange) -> JoinHandle<()> {
         let dir = self.dir.clone();
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = dir.record_change(&change) {
+            if let Err(error) = dir.record_change(list, &change) {
                 tracing::warn!(%error, "can't record a change of the cluster");
             }
         })
@@ -69,7 +103,7 @@ impl Changes {
                 let (time_us, what) = (self.clock.now_us(), what.to_owned());
                 let change = RecordedChange { time_us, epoch, node, user: String::new(), what };
                 last = Some(change.clone());
-                let _ = self.store(change).await; // Fails only when the node ends.
+                let _ = self.store(ChangeList::Cluster, change).await; // Fails only when the node ends.
             }
             if view.changed().await.is_err() {
                 return;

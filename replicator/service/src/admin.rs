@@ -18,6 +18,7 @@ use replicator_node::{
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
 use replicator_replication::{ChangeError, Member, ReplicaRole};
 use replicator_seams::{ConnectionSlots, SlotHolder};
+use replicator_storage::ChangeList;
 use replicator_storage::ImagePiece;
 use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, User};
 use tonic::{Request, Response, Status, Streaming};
@@ -411,8 +412,10 @@ impl AdminService for AdminApi {
 
     async fn query_as(&self, request: Request<pb::QueryAsRequest>) -> Result<Response<pb::QueryAsResponse>, Status> {
         let deadline = deadline(&request);
+        let operator = operator_change::operator(&request);
         let pb::QueryAsRequest { user, request } = request.into_inner();
         let user = User::try_from(user).map_err(|error| invalid_argument(error.to_string()))?;
+        self.node.changes.record_query(&operator, user.as_str()).await;
         let query = pb::QueryRequest { request, ..pb::QueryRequest::default() };
         let pb::QueryResponse { response, log_index, node_id, .. } =
             query::query(&self.node, Some(user), query, deadline).await?;
@@ -426,7 +429,7 @@ impl AdminService for AdminApi {
         let time_max = deadline(&request).saturating_duration_since(Instant::now());
         let user = User::try_from(request.get_ref().user.clone());
         let user = user.map_err(|error| invalid_argument(error.to_string()))?;
-        let change = self.change(&request, format!("send a request as {user}"));
+        let change = self.change(&request, format!("send a request as {user}")).in_list(ChangeList::Requests);
         let executed = self.sessions.execute_as(user, request.into_inner().request, time_max).await;
         let pb::ExecuteResponse { response, log_index, node_id, .. } = change.end(executed).await?;
         Ok(Response::new(pb::ExecuteAsResponse { response, log_index, node_id }))

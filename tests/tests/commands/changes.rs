@@ -56,3 +56,22 @@ fn changes_by_operators_and_elections_are_listed_with_names() {
         Ok(())
     });
 }
+
+#[test]
+fn requests_and_queries_as_a_user_are_listed() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("hall")).await?;
+        cluster.replicator(&["call", "--user", "account:ann", "book", "1-1", "ann"]).await?.exits(0)?;
+        for _ in 0..3 {
+            cluster.replicator(&["query", "--user", "account:bob", "free"]).await?.exits(0)?;
+        }
+        let listed = changes(&cluster).await?;
+        let count = |change: &str| listed.iter().filter(|listed| listed["change"] == change).count();
+        ensure!(count("send a request as account:ann") == 1, "{listed:?}");
+        // A new period for queries may have begun between them.
+        ensure!((1..=2).contains(&count("send queries as account:bob")), "{listed:?}");
+        let own_list = std::fs::read_to_string(cluster[0].data_dir.join("changes"))?;
+        ensure!(!own_list.contains("account:"), "they share the limit of the cluster's changes: {own_list}");
+        Ok(())
+    });
+}

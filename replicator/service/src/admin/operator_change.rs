@@ -5,7 +5,7 @@ use std::sync::Arc;
 use replicator_node::Node;
 use replicator_proto::replicator::v1::{self as pb, ErrorReason};
 use replicator_seams::ConnectionOrigin;
-use replicator_storage::RecordedChange;
+use replicator_storage::{ChangeList, RecordedChange};
 use replicator_tls::Caller;
 use tonic::{Request, Status, codegen::http::header::AUTHORIZATION};
 
@@ -15,6 +15,7 @@ use crate::users::AdmittedCaller;
 /// still happen, so dropping this records it with an unknown outcome.
 pub(super) struct OperatorChange {
     node: Arc<Node>,
+    list: ChangeList,
     user: String,
     /// The change, beginning with a verb, such as `remove n3`. None once it has ended.
     what: Option<String>,
@@ -22,7 +23,13 @@ pub(super) struct OperatorChange {
 
 impl OperatorChange {
     pub(super) fn begin<T>(node: &Arc<Node>, request: &Request<T>, what: impl Into<String>) -> Self {
-        Self { node: node.clone(), user: operator(request), what: Some(what.into()) }
+        Self { node: node.clone(), list: ChangeList::Cluster, user: operator(request), what: Some(what.into()) }
+    }
+
+    /// Records the change in another list than that of the cluster's own changes.
+    pub(super) fn in_list(mut self, list: ChangeList) -> Self {
+        self.list = list;
+        self
     }
 
     /// Describes the change more exactly than was possible at its beginning.
@@ -40,7 +47,7 @@ impl OperatorChange {
         }
         let what = self.what.take();
         if let Some(what) = what.filter(|_| result.is_ok()) {
-            let _ = self.node.changes.record_change(&self.user, what).await; // Fails only when the node ends.
+            let _ = self.node.changes.record_change(self.list, &self.user, what).await; // Fails only when the node ends.
         }
         result
     }
@@ -54,13 +61,17 @@ impl OperatorChange {
 impl Drop for OperatorChange {
     fn drop(&mut self) {
         if let Some(what) = self.what.take() {
-            self.node.changes.record_change(&self.user, format!("{what} (it isn't known whether this happened)"));
+            self.node.changes.record_change(
+                self.list,
+                &self.user,
+                format!("{what} (it isn't known whether this happened)"),
+            );
         }
     }
 }
 
 /// Returns the caller's name from the certificate, token or login, or "anybody" if there is none, as without TLS.
-fn operator<T>(request: &Request<T>) -> String {
+pub(super) fn operator<T>(request: &Request<T>) -> String {
     let authorization = request.metadata().get(AUTHORIZATION.as_str()).and_then(|given| given.to_str().ok());
     let caller = request.extensions().get::<ConnectionOrigin>().map(|origin| origin.caller(authorization));
     if let Some(Caller::Known(subject)) = caller.as_deref() {

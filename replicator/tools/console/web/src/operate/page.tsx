@@ -86,6 +86,10 @@ interface Change {
 
 function Changes() {
   const { value, error, reload } = useAnswer<{ changes: Change[] }>(["log", "changes"]);
+  const newest = value?.changes.toReversed() ?? [];
+  // Each kind has its own limit, so that requests in users' names don't hide the changes of the cluster.
+  const isAsUser = ({ change }: Change) => /^send (a request|queries) as /.test(change);
+  const shown = [...newest.filter((change) => !isAsUser(change)).slice(0, 30), ...newest.filter(isAsUser).slice(0, 10)];
   return (
     <section aria-label="Changes">
       <header>
@@ -96,7 +100,7 @@ function Changes() {
       </header>
       {error && <p class="error">{error}</p>}
       <ul class="list">
-        {value?.changes.toReversed().slice(0, 30).map(({ time_us, node_id, user, change }, place) => (
+        {newest.filter((change) => shown.includes(change)).map(({ time_us, node_id, user, change }, place) => (
           <li key={place}>
             <time>{when(time_us / 1_000)}</time>
             <span class="grows">
@@ -106,7 +110,7 @@ function Changes() {
           </li>
         ))}
       </ul>
-      {value && value.changes.length > 30 && <p class="hint">{count(value.changes.length - 30)} earlier changes aren't shown.</p>}
+      {newest.length > shown.length && <p class="hint">{count(newest.length - shown.length)} earlier changes aren't shown.</p>}
     </section>
   );
 }
