@@ -1,8 +1,9 @@
 //! The files of a console: modules that the page uploads, and snapshots that it downloads.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io::{self, Read as _},
+    os::unix::fs::PermissionsExt as _,
     path::Path,
 };
 
@@ -19,13 +20,16 @@ use crate::commands::is_file_name;
 /// How much of a file is read per call.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A folder that is removed when the console ends.
+/// A folder that only its owner can open, because snapshots and logs contain all data of the cluster. It is removed
+/// when the console ends.
 #[derive(Debug)]
 pub(crate) struct Files(TempDir);
 
 impl Files {
     pub(crate) fn new() -> anyhow::Result<Self> {
-        Ok(Self(TempDir::with_prefix("replicator-console-").context("can't make a folder for files")?))
+        let folder =
+            tempfile::Builder::new().prefix("replicator-console-").permissions(Permissions::from_mode(0o700)).tempdir();
+        Ok(Self(folder.context("can't make a folder for files")?))
     }
 
     pub(crate) fn folder(&self) -> &Path {
@@ -47,5 +51,16 @@ impl Files {
             Ok((read > 0).then(|| (Bytes::from(piece), file)))
         });
         Some(pieces.boxed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_users_cannot_open_the_folder() {
+        let files = Files::new().unwrap();
+        assert_eq!(fs::metadata(files.folder()).unwrap().permissions().mode() & 0o777, 0o700);
     }
 }
