@@ -1,10 +1,16 @@
 //! Lists the calls in a log: users' requests and the service's timers, with their results.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
-use replicator_machine::{Command, Machine, Outcome, RecordedCall, RequestRefusal, RequestResult, Trap};
+use replicator_machine::{Command, Entry, Machine, Outcome, RecordedCall, RequestRefusal, RequestResult, Trap};
 use replicator_types::{LogIndex, Position, User};
 
-use crate::{History, OfflineError, PointInTime, Progress, Replay, ServiceCall, accounts::Accounts, client_response};
+use crate::{
+    History, OfflineError, PointInTime, Progress, Replay, ServiceCall,
+    accounts::{Accounts, may_log_in},
+    client_response,
+};
 
 /// The kinds of calls that run a timer, and that tell the module of a failed one (`docs/guest-abi.md`).
 const TIMER: [u8; 4] = 4_u32.to_le_bytes();
@@ -106,7 +112,7 @@ pub fn list_calls<E: From<OfflineError>>(
     each: EachCall<'_, E>,
 ) -> Result<(), E> {
     let (mut replay, last) = replay_to_first_call(history, last, filter, progress)?;
-    let mut accounts = Accounts::default();
+    let accounts = RefCell::new(Accounts::default());
     let mut is_recording = replay.machine().genesis().is_some();
     if is_recording {
         each(replay.machine(), None)?;
@@ -114,14 +120,18 @@ pub fn list_calls<E: From<OfflineError>>(
     }
     let mut select =
         |machine: &mut Machine, call| if filter.selects(&call) { each(machine, Some(call)) } else { Ok(()) };
-    replay.run::<E>(last, progress, |machine, position, applied| {
+    let find_account = |machine: &mut Machine, entry: &Entry| match &entry.command {
+        Command::UserRequest { user, .. } => accounts.borrow_mut().find(machine, user),
+        _ => Ok(None),
+    };
+    replay.run_around::<_, E>(last, progress, find_account, |machine, position, applied, account_before| {
         let Some((entry, applied)) = applied else { return Ok(()) };
         if !is_recording && machine.genesis().is_some() {
             machine.record_calls();
             is_recording = true;
         }
         if let Outcome::Activated { .. } = applied.outcome {
-            accounts = Accounts::default();
+            accounts.take();
         }
         let time_us = machine.time().map_or(entry.time_us, |time| time.now_us);
         let (user, request) = match &entry.command {
@@ -144,7 +154,10 @@ pub fn list_calls<E: From<OfflineError>>(
             Outcome::Refused(refusal) => Err(refusal.clone()),
             _ => return Ok(()),
         };
-        let account = user.map(|user| accounts.find(machine, user, request)).transpose()?.flatten();
+        // A login belongs to the account that it leads to, and any other request to the one that the service has seen.
+        let is_login = !accounts.borrow().are_missing && user.is_some() && may_log_in(request);
+        let account_after = if is_login { find_account(machine, entry)? } else { None };
+        let account = account_after.or(account_before.flatten());
         let (user, request) = (user.cloned(), request.clone());
         let events = applied.pushes.iter().map(|push| push.payload.clone()).collect();
         select(machine, LoggedCall { position, time_us, user, account, is_timer: false, request, result, events })

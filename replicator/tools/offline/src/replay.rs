@@ -144,6 +144,23 @@ impl<'h> Replay<'h> {
         progress: Progress<'_>,
         mut each: impl FnMut(&mut Machine, Position, Option<(&Entry, &AppliedEntry)>) -> Result<(), E>,
     ) -> Result<(), E> {
+        self.run_around(
+            until,
+            progress,
+            |_, _| Ok(()),
+            |machine, position, applied, _| each(machine, position, applied),
+        )
+    }
+
+    /// Like [`run`](Self::run), but also calls `before` with each entry that is about to be applied. `each` gets what
+    /// `before` has returned.
+    pub(crate) fn run_around<T, E: From<OfflineError>>(
+        &mut self,
+        until: LogIndex,
+        progress: Progress<'_>,
+        mut before: impl FnMut(&mut Machine, &Entry) -> Result<T, OfflineError>,
+        mut each: impl FnMut(&mut Machine, Position, Option<(&Entry, &AppliedEntry)>, Option<T>) -> Result<(), E>,
+    ) -> Result<(), E> {
         while self.next <= until {
             let batch = self.history.entries(self.next, until.next(), READ_BYTES_MAX)?;
             if batch.is_empty() {
@@ -155,13 +172,14 @@ impl<'h> Replay<'h> {
                     return Err(OfflineError::Missing(self.next).into());
                 }
                 let entry = logged.decode()?.and_then(|entry| self.adapt_entry(entry));
+                let found = entry.as_ref().map(|entry| before(&mut self.machine, entry)).transpose()?;
                 let applied = entry.as_ref().map(|entry| self.apply(position, entry)).transpose()?;
                 if applied.is_none() {
                     self.machine.skip(position);
                     self.tally.add_own();
                 }
                 self.next = position.index.next();
-                each(&mut self.machine, position, entry.as_ref().zip(applied.as_ref()))?;
+                each(&mut self.machine, position, entry.as_ref().zip(applied.as_ref()), found)?;
             }
             progress(self.next);
         }

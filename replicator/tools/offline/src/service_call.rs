@@ -1,39 +1,73 @@
 //! Reads requests to services, whose format docs/guest-abi.md defines.
 
-use serde_json::{Map, Value};
+use std::fmt;
+
+use serde::{
+    Deserializer as _,
+    de::{IgnoredAny, MapAccess, Visitor},
+};
+use serde_json::Value;
 
 /// Name of an optional first field of a request: the idempotency key.
 const ONCE: &str = "$once";
 /// The first byte of a request in MessagePack is at least this. JSON begins with a lower one.
 const MESSAGE_PACK: u8 = 0x80;
+/// Services skip these bytes at the beginning of a request.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A call of a service's method.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ServiceCall {
     pub method: String,
-    /// The arguments: an object or an array. Null if there are none.
+    /// The arguments: an object or an array. Null if there are none, and the whole request as text if JSON can't
+    /// express them.
     pub arguments: Value,
 }
 
 impl ServiceCall {
-    /// Reads a request in JSON or MessagePack. None if it isn't a call of a method.
+    /// Reads a request in JSON or MessagePack. None if it isn't a call of a method. Finds the method in every request
+    /// that a service accepts, so that no caller can hide from a search for it.
     #[must_use]
     pub fn read(request: &[u8]) -> Option<Self> {
-        let request: Value = match request.first()? {
-            MESSAGE_PACK.. => rmp_serde::from_slice(request).ok()?,
-            _ => serde_json::from_slice(request).ok()?,
+        let request = request.strip_prefix(BYTE_ORDER_MARK).unwrap_or(request);
+        let mut call = None;
+        let is_read = match request.first()? {
+            MESSAGE_PACK.. => rmp_serde::Deserializer::new(request).deserialize_any(CallReader(&mut call)).is_ok(),
+            _ => {
+                let mut json = serde_json::Deserializer::from_slice(request);
+                json.deserialize_any(CallReader(&mut call)).and_then(|()| json.end()).is_ok()
+            }
         };
-        match request {
-            Value::String(method) => Some(Self { method, arguments: Value::Null }),
-            Value::Object(fields) => Self::of(fields),
-            _ => None,
-        }
+        let call = call?;
+        Some(if is_read { call } else { Self { arguments: String::from_utf8_lossy(request).into(), ..call } })
+    }
+}
+
+/// Stores the method as soon as it is read, because a service may accept arguments that a [`Value`] can't hold.
+struct CallReader<'a>(&'a mut Option<ServiceCall>);
+
+impl<'de> Visitor<'de> for CallReader<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a call of a method")
     }
 
-    fn of(mut fields: Map<String, Value>) -> Option<Self> {
-        fields.remove(ONCE);
-        let (method, arguments) = fields.into_iter().next()?;
-        Some(Self { method, arguments })
+    fn visit_str<E>(self, method: &str) -> Result<(), E> {
+        *self.0 = Some(ServiceCall { method: method.to_owned(), arguments: Value::Null });
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        while let Some(method) = fields.next_key::<String>()? {
+            if method == ONCE || self.0.is_some() {
+                fields.next_value::<IgnoredAny>()?;
+            } else {
+                let call = self.0.insert(ServiceCall { method, arguments: Value::Null });
+                call.arguments = fields.next_value()?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -51,6 +85,11 @@ mod tests {
         assert_eq!(call(br#"{"$once": "k", "book": {"seat": 3}}"#), book);
         assert_eq!(call(b"\x81\xa4book\x81\xa4seat\x03"), book);
         assert_eq!(call(br#""free""#), Some(("free".to_owned(), Value::Null)));
+        assert_eq!(call(b"\xef\xbb\xbf { \"b\\u006fok\": {\"seat\": 3}}"), book);
+        for unusual in [&b"\x81\xa4book\x81\xa4seat\xc4\x01x"[..], b"\x81\xa4book\x81\x00\x03", br#"{"book": [1e999]}"#]
+        {
+            assert_eq!(call(unusual), Some(("book".to_owned(), String::from_utf8_lossy(unusual).into())));
+        }
         for other in [&b"add apples 3"[..], b"{}", b"", b"7", b"\xff"] {
             assert_eq!(call(other), None);
         }
