@@ -81,9 +81,9 @@ fn lines_are_executed_and_answered_in_order() {
         let told = run_with_input(&cluster, &args, "add y 1\nget y\n\nadd y 1").await?.exits(0)?;
         let lines: Vec<Value> = told.stdout.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
         let answers: Vec<_> = lines.iter().filter_map(|line| line["response"].as_str()).collect();
-        ensure!(answers.len() == 4 && answers[..2] == ["1", "1"] && answers[3] == "2", "{answers:?}");
+        ensure!(answers == ["1", "1", "2"], "{answers:?}");
         let numbers: Vec<_> = lines.iter().map(|line| (line["line"].as_u64(), line["sequence"].as_u64())).collect();
-        ensure!(numbers == (1..=4).map(|n| (Some(n), Some(n))).collect::<Vec<_>>(), "{numbers:?}");
+        ensure!(numbers == [(1, 1), (2, 2), (4, 3)].map(|(line, n)| (Some(line), Some(n))), "{numbers:?}");
         let told = run_with_input(&cluster, &["query", "--stdin"], "get x\nget y\n".repeat(500)).await?.exits(0)?;
         ensure!(told.stdout == format!("{LINES}\n2\n").repeat(500), "the answers are not in the order of the lines");
         let hex =
@@ -398,5 +398,26 @@ fn old_copy_of_a_session_file_executes_nothing_twice() {
         ])?;
         ensure!(told.stdout == "11004\n", "{told:?}");
         cluster.expect_counter("x", 11_004).await
+    });
+}
+
+#[test]
+fn lines_that_a_service_cannot_read_are_named_and_fail_the_command() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("hall")).await?;
+        let book = |seat: &str| format!(r#"{{"book": {{"seat": "{seat}", "name": "ann"}}}}"#);
+        let input = [&book("1-1"), " \r", r#"{"book": {"id": 7}}"#, &book("1-2"), "nonsense"].join("\n");
+        let told = run_with_input(&cluster, &["call", "--stdin"], &input).await?.exits(1)?;
+        let told = told.complains_of(&["line 3: ", "line 5: ", "couldn't read line 3 and 1 later line"])?;
+        ensure!(told.stdout.lines().count() == 4, "not one answer for each request: {told:?}");
+        let told =
+            run_with_input(&cluster, &["query", "--stdin", "-o", "json"], "\"free\"\n\"what\"\n").await?.exits(1)?;
+        ensure!(error(&told)?["message"] == "the service couldn't read line 2", "{told:?}");
+        ensure!(told.stdout.contains("998"), "the good lines weren't executed: {told:?}");
+        // A method that refuses a request has read it.
+        run_with_input(&cluster, &["call", "--stdin"], book("1-1") + "\n\n").await?.exits(0)?;
+        let sessions = cluster.status(0).await?.sessions;
+        ensure!(sessions == 0, "{sessions} sessions are open");
+        Ok(())
     });
 }

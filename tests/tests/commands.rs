@@ -4,6 +4,7 @@
 mod changes;
 mod kubernetes;
 mod outages;
+mod text;
 mod watch;
 
 use std::{

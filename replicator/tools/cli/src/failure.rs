@@ -1,6 +1,6 @@
 //! Error reporting: the message, the reason code for programs, and the exit code.
 
-use std::{io::Write as _, process::ExitCode};
+use std::process::ExitCode;
 
 use replicator_client::Error;
 use replicator_node::{RecoveryError, RestoreError, StartError, stopped::StoppedError};
@@ -63,13 +63,11 @@ impl Failure {
             Self::Usage(message) => (json!({ "message": message }), 2),
             Self::Damage(error) => (error_json(error), 3),
         };
-        // If standard error is closed, the exit code still reports the failure.
-        let _ = if as_json {
-            writeln!(std::io::stderr(), "{}", json!({ "error": error }))
+        if as_json {
+            output::print_stderr(json!({ "error": error }));
         } else {
-            let red = output::paint(anstyle::AnsiColor::Red);
-            writeln!(anstream::stderr(), "{red}error:{red:#} {}", error["message"].as_str().unwrap_or_default())
-        };
+            output::print_labelled(anstyle::AnsiColor::Red, "error", error["message"].as_str().unwrap_or_default());
+        }
         ExitCode::from(code)
     }
 }

@@ -46,11 +46,6 @@ pub(super) async fn run(FetchesArgs { give_up, cluster }: FetchesArgs) -> Result
     })
 }
 
-/// Replaces characters that could control the terminal: a URL may contain the text of a user.
-fn printable(text: &str) -> String {
-    text.replace(output::is_unsafe, "?")
-}
-
 fn table(fetches: &[pb::Fetch]) -> String {
     if fetches.is_empty() {
         return "no request is waiting for an answer\n".to_owned();
@@ -61,9 +56,9 @@ fn table(fetches: &[pb::Fetch]) -> String {
             output::hex(fetch_id),
             log_index.to_string(),
             format!("{} s", age_ms / 1_000),
-            printable(&format!("{method} {url}")),
+            output::escape(&format!("{method} {url}")),
             failed_attempts.to_string(),
-            printable(failure),
+            output::escape(failure),
         ]);
     }
     output::table_text(&mut table)

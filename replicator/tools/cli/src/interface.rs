@@ -1,12 +1,15 @@
 //! Fetches the description of the application's methods from a node.
 
-use std::{env, io::Write as _, path::PathBuf, time::Duration};
+use std::{env, path::PathBuf, time::Duration};
 
 use anyhow::Context as _;
 use replicator_client::Client;
 pub use replicator_service::interface::{Interface, Kind};
 
-use super::{ClusterArgs, Failure, Output, output::Format};
+use super::{
+    ClusterArgs, Failure, Output,
+    output::{self, Format},
+};
 
 /// Runs `replicator module interface`.
 pub(super) async fn run(cluster: &ClusterArgs) -> Result<(), Failure> {
@@ -51,6 +54,6 @@ pub async fn add_method_help(arguments: impl IntoIterator<Item = String>) {
     let Ok(client) = cluster.builder().deadline(ASKED_MAX).build() else { return };
     if let Ok(Ok(Some(interface))) = tokio::time::timeout(ASKED_MAX, fetch_interface(&client)).await {
         // If standard output is closed, nobody reads the help.
-        let _ = write!(anstream::stdout(), "\nMethods of {}", interface.help(kind));
+        let _ = output::print_text(format_args!("\nMethods of {}", interface.help(kind)));
     }
 }

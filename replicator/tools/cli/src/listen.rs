@@ -72,7 +72,7 @@ pub(super) async fn run(args: ListenArgs) -> Result<(), Failure> {
             }
             Format::Table => {
                 let topic = if several { format!("{topic} ") } else { String::new() };
-                writeln!(std::io::stdout(), "{topic}{}", readable(&payload, true))?;
+                output::print_text(format_args!("{topic}{}", readable(&payload, true)))?;
             }
         }
         std::io::stdout().flush()?;

@@ -3,10 +3,7 @@
 mod changes;
 pub(crate) mod requests;
 
-use std::{
-    io::{self, Write as _},
-    path::Path,
-};
+use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
 use clap::{Args, Subcommand};
@@ -175,7 +172,7 @@ fn dump(args: &DumpArgs) -> Result<(), Failure> {
             (Ok(record), Format::Table) => {
                 let kind = kind(record.kind);
                 let (at, what) = (record.position, describe_record(&record, framed));
-                writeln!(io::stdout(), "{at:<16} {kind:<14} {:>8} B  {what}", record.payload.len())?;
+                output::print_text(format_args!("{at:<16} {kind:<14} {:>8} B  {what}", record.payload.len()))?;
             }
             (Err(error), _) => {
                 damages += 1;

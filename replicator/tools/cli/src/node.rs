@@ -28,7 +28,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 use super::{
     Failure,
-    folding::FoldingWriter,
+    log_writer::LogWriter,
     output::{self, Format},
 };
 
@@ -218,7 +218,7 @@ fn log_to_stderr(levels: &str, format: LogFormat) -> Result<(), Failure> {
     let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(FoldingWriter::default())
+        .with_writer(LogWriter::new(colour))
         // The logging library would also print its own errors to standard error, and panic if that is what has failed.
         .log_internal_errors(false)
         .with_ansi(colour)

@@ -8,7 +8,8 @@ use std::{
 use anstyle::AnsiColor;
 use indicatif::{ProgressBar, ProgressStyle};
 pub use replicator_terminal::{
-    Format, bytes, count, hex, is_unsafe, paint, print_text, seconds, table, table_text, utc,
+    Format, bytes, count, escape, escape_lines, escape_output, hex, paint, print_stderr, print_text, seconds, table,
+    table_text, utc,
 };
 use serde_json::Value;
 
@@ -42,28 +43,25 @@ pub fn bar(what: &'static str, length: u64, template: &str) -> ProgressBar {
 
 /// Prints a JSON document over several lines.
 pub fn print_json(value: &Value) -> anyhow::Result<()> {
-    let mut out = io::stdout().lock();
-    serde_json::to_writer_pretty(&mut out, value).map_err(io::Error::from)?;
-    writeln!(out)?;
-    Ok(())
+    Ok(print_text(format_args!("{value:#}"))?)
 }
 
 /// Prints a JSON document on one line, and flushes.
 pub fn print_json_line(value: &Value) -> anyhow::Result<()> {
-    let mut out = io::stdout().lock();
-    serde_json::to_writer(&mut out, value).map_err(io::Error::from)?;
-    writeln!(out)?;
-    Ok(out.flush()?)
+    print_text(value)?;
+    Ok(io::stdout().flush()?)
 }
 
 /// Prints a remark on standard error, so that it doesn't mix with the result.
 pub fn print_remark(format: Format, text: &str) {
-    // A closed standard error is no reason to fail.
-    let _ = match format {
-        Format::Json => writeln!(io::stderr(), "{}", serde_json::json!({ "note": { "message": text } })),
-        Format::Table => {
-            let yellow = paint(AnsiColor::Yellow);
-            writeln!(anstream::stderr(), "{yellow}note:{yellow:#} {text}")
-        }
-    };
+    match format {
+        Format::Json => print_stderr(serde_json::json!({ "note": { "message": text } })),
+        Format::Table => print_labelled(AnsiColor::Yellow, "note", text),
+    }
+}
+
+/// Prints `label: text` on standard error. The text may quote a user.
+pub fn print_labelled(colour: AnsiColor, label: &str, text: &str) {
+    let style = paint(colour);
+    print_stderr(format_args!("{style}{label}:{style:#} {}", escape_lines(text)));
 }

@@ -46,7 +46,7 @@ async fn watch(client: &Client, period: Duration, format: Format) -> Result<(), 
 }
 
 fn draw(text: &str, first: bool) -> anyhow::Result<()> {
-    let mut out = anstream::stdout().lock();
+    let (text, mut out) = (output::escape_output(text), anstream::stdout().lock());
     if io::stdout().is_terminal() {
         // Write directly to the terminal: anstream would remove the escape codes for positioning together with those
         // for colours.

@@ -5,6 +5,7 @@
 
 mod arguments;
 mod error;
+mod escape;
 pub mod private_file;
 mod text;
 mod variables;
@@ -15,7 +16,8 @@ pub use replicator_input::{Lines, decode, duration, host, list, milliseconds, se
 pub use self::{
     arguments::{Format, wants_json},
     error::{is_reader_gone, status},
-    text::{bytes, count, date_time, hex, is_unsafe, paint, print_text, table, table_text, utc},
+    escape::{escape, escape_lines, escape_output, is_unsafe},
+    text::{bytes, count, date_time, hex, paint, print_stderr, print_text, table, table_text, utc},
     variables::with_plain_variables,
     vote::{Answer, Ballot, vote_text},
 };

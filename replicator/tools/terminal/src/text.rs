@@ -9,6 +9,8 @@ use anstyle::{AnsiColor, Style};
 use comfy_table::{Table, presets};
 use time::OffsetDateTime;
 
+use crate::escape_output;
+
 /// A colour, used as `{style}text{style:#}`. anstream removes it if the output is no terminal or `NO_COLOR` is set.
 pub const fn paint(colour: AnsiColor) -> Style {
     Style::new().fg_color(Some(anstyle::Color::Ansi(colour)))
@@ -29,18 +31,20 @@ pub fn table_text(table: &mut Table) -> String {
     table.to_string().lines().fold(String::new(), |text, line| text + line.trim_end() + "\n")
 }
 
-/// Prints text, with a final newline if it has none.
+/// Prints [escaped](escape_output) text, with a final newline if it has none.
 pub fn print_text(text: impl Display) -> io::Result<()> {
-    let text = text.to_string();
-    let end = if text.ends_with('\n') { "" } else { "\n" };
-    write!(anstream::stdout().lock(), "{text}{end}")
+    anstream::stdout().lock().write_all(output_lines(text).as_bytes())
 }
 
-/// Whether a character could control the terminal, end the line, or reverse the text after it. Text from other people
-/// is never printed with such characters. The direction marks of Hebrew, Arabic and Persian keyboards are safe, because
-/// they affect only adjacent punctuation.
-pub fn is_unsafe(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+/// Prints text on standard error, like [`print_text`]. A closed standard error is no reason to fail: the exit code
+/// still tells the result.
+pub fn print_stderr(text: impl Display) {
+    let _ = anstream::stderr().write_all(output_lines(text).as_bytes());
+}
+
+fn output_lines(text: impl Display) -> String {
+    let text = escape_output(&text.to_string());
+    if text.ends_with('\n') { text } else { text + "\n" }
 }
 
 /// Formats a size, such as `1.5 MiB`.

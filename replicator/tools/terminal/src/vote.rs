@@ -3,7 +3,7 @@
 use anstyle::AnsiColor;
 use replicator_client::Verdict;
 
-use crate::{paint, table, table_text};
+use crate::{escape, paint, table, table_text};
 
 /// One replica's answer to a vote, in words.
 #[derive(Debug, Clone)]
@@ -36,8 +36,8 @@ impl Ballot {
         let answer = match &ballot.answer {
             Ok(answer) => Ok(describe(answer)),
             // A trap is an outcome that replicas can agree on.
-            Err(trap) if ballot.is_answered() => Ok(Answer { text: trap.to_string(), ..Answer::default() }),
-            Err(error) => Err(error.to_string()),
+            Err(trap) if ballot.is_answered() => Ok(Answer { text: escape(&trap.to_string()), ..Answer::default() }),
+            Err(error) => Err(escape(&error.to_string())),
         };
         Self { server, answer, is_shown: false }
     }

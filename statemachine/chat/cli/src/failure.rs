@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use replicator_client::Error;
 use replicator_proto::chat::v1::{ChatError, ChatErrorCode};
-use replicator_terminal::{Format, is_reader_gone};
+use replicator_terminal::{Format, escape_lines, is_reader_gone};
 use serde_json::{Value, json};
 
 use crate::output::tell;
@@ -157,7 +157,7 @@ pub(crate) fn report(error: &anyhow::Error, format: Format, vote: Option<Value>)
         json["vote"] = vote;
     }
     let red = anstyle::AnsiColor::Red.on_default().bold();
-    tell(format, json, &format!("{red}error:{red:#} {}", message(error)));
+    tell(format, json, &format!("{red}error:{red:#} {}", escape_lines(&message(error))));
     ExitCode::from(if error.is::<Usage>() { 2 } else { 1 })
 }
 

@@ -14,7 +14,7 @@ use replicator_proto::chat::v1::{
     Setting,
 };
 pub(crate) use replicator_terminal::count;
-use replicator_terminal::{Format, bytes, date_time as time, is_unsafe, table, table_text};
+use replicator_terminal::{Format, bytes, date_time as time, escape, escape_output, print_stderr, table, table_text};
 use serde_json::{Value, json};
 
 use crate::args::Global;
@@ -38,7 +38,7 @@ pub(crate) fn print(global: &Global, mut json: Value, text: impl FnOnce() -> Str
 /// Prints a line on standard output, and flushes.
 pub(crate) fn write(line: &str) -> Result<()> {
     let mut out = anstream::stdout().lock();
-    writeln!(out, "{line}")?;
+    writeln!(out, "{}", escape_output(line))?;
     out.flush()?;
     Ok(())
 }
@@ -50,12 +50,10 @@ pub(crate) fn note(format: Format, text: &str) {
 
 /// Prints `json` or `text` on standard error.
 pub(crate) fn tell(format: Format, json: Value, text: &str) {
-    let mut stderr = anstream::stderr();
-    // If standard error is closed, nobody needs the message.
-    let _ = match format {
-        Format::Json => writeln!(stderr, "{json}"),
-        Format::Table => writeln!(stderr, "{text}"),
-    };
+    match format {
+        Format::Json => print_stderr(json),
+        Format::Table => print_stderr(text),
+    }
 }
 
 /// The width of the terminal, if standard output is one.
@@ -327,17 +325,9 @@ pub(crate) fn lines_of(text: &str) -> String {
     lines.collect::<Vec<_>>().join(&format!("\n{:INDENT$}", ""))
 }
 
-/// Escapes all characters of a text that could control the terminal, because other people wrote it.
+/// [Escapes](escape) a text that other people wrote, and replaces its tabs, whose width the layout can't know.
 pub(crate) fn visible(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '\t' => shown.push_str("    "),
-            _ if is_unsafe(c) => shown.extend(c.escape_default()),
-            _ => shown.push(c),
-        }
-    }
-    shown
+    escape(text).replace('\t', "    ")
 }
 
 #[cfg(test)]
@@ -373,8 +363,8 @@ mod tests {
 
     #[test]
     fn message_cannot_control_the_terminal() {
-        assert_eq!(visible("a\x1b[31mb\r\n\u{202e}cé"), "a\\u{1b}[31mb\\r\\n\\u{202e}cé");
-        assert_eq!(visible("a\u{2028}b"), "a\\u{2028}b");
+        assert_eq!(visible("a\x1b[31mb\r\n\u{202e}cé"), "a\\u001b[31mb\\r\\n\\u202ecé");
+        assert_eq!(visible("a\u{2028}b"), "a\\u2028b");
         let line = anstream::adapter::strip_str(&line(&message(8, "x\r2026 #9 eve: y"))).to_string();
         assert!(line.ends_with("#8 bob: x\\r2026 #9 eve: y"), "{line}");
     }
@@ -393,7 +383,7 @@ mod tests {
     fn edits_and_reactions_cannot_control_the_terminal() {
         let message = Message { edited_us: 1, reaction: "\u{1f44d}\x1b".into(), ..message(8, "hi") };
         let shown = anstream::adapter::strip_str(&edited(&message)).to_string();
-        assert!(shown.starts_with("edited: ") && shown.ends_with("#8 bob: hi (edited) [\u{1f44d}\\u{1b}]"), "{shown}");
+        assert!(shown.starts_with("edited: ") && shown.ends_with("#8 bob: hi (edited) [\u{1f44d}\\u001b]"), "{shown}");
         let mut notice = ReactionNotice { message_id: 8, from: "a\nb".into(), reaction: "\r".into() };
         assert_eq!(anstream::adapter::strip_str(&reaction(&notice)).to_string(), "a\\nb reacted to #8: \\r");
         notice.reaction.clear();
@@ -407,7 +397,7 @@ mod tests {
         let (name, media_type) = ("cat\x1b.png".into(), "image/png".into());
         let file = File { name, media_type, bytes: 1_536, ..File::default() };
         let message = Message { file: Some(file), ..message(8, "") };
-        assert_eq!(message_content(&message), "[file cat\\u{1b}.png, image/png, 1.5 KiB]");
+        assert_eq!(message_content(&message), "[file cat\\u001b.png, image/png, 1.5 KiB]");
         assert_eq!(
             message_content(&Message { text: "meow".into(), ..message.clone() }),
             format!("{} meow", message_content(&message))

@@ -2,10 +2,7 @@
 //!
 //! A command may ask several times, for example for each page of a list. It then reports the worst result.
 
-use std::{
-    io::Write as _,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use replicator_client::Verdict;
 use replicator_terminal::{Answer, Ballot, Format, vote_text};
@@ -85,7 +82,7 @@ impl Votes {
         let votes = self.lock();
         let vote = votes.overall.as_ref()?;
         if format == Format::Table {
-            let _ = write!(anstream::stderr(), "{}", vote.text()); // If standard error is closed, the exit code has to do.
+            replicator_terminal::print_stderr(vote.text());
         }
         match vote.verdict {
             Verdict::Agreed { .. } | Verdict::Majority { .. } => None,

@@ -36,7 +36,7 @@ pub(crate) struct RequestArgs {
     /// Read the request from this file, and send its bytes unchanged. - stands for standard input
     #[arg(long, value_name = "PATH", conflicts_with = "stdin")]
     file: Option<PathBuf>,
-    /// Execute each line of standard input as a request. Results are printed in the same order
+    /// Execute each line of standard input as a request, except blank ones. Results are printed in the same order
     #[arg(long)]
     pub(super) stdin: bool,
     /// With --stdin: maximum number of requests in flight
@@ -60,7 +60,9 @@ impl Input {
     /// Converts the request to UTF-8 if the application is a service with typed methods, because services expect JSON.
     /// Also returns whether the application is one. `file` is the name of the request's file, for errors.
     pub(super) async fn for_service(self, client: &Client, file: Option<&str>) -> Result<(Self, bool), Failure> {
-        let Self::One(request) = &self else { return Ok((self, false)) };
+        let Self::One(request) = &self else {
+            return Ok((self, interface::fetch_interface(client).await?.is_some()));
+        };
         // A service expects a JSON object. Any other request is sent unchanged, without asking the cluster for its
         // interface.
         if !request.contains(&b'{') || interface::fetch_interface(client).await?.is_none() {
@@ -161,6 +163,7 @@ async fn read_lines(lines: mpsc::Sender<Line>, hex: bool) {
             Ok(_) if line.len() as u64 > READ_BYTES_MAX => {
                 Err(anyhow!("line {number} is longer than {} MiB", READ_BYTES_MAX >> 20))
             }
+            Ok(_) if line.trim_ascii().is_empty() => continue,
             Ok(_) => request(line, hex).map(|request| (number, request)).with_context(|| format!("line {number}")),
             Err(error) => Err(anyhow::Error::new(error).context("can't read standard input")),
         };
@@ -243,7 +246,6 @@ mod tests {
         let request = |line: &[u8]| request(line.to_vec(), false).unwrap();
         assert_eq!(request(b"add x 1\n"), "add x 1");
         assert_eq!(request(b" \xff \r\n"), &b" \xff "[..]);
-        assert_eq!(request(b"\n"), "");
         assert_eq!(request(b"last"), "last");
     }
 }

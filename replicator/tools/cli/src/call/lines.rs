@@ -29,7 +29,7 @@ pub(super) async fn execute(
     mut input: mpsc::Receiver<Line>,
     window: usize,
 ) -> Result<(), Failure> {
-    let Some(first) = handle_repeats(caller, &mut input).await? else { return caller.printer.check_all_answered() };
+    let Some(first) = handle_repeats(caller, &mut input).await? else { return Ok(()) };
     let pipeline = caller.session.pipeline(window).await?;
     let next = caller.session.next_sequence();
     Lines { caller, pipeline, next, in_flight: VecDeque::new() }.run(first, input).await
@@ -129,8 +129,7 @@ impl Lines<'_> {
             }
         }
         self.pipeline.close().await?;
-        self.caller.save_unanswered([])?;
-        self.caller.printer.check_all_answered()
+        Ok(self.caller.save_unanswered([])?)
     }
 
     /// Saves the lines in the session file, and sends them.

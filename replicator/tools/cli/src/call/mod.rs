@@ -88,7 +88,17 @@ impl AnswerArgs {
             Some(request) => (Input::One(request), true),
             None => request.open()?.for_service(&client, file.as_deref()).await?,
         };
-        let printer = Printer { format, raw, typed, is_service, file, session: None, answered: 0, unanswered: 0 };
+        let printer = Printer {
+            format,
+            raw,
+            typed,
+            is_service,
+            file,
+            session: None,
+            answered: 0,
+            unanswered: 0,
+            invalid_lines: None,
+        };
         Ok((client, input, printer))
     }
 }
@@ -106,7 +116,7 @@ pub(super) async fn run(args: CallArgs) -> Result<(), Failure> {
         Input::Lines(input) => {
             lines::execute(&mut caller, input, request.window as usize).await?;
             caller.close().await;
-            Ok(())
+            caller.printer.check_all_answered()
         }
     }
 }

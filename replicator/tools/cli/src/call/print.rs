@@ -28,6 +28,8 @@ pub(super) struct Printer {
     pub(super) session: Option<String>,
     pub(super) answered: usize,
     pub(super) unanswered: usize,
+    /// The first input line that the service couldn't read, and the number of such lines.
+    pub(super) invalid_lines: Option<(u64, usize)>,
 }
 
 impl Printer {
@@ -48,6 +50,14 @@ impl Printer {
     /// Prints a response. The output is flushed on return.
     pub(super) fn print_answer(&mut self, line: Option<u64>, response: &[u8], mut json: Value) -> anyhow::Result<()> {
         self.answered += 1;
+        if let Some(line) = line
+            && let Some(Failure::Usage(why)) = self.find_method_error(response)
+        {
+            self.invalid_lines.get_or_insert((line, 0)).1 += 1;
+            if self.format == Format::Table {
+                print_line_error(line, &why);
+            }
+        }
         match self.format {
             Format::Json => {
                 if let Some(session) = &self.session {
@@ -60,7 +70,8 @@ impl Printer {
                 let value = serde_json::from_slice(response).ok().filter(|_| self.typed);
                 let value =
                     value.and_then(|answer: Value| answer.get("ok").map(|ok| format_return_value(ok, response)));
-                output::print_text(readable(value.as_deref().map_or(response, str::as_bytes), line.is_some()))?;
+                let text = value.map(|value| output::escape_lines(&value));
+                output::print_text(text.unwrap_or_else(|| readable(response, line.is_some())))?;
             }
         }
         Ok(std::io::stdout().flush()?)
@@ -73,10 +84,7 @@ impl Printer {
         match self.format {
             Format::Json => print_json(Some(line), json!({ "error": error })),
             Format::Table => {
-                let red = output::paint(anstyle::AnsiColor::Red);
-                let message = error["message"].as_str().unwrap_or_default();
-                // If standard error is closed, the exit code still reports the failure.
-                let _ = writeln!(anstream::stderr(), "{red}line {line}:{red:#} {message}");
+                print_line_error(line, error["message"].as_str().unwrap_or_default());
                 Ok(())
             }
         }
@@ -94,14 +102,22 @@ impl Printer {
         Failure::Failed(error.context(format!("stopped at line {line}, after {after}")))
     }
 
-    /// Returns an error if any line got no response.
+    /// Returns an error if any line got no response, or the service couldn't read it.
     pub(super) fn check_all_answered(&self) -> Result<(), Failure> {
-        let Self { answered, unanswered, .. } = self;
-        if *unanswered == 0 {
-            return Ok(());
-        }
-        Err(anyhow!("{} without an answer, {answered} answered", output::count(*unanswered, "line")).into())
+        let Self { answered, unanswered, invalid_lines, .. } = *self;
+        let unanswered = (unanswered > 0)
+            .then(|| format!("{} without an answer, {answered} answered", output::count(unanswered, "line")));
+        let invalid = invalid_lines.map(|(first, count)| match count - 1 {
+            0 => format!("the service couldn't read line {first}"),
+            more => format!("the service couldn't read line {first} and {}", output::count(more, "later line")),
+        });
+        let problems: Vec<String> = unanswered.into_iter().chain(invalid).collect();
+        if problems.is_empty() { Ok(()) } else { Err(anyhow!(problems.join("; ")).into()) }
     }
+}
+
+fn print_line_error(line: u64, message: &str) {
+    output::print_labelled(anstyle::AnsiColor::Red, &format!("line {line}"), message);
 }
 
 /// Prints the result of a request as JSON. `line` is the number of its input line, or None if it is the only request.
@@ -153,17 +169,15 @@ pub(crate) fn with_bytes(mut json: Value, name: &str, bytes: &[u8]) -> Value {
     json
 }
 
-/// Formats a response as text if it is printable, and otherwise in hexadecimal. The result can't move a terminal's
-/// cursor or reverse the text direction.
+/// Formats a response as [escaped](output::escape) text, or in hexadecimal if it is binary: if it isn't UTF-8, or a
+/// quarter of its bytes are control characters that no text has.
 pub(crate) fn readable(response: &[u8], one_line: bool) -> String {
-    let shown = |c: char| match c {
-        '\n' => !one_line,
-        '\t' => true,
-        c => !output::is_unsafe(c),
-    };
+    let controls = response.iter().filter(|byte| **byte < b' ' && !b"\t\n\r".contains(byte)).count();
     match std::str::from_utf8(response) {
-        Ok(text) if text.chars().all(shown) => text.to_owned(),
-        _ => output::hex(response),
+        Ok(_) if 4 * controls >= response.len() => output::hex(response),
+        Ok(text) if one_line => output::escape(text),
+        Ok(text) => output::escape_lines(text),
+        Err(_) => output::hex(response),
     }
 }
 
@@ -172,12 +186,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unprintable_responses_are_shown_as_hexadecimal() {
+    fn text_is_escaped_and_binary_responses_are_shown_as_hexadecimal() {
         assert_eq!(readable("é 1\n".as_bytes(), false), "é 1\n");
-        assert_eq!(readable(b"a\nb", true), "610a62");
+        assert_eq!(readable(b"a\nb", true), r"a\nb");
         assert_eq!(readable(b"\x1b[2J", false), "1b5b324a");
         assert_eq!(readable(b"\xff", false), "ff");
-        assert_eq!(readable("\u{202e}".as_bytes(), false), "e280ae");
+        assert_eq!(readable("\u{202e}".as_bytes(), false), r"\u202e");
+        assert_eq!(readable(b"ann\nbob\x1b[2J", false), "ann\nbob\\u001b[2J");
+        assert_eq!(readable(&7_u32.to_le_bytes(), false), "07000000");
         assert_eq!(readable("\u{5d0}\u{200f}!".as_bytes(), false), "\u{5d0}\u{200f}!");
         assert_eq!(readable(b"", true), "");
     }

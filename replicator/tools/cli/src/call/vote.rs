@@ -1,7 +1,5 @@
 //! Prints the result of `--vote`: the verdict, and the answers of all replicas.
 
-use std::io::Write as _;
-
 use anyhow::anyhow;
 use bytes::Bytes;
 use replicator_client::{Ballot, Error, Verdict, Vote};
@@ -89,8 +87,7 @@ fn print_as_text<T: PartialEq>(vote: &Vote<T>, format_answer: AnswerFormatter<T>
             ballots[shown].is_shown = true;
         }
     }
-    // If standard error is closed, the exit code still tells the result.
-    let _ = write!(anstream::stderr(), "{}", terminal::vote_text(vote.verdict, &ballots));
+    terminal::print_stderr(terminal::vote_text(vote.verdict, &ballots));
 }
 
 fn is_shown<T: PartialEq>(ballot: &Ballot<T>, vote: &Vote<T>) -> bool {
@@ -117,6 +114,7 @@ mod tests {
                 session: None,
                 answered: 0,
                 unanswered: 0,
+                invalid_lines: None,
             };
             let vote = Vote { answer: Ok(Bytes::from(answer)), verdict, ballots: Vec::new() };
             print_vote(&mut printer, &vote, |answer| (answer, Value::Null))

@@ -9,9 +9,6 @@ use serde_json::json;
 
 use crate::{ClusterArgs, Failure, failure::join_messages, output, status::NodeSurvey};
 
-/// How many changes are listed.
-const LISTED_MAX: usize = 1_000;
-
 pub(super) async fn run(cluster: &ClusterArgs) -> Result<(), Failure> {
     let (client, nodes) = cluster.survey().await?;
     let answers = join_all(nodes.iter().map(|node| changes_of(&client, node))).await;
@@ -35,7 +32,7 @@ pub(super) async fn run(cluster: &ClusterArgs) -> Result<(), Failure> {
                 0 => (user.as_str(), change.clone()),
                 epoch => ("election", format!("{change} in epoch {epoch}")),
             };
-            table.add_row([&*output::utc(*time_us), who, node_id, &change]);
+            table.add_row([&*output::utc(*time_us), &output::escape(who), node_id, &output::escape(&change)]);
         }
         let missing = silent.iter().map(|(node, error)| {
             (&node.endpoint, format!("{}. Changes that this node has carried out are missing", join_messages(error)))
@@ -55,7 +52,6 @@ fn merge(mut recorded: Vec<Change>) -> Vec<Change> {
     recorded.sort_by_key(|change| change.time_us);
     let mut elections = BTreeSet::new();
     recorded.retain(|change| change.epoch == 0 || elections.insert((change.epoch, change.node_id.clone())));
-    recorded.drain(..recorded.len().saturating_sub(LISTED_MAX));
     recorded
 }
 
@@ -76,6 +72,7 @@ mod tests {
         let n3 = [change(3, "n3", "ann", 0), change(4, "n1", "", 2), change(5, "n3", "ann", 0)];
         let times: Vec<i64> = merge([&n1[..], &n2, &n3].concat()).iter().map(|change| change.time_us).collect();
         assert_eq!(times, [1, 3, 4, 5, 5]);
-        assert_eq!(merge((0..1_200).map(|at| change(at, "n1", "ann", 0)).collect()).len(), LISTED_MAX);
+        let many = (0..1_200).map(|at| change(at, "n1", "ann", 0));
+        assert_eq!(merge(many.collect()).len(), 1_200, "only the nodes know which records are old enough to drop");
     }
 }

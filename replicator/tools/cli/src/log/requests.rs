@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     ClusterArgs, Failure,
-    call::print::{readable, with_bytes},
+    call::print::with_bytes,
     module::online,
     output,
     replay::{
@@ -110,7 +110,7 @@ pub(super) async fn run(args: RequestsArgs) -> Result<(), Failure> {
 /// Returns the caller's name, or what stands for one that is missing.
 pub(crate) fn caller_text(call: &LoggedCall) -> String {
     let name = call.caller().unwrap_or(if call.is_timer { "(timer)" } else { "-" });
-    readable(name.as_bytes(), true)
+    output::escape(name)
 }
 
 /// Describes a request as `METHOD ARGUMENTS`, or by its bytes.

@@ -30,7 +30,9 @@ pub(crate) fn preview(bytes: &[u8]) -> String {
 pub(crate) fn entry_text(entry: &Entry) -> String {
     let told = match &entry.command {
         Command::Request { request, .. } => format!("an anonymous caller: {}", request_text(request)),
-        Command::UserRequest { user, request, .. } => format!("{user}: {}", request_text(request)),
+        Command::UserRequest { user, request, .. } => {
+            format!("{}: {}", output::escape(user.as_str()), request_text(request))
+        }
         command => crate::log::command_text(command),
     };
     format!("{}, {told}", output::utc(entry.time_us))

@@ -159,7 +159,7 @@ pub(super) fn answer_text(outcome: &QueryOutcome) -> String {
     match outcome {
         QueryOutcome::Answered { result, .. } => match client_response(result) {
             Ok(response) => readable(response, false),
-            Err(trap) => format!("the module trapped: {trap}"),
+            Err(trap) => output::escape_lines(&format!("the module trapped: {trap}")),
         },
         QueryOutcome::Refused(refusal) => format!("refused: {refusal}"),
     }

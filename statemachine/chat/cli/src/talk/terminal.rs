@@ -283,7 +283,7 @@ impl Terminal {
         for (at, row) in frame.rows.iter().enumerate() {
             if self.drawn.rows.get(at) != Some(row) {
                 // Erased first: after a full row, some terminals would erase its last character.
-                output.push_str(&format!("\x1b[{};1H\x1b[K{row}", at + 1));
+                output.push_str(&format!("\x1b[{};1H\x1b[K{}", at + 1, replicator_terminal::escape_output(row)));
             }
         }
         output.push_str(&format!("\x1b[{};{}H\x1b[?25h", frame.cursor.0 + 1, frame.cursor.1 + 1));

@@ -114,7 +114,7 @@ impl View {
         let mut json = error_json(error);
         json["what"] = what.into();
         let red = anstyle::AnsiColor::Red.on_default();
-        let text = format!("{red}{what}:{red:#} {}", message(error));
+        let text = format!("{red}{what}:{red:#} {}", lines_of(&message(error)));
         match self {
             Self::Plain(_) => tell(Format::Table, json, &text),
             _ => self.show("error", json, &text)?,
