@@ -297,7 +297,7 @@ fn refused_line_leaves_no_sequence_gap_for_the_next_call() {
         let cluster = s.cluster_with(3, &module("counter"), &["--request-bytes", "5000"]).await?;
         let file = s.dir().join("session").display().to_string();
         let args = ["call", "--session", &file, "--stdin"];
-        let input = format!("add x 1\n{}\n{}", " ".repeat(6_000), "add x 1\n".repeat(8));
+        let input = format!("add x 1\n{}\n{}", "x".repeat(6_000), "add x 1\n".repeat(8));
         let mut sum = 0;
         // The refused line is in the middle of the input, and then the first line of the input.
         for input in [&input[..], &input[8..]] {

@@ -1,6 +1,6 @@
 //! Tests that the commands show users' text as text, and under the right name.
 
-use anyhow::{Result, ensure};
+use anyhow::ensure;
 use replicator_tests::{module, scenario};
 use serde_json::json;
 

@@ -164,6 +164,8 @@ fn with_count(text: &str, name: &str, count: u32) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tracing::metadata::Kind;
+
     use super::*;
 
     #[test]
@@ -208,12 +210,12 @@ mod tests {
 
     #[test]
     fn flood_of_one_statement_is_limited_and_counted() {
-        let flooding = tracing::callsite!(name: "flooding", kind: tracing::metadata::Kind::EVENT, fields:);
-        let other = tracing::callsite!(name: "other", kind: tracing::metadata::Kind::EVENT, fields:);
+        let flooding = &Identifier(tracing::callsite!(name: "flooding", kind: Kind::EVENT, fields:));
+        let other = &Identifier(tracing::callsite!(name: "other", kind: Kind::EVENT, fields:));
         let (mut lines, began) = (Lines::default(), Instant::now());
-        let mut log = |statement, number: usize, second| {
+        let mut log = |statement: &Identifier, number: usize, second| {
             let line = format!("1Z {number:0996}\n");
-            lines.fold(&line, Some(Identifier(statement)), began + Duration::from_secs(second))
+            lines.fold(&line, Some(statement.clone()), began + Duration::from_secs(second))
         };
         let written = (0..1_000).filter(|number| !log(flooding, *number, 0).is_empty()).count();
         assert_eq!(written, 101);
