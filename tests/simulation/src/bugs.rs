@@ -15,13 +15,16 @@ const OWN: [&str; 7] = [
 ];
 
 /// Faults in the replication strategies. Like those below, they exist only in builds with the feature `planted-bugs`.
-const IN_STRATEGIES: [&str; 14] = [
+const IN_STRATEGIES: [&str; 17] = [
     // In both strategies.
     "stale-read",
     "skipped-image",
     // In majority mode, and in the configuration group of chains.
     "early-answer",
+    "heartbeat-waits-for-disk",
     "impatient-candidate",
+    "endless-transfer",
+    "resumed-term",
     "transfer-to-itself",
     "replaced-leader",
     "stubborn-voter",

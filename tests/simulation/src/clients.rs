@@ -46,18 +46,16 @@ pub(crate) fn start(host: usize, strategy: &Arc<dyn Strategy>, machine: &Arc<Mac
 }
 
 async fn run(host: usize, strategy: Arc<dyn Strategy>, machine: Arc<Machine>) {
-    let view = strategy.view();
-    loop {
-        tokio::time::sleep(events::random_ms(1..=400)).await;
-        if view.borrow().role != ReplicaRole::Primary {
-            continue;
-        }
+    let mut view = strategy.view();
+    // A new primary knows least about what was committed, so its clients ask at once.
+    while view.wait_for(|view| view.role == ReplicaRole::Primary).await.is_ok() {
         let question = history::ask(host);
         if events::one_in(3) {
             read(question, &*strategy, &machine).await;
         } else {
             write(question, &*strategy).await;
         }
+        tokio::time::sleep(events::random_ms(1..=400)).await;
     }
 }
 

@@ -167,7 +167,7 @@ pub(crate) fn is_complete(cluster: &Cluster) -> bool {
 }
 
 /// Sets the disks whose machines can't answer clients.
-fn set_unfit(cluster: &mut Cluster, disks: &BTreeSet<DiskId>) {
+pub(crate) fn set_unfit(cluster: &mut Cluster, disks: &BTreeSet<DiskId>) {
     for at in 0..cluster.hosts.len() {
         if let Some(strategy) = cluster.strategy(at) {
             let disks = disks.clone();
@@ -209,8 +209,7 @@ pub(crate) fn lose_node(cluster: &mut Cluster) {
 }
 
 /// Ends all faults. Disks and links may stay slow.
-pub(crate) fn heal(cluster: &mut Cluster) -> Slowness {
-    let slowness = Slowness::draw();
+pub(crate) fn heal(cluster: &mut Cluster, slowness: Slowness) {
     links::heal(cluster.hosts.len(), slowness.delay_ms);
     for host in &cluster.hosts {
         let speed = &host.disk.speed;
@@ -219,5 +218,4 @@ pub(crate) fn heal(cluster: &mut Cluster) -> Slowness {
     }
     set_unfit(cluster, &BTreeSet::new());
     cluster.resume_all();
-    slowness
 }

@@ -47,6 +47,8 @@ struct History {
     /// Writes without an answer, which clients send again because of a planted bug.
     interrupted: Vec<Question>,
     next_write: u64,
+    /// The highest number of a write that was answered as executed.
+    last_written: u64,
     writes: u64,
     reads: u64,
     /// How many images of other nodes machines have loaded.
@@ -101,6 +103,21 @@ pub(crate) fn take_interrupted() -> Option<Question> {
 /// Returns how many writes and reads were answered.
 pub(crate) fn answered() -> (u64, u64) {
     with(|history| (history.writes, history.reads))
+}
+
+/// Returns the number of the last question.
+pub(crate) fn last_asked() -> u64 {
+    with(|history| history.next_write)
+}
+
+/// Returns the highest number of a write that was answered as executed.
+pub(crate) fn last_written() -> u64 {
+    with(|history| history.last_written)
+}
+
+/// Returns how many epochs have had a primary.
+pub(crate) fn epochs() -> usize {
+    with(|history| history.primaries.len())
 }
 
 /// Describes what has happened, which shows what the checks have covered.
@@ -243,6 +260,7 @@ pub(crate) fn on_written(question: Question, holders: Option<Holders>) {
             }
         }
         history.writes += 1;
+        history.last_written = history.last_written.max(number);
         history.shown = history.shown.max(Some(index));
         trace(number);
     });

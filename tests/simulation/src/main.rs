@@ -3,6 +3,7 @@
 //! same result. docs/testing.md, "The simulation", says how to use it.
 
 mod bugs;
+mod calm;
 mod clients;
 mod cluster;
 mod disk;

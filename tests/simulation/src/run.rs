@@ -5,10 +5,11 @@ use std::{env, panic, thread, time::Duration};
 use replicator_chain::PersistOrder;
 
 use crate::{
-    bugs, clients,
+    bugs, calm, clients,
     cluster::Cluster,
     events::{self, fail, one_in, pick, random, random_ms, tell},
-    faults, history,
+    faults::{self, Slowness},
+    history,
     node::{Mode, Settings},
     operators, system, whole,
 };
@@ -87,7 +88,8 @@ pub(crate) fn simulate(run: &Run) -> ! {
         fail("the new cluster accepts no writes");
     }
     let faults = inject_faults(&mut cluster, run.faults.as_deref());
-    let slowness = faults::heal(&mut cluster);
+    let (slowness, is_calm) = events::with_numbers_of(u64::MAX - 1, || (Slowness::draw(), one_in(2)));
+    faults::heal(&mut cluster, slowness);
     // Connections that were cut need seconds to recover. An election or a change of the chain takes several flushes.
     let patience = Duration::from_secs(20) + Duration::from_millis(10 * slowness.flush_ms);
     let resumed = wait_for_write(&mut cluster, patience, "after all faults had ended");
@@ -99,8 +101,14 @@ pub(crate) fn simulate(run: &Run) -> ! {
         }
     }
     if cluster.hosts.len() > 1 {
+        if settings.mode == Mode::Majority && is_calm {
+            calm::check(&mut cluster);
+            faults::heal(&mut cluster, slowness);
+        }
         faults::lose_node(&mut cluster);
-        wait_for_write(&mut cluster, patience + LOSS_MAX, "after a node was lost for good");
+        let pause = wait_for_write(&mut cluster, patience + LOSS_MAX, "after a node was lost for good");
+        events::count("losses", 1);
+        events::count("loss_ms", pause.as_millis() as u64);
     }
     tell("the end");
     let (writes, reads) = history::answered();
@@ -137,8 +145,9 @@ impl World for Cluster {
 
 /// Injects the seed's faults for a while, or only `chosen` ones. Returns how many.
 pub(crate) fn inject_faults(cluster: &mut impl World, chosen: Option<&[u64]>) -> usize {
-    // Many faults keep the logs short and the members few, so other runs have few faults.
-    let pause_ms = pick([300, 2_000, 6_000, 20_000]);
+    // Many faults keep the logs short and the members few, so other runs have few faults. That depends on the seed alone,
+    // so that a run has the same faults with and without a planted one.
+    let pause_ms = events::with_numbers_of(u64::MAX, || pick([300, 2_000, 6_000, 20_000]));
     let (end_ns, mut count) = (system::now_ns() + system::ns(FAULTS), 0);
     for number in 0.. {
         // Each fault has its own random numbers, so that it stays the same without the others.
@@ -160,11 +169,11 @@ pub(crate) fn inject_faults(cluster: &mut impl World, chosen: Option<&[u64]>) ->
     count
 }
 
-/// Waits until a client's write is answered, and returns how long that took.
-fn wait_for_write(cluster: &mut Cluster, patience: Duration, when: &str) -> Duration {
-    let (before, began_ns) = (history::answered(), system::now_ns());
-    if !cluster.wait_until(patience, |_| history::answered().0 > before.0) {
-        fail(&format!("no write was accepted for {} s {when}", patience.as_secs()));
+/// Waits until a write is answered that a client sends from now on, and returns how long that took.
+pub(crate) fn wait_for_write(cluster: &mut Cluster, patience: Duration, when: &str) -> Duration {
+    let (before, began_ns) = (history::last_asked(), system::now_ns());
+    if !cluster.wait_until(patience, |_| history::last_written() > before) {
+        fail(&format!("no write was accepted for {:.1} s {when}", patience.as_secs_f64()));
     }
     Duration::from_nanos(system::now_ns() - began_ns)
 }

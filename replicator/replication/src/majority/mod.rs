@@ -201,7 +201,7 @@ fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
         allow_log_reversion: Some(false),
         // A restarted leader that resumed its term would answer reads at the first index of that term, before it has
         // applied the rest.
-        enable_leader_restore: Some(false),
+        enable_leader_restore: Some(is_planted("resumed-term")),
         // The node takes images and decides how much of the log to purge.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -421,7 +421,9 @@ impl Strategy for Majority {
             }
             let silence_max = Duration::from_millis(self.timing.election_max_ms);
             handover::hand_over(&self.raft, to, silence_max).await?;
-            self.runtime.spawn(handover::end_leadership(self.raft.clone(), to, silence_max));
+            if !is_planted("endless-transfer") {
+                self.runtime.spawn(handover::end_leadership(self.raft.clone(), to, silence_max));
+            }
             Ok(())
         }
         .boxed()

@@ -16,7 +16,7 @@ use openraft::{
     alias::SnapshotOf,
     raft::{AppendEntriesRequest, SnapshotResponse},
 };
-use replicator_types::{Position, codec};
+use replicator_types::{Position, codec, is_planted};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
@@ -89,7 +89,7 @@ impl Majority {
                 };
                 let asked = raft.external_request(check).await.is_ok();
                 let previous = previous.as_ref().map(position);
-                let is_accepted = asked && answered.await.unwrap_or(false);
+                let is_accepted = asked && answered.await.unwrap_or(false) && !is_planted("heartbeat-waits-for-disk");
                 if !is_accepted || previous.is_some_and(|previous| !has_durably(&*log, previous)) {
                     std::future::pending::<()>().await;
                 }
