@@ -100,12 +100,12 @@ for upgrade in majority:dc0fdca:1 chain:3ba8a200:2 majority:8d513a82:3; do
   kill "${pid[n1]}"
   wait "${pid[n1]}" 2>/dev/null || true
   run n1 "$old"
-  sleep 3
+  for _ in $(seq 600); do ! grep -q "$remedy" "$dir/$mode-n1.log" || break; sleep 0.1; done
   grep -q "$remedy" "$dir/$mode-n1.log" || fail "the old program doesn't name the cure"
   replace n1 "$new"
   stop
   pid=()
-  echo "levels: $mode: raised when the last member had the new program"
+  echo "levels: $mode, from $commit: raised when the last member had the new program"
 done
 trap - EXIT
 rm -rf "$dir"
