@@ -293,3 +293,34 @@ fn a_proxy_gives_the_public_no_access_to_the_log() {
         Ok(())
     });
 }
+
+#[test]
+fn logins_of_a_removed_provider_no_longer_count() {
+    scenario(async |s| {
+        let (kept, removed) = (Provider::start().await?, Provider::start().await?);
+        let table = |provider: &Provider| format!("[[login]]\nissuer = \"{}\"\naudience = \"shop\"\n", provider.issuer);
+        let mut cluster = s.prepare_with(1, 0, &(table(&kept) + &table(&removed))).await?;
+        cluster.start_all().await?;
+        cluster.init(&module("tally"), &[]).await?;
+        let mut visitors = Vec::new();
+        for provider in [&kept, &removed] {
+            let token = json!({ "token": provider.token("7", "shop", 600) }).to_string();
+            let stored = wait_until("the cluster stores logins", async || {
+                let (visitor, name) = Visitor::log_in(&cluster, 0, &token).await?;
+                visitor.cookie.contains("=stored:").then_some((visitor, name)).context("the cookie has the token")
+            });
+            visitors.push(stored.await?);
+        }
+
+        cluster[0].kill()?;
+        let config = std::fs::read_to_string(&cluster[0].config)?;
+        std::fs::write(&cluster[0].config, config.replace(&table(&removed), ""))?;
+        cluster.start_all().await?;
+        cluster.wait_all_serve().await?;
+        for ((visitor, name), counts) in visitors.iter().zip([true, false]) {
+            let user = visitor.ask(&cluster, 0, "GET /v1/user", &[], "").await?.body;
+            ensure!(user == json!({ "ok": counts.then_some(name) }), "{name} is {user}");
+        }
+        Ok(())
+    });
+}

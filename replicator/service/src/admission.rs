@@ -21,7 +21,7 @@ use tonic::{
         Service,
         http::{
             self,
-            header::{AUTHORIZATION, ORIGIN},
+            header::{AUTHORIZATION, FORWARDED, HeaderName, ORIGIN, VIA},
         },
     },
     server::NamedService,
@@ -54,6 +54,27 @@ pub(super) const UNKNOWN_ORIGIN: &str = "nobody knows where this call comes from
 /// The refusal of a token that is neither a provider's nor a login secret, by a node without TLS.
 const TOKEN_WITHOUT_TLS: &str = "this node has no [tls] in its configuration, so it can't verify the token; programs can log in with a \
      login secret instead, which is 32 random bytes in URL-safe base64";
+
+/// The refusals of callers whose calls a proxy has passed on.
+const ONLY_APPLICATION: &str =
+    "callers through a proxy may use the application alone, and this address is among the node's trusted_proxies";
+const NOT_ANONYMOUS: &str = "anonymous callers may not use this method: log in";
+const NOT_PUBLIC: &str = "this application isn't public: log in";
+const FORWARDED_TO_OPERATORS: &str = "this method is for operators, and the call has a proxy's header such as X-Forwarded-For: \
+     connect to the node directly";
+
+/// The headers by which proxies show that they pass on somebody else's call. `X-Forwarded-Proto` isn't among them,
+/// because service meshes add it to direct calls too.
+static FORWARDING_HEADERS: [HeaderName; 8] = [
+    HeaderName::from_static("x-forwarded-for"),
+    HeaderName::from_static("x-forwarded-host"),
+    HeaderName::from_static("x-real-ip"),
+    HeaderName::from_static("x-client-ip"),
+    HeaderName::from_static("true-client-ip"),
+    HeaderName::from_static("cf-connecting-ip"),
+    FORWARDED,
+    VIA,
+];
 
 fn is_plain_http(request: &http::Request<Body>) -> bool {
     request.extensions().get::<PlainHttp>().is_some()
@@ -90,10 +111,16 @@ fn admit<B>(
     }
     let user = login.map(|login| login.user);
     let caller = origin.caller(request.headers().get(AUTHORIZATION).and_then(|given| given.to_str().ok()));
+    let is_forwarded = || FORWARDING_HEADERS.iter().any(|name| request.headers().contains_key(name));
     let why = match &*caller {
         Caller::Known(subject) if level.lets_in(subject.role) => {
             let user = user.or_else(|| User::of_certificate(&subject.cluster, &subject.name).ok());
-            let is_operator = AccessLevel::Operators.lets_in(subject.role);
+            // A token comes from the caller, but the certificate of a forwarded call is the proxy's.
+            let is_own = || !is_forwarded() || bearer_token(request.headers()).is_some();
+            let is_operator = AccessLevel::Operators.lets_in(subject.role) && is_own();
+            if level == AccessLevel::Operators && !is_operator {
+                return Err(Status::permission_denied(FORWARDED_TO_OPERATORS));
+            }
             return Ok(AdmittedCaller { user, is_operator, is_anonymous: false });
         }
         Caller::Known(subject) => return Err(denied_error(subject, method, level)),
@@ -104,16 +131,20 @@ fn admit<B>(
         {
             return Err(Status::unauthenticated(TOKEN_WITHOUT_TLS));
         }
-        // Without TLS, whoever connects directly is an operator. A proxy passes on the calls of others, who are not.
-        Caller::Anybody if !users.is_proxied(origin) => {
+        Caller::Anybody if users.is_proxied(origin) => match level {
+            _ if !level.lets_users_in() => ONLY_APPLICATION,
+            _ if users.leaves_access_to_proxies() => return Ok(AdmittedCaller { user, ..AdmittedCaller::default() }),
+            _ if users.admits_public() => NOT_ANONYMOUS,
+            _ => NOT_PUBLIC,
+        },
+        // Without TLS, whoever connects directly is an operator.
+        Caller::Anybody if level == AccessLevel::Nodes || !is_forwarded() => {
             return Ok(AdmittedCaller { user, is_operator: true, is_anonymous: false });
         }
-        Caller::Anybody if !users.admits_public() && level.lets_users_in() => {
-            return Ok(AdmittedCaller { user, ..AdmittedCaller::default() });
-        }
-        Caller::Anybody => {
-            "callers through a proxy may use the application alone, and this address is among the node's trusted_proxies"
-        }
+        // A proxy that isn't listed has passed the call on.
+        Caller::Anybody if level == AccessLevel::Operators => FORWARDED_TO_OPERATORS,
+        Caller::Anybody if users.forbids_public() => NOT_PUBLIC,
+        Caller::Anybody => return Ok(AdmittedCaller { user, ..AdmittedCaller::default() }),
     };
     match level {
         // Logins count towards the rate limit like calls. Files and health checks don't.
@@ -266,12 +297,12 @@ impl<S: HttpService> Service<http::Request<Body>> for AccessControlled<S> {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::Pin;
+    use std::{pin::Pin, time::Duration};
 
     use bytes::Bytes;
     use futures::future::Ready;
     use http_body::Frame;
-    use replicator_node::config::AccessConfig;
+    use replicator_node::config::{AccessConfig, LoginConfig};
     use replicator_seams::{ConnectionSlot, ConnectionSlots};
     use replicator_tls::{Role, Subject};
     use tonic::codegen::http::header::CACHE_CONTROL;
@@ -419,6 +450,51 @@ mod tests {
         assert!(admitted(stranger(), "/grpc.health.v1.Health/Check").is_ok());
         let unlisted = admitted(Caller::Known(subject(Some(Role::Operator))), "/a.B/C").err().unwrap();
         assert_eq!(unlisted.code(), Code::Unimplemented);
+    }
+
+    /// Returns whether a caller may read the application, and whether it may read the log.
+    fn doors(access: &AccessConfig, caller: &Caller, from: &str, header: Option<&'static str>) -> [bool; 2] {
+        let (users, origin) =
+            (Users::new(access, false), ConnectionOrigin::new(caller.clone(), from.parse().ok(), None));
+        [QUERY, "/replicator.v1.AdminService/ReadLog"].map(|method| {
+            let mut request = request(method);
+            header.map(|name| request.headers_mut().insert(name, http::HeaderValue::from_static("198.51.100.7")));
+            // Anybody can get a login secret, so it opens no door.
+            let login = LoggedIn { user: User::of_login(&[1; 32]), is_vouched: false, stored: None };
+            let [without, with] = [None, Some(login)].map(|login| admit(&users, &origin, login, &request).is_ok());
+            assert_eq!(without, with, "{method}");
+            without
+        })
+    }
+
+    #[test]
+    fn proxies_admit_strangers_only_if_the_configuration_does() {
+        let trusted_proxies = vec!["10.0.0.1".parse().unwrap()];
+        let silent = AccessConfig { trusted_proxies, public_calls_per_sec: 9, ..AccessConfig::default() };
+        let (issuer, audience) = ("https://id.example".to_owned(), vec!["shop".to_owned()]);
+        let login = LoginConfig { issuer, audience, keys: None, secret_file: None, lasts: Duration::ZERO };
+        for (access, by_listed, by_unlisted) in [
+            (silent.clone(), true, true),
+            (AccessConfig { public: true, is_public_set: true, ..silent.clone() }, true, true),
+            (AccessConfig { is_public_set: true, ..silent.clone() }, false, false),
+            (AccessConfig { logins: vec![login], ..silent }, false, true),
+        ] {
+            let doors = |from, header| doors(&access, &Caller::Anybody, from, header);
+            assert_eq!(doors("10.0.0.1:5", None), [by_listed, false], "{access:?}");
+            for header in ["x-forwarded-for", "forwarded", "x-real-ip", "via"] {
+                assert_eq!(doors("10.0.0.1:5", Some(header)), [by_listed, false], "{header}, {access:?}");
+                assert_eq!(doors("10.0.0.2:5", Some(header)), [by_unlisted, false], "{header}, {access:?}");
+            }
+            assert_eq!(doors("10.0.0.2:5", None), [true, true], "{access:?}");
+        }
+    }
+
+    #[test]
+    fn proxy_does_not_pass_on_the_rights_of_an_operators_certificate() {
+        let (name, cluster) = ("proxy".to_owned(), "shop".to_owned());
+        let proxy = Caller::Known(Subject { name, role: Some(Role::Operator), cluster, until_s: 0 });
+        let doors = |header| doors(&AccessConfig::default(), &proxy, "10.0.0.1:5", header);
+        assert_eq!([doors(None), doors(Some("x-forwarded-for"))], [[true, true], [true, false]]);
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub(super) const PUBLIC_CALLS_PER_SEC: u32 = 50;
 pub struct AccessConfig {
     /// Whether anonymous callers may use the application.
     pub public: bool,
+    /// Whether the configuration file has the key `public`.
+    pub is_public_set: bool,
     /// How many calls per second the anonymous callers at one IP address may make.
     pub public_calls_per_sec: u32,
     /// The URL that people open in their browsers, if it isn't a node's own address.
@@ -32,6 +34,13 @@ pub struct AccessConfig {
 }
 
 impl AccessConfig {
+    /// Whether a node without TLS leaves it to its trusted proxies to decide who may use the application. It does if
+    /// the configuration names neither `public` nor a login.
+    #[must_use]
+    pub fn leaves_access_to_proxies(&self) -> bool {
+        !self.public && !self.is_public_set && self.logins.is_empty()
+    }
+
     pub(super) fn check(&self, has_tls: bool) -> Result<(), ConfigError> {
         let refused = |why: &str| Err(ConfigError::Settings(why.to_owned()));
         if self.public && !has_tls && self.trusted_proxies.is_empty() {

@@ -162,7 +162,7 @@ pub(super) struct File {
     pub(super) peer_listen_address: Option<HostPort>,
     pub(super) metrics_address: Option<HostPort>,
     pub(super) allowed_origins: Vec<String>,
-    pub(super) public: bool,
+    pub(super) public: Option<bool>,
     pub(super) public_calls_per_sec: Option<NonZeroU32>,
     pub(super) public_url: Option<PublicUrl>,
     pub(super) trusted_proxies: Vec<IpRange>,
@@ -183,7 +183,8 @@ pub(super) struct File {
 impl File {
     pub(super) fn access(&self) -> AccessConfig {
         AccessConfig {
-            public: self.public,
+            public: self.public.unwrap_or(false),
+            is_public_set: self.public.is_some(),
             public_calls_per_sec: self.public_calls_per_sec.map_or(PUBLIC_CALLS_PER_SEC, NonZeroU32::get),
             public_url: self.public_url.clone(),
             trusted_proxies: self.trusted_proxies.clone(),

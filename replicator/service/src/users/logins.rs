@@ -75,14 +75,21 @@ impl Users {
     /// If the provider isn't configured.
     async fn provider_of(&self, token: &str) -> Result<Option<&Arc<Provider>>, Status> {
         let Some(issuer) = openid::issuer_of(token) else { return Ok(None) };
+        self.provider_named(&issuer).await.map(Some).ok_or_else(|| {
+            Status::unauthenticated(format!(
+                "the token is of {issuer:?}, which isn't among the providers below [[login]] in this node's configuration"
+            ))
+        })
+    }
+
+    /// Returns the configured provider that issues tokens under this name.
+    async fn provider_named(&self, issuer: &str) -> Option<&Arc<Provider>> {
         for provider in &self.0.providers {
-            if provider.issuer_of_users(&issuer).await.is_some() {
-                return Ok(Some(provider));
+            if provider.issuer_of_users(issuer).await.is_some() {
+                return Some(provider);
             }
         }
-        Err(Status::unauthenticated(format!(
-            "the token is of {issuer:?}, which isn't among the providers below [[login]] in this node's configuration"
-        )))
+        None
     }
 
     /// Verifies a provider's token or a login secret.
@@ -99,7 +106,21 @@ impl Users {
         let Some(node) = &self.0.node else { return Ok(None) };
         let login = hash(secret);
         let user = node.requests.user_of_login(&login).await.map_err(|error| status(node, error))?;
-        Ok(user.map(|user| LoggedIn { user, is_vouched: true, stored: Some(login) }))
+        match user {
+            Some(user) if self.has_provider_of(&user).await => {
+                Ok(Some(LoggedIn { user, is_vouched: true, stored: Some(login) }))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Whether the provider that has identified a user is still in the configuration.
+    async fn has_provider_of(&self, user: &User) -> bool {
+        let name = user.as_str().strip_prefix("openid:").and_then(|name| name.split_once('#'));
+        match name {
+            Some((issuer, _)) => self.provider_named(issuer).await.is_some(),
+            None => false,
+        }
     }
 
     /// Ends a stream when the user's login ends. The browser then connects again, as a stranger.

@@ -88,6 +88,16 @@ impl Users {
         self.0.config.public
     }
 
+    /// Whether the configuration says `public = false`, and doesn't just have that default.
+    pub(super) fn forbids_public(&self) -> bool {
+        self.0.config.is_public_set && !self.0.config.public
+    }
+
+    /// Whether everybody who passes a trusted proxy may use the application, if the node has no TLS.
+    pub(super) fn leaves_access_to_proxies(&self) -> bool {
+        self.0.config.leaves_access_to_proxies()
+    }
+
     /// Whether a connection may come from a trusted proxy, which passes on the calls of others. Without TLS, all other
     /// callers are operators, so this is also true if the address isn't known.
     pub(super) fn is_proxied(&self, origin: &ConnectionOrigin) -> bool {
