@@ -23,6 +23,7 @@ mod hostile_modules;
 mod identity;
 mod images;
 mod members;
+mod memory;
 mod offline;
 mod pages;
 mod power;

@@ -1,6 +1,7 @@
 //! Errors that answer the calls of clients and peers.
 
 use replicator_machine::{CursorExpired, RequestRefusal, Trap};
+use replicator_seams::MemoryFull;
 use replicator_storage::StorageError;
 use replicator_types::Lineage;
 
@@ -22,9 +23,9 @@ pub enum NodeError {
     /// This replica's state differs from that of the other replicas, so it answers no clients.
     #[error("this node is not to be believed: {0}")]
     Quarantined(String),
-    /// The node has reached its limit of waiting requests, or of subscriptions.
+    /// The node has reached its limit of waiting requests, of subscriptions, or of memory for clients.
     #[error(
-        "this node has reached its limit on connections, requests or subscriptions; try again later, or another node"
+        "this node has reached its limit on connections, requests or subscriptions, or on their memory; try again later, or another node"
     )]
     Overloaded,
     /// The primary's disk is full, so it accepts no new entries.
@@ -56,6 +57,12 @@ pub enum NodeError {
         /// The cluster's current lineage.
         ours: Lineage,
     },
+}
+
+impl From<MemoryFull> for NodeError {
+    fn from(MemoryFull: MemoryFull) -> Self {
+        Self::Overloaded
+    }
 }
 
 /// Why a message from a peer was rejected.

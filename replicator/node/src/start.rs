@@ -12,7 +12,7 @@ use replicator_replication::{
     majority::{self, Majority},
     transport::{Envelope, Peers},
 };
-use replicator_seams::Environment;
+use replicator_seams::{ClientMemory, Environment};
 use replicator_storage::{Log as _, NodeDir};
 use replicator_types::{ClusterId, Lineage, LogIndex};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -79,7 +79,8 @@ pub(crate) async fn start(
     let shelf = ModuleCache::open(folder.clone(), addresses.clone(), seams.threads.clone())?;
     let quarantine = Quarantine::open(folder.clone())?;
     let (ephemeral, pushed) = mpsc::channel(QUERIES_WAITING_MAX);
-    let applier = ApplyHandle::start(&shelf, Arc::new(quarantine), ephemeral, &seams)?;
+    let client_memory = ClientMemory::new(config.client_memory_bytes);
+    let applier = ApplyHandle::start(&shelf, Arc::new(quarantine), ephemeral, client_memory, &seams)?;
     applier.reported.extend_to(logs.last_index());
     let group = seams.threads.start_replication_runtime("group")?;
     let log = logs.application.clone();

@@ -4,6 +4,7 @@
 //! everything, time is virtual, and every random byte comes from a seed. The interface to the disk is the trait `Log`
 //! of `replicator-storage`.
 
+mod client_memory;
 mod clock_ahead;
 mod connection_slots;
 mod faults;
@@ -46,6 +47,7 @@ use tokio::{
 use tonic::transport::{Channel, Endpoint, server::Connected};
 
 pub use self::{
+    client_memory::{COUNTED_BYTES_MIN, ClientMemory, ConnectionMemory, HeldMemory, MemoryFull},
     connection_slots::{CallGuard, ConnectionCounts, ConnectionSlot, ConnectionSlots, SlotCalls, SlotHolder},
     faults::Faults,
     listener::{TcpNetwork, bind},
@@ -328,7 +330,6 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        panics::mark_connection_task();
         if let Some(slot) = &mut self.slot
             && let Poll::Ready(Ok(())) = slot.evicted.poll_unpin(cx)
         {

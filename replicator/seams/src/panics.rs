@@ -15,8 +15,6 @@ use std::{
     time::Duration,
 };
 
-use tokio::task;
-
 /// The exit code after a panic. A supervisor should restart the process.
 const EXIT_CODE: i32 = 1;
 /// The name of threads whose panics are repeated by the thread that waits for them
@@ -28,8 +26,6 @@ const LOG_MAX: Duration = Duration::from_secs(5);
 thread_local! {
     /// Whether a panic of this thread is caught at the moment.
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
-    /// The task that last read from a connection on this thread.
-    static CONNECTION_TASK: Cell<Option<task::Id>> = const { Cell::new(None) };
 }
 
 /// A caught panic, with its message.
@@ -74,9 +70,8 @@ impl Drop for EndsOnPanic {
 }
 
 fn on_panic(panicked: &PanicHookInfo<'_>) {
-    let is_connection = task::try_id().is_some_and(|task| CONNECTION_TASK.get() == Some(task));
     let thread = thread::current();
-    let is_contained = IS_CONTAINED.get() || is_connection || thread.name() == Some(REPEATED_THREAD);
+    let is_contained = IS_CONTAINED.get() || thread.name() == Some(REPEATED_THREAD);
     if !is_contained {
         let _ = thread::Builder::new().spawn(|| {
             thread::sleep(LOG_MAX);
@@ -130,19 +125,14 @@ pub async fn contain_panics<T>(call: impl Future<Output = T>) -> T {
     .await
 }
 
-/// Notes that the current task serves a connection, whose bytes may cause a panic of the libraries that parse them.
-pub(crate) fn mark_connection_task() {
-    CONNECTION_TASK.set(task::try_id());
-}
-
 #[cfg(test)]
 mod tests {
     use std::{env, process::Command};
 
-    use tokio::io::AsyncReadExt as _;
+    use tokio::task;
 
     use super::*;
-    use crate::{Connection, build_runtime};
+    use crate::build_runtime;
 
     /// Environment variable that tells the child process of the next test where to panic.
     const PLACE: &str = "REPLICATOR_TEST_PANIC";
@@ -167,15 +157,6 @@ mod tests {
                 }))
                 .await
             })),
-            "connection" => drop(runtime.block_on(async {
-                let (io, _other_end) = tokio::io::duplex(8);
-                tokio::spawn(async {
-                    let mut connection = Connection::new(io);
-                    let _ = tokio::time::timeout(Duration::ZERO, connection.read_u8()).await;
-                    panic!("planted")
-                })
-                .await
-            })),
             other => unreachable!("{other}"),
         }
         process::exit(SURVIVED);
@@ -193,7 +174,6 @@ mod tests {
             ("blocking", EXIT_CODE),
             ("after a call", EXIT_CODE),
             ("call", SURVIVED),
-            ("connection", SURVIVED),
         ] {
             let mut child = Command::new(env::current_exe().expect("this program has a file"));
             let ended = child.args([name, "--exact", "--nocapture"]).env(PLACE, place).status();

@@ -31,6 +31,7 @@ use super::{
     access::{self, AccessLevel},
     errors,
     http::{HttpError, PlainHttp, is_live},
+    memory::{WholeMessages, memory_of},
     metrics::refusals,
     services::HttpService,
     users::{AdmittedCaller, LoggedIn, Users, bearer_token},
@@ -45,6 +46,8 @@ const LONG_LASTING_METHODS: [&str; 5] = [
     "/v1/events",
     "/v1/watch",
 ];
+/// The methods whose requests are streams of messages.
+const STREAMING_METHODS: [&str; 4] = ["/ExecuteStream", "/QueryStream", "/UploadModule", "/ServerReflectionInfo"];
 /// Lasts long too if the client wants to watch the query.
 const LIVE_QUERY_METHOD: &str = "/v1/query";
 
@@ -246,6 +249,11 @@ impl<S: HttpService> AccessControlled<S> {
             }
             Err(refused) => return refuse(&request, refused),
         };
+        let memory = memory_of(request.extensions());
+        if memory.is_counted() && !is_plain_http(&request) {
+            let is_stream = STREAMING_METHODS.iter().any(|method| request.uri().path().ends_with(method));
+            request = request.map(|body| Body::new(WholeMessages::new(body, memory, is_stream)));
+        }
         let (users, answered) = (self.users.clone(), self.service.call(request));
         contain_panics(async move {
             let mut response = answered.await?;

@@ -19,7 +19,9 @@ use super::{
     anonymous::{self, AnonymousSessions},
     deadline, deadline_in, errors,
     http::Application,
-    live, micros,
+    live,
+    memory::memory_of,
+    micros,
     modules::bytes_of,
     query, session, stream, subscribe,
     users::{AdmittedCaller, Subscriber, Users, user_of},
@@ -211,7 +213,8 @@ impl ReplicatorService for ClientApi {
         request: Request<Streaming<pb::ExecuteStreamRequest>>,
     ) -> Result<Response<Self::ExecuteStreamStream>, Status> {
         let (count, user) = (counting(&request), user_of(request.extensions()));
-        Ok(Response::new(Box::pin(stream::execute_all(self.node.clone(), user, request.into_inner(), count))))
+        let memory = memory_of(request.extensions());
+        Ok(Response::new(Box::pin(stream::execute_all(self.node.clone(), user, memory, request.into_inner(), count))))
     }
 
     async fn query(&self, request: Request<pb::QueryRequest>) -> Result<Response<pb::QueryResponse>, Status> {
@@ -226,7 +229,8 @@ impl ReplicatorService for ClientApi {
         request: Request<Streaming<pb::QueryStreamRequest>>,
     ) -> Result<Response<Self::QueryStreamStream>, Status> {
         let (count, user) = (counting(&request), user_of(request.extensions()));
-        Ok(Response::new(Box::pin(query::query_all(self.node.clone(), user, request.into_inner(), count))))
+        let memory = memory_of(request.extensions());
+        Ok(Response::new(Box::pin(query::query_all(self.node.clone(), user, memory, request.into_inner(), count))))
     }
 
     async fn describe_application(
@@ -257,9 +261,10 @@ impl ReplicatorService for ClientApi {
         let (deadline, user) = (deadline(&request), user_of(request.extensions()));
         let (node, application, topics) =
             (self.node.clone(), self.application.clone(), request.get_ref().topics.clone());
-        let subscriber = Subscriber { node, application, user, topics };
+        let memory = memory_of(request.extensions());
+        let subscriber = Subscriber { node, application, user, topics, memory: memory.clone() };
         subscriber.check().await?;
-        let events = subscribe::subscribe(self.node.clone(), request.into_inner(), deadline).await;
+        let events = subscribe::subscribe(self.node.clone(), memory, request.into_inner(), deadline).await;
         self.respond(events.map(|events| Box::pin(subscriber.watch_permission(events)) as _))
     }
 }

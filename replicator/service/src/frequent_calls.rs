@@ -29,11 +29,12 @@ use super::{
     CLIENT_MESSAGE_BYTES_MAX,
     admission::admit_and_count,
     client::{CallContext, ClientApi},
+    memory::{CallMemory, WholeMessages},
     users::Users,
 };
 
 /// A gRPC message begins with a byte that says whether it is compressed, and its length in four bytes.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Answers frequent calls. Clones share it.
@@ -75,6 +76,7 @@ impl FrequentCalls {
         &self,
         method: FrequentMethod,
         origin: Option<&ConnectionOrigin>,
+        memory: CallMemory,
         request: Request<B>,
     ) -> BoxFuture<'static, Response<ResponseBody>>
     where
@@ -85,7 +87,7 @@ impl FrequentCalls {
             Err(refused) => return std::future::ready(refused.into_http()).boxed(),
         };
         let call = self.api.context_of(caller, origin, request.headers());
-        let (api, body) = (self.api.clone(), request.into_body());
+        let (api, body) = (self.api.clone(), WholeMessages::new(request.into_body(), memory, false));
         contain_panics(async move {
             match respond(&api, method, call, body).await {
                 Ok(message) => {
@@ -117,9 +119,9 @@ where
     B: http_body::Body<Data = Bytes, Error: Into<tonic::codegen::StdError>>,
 {
     let received = Limited::new(body, PREFIX_BYTES + CLIENT_MESSAGE_BYTES_MAX).collect().await;
-    let received = received.map_err(|error| match error.is::<http_body_util::LengthLimitError>() {
-        true => Status::out_of_range(format!("the message is longer than {CLIENT_MESSAGE_BYTES_MAX} bytes")),
-        false => Status::cancelled(format!("the request ended early: {error}")),
+    let received = received.map_err(|error| match error.downcast::<Status>() {
+        Ok(status) => *status,
+        Err(_) => Status::out_of_range(format!("the message is longer than {CLIENT_MESSAGE_BYTES_MAX} bytes")),
     })?;
     let received = received.to_bytes();
     let Some((prefix, message)) = received.split_first_chunk::<PREFIX_BYTES>() else {

@@ -12,6 +12,7 @@ mod frequent_calls;
 mod http;
 pub mod interface;
 mod live;
+mod memory;
 mod metrics;
 mod modules;
 mod origins;
@@ -155,6 +156,7 @@ fn client_services(
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let services = Services::new(users)
+        .limit_memory(node.requests.client_memory().clone())
         .add_for_pages(clients, origins.clone())
         .add_frequent_calls(api)
         .add(admin)

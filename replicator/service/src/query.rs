@@ -2,18 +2,19 @@
 
 use std::{collections::VecDeque, mem, sync::Arc, time::Instant};
 
+use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, stream::FuturesUnordered};
 use replicator_node::{Node, NodeError, QueryAnswer, QueryRequest, ReadConsistency};
 use replicator_proto::replicator::v1::{self as pb, query_result};
-use replicator_seams::contain_panics;
+use replicator_seams::{MemoryFull, contain_panics};
 use replicator_types::{Lineage, LogIndex, User};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::{
-    DEADLINE, errors, session_if_any,
-    stream::{IN_FLIGHT_MAX, RESULTS_MAX, messages},
+    DEADLINE, errors,
+    memory::{CallMemory, Outbox},
+    session_if_any,
+    stream::{IN_FLIGHT_MAX, RESULTS_MAX, backlog_bytes, messages},
 };
 
 /// Parses a query, and checks that it and its session belong to the cluster's present history.
@@ -66,6 +67,9 @@ pub(super) async fn query(
 /// The most queries in one group. The state machine answers the queries of a group together.
 const GROUP_MAX: usize = 256;
 
+/// What a waiting query needs besides its request.
+const QUERY_BYTES: usize = 1 << 10;
+
 /// A group of queries, each with the number that the client gave it.
 type Group = Vec<(u64, QueryRequest)>;
 
@@ -111,19 +115,30 @@ fn response_bytes(result: &pb::QueryResult) -> usize {
     }
 }
 
+/// Counts the memory of a query in a stream, until it is answered.
+fn count_query(memory: &CallMemory, mut query: pb::QueryRequest) -> Result<pb::QueryRequest, MemoryFull> {
+    let held = memory.hold_more(QUERY_BYTES + query.request.len())?;
+    // The request may be a small part of a large message, which it would keep in memory.
+    query.request = held.attach(Bytes::copy_from_slice(&query.request));
+    Ok(query)
+}
+
 /// Sorts a message's queries into groups of at most [`GROUP_MAX`]. Queries for an index that this replica hasn't
 /// applied yet get their own group, so that they don't delay others. Returns the groups, and errors for invalid
 /// queries.
 fn groups(
     node: &Node,
     user: Option<&User>,
+    memory: &CallMemory,
     queries: Vec<pb::NumberedQuery>,
 ) -> (Vec<(ReadConsistency, Group)>, Vec<pb::QueryResult>) {
     let applied = node.requests.applied().borrow().index().unwrap_or_default();
     let (mut acknowledged, mut at_once) = (Vec::new(), Vec::new());
     let (mut groups, mut failed) = (Vec::new(), Vec::new());
     for pb::NumberedQuery { number, query } in queries {
-        match parse(node, user.cloned(), query.unwrap_or_default()) {
+        let query = count_query(memory, query.unwrap_or_default());
+        let query = query.map_err(|full| errors::error_with_details(node, full.into()));
+        match query.and_then(|query| parse(node, user.cloned(), query)) {
             Ok((read, ReadConsistency::Acknowledged)) => acknowledged.push((number, read)),
             Ok((read, later @ ReadConsistency::Index(index))) if index > applied => {
                 groups.push((later, vec![(number, read)]))
@@ -154,10 +169,11 @@ fn next_group(waiting: &mut VecDeque<(u64, QueryRequest)>, asked: usize, bytes: 
 pub(super) fn query_all(
     node: Arc<Node>,
     user: Option<User>,
+    memory: CallMemory,
     mut requests: Streaming<pb::QueryStreamRequest>,
     count: impl Fn(usize) + Send + 'static,
 ) -> impl Stream<Item = Result<pb::QueryStreamResponse, Status>> + Send {
-    let (outgoing, answered) = mpsc::channel::<Result<pb::QueryStreamResponse, Status>>(16);
+    let (outgoing, answered) = Outbox::new(memory.clone());
     tokio::spawn(contain_panics(async move {
         let (mut reaching, mut under_way) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut waiting: VecDeque<(u64, QueryRequest)> = VecDeque::new();
@@ -196,32 +212,34 @@ pub(super) fn query_all(
                 message = requests.message(), if open && queries < IN_FLIGHT_MAX => match message {
                     Ok(Some(message)) if message.queries.len() > IN_FLIGHT_MAX => {
                         let why = format!("{} queries in one message; at most {IN_FLIGHT_MAX}", message.queries.len());
-                        let _ = outgoing.send(Err(Status::invalid_argument(why))).await;
+                        let _ = outgoing.send(Err(Status::invalid_argument(why)), 0, 0).await;
                         return;
                     }
                     Ok(Some(message)) => {
                         count(message.queries.len());
                         queries += message.queries.len();
-                        let (groups, failed) = groups(&node, user.as_ref(), message.queries);
+                        let (groups, failed) = groups(&node, user.as_ref(), &memory, message.queries);
                         reaching.extend(groups.into_iter().map(|(must_see, group)| wait_for_group(node.clone(), must_see, group)));
                         results = failed;
                     }
                     Ok(None) => open = false,
                     Err(status) => {
-                        let _ = outgoing.send(Err(status)).await;
+                        let _ = outgoing.send(Err(status), 0, 0).await;
                         return;
                     }
                 },
             }
+            let backlog = backlog_bytes(queries);
             queries -= results.len();
             for results in messages(results, response_bytes) {
-                if outgoing.send(Ok(pb::QueryStreamResponse { results })).await.is_err() {
+                let size = results.iter().map(response_bytes).sum();
+                if outgoing.send(Ok(pb::QueryStreamResponse { results }), size, backlog).await.is_none() {
                     return; // The client has disconnected.
                 }
             }
         }
     }));
-    ReceiverStream::new(answered)
+    answered
 }
 
 #[cfg(test)]

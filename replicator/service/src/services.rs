@@ -4,7 +4,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use futures::future::BoxFuture;
-use replicator_seams::Incoming;
+use replicator_seams::{ClientMemory, Incoming};
 use tonic::{
     body::Body,
     codegen::{
@@ -54,8 +54,15 @@ pub(super) struct Services {
 impl Services {
     /// Creates a server without services. `users` identifies the callers of all services that are added.
     pub(super) fn new(users: Users) -> Self {
-        let dispatcher = Dispatcher { routes: Routes::default(), frequent_calls: None, has_plain_http: false };
+        let dispatcher =
+            Dispatcher { routes: Routes::default(), frequent_calls: None, has_plain_http: false, memory: None };
         Self { users, dispatcher }
+    }
+
+    /// Counts the memory of all calls against a limit.
+    pub(super) fn limit_memory(mut self, memory: ClientMemory) -> Self {
+        self.dispatcher.memory = Some(memory);
+        self
     }
 
     /// Adds a gRPC service. Web pages can't call it.

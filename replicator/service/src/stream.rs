@@ -7,13 +7,17 @@ use bytes::Bytes;
 use futures::Stream;
 use replicator_node::{Node, PipelineResult};
 use replicator_proto::replicator::v1::{self as pb, execute_result};
-use replicator_seams::contain_panics;
+use replicator_seams::{COUNTED_BYTES_MIN, contain_panics};
 use replicator_types::User;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{DEADLINE, client::parse, errors};
+use super::{
+    DEADLINE,
+    client::parse,
+    connections::STREAM_WINDOW_BYTES,
+    errors,
+    memory::{CallMemory, Outbox},
+};
 
 /// The most requests in progress on one stream. Further requests are read from the stream when earlier ones are
 /// finished.
@@ -42,6 +46,12 @@ fn response_bytes(result: &pb::ExecuteResult) -> usize {
     }
 }
 
+/// Returns how much may pile up behind a stalled stream with this many requests in progress: unread requests, and
+/// replies that are too short to be counted one by one.
+pub(super) const fn backlog_bytes(in_flight: usize) -> usize {
+    STREAM_WINDOW_BYTES as usize + in_flight * COUNTED_BYTES_MIN
+}
+
 /// Splits results into messages of limited size. `bytes` returns the size of a result.
 pub(super) fn messages<T>(results: Vec<T>, bytes: impl Fn(&T) -> usize) -> impl Iterator<Item = Vec<T>> {
     let mut results = results.into_iter().peekable();
@@ -63,10 +73,11 @@ pub(super) fn messages<T>(results: Vec<T>, bytes: impl Fn(&T) -> usize) -> impl 
 pub(super) fn execute_all(
     node: Arc<Node>,
     user: Option<User>,
+    memory: CallMemory,
     mut requests: Streaming<pb::ExecuteStreamRequest>,
     count: impl Fn(usize) + Send + 'static,
 ) -> impl Stream<Item = Result<pb::ExecuteStreamResponse, Status>> + Send {
-    let (outgoing, answered) = mpsc::channel::<Result<pb::ExecuteStreamResponse, Status>>(16);
+    let (outgoing, answered) = Outbox::new(memory);
     tokio::spawn(contain_panics(async move {
         let mut pipeline = node.requests.pipeline::<Tag>();
         let mut queue: VecDeque<pb::ExecuteRequest> = VecDeque::new();
@@ -100,19 +111,20 @@ pub(super) fn execute_all(
                     }
                     Ok(None) => open = false,
                     Err(status) => {
-                        let _ = outgoing.send(Err(status)).await;
+                        let _ = outgoing.send(Err(status), 0, 0).await;
                         return;
                     }
                 },
             }
             for results in messages(results, response_bytes) {
-                if outgoing.send(Ok(pb::ExecuteStreamResponse { results })).await.is_err() {
+                let (bytes, backlog) = (results.iter().map(response_bytes).sum(), backlog_bytes(pipeline.len()));
+                if outgoing.send(Ok(pb::ExecuteStreamResponse { results }), bytes, backlog).await.is_none() {
                     return;
                 }
             }
         }
     }));
-    ReceiverStream::new(answered)
+    answered
 }
 
 #[cfg(test)]

@@ -15,10 +15,14 @@ use replicator_seams::contain_panics;
 use replicator_types::{Lineage, LogIndex, SessionId};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{errors, live::HEARTBEAT_INTERVAL, session_if_any};
+use super::{
+    errors,
+    live::HEARTBEAT_INTERVAL,
+    memory::{CallMemory, Outbox, WATCHED_ITEM_BYTES},
+    session_if_any,
+};
 
 /// How often a subscriber gets a progress message, if there was progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +33,8 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The most topics of one subscription.
 pub(super) const TOPICS_MAX: usize = 1_000;
+/// How many copies of a topic's name a stream holds, to label its events and to check its permission.
+const NAME_COPIES: usize = 3;
 
 /// Returns the push target of a topic's events: the first 16 bytes of the SHA-256 of its name (docs/guest-abi.md).
 fn topic_target(name: &str) -> PushTarget {
@@ -39,6 +45,7 @@ fn topic_target(name: &str) -> PushTarget {
 /// Starts a subscription, after checking its session and cursor.
 pub(super) async fn subscribe(
     node: Arc<Node>,
+    memory: CallMemory,
     request: pb::SubscribeRequest,
     deadline: Instant,
 ) -> Result<impl Stream<Item = Result<pb::SubscribeResponse, Status>> + Send, NodeError> {
@@ -48,6 +55,7 @@ pub(super) async fn subscribe(
             request.topics.len()
         )));
     }
+    memory.grow(request.topics.iter().map(|name| WATCHED_ITEM_BYTES + NAME_COPIES * name.len()).sum())?;
     let mut names: HashMap<PushTarget, String> =
         request.topics.into_iter().map(|name| (topic_target(&name), name)).collect();
     let client = session_if_any(&request.session_id)?;
@@ -80,10 +88,10 @@ pub(super) async fn subscribe(
         }
     };
     let begun = node.requests.subscribe(names.keys().copied().collect(), after).await?;
-    let (events, receiver) = mpsc::channel(4);
+    let (events, receiver) = Outbox::new(memory);
     let subscription = SubscriptionStream { node, session: client, names, lineage, events };
     tokio::spawn(contain_panics(subscription.run(begun)));
-    Ok(ReceiverStream::new(receiver))
+    Ok(receiver)
 }
 
 /// Returns the position of a client's cursor. The caller checks the cursor's lineage.
@@ -109,7 +117,7 @@ struct SubscriptionStream {
     /// The topics' names, by the push targets of their events. The name is empty for events to the session itself.
     names: HashMap<PushTarget, String>,
     lineage: Lineage,
-    events: mpsc::Sender<Result<pb::SubscribeResponse, Status>>,
+    events: Outbox<Result<pb::SubscribeResponse, Status>>,
 }
 
 impl SubscriptionStream {
@@ -201,7 +209,9 @@ impl SubscriptionStream {
 
     /// Sends an item. Returns None if the subscriber has disconnected.
     async fn send_item(&self, item: Result<Item, NodeError>) -> Option<()> {
+        let bytes = item.as_ref().map_or(0, Item::encoded_len);
         let told = item.map(|item| pb::SubscribeResponse { item: Some(item) });
-        self.events.send(told.map_err(|error| errors::error_with_details(&self.node, error).into())).await.ok()
+        let told = told.map_err(|error| errors::error_with_details(&self.node, error).into());
+        self.events.send(told, bytes, Subscription::BACKLOG_BYTES_MAX).await
     }
 }

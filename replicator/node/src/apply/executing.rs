@@ -3,9 +3,9 @@
 use std::{mem, time::Duration};
 
 use bytes::Bytes;
-use replicator_machine::{Command, Entry, Halt, is_checkpoint};
+use replicator_machine::{Command, Entry, Halt, Outcome, RequestResult, is_checkpoint};
 use replicator_replication::{CommittedEntry, UnreadableEntry, transport::DigestAt};
-use replicator_seams::{Panicked, catch_panic};
+use replicator_seams::{MemoryFull, Panicked, catch_panic};
 use replicator_types::{LogIndex, ModuleHash, Position};
 use tokio::time::Instant;
 
@@ -86,9 +86,21 @@ impl ApplyLoop {
         self.state.count_memory_refusal(&applied.outcome);
         if results.has_waiters {
             let digest = self.machine.digest();
-            results.finished.push((entry.seed, EntryOutcome { position, outcome: applied.outcome, digest }));
+            match self.count_reply(applied.outcome) {
+                Ok(outcome) => results.finished.push((entry.seed, EntryOutcome { position, outcome, digest })),
+                Err(MemoryFull) => self.waiters.lose_outcome(entry.seed),
+            }
         }
         Ok(self.compare(position.index, Some(&entry), results)?)
+    }
+
+    /// Counts the reply in an outcome as clients' memory. Its session may release it long before its client has read it.
+    #[inline]
+    fn count_reply(&self, mut outcome: Outcome) -> Result<Outcome, MemoryFull> {
+        if let Outcome::Executed { result: RequestResult::Reply(reply), .. } = &mut outcome {
+            *reply = self.client_memory.count(mem::take(reply))?;
+        }
+        Ok(outcome)
     }
 
     /// Returns how long the current entry has taken. The next one begins now: reading the clock once per entry is

@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use futures::{FutureExt, future::BoxFuture};
 use replicator_machine::{Image, ImageUnavailable, Machine, Push};
 use replicator_replication::{ApplySink, CommittedEntry};
-use replicator_seams::Environment;
+use replicator_seams::{ClientMemory, Environment};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
@@ -62,6 +62,7 @@ pub(crate) struct ApplyHandle {
     pub(crate) state: watch::Receiver<AppliedState>,
     pub(crate) slow_state: watch::Receiver<SlowState>,
     pub(crate) waiters: Arc<Waiters>,
+    pub(crate) client_memory: ClientMemory,
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) reported: ReportedEntries,
     pub(crate) long_executions: LongExecutions,
@@ -74,6 +75,7 @@ impl ApplyHandle {
         shelf: &Arc<ModuleCache>,
         quarantine: Arc<Quarantine>,
         ephemeral: mpsc::Sender<Vec<Push>>,
+        client_memory: ClientMemory,
         seams: &Environment,
     ) -> io::Result<Self> {
         let (work, queue) = mpsc::channel(WORK_MAX);
@@ -87,12 +89,13 @@ impl ApplyHandle {
         let applying = ApplyLoop {
             machine: Machine::new(shelf.clone()),
             waiters: waiters.clone(),
+            client_memory: client_memory.clone(),
             quarantine: quarantine.clone(),
             shelf: shelf.clone(),
             state: AppliedState::default(),
             published,
             published_slow_state,
-            hub: SubscriptionHub::default(),
+            hub: SubscriptionHub::new(&client_memory),
             ephemeral,
             answers,
             faults: seams.faults.clone(),
@@ -107,7 +110,7 @@ impl ApplyHandle {
         // The guest's stack, and some room for the host's own frames.
         let stack_bytes = replicator_machine::APPLY_STACK_BYTES_MIN + (1 << 20);
         seams.threads.start_apply("apply", stack_bytes, applying.run(queue, asked).boxed())?;
-        Ok(Self { work, queries, state, slow_state, waiters, quarantine, reported, long_executions })
+        Ok(Self { work, queries, state, slow_state, waiters, client_memory, quarantine, reported, long_executions })
     }
 
     /// Whether the loop has ended, so that it answers nobody.

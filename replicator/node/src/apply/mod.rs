@@ -17,7 +17,7 @@ use std::{mem, sync::Arc, time::Duration};
 
 use replicator_machine::{Halt, Machine, Push};
 use replicator_replication::{CommittedEntry, UnreadableEntry, transport::DigestAt};
-use replicator_seams::Faults;
+use replicator_seams::{ClientMemory, Faults};
 use replicator_storage::StorageError;
 use replicator_types::{Digest, LogIndex, Position, Seed};
 use tokio::{
@@ -55,6 +55,7 @@ const QUERIES_TURN_MAX: Duration = Duration::from_millis(100);
 struct ApplyLoop {
     machine: Machine,
     waiters: Arc<Waiters>,
+    client_memory: ClientMemory,
     quarantine: Arc<Quarantine>,
     shelf: Arc<ModuleCache>,
     /// The machine's progress and condition, as published after each batch.
@@ -250,7 +251,7 @@ impl ApplyLoop {
 
     /// Drops all waiters and subscribers. Their clients try again, here or at another node.
     fn drop_clients(&mut self) {
-        self.hub = SubscriptionHub::default();
+        self.hub = SubscriptionHub::new(&self.client_memory);
         self.waiters.clear();
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use replicator_machine::{Halt, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
+use replicator_machine::{Halt, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
 use replicator_seams::catch_panic;
 use replicator_types::{LogIndex, SessionId, User};
 use tokio::{sync::oneshot, time::Instant};
@@ -96,13 +96,18 @@ impl ApplyLoop {
         for line in logs {
             tracing::info!(target: "module", index = index.0, "query: {line}");
         }
+        // Pushes that don't fit into the memory for clients are lost.
+        let count = |push: Push| Some(Push { to: push.to, payload: self.client_memory.count(push.payload).ok()? });
+        let pushes: Vec<Push> = pushes.into_iter().filter_map(count).collect();
         if !pushes.is_empty() {
             self.hub.publish_ephemeral(&pushes);
             // If the queue is full, these pushes are lost, which ephemeral pushes may be.
             let _ = self.ephemeral.try_send(pushes);
         }
         let answer = match result {
-            RequestResult::Reply(reply) => Ok((reply, index)),
+            RequestResult::Reply(reply) => {
+                self.client_memory.count(reply).map(|reply| (reply, index)).map_err(Into::into)
+            }
             RequestResult::Trap(trap) => Err(NodeError::QueryTrapped(trap)),
         };
         Ok((answer, is_for_all))

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use replicator_machine::{Machine, Push, PushCursor, RetainedPush};
+use replicator_seams::{ClientMemory, HeldMemory, MemoryFull};
 use replicator_types::LogIndex;
 use tokio::sync::mpsc;
 
@@ -15,6 +16,8 @@ use crate::error::NodeError;
 /// How many pushes may be queued for one subscriber, and how many bytes they may have. A single push may be larger.
 const BACKLOG_MAX: usize = 1_024;
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
+/// What a queued push needs besides its payload.
+const PUSH_BYTES: usize = 256;
 /// How many retained pushes are examined in one step, since the apply loop does this between batches.
 const SCAN_MAX: usize = 8_192;
 /// The most subscriptions of one node.
@@ -40,6 +43,11 @@ pub struct Subscription {
     /// When `events` ends, everything up to this cursor was examined: subscribe again after this cursor or the last
     /// push, whichever is later.
     pub scanned: PushCursor,
+}
+
+impl Subscription {
+    /// How many bytes of pushes may wait for one subscriber, unless a single push is larger.
+    pub const BACKLOG_BYTES_MAX: usize = BACKLOG_BYTES_MAX;
 }
 
 struct Subscriber {
@@ -77,9 +85,21 @@ pub(crate) struct SubscriptionHub {
     /// At this number of subscribers, those that have disconnected are removed. Set to twice the number that remained
     /// last time.
     cleanup_threshold: usize,
+    /// Counts the queued pushes, which may outlast their retention.
+    memory: HeldMemory,
 }
 
 impl SubscriptionHub {
+    pub(crate) fn new(memory: &ClientMemory) -> Self {
+        Self { memory: memory.shared(), ..Self::default() }
+    }
+
+    /// Counts a push as clients' memory, once for all subscribers that get clones of the result.
+    fn count(&self, push: &Push) -> Result<Push, MemoryFull> {
+        let held = self.memory.hold_more(PUSH_BYTES + push.payload.len())?;
+        Ok(Push { to: push.to, payload: held.attach(push.payload.clone()) })
+    }
+
     /// Starts a subscription to all pushes after a cursor. With None, only to pushes from now on.
     pub(crate) fn subscribe(
         &mut self,
@@ -101,15 +121,19 @@ impl SubscriptionHub {
         let retained = machine.pushes_after(from, SCAN_MAX)?;
         let mut caught_up = retained.len() < SCAN_MAX;
         let mut scanned = from;
-        for retained in retained {
-            let at = retained.cursor;
-            if subscriber.targets.contains(&retained.push.to)
-                && !subscriber.add(SubscriptionEvent::Retained(retained), 1)
-            {
-                caught_up = false; // The subscriber gets the rest when it subscribes again after these.
-                break;
+        for RetainedPush { cursor, push } in retained {
+            if subscriber.targets.contains(&push.to) {
+                let is_added = match self.count(&push) {
+                    Ok(push) => subscriber.add(SubscriptionEvent::Retained(RetainedPush { cursor, push }), 1),
+                    Err(full) if receiver.is_empty() => return Err(full.into()),
+                    Err(MemoryFull) => false,
+                };
+                if !is_added {
+                    caught_up = false; // The subscriber gets the rest when it subscribes again after these.
+                    break;
+                }
             }
-            scanned = at;
+            scanned = cursor;
         }
         if caught_up {
             let id = self.next_id;
@@ -128,7 +152,12 @@ impl SubscriptionHub {
         }
         let mut behind = HashSet::new();
         for (push, ordinal) in pushes.iter().zip(0..) {
-            for id in self.by_target.get(&push.to).into_iter().flatten() {
+            let Some(ids) = self.by_target.get(&push.to) else { continue };
+            let Ok(push) = self.count(push) else {
+                behind.extend(ids.iter().copied());
+                continue;
+            };
+            for id in ids {
                 if behind.contains(id) {
                     continue; // Skipping one push skips all later ones, so that there is no gap.
                 }
@@ -146,7 +175,9 @@ impl SubscriptionHub {
     /// log entries have priority.
     pub(crate) fn publish_ephemeral(&mut self, pushes: &[Push]) {
         for push in pushes {
-            for id in self.by_target.get(&push.to).into_iter().flatten() {
+            let Some(ids) = self.by_target.get(&push.to) else { continue };
+            let Ok(push) = self.count(push) else { continue };
+            for id in ids {
                 if let Some(subscriber) = self.subscribers.get_mut(id) {
                     // A subscriber that has disconnected is removed later.
                     subscriber.add(SubscriptionEvent::Ephemeral(push.clone()), 2);
@@ -216,6 +247,20 @@ mod tests {
         assert_eq!((slow.events.len(), hub.subscribers.len()), (4, 1));
         hub.publish(LogIndex(3), &quarters[..1]);
         assert_eq!((slow.events.len(), hub.subscribers.len()), (4, 0));
+    }
+
+    #[test]
+    fn queued_pushes_count_once_for_all_subscribers() {
+        let mut hub = SubscriptionHub::new(&ClientMemory::new(2 << 20));
+        let slow = [listen(&mut hub), listen(&mut hub)];
+        hub.publish(LogIndex(1), &[push(600_000)]);
+        assert_eq!(hub.subscribers.len(), 2);
+        hub.publish(LogIndex(2), &[push(600_000), push(1)]);
+        assert_eq!((slow.each_ref().map(|slow| slow.events.len()), hub.subscribers.len()), ([1, 1], 0), "no gap");
+        drop(slow);
+        let next = listen(&mut hub);
+        hub.publish(LogIndex(3), &[push(600_000)]);
+        assert_eq!(next.events.len(), 1);
     }
 
     #[test]

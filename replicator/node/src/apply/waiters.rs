@@ -296,6 +296,14 @@ impl Waiters {
         answers
     }
 
+    /// Tells the client of an entry that this node has no outcome for it. Its session has the outcome, so the client
+    /// asks again.
+    pub(super) fn lose_outcome(&self, seed: Seed) {
+        if let Some(waiter) = self.lock().remove(seed) {
+            waiter.reply.send(seed, Err(NodeError::OutcomeUnknown));
+        }
+    }
+
     pub(super) fn set_execution_times(&self, ExecutionTimes { executed, queried }: ExecutionTimes) {
         let answers = &mut self.lock().answers;
         (answers.executed, answers.queried) = (executed, queried);

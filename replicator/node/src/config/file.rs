@@ -97,6 +97,11 @@ fn log_bytes<'de, D: Deserializer<'de>>(given: D) -> Result<u64, D::Error> {
     if bytes < 64 << 10 { Err(D::Error::custom(format!("{bytes}: must be at least 65536"))) } else { Ok(bytes) }
 }
 
+fn client_memory_bytes<'de, D: Deserializer<'de>>(given: D) -> Result<Option<usize>, D::Error> {
+    let bytes = bytes(given)?;
+    if bytes < 8 << 20 { Err(D::Error::custom(format!("{bytes}: must be at least 8 MiB"))) } else { Ok(Some(bytes)) }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TlsConfig {
@@ -166,6 +171,8 @@ pub(super) struct File {
     pub(super) public_calls_per_sec: Option<NonZeroU32>,
     pub(super) public_url: Option<PublicUrl>,
     pub(super) trusted_proxies: Vec<IpRange>,
+    #[serde(deserialize_with = "client_memory_bytes")]
+    pub(super) client_memory_bytes: Option<usize>,
     pub(super) login: Vec<LoginConfig>,
     pub(super) fetch_host: Vec<FetchHost>,
     pub(super) mode: Option<Mode>,

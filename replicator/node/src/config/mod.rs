@@ -133,6 +133,8 @@ pub struct NodeConfig {
     /// The web origins whose scripts may call this node. `*` allows any.
     pub allowed_origins: Vec<String>,
     pub access: AccessConfig,
+    /// How much memory the node holds for all clients together: for their calls, requests, answers and live queries.
+    pub client_memory_bytes: usize,
     /// The peer address of a node whose cluster this node should join as a new member.
     pub join: Option<HostPort>,
     /// The other nodes, as configured. Once this node is a member, the cluster tells it who the current members are.
@@ -151,6 +153,11 @@ pub struct NodeConfig {
     /// A PEM file or a folder with the certificate for this node's public host names.
     pub tls_public: Option<PathBuf>,
     pub witness: bool,
+}
+
+/// Returns the default of `client_memory_bytes`: a quarter of the container's memory, between 64 MiB and 1 GiB.
+fn default_client_memory_bytes() -> usize {
+    (replicator_machine::host_memory_limit().unwrap_or(u64::MAX) / 4).clamp(64 << 20, 1 << 30) as usize
 }
 
 impl NodeConfig {
@@ -184,6 +191,7 @@ impl NodeConfig {
             metrics_address: flags.metrics_address.clone().or(file.metrics_address),
             allowed_origins: file.allowed_origins,
             access,
+            client_memory_bytes: file.client_memory_bytes.unwrap_or_else(default_client_memory_bytes),
             join: flags.join.clone().or(file.join),
             peers: if flags.peers.is_empty() { file.peers } else { flags.peers.clone() },
             // Only chains have witnesses, so a witness needs no `mode` setting.

@@ -220,6 +220,7 @@ async fn server(dir: &TempDir, seams: Environment, (name, at): (&str, &str), ima
         client_address: address(&format!("{at}1")),
         peer_address: address(at),
         client_listen_address: None,
+        client_memory_bytes: 1 << 30,
         peer_listen_address: None,
         join: None,
         metrics_address: None,
@@ -291,7 +292,9 @@ fn receiver(dir: &TempDir, seams: &Environment) -> Arc<NodeImages> {
     let shelf =
         ModuleCache::open(folder.clone(), addresses.clone(), seams.threads.clone()).expect("a folder of modules");
     let quarantine = Arc::new(Quarantine::open(folder.clone()).expect("a folder"));
-    let applier = ApplyHandle::start(&shelf, quarantine, mpsc::channel(1).0, seams).expect("no thread");
+    let applier =
+        ApplyHandle::start(&shelf, quarantine, mpsc::channel(1).0, replicator_seams::ClientMemory::new(1 << 30), seams)
+            .expect("no thread");
     let (log, config) = (Arc::new(log), ImageConfig::default());
     NodeImages::open(folder, log, shelf, applier, addresses, seams.clone(), config).expect("a folder of images")
 }

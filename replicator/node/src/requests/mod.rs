@@ -26,7 +26,7 @@ use std::{
 use bytes::Bytes;
 use replicator_machine::{Command, Entry, Machine, Outcome, PushCursor, RequestRefusal, RequestResult};
 use replicator_replication::ReplicaRole;
-use replicator_seams::Environment;
+use replicator_seams::{ClientMemory, Environment, HeldMemory, catch_panic};
 use replicator_storage::Log;
 use replicator_types::{Digest, Lineage, LogIndex, Position, Seed, Sequence, SessionId, User};
 use tokio::{
@@ -72,6 +72,8 @@ const STARTING_PERIOD: Duration = Duration::from_millis(20);
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(750);
 /// How long the apply loop may take to answer a cheap question.
 const ASK_MAX: Duration = Duration::from_secs(10);
+/// Live queries may take one part in this many of the memory for clients.
+const LIVE_SHARE: usize = 4;
 /// The largest encoded entry. It must fit a log record.
 pub(crate) const ENTRY_BYTES_MAX: usize = 12 << 20;
 
@@ -179,6 +181,7 @@ impl Requests {
         clocks: Arc<Clocks>,
         log: Arc<dyn Log>,
     ) -> Arc<Self> {
+        let live = Arc::new(LiveQueries::new(applier.client_memory.max() / LIVE_SHARE));
         Arc::new(Self {
             is_witness,
             seams,
@@ -191,7 +194,7 @@ impl Requests {
             proposals: Arc::default(),
             reads: OnceLock::new(),
             singles: std::sync::Mutex::default(),
-            live: Arc::default(),
+            live,
             health: watch::Sender::new(Health::default()),
         })
     }
@@ -216,6 +219,12 @@ impl Requests {
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<AppliedState> {
         self.applier.state.clone()
+    }
+
+    /// Returns the memory that this node holds for its clients.
+    #[must_use]
+    pub fn client_memory(&self) -> &ClientMemory {
+        &self.applier.client_memory
     }
 
     /// Returns counters about the requests of this node's clients.
@@ -328,7 +337,8 @@ impl Requests {
             Some(user) => Command::UserRequest { user, session, sequence, acked_below, request },
             None => Command::Request { session, sequence, acked_below, request },
         };
-        let proposal = self.encode(self.clocks.stamp(), command)?;
+        let Proposal { seed, encoded, .. } = self.encode(self.clocks.stamp(), command)?;
+        let proposal = Proposal { _held: self.client_memory().hold(encoded.len())?, seed, encoded };
         tracing::debug!(id = %proposal.seed, sequence = sequence.0, "accepted a client's request");
         Ok(proposal)
     }
@@ -351,7 +361,7 @@ impl Requests {
             let (bytes, max) = (encoded.len() as u64, ENTRY_BYTES_MAX as u64);
             return Err(RequestRefusal::TooLarge { bytes, max }.into());
         }
-        Ok(Proposal { seed, encoded })
+        Ok(Proposal { seed, encoded, _held: HeldMemory::default() })
     }
 
     async fn propose_and_wait(&self, proposal: Proposal, deadline: Instant) -> Result<EntryOutcome, NodeError> {
@@ -424,7 +434,10 @@ impl Requests {
         targets: HashSet<PushTarget>,
         after: Option<PushCursor>,
     ) -> Result<Subscription, NodeError> {
-        self.ask_machine(false, move |machine, hub| hub.subscribe(targets, after, machine)).await?
+        // The client chooses the cursor, so a panic must not end the node.
+        let subscribed =
+            self.ask_machine(false, move |machine, hub| catch_panic(|| hub.subscribe(targets, after, machine)));
+        subscribed.await?.map_err(|panicked| NodeError::NotReady(panicked.to_string()))?
     }
 
     /// Whether this replica knows the session.

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_seams::HeldMemory;
 use replicator_types::Seed;
 use tokio::sync::Notify;
 
@@ -18,6 +19,8 @@ const ENTRIES_MAX: usize = 16_384;
 pub(super) struct Proposal {
     pub(super) seed: Seed,
     pub(super) encoded: Bytes,
+    /// Counts a client's entry while it is queued, which may be longer than its client waits.
+    pub(super) _held: HeldMemory,
 }
 
 /// The queue of encoded entries. Only the proposer takes entries from it.
@@ -117,7 +120,9 @@ mod tests {
     use super::*;
 
     fn batch(entries: usize) -> Vec<Proposal> {
-        (0..entries).map(|_| Proposal { seed: Seed([0; 16]), encoded: Bytes::new() }).collect()
+        (0..entries)
+            .map(|_| Proposal { seed: Seed([0; 16]), encoded: Bytes::new(), _held: HeldMemory::default() })
+            .collect()
     }
 
     #[tokio::test]

@@ -309,7 +309,11 @@ mod tests {
         let (waiters, mut pending) = (Waiters::new(10, 1_000), Unapplied::default());
         let seeds: Vec<Seed> = (0..7).map(|i| Seed([i; 16])).collect();
         let waiting: Vec<_> = seeds.iter().map(|seed| waiters.add(*seed, 1)).collect();
-        pending.queue.extend(seeds.iter().map(|seed| Proposal { seed: *seed, encoded: Bytes::from_static(b"x") }));
+        pending.queue.extend(seeds.iter().map(|seed| Proposal {
+            seed: *seed,
+            encoded: Bytes::from_static(b"x"),
+            _held: Default::default(),
+        }));
         let mut give = |entries| {
             let place = pending.next_place();
             pending.given += entries;

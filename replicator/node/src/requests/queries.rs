@@ -8,6 +8,7 @@ use std::{
 
 use futures::{TryFutureExt as _, future::join_all};
 use replicator_machine::RequestRefusal;
+use replicator_seams::contain_panics;
 use replicator_types::LogIndex;
 use tokio::sync::oneshot;
 
@@ -52,7 +53,7 @@ impl Requests {
             waiting.len() == 1
         };
         if is_first {
-            tokio::spawn(self.clone().ask_singles());
+            tokio::spawn(contain_panics(self.clone().ask_singles()));
         }
         let answered = tokio::time::timeout_at((deadline + GRACE).into(), answered).await;
         let late = || NodeError::NotReady("no answer came in time; try again, or another node".into());

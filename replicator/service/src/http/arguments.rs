@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Full, Limited};
 use percent_encoding::percent_decode_str;
+use replicator_seams::HeldMemory;
 use serde_json::Value;
 use tonic::{
     Status,
@@ -17,24 +18,32 @@ use super::answer::HttpError;
 use crate::{
     CLIENT_MESSAGE_BYTES_MAX, DEADLINE_MAX,
     interface::{Interface, canonical_json},
+    memory::{REQUEST_COPIES, overloaded},
 };
 
 /// Largest size of a body that is read before the request is handled.
 const SMALL_BODY_BYTES: u64 = 64 << 10;
+/// What an element of a parsed JSON array or object needs, and what an object itself needs.
+const JSON_VALUE_BYTES: usize = 128;
+const JSON_OBJECT_BYTES: usize = 640;
 
 /// Reads a small body in advance. If a refusal arrives before a client has sent the whole body, some HTTP/2 clients,
 /// such as `curl` 7.88, report a broken connection.
-pub(super) async fn buffer_small_body(body: Body) -> Result<Body, HttpError> {
+pub(super) async fn buffer_small_body(body: Body, memory: &HeldMemory) -> Result<Body, HttpError> {
     match body.size_hint().upper() {
-        Some(1..=SMALL_BODY_BYTES) => Ok(Body::new(Full::new(read(body, DEADLINE_MAX).await?))),
+        Some(1..=SMALL_BODY_BYTES) => Ok(Body::new(Full::new(read(body, DEADLINE_MAX, memory).await?))),
         _ => Ok(body),
     }
 }
 
 /// Reads a body. If nothing arrives for `silence_max`, this fails. The whole body may take longer, on a slow line.
-pub(super) async fn read(body: Body, silence_max: Duration) -> Result<Bytes, HttpError> {
+pub(super) async fn read(body: Body, silence_max: Duration, memory: &HeldMemory) -> Result<Bytes, HttpError> {
+    // Counting an announced length at once keeps concurrent bodies from being refused halfway.
+    let announced = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
+    let announced = announced.filter(|bytes| *bytes <= CLIENT_MESSAGE_BYTES_MAX).unwrap_or(0);
+    memory.grow(REQUEST_COPIES * announced).map_err(overloaded)?;
     let mut body = Limited::new(body, CLIENT_MESSAGE_BYTES_MAX);
-    let mut bytes = BytesMut::new();
+    let mut bytes = BytesMut::with_capacity(announced);
     loop {
         let next = tokio::time::timeout(silence_max, body.frame()).await;
         let Some(frame) = next.map_err(|_| Status::deadline_exceeded("the body has not come in time"))? else {
@@ -42,6 +51,8 @@ pub(super) async fn read(body: Body, silence_max: Duration) -> Result<Bytes, Htt
         };
         let too_large = |error| HttpError::invalid(StatusCode::PAYLOAD_TOO_LARGE, format!("the body: {error}"));
         if let Ok(data) = frame.map_err(too_large)?.into_data() {
+            let unannounced = (bytes.len() + data.len()).saturating_sub(announced.max(bytes.len()));
+            memory.grow(REQUEST_COPIES * unannounced).map_err(overloaded)?;
             bytes.extend_from_slice(&data);
         }
     }
@@ -52,8 +63,13 @@ pub(super) async fn read(body: Body, silence_max: Duration) -> Result<Bytes, Htt
 /// `has_int128` says whether the application has integers of more than 64 bits. If it has none, a longer number is a
 /// float, and is written as in earlier versions of this program: a call may be repeated at a node with an earlier
 /// version, and must be the same request there.
-pub(super) async fn from_body(body: Body, silence_max: Duration, has_int128: bool) -> Result<String, HttpError> {
-    let bytes = read(body, silence_max).await?;
+pub(super) async fn from_body(
+    body: Body,
+    silence_max: Duration,
+    has_int128: bool,
+    memory: &HeldMemory,
+) -> Result<String, HttpError> {
+    let bytes = read(body, silence_max, memory).await?;
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
     if text.trim_ascii().is_empty() {
         return Ok("{}".to_owned());
@@ -62,6 +78,7 @@ pub(super) async fn from_body(body: Body, silence_max: Duration, has_int128: boo
         let why = format!("the body must be a JSON object with the arguments, such as {{\"amount\": 3}}: {why}");
         HttpError::invalid(StatusCode::BAD_REQUEST, why)
     };
+    let _parsed = hold_parsed(text, memory)?;
     let value: Value = serde_json::from_slice(text).map_err(|error| wanted(&error.to_string()))?;
     match value {
         // An array of arguments, in the method's order, is accepted too, as in earlier versions.
@@ -69,6 +86,22 @@ pub(super) async fn from_body(body: Body, silence_max: Duration, has_int128: boo
         Value::Object(_) | Value::Array(_) => Ok(value.to_string()),
         other => Err(wanted(&format!("it is {other}"))),
     }
+}
+
+/// Counts the memory that parsing a JSON text takes. That can be a hundred times its length.
+pub(super) fn hold_parsed(text: &[u8], memory: &HeldMemory) -> Result<HeldMemory, Status> {
+    let (mut bytes, mut is_in_string, mut is_escaped) = (text.len(), false, false);
+    for byte in text {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_in_string = !is_in_string,
+            b'{' if !is_in_string => bytes += JSON_OBJECT_BYTES,
+            b'[' | b',' if !is_in_string => bytes += JSON_VALUE_BYTES,
+            _ => {}
+        }
+    }
+    memory.hold_more(bytes).map_err(overloaded)
 }
 
 /// Builds a request from a URL query such as `seat=A1&row=2`. Converts the arguments to the types that the method
@@ -102,6 +135,7 @@ pub(super) fn text_of(value: &HeaderValue) -> String {
 mod tests {
     use http_body::Frame;
     use http_body_util::StreamBody;
+    use replicator_seams::ClientMemory;
     use serde_json::json;
 
     use super::*;
@@ -115,7 +149,9 @@ mod tests {
 
     #[tokio::test]
     async fn body_becomes_canonical_arguments_and_has_a_deadline() {
-        let sent = async |text: &'static str| from_body(Body::new(text.to_owned()), DEADLINE_MAX, true).await.ok();
+        let memory = &HeldMemory::default();
+        let sent =
+            async |text: &'static str| from_body(Body::new(text.to_owned()), DEADLINE_MAX, true, memory).await.ok();
         for (text, expected) in [
             ("", Some("{}")),
             // A client may format a repeated call differently.
@@ -128,11 +164,20 @@ mod tests {
         ] {
             assert_eq!(sent(text).await.as_deref(), expected, "{text}");
         }
-        let float = from_body(Body::new("{\"a\": 100000000000000000000}".to_owned()), DEADLINE_MAX, false).await.ok();
+        let float =
+            from_body(Body::new("{\"a\": 100000000000000000000}".to_owned()), DEADLINE_MAX, false, memory).await.ok();
         assert_eq!(float, Some(json!({ "a": 1e20 }).to_string()));
         let endless = StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Status>>());
-        let late = from_body(Body::new(endless), Duration::ZERO, false).await.unwrap_err();
+        let late = from_body(Body::new(endless), Duration::ZERO, false, memory).await.unwrap_err();
         assert_eq!(late.status, StatusCode::GATEWAY_TIMEOUT);
+    }
+
+    #[test]
+    fn json_counts_with_its_parsed_size() {
+        let memory = ClientMemory::new(1 << 20).add_connection().hold(0).unwrap();
+        let objects = format!("[{}0]", r#"{"":0},"#.repeat(2_000));
+        assert!(hold_parsed(objects.as_bytes(), &memory).is_err());
+        assert!(hold_parsed(Value::from(objects).to_string().as_bytes(), &memory).is_ok(), "a string is cheap");
     }
 
     #[test]

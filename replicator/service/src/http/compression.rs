@@ -15,6 +15,7 @@ use flate2::{
 use futures::stream;
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, Full, StreamBody};
+use replicator_seams::HeldMemory;
 use tokio::sync::OnceCell;
 use tonic::{
     Status,
@@ -26,12 +27,15 @@ use tonic::{
 };
 
 use super::answer::Answer;
+use crate::memory::BodyMemory;
 
 /// Minimum size of an answer or message that is compressed. Shorter ones fit into one packet anyway.
 const BYTES_MIN: usize = 1_024;
 /// How much is compressed at a time. Between these steps the thread can run other tasks, and the rest of an answer waits
 /// for a slow client.
 const STEP_BYTES: usize = 32 << 10;
+/// The memory of an encoder.
+const ENCODER_BYTES: usize = 320 << 10;
 
 /// Whether the client accepts compressed answers.
 pub(in super::super) fn accepts_gzip(headers: &HeaderMap) -> bool {
@@ -69,11 +73,12 @@ pub(super) async fn compress(answer: Answer, takes_gzip: bool) -> Answer {
         return Answer::from_parts(parts, body);
     }
     parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    let compressed = match body.collect().await {
-        Ok(whole) => Body::new(StreamBody::new(gzip(whole.to_bytes()))),
+    let plain = match body.collect().await {
+        Ok(whole) => whole.to_bytes(),
         Err(status) => return status.into_http(),
     };
-    Answer::from_parts(parts, compressed)
+    parts.extensions.insert(BodyMemory::Extra(ENCODER_BYTES + plain.len()));
+    Answer::from_parts(parts, Body::new(StreamBody::new(gzip(plain))))
 }
 
 /// Compresses `plain` in steps, as fast as the client reads.
@@ -117,26 +122,30 @@ type Compressed = Arc<OnceCell<Bytes>>;
 
 impl MessageCompressor {
     /// Returns a message as the next part of a gzip stream.
-    pub(super) async fn compress(&self, message: String) -> io::Result<Bytes> {
+    pub(super) async fn compress(&self, message: String, memory: &HeldMemory) -> io::Result<Bytes> {
         if message.len() < BYTES_MIN {
             return Ok(stored_block(&message));
         }
-        let message: Arc<str> = message.into();
-        let compressed = self.kept(&message);
-        compressed.get_or_try_init(|| deflate(&message)).await.cloned()
+        let (message, compressed) = self.kept(message);
+        let compress = async || {
+            let _held = memory.hold_more(ENCODER_BYTES + message.len()).map_err(io::Error::other)?;
+            deflate(&message).await
+        };
+        compressed.get_or_try_init(compress).await.cloned()
     }
 
-    fn kept(&self, message: &Arc<str>) -> Compressed {
+    /// Returns the copy of a message that all streams share, and its compressed form.
+    fn kept(&self, message: String) -> (Arc<str>, Compressed) {
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, compressed)) = kept.iter().find(|(other, _)| other == message) {
-            return compressed.clone();
+        if let Some(known) = kept.iter().find(|(other, _)| **other == *message) {
+            return known.clone();
         }
-        let compressed = Compressed::default();
-        kept.push_back((message.clone(), compressed.clone()));
+        let new = (Arc::from(message), Compressed::default());
+        kept.push_back(new.clone());
         while kept.len() > KEPT_MAX || kept.iter().map(|(message, _)| message.len()).sum::<usize>() > KEPT_BYTES_MAX {
             kept.pop_front();
         }
-        compressed
+        new
     }
 }
 
@@ -209,7 +218,8 @@ mod tests {
         let mut decoder = write::GzDecoder::new(Vec::new());
         decoder.write_all(&GZIP_HEADER).expect("it is a header");
         for message in [":\n\n", &long, "short", &long] {
-            let compressed = compressor.compress(message.to_owned()).await.expect("memory suffices");
+            let compressed =
+                compressor.compress(message.to_owned(), &HeldMemory::default()).await.expect("memory suffices");
             assert!(compressed.len() < 2_000, "{}", compressed.len());
             decoder.write_all(&compressed).expect("it is deflated");
             decoder.flush().expect("there is no file");

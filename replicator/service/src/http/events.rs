@@ -69,7 +69,8 @@ pub(super) async fn subscribe_events(
         last.parse().map_err(|_| HttpError::invalid(StatusCode::BAD_REQUEST, foreign))
     });
     let request = pb::SubscribeRequest { session_id: Bytes::new(), topics, after: after.transpose()? };
-    let events = subscribe::subscribe(node.clone(), request, Instant::now() + DEADLINE).await;
+    let events =
+        subscribe::subscribe(node.clone(), subscriber.memory.clone(), request, Instant::now() + DEADLINE).await;
     let events = events.map_err(|error| errors::error_with_details(&node, error))?;
     Ok(subscriber.watch_permission(events))
 }

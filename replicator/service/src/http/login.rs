@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     DEADLINE,
+    memory::memory_of,
     site::Site,
     users::{FailedLogin, LoginLink, ProviderAnswer, form},
     web::FromPage,
@@ -41,7 +42,7 @@ impl HttpApi {
     /// Logs a browser in by a cookie, and answers with the user.
     pub(super) async fn log_in(&self, parts: &Parts, body: Body) -> Result<Answer, HttpError> {
         self.check_address(&parts.extensions)?;
-        let login = from_body(body, DEADLINE, false).await?;
+        let login = from_body(body, DEADLINE, false, &memory_of(&parts.extensions)).await?;
         let login: Login = serde_json::from_str(&login)
             .map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, format!("the body: {error}")))?;
         let site = self.users.site(&parts.headers);

@@ -35,7 +35,7 @@ use tonic::{
         Service,
         http::{
             self, Extensions, Method, Request, StatusCode,
-            header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, HeaderValue, RANGE},
+            header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, RANGE},
         },
     },
 };
@@ -62,6 +62,7 @@ use super::{
     DEADLINE, DEADLINE_MAX,
     access::ApiPath,
     interface::Interface,
+    memory::{is_grpc, memory_of},
     query,
     users::{AdmittedCaller, Subscriber, Users, user_of},
 };
@@ -93,7 +94,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let mut request = request.map(Body::new);
-        if request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        if is_grpc(request.headers()) {
             return std::future::ready(Ok(Status::unimplemented("this node has no such service").into_http())).boxed();
         }
         request.extensions_mut().insert(PlainHttp);
@@ -110,7 +111,7 @@ where
         }
         async move {
             let (parts, body) = request.into_parts();
-            let answer = match buffer_small_body(body).await {
+            let answer = match buffer_small_body(body, &memory_of(&parts.extensions)).await {
                 Ok(body) => service.call(Request::from_parts(parts, body)).await?,
                 Err(failed) => failed.into(),
             };
@@ -227,13 +228,13 @@ impl HttpApi {
 
     fn subscriber(&self, extensions: &Extensions, topics: Vec<String>) -> Subscriber {
         let (node, application) = (self.node.clone(), self.application.clone());
-        Subscriber { node, application, user: user_of(extensions), topics }
+        Subscriber { node, application, user: user_of(extensions), topics, memory: memory_of(extensions) }
     }
 
     async fn answer(&self, request: Request<Body>) -> Result<Answer, HttpError> {
         let (parts, body) = request.into_parts();
         let route = Route::of(&parts.method, parts.uri.path())?;
-        let query = parts.uri.query().unwrap_or_default();
+        let (query, memory) = (parts.uri.query().unwrap_or_default(), memory_of(&parts.extensions));
         match route {
             Route::Events(topics) => {
                 let mut topics = topics_in(topics);
@@ -253,7 +254,7 @@ impl HttpApi {
             Route::Watch => {
                 let subscriber = self.subscriber(&parts.extensions, Vec::new());
                 let items = match parts.method {
-                    Method::POST => WatchedItems::in_body(&read(body, DEADLINE_MAX).await?)?,
+                    Method::POST => WatchedItems::in_body(&read(body, DEADLINE_MAX, &memory).await?, &memory)?,
                     _ => WatchedItems::in_url(query),
                 };
                 return watch(subscriber, &self.pages, &self.compressor, items, &parts.headers).await;
@@ -283,14 +284,14 @@ impl HttpApi {
         match route {
             Route::Call(method) => {
                 let once = idempotency_field(parts.headers.get("idempotency-key").map(text_of))?;
-                let arguments = from_body(body, DEADLINE_MAX, has_int128).await?;
+                let arguments = from_body(body, DEADLINE_MAX, has_int128, &memory).await?;
                 let call = format!("{{{once}{}:{arguments}}}", Value::from(method));
                 let caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
                 let executed = self.sessions.execute(caller, call.into(), time_max).await?;
                 Ok(self.with_position(module_answer(executed.response), executed.log_index))
             }
             Route::Webhook(method) => {
-                let body = read(body, DEADLINE_MAX).await?;
+                let body = read(body, DEADLINE_MAX, &memory).await?;
                 let call = from_webhook(interface, &method, query, &parts.headers, &body)?;
                 let caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
                 let executed = self.sessions.execute(caller, call.into(), time_max).await?;
@@ -300,7 +301,11 @@ impl HttpApi {
                 let request = match parts.uri.query().filter(|_| parts.method == Method::GET) {
                     Some(query) => from_query(interface, &method, query)?,
                     None => {
-                        format!("{{{}:{}}}", Value::from(method), from_body(body, DEADLINE_MAX, has_int128).await?)
+                        format!(
+                            "{{{}:{}}}",
+                            Value::from(method),
+                            from_body(body, DEADLINE_MAX, has_int128, &memory).await?
+                        )
                     }
                 };
                 let user = user_of(&parts.extensions);

@@ -30,6 +30,7 @@ use super::{
     notice::prefers_html,
 };
 use crate::{
+    memory::BodyMemory,
     origins::Members,
     page::{File, Found, Page},
 };
@@ -168,7 +169,8 @@ impl Pages {
                     let range = format!("bytes {}-{}/{length}", part.start, part.end - 1);
                     answer.headers_mut().insert(CONTENT_RANGE, text(range)?);
                     *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
-                    content.slice(part)
+                    // A slice would keep all of a file in memory that was decompressed for this request.
+                    if file.is_compressed { Bytes::copy_from_slice(&content[part]) } else { content.slice(part) }
                 }
                 Part::Outside => {
                     answer.headers_mut().insert(CONTENT_RANGE, text(format!("bytes */{length}"))?);
@@ -177,6 +179,9 @@ impl Pages {
                 }
             };
             *answer.body_mut() = Body::new(Full::new(content));
+            if is_gzip || !file.is_compressed {
+                answer.extensions_mut().insert(BodyMemory::Shared);
+            }
         }
         let headers = answer.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(file.content_type));

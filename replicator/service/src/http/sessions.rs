@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use super::answer::HttpError;
-use crate::{DEADLINE, errors, users::AdmittedCaller};
+use crate::{DEADLINE, errors, memory::overloaded, users::AdmittedCaller};
 
 /// How long an idle session is kept for later calls. The cluster keeps sessions for longer than this, unless their time
 /// to live is very short.
@@ -82,7 +82,9 @@ impl Sessions {
         request: Bytes,
         time_max: Duration,
     ) -> Result<Result<pb::ExecuteResponse, pb::Error>, Status> {
-        let sessions = self.clone();
+        // The request may outlast the call, whose memory includes it.
+        let (sessions, request) =
+            (self.clone(), self.node.requests.client_memory().count(request).map_err(overloaded)?);
         let executed = tokio::spawn(contain_panics(async move {
             let _permit = permit;
             sessions.execute_in_session(user, request, Instant::now() + time_max).await
@@ -130,10 +132,10 @@ impl Sessions {
         for IdleSession { id: session, .. } in idle.extract_if(.., is_over) {
             let node = self.node.clone();
             // Closes the idle session in the background. If this fails, the session expires later.
-            tokio::spawn(async move {
+            tokio::spawn(contain_panics(async move {
                 let closed = Command::CloseSession { session };
                 drop(node.requests.end_or_keep(closed, Instant::now() + DEADLINE).await);
-            });
+            }));
         }
         idle.pop()
     }

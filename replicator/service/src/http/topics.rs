@@ -81,7 +81,9 @@ pub(super) async fn follow(
         }
     }
     let events = loop {
-        match subscribe(node.clone(), request(&node, &followed), Instant::now() + DEADLINE).await {
+        match subscribe(node.clone(), subscriber.memory.clone(), request(&node, &followed), Instant::now() + DEADLINE)
+            .await
+        {
             Ok(events) => break events,
             Err(NodeError::CursorExpired(expired))
                 if followed.oldest_position().is_some_and(|oldest| oldest < expired.trimmed) =>

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use replicator_node::Node;
 use replicator_proto::replicator::v1::{self as pb, subscribe_response::Item};
+use replicator_seams::HeldMemory;
 use replicator_types::ModuleHash;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,14 +23,21 @@ use tonic::{
 
 use super::{
     answer::{Answer, HttpError},
-    arguments::pairs,
+    arguments::{hold_parsed, pairs},
     compression::{GZIP_HEADER, MessageCompressor, accepts_gzip},
-    events::{Message, Text, answer, data, event_text, id, json_of, last_seen, subscribe_events, text_of_message},
+    events::{
+        Message, Text, answer, data, event_text, id, json_of, last_seen, reconnect_answer, subscribe_events,
+        text_of_message,
+    },
     live::{self, PageQuery},
     pages::Pages,
     topics::follow,
 };
-use crate::{live::QUERIES_MAX, users::Subscriber};
+use crate::{
+    live::QUERIES_MAX,
+    memory::{WATCHED_ITEM_BYTES, overloaded},
+    users::Subscriber,
+};
 
 /// The topics and queries that a page watches, from the URL or the body of its request.
 #[derive(Debug, Default, Deserialize)]
@@ -58,7 +66,8 @@ impl WatchedItems {
         items
     }
 
-    pub(super) fn in_body(body: &[u8]) -> Result<Self, HttpError> {
+    pub(super) fn in_body(body: &[u8], memory: &HeldMemory) -> Result<Self, HttpError> {
+        let _parsed = hold_parsed(body, memory)?;
         let wanted = |error| format!("the body must be what the generated client sends: {error}");
         serde_json::from_slice(body).map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, wanted(error)))
     }
@@ -73,6 +82,10 @@ pub(super) async fn watch(
     headers: &HeaderMap,
 ) -> Result<Answer, HttpError> {
     let WatchedItems { topics, after, positions, mut queries } = items;
+    let (memory, count) = (subscriber.memory.clone(), topics.len() + queries.len());
+    if let Err(full) = memory.grow(WATCHED_ITEM_BYTES * count) {
+        return reconnect_answer(headers, overloaded(full).into());
+    }
     subscriber.topics = topics;
     let is_compressed = positions.is_some() && accepts_gzip(headers);
     let messages = async {
@@ -100,8 +113,8 @@ pub(super) async fn watch(
     let compressor = compressor.clone();
     let parts = messages.map(|messages| {
         let parts = messages.and_then(move |message| {
-            let compressor = compressor.clone();
-            async move { compressor.compress(message).await }
+            let (compressor, memory) = (compressor.clone(), memory.clone());
+            async move { compressor.compress(message, &memory).await }
         });
         stream::iter([Ok(Bytes::from_static(&GZIP_HEADER))]).chain(parts)
     });

@@ -62,7 +62,7 @@ impl Reached {
 
     async fn post(&self, path: &str, content_type: &str) -> Response<ResponseBody> {
         let request = Request::post(path).header(CONTENT_TYPE, content_type).body(Body::empty()).expect("a path");
-        self.dispatcher.answer(self.origin.as_ref(), request).await
+        self.dispatcher.answer(self.origin.as_ref(), Arc::default(), request).await
     }
 
     /// Returns the gRPC methods that answer, in alphabetical order. The empty calls fail there too, but for another

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use replicator_node::{LongExecution, Node};
+use replicator_seams::contain_panics;
 use serde_json::Value;
 use tokio::runtime::Handle;
 
@@ -15,7 +16,7 @@ pub(super) fn log_long_executions(node: &Arc<Node>) {
     node.requests.report_long_executions(move |execution| {
         if let Some(node) = watched.upgrade() {
             let application = application.clone();
-            drop(runtime.spawn(async move { log(&node, &application, execution).await }));
+            drop(runtime.spawn(contain_panics(async move { log(&node, &application, execution).await })));
         }
     });
 }

@@ -13,7 +13,7 @@ use replicator_types::User;
 use serde_json::Value;
 use tonic::{Code, Status};
 
-use crate::{DEADLINE, http::Application, query};
+use crate::{DEADLINE, http::Application, memory::CallMemory, query};
 
 /// How often a running subscription asks the module again whether the user may still follow its topics.
 const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,6 +25,7 @@ pub(crate) struct Subscriber {
     pub(crate) application: Application,
     pub(crate) user: Option<User>,
     pub(crate) topics: Vec<String>,
+    pub(crate) memory: CallMemory,
 }
 
 impl Subscriber {

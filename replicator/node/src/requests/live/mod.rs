@@ -7,6 +7,9 @@
 //!
 //! A new watcher gets its first result immediately, from an evaluation that doesn't wake the other watchers. So they get
 //! results at the same rate, however many clients connect.
+//!
+//! If the queries and their results need more memory than they may have, the largest ones are dropped. The streams of
+//! their watchers end.
 
 mod schedule;
 #[cfg(test)]
@@ -15,10 +18,13 @@ mod watcher;
 
 use std::{
     mem,
+    panic::AssertUnwindSafe,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
+use futures::FutureExt as _;
+use replicator_seams::contain_panics;
 use replicator_types::LogIndex;
 use tokio::sync::{Notify, Semaphore};
 
@@ -44,13 +50,21 @@ pub(super) struct LiveQueries {
     added: Notify,
 }
 
-impl Default for LiveQueries {
-    fn default() -> Self {
-        Self { queries: Mutex::default(), room: Arc::new(Semaphore::new(WATCHERS_MAX)), added: Notify::new() }
-    }
-}
-
 impl LiveQueries {
+    /// `bytes_max` limits the memory of all queries with their results.
+    pub(super) fn new(bytes_max: usize) -> Self {
+        let queries = Mutex::new(Queries::new(bytes_max));
+        Self { queries, room: Arc::new(Semaphore::new(WATCHERS_MAX)), added: Notify::new() }
+    }
+
+    /// Runs the task that evaluates the queries. If it panics, the watchers are sent away, and the next one starts a new
+    /// task.
+    async fn contain_panics(self: Arc<Self>, evaluating: impl Future<Output = ()>) {
+        if AssertUnwindSafe(contain_panics(evaluating)).catch_unwind().await.is_err() {
+            self.queries().clear();
+        }
+    }
+
     fn queries(&self) -> MutexGuard<'_, Queries> {
         self.queries.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -91,7 +105,7 @@ impl Requests {
         let watched = queries.into_iter().map(|(query, known)| self.live.watch(query, must_see, known));
         let watched: Option<Vec<_>> = watched.collect();
         if !mem::replace(&mut self.live.queries().is_evaluated, true) {
-            tokio::spawn(self.clone().evaluate_live_queries());
+            tokio::spawn(self.live.clone().contain_panics(self.clone().evaluate_live_queries()));
         }
         watched.ok_or(NodeError::Overloaded)
     }
@@ -135,7 +149,7 @@ impl Requests {
                             }
                         }
                         Err(_) if self.running_replica().is_err() => {
-                            *self.live.queries() = Queries::default(); // The watchers continue at another node.
+                            self.live.queries().clear(); // The watchers continue at another node.
                             return;
                         }
                         Err(_) => {

@@ -20,8 +20,8 @@ use crate::{
 
 /// Maximum number of different live queries on a node.
 const QUERIES_MAX: usize = 16_384;
-/// Maximum total size of the stored results, in bytes.
-const RESULT_BYTES_MAX: usize = 256 << 20;
+/// What a query needs besides its request and its result, in bytes.
+const QUERY_BYTES: usize = 1 << 10;
 /// Minimum interval between two evaluations of a query.
 pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Maximum number of queries that are sent to the machine together.
@@ -63,7 +63,7 @@ impl Watched {
         self.result.borrow().as_ref().map(|result| result.index)
     }
 
-    /// The size of the latest result, in bytes.
+    /// The memory of the latest result, in bytes.
     fn bytes(&self) -> usize {
         self.result.borrow().as_ref().map_or(0, LiveResult::bytes)
     }
@@ -122,23 +122,65 @@ pub(super) struct Queries {
     watched: HashMap<QueryRequest, Watched>,
     /// The queries with new watchers that wait for their first result, in the order in which they are evaluated.
     awaited: VecDeque<QueryRequest>,
-    /// The total size of all results, in bytes.
+    /// The memory of all queries with their results, in bytes. Invariant: `bytes <= bytes_max`.
     pub(super) bytes: usize,
+    bytes_max: usize,
     /// Until this time, queries are evaluated only for new watchers.
     pub(super) rest_until: Option<Instant>,
     /// Whether the task that evaluates the queries is running.
     pub(super) is_evaluated: bool,
 }
 
+/// Returns the memory of a query without its result, in bytes.
+pub(super) fn query_bytes(query: &QueryRequest) -> usize {
+    QUERY_BYTES + query.request.len()
+}
+
 impl Queries {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
+    /// Drops all queries, which sends their watchers away.
+    pub(super) fn clear(&mut self) {
+        *self = Self::new(self.bytes_max);
+    }
+
+    /// Drops a query, which sends its watchers away.
+    fn remove(&mut self, query: &QueryRequest) {
+        if let Some(watched) = self.watched.remove(query) {
+            self.bytes -= query_bytes(query) + watched.bytes();
+            if watched.is_awaited {
+                self.awaited.retain(|awaited| awaited != query);
+            }
+        }
+    }
+
+    /// Drops queries until the rest fits into the limit: first those without watchers, then the largest ones.
+    fn shrink(&mut self) {
+        while self.bytes > self.bytes_max {
+            let size = |(query, watched): &(&QueryRequest, &Watched)| {
+                (watched.result.receiver_count() == 0, query_bytes(query) + watched.bytes())
+            };
+            let (largest, _) = self.watched.iter().max_by_key(size).expect("only queries take memory");
+            self.remove(&largest.clone());
+        }
+    }
+
     /// Adds a watcher, whose results must include all entries up to `must_see`. None if a limit is reached.
     pub(super) fn add(&mut self, query: QueryRequest, must_see: LogIndex) -> Option<Results> {
-        let has_room = self.watched.len() < QUERIES_MAX || self.watched.contains_key(&query);
-        if !has_room || self.bytes >= RESULT_BYTES_MAX {
-            return None;
-        }
-        let watched = self.watched.entry(query.clone()).or_insert_with(Watched::new);
-        let updates = watched.result.subscribe();
+        let query = match self.watched.get_key_value(&query) {
+            Some((known, _)) => known.clone(),
+            None if self.watched.len() >= QUERIES_MAX => return None,
+            None => {
+                self.bytes += query_bytes(&query);
+                // The request may be a small part of a large message, which it would keep in memory.
+                QueryRequest { request: Bytes::copy_from_slice(&query.request), ..query }
+            }
+        };
+        let updates = self.watched.entry(query.clone()).or_insert_with(Watched::new).result.subscribe();
+        self.shrink();
+        let watched = self.watched.get_mut(&query)?;
         if watched.evaluated() >= Some(must_see) {
             return Some(Results { first: None, updates });
         }
@@ -178,9 +220,9 @@ impl Queries {
 
     /// Chooses the queries whose results are outdated and due. Removes queries without watchers.
     fn next_outdated(&mut self, applied: LogIndex, now: Instant) -> Next {
-        self.watched.retain(|_, watched| {
+        self.watched.retain(|query, watched| {
             let is_watched = watched.result.receiver_count() > 0;
-            self.bytes -= if is_watched { 0 } else { watched.bytes() };
+            self.bytes -= if is_watched { 0 } else { query_bytes(query) + watched.bytes() };
             is_watched
         });
         if self.watched.is_empty() {
@@ -204,6 +246,9 @@ impl Queries {
         let mut results = results.into_iter();
         for query in group.queries {
             let result = results.next();
+            if result.as_ref().is_some_and(|result| matches!(result.result, Err(NodeError::Overloaded))) {
+                self.remove(&query); // The node had no memory for the reply.
+            }
             let Some(watched) = self.watched.get_mut(&query) else { continue };
             if let Some(result) = result {
                 let bytes = watched.bytes();
@@ -213,6 +258,7 @@ impl Queries {
             if !watched.newcomers.is_empty() && !mem::replace(&mut watched.is_awaited, true) {
                 self.awaited.push_back(query);
             }
+            self.shrink();
         }
     }
 

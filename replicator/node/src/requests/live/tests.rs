@@ -4,10 +4,12 @@ use replicator_machine::{Trap, TrapKind};
 use replicator_types::User;
 
 use super::{
-    schedule::{Group, tag_of},
+    schedule::{Group, query_bytes, tag_of},
     *,
 };
 use crate::apply::EvaluatedQuery;
+
+const BYTES_MAX: usize = 100_000;
 
 fn query(request: &'static str) -> QueryRequest {
     QueryRequest { session: None, user: None, request: Bytes::from_static(request.as_bytes()) }
@@ -54,7 +56,7 @@ impl Node {
 }
 
 fn node() -> (Node, Instant) {
-    (Node(Arc::default()), Instant::now())
+    (Node(Arc::new(LiveQueries::new(BYTES_MAX))), Instant::now())
 }
 
 fn update(queries: &[QueryRequest]) -> Next {
@@ -198,19 +200,52 @@ fn watchers_that_leave_make_room() {
 
     node.publish(&[query("bids")], false, vec![reply("7", 1, 0)], now);
     assert_eq!(next(&mut watcher), Some(("7".to_owned(), 1)));
-    assert_eq!(node.0.queries().bytes, 1);
+    assert_eq!(node.0.queries().bytes, query_bytes(&query("bids")) + 2);
     let _other = node.watch(query("other"), 1);
     drop(watcher);
     assert_eq!(node.introduce(1, now), [query("other")]);
     node.publish(&[query("other")], false, vec![reply("", 1, 0)], now);
     assert_eq!(node.next(1, now), Next::Wait(None));
-    assert_eq!(node.0.queries().bytes, 0);
+    assert_eq!(node.0.queries().bytes, query_bytes(&query("other")));
 }
 
 #[test]
 fn watchers_of_a_failed_node_are_sent_away() {
     let (node, _) = node();
     let mut watcher = node.watch(query("bids"), 1);
-    *node.0.queries() = Queries::default();
+    node.0.queries().clear();
     assert!(watcher.next().now_or_never().expect("it doesn't wait").is_none());
+}
+
+#[test]
+fn largest_queries_are_dropped_when_results_grow_beyond_the_limit() {
+    let (node, now) = node();
+    let all = ["small", "largest", "large"].map(query);
+    let mut watchers = all.clone().map(|query| node.watch(query, 1));
+    let of_size =
+        |bytes, index| EvaluatedQuery { result: Ok((vec![b'x'; bytes].into(), LogIndex(index))), ..reply("", 0, 0) };
+    node.publish(&all, false, [1, 1, 1].map(|bytes| of_size(bytes, 1)).into(), now);
+    assert!(watchers.iter_mut().all(|watcher| next(watcher).is_some()));
+    node.publish(&all, true, [2, 30_000, 20_000].map(|bytes| of_size(bytes, 2)).into(), now);
+    assert!(node.0.queries().bytes <= BYTES_MAX);
+    let is_sent_away = |watcher: &mut LiveQuery| {
+        next(watcher);
+        watcher.next().now_or_never().is_some_and(|result| result.is_none())
+    };
+    assert_eq!(watchers.each_mut().map(is_sent_away), [false, true, false]);
+
+    let long = QueryRequest { request: vec![b'x'; BYTES_MAX].into(), ..query("") };
+    assert!(node.0.watch(long, LogIndex(2), None).is_none(), "requests count too");
+    node.publish(&all[2..], true, vec![EvaluatedQuery { result: Err(NodeError::Overloaded), ..reply("", 0, 0) }], now);
+    assert_eq!(watchers.each_mut().map(is_sent_away), [false, true, true]);
+}
+
+#[test]
+fn panic_of_the_evaluating_task_sends_the_watchers_away() {
+    let (node, _) = node();
+    let mut watcher = node.watch(query("bids"), 1);
+    node.0.queries().is_evaluated = true;
+    node.0.clone().contain_panics(async { panic!("planted") }).now_or_never().expect("it has ended");
+    assert!(watcher.next().now_or_never().expect("it doesn't wait").is_none());
+    assert!(!node.0.queries().is_evaluated, "the next watcher must start a new task");
 }

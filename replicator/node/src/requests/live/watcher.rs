@@ -1,6 +1,9 @@
 //! A client's view of a live query, and the results that it gets.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    borrow::Cow,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use replicator_types::LogIndex;
@@ -28,13 +31,27 @@ pub struct LiveResult {
 }
 
 impl LiveResult {
-    /// Returns the text that clients get for the reply. The first watcher that needs it writes it for all.
-    pub fn text(&self, write: impl FnOnce() -> String) -> &str {
-        self.text.get_or_init(write)
+    /// Returns the text that clients get for the reply. The first watcher that needs it writes it for all, unless it is
+    /// longer than the reply.
+    pub fn text(&self, write: impl FnOnce() -> String) -> Cow<'_, str> {
+        if let Some(text) = self.text.get() {
+            return text.into();
+        }
+        let mut text = write();
+        if text.len() > self.reply_bytes() {
+            return text.into();
+        }
+        text.shrink_to_fit();
+        self.text.get_or_init(|| text).into()
     }
 
+    /// Returns the memory of the reply and its text, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.reply.as_ref().map_or(0, Bytes::len)
+        2 * self.reply_bytes()
+    }
+
+    fn reply_bytes(&self) -> usize {
+        self.reply.as_ref().map_or_else(|error| error.to_string().len(), Bytes::len)
     }
 
     pub(super) fn has_reply(&self, reply: &Result<Bytes, NodeError>, is_for_all: bool) -> bool {
