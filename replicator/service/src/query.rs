@@ -52,7 +52,10 @@ pub(super) async fn query(
     query: pb::QueryRequest,
     deadline: Instant,
 ) -> Result<pb::QueryResponse, pb::Error> {
-    let (read, must_see) = parse(node, user, query)?;
+    let (mut read, must_see) = parse(node, user, query)?;
+    // The query may wait for the machine after its call has ended. The copy doesn't keep a larger message in memory.
+    let counted = node.requests.client_memory().count(Bytes::copy_from_slice(&read.request));
+    read.request = counted.map_err(|full| errors::error_with_details(node, full.into()))?;
     if must_see == ReadConsistency::Acknowledged {
         return query_response(node, node.requests.query_one(read, deadline).await);
     }
