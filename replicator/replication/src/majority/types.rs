@@ -222,7 +222,68 @@ impl Format for RaftRequest {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use openraft::{
+        StoredMembership,
+        raft::{SnapshotResponse, StreamAppendError, StreamAppendResult, VoteResponse},
+    };
+    use serde::de::DeserializeOwned;
+
     use super::*;
+
+    /// The won vote for disk 7 in term 5, and the entry 9 of term 4, as released programs encode them.
+    const VOTE: &[u8] = &[5, 1, 7, 1];
+    const ENTRY: &[u8] = &[4, 9];
+    /// One set of voters, with disk 7; one node, with its disk, name and two addresses, that is no witness.
+    const MEMBERS: &[u8] = &[1, 1, 7, 1, 7, 1, b'n', 1, b'c', 1, b'p', 0];
+
+    fn examples() -> (Vote, LogId, openraft::Membership<DiskId, Address>) {
+        let address = Address { node: "n".into(), client: "c".into(), peer: "p".into(), witness: false };
+        let members = openraft::Membership::new(vec![[DiskId(7)].into()], BTreeMap::from([(DiskId(7), address)]));
+        (Vote::new_committed(5, DiskId(7)), log_id(Position::new(4, 9)), members.unwrap())
+    }
+
+    /// Checks that `value` is written as these bytes, and that they are read again.
+    #[track_caller]
+    fn assert_bytes<T: Serialize + DeserializeOwned>(value: T, parts: &[&[u8]]) {
+        let encode = |value: &T| {
+            let mut bytes = Vec::new();
+            codec::encode_body(value, &mut bytes);
+            bytes
+        };
+        let bytes = parts.concat();
+        assert_eq!(encode(&value), bytes);
+        assert_eq!(encode(&codec::decode_body("example", &bytes).unwrap()), bytes);
+    }
+
+    #[test]
+    fn stored_votes_and_memberships_keep_their_bytes() {
+        let (vote, entry, members) = examples();
+        assert_bytes(SavedVote(vote), &[VOTE]);
+        assert_bytes(Membership(members.clone()), &[MEMBERS]);
+        assert_bytes(ImageMembership(StoredMembership::new(Some(entry), members)), &[&[1], ENTRY, MEMBERS]);
+        assert_bytes(ImageMembership(StoredMembership::default()), &[&[0, 0, 0]]);
+    }
+
+    #[test]
+    fn messages_keep_their_bytes() {
+        let (vote, entry, members) = examples();
+        let request = |leadership_transfer| VoteRequest { vote, last_log_id: Some(entry), leadership_transfer };
+        assert_bytes(RaftRequest::PreVote(request(false)), &[&[0], VOTE, &[1], ENTRY, &[0]]);
+        assert_bytes(RaftRequest::Vote(request(true)), &[&[1], VOTE, &[1], ENTRY, &[1]]);
+        assert_bytes(VoteResponse::<TypeConfig>::new(vote, Some(entry), false), &[VOTE, &[0, 1], ENTRY]);
+        let transfer = TransferLeaderRequest::new(vote, DiskId(8), Some(entry));
+        assert_bytes(RaftRequest::Transfer(transfer), &[&[2], VOTE, &[8, 1], ENTRY]);
+        assert_bytes(RaftRequest::Install(vote, position(&entry), members.clone()), &[&[3], VOTE, ENTRY, MEMBERS]);
+        assert_bytes(SnapshotResponse::<TypeConfig>::new(vote), &[VOTE]);
+        let payloads = [EntryPayload::Blank, EntryPayload::Membership(members)];
+        let entries = payloads.map(|payload| Entry { log_id: entry, payload }).into();
+        let append =
+            AppendEntriesRequest::<TypeConfig> { vote, prev_log_id: None, entries, leader_commit: Some(entry) };
+        assert_bytes(append, &[VOTE, &[0, 2], ENTRY, &[0], ENTRY, &[2], MEMBERS, &[1], ENTRY]);
+        assert_bytes::<StreamAppendResult<TypeConfig>>(Ok(Some(entry)), &[&[0, 1], ENTRY]);
+        assert_bytes::<StreamAppendResult<TypeConfig>>(Err(StreamAppendError::Conflict(entry)), &[&[1, 0], ENTRY]);
+        assert_bytes::<StreamAppendResult<TypeConfig>>(Err(StreamAppendError::HigherVote(vote)), &[&[1, 1], VOTE]);
+    }
 
     #[test]
     fn appends_with_gaps_or_unknown_entries_are_refused() {
