@@ -1,4 +1,4 @@
-//! Puts the files of `web/dist` into the module, as its web page (docs/guest-abi.md).
+//! Puts the files of `web/generated` into the module, as its web page (docs/guest-abi.md).
 //!
 //! The linker copies the custom sections of all objects into the module. So this makes an object with only that
 //! section.
@@ -15,10 +15,10 @@ const LINKING: (&str, &[u8]) = ("linking", &[2]);
 const PAGE: &str = "rsm_web";
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=web/dist");
+    println!("cargo:rerun-if-changed=web/generated");
     println!("cargo:rerun-if-changed=build.rs");
     if env::var("CARGO_CFG_TARGET_ARCH")? == "wasm32" {
-        let page = pack::pack(Path::new("web/dist"))?;
+        let page = pack::pack(Path::new("web/generated"))?;
         for file in &page.files {
             println!("cargo:rerun-if-changed={}", file.display());
         }

@@ -1,5 +1,5 @@
 version: v2
 plugins:
   - local: protoc-gen-es
-    out: src/proto
+    out: src/generated
     opt: [target=ts, import_extension=none]

@@ -17,6 +17,7 @@ export default defineConfig({
   base: "./",
   plugins: [startsAtOldRoutes],
   build: {
+    outDir: "generated",
     target: "es2022",
     // A single script and a single style sheet, because the page is small, and each file is a request.
     rolldownOptions: { output: { codeSplitting: false } },

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use bytes::Bytes;
 use include_dir::{Dir, include_dir};
 
-const PAGE: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/web/dist");
+const PAGE: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/web/generated");
 
 /// What to do about each condition of a node and each error. The page shows the advice next to them.
 const ADVICE: &str = include_str!("../../../../docs/trouble.md");

@@ -4,7 +4,7 @@
 import { spawn } from "node:child_process";
 import { createInterface } from "node:readline";
 
-import { launch } from "../../../../statemachine/chat/web/demo.mjs";
+import { chromium } from "playwright-core";
 
 const [program = "../../../../target/release/replicator", folder = "../../../../docs"] = process.argv.slice(2);
 
@@ -19,7 +19,10 @@ async function start() {
   throw new Error("the demo has ended without an address");
 }
 
-const browser = await launch();
+const browser = await chromium.launch({
+  executablePath: process.env.BROWSER ?? "/usr/bin/chromium",
+  args: ["--disable-background-networking", "--disable-component-update"],
+});
 const page = await browser.newPage({ viewport: { width: 1080, height: 700 }, locale: "en-GB" });
 await page.goto(await start());
 const phone = await browser.newPage({ viewport: { width: 390, height: 844 }, deviceScaleFactor: 2, isMobile: true, colorScheme: "dark", locale: "en-GB" });

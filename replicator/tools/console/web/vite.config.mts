@@ -1,5 +1,9 @@
+import { readdirSync } from "node:fs";
+
 import { defineConfig } from "vite";
 
-import chat from "../../../../statemachine/chat/web/vite.config.ts";
+const page = { outDir: "generated", target: "es2022", assetsInlineLimit: 0, license: { fileName: "licenses.md" } };
+// `vite build --ssr` bundles the tests, because Node.js 20 can't run TypeScript.
+const tests = { outDir: "target/test", copyPublicDir: false, rolldownOptions: { input: readdirSync("test").map((name) => `test/${name}`) } };
 
-export default defineConfig({ base: chat.base, build: chat.build });
+export default defineConfig(({ isSsrBuild }) => ({ base: "./", build: isSsrBuild ? tests : page, ssr: { noExternal: true } }));

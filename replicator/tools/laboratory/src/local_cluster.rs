@@ -127,7 +127,7 @@ pub(crate) async fn upload(client: &Client, endpoint: &str, module: Bytes) -> an
 
 /// Modules that are part of this program, so that the demo works without any other files. `make carried` updates them.
 const BUNDLED_MODULES: [(&str, &[u8]); 2] =
-    [("chat", include_bytes!("../modules/chat.wasm")), ("chat-v1", include_bytes!("../modules/chat-v1.wasm"))];
+    [("chat", include_bytes!("../generated/chat.wasm")), ("chat-v1", include_bytes!("../generated/chat-v1.wasm"))];
 
 /// Returns the module called `name`: from a file that was built or installed next to this program, or else from the
 /// program itself.

@@ -9,7 +9,7 @@ import { setRecoveryCode } from "./account/password";
 import { Chat } from "./chat/chat";
 import { Refused } from "./chat/client";
 import { announceMessage, showUnread, subscribe } from "./notifications";
-import type { Conversation, Message } from "./proto/chat/v1/chat_pb";
+import type { Conversation, Message } from "./generated/chat/v1/chat_pb";
 
 /** The chat of the logged-in account. Undefined before the login. */
 export const chat = signal<Chat>();

@@ -5,7 +5,7 @@ import { go } from "./app";
 import type { Chat } from "./chat/chat";
 import { isMentioned } from "./chat/mentions";
 import { summary } from "./chat/notices";
-import type { AccountDetails, Conversation, Message } from "./proto/chat/v1/chat_pb";
+import type { AccountDetails, Conversation, Message } from "./generated/chat/v1/chat_pb";
 
 /**
  * The service worker. It shows notifications, also on phones, where pages can't, and while the page is closed. And it

@@ -11,7 +11,7 @@ import { create } from "@bufbuild/protobuf";
 
 import { lineOf } from "../src/chat/export";
 import { zip } from "../src/chat/zip";
-import { MessageSchema } from "../src/proto/chat/v1/chat_pb";
+import { MessageSchema } from "../src/generated/chat/v1/chat_pb";
 
 test("another program reads the archive", async () => {
   const folder = mkdtempSync(join(tmpdir(), "zip-"));

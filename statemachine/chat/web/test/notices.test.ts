@@ -6,7 +6,7 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { excerpt } from "../src/chat/excerpt";
 import { begunMention, isMentioned, matchingNames } from "../src/chat/mentions";
 import { isNews, noticeText, summary } from "../src/chat/notices";
-import { GroupChange, MessageSchema } from "../src/proto/chat/v1/chat_pb";
+import { GroupChange, MessageSchema } from "../src/generated/chat/v1/chat_pb";
 import { filesIn } from "../src/view/dropped";
 
 const message = (fields: MessageInitShape<typeof MessageSchema>) => create(MessageSchema, { from: "ann", ...fields });

@@ -5,7 +5,7 @@ import { create } from "@bufbuild/protobuf";
 
 import type { Client } from "../src/chat/client";
 import { Timeline } from "../src/chat/timeline";
-import { type Message, MessageSchema } from "../src/proto/chat/v1/chat_pb";
+import { type Message, MessageSchema } from "../src/generated/chat/v1/chat_pb";
 
 const message = (id: number, text = "") => create(MessageSchema, { id: BigInt(id), text });
 

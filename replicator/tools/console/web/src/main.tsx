@@ -7,7 +7,7 @@ import { DataPage } from "./data/page";
 import { OperatePage } from "./operate/page";
 import { RequestsPage } from "./requests/page";
 import { CommandDialog } from "./view/command";
-import "./shared";
+import "./base.css";
 import "./console.css";
 
 const PAGES = { cluster: ["Cluster", ClusterPage], data: ["Data", DataPage], requests: ["Requests", RequestsPage], operate: ["Operate", OperatePage] } as const;

@@ -2,7 +2,7 @@
 
 import { execute, query, Refused } from "../chat/client";
 import { Session } from "../net/session";
-import { ChatErrorCode } from "../proto/chat/v1/chat_pb";
+import { ChatErrorCode } from "../generated/chat/v1/chat_pb";
 import { nameForms, normalizedName, normalizedPassword, passwordForms } from "./forms";
 import { derivedKeys, type KeyPair, randomKeys, sign } from "./keys";
 import type { StoredLogin } from "./stored";

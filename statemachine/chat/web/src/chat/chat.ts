@@ -17,7 +17,7 @@ import {
   MessageSchema,
   ReactionSchema,
   UnsentSchema,
-} from "../proto/chat/v1/chat_pb";
+} from "../generated/chat/v1/chat_pb";
 import { Attention } from "./attention";
 import { Client, Refused } from "./client";
 import { isMentioned } from "./mentions";

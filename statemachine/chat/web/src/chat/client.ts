@@ -10,7 +10,7 @@ import {
   ChatRequestSchema,
   type ChatResponse,
   ChatResponseSchema,
-} from "../proto/chat/v1/chat_pb";
+} from "../generated/chat/v1/chat_pb";
 
 type Action = NonNullable<MessageInitShape<typeof ChatRequestSchema>["action"]>;
 type Query = NonNullable<MessageInitShape<typeof ChatQuerySchema>["action"]>;

@@ -1,6 +1,6 @@
 // Saves conversations and files as ZIP archives.
 
-import type { Conversation, Message } from "../proto/chat/v1/chat_pb";
+import type { Conversation, Message } from "../generated/chat/v1/chat_pb";
 import type { Chat } from "./chat";
 import { Refused } from "./client";
 import { readFile } from "./files";

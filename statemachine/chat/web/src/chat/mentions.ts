@@ -1,6 +1,6 @@
 // Mentions such as `@bob`, which the servers find in the texts of groups.
 
-import type { Message } from "../proto/chat/v1/chat_pb";
+import type { Message } from "../generated/chat/v1/chat_pb";
 
 /** The name that stands for all members of a group. */
 export const EVERYONE = "everyone";

@@ -1,6 +1,6 @@
 // Says in a line what a message is about, for the list of conversations and for notifications.
 
-import { GroupChange, type Message } from "../proto/chat/v1/chat_pb";
+import { GroupChange, type Message } from "../generated/chat/v1/chat_pb";
 import { plainText } from "./markup";
 
 /** Maximum number of names in a notice. */

@@ -9,7 +9,7 @@ import { signal } from "@preact/signals";
 
 import { fromHex, hex, randomName } from "../hex";
 import { closeSession, type Session } from "../net/session";
-import { ChatErrorCode, type Message, type Quote } from "../proto/chat/v1/chat_pb";
+import { ChatErrorCode, type Message, type Quote } from "../generated/chat/v1/chat_pb";
 import { type Client, OutcomeUnknown, Refused } from "./client";
 import { storeUnsent, takeUnsent } from "./unsent";
 

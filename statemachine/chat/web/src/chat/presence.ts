@@ -2,7 +2,7 @@
 
 import { signal } from "@preact/signals";
 
-import { Presence, type PresenceNotice, type TypingNotice } from "../proto/chat/v1/chat_pb";
+import { Presence, type PresenceNotice, type TypingNotice } from "../generated/chat/v1/chat_pb";
 import type { Client } from "./client";
 
 /** Maximum number of accounts in one announcement. */

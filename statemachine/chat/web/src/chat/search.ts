@@ -1,6 +1,6 @@
 // Searches the messages of a conversation.
 
-import type { Message } from "../proto/chat/v1/chat_pb";
+import type { Message } from "../generated/chat/v1/chat_pb";
 import type { Client } from "./client";
 
 const PAGE = 100;

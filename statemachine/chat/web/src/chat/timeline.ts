@@ -3,7 +3,7 @@
 
 import { signal } from "@preact/signals";
 
-import type { Message } from "../proto/chat/v1/chat_pb";
+import type { Message } from "../generated/chat/v1/chat_pb";
 import { CallError } from "../net/calls";
 import type { Client } from "./client";
 

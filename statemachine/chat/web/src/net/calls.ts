@@ -4,7 +4,7 @@ import { BinaryReader } from "@bufbuild/protobuf/wire";
 import { type Client, Code, ConnectError, createClient } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
-import { ReplicatorService } from "../proto/replicator/v1/client_pb";
+import { ReplicatorService } from "../generated/replicator/v1/client_pb";
 import { fetchPatiently } from "./fetch";
 
 export type Node = Client<typeof ReplicatorService>;

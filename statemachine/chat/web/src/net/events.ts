@@ -3,7 +3,7 @@
 
 import { signal } from "@preact/signals";
 
-import type { Cursor } from "../proto/replicator/v1/client_pb";
+import type { Cursor } from "../generated/replicator/v1/client_pb";
 import { CallError, nodeAt } from "./calls";
 import { nodeForStream, pause } from "./nodes";
 import type { Session } from "./session";

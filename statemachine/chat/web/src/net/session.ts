@@ -1,7 +1,7 @@
 // A session, in which each request is executed exactly once. See docs/sessions.md.
 
-import type { OpenSessionResponse } from "../proto/replicator/v1/client_pb";
-import { Consistency } from "../proto/replicator/v1/client_pb";
+import type { OpenSessionResponse } from "../generated/replicator/v1/client_pb";
+import { Consistency } from "../generated/replicator/v1/client_pb";
 import { currentNode, call, learn } from "./nodes";
 import { keepaliveClient } from "./calls";
 

@@ -2,7 +2,7 @@ import { useEffect, useState } from "preact/hooks";
 
 import { chat } from "../app";
 import { readFile } from "../chat/files";
-import type { File } from "../proto/chat/v1/chat_pb";
+import type { File } from "../generated/chat/v1/chat_pb";
 import { Icon } from "./icons";
 import { Dialog } from "./panel";
 import { visible } from "./text";

@@ -3,7 +3,7 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { plainText } from "../chat/markup";
 import type { Outgoing, Quoted } from "../chat/outbox";
 import { fitted } from "../chat/picture";
-import type { Message } from "../proto/chat/v1/chat_pb";
+import type { Message } from "../generated/chat/v1/chat_pb";
 import { sizeText } from "./attachment";
 import { filesIn, useDroppedFiles } from "./dropped";
 import { IconButton } from "./icons";

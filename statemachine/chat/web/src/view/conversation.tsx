@@ -4,7 +4,7 @@ import { go } from "../app";
 import type { Chat } from "../chat/chat";
 import type { Outgoing, Quoted } from "../chat/outbox";
 import { here, typing } from "../chat/presence";
-import type { Conversation as About, Message } from "../proto/chat/v1/chat_pb";
+import type { Conversation as About, Message } from "../generated/chat/v1/chat_pb";
 import { Avatar } from "./avatar";
 import { Composer, type Returned } from "./composer";
 import { ContactDetails, GroupDetails } from "./details";

@@ -2,7 +2,7 @@ import { useEffect, useState } from "preact/hooks";
 
 import { go } from "../app";
 import type { Chat } from "../chat/chat";
-import type { Accounts, Conversation } from "../proto/chat/v1/chat_pb";
+import type { Accounts, Conversation } from "../generated/chat/v1/chat_pb";
 import { Avatar } from "./avatar";
 import { IconButton } from "./icons";
 import { Panel } from "./panel";

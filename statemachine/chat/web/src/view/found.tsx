@@ -5,7 +5,7 @@ import { go } from "../app";
 import type { Chat } from "../chat/chat";
 import { summary } from "../chat/notices";
 import { findMessages } from "../chat/search";
-import type { Conversation, Message } from "../proto/chat/v1/chat_pb";
+import type { Conversation, Message } from "../generated/chat/v1/chat_pb";
 import { Avatar } from "./avatar";
 import { Found, Name } from "./text";
 import { dateOf, shortText } from "./times";

@@ -3,7 +3,7 @@ import { Component } from "preact";
 import { plainText } from "../chat/markup";
 import { isMentioned } from "../chat/mentions";
 import { noticeText, summary } from "../chat/notices";
-import type { Message, Reaction } from "../proto/chat/v1/chat_pb";
+import type { Message, Reaction } from "../generated/chat/v1/chat_pb";
 import { Attachment } from "./attachment";
 import { Avatar } from "./avatar";
 import { Icon } from "./icons";

@@ -4,7 +4,7 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Chat } from "../chat/chat";
 import type { Outgoing } from "../chat/outbox";
 import type { Timeline } from "../chat/timeline";
-import type { Message } from "../proto/chat/v1/chat_pb";
+import type { Message } from "../generated/chat/v1/chat_pb";
 import { Icon } from "./icons";
 import { type Actions, MessageRow, Pure } from "./message";
 import { Pending } from "./pending";

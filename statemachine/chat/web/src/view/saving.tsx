@@ -4,7 +4,7 @@ import { useEffect, useState } from "preact/hooks";
 
 import type { Chat } from "../chat/chat";
 import { type Progress, saveConversation, saveFiles } from "../chat/export";
-import type { Conversation, Message } from "../proto/chat/v1/chat_pb";
+import type { Conversation, Message } from "../generated/chat/v1/chat_pb";
 
 /** A button that saves something, and shows the progress. */
 function SaveButton({ text, save, class: kind }: { text: string; save: (progress: Progress) => Promise<void>; class?: string }) {

@@ -3,7 +3,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import type { Chat } from "../chat/chat";
 import { summary } from "../chat/notices";
 import { findMessages } from "../chat/search";
-import type { Message } from "../proto/chat/v1/chat_pb";
+import type { Message } from "../generated/chat/v1/chat_pb";
 import { Panel } from "./panel";
 import { Found, Name } from "./text";
 import { dateOf, shortText } from "./times";

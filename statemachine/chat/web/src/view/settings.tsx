@@ -6,7 +6,7 @@ import { leave, LOGIN } from "../app";
 import type { Chat } from "../chat/chat";
 import { pause } from "../net/nodes";
 import { canNotify, isAllowed } from "../notifications";
-import type { LoginInfo } from "../proto/chat/v1/chat_pb";
+import type { LoginInfo } from "../generated/chat/v1/chat_pb";
 import { sizeText } from "./attachment";
 import { Dialog } from "./panel";
 import { AccountName, RecoveryForm } from "./recovery";

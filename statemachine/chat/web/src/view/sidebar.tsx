@@ -5,7 +5,7 @@ import { go, path } from "../app";
 import type { Chat } from "../chat/chat";
 import { typing } from "../chat/presence";
 import { summary } from "../chat/notices";
-import type { Conversation } from "../proto/chat/v1/chat_pb";
+import type { Conversation } from "../generated/chat/v1/chat_pb";
 import { Avatar } from "./avatar";
 import { FoundElsewhere } from "./found";
 import { Icon, IconButton } from "./icons";

@@ -1,6 +1,6 @@
 import { useRef, useState } from "preact/hooks";
 
-import type { Message } from "../proto/chat/v1/chat_pb";
+import type { Message } from "../generated/chat/v1/chat_pb";
 import { IconButton } from "./icons";
 import type { Actions } from "./message";
 

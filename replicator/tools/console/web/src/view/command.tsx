@@ -5,7 +5,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 
 import { ask, type Command } from "../api";
 import { adviceOn } from "../cluster/troubles";
-import { Dialog } from "../shared";
+import { Dialog } from "./dialog";
 import { Tree } from "./tree";
 
 export interface Action {
