@@ -37,7 +37,7 @@ fn number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is {text:?}, not a number")))
 }
 
-const UPDATE_COMMAND: &str = "UPDATE_GOLDEN=1 cargo test --release -p replicator-chain --test golden scripts";
+const UPDATE_COMMAND: &str = "UPDATE_GOLDEN=1 cargo test -p replicator-chain --test golden scripts";
 
 const ORDERS: [PersistOrder; 2] = [PersistOrder::BackupsFirst, PersistOrder::Parallel];
 
@@ -170,7 +170,7 @@ fn random_faults_lose_no_committed_entry_and_replicas_converge() {
     let mut sum = random::RunCounts::default();
     for seed in seeds {
         let tally = panic::catch_unwind(|| random::run(seed, STEPS, count == 1)).unwrap_or_else(|_| {
-            panic!("run it again: CHAIN_SEED={seed} cargo test --release -p replicator-chain --test golden random")
+            panic!("run it again: CHAIN_SEED={seed} cargo test -p replicator-chain --test golden random")
         });
         sum.committed += tally.committed;
         sum.epochs += tally.epochs;

@@ -2,7 +2,7 @@
 //! code; "The model" there says what is left out. The checker visits every state within the bounds, breadth first, and
 //! checks the invariants in each. `without.rs` shows why each rule is needed.
 //!
-//! `MODEL_DEPTH=11 cargo test --release -p replicator-chain --test model -- all_faults --nocapture` searches up to this
+//! `MODEL_DEPTH=11 cargo test -p replicator-chain --test model -- all_faults --nocapture` searches up to this
 //! number of steps from the initial state.
 
 mod chain;

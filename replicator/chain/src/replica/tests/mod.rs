@@ -1,11 +1,9 @@
-//! Tests each transition of a single replica, with a log in memory. `faults` tests several replicas with random faults.
+//! Tests each transition of a single replica, with a log in memory.
 
 mod appending;
-mod faults;
 mod fetching;
 mod guards;
 mod leaving;
-mod world;
 
 use bytes::Bytes;
 use replicator_types::{DiskId, Epoch, Incarnation, LogIndex, Position};
