@@ -91,6 +91,9 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
     log_to_stderr(&config.log, config.log_format)?;
     let _ends_on_panic = EndsOnPanic::begin();
     restrict_umask();
+    if cfg!(debug_assertions) {
+        tracing::warn!("this program is unoptimised, and several times slower than the one that `make` builds");
+    }
     match &config.tls {
         Some(path) => {
             let (name, file) = (&config.name, path.display());

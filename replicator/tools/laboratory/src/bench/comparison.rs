@@ -117,7 +117,7 @@ impl Loads {
 impl Comparison {
     pub(super) fn new(cluster: &Cluster) -> Self {
         let machine = HostInfo::here(Some(cluster.dir()));
-        let notes = machine.memory_only().into_iter().collect();
+        let notes = machine.warnings();
         Self { machine, about: String::new(), notes, loads: Vec::new(), figures: Vec::new() }
     }
 

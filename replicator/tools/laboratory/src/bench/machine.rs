@@ -37,12 +37,14 @@ impl HostInfo {
         }
     }
 
-    /// Returns a warning if the nodes' folders aren't on a disk.
-    pub(super) fn memory_only(&self) -> Option<String> {
-        let name = self.file_system.as_deref().filter(|name| MEMORY_FILE_SYSTEMS.contains(name))?;
-        Some(format!(
-            "the nodes' folders are on {name}, where fdatasync may reach no disk; give --data-dir a folder on a disk"
-        ))
+    /// Returns the reasons why figures from this machine and program would mislead.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let unoptimised =
+            "this program is unoptimised, so its figures say little; measure with the one that `make` builds";
+        let in_memory = self.file_system.as_deref().filter(|name| MEMORY_FILE_SYSTEMS.contains(name)).map(|name| {
+            format!("the nodes' folders are on {name}, where fdatasync may reach no disk; give --data-dir a folder on a disk")
+        });
+        cfg!(debug_assertions).then(|| unoptimised.to_owned()).into_iter().chain(in_memory).collect()
     }
 
     pub(super) fn json(&self) -> Value {

@@ -221,7 +221,7 @@ async fn measure(args: &BenchArgs, own: Option<&Cluster>) -> anyhow::Result<Repo
     let (module, nodes) = (status.module_description, status.members.len());
     let threads = tokio::runtime::Handle::current().metrics().num_workers();
     let mut report = Report {
-        notes: machine.memory_only().into_iter().collect(),
+        notes: machine.warnings(),
         machine,
         about: format!(
             "{transport}{} of {} bytes to {module}, {} in mode {mode}, {}; the load has {}",

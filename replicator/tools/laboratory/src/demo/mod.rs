@@ -118,6 +118,10 @@ pub(crate) async fn run(args: DemoArgs) -> Result<(), Failure> {
             false => story::play(cluster, &module).await?,
         }
         is_script_done.set(true);
+        if !layout.is_chain() {
+            let program = quoted(&std::env::current_exe()?);
+            print_line(format_args!("\nThe same with a chain, which survives two deaths: {program} demo --script --mode chain"));
+        }
         if args.stay {
             print_line(format_args!(
                 "\nGo on with this conversation: open {} and log in as {}, with the name as password.\nCtrl-C ends it all.",
