@@ -1,6 +1,6 @@
 //! A node: one replica of an application, with its files, threads and connections.
 //!
-//! Each module of this crate owns a part of the node's state, and uses only the modules below it; `tests/floors.sh` has
+//! Each module of this crate owns a part of the node's state, and uses only the modules below it; `tests/layers.sh` has
 //! their order. [`Node`] connects them, and offers simple functions to the service layer. The types generated from
 //! .proto files aren't used here.
 
@@ -29,7 +29,6 @@ mod restart;
 mod shelf;
 mod start;
 mod status;
-pub mod stopped;
 mod writes;
 
 use std::{sync::Arc, time::Duration};
@@ -62,6 +61,7 @@ pub use self::{
     error::{EnvelopeError, NodeError},
     fetches::{FetchHostMetrics, Fetches, ListedFetch},
     folder::StartError,
+    folder::{GROUP_LOG, LOG},
     founding::{ClusterSettings, FoundingError},
     identity::{AdmissionError, NodeIdentity},
     images::{

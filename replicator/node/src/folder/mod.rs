@@ -17,9 +17,9 @@ use tokio::sync::{SetOnce, oneshot};
 pub use self::failure::StartError;
 
 /// The name of the application log.
-pub(crate) const LOG: &str = "log";
+pub const LOG: &str = "log";
 /// The name of the log of a chain's configuration group.
-pub(crate) const GROUP_LOG: &str = "configuration";
+pub const GROUP_LOG: &str = "configuration";
 /// The name of the folder with images.
 pub(crate) const IMAGES: &str = "snapshots";
 /// The most repairs that `status` shows.

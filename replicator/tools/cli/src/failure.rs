@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use replicator_client::Error;
-use replicator_node::{RecoveryError, RestoreError, StartError, stopped::StoppedError};
+use replicator_node::{RecoveryError, RestoreError, StartError};
 use replicator_offline::{FixtureError, OfflineError};
 use replicator_storage::StorageError;
 pub use replicator_terminal::wants_json;
@@ -13,6 +13,8 @@ use tonic::Code;
 use tonic_types::StatusExt as _;
 
 use super::output;
+
+use crate::stopped::StoppedError;
 
 /// Why a command failed, and with which exit code.
 #[derive(Debug)]

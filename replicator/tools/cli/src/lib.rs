@@ -27,6 +27,7 @@ mod replay;
 mod signals;
 mod snapshot;
 pub mod status;
+mod stopped;
 mod upgrade;
 mod watch;
 

@@ -17,6 +17,7 @@ use super::store;
 use crate::{
     ClusterArgs, Failure,
     output::{self, Format},
+    signals::run_until_signal,
     snapshot::online::{choose, fetch},
     status::answers,
 };
@@ -85,10 +86,7 @@ pub(crate) async fn download(
     let file = NamedTempFile::new().context("can't write into the folder for temporary files")?;
     // An older program doesn't know `oldest`. It must not take a new image, which would let it purge more of its log.
     let request = pb::SaveSnapshotRequest { newest: true, oldest: is_farthest };
-    tokio::select! {
-        fetched = fetch(client, endpoint, request, file.path()) => drop(fetched?),
-        _ = tokio::signal::ctrl_c() => return Err(anyhow!("interrupted").into()),
-    }
+    run_until_signal(fetch(client, endpoint, request, file.path())).await??;
     let saved = SavedSnapshot::open(file.path()).and_then(InMemoryHistory::from_saved_snapshot)?;
     drop(file); // The open file stays readable after its name is deleted.
     let next = LogIndex::after(saved.last());

@@ -8,13 +8,13 @@ use std::{
 
 use anyhow::Context as _;
 use replicator_machine::with_apply_stack;
-use replicator_node::stopped;
 use replicator_offline::{Fixture, History, InMemoryHistory};
 use replicator_storage::SavedSnapshot;
 
 use crate::{
     Failure,
     output::{self, Format},
+    stopped,
 };
 
 /// The largest accepted fixture, since it is kept in memory as a whole.

@@ -7,7 +7,6 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
-use replicator_node::stopped;
 use replicator_proto::replicator::v1 as pb;
 use replicator_seams::Environment;
 use replicator_storage::{
@@ -27,6 +26,8 @@ use crate::{
     module::online::{Reach, download},
     new_file::NewFile,
     output::{self, Format},
+    signals::run_until_signal,
+    stopped,
 };
 
 /// How much of an image in a stopped node's folder is read per call.
@@ -82,11 +83,11 @@ pub(super) async fn run(mut args: SaveArgs) -> Result<(), Failure> {
     let (head, up_to_date) = match (&args.data_dir, args.until) {
         (Some(folder), None) => (from_folder(folder, args.index.map(LogIndex), &new.scratch)?, None),
         (Some(folder), Some(until_us)) => (from_log(folder, until_us, &new.scratch, format)?, None),
-        (None, _) => tokio::select! {
-            saved = from_cluster(&args, &new.scratch) => saved?,
+        (None, _) => {
             // Returning drops `new`, which deletes the temporary file.
-            _ = tokio::signal::ctrl_c() => return Err(anyhow!("interrupted; nothing was saved").into()),
-        },
+            let saved = run_until_signal(from_cluster(&args, &new.scratch)).await;
+            saved.map_err(|signal| anyhow!("{signal}; nothing was saved"))??
+        }
     };
     if up_to_date == Some(false) {
         output::print_remark(

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use replicator_node::{GROUP_LOG, LOG};
 use replicator_offline::{Folder, Framing, OfflineError};
 use replicator_replication::{
     chain::offline as group,
@@ -11,11 +12,9 @@ use replicator_replication::{
 use replicator_storage::{ImageListing, Meta, ReadLog, StoppedLog, StoppedNode, StorageError};
 use replicator_types::{LogIndex, Position, codec};
 
-use crate::folder::{GROUP_LOG, LOG};
-
 /// Why a stopped node's folder can't be read.
 #[derive(Debug, thiserror::Error)]
-pub enum StoppedError {
+pub(crate) enum StoppedError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// One of the folder's logs can't be read.
@@ -35,7 +34,7 @@ pub enum StoppedError {
 impl StoppedError {
     /// Whether the folder's content is damaged.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Storage(error) | Self::Ledger(GroupHistoryError::Storage(error)) => error.is_damage(),
             Self::Ledger(GroupHistoryError::Entry(_)) | Self::Image(_) => true,
@@ -49,7 +48,7 @@ impl StoppedError {
 ///
 /// # Errors
 /// If a node is running there, the folder is damaged, or it doesn't belong to a replica.
-pub fn open(path: &Path) -> Result<Folder, StoppedError> {
+pub(crate) fn open(path: &Path) -> Result<Folder, StoppedError> {
     let node = StoppedNode::open(path)?;
     let no_state = |why: &str| {
         StoppedError::NoState(format!("{} holds no state: {why}. Name the folder of another node", node.meta().node))
