@@ -101,7 +101,7 @@ fn interrupted_message_with_a_file_is_sent_once_when_repeated() {
     let send = ["send", "alice", "--file", path.to_str().unwrap(), "hi"];
     let interrupted = |answered: usize, fault: &Fault| {
         server.faults(&[vec![Fault::Nothing; answered], vec![fault.clone(); 1000]].concat());
-        let (_, error) = alice.run(1, &[&["--deadline", "0.5"], &send[..]].concat());
+        let (_, error) = alice.run(1, &[&["--deadline", "1"], &send[..]].concat());
         assert!(error.contains("Repeat just this"), "{error}");
         server.faults(&[]);
     };

@@ -13,7 +13,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use server::{Fault, Server};
+use server::{Fault, Server, TOO_LONG};
 
 /// A user of `chat`, with a folder for saved logins and the addresses of the servers.
 struct User {
@@ -115,11 +115,11 @@ fn each_line_is_sent_once_while_servers_fail() {
 
 #[test]
 fn full_mailbox_stops_sending_at_once() {
-    let server = Server::start(1);
-    let alice = User::new(&server, "alice");
-    alice.enter();
-    let lines = format!("a\n{}", "full\n".repeat(50));
+    let lines = "a\n".repeat(50);
     for window in ["1", "8"] {
+        let server = Server::with_config(1, "max_mailbox_messages=1");
+        let alice = User::new(&server, "alice");
+        alice.enter();
         let (sent, error) = alice.run_with(1, &["send", "alice", "--stdin", "--window", window], &lines);
         assert_eq!(sent.lines().count(), 1, "{sent}");
         assert_eq!(error.lines().count(), 1, "{error}");
@@ -142,7 +142,7 @@ fn errors_are_json_in_json_mode() {
     assert_eq!(told(2, &["-o", "json", "send"], "")[0]["error"]["reason"], "USAGE");
     assert_eq!(told(2, &["--output=json", "frob"], "")[0]["error"]["reason"], "USAGE");
     assert_eq!(told(2, &["-o", "json", "delete-account"], "")[0]["error"]["reason"], "USAGE");
-    let lines = told(1, &["-o", "json", "send", "alice", "--stdin"], "a\nrefuse me\n");
+    let lines = told(1, &["-o", "json", "send", "alice", "--stdin"], &format!("a\n{TOO_LONG}\n"));
     assert_eq!((&lines[0]["line"], &lines[0]["error"]["reason"]), (&2.into(), &"INVALID".into()), "{lines:?}");
     server.forget_sessions();
     assert_eq!(told(1, &["-o", "json", "whoami"], "")[0]["error"]["reason"], "SESSION_EXPIRED");
@@ -162,12 +162,13 @@ fn refused_line_fails_the_command_but_not_other_lines() {
     let server = Server::start(1);
     let alice = User::new(&server, "alice");
     alice.enter();
-    let (sent, error) = alice.run_with(1, &["-o", "json", "send", "alice", "--stdin"], "a\n\nrefuse me\nb\n");
+    let (sent, error) =
+        alice.run_with(1, &["-o", "json", "send", "alice", "--stdin"], &format!("a\n\n{TOO_LONG}\nb\n"));
     assert_eq!(sent.lines().count(), 2, "{sent}");
     assert!(sent.contains("\"line\":4"), "{sent}");
     assert!(error.contains("\"line\":3"), "{error}");
     assert_eq!(server.texts("alice"), ["a", "b"]);
-    let (_, error) = alice.run_with(1, &["send", "alice", "--stdin"], "refuse me\n");
+    let (_, error) = alice.run_with(1, &["send", "alice", "--stdin"], &format!("{TOO_LONG}\n"));
     assert!(error.contains("line 1 was not sent"), "{error}");
 }
 
@@ -199,7 +200,7 @@ fn listen_shows_each_message_once_and_resumes() {
     let (shown, _) = alice.run(0, &["listen", "--count", "2"]);
     assert_eq!(shown.lines().count(), 2, "{shown}");
     assert!(shown.contains("alice: one") && shown.contains("alice: two"), "{shown}");
-    let (shown, _) = alice.run(0, &["-o", "json", "listen", "--timeout", "0.5"]);
+    let (shown, _) = alice.run(0, &["-o", "json", "listen", "--count", "1"]);
     assert_eq!(shown.lines().count(), 1, "{shown}");
     assert!(shown.contains("\"text\":\"three\""), "{shown}");
     assert_eq!(alice.run(0, &["whoami"]).0, "alice; 0 unread\n");
@@ -219,9 +220,9 @@ fn reactions_and_edits_appear_in_all_commands() {
     let (shown, _) = bob.run(0, &["messages"]);
     assert!(shown.contains("hello, Bob (edited) [👍]"), "{shown}");
 
-    let (heard, _) = bob.run(0, &["listen", "--timeout", "0.5"]);
+    let (heard, _) = bob.run(0, &["listen", "--timeout", "3"]);
     assert!(heard.contains("alice: hello, Bob (edited)") && heard.contains("edited: "), "{heard}");
-    let (heard, _) = alice.run(0, &["-o", "json", "listen", "--timeout", "0.5"]);
+    let (heard, _) = alice.run(0, &["-o", "json", "listen", "--count", "1"]);
     let told: serde_json::Value = serde_json::from_str(heard.trim()).unwrap();
     assert_eq!((&told["event"], &told["from"], &told["reaction"]), (&"reaction".into(), &"bob".into(), &"👍".into()));
     let (again, _) = alice.run(0, &["listen", "--timeout", "0.2"]);
@@ -243,7 +244,7 @@ fn reactions_are_reported_as_unsupported_by_an_older_version() {
     server.roll_back();
     for args in [&["react", "1", "ok"][..], &["edit", "alice", "1", "ho"]] {
         let (_, error) = alice.run(1, args);
-        assert!(error.contains("the running version doesn't know this; it is older than this program"), "{error}");
+        assert!(error.contains("of the server knows; it is older than this program"), "{error}");
     }
     let (_, error) = alice.run(1, &["-o", "json", "react", "1", "ok"]);
     assert!(error.contains("\"reason\":\"UNKNOWN_ACTION\""), "{error}");
@@ -298,7 +299,8 @@ fn pending_lines_are_reported_when_another_one_fails() {
     let server = Server::start(1);
     let alice = User::new(&server, "alice");
     alice.enter();
-    let lines = format!("a\nfull\n{}", "b\n".repeat(50));
+    server.faults(&[Fault::Nothing, Fault::MailboxFull]);
+    let lines = "a\n".repeat(50);
     let (sent, error) = alice.run_with(1, &["send", "alice", "--stdin", "--window", "8"], &lines);
     assert_eq!(sent.lines().count(), server.texts("alice").len(), "{sent}{error}");
     assert!(error.contains("stopped at line 2"), "{error}");

@@ -1,18 +1,19 @@
-//! Mock servers: a correct session table, the rules of chat that the tests need, and scripted faults.
+//! Mock servers: the real chat module, compiled natively, behind a session table and scripted faults.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, VecDeque},
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use ed25519_dalek::{Signature, VerifyingKey};
+use chat_module::Chat;
 use futures::Stream;
 use prost::Message as _;
 use replicator_proto::{
     chat::v1::{self as chat, chat_query, chat_request::Action, chat_response::Result as Reply},
     replicator::v1::{self as pb, replicator_service_server as service, subscribe_response::Item},
 };
+use statemachine::{SessionId, testing::Harness};
 use tokio::{
     net::TcpListener,
     runtime::Runtime,
@@ -22,6 +23,9 @@ use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Code, Request, Response, Status, Streaming, transport::server::TcpIncoming};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+/// A text that is longer than the chat of these servers allows.
+pub(crate) const TOO_LONG: &str = "a text with more than thirty bytes";
+
 /// What happens to the next request, whichever node it reaches.
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
@@ -29,6 +33,8 @@ pub(crate) enum Fault {
     Broken,
     /// The connection breaks after the request was executed, and before its answer.
     ExecutesThenBroken,
+    /// The request is refused, as if the recipient's mailbox were full just then.
+    MailboxFull,
     /// The request is executed and answered normally.
     Nothing,
 }
@@ -40,40 +46,54 @@ struct Session {
     last: u64,
     floor: u64,
     outcomes: BTreeMap<u64, Outcome>,
-    account: Option<String>,
-    /// The file that was uploaded for the next message.
-    upload: Vec<u8>,
 }
 
-#[derive(Debug, Default)]
+type Job = Box<dyn FnOnce(&mut Harness<Chat>) + Send>;
+
+/// The module, on a thread of its own, as it isn't `Send`.
+struct Module(std::sync::mpsc::Sender<Job>);
+
+impl Module {
+    fn start(config: String) -> Self {
+        let (sender, jobs) = std::sync::mpsc::channel::<Job>();
+        std::thread::spawn(move || {
+            let mut chat = Harness::new(config.as_bytes()).unwrap();
+            jobs.into_iter().for_each(|job| job(&mut chat));
+        });
+        Self(sender)
+    }
+
+    fn call<T: Send + 'static>(&self, call: impl FnOnce(&mut Harness<Chat>) -> T + Send + 'static) -> T {
+        let (sender, result) = std::sync::mpsc::channel();
+        self.0.send(Box::new(move |chat| sender.send(call(chat)).unwrap())).unwrap();
+        result.recv().unwrap()
+    }
+}
+
 struct State {
+    chat: Module,
     /// Numbers of the nodes that give wrong answers.
     liars: Vec<usize>,
-    opened: u8,
     sessions: HashMap<Vec<u8>, Session>,
-    keys: BTreeMap<String, Vec<u8>>,
-    /// The messages, each with its recipient and log index.
-    messages: Vec<(String, chat::Message, u64)>,
-    /// Contents of the files that were sent, by message id.
-    files: BTreeMap<u64, Vec<u8>>,
-    /// Pushed events other than messages, each with its account and log index.
-    events: Vec<(String, chat::chat_push::Event, u64)>,
+    /// All sessions that the module knows, including those that the servers have forgotten.
+    connected: Vec<SessionId>,
+    /// The retained events, each with the id of its session.
+    pushes: Vec<([u8; 16], pb::Push)>,
     /// Whether a version of the module runs that knows neither reactions nor editing.
     is_old: bool,
     log_index: u64,
     faults: VecDeque<Fault>,
     typed_to: Vec<String>,
-    deleted: BTreeSet<String>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 struct Node {
     number: usize,
     state: Arc<Mutex<State>>,
     /// Wakes the subscriptions when the state has changed.
     changed: watch::Sender<()>,
-    /// Notices that are pushed and not stored, each with its account.
-    passing: broadcast::Sender<(String, chat::ChatPush)>,
+    /// Notices that are pushed and not stored, each with the id of its session.
+    passing: broadcast::Sender<([u8; 16], Vec<u8>)>,
 }
 
 pub(crate) struct Server {
@@ -84,10 +104,26 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn start(nodes: usize) -> Self {
+        Self::with_config(nodes, "")
+    }
+
+    /// Starts servers whose chat has further settings.
+    pub(crate) fn with_config(nodes: usize, config: &str) -> Self {
         let runtime = Runtime::new().unwrap();
+        let state = State {
+            chat: Module::start(format!("max_text_bytes=30\n{config}")),
+            liars: Vec::new(),
+            sessions: HashMap::new(),
+            connected: Vec::new(),
+            pushes: Vec::new(),
+            is_old: false,
+            log_index: 0,
+            faults: VecDeque::new(),
+            typed_to: Vec::new(),
+        };
         let node = Node {
             number: 0,
-            state: Arc::default(),
+            state: Arc::new(Mutex::new(state)),
             changed: watch::Sender::new(()),
             passing: broadcast::Sender::new(16),
         };
@@ -126,26 +162,31 @@ impl Server {
 
     /// Delivers a message, as if its sender used another client.
     pub(crate) fn deliver(&self, from: &str, to: &str, text: &str) {
+        self.act(from, Action::Send(chat::Send { to: to.to_owned(), text: text.to_owned() }));
+    }
+
+    /// Deletes an account, as another session of it would.
+    pub(crate) fn delete_account(&self, account: &str) {
+        self.act(account, Action::DeleteAccount(chat::DeleteAccount {}));
+    }
+
+    fn act(&self, account: &str, action: Action) {
         let mut state = self.node.state();
-        state.log_index += 1;
-        state.deliver(from, to, text);
+        let session = state.session_of(account);
+        let reply = decode(&state.apply(session, &chat::ChatRequest { action: Some(action) }.encode_to_vec()));
+        assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
         self.node.changed.send_replace(());
     }
 
     /// Pushes a notice to an account, without storing it.
     pub(crate) fn pass(&self, to: &str, event: chat::chat_push::Event) {
-        self.node.passing.send((to.to_owned(), chat::ChatPush { event: Some(event) })).unwrap();
-    }
-
-    /// Deletes an account, as another session of it would.
-    pub(crate) fn delete_account(&self, account: &str) {
-        self.node.state().deleted.insert(account.to_owned());
-        self.node.changed.send_replace(());
+        let session = self.node.state().session_of(to);
+        self.node.passing.send((session.0, chat::ChatPush { event: Some(event) }.encode_to_vec())).unwrap();
     }
 
     /// Returns how many messages of an account are unread.
     pub(crate) fn unread(&self, account: &str) -> u64 {
-        self.node.state().unread(account)
+        self.mailbox(account).unread
     }
 
     /// Returns the accounts to which typing notices were sent.
@@ -153,18 +194,49 @@ impl Server {
         self.node.state().typed_to.clone()
     }
 
-    /// Returns the content of the file that was sent with a message.
+    /// Returns the content of the file that alice has received with a message.
     pub(crate) fn file(&self, message_id: u64) -> Vec<u8> {
-        self.node.state().files[&message_id].clone()
+        let mut state = self.node.state();
+        let (session, mut file) = (state.session_of("alice"), Vec::new());
+        loop {
+            let read = chat_query::Action::ReadFile(chat::ReadFile { message_id, offset: file.len() as u64 });
+            let Reply::FileData(part) = state.ask(session, read) else { panic!("message {message_id} has no file") };
+            file.extend(part.data);
+            if file.len() as u64 == part.bytes {
+                return file;
+            }
+        }
     }
 
     pub(crate) fn texts(&self, account: &str) -> Vec<String> {
-        self.node.state().messages.iter().filter(|m| m.0 == account).map(|m| m.1.text.clone()).collect()
+        self.mailbox(account).messages.into_iter().map(|message| message.text).collect()
+    }
+
+    fn mailbox(&self, account: &str) -> chat::Messages {
+        let mut state = self.node.state();
+        let session = state.session_of(account);
+        match state.ask(session, chat_query::Action::ListMessages(chat::ListMessages::default())) {
+            Reply::Messages(messages) => messages,
+            reply => panic!("{reply:?}"),
+        }
     }
 }
 
-fn refuse(code: chat::ChatErrorCode, message: &str) -> Reply {
-    Reply::Error(chat::ChatError { code: code.into(), message: message.into() })
+fn decode(response: &[u8]) -> Reply {
+    chat::ChatResponse::decode(response).unwrap().result.unwrap()
+}
+
+fn encode(reply: Reply) -> Vec<u8> {
+    chat::ChatResponse { result: Some(reply) }.encode_to_vec()
+}
+
+/// Converts the id of a session. An empty one becomes zeros, which stand for no session.
+fn session_id(bytes: &[u8]) -> SessionId {
+    SessionId(bytes.try_into().unwrap_or_default())
+}
+
+const fn cursor(log_index: u64, ordinal: u32) -> pb::Cursor {
+    pb::Cursor { lineage: 5, log_index, ordinal }
 }
 
 fn error(code: Code, reason: pb::ErrorReason, last_sequence: u64) -> pb::Error {
@@ -185,7 +257,7 @@ fn status(error: &pb::Error) -> Status {
 }
 
 impl State {
-    fn execute(&mut self, request: &pb::ExecuteRequest) -> Result<pb::ExecuteResponse, pb::Error> {
+    fn execute(&mut self, request: &pb::ExecuteRequest, is_full: bool) -> Result<pb::ExecuteResponse, pb::Error> {
         let Some(session) = self.sessions.get_mut(&request.session_id[..]) else {
             return Err(error(Code::NotFound, pb::ErrorReason::SessionExpired, 0));
         };
@@ -204,10 +276,11 @@ impl State {
         if sequence != last + 1 {
             return Err(error(Code::FailedPrecondition, pb::ErrorReason::SequenceGap, last));
         }
-        self.log_index += 1;
-        let action = chat::ChatRequest::decode(&request.request[..]).unwrap().action.unwrap();
-        let result = Some(self.apply(&request.session_id, action));
-        let response = chat::ChatResponse { result }.encode_to_vec().into();
+        let full = chat::ChatError { code: chat::ChatErrorCode::MailboxFull.into(), message: "it is full".into() };
+        let response = match is_full {
+            true => encode(Reply::Error(full)).into(),
+            false => self.apply(session_id(&request.session_id), &request.request).into(),
+        };
         let log_index = self.log_index;
         let outcome = pb::ExecuteResponse { response, log_index, epoch: 1, node_id: "n1".into(), state_digest: 1 };
         let session = self.sessions.get_mut(&request.session_id[..]).unwrap();
@@ -216,141 +289,33 @@ impl State {
         Ok(outcome)
     }
 
-    fn apply(&mut self, session_id: &[u8], action: Action) -> Reply {
-        let account = self.sessions[session_id].account.clone();
-        match action {
-            Action::Register(new) if self.keys.contains_key(&new.account) => {
-                refuse(chat::ChatErrorCode::AccountExists, "the name is taken")
-            }
-            Action::Register(new) => {
-                self.keys.insert(new.account, new.public_key);
-                Reply::Registered(chat::Registered {})
-            }
-            Action::Login(login) => {
-                let key = self.keys.get(&login.account).map(|key| key[..].try_into().unwrap());
-                let message = [b"chat.v1 login\0", session_id, login.account.as_bytes()].concat();
-                let signature = Signature::from_slice(&login.signature).unwrap();
-                let verified = key.is_some_and(|key| {
-                    VerifyingKey::from_bytes(&key).unwrap().verify_strict(&message, &signature).is_ok()
-                });
-                if !verified {
-                    return refuse(chat::ChatErrorCode::WrongPassword, "the password is wrong");
-                }
-                self.sessions.get_mut(session_id).unwrap().account = Some(login.account.clone());
-                let unread = self.unread(&login.account);
-                Reply::LoggedIn(chat::LoggedIn { account: login.account, unread })
-            }
-            Action::Logout(_) => {
-                self.sessions.get_mut(session_id).unwrap().account = None;
-                Reply::LoggedOut(chat::LoggedOut {})
-            }
-            Action::Send(send) if !self.keys.contains_key(&send.to) => {
-                refuse(chat::ChatErrorCode::NoSuchAccount, "there is no such account")
-            }
-            Action::Send(send) if send.text.starts_with("refuse") => {
-                refuse(chat::ChatErrorCode::Invalid, "refused as asked")
-            }
-            Action::Send(send) if send.text.starts_with("full") => {
-                refuse(chat::ChatErrorCode::MailboxFull, "the recipient's mailbox is full")
-            }
-            Action::Send(_) if account.is_none() => {
-                refuse(chat::ChatErrorCode::NotLoggedIn, "the session is not logged in")
-            }
-            Action::Send(send) => {
-                let message_id = self.deliver(&account.unwrap(), &send.to, &send.text);
-                Reply::Sent(chat::Sent { message_id, pushed_to: 1, ..Default::default() })
-            }
-            Action::Upload(upload) => {
-                let uploaded = &mut self.sessions.get_mut(session_id).unwrap().upload;
-                uploaded.truncate(upload.offset as usize);
-                assert_eq!(uploaded.len() as u64, upload.offset, "a gap in the file");
-                uploaded.extend(upload.data);
-                Reply::Uploaded(chat::Uploaded { bytes: uploaded.len() as u64 })
-            }
-            Action::Post(post) => {
-                let upload = std::mem::take(&mut self.sessions.get_mut(session_id).unwrap().upload);
-                if upload.is_empty() {
-                    return refuse(chat::ChatErrorCode::Invalid, "upload the file before its message");
-                }
-                let message_id = self.deliver(&account.unwrap(), &post.to, &post.text);
-                self.messages.last_mut().unwrap().1.file = post.file;
-                self.files.insert(message_id, upload);
-                Reply::Sent(chat::Sent { message_id, pushed_to: 1, ..Default::default() })
-            }
-            Action::DeleteMessages(delete) => {
-                let before = self.messages.len();
-                self.messages.retain(|m| Some(&m.0) != account.as_ref() || !delete.message_ids.contains(&m.1.id));
-                Reply::Deleted(chat::Deleted { count: (before - self.messages.len()) as u32 })
-            }
-            Action::ReadNext(read) => {
-                let account = account.unwrap();
-                let mine = self.messages.iter_mut().filter(|m| m.0 == account && m.1.unread);
-                let messages = mine.take(read.limit as usize).map(|m| {
-                    let shown = m.1.clone();
-                    m.1.unread = false;
-                    shown
-                });
-                let messages = messages.collect();
-                Reply::Messages(chat::Messages { messages, unread: self.unread(&account), ..Default::default() })
-            }
-            Action::MarkRead(mark) => {
-                for message in self.messages.iter_mut().filter(|m| mark.message_ids.contains(&m.1.id)) {
-                    message.1.unread = false;
-                }
-                Reply::Marked(chat::Marked { count: mark.message_ids.len() as u32 })
-            }
-            Action::React(_) | Action::Edit(_) if self.is_old => {
-                refuse(chat::ChatErrorCode::UnknownAction, "the running version doesn't know this")
-            }
-            Action::React(react) => {
-                let from = account.unwrap();
-                let Some((_, message, _)) =
-                    self.messages.iter_mut().find(|m| m.0 == from && m.1.id == react.message_id)
-                else {
-                    return refuse(chat::ChatErrorCode::NoSuchMessage, "there is no such message");
-                };
-                message.reaction = react.reaction.clone();
-                let (to, reaction) = (message.from.clone(), react.reaction);
-                let notice = chat::ReactionNotice { message_id: react.message_id, from, reaction };
-                self.events.push((to, chat::chat_push::Event::Reaction(notice), self.log_index));
-                Reply::Reacted(chat::Reacted { pushed_to: 1 })
-            }
-            Action::Edit(edit) => {
-                let mine = |m: &&mut (String, chat::Message, u64)| m.0 == edit.to && m.1.id == edit.message_id;
-                let Some((to, message, _)) = self.messages.iter_mut().find(mine) else {
-                    return refuse(chat::ChatErrorCode::NoSuchMessage, "there is no such message of yours");
-                };
-                (message.text, message.edited_us) = (edit.text, 1);
-                let event = chat::chat_push::Event::Edited(message.clone());
-                self.events.push((to.clone(), event, self.log_index));
-                Reply::Edited(chat::Edited { pushed_to: 1 })
-            }
-            _ => refuse(chat::ChatErrorCode::UnknownAction, "the running version doesn't know this"),
+    /// Gives a request to the module, retains its events, and returns its response.
+    fn apply(&mut self, session: SessionId, request: &[u8]) -> Vec<u8> {
+        let action = chat::ChatRequest::decode(request).unwrap().action;
+        // A module sees no action in a request whose action it doesn't know.
+        let is_unknown = self.is_old && matches!(action, Some(Action::React(_) | Action::Edit(_)));
+        let request = if is_unknown { Vec::new() } else { request.to_vec() };
+        let outcome = self.chat.call(move |chat| chat.request(session, &request));
+        self.log_index += 1;
+        for (push, ordinal) in outcome.pushes.into_iter().zip(0..) {
+            let cursor = Some(cursor(self.log_index, ordinal));
+            self.pushes.push((push.to, pb::Push { cursor, topic: String::new(), payload: push.payload.into() }));
         }
+        outcome.reply.unwrap()
     }
 
-    fn deliver(&mut self, from: &str, to: &str, text: &str) -> u64 {
-        let id = self.messages.len() as u64 + 1;
-        let (from, text) = (from.to_owned(), text.to_owned());
-        let message = chat::Message { id, from, text, unread: true, ..Default::default() };
-        self.messages.push((to.to_owned(), message, self.log_index));
-        id
+    fn ask(&mut self, session: SessionId, action: chat_query::Action) -> Reply {
+        let query = chat::ChatQuery { action: Some(action) }.encode_to_vec();
+        decode(self.chat.call(move |chat| chat.query(session, &query)).reply())
     }
 
-    fn list(&self, account: &str, list: &chat::ListMessages) -> chat::Messages {
-        let mine = self.messages.iter().filter(|m| m.0 == account && m.1.id > list.after_id);
-        let mut messages: Vec<_> = mine.map(|m| m.1.clone()).filter(|m| m.unread || !list.unread_only).collect();
-        let size = list.page_size as usize;
-        let more = messages.len() > size;
-        if list.last {
-            messages.drain(..messages.len().saturating_sub(size));
-        }
-        messages.truncate(size);
-        chat::Messages { messages, unread: self.unread(account), more, ..Default::default() }
-    }
-
-    fn unread(&self, account: &str) -> u64 {
-        self.messages.iter().filter(|m| m.0 == account && m.1.unread).count() as u64
+    /// Returns the newest session that is logged in to an account.
+    fn session_of(&mut self, account: &str) -> SessionId {
+        let found = self.connected.clone().into_iter().rfind(|session| {
+            let reply = self.ask(*session, chat_query::Action::WhoAmI(chat::WhoAmI {}));
+            matches!(reply, Reply::LoggedIn(login) if login.account == account)
+        });
+        found.unwrap_or_else(|| panic!("{account} isn't logged in"))
     }
 }
 
@@ -372,10 +337,10 @@ impl Node {
         let mut state = self.state();
         let fault = state.faults.pop_front();
         if !matches!(fault, Some(Fault::Broken)) {
-            let outcome = state.execute(request);
+            let outcome = state.execute(request, matches!(fault, Some(Fault::MailboxFull)));
             self.changed.send_replace(());
             drop(state);
-            if matches!(fault, None | Some(Fault::Nothing)) {
+            if matches!(fault, None | Some(Fault::Nothing | Fault::MailboxFull)) {
                 return Ok(outcome.map(|mut response| {
                     response.node_id = self.name();
                     response.state_digest += self.lies() as u64 * (self.number as u64 + 1);
@@ -419,8 +384,9 @@ impl service::ReplicatorService for Node {
         request: Request<pb::OpenSessionRequest>,
     ) -> Result<Response<pb::OpenSessionResponse>, Status> {
         let mut state = self.state();
-        state.opened += 1;
-        let session_id = vec![state.opened; 16];
+        let session = state.chat.call(Harness::connect).session;
+        state.connected.push(session);
+        let session_id = session.0.to_vec();
         state.sessions.insert(session_id.clone(), Session::default());
         Ok(Response::new(pb::OpenSessionResponse {
             session_id: session_id.into(),
@@ -486,54 +452,25 @@ impl service::ReplicatorService for Node {
         let request = request.into_inner();
         let lies = self.lies();
         let mut state = self.state();
-        let asking = state.sessions.get(&request.session_id[..]).map(|session| session.account.clone());
-        if asking.is_none() && !request.session_id.is_empty() {
+        if !request.session_id.is_empty() && !state.sessions.contains_key(&request.session_id[..]) {
             return Err(status(&error(Code::NotFound, pb::ErrorReason::SessionExpired, 0)));
         }
-        let asking = asking.flatten();
-        let result = match chat::ChatQuery::decode(&request.request[..]).unwrap().action.unwrap() {
-            chat_query::Action::ListAccounts(list) => {
-                // Each page has one account, so that clients must ask for the next page.
-                let mut rest = state.keys.keys().filter(|name| **name > list.page_token);
-                let accounts: Vec<String> = rest.next().cloned().into_iter().collect();
-                let next_page_token = rest.next().and(accounts.last()).cloned().unwrap_or_default();
-                Reply::Accounts(chat::Accounts { accounts, next_page_token, admins: Vec::new() })
-            }
-            chat_query::Action::WhoAmI(_) => match asking {
-                Some(account) => {
-                    let unread = state.unread(&account) + lies as u64 * (self.number as u64 + 1);
-                    Reply::LoggedIn(chat::LoggedIn { unread, account })
-                }
-                None => refuse(chat::ChatErrorCode::NotLoggedIn, "the session is not logged in"),
-            },
-            chat_query::Action::ReadFile(read) => match state.files.get(&read.message_id) {
-                // Each answer has a small part of the file, so that clients must ask for the next part.
-                Some(file) => Reply::FileData(chat::FileData {
-                    data: file.iter().skip(read.offset as usize).take(100_000).copied().collect(),
-                    bytes: file.len() as u64,
-                }),
-                None => refuse(chat::ChatErrorCode::NoSuchFile, "the message has no file"),
-            },
-            chat_query::Action::ListMessages(list) => Reply::Messages(state.list(&asking.unwrap(), &list)),
-            chat_query::Action::Typing(typing) => {
-                let notice = chat::TypingNotice { from: asking.unwrap(), ..Default::default() };
-                let push = chat::ChatPush { event: Some(chat::chat_push::Event::Typing(notice)) };
-                let sessions = self.passing.send((typing.to.clone(), push)).unwrap_or(0) as u32;
-                state.typed_to.push(typing.to);
-                Reply::Notified(chat::Notified { sessions })
-            }
-            chat_query::Action::Announce(announce) => {
-                let (account, presence, asks) = (asking.unwrap(), announce.presence, announce.asks);
-                let notice = chat::PresenceNotice { account, presence, asks };
-                for to in announce.to {
-                    let event = chat::chat_push::Event::Presence(notice.clone());
-                    let _ = self.passing.send((to, chat::ChatPush { event: Some(event) })); // nobody is subscribed
-                }
-                Reply::Notified(chat::Notified::default())
-            }
-            _ => refuse(chat::ChatErrorCode::UnknownAction, "the running version doesn't know this"),
-        };
-        let response = chat::ChatResponse { result: Some(result) }.encode_to_vec().into();
+        let mut query = chat::ChatQuery::decode(&request.request[..]).unwrap();
+        match &mut query.action {
+            // Each page has one account, so that clients must ask for the next page.
+            Some(chat_query::Action::ListAccounts(list)) => list.page_size = 1,
+            Some(chat_query::Action::Typing(typing)) => state.typed_to.push(typing.to.clone()),
+            _ => {}
+        }
+        let outcome = state.chat.call(move |chat| chat.query(session_id(&request.session_id), &query.encode_to_vec()));
+        let mut reply = decode(outcome.reply());
+        if let Reply::LoggedIn(login) = &mut reply {
+            login.unread += u64::from(lies) * (self.number as u64 + 1);
+        }
+        for push in outcome.pushes {
+            let _ = self.passing.send((push.to, push.payload)); // Fails if nobody is subscribed.
+        }
+        let response = encode(reply).into();
         let log_index = state.log_index;
         Ok(Response::new(pb::QueryResponse { response, log_index, node_id: self.name(), lineage: 5 }))
     }
@@ -544,43 +481,25 @@ impl service::ReplicatorService for Node {
     ) -> Result<Response<Self::SubscribeStream>, Status> {
         let request = request.into_inner();
         let (mut changed, mut passing, node) = (self.changed.subscribe(), self.passing.subscribe(), self.clone());
-        let now = self.state().log_index;
-        let mut place = request.after.map_or(now, |after| after.log_index);
+        let own = session_id(&request.session_id).0;
+        let mut place = request.after.unwrap_or_else(|| cursor(self.state().log_index, u32::MAX));
         let (sender, receiver) = mpsc::channel(64);
         tokio::spawn(async move {
-            let cursor = |log_index| pb::Cursor { lineage: 5, log_index, ordinal: 0 };
             let say = async |item| sender.send(Ok(pb::SubscribeResponse { item: Some(item) })).await.is_ok();
-            say(Item::Progress(cursor(place))).await;
-            loop {
-                let (account, pushes) = {
-                    let state = node.state();
-                    let Some(session) = state.sessions.get(&request.session_id[..]) else { break };
-                    let message = |(to, message, index): &(String, chat::Message, u64)| {
-                        (to.clone(), chat::chat_push::Event::Message(message.clone()), *index)
-                    };
-                    let pushes = state.messages.iter().map(message).chain(state.events.iter().cloned());
-                    let mut pushes: Vec<_> =
-                        pushes.filter(|p| Some(&p.0) == session.account.as_ref() && p.2 > place).collect();
-                    pushes.sort_by_key(|push| push.2);
-                    (session.account.clone(), pushes)
-                };
-                for (_, event, log_index) in pushes {
-                    place = log_index;
-                    let push = chat::ChatPush { event: Some(event) };
-                    let payload = push.encode_to_vec().into();
-                    say(Item::Push(pb::Push { cursor: Some(cursor(place)), topic: String::new(), payload })).await;
-                }
-                if account.as_ref().is_some_and(|account| node.state().deleted.contains(account)) {
-                    let event = Some(chat::chat_push::Event::AccountDeleted(chat::AccountDeleted::default()));
-                    let payload = chat::ChatPush { event }.encode_to_vec().into();
-                    let cursor = Some(cursor(place + 1));
-                    say(Item::Push(pb::Push { cursor, topic: String::new(), payload })).await;
+            say(Item::Progress(place)).await;
+            while node.state().sessions.contains_key(&own[..]) {
+                let pushes = node.state().pushes.clone();
+                for (to, push) in pushes {
+                    let at = push.cursor.unwrap();
+                    if to == own && (at.log_index, at.ordinal) > (place.log_index, place.ordinal) {
+                        place = at;
+                        say(Item::Push(push)).await;
+                    }
                 }
                 tokio::select! {
                     _ = changed.changed() => {}
-                    Ok((to, push)) = passing.recv() => if Some(to) == account {
-                        let payload = push.encode_to_vec().into();
-                        say(Item::Ephemeral(pb::EphemeralPush { topic: String::new(), payload })).await;
+                    Ok((to, payload)) = passing.recv() => if to == own {
+                        say(Item::Ephemeral(pb::EphemeralPush { topic: String::new(), payload: payload.into() })).await;
                     },
                     () = sender.closed() => return,
                 }

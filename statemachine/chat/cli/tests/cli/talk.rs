@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::{
     User,
-    server::{Fault, Server},
+    server::{Fault, Server, TOO_LONG},
 };
 
 /// Maximum time that a test waits for an output or the program's end.
@@ -144,10 +144,10 @@ fn script_shows_the_latest_messages_and_sends_its_lines_in_order() {
 fn failed_line_fails_the_script_but_not_the_next_line() {
     let server = Server::start(1);
     let (alice, _) = couple(&server);
-    let (said, errors) = alice.run_with(1, &[], "lost\n@nobody x\n/frob\n@bob refuse me\n@bob kept\n");
+    let (said, errors) = alice.run_with(1, &[], &format!("lost\n@nobody x\n/frob\n@bob {TOO_LONG}\n@bob kept\n"));
     assert!(said.contains("to bob: kept"), "{said}");
     for expected in
-        ["to whom?", "not sent to nobody (\"x\")", "there is no /frob", "refused as asked", "lines that failed: 4"]
+        ["to whom?", "not sent to nobody (\"x\")", "there is no /frob", "1 to 30 bytes", "lines that failed: 4"]
     {
         assert!(errors.contains(expected), "{expected}: {errors}");
     }
