@@ -1,10 +1,10 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use replicator_client::{Client, Error, LogIndex, Sequence, Session};
+use replicator_client::{Error, LogIndex, Sequence, Session};
 
 use crate::fake::{Cluster, Fault};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_are_numbered_and_acknowledged() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -18,7 +18,7 @@ async fn requests_are_numbered_and_acknowledged() {
     assert_eq!(session.next_sequence(), Sequence(4));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn call_moves_from_a_refusing_node_to_another() {
     let cluster = Cluster::start(3).await;
     let session = cluster.impatient().build().unwrap().open_session(None).await.unwrap();
@@ -29,7 +29,7 @@ async fn call_moves_from_a_refusing_node_to_another() {
     assert_eq!(cluster.log(), ["x", "x", "x"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_response_is_retried_with_the_same_number_and_executed_once() {
     let cluster = Cluster::start(3).await;
     let session = cluster.impatient().build().unwrap().open_session(None).await.unwrap();
@@ -43,7 +43,7 @@ async fn lost_response_is_retried_with_the_same_number_and_executed_once() {
     assert_ne!(received[0].0, received[1].0, "the repeat goes to another node");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn call_moves_from_a_stopped_node_to_another() {
     let cluster = Cluster::start(3).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -54,17 +54,17 @@ async fn call_moves_from_a_stopped_node_to_another() {
     assert_eq!(cluster.log(), ["before", "after"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hinted_primary_is_tried_next_even_if_unknown() {
     let cluster = Cluster::start(2).await;
-    let client = Client::builder().endpoints([cluster.addresses[0].clone()]).build().unwrap();
+    let client = cluster.builder_of([cluster.addresses[0].clone()]).build().unwrap();
     let session = client.open_session(None).await.unwrap();
     cluster.at(0, &[Fault::NotReady { primary: Some(cluster.addresses[1].clone()) }]);
     assert_eq!(session.execute("x").await.unwrap().node_id, "n1");
     assert_eq!(session.execute("y").await.unwrap().node_id, "n1", "the node that answered is kept");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_outcome_is_resolved_before_the_next_request() {
     let cluster = Cluster::start(1).await;
     let session = cluster.impatient().build().unwrap().open_session(None).await.unwrap();
@@ -86,7 +86,7 @@ async fn unknown_outcome_is_resolved_before_the_next_request() {
     assert!(matches!(session.resolve().await, Err(Error::SessionExpired { .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn resolve_returns_the_lost_outcome() {
     let cluster = Cluster::start(1).await;
     let session = cluster.impatient().build().unwrap().open_session(None).await.unwrap();
@@ -97,7 +97,7 @@ async fn resolve_returns_the_lost_outcome() {
     assert!(session.resolve().await.unwrap().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dropped_call_is_resolved_by_the_next_call() {
     let cluster = Cluster::start(1).await;
     let session = cluster.impatient().build().unwrap().open_session(None).await.unwrap();
@@ -107,7 +107,7 @@ async fn dropped_call_is_resolved_by_the_next_call() {
     assert_eq!(cluster.log(), ["dropped", "next"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_that_reached_no_node_frees_its_number() {
     let cluster = Cluster::start(1).await;
     let client = cluster.builder().deadline(Duration::from_millis(150)).build().unwrap();
@@ -121,27 +121,25 @@ async fn request_that_reached_no_node_frees_its_number() {
     assert_eq!(cluster.log(), ["other"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deadline_is_respected() {
     let cluster = Cluster::start(1).await;
     let session = cluster.impatient().build().unwrap().open_session(None).await.unwrap();
     cluster.at(0, &vec![Fault::Silent; 100]);
-    let began = Instant::now();
+    let began = tokio::time::Instant::now();
     session.execute_within("x", Duration::from_millis(300)).await.unwrap_err();
     let took = began.elapsed();
-    assert!(took >= Duration::from_millis(290) && took < Duration::from_secs(2), "{took:?}");
+    assert!((290..=310).contains(&took.as_millis()), "{took:?}");
 
-    // The port was free a moment ago, so nobody listens there.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let nowhere = Client::builder().endpoints([free]).deadline(Duration::from_millis(200)).build().unwrap();
-    let began = Instant::now();
+    let nowhere = cluster.builder_of(["nowhere:1"]).deadline(Duration::from_millis(200)).build().unwrap();
+    let began = tokio::time::Instant::now();
     let error = nowhere.open_session(None).await.unwrap_err();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
     assert!(error.to_string().contains("cannot connect"), "{error}");
-    assert!(began.elapsed() < Duration::from_secs(2));
+    assert!(began.elapsed() <= Duration::from_millis(210));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn maximum_deadline_does_not_overflow() {
     let cluster = Cluster::start(1).await;
     let client = cluster.builder().deadline(Duration::MAX).attempt_timeout(Duration::MAX).build().unwrap();
@@ -152,7 +150,7 @@ async fn maximum_deadline_does_not_overflow() {
     pipeline.close().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn trap_is_an_outcome_and_uses_up_the_number() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -161,7 +159,7 @@ async fn trap_is_an_outcome_and_uses_up_the_number() {
     assert_eq!(session.execute("next").await.unwrap().sequence, Sequence(2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refused_request_frees_its_number() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -169,7 +167,7 @@ async fn refused_request_frees_its_number() {
     assert_eq!(session.execute("next").await.unwrap().sequence, Sequence(1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn resumed_session_continues() {
     let cluster = Cluster::start(2).await;
     let client = cluster.client();
@@ -180,7 +178,7 @@ async fn resumed_session_continues() {
     assert_eq!(resumed.client().log_index_seen(), LogIndex(102));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sequence_errors_are_reported_and_resynchronize_the_session() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -212,7 +210,7 @@ async fn sequence_errors_are_reported_and_resynchronize_the_session() {
     assert_eq!(cluster.log(), ["lost by a killed process", "new", "newer"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn repeated_request_of_a_killed_process_is_not_executed_again() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -224,7 +222,7 @@ async fn repeated_request_of_a_killed_process_is_not_executed_again() {
     assert_eq!(cluster.log(), ["pay"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_in_a_closed_session_fail_as_expired() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -233,7 +231,7 @@ async fn calls_in_a_closed_session_fail_as_expired() {
     assert!(matches!(session.execute("y").await.unwrap_err(), Error::SessionExpired { .. }));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn close_without_a_response_has_an_unknown_outcome() {
     let cluster = Cluster::start(1).await;
     let client = cluster.impatient().build().unwrap();

@@ -2,7 +2,7 @@ use replicator_client::{Cursor, Error, Lineage, LogIndex};
 
 use crate::fake::{Cluster, Fault, LINEAGE};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn live_query_continues_at_another_node_after_its_last_result() {
     let cluster = Cluster::start(3).await;
     cluster.state().results = vec!["1", "2", "trap", "3"];
@@ -20,7 +20,7 @@ async fn live_query_continues_at_another_node_after_its_last_result() {
     assert_eq!((results.cursor(), client.log_index_seen()), (Some(cursor), LogIndex(4)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn live_query_reports_unreachable_nodes_and_continues_later() {
     let cluster = Cluster::start(1).await;
     cluster.state().results = vec!["1"];

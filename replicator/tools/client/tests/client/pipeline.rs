@@ -21,7 +21,7 @@ async fn send_all(cluster: &Cluster, session: &Session, count: usize) {
     assert_eq!(session.next_sequence(), Sequence(count as u64 + 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pipeline_executes_in_order() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -29,7 +29,7 @@ async fn pipeline_executes_in_order() {
     session.execute("after").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn broken_stream_resumes_at_another_node_without_duplicates() {
     let cluster = Cluster::start(3).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -37,7 +37,7 @@ async fn broken_stream_resumes_at_another_node_without_duplicates() {
     send_all(&cluster, &session, 100).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_stream_is_replaced() {
     let cluster = Cluster::start(2).await;
     let session = cluster.impatient().build().unwrap().open_session(None).await.unwrap();
@@ -45,7 +45,7 @@ async fn silent_stream_is_replaced() {
     send_all(&cluster, &session, 20).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_request_is_sent_again_to_close_the_gap() {
     let cluster = Cluster::start(2).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -53,7 +53,7 @@ async fn lost_request_is_sent_again_to_close_the_gap() {
     send_all(&cluster, &session, 40).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn outcome_unknown_at_the_deadline_is_resolved_later() {
     let cluster = Cluster::start(1).await;
     let client = cluster.impatient().deadline(Duration::from_millis(100)).build().unwrap();
@@ -67,7 +67,7 @@ async fn outcome_unknown_at_the_deadline_is_resolved_later() {
     assert_eq!(cluster.log(), ["lost", "next"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_after_a_refused_one_are_not_executed() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -89,7 +89,7 @@ async fn requests_after_a_refused_one_are_not_executed() {
     assert_eq!(cluster.log(), ["a"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn trap_does_not_stop_the_pipeline() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -101,7 +101,7 @@ async fn trap_does_not_stop_the_pipeline() {
     pipeline.close().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn expired_session_ends_the_pipeline() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -113,7 +113,7 @@ async fn expired_session_ends_the_pipeline() {
     assert!(matches!(session.execute("y").await, Err(Error::SessionExpired { .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn execute_during_a_pipeline_respects_its_deadline() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -124,7 +124,7 @@ async fn execute_during_a_pipeline_respects_its_deadline() {
     session.execute("x").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refused_call_of_a_service_does_not_stop_the_others() {
     let cluster = Cluster::start(1).await;
     let service = Service::new(cluster.client());

@@ -2,7 +2,7 @@ use replicator_client::{Consistency, LogIndex, SavedSession, Session};
 
 use crate::fake::{Cluster, Fault, LINEAGE};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn session_query_sees_everything_seen_before() {
     let cluster = Cluster::start(2).await;
     let client = cluster.client();
@@ -15,7 +15,7 @@ async fn session_query_sees_everything_seen_before() {
     assert_eq!(query.session_id[..], session.id().0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_query_is_retried_at_another_node() {
     let cluster = Cluster::start(3).await;
     cluster.everywhere(&[Fault::Broken, Fault::Silent]);
@@ -24,7 +24,7 @@ async fn failed_query_is_retried_at_another_node() {
     assert_eq!(cluster.state().queries[0].min_log_index, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_clones_share_the_last_seen_index() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -34,7 +34,7 @@ async fn client_clones_share_the_last_seen_index() {
     assert_eq!(client.log_index_seen(), LogIndex(101));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn saved_session_keeps_the_request_size_limit() {
     let cluster = Cluster::start(1).await;
     let session = cluster.client().open_session(None).await.unwrap();

@@ -3,13 +3,13 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures::future::join_all;
 use replicator_client::{Client, Consistency, Error, LogIndex, Sequence, Session};
 
-use crate::fake::{Cluster, Fault};
+use crate::fake::{Cluster, Fault, MUTE};
 
 fn client(cluster: &Cluster) -> Client {
     cluster.builder().streams(true).build().unwrap()
@@ -36,7 +36,7 @@ async fn execute_all(cluster: &Cluster, sessions: &[Session], each: usize) {
     assert_eq!(log, all);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_share_a_stream_and_concurrent_ones_a_message() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
@@ -51,7 +51,7 @@ async fn calls_share_a_stream_and_concurrent_ones_a_message() {
     assert_eq!(cluster.state().streams, [(0, "execute"), (0, "query")]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_calls_share_a_stream_by_default() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -62,7 +62,7 @@ async fn concurrent_calls_share_a_stream_by_default() {
     assert_eq!(cluster.state().streams, [(0, "execute")]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_of_an_optional_stream_that_fails_are_executed_once() {
     for fault in [Fault::Broken, Fault::Silent, Fault::ExecutesThenSilent, Fault::BreaksAfter(0), Fault::BreaksAfter(7)]
     {
@@ -74,7 +74,7 @@ async fn calls_of_an_optional_stream_that_fails_are_executed_once() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn messages_have_a_maximum_size() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
@@ -89,7 +89,7 @@ async fn messages_have_a_maximum_size() {
     assert!(cluster.state().messages.iter().all(|&requests| requests <= 2), "{:?}", cluster.state().messages);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_calls_open_one_connection() {
     let cluster = Cluster::start(1).await;
     let made = Arc::new(AtomicUsize::new(0));
@@ -102,7 +102,7 @@ async fn concurrent_calls_open_one_connection() {
     assert_eq!(made.load(Ordering::Relaxed), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn results_are_matched_to_calls_in_any_order() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
@@ -113,7 +113,7 @@ async fn results_are_matched_to_calls_in_any_order() {
     assert_eq!(join_all((0..10).map(query)).await, (0..10).map(|n| format!("q{n}")).collect::<Vec<_>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn result_without_a_session_belongs_to_the_oldest_request() {
     let cluster = Cluster::start(1).await;
     cluster.state().anonymous = true;
@@ -121,7 +121,7 @@ async fn result_without_a_session_belongs_to_the_oldest_request() {
     execute_all(&cluster, &sessions, 3).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn duplicate_result_is_ignored() {
     let cluster = Cluster::start(1).await;
     let sessions = sessions(&client(&cluster), 5).await;
@@ -130,7 +130,7 @@ async fn duplicate_result_is_ignored() {
     assert_eq!(cluster.state().streams.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn broken_streams_resume_at_other_nodes_without_duplicates() {
     let cluster = Cluster::start(3).await;
     let client = client(&cluster);
@@ -151,7 +151,7 @@ async fn broken_streams_resume_at_other_nodes_without_duplicates() {
     assert_eq!(join_all((0..10).map(query)).await, (0..10).map(|n| format!("q{n}")).collect::<Vec<_>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_streams_are_replaced() {
     let cluster = Cluster::start(2).await;
     let client = cluster.impatient().streams(true).build().unwrap();
@@ -162,13 +162,11 @@ async fn silent_streams_are_replaced() {
     assert_eq!(client.query("q", Consistency::Local, None).await.unwrap().response, "q");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stream_that_never_opens_is_replaced() {
     let cluster = Cluster::start(1).await;
-    // A listener that accepts connections and never answers.
-    let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoints = [mute.local_addr().unwrap().to_string(), cluster.addresses[0].clone()];
-    let builder = Client::builder().endpoints(endpoints).attempt_timeout(Duration::from_millis(100)).streams(true);
+    let endpoints = [MUTE, &cluster.addresses[0]];
+    let builder = cluster.builder_of(endpoints).attempt_timeout(Duration::from_millis(100)).streams(true);
     let client = builder.build().unwrap();
     for _ in 0..5 {
         let sessions = sessions(&client, 3).await;
@@ -179,10 +177,10 @@ async fn stream_that_never_opens_is_replaced() {
     assert_eq!(cluster.log().len(), 15);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn primary_named_in_a_result_is_tried_next() {
     let cluster = Cluster::start(2).await;
-    let client = Client::builder().endpoints([cluster.addresses[0].clone()]).streams(true).build().unwrap();
+    let client = cluster.builder_of([cluster.addresses[0].clone()]).streams(true).build().unwrap();
     let session = client.open_session(None).await.unwrap();
     cluster.at(0, &[Fault::LosesFirst { primary: Some(cluster.addresses[1].clone()) }]);
     assert_eq!(session.execute("x").await.unwrap().node_id, "n1");
@@ -190,7 +188,7 @@ async fn primary_named_in_a_result_is_tried_next() {
     assert_eq!(cluster.state().streams, [(0, "execute"), (1, "execute")]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn late_result_of_a_dropped_call_is_ignored() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
@@ -206,7 +204,7 @@ async fn late_result_of_a_dropped_call_is_ignored() {
     assert_eq!(cluster.state().streams.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn not_ready_node_and_short_deadline_do_not_break_the_stream() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
@@ -225,24 +223,24 @@ async fn not_ready_node_and_short_deadline_do_not_break_the_stream() {
     assert_eq!(cluster.state().streams.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deadline_is_respected_and_the_outcome_is_resolved_later() {
     let cluster = Cluster::start(1).await;
     let client = cluster.impatient().streams(true).build().unwrap();
     let session = client.open_session(None).await.unwrap();
     cluster.at(0, &vec![Fault::ExecutesThenSilent; 100]);
-    let began = Instant::now();
+    let began = tokio::time::Instant::now();
     let error = session.execute_within("x", Duration::from_millis(300)).await.unwrap_err();
     let took = began.elapsed();
     assert!(matches!(error, Error::OutcomeUnknown { sequence: Sequence(1), .. }), "{error}");
-    assert!(took >= Duration::from_millis(295) && took < Duration::from_secs(2), "{took:?}");
+    assert!((295..=310).contains(&took.as_millis()), "{took:?}");
     cluster.at(0, &[]);
     let outcomes = session.resolve().await.unwrap();
     assert!(matches!(&outcomes[..], [(Sequence(1), Ok(done))] if done.log_index == LogIndex(101)), "{outcomes:?}");
     assert_eq!(cluster.log(), ["x"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_on_a_broken_stream_is_unknown_until_resolved() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
@@ -255,22 +253,19 @@ async fn request_on_a_broken_stream_is_unknown_until_resolved() {
     assert_eq!(cluster.log(), ["x", "y"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_that_no_node_accepted_frees_its_number() {
     let cluster = Cluster::start(1).await;
     let client = cluster.builder().streams(true).deadline(Duration::from_millis(150)).build().unwrap();
     let session = client.open_session(None).await.unwrap();
-    // The port was free a moment ago, so nobody listens there.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let nowhere =
-        Client::builder().endpoints([free]).streams(true).deadline(Duration::from_millis(150)).build().unwrap();
+    let nowhere = cluster.builder_of(["nowhere:1"]).streams(true).deadline(Duration::from_millis(150)).build().unwrap();
     let lost = Session::resume(&nowhere, session.saved());
     assert!(matches!(lost.execute("never").await.unwrap_err(), Error::Unavailable { .. }));
     assert!(matches!(nowhere.query("q", Consistency::Local, None).await, Err(Error::Unavailable { .. })));
     assert_eq!(session.execute("other").await.unwrap().sequence, Sequence(1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn streams_carry_traps_and_refusals() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
@@ -282,7 +277,7 @@ async fn streams_carry_traps_and_refusals() {
     assert!(matches!(session.execute("gone").await, Err(Error::SessionExpired { .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn large_request_has_a_message_of_its_own() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
@@ -293,7 +288,7 @@ async fn large_request_has_a_message_of_its_own() {
     assert!(cluster.state().streams.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_calls_of_one_session_get_their_own_results() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);

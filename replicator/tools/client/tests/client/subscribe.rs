@@ -15,7 +15,7 @@ async fn take(events: &mut Subscription, count: usize) -> Vec<String> {
     payloads
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn subscription_resumes_after_its_cursor_without_duplicates() {
     let cluster = Cluster::start(3).await;
     cluster.state().events = EVENTS.to_vec();
@@ -32,7 +32,7 @@ async fn subscription_resumes_after_its_cursor_without_duplicates() {
     assert!(silence.is_err(), "nothing comes twice: {silence:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn subscription_starts_at_the_given_cursor() {
     let cluster = Cluster::start(1).await;
     cluster.state().events = EVENTS.to_vec();
@@ -42,7 +42,7 @@ async fn subscription_starts_at_the_given_cursor() {
     assert_eq!(take(&mut events, 3).await, ["7.0", "7.1", "9.0"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn expired_cursor_ends_the_subscription() {
     let cluster = Cluster::start(1).await;
     cluster.state().cursor_expired = true;
@@ -51,7 +51,7 @@ async fn expired_cursor_ends_the_subscription() {
     assert!(events.next().await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn subscription_reports_unreachable_nodes_and_continues_later() {
     let cluster = Cluster::start(1).await;
     cluster.state().events = EVENTS.to_vec();
@@ -63,7 +63,7 @@ async fn subscription_reports_unreachable_nodes_and_continues_later() {
     assert_eq!(take(&mut events, 1).await, ["2.0"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_wait_loses_no_event() {
     let cluster = Cluster::start(1).await;
     cluster.state().events = EVENTS.to_vec();
@@ -77,7 +77,7 @@ async fn cancelled_wait_loses_no_event() {
     assert_eq!(payloads, [2, 2, 3, 7, 7, 9]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ephemeral_events_do_not_move_the_cursor() {
     let cluster = Cluster::start(1).await;
     cluster.state().events = EVENTS.to_vec();

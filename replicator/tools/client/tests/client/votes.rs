@@ -1,6 +1,6 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use replicator_client::{Client, Consistency, Error, Executed, LogIndex, Sequence, Vote};
+use replicator_client::{Consistency, Error, Executed, LogIndex, Sequence, Vote};
 
 use crate::fake::{Cluster, Fault};
 
@@ -14,7 +14,7 @@ fn names(vote: &Vote<Executed>) -> Vec<(&str, bool)> {
     vote.ballots.iter().map(|ballot| (&ballot.node_id[..], ballot.is_answered())).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unanimous_vote_executes_the_request_once() {
     let cluster = cluster().await;
     let client = cluster.client();
@@ -36,7 +36,7 @@ async fn unanimous_vote_executes_the_request_once() {
     assert_eq!(cluster.state().queries.len(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_replica_is_outvoted() {
     let cluster = cluster().await;
     cluster.state().wrong.insert(0, " wrongly");
@@ -50,7 +50,7 @@ async fn wrong_replica_is_outvoted() {
     assert_eq!((vote.verdict.to_string(), vote.answer.unwrap().response), ("MAJORITY 2/3".into(), "q".into()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn three_different_answers_are_a_disagreement() {
     let cluster = cluster().await;
     cluster.state().wrong.extend([(0, " wrongly"), (2, " oddly")]);
@@ -65,12 +65,12 @@ async fn three_different_answers_are_a_disagreement() {
     assert!(!vote.verdict.is_majority());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_replica_delays_a_vote_by_a_limited_time() {
     let cluster = cluster().await;
     let session = cluster.impatient().build().unwrap().open_session(None).await.unwrap();
     cluster.at(1, &vec![Fault::Silent; 100]);
-    let began = Instant::now();
+    let began = tokio::time::Instant::now();
     let vote = session.execute_vote("x").await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
     assert_eq!(vote.verdict.to_string(), "MAJORITY 2/3");
@@ -79,12 +79,12 @@ async fn silent_replica_delays_a_vote_by_a_limited_time() {
     assert_eq!(session.execute("y").await.unwrap().sequence, Sequence(2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unreachable_replica_is_retried_for_a_second() {
     let cluster = cluster().await;
     let session = cluster.client().open_session(None).await.unwrap();
     cluster.stop(2);
-    let began = Instant::now();
+    let began = tokio::time::Instant::now();
     let vote = session.execute_vote("x").await.unwrap();
     let took = began.elapsed();
     assert!(took >= Duration::from_secs(1) && took < Duration::from_secs(4), "{took:?}");
@@ -95,7 +95,7 @@ async fn unreachable_replica_is_retried_for_a_second() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn briefly_failing_replica_is_asked_again() {
     let cluster = cluster().await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -108,7 +108,7 @@ async fn briefly_failing_replica_is_asked_again() {
     assert_eq!(cluster.log(), ["x"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn single_answer_of_three_replicas_is_unconfirmed() {
     let cluster = cluster().await;
     let client = cluster.builder().deadline(Duration::from_millis(500)).build().unwrap();
@@ -120,7 +120,7 @@ async fn single_answer_of_three_replicas_is_unconfirmed() {
     assert_eq!(vote.answer.unwrap().node_id, "n1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn vote_without_answers_is_unknown_and_resolved_later() {
     let cluster = cluster().await;
     let client = cluster.impatient().deadline(Duration::from_millis(300)).build().unwrap();
@@ -134,7 +134,7 @@ async fn vote_without_answers_is_unknown_and_resolved_later() {
     assert_eq!(cluster.log(), ["x"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn vote_that_reached_no_replica_frees_its_number() {
     let cluster = cluster().await;
     let client = cluster.builder().deadline(Duration::from_millis(300)).build().unwrap();
@@ -147,7 +147,7 @@ async fn vote_that_reached_no_replica_frees_its_number() {
     assert_eq!(cluster.log(), ["other"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn vote_counts_traps_as_answers_and_refusals_as_errors() {
     let cluster = cluster().await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -158,18 +158,18 @@ async fn vote_counts_traps_as_answers_and_refusals_as_errors() {
     assert_eq!(session.execute_vote("next").await.unwrap().answer.unwrap().sequence, Sequence(2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_voting_members_are_asked() {
     let cluster = Cluster::start(4).await;
     cluster.name_members(&[0, 1, 2]);
-    let client = Client::builder().endpoints([cluster.addresses[3].clone()]).build().unwrap();
+    let client = cluster.builder_of([cluster.addresses[3].clone()]).build().unwrap();
     let session = client.open_session(None).await.unwrap();
     let vote = session.execute_vote("x").await.unwrap();
     assert_eq!(names(&vote), [("n0", true), ("n1", true), ("n2", true)]);
     assert_eq!(session.execute("y").await.unwrap().node_id, "n3", "other calls stay where they were");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn votes_do_not_change_the_node_of_other_calls() {
     let cluster = cluster().await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -180,7 +180,7 @@ async fn votes_do_not_change_the_node_of_other_calls() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn configured_nodes_are_asked_if_the_members_are_unknown() {
     let cluster = Cluster::start(2).await;
     let session = cluster.client().open_session(None).await.unwrap();
@@ -191,7 +191,7 @@ async fn configured_nodes_are_asked_if_the_members_are_unknown() {
     assert_eq!(names(&vote), [("n0", true), ("n1", true)], "a replica that answers says who it is");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusal_with_unknown_outcomes_is_unknown_and_resolved_later() {
     let cluster = cluster().await;
     let client = cluster.impatient().deadline(Duration::from_millis(300)).build().unwrap();
@@ -209,11 +209,11 @@ async fn refusal_with_unknown_outcomes_is_unknown_and_resolved_later() {
     assert_eq!(cluster.log(), ["x", "y"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn voters_are_found_after_the_configured_node_has_left() {
     let cluster = Cluster::start(3).await;
     cluster.name_members(&[1, 2]);
-    let client = Client::builder().endpoints([cluster.addresses[0].clone()]).build().unwrap();
+    let client = cluster.builder_of([cluster.addresses[0].clone()]).build().unwrap();
     let session = client.open_session(None).await.unwrap();
     cluster.at(0, &[Fault::NotReady { primary: Some(cluster.addresses[1].clone()) }]);
     session.execute("x").await.unwrap();
@@ -221,12 +221,12 @@ async fn voters_are_found_after_the_configured_node_has_left() {
     assert_eq!(session.execute_vote("y").await.unwrap().verdict.to_string(), "AGREED 2/2");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_addresses_of_one_node_are_one_vote() {
     let cluster = Cluster::start(1).await;
     let address = &cluster.addresses[0];
     let port = address.rsplit_once(':').unwrap().1;
-    let client = Client::builder().endpoints([address.clone(), format!("localhost:{port}")]).build().unwrap();
+    let client = cluster.builder_of([address.clone(), format!("localhost:{port}")]).build().unwrap();
     let session = client.open_session(None).await.unwrap();
     let vote = session.execute_vote("x").await.unwrap();
     assert_eq!((vote.verdict.to_string(), vote.ballots.len()), ("AGREED 1/1".to_owned(), 1));

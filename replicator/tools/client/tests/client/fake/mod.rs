@@ -1,5 +1,5 @@
 //! A fake cluster in the test's process: real tonic servers that share one simple session table. Each node follows a
-//! script of faults, or works normally without one.
+//! script of faults, or works normally without one. Connections are in memory, so that tests can pause tokio's clock.
 
 mod admin;
 mod node;
@@ -7,20 +7,27 @@ mod streams;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
+    io,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
+use hyper_util::rt::TokioIo;
 use replicator_client::{
     Client, ClientBuilder,
     proto::{self as pb, admin_service_server as admin_server, replicator_service_server as server},
 };
-use tokio::{net::TcpListener, task::JoinHandle};
-use tonic::{Code, Status, transport::server::TcpIncoming};
+use tokio::{io::DuplexStream, sync::mpsc, task::JoinHandle};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Status, transport::Uri};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use self::node::Node;
 
+/// An address that accepts connections and never answers.
+pub(crate) const MUTE: &str = "mute:2";
+/// The port of the first node. The other nodes have the following ones.
+const PORT: usize = 7_000;
 pub(crate) const LINEAGE: u64 = 77;
 /// Requests that contain this are too large.
 pub(crate) const TOO_LARGE: &[u8] = b"large";
@@ -105,6 +112,8 @@ pub(crate) struct Cluster {
     state: Arc<Mutex<State>>,
     pub(crate) addresses: Vec<String>,
     servers: Vec<JoinHandle<()>>,
+    /// The queues of new connections, by node.
+    listeners: Vec<mpsc::UnboundedSender<io::Result<DuplexStream>>>,
 }
 
 impl Drop for Cluster {
@@ -116,18 +125,19 @@ impl Drop for Cluster {
 impl Cluster {
     pub(crate) async fn start(nodes: usize) -> Self {
         let state = Arc::new(Mutex::new(State::default()));
-        let (mut addresses, mut servers) = (Vec::new(), Vec::new());
+        let (mut addresses, mut servers, mut listeners) = (Vec::new(), Vec::new(), Vec::new());
         for name in 0..nodes {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            addresses.push(listener.local_addr().unwrap().to_string());
+            let (listener, incoming) = mpsc::unbounded_channel();
+            listeners.push(listener);
+            addresses.push(format!("127.0.0.1:{}", PORT + name));
             let node = Node { name, state: Arc::clone(&state) };
             let serve = tonic::transport::Server::builder()
                 .add_service(admin_server::AdminServiceServer::new(node.clone()))
                 .add_service(server::ReplicatorServiceServer::new(node))
-                .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
+                .serve_with_incoming(UnboundedReceiverStream::new(incoming));
             servers.push(tokio::spawn(async move { serve.await.unwrap() }));
         }
-        Self { state, addresses, servers }
+        Self { state, addresses, servers, listeners }
     }
 
     /// Makes every node list `voters` as voters, and the others as learners.
@@ -141,9 +151,33 @@ impl Cluster {
         self.state().members = self.addresses.iter().enumerate().map(member).collect();
     }
 
-    /// Builds a client that doesn't repeat a call just because the machine is busy.
+    /// Builds a client of all nodes.
     pub(crate) fn builder(&self) -> ClientBuilder {
-        Client::builder().endpoints(self.addresses.clone()).attempt_timeout(Duration::from_secs(20))
+        self.builder_of(&self.addresses).attempt_timeout(Duration::from_secs(20))
+    }
+
+    /// Builds a client that knows these addresses.
+    pub(crate) fn builder_of(&self, addresses: impl IntoIterator<Item = impl ToString>) -> ClientBuilder {
+        let listeners = self.listeners.clone();
+        let connector = tower::service_fn(move |address: Uri| {
+            let (ours, mut theirs) = tokio::io::duplex(1 << 16);
+            let node = usize::from(address.port_u16().unwrap()).checked_sub(PORT);
+            let is_accepted = match address.authority().unwrap() == MUTE {
+                true => {
+                    tokio::spawn(async move { tokio::io::copy(&mut theirs, &mut tokio::io::sink()).await });
+                    true
+                }
+                false => node.is_some_and(|node| listeners[node].send(Ok(theirs)).is_ok()),
+            };
+            std::future::ready(
+                is_accepted.then(|| TokioIo::new(ours)).ok_or(io::Error::from(io::ErrorKind::ConnectionRefused)),
+            )
+        });
+        let addresses = addresses.into_iter().map(|address| address.to_string());
+        Client::builder().endpoints(addresses).connect_with(move |endpoint| {
+            let connector = connector.clone();
+            async move { endpoint.connect_with_connector(connector).await }
+        })
     }
 
     /// Builds a client that soon gives up on a silent node.
