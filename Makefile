@@ -21,7 +21,13 @@ MODULE_FLAGS = --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(RUST_SOURCE
 # Builds one module. The recipe adds link-time optimisation, which makes modules small, as a compiler flag: with a
 # separate Cargo profile, all build tools would be compiled a second time.
 MODULE := $(CARGO) rustc --locked --release --target $(WASM) --lib --crate-type cdylib
-NATIVE := -p replicator -p chat
+# Unoptimised programs are built with --workspace, as the tests are. Both then share all compiled dependencies.
+DEV := $(CARGO) build --locked --workspace
+# tests/install.sh puts some tools here.
+export PATH := $(PATH):$(abspath $(TARGET_DIR))/tools/bin
+# For `make test-all`: selects browsers, proxies, replication modes and seeds, where not all combinations fit. RELEASED
+# is the folder with released programs and their data.
+test-all: export CHOICE ?= $(shell echo $$((0x$$(git rev-parse --short=6 HEAD 2>/dev/null || echo 0) % 1009)))
 ROUNDS ?= 50
 # For `make faults`: how often to run each test, the first seed, a pattern for the names of the tests, and the kinds of
 # faults.
@@ -44,14 +50,14 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target modules page screenshots carried build demo test end-to-end-tests other-tests street package torture faults sim fuzz verify fix bench clean
+.PHONY: all help target modules page screenshots carried build demo test test-all street package torture faults sim fuzz verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
 
 help: ## List the targets
 	@echo "replicator: a wasm state machine, identical on several machines"
-	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## (.*)$$/  make \1\t\2/' | expand -t 18
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)$$/  make \1\t\2/' | expand -t 18
 
 target:
 	@if command -v rustup >/dev/null; then \
@@ -70,46 +76,33 @@ modules: target ## Build the wasm modules into target/modules
 
 page: ## Build the web pages of the chat and the console from their sources, with Node.js 20
 	cd statemachine/chat/web && npm ci --silent && npm run --silent proto && npm run --silent build
-	cd replicator/tools/console/web && npx tsc && npx vite build
+	cd replicator/tools/console/web && npm ci --silent && npm run --silent build
 
 screenshots: build ## Take screenshots of the chat and the console for the README, with Node.js and Chromium
 	cd statemachine/chat/web && npm ci --silent && node screenshots.mjs $(abspath $(TARGET_DIR))/release/replicator
-	cd replicator/tools/console/web && node screenshots.mjs $(abspath $(TARGET_DIR))/release/replicator
+	cd replicator/tools/console/web && npm ci --silent && node screenshots.mjs $(abspath $(TARGET_DIR))/release/replicator
 
 carried: modules ## Update the chat modules that are embedded in the program `replicator`
-	@cp $(MODULES_DIR)/chat.wasm $(MODULES_DIR)/chat-v1.wasm replicator/tools/laboratory/modules/
+	@cp $(MODULES_DIR)/chat.wasm $(MODULES_DIR)/chat-v1.wasm replicator/tools/laboratory/generated/
 
 build:
-	$(call timed,programs,$(CARGO) build --locked --release $(NATIVE))
+	$(call timed,programs,$(CARGO) build --locked --release -p replicator -p chat)
 
-demo: build ## Run a replicated chat, kill its primary and swap its module, in majority and in chain mode
-	$(call timed,demo of a chain,$(TARGET_DIR)/release/replicator demo --mode chain --script)
-	@echo
-	@echo "$(TARGET_DIR)/release/replicator demo     starts three nodes and says what to type."
-	@echo "$(TARGET_DIR)/release/replicator demo --script --nodes 5     loses two nodes at once."
-	@echo
+demo: ## Run a replicated chat, kill its primary and swap its module
+	$(call timed,programs,$(DEV) --bin replicator --bin chat)
 	@# Without a terminal, nobody could stop the nodes, so the demo ends by itself.
-	@if [ -t 0 ]; then stay=--stay; else stay=; fi; $(TARGET_DIR)/release/replicator demo --script $$stay
+	@if [ -t 0 ]; then stay=--stay; else stay=; fi; $(TARGET_DIR)/debug/replicator demo --script $$stay
 
-test: NATIVE += -p replicator-wrong # a node with deliberate faults, which some tests start
-# More tests than cores run in parallel, because end-to-end tests mostly wait, for example for elections.
-test: export RUST_TEST_THREADS ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
-test: modules build ## Run every test: unit, property, golden, and end to end with real processes
-	$(call timed,test programs,$(CARGO) test --locked --release --workspace --no-run --quiet)
-	$(call timed,tests,failed=0; \
-	  $(MAKE) --no-print-directory --keep-going --jobs=2 CARGO="$(CARGO)" end-to-end-tests other-tests || failed=1; \
-	  cat $(TARGET_DIR)/other-tests.txt; [ $$failed = 0 ])
+test: modules ## Run the tests that need only Rust: unit, property and golden tests, simulations, and real processes
+	$(call timed,programs and tests,$(DEV) --bins; $(CARGO) test --locked --workspace --no-run --quiet)
+	@CARGO="$(CARGO)" tests/run.sh
 
-end-to-end-tests:
-	@$(CARGO) test --locked --release --workspace --test end_to_end
-
-# `make test` prints the output of these tests at the end.
-other-tests:
-	@$(CARGO) test --locked --release --workspace --exclude replicator-tests --no-fail-fast \
-	  --config 'target."cfg(unix)".runner="tests/priority.sh"' >$(TARGET_DIR)/other-tests.txt 2>&1
+test-all: test build ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
+	$(call timed,optimised simulation,$(CARGO) build --locked --release -p replicator -p chat -p replicator-wrong -p simulation)
+	@CARGO="$(CARGO)" tests/all.sh
 
 street: modules build ## Test pages, logins and clients behind each proxy and on each line that people have, and print what they see: WAYS="nginx slow" for some
-	@CARGO="$(CARGO)" MEASURE="$(MEASURE)" tests/street.sh $(WAYS)
+	@CARGO="$(CARGO)" PROGRAMS=release MEASURE="$(MEASURE)" tests/street.sh $(WAYS)
 
 # Optimisation across codegen units; see Cargo.toml.
 package: export CARGO_PROFILE_RELEASE_LTO := false
@@ -124,7 +117,7 @@ torture: modules build ## Kill, stop and wipe nodes under load, and check every 
 	for mode in majority chain; do $(TARGET_DIR)/release/replicator torture --mode $$mode --wipe $$full --rounds $(ROUNDS); done
 
 faults: modules build ## Test failures of links, power, disks and transfers, as root: RUNS=20 times each, FAULTS=power or TEST=primary for some
-	@CARGO="$(CARGO)" RUNS=$(RUNS) SEED=$(SEED) TEST="$(TEST)" tests/faults.sh $(FAULTS)
+	@CARGO="$(CARGO)" PROGRAMS=release RUNS=$(RUNS) SEED=$(SEED) TEST="$(TEST)" tests/faults.sh $(FAULTS)
 
 sim: $(if $(NODES),modules) ## Simulate clusters with random seeds for a minute, or for SECONDS=N or HOURS=N. SEED=N repeats one. NODES=real: real nodes. BUGS=all: look for planted faults
 	@$(CARGO) run --quiet --locked --release -p simulation $(if $(BUGS),--features planted-bugs) -- $(if $(NODES),--nodes $(NODES)) \
@@ -133,24 +126,21 @@ sim: $(if $(NODES),modules) ## Simulate clusters with random seeds for a minute,
 fuzz: ## Test random and damaged modules and output lists: SECONDS=60 for each. SEED=, TARGET=loader and CASE= repeat a case
 	@FUZZ_SECONDS=$(SECONDS_EACH) FUZZ_SEED=$(GIVEN_SEED) FUZZ_TARGET=$(TARGET) FUZZ_CASE=$(CASE) $(CARGO) test --locked --release --workspace --test fuzz -- --nocapture
 
-verify: target ## Check formatting, lints, docs, floors, alerts and licences; changes nothing
+verify: target ## Check formatting, lints, types, layers, generated files, alerts and licences; changes nothing
 	$(CARGO) fmt --all --check
-	$(call timed,clippy,$(CARGO) clippy --locked --release --workspace --all-targets -- -D warnings)
-	./tests/floors.sh
-	./statemachine/chat/web/check.sh
+	$(call timed,clippy,$(CARGO) clippy --locked --workspace --all-targets -- -D warnings)
+	tests/layers.sh
+	tests/lint.sh
+	tests/pages.sh
 	@if command -v promtool >/dev/null; then \
 	  promtool check rules docs/monitoring/alerts.yml && promtool test rules docs/monitoring/alerts.test.yml; \
-	else \
-	  echo "skipped: the rules for Prometheus (promtool checks them)"; \
-	fi
-	@if $(CARGO) deny --version >/dev/null 2>&1; then \
-	  $(CARGO) deny --offline check bans licenses sources; \
-	else \
-	  echo "skipped: licences and bans of dependencies (cargo install cargo-deny; then make verify checks deny.toml)"; \
-	fi
+	else tests/missing.sh promtool; fi
+	@if command -v cargo-deny >/dev/null; then \
+	  $(CARGO) fetch --locked --quiet && $(CARGO) deny --offline check bans licenses sources; \
+	else tests/missing.sh cargo-deny; fi
 
 fix: ## Format the code, and apply automatic fixes of clippy
-	$(CARGO) clippy --release --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
 bench: modules ## Run benchmarks: the machine (guest calls, session table, digest), the log, and the comparison of two modules

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the tests of `make faults`, which need root and kernel tools, or take minutes. Reports which ones can't run here,
-# and why. Expects that the programs are built.
+# and why; with STRICT set, that is a failure. Expects that the programs are built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -40,7 +40,7 @@ missing() {
 
 run() { # run PROGRAM MODULE: runs the program's ignored tests in this module that match TEST. An empty MODULE means all
   # Build with --workspace, like `make test`. With --package, dependencies would be compiled again with other features.
-  local tests=(${CARGO:-cargo} test --locked --release --workspace --test "$1" --) names
+  local tests=(${CARGO:-cargo} test --locked --workspace --test "$1" --) names
   names=$("${tests[@]}" --ignored --list | sed -n 's/: test$//p' | { grep -E "^$2.*${TEST:-}" || true; }) || return
   [ -z "$names" ] || "${tests[@]}" --ignored --nocapture --test-threads 1 --exact $names
 }
@@ -50,6 +50,7 @@ for kind in "$@"; do
   why=$(missing "$kind")
   if [ -n "$why" ]; then
     echo "SKIPPED make faults FAULTS=$kind, NOTHING WAS TESTED: $why"
+    [ -z "${STRICT:-}" ] || failed+=("$kind")
     continue
   fi
   began=$SECONDS
@@ -59,11 +60,11 @@ for kind in "$@"; do
     disks) run end_to_end disks:: ;;
     transfers)
       # Cuts transfers at every byte, and flips every bit of a log. `make test` uses only some of these places.
-      CUT_EVERY=1 ${CARGO:-cargo} test --locked --release --workspace --lib --test storage -- --nocapture \
+      CUT_EVERY=1 ${CARGO:-cargo} test --locked --workspace --lib --test storage -- --nocapture \
         transfer_cut transfer_interrupted flipped_bit && run end_to_end transfer:: ;;
     # `make test` runs most of these tests in one replication mode or order.
-    modes) MODES=all ${CARGO:-cargo} test --locked --release --workspace --test end_to_end -- \
-      chain:: damage:: handover:: images:: quarantine:: resume:: snapshots:: swap:: ;;
+    modes) MODES=all ${CARGO:-cargo} test --locked --workspace --test end_to_end -- --include-ignored \
+      chain:: damage:: images:: quarantine:: resume:: snapshots:: swap:: ;;
   esac || failed+=("$kind")
   echo "$kind: $((SECONDS - began)) s"
 done

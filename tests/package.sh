@@ -5,8 +5,8 @@
 set -euo pipefail
 package=$(realpath "$1")
 if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null || ! command -v systemd-nspawn >/dev/null; then
-  echo "skipped: the Debian package; trying it needs root, debootstrap and systemd-container"
-  exit
+  echo "package: this test needs root, debootstrap and systemd-container"
+  exit 1
 fi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -17,8 +17,8 @@ if [ -n "${BASE:-}" ]; then
 # Use the release of this system, because the programs need the same or a newer glibc.
 elif ! debootstrap --variant=minbase --include=systemd-sysv,dbus "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$root" >"$work/log" 2>&1; then
   tail -n 3 "$work/log"
-  echo "skipped: no Debian can be made here to try the package on"
-  exit
+  echo "package: debootstrap has failed"
+  exit 1
 fi
 cp "$package" "$root/root/replicator.deb"
 cp "$(dirname "$0")/package/inside.sh" "$root/root/inside.sh"
@@ -32,8 +32,8 @@ boot() { # inside.sh powers the container off
 boot
 if [ ! -e "$root/root/out" ]; then
   tail -n 3 "$work/log"
-  echo "skipped: systemd-nspawn can't boot a machine here to try the package on"
-  exit
+  echo "package: systemd-nspawn can't boot a container here"
+  exit 1
 fi
 boot
 cat "$root/root/out"

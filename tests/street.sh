@@ -10,7 +10,7 @@ measured=$(mktemp)
 trap 'rm -f "$measured"' EXIT
 
 run() { # run ARGUMENT…: runs end-to-end tests
-  "${CARGO:-cargo}" test --locked --release --workspace --test end_to_end -- "$@"
+  "${CARGO:-cargo}" test --locked --workspace --test end_to_end -- "$@"
 }
 
 failed=()
@@ -19,7 +19,7 @@ tests=$(grep -lE 's\.address(_by)?\(' tests/tests/*.rs | sed -E 's|.*/(.*)\.rs|\
 for way in "${ways[@]}"; do
   [ "${MEASURE:-}" != only ] || break
   echo "== by $way"
-  STREET=$way run $tests || failed+=("$way")
+  STREET=$way run --include-ignored $tests || failed+=("$way")
 done
 [ $# = 0 ] && ways=("") # Measures all ways in the same clusters.
 for way in "${ways[@]}"; do

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use self::{chromium::Chromium, firefox::Firefox};
-use crate::{Scenario, print_notice, programs::find_program, wait_until_within};
+use crate::{Scenario, programs::find_program, wait_until_within};
 
 /// How long a page may take to show a result. It may have to reconnect to another node.
 const SHOWN_MAX: Duration = Duration::from_secs(60);
@@ -35,8 +35,8 @@ impl Device {
         }
     }
 
-    fn program(self) -> Option<PathBuf> {
-        self.programs().iter().find_map(|name| find_program(name))
+    fn program(self) -> Result<PathBuf> {
+        self.programs().iter().map(|name| find_program(name)).reduce(Result::or).context("it has no program")?
     }
 }
 
@@ -48,7 +48,7 @@ enum Program {
 
 /// The browsers of a test. All but the first one start when they are needed.
 pub struct Browser {
-    /// The devices that this machine has, with their programs. The first one is that of [`Browser::open`].
+    /// The devices, with their programs. The first one is that of [`Browser::open`].
     devices: Vec<(Device, PathBuf)>,
     running: BTreeMap<Device, Program>,
     /// How often [`Browser::open_apart`] was called. Each call uses the next device.
@@ -66,27 +66,18 @@ pub struct Tab {
 }
 
 impl Browser {
-    /// Chooses the devices for this test: always the same ones for the same test. Returns None, and prints a notice, if
-    /// there are none.
-    pub async fn start(s: &Scenario) -> Result<Option<Self>> {
-        let mut devices = Vec::new();
-        for device in Device::ALL {
-            match device.program() {
-                Some(program) => devices.push((device, program)),
-                None => print_notice(&format!("skipped: no page is tested in {device:?}, because it isn't installed")),
-            }
-        }
-        if devices.is_empty() {
-            return Ok(None);
-        }
+    /// Chooses the order of the devices for this test, and starts the first one.
+    pub async fn start(s: &Scenario) -> Result<Self> {
+        let devices = Device::ALL.into_iter().map(|device| Ok((device, device.program()?)));
+        let mut devices = devices.collect::<Result<Vec<_>>>()?;
         let first = s.next_choice() % devices.len();
         devices.rotate_left(first);
         let mut browser = Self { devices, running: BTreeMap::new(), people: 0, dir: s.dir().to_owned() };
         browser.launch(browser.devices[0].0).await?;
-        Ok(Some(browser))
+        Ok(browser)
     }
 
-    /// The devices that this machine has.
+    /// All devices, in this test's order.
     pub fn devices(&self) -> impl Iterator<Item = Device> {
         self.devices.iter().map(|(device, _)| *device)
     }

@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use anyhow::{Context as _, Result, ensure};
+
 fn target() -> PathBuf {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let target = env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace.join("target"), |dir| workspace.join(dir));
@@ -16,10 +18,12 @@ fn built(path: PathBuf) -> PathBuf {
     path
 }
 
-/// A program that was built with the same profile as this test, which is in `PROFILE/deps`.
+/// A program of the profile that the variable `PROGRAMS` names, such as `release`. By default, of the profile of this
+/// test, which is in `PROFILE/deps`.
 fn program(name: &str) -> PathBuf {
     let test = env::current_exe().expect("Linux knows the path of each program");
-    built(test.ancestors().nth(2).expect("Cargo puts tests two folders below the target folder").join(name))
+    let own = test.ancestors().nth(2).expect("Cargo puts tests two folders below the target folder");
+    built(env::var_os("PROGRAMS").map_or_else(|| own.to_owned(), |profile| target().join(profile)).join(name))
 }
 
 pub fn replicator() -> PathBuf {
@@ -35,7 +39,7 @@ pub fn wrong_replicator() -> PathBuf {
     program("wrong-replicator")
 }
 
-/// A folder that is kept between test runs. For example, `.ci/run` installs Python with gRPC in `python`.
+/// A folder that is kept between test runs. For example, `tests/install.sh` installs Python with gRPC in `tools/python`.
 pub fn cache_dir(name: &str) -> PathBuf {
     target().join(name)
 }
@@ -56,9 +60,17 @@ pub(crate) fn lock_dir() -> PathBuf {
     target().join("tmp")
 }
 
-/// Finds a program in `PATH` or where Debian has servers.
-pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
+/// The Python of `tests/install.sh`, which has the packages that tests need.
+pub fn python() -> Result<PathBuf> {
+    let python = cache_dir("tools/python/bin/python");
+    ensure!(python.is_file(), "there is no {}; tests/install.sh installs it", python.display());
+    Ok(python)
+}
+
+/// Finds a program in `PATH`, where Debian has servers, or where `tests/install.sh` puts tools.
+pub fn find_program(name: &str) -> Result<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let folders = env::split_paths(&path).chain(["/usr/sbin".into(), "/usr/local/sbin".into()]);
-    folders.map(|folder| folder.join(name)).find(|path| path.is_file())
+    let found = folders.chain([cache_dir("tools/bin")]).map(|folder| folder.join(name)).find(|path| path.is_file());
+    found.with_context(|| format!("there is no {name}; tests/install.sh installs it"))
 }

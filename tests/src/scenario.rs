@@ -17,7 +17,7 @@ use anyhow::{Context as _, Result, anyhow};
 use tempfile::TempDir;
 
 use crate::{
-    Cluster, programs,
+    Cluster, number, programs,
     street::{self, Between},
 };
 
@@ -48,12 +48,6 @@ pub struct Scenario {
     between: RefCell<Vec<Between>>,
 }
 
-/// Prints a line even if the test passes, for example because it was skipped. The test harness hides what passed tests
-/// print with macros like `eprintln`, but not what is written to standard error directly.
-pub fn print_notice(line: &str) {
-    let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
-}
-
 /// Runs `body` as a test. If it fails, keeps its folder, and prints the path and the command that repeats the test.
 pub fn scenario<F>(body: F)
 where
@@ -64,7 +58,8 @@ where
     let prefix = format!("replicator-{}-", test.split("::").next().unwrap_or_default());
     let dir = tempfile::Builder::new().prefix(&prefix).tempdir().expect("a temporary folder");
     let (places, again, began) = (RefCell::default(), RefCell::default(), Cell::new(Instant::now()));
-    let choice = Cell::new(test.bytes().fold(street::first_choice(), |sum, byte| sum * 31 % 1_009 + usize::from(byte)));
+    let of_name = test.bytes().fold(street::first_choice(), |sum, byte| sum * 31 % 1_009 + usize::from(byte));
+    let choice = Cell::new(of_name + number("CHOICE", 0) as usize);
     let (clusters, times, between) = (Cell::new(0), Cell::new(1), RefCell::default());
     let scenario = Scenario { dir, places, clusters, began, times, again, choice, between };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -78,20 +73,29 @@ where
         })
     }));
     runtime.shutdown_background();
-    print_notice(&format!("{:6.1} s  {test}", scenario.began.get().elapsed().as_secs_f64()));
+    // The test harness hides what a test that passes prints with `eprintln`.
+    let took = format!("{:6.1} s  {test}\n", scenario.began.get().elapsed().as_secs_f64());
+    let _ = io::stderr().write_all(took.as_bytes());
     if matches!(ended, Ok(Ok(()))) {
         return;
     }
     let Scenario { dir, places, again, .. } = scenario;
     let kept = dir.keep();
     drop(places);
-    let again = again.take().unwrap_or_else(|| format!("cargo test --release -p replicator-tests {test}"));
+    let again = again.take().unwrap_or_else(|| command_of(test));
     eprintln!("\n{test} failed; the nodes' folders and logs are kept in {}\nrun it again:  {again}\n", kept.display());
     match ended {
         Ok(Err(error)) => panic!("{error:#}"), // Prints no backtrace, because it would be useless for async functions.
         Err(panicked) => resume_unwind(panicked),
         Ok(Ok(())) => {}
     }
+}
+
+/// Returns the command that runs a test with the settings of this run.
+fn command_of(test: &str) -> String {
+    let setting = |name| Some(format!("{name}={} ", env::var(name).ok()?));
+    let settings: String = ["CHOICE", "PROGRAMS", "MODES", "STREET"].into_iter().filter_map(setting).collect();
+    format!("{settings}cargo test --workspace --test end_to_end -- --include-ignored {test}")
 }
 
 impl Scenario {
@@ -116,14 +120,14 @@ impl Scenario {
         self.again.replace(Some(command));
     }
 
-    /// Returns the next number of a sequence that is the same in every run of this test. Tests choose a browser, a
-    /// proxy or a replication mode by it, where trying all of them would take too long.
+    /// Returns the next number of a sequence that depends only on the test's name and the variable `CHOICE`. Tests choose
+    /// a browser, a proxy or a replication mode by it, where trying all of them would take too long.
     pub(crate) fn next_choice(&self) -> usize {
         self.choice.replace(self.choice.get() + 1)
     }
 
-    /// Returns one of two replication modes or persist orders, for tests whose result hardly depends on them. The same
-    /// test always gets the same one. Returns both if the variable `MODES` is `all`.
+    /// Returns one of two replication modes or persist orders, for tests whose result hardly depends on them.
+    /// Returns both if the variable `MODES` is `all`.
     pub fn one_of(&self, both: [&'static str; 2]) -> Vec<&'static str> {
         let one = both[self.next_choice() % 2];
         if env::var("MODES").is_ok_and(|modes| modes == "all") { both.to_vec() } else { vec![one] }

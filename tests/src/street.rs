@@ -2,7 +2,7 @@
 //! slow link, and one whose connections break silently. Each of them is a [`Way`] to the nodes.
 //!
 //! A test asks [`Scenario::address`] for the address that people open. Each call returns an address with another way,
-//! and the same test always gets the same ways. `STREET=nginx` selects one way for all tests, and `make street` runs
+//! which depends on the test and on `CHOICE`. `STREET=nginx` selects one way for all tests, and `make street` runs
 //! the tests with each way.
 
 use std::{
@@ -16,11 +16,11 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use replicator_cluster::{Proxy, free_ports, wait_until};
 use tokio::{net::TcpStream, process::Child, task::JoinHandle, time::sleep};
 
-use crate::{Cluster, Scenario, command_with, print_notice, programs::find_program};
+use crate::{Cluster, Scenario, command_with, programs::find_program};
 
 /// What the slow line forwards in a second, in each direction: 200 kbit.
 const SLOW_BYTES_PER_SEC: u64 = 25_000;
@@ -90,22 +90,11 @@ impl Way {
         }
     }
 
-    /// The ways that this machine has, or the one that the variable `STREET` names.
-    pub fn available() -> Result<Vec<Self>> {
+    /// All ways, or the one that the variable `STREET` names.
+    pub fn selected() -> Result<Vec<Self>> {
         let chosen = env::var("STREET").unwrap_or_default();
-        let mut ways = Vec::new();
-        for way in Self::ALL.into_iter().filter(|way| chosen.is_empty() || way.name() == chosen) {
-            match way.program() {
-                Some(program) if find_program(program).is_none() => {
-                    print_notice(&format!(
-                        "skipped: no test goes through {}, because there is no {program}",
-                        way.name()
-                    ));
-                }
-                _ => ways.push(way),
-            }
-        }
-        ensure!(!ways.is_empty(), "there is no way {chosen:?}, or its program is missing");
+        let ways: Vec<_> = Self::ALL.into_iter().filter(|way| chosen.is_empty() || way.name() == chosen).collect();
+        ensure!(!ways.is_empty(), "there is no way {chosen:?}");
         Ok(ways)
     }
 }
@@ -161,7 +150,7 @@ impl Scenario {
     /// The address at which people open the application of a running cluster. Clients that know no other address than
     /// this one continue when a node dies. `node` is the first that they reach.
     pub async fn address(&self, cluster: &Cluster, node: usize) -> Result<Address> {
-        let ways = Way::available()?;
+        let ways = Way::selected()?;
         self.address_by(ways[self.next_choice() % ways.len()], cluster, node).await
     }
 
@@ -235,7 +224,7 @@ async fn start_server(way: Way, program: &str, dir: &Path, nodes: &[String]) -> 
         "caddy" => &["run", "--adapter", "caddyfile", "--config", &config],
         _ => &["-db", "-f", &config],
     };
-    let path = find_program(program).with_context(|| format!("there is no {program}"))?;
+    let path = find_program(program)?;
     let mut command = command_with(&path, args, &[]);
     let log = fs::File::create(dir.join("log"))?;
     command.current_dir(dir).env("HOME", dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);

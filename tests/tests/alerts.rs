@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use replicator_tests::{
-    Cluster, Requests as _, free_ports, module, print_notice, replicator, run, scenario, source, wait_until,
+    Cluster, Requests as _, find_program, free_ports, module, replicator, run, scenario, source, wait_until,
 };
 use serde_json::json;
 use tokio::{
@@ -120,7 +120,7 @@ impl Monitor {
         // JSON is valid YAML.
         let file = dir.join("rules.test.yml");
         fs::write(&file, test.to_string())?;
-        let told = run(Path::new("promtool"), [Path::new("test"), Path::new("rules"), &file], &[]).await?;
+        let told = run(&find_program("promtool")?, [Path::new("test"), Path::new("rules"), &file], &[]).await?;
         let text = told.stdout + &told.stderr;
         let alerts: BTreeSet<String> =
             text.split("alertname=\"").skip(1).filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())).collect();
@@ -251,12 +251,9 @@ async fn lose_the_majority(cluster: &mut Cluster, monitor: &mut Monitor, dir: &P
 }
 
 #[test]
+#[ignore = "needs Prometheus: make test-all"]
 fn planned_changes_are_silent_and_faults_fire_alerts() {
     scenario(async |s| {
-        if run(Path::new("promtool"), ["--version"], &[]).await.is_err() {
-            print_notice("skipped: promtool is not installed (Debian's package `prometheus`)");
-            return Ok(());
-        }
         let (dir, mut monitor) = (s.dir(), Monitor::default());
         let mut cluster = s.prepare_with(3, 2, "mode = \"chain\"\n").await?;
         cluster.certify()?;

@@ -27,9 +27,10 @@ async fn receive_mail(server: &TcpListener) -> Result<String> {
 }
 
 #[test]
+#[ignore = "needs browsers and proxies: make test-all"]
 fn two_people_bid_until_the_timer_ends_the_sale() {
     scenario(async |s| {
-        let Some(mut browser) = Browser::start(s).await? else { return Ok(()) };
+        let mut browser = Browser::start(s).await?;
         let mut cluster = s.prepare(3).await?;
         cluster.start_all().await?;
         cluster.init(&module("auction"), &[]).await?;
@@ -94,9 +95,10 @@ async fn check_log(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs browsers and proxies: make test-all"]
 fn owner_of_an_account_manages_its_password_and_logins() {
     scenario(async |s| {
-        let Some(mut browser) = Browser::start(s).await? else { return Ok(()) };
+        let mut browser = Browser::start(s).await?;
         let mail_server = TcpListener::bind("127.0.0.1:0").await?;
         let host = mail_server.local_addr()?;
         let mut cluster = s.prepare_with(1, 0, &format!("[[fetch_host]]\nhost = \"{host}\"\n")).await?;

@@ -328,7 +328,12 @@ fn expired_or_damaged_session_file_is_reported_with_a_remedy() {
         let path = s.dir().join("session");
         let file = path.display().to_string();
         let args = ["call", "--session", &file, "-o", "json", "add x 1"];
-        cluster.replicator(&args).await?.exits(0)?;
+        // On a busy machine, the session may expire before its first request.
+        wait_until("a call succeeds", async || {
+            let _ = fs::remove_file(&path); // The first time there is none.
+            cluster.replicator(&args).await?.exits(0)
+        })
+        .await?;
         wait_until("the session expires", async || {
             let sessions = cluster.status(0).await?.sessions;
             ensure!(sessions == 0, "{sessions} sessions are open");
@@ -338,9 +343,11 @@ fn expired_or_damaged_session_file_is_reported_with_a_remedy() {
         let gone = cluster.replicator(&args).await?.exits(1)?;
         ensure!(error(&gone)?["reason"] == "SESSION_EXPIRED", "{gone:?}");
         gone.complains_of(&["remove", "session"])?;
+        cluster.replicator(&["limits", "--session-ttl-ms", "600000"]).await?.exits(0)?;
+        let next = (cluster.counter_at(0, "x").await? + 1).to_string();
         fs::remove_file(&path)?;
         let anew = cluster.replicator(&args).await?.exits(0)?.json()?;
-        ensure!(anew["sequence"] == 1 && anew["response"] == "2", "{anew}");
+        ensure!(anew["sequence"] == 1 && anew["response"] == next, "{anew}");
         fs::write(&path, "{}")?;
         cluster.replicator(&args).await?.exits(1)?.complains_of(&["holds no session", "remove this one"])?;
         ensure!(fs::read_to_string(&path)? == "{}", "it was written over");

@@ -92,6 +92,7 @@ fn killing_each_chain_member_in_turn_loses_and_duplicates_no_write() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn chain_of_one_continues_after_two_members_are_killed() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
@@ -109,6 +110,7 @@ fn chain_of_one_continues_after_two_members_are_killed() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn killing_all_members_keeps_every_acknowledged_write() {
     scenario(async |s| {
         for order in s.one_of(ORDERS) {
@@ -130,6 +132,7 @@ fn killing_all_members_keeps_every_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn wiped_member_rejoins_with_a_new_disk_as_tail() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
@@ -202,6 +205,7 @@ fn chain_without_witnesses_stops_writes_after_two_of_three_fail() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn paused_primary_returns_no_stale_read_and_duplicates_no_write() {
     scenario(async |s| {
         let cluster = s.chain(3, 2, "parallel", &module("counter")).await?;
@@ -243,6 +247,7 @@ fn paused_primary_returns_no_stale_read_and_duplicates_no_write() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn primary_transfer_under_load_fails_no_request() {
     scenario(async |s| {
         let cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
@@ -310,6 +315,7 @@ fn member_removal_under_load_fails_no_request_and_is_permanent() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn chain_demo_shows_failover_and_accounts_for_every_message() {
     scenario(async |s| {
         s.turn()?;
@@ -375,6 +381,7 @@ fn witness_reports_its_role_and_redirects_clients() {
 }
 
 #[test]
+#[ignore = "depends on speed: make test-all"]
 fn member_behind_slow_link_stays_while_a_large_entry_arrives() {
     scenario(async |s| {
         s.turn()?;

@@ -82,9 +82,10 @@ async fn say(browser: &mut Browser, tab: &Tab, text: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs browsers and proxies: make test-all"]
 fn two_people_talk_in_browsers_while_a_node_dies() {
     scenario(async |s| {
-        let Some(mut browser) = Browser::start(s).await? else { return Ok(()) };
+        let mut browser = Browser::start(s).await?;
         let push_service = TcpListener::bind("127.0.0.1:0").await?;
         let push_host = push_service.local_addr()?.to_string();
         let mut cluster = s.prepare_with(3, 0, &format!("[[fetch_host]]\nhost = \"{push_host}\"\n")).await?;
@@ -137,9 +138,10 @@ fn two_people_talk_in_browsers_while_a_node_dies() {
 }
 
 #[test]
+#[ignore = "needs browsers and proxies: make test-all"]
 fn people_need_no_certificate_once_the_chat_is_public() {
     scenario(async |s| {
-        let Some(mut browser) = Browser::start(s).await? else { return Ok(()) };
+        let mut browser = Browser::start(s).await?;
         let mut cluster = s.prepare(1).await?;
         cluster.certify()?;
         cluster.start_all().await?;

@@ -2,7 +2,7 @@
 //! killed. Each seat is booked once, and each event arrives once and in order. A scripted node then gives answers that
 //! real nodes and proxies give only now and then.
 //!
-//! `KILLS=20` kills more nodes than usual. If the tools for a language are missing, prints that its test is skipped.
+//! `KILLS=20` kills more nodes than usual.
 
 mod programs;
 mod scripted_node;
@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use self::{
-    programs::{Programs, build, compile, report_skipped, typescript_compiler},
+    programs::{Programs, build, compile, typescript_compiler},
     scripted_node::ScriptedNode,
 };
 
@@ -36,7 +36,7 @@ impl Watcher {
     /// Starts a program for each [`Way`] to the nodes.
     async fn start_all(s: &Scenario, programs: &Programs, cluster: &Cluster) -> Result<Vec<Self>> {
         let mut watchers = Vec::new();
-        for way in Way::available()? {
+        for way in Way::selected()? {
             let address = s.address_by(way, cluster, 0).await?;
             let program = programs.command("watch", &[&address.endpoints]).envs(address.environment()).spawn()?;
             watchers.push(Self { address, program });
@@ -118,14 +118,9 @@ async fn understands_answers(programs: &Programs) -> Result<()> {
     Ok(())
 }
 
-/// Installs the client's package into a folder of its own, with a copy of `answers.py`. If the package can't be built,
-/// uses the client's folder, from which programs can import it, too.
+/// Installs the client's package into a folder of its own, with a copy of `answers.py`.
 async fn install_python_client(s: &Scenario, programs: Programs) -> Result<Programs> {
     let python = programs.interpreter()?;
-    if run(python, ["-c", "import flit_core"], &[]).await?.exits(0).is_err() {
-        report_skipped("Python", "its package isn't installed, because flit_core is missing");
-        return Ok(programs);
-    }
     let installed = s.dir().join("installed");
     let (package, to) = (programs.dir.display().to_string(), installed.display().to_string());
     let options = ["-m", "pip", "install", "--quiet", "--no-index", "--no-build-isolation", "--target", &to, &package];
@@ -135,18 +130,20 @@ async fn install_python_client(s: &Scenario, programs: Programs) -> Result<Progr
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn python_client_books_each_seat_once() {
     scenario(async |s| {
-        let Some(programs) = build(s, "python", &["answers", "check", "watch"]).await? else { return Ok(()) };
+        let programs = build(s, "python", &["answers", "check", "watch"]).await?;
         holds(s, &programs).await?;
         understands_answers(&install_python_client(s, programs).await?).await
     });
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn typescript_client_books_each_seat_once() {
     scenario(async |s| {
-        let Some(programs) = build(s, "typescript", &["check", "watch"]).await? else { return Ok(()) };
+        let programs = build(s, "typescript", &["check", "watch"]).await?;
         // The tests of the library and of the service worker, and the types in the library's comments.
         let tests = programs.dir.join("test");
         fs::create_dir(&tests)?;
@@ -164,9 +161,10 @@ fn typescript_client_books_each_seat_once() {
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn go_client_books_each_seat_once() {
     scenario(async |s| {
-        let Some(programs) = build(s, "go", &["answers", "check", "watch"]).await? else { return Ok(()) };
+        let programs = build(s, "go", &["answers", "check", "watch"]).await?;
         // The library's own tests.
         let package = programs.dir.parent().context("a folder")?;
         let test = fs::read_to_string(source().join("proto/go/replicator_test.go"))?;
@@ -178,9 +176,10 @@ fn go_client_books_each_seat_once() {
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn rust_client_books_each_seat_once() {
     scenario(async |s| {
-        let Some(programs) = build(s, "rust", &["answers", "check", "watch"]).await? else { return Ok(()) };
+        let programs = build(s, "rust", &["answers", "check", "watch"]).await?;
         understands_answers(&programs).await?;
         holds(s, &programs).await
     });

@@ -36,7 +36,7 @@ const HELPERS: &str = "
 
 /// Kills the primary, disconnects a node, replaces the module, and looks at the way of a request.
 async fn break_demo(s: &Scenario, mode: &str, nodes: usize) -> Result<()> {
-    let Some(mut browser) = Browser::start(s).await? else { return Ok(()) };
+    let mut browser = Browser::start(s).await?;
     let page = s.dir().join("page");
     fs::create_dir(&page)?;
     fs::write(page.join("index.html"), "<!doctype html>The next version")?;
@@ -77,11 +77,13 @@ async fn break_demo(s: &Scenario, mode: &str, nodes: usize) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs browsers and proxies: make test-all"]
 fn newcomer_breaks_a_majority_and_the_service_goes_on() {
     scenario(async |s| break_demo(s, "majority", 3).await);
 }
 
 #[test]
+#[ignore = "needs browsers and proxies: make test-all"]
 fn newcomer_breaks_a_chain_and_the_service_goes_on() {
     scenario(async |s| break_demo(s, "chain", 5).await);
 }

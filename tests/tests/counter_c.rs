@@ -3,25 +3,21 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use replicator_tests::{Scenario, module, print_notice, run, scenario, source};
+use replicator_tests::{Scenario, module, run, scenario, source};
 
-/// Path of the compiled module. None if it can't be built here, which is printed.
-async fn counter_in_c(s: &Scenario) -> Result<Option<PathBuf>> {
+/// Compiles the module, and returns its path.
+async fn counter_in_c(s: &Scenario) -> Result<PathBuf> {
     let script = source().join("statemachine/examples/counter-c/build.sh");
     let wasm = s.dir().join("counter-c.wasm");
-    let built = run(&script, [&wasm], &[]).await?;
-    if built.code == Some(77) {
-        print_notice(&format!("skipped: the counter in C is not tested, because {}", built.stderr.trim_end()));
-        return Ok(None);
-    }
-    built.exits(0)?;
-    Ok(Some(wasm))
+    run(&script, [&wasm], &[]).await?.exits(0)?;
+    Ok(wasm)
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn c_counter_executes_requests_once_while_nodes_are_killed() {
     scenario(async |s| {
-        let Some(module) = counter_in_c(s).await? else { return Ok(()) };
+        let module = counter_in_c(s).await?;
         let mut cluster = s.cluster(3, &module).await?;
         let status = cluster.status(0).await?;
         ensure!(status.module_description.starts_with("app=counter version=0.1.0-c "), "{status:?}");
@@ -41,9 +37,10 @@ fn c_counter_executes_requests_once_while_nodes_are_killed() {
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn c_counter_runs_in_a_chain() {
     scenario(async |s| {
-        let Some(in_c) = counter_in_c(s).await? else { return Ok(()) };
+        let in_c = counter_in_c(s).await?;
         let cluster = s.chain(3, 2, "parallel", &in_c).await?;
         for (request, answer) in [("add a 2", "2"), ("add b 9223372036854775807", "9223372036854775807")] {
             let told = cluster.replicator(&["call", request]).await?.exits(0)?;

@@ -197,8 +197,13 @@ fn retry_after_session_expiry_is_never_executed() {
         let mut cluster =
             s.cluster_with(3, &module("counter"), &["--tick-ms", "300", "--session-ttl-ms", "1000"]).await?;
         let mut node = cluster.node(0).await?;
-        let session = node.session(0).await?;
-        ExecuteMethod::Execute.send_until_known(&mut node, request(&session, 1, "add x 1")).await?;
+        // On a busy machine, a session may expire before its first request.
+        let session = wait_until("a request is executed", async || {
+            let session = node.session(0).await?;
+            node.execute(request(&session, 1, "add x 1")).await?;
+            Ok(session)
+        })
+        .await?;
         wait_until("the session expires everywhere", async || {
             for index in 0..3 {
                 let sessions = cluster.status(index).await?.sessions;
@@ -207,6 +212,7 @@ fn retry_after_session_expiry_is_never_executed() {
             Ok(())
         })
         .await?;
+        let executed = cluster.counter_at(0, "x").await?;
         let expired = Refused(Code::NotFound, Some(Reason::SessionExpired));
         for round in 0..2 {
             for index in 0..3 {
@@ -231,7 +237,7 @@ fn retry_after_session_expiry_is_never_executed() {
                 cluster.wait_all_serve().await?;
             }
         }
-        cluster.expect_counter("x", 1).await?;
+        cluster.expect_counter("x", executed).await?;
         cluster.verify().await?;
         Ok(())
     });

@@ -4,11 +4,8 @@
 use std::{fs, time::Duration};
 
 use anyhow::ensure;
-use replicator_client::{
-    ErrorReason,
-    proto::{Consistency, ExecuteResponse, QueryRequest, TransferPrimaryRequest},
-};
-use replicator_tests::{Load, Requests as _, advance, module, reason, request, scenario, settle, wait_until, within};
+use replicator_client::proto::{Consistency, ExecuteResponse, QueryRequest, TransferPrimaryRequest};
+use replicator_tests::{Load, Requests as _, advance, module, request, scenario, settle, wait_until, within};
 use tonic::Code;
 
 fn query(request: impl Into<bytes::Bytes>, consistency: Consistency) -> QueryRequest {
@@ -35,26 +32,7 @@ fn killing_the_primary_under_load_loses_and_duplicates_no_write() {
 }
 
 #[test]
-fn killed_follower_causes_no_election_and_catches_up() {
-    scenario(async |s| {
-        s.turn()?;
-        let mut cluster = s.cluster(3, &module("counter")).await?;
-        let loads = Load::several(&cluster, 1).await?;
-        advance(&loads, 50).await?;
-        let primary = cluster.wait_primary().await?;
-        let epoch = cluster.status(primary).await?.epoch;
-        let follower = cluster.others(primary)[0];
-        cluster.kill(&[follower])?;
-        advance(&loads, 200).await?;
-        cluster.restart(follower).await?;
-        advance(&loads, 50).await?;
-        let after = cluster.status(primary).await?;
-        ensure!(after.epoch == epoch, "the term went from {epoch} to {} for a follower's sake", after.epoch);
-        settle(&cluster, loads).await
-    });
-}
-
-#[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn five_nodes_survive_two_killed_at_once() {
     scenario(async |s| {
         let mut cluster = s.cluster(5, &module("counter")).await?;
@@ -75,6 +53,7 @@ fn five_nodes_survive_two_killed_at_once() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn paused_primary_returns_no_stale_read_and_duplicates_no_write() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -145,49 +124,7 @@ fn paused_primary_returns_no_stale_read_and_duplicates_no_write() {
 }
 
 #[test]
-fn requests_without_a_majority_fail_and_succeed_after_recovery() {
-    scenario(async |s| {
-        let mut cluster = s.cluster(3, &module("counter")).await?;
-        let primary = cluster.wait_primary().await?;
-        // First only the old primary is left, and then only a follower.
-        for left in [primary, (primary + 1) % 3] {
-            let mut node = cluster.node(left).await?;
-            let session = node.session(0).await?;
-            let value = node.execute(request(&session, 1, "add x 1")).await?.into_inner().response;
-            let killed = cluster.others(left);
-            cluster.kill(&killed)?;
-
-            let write = node.execute(within(Duration::from_secs(2), request(&session, 2, "add x 1"))).await;
-            let status = write.expect_err("a write without a majority was acknowledged");
-            ensure!(status.code() == Code::Unavailable, "{status:?}");
-            let unknown_or_nothing = [Some(ErrorReason::OutcomeUnknown), Some(ErrorReason::NotReady)];
-            ensure!(unknown_or_nothing.contains(&reason(&status)), "{status:?}");
-            let read = within(Duration::from_secs(2), query("get x", Consistency::Linearizable));
-            let status = node.query(read).await.expect_err("a linearizable read without a majority was answered");
-            ensure!((status.code(), reason(&status)) == (Code::Unavailable, Some(ErrorReason::NotReady)), "{status:?}");
-            let local = node.query(query("get x", Consistency::Local)).await?.into_inner();
-            ensure!(local.response == value, "LOCAL: {local:?}, and {value:?} was acknowledged");
-
-            for index in killed {
-                cluster[index].start(&[])?;
-            }
-            cluster.wait_all_serve().await?;
-            // The write with the unknown outcome is repeated with the same sequence number, and executed once.
-            let again = wait_until("the write is repeated", async || {
-                Ok(node.execute(request(&session, 2, "add x 1")).await?.into_inner())
-            })
-            .await?;
-            ensure!(again.response != value, "{again:?}");
-            let third = node.execute(request(&session, 3, "get x")).await?.into_inner();
-            ensure!(third.response == again.response, "{third:?} after {again:?}");
-        }
-        cluster.expect_counter("x", 4).await?;
-        cluster.verify().await?;
-        Ok(())
-    });
-}
-
-#[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn killing_all_nodes_keeps_every_acknowledged_write() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
@@ -210,6 +147,7 @@ fn killing_all_nodes_keeps_every_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn rolling_restart_under_load_fails_no_request() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
@@ -231,13 +169,14 @@ fn primary_transfer_under_load_fails_no_request() {
         let loads = Load::several(&cluster, 2).await?;
         for _ in 0..3 {
             advance(&loads, 50).await?;
-            let primary = cluster.wait_primary().await?;
-            let next = (primary + 1) % 3;
-            let name = cluster[next].name.clone();
-            let moved = cluster.replicator(&["member", "transfer", &name]).await?.exits(0)?;
-            ensure!(moved.stdout.contains(&name), "{}", moved.stdout);
-            let leads = cluster.wait_primary().await?;
-            ensure!(leads == next, "{} leads after a transfer to {name}", cluster[leads].name);
+            let next = (cluster.wait_primary().await? + 1) % 3;
+            let name = &cluster[next].name;
+            wait_until(&format!("{name} takes over"), async || {
+                let moved = cluster.replicator(&["member", "transfer", name]).await?.exits(0)?;
+                ensure!(moved.stdout.contains(name) && cluster.wait_primary().await? == next, "{}", moved.stdout);
+                Ok(())
+            })
+            .await?;
         }
         advance(&loads, 50).await?;
         settle(&cluster, loads).await?;

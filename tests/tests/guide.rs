@@ -10,6 +10,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Stdio,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -25,12 +26,17 @@ use tokio::{
 /// How long a command may take. Some of them build crates on a busy machine.
 const STEP_MAX: Duration = Duration::from_secs(300);
 
+/// What a demo suggests for the service that `module new` creates.
+const HOW_TO_CALL: &str = "replicator call add --amount AMOUNT";
+
 /// Follows the steps of the guide.
 struct Reader<'a> {
     scenario: &'a Scenario,
     folder: PathBuf,
     environment: BTreeMap<String, String>,
     demo: Option<Child>,
+    /// What the demo has printed to standard output.
+    printed: Arc<Mutex<String>>,
 }
 
 impl<'a> Reader<'a> {
@@ -47,7 +53,7 @@ impl<'a> Reader<'a> {
             // Shares compiled dependencies between the crates of these tests.
             ("CARGO_BUILD_BUILD_DIR".to_owned(), cache_dir("guide").display().to_string()),
         ]);
-        Ok(Self { scenario: s, folder, environment, demo: None })
+        Ok(Self { scenario: s, folder, environment, demo: None, printed: Arc::default() })
     }
 
     fn command(&self, line: &str) -> Command {
@@ -91,7 +97,8 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         if command.starts_with("replicator demo") {
-            return self.start_demo(command).await;
+            self.start_demo(command).await?;
+            return self.wait_printed(HOW_TO_CALL).await;
         }
         let CommandOutput { stdout, stderr, .. } = self.run(command).await?.exits(0)?;
         let printed = if command.contains("--vote") { stdout + &stderr } else { stdout };
@@ -110,11 +117,15 @@ impl<'a> Reader<'a> {
         let mut child = self.command(&format!("exec {command}")).stdout(Stdio::piped()).spawn()?;
         let mut lines = BufReader::new(child.stdout.take().context("no standard output")?).lines();
         self.demo = Some(child);
-        let mut told = Vec::new();
+        let (mut told, printed) = (Vec::new(), self.printed.clone());
         let started = async {
             while let Some(line) = lines.next_line().await? {
                 if line == "Ctrl-C ends it all." {
-                    tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
+                    tokio::spawn(async move {
+                        while let Ok(Some(line)) = lines.next_line().await {
+                            lock(&printed).push_str(&line);
+                        }
+                    });
                     return Ok(());
                 }
                 told.push(line);
@@ -129,11 +140,18 @@ impl<'a> Reader<'a> {
             self.environment.insert(key.to_owned(), value.replace(&format!("${key}"), &before));
         }
         ensure!(self.environment.contains_key("REPLICATOR_ENDPOINTS"), "no endpoints: {told:?}");
-        ensure!(
-            told.iter().any(|line| line.contains("replicator call add --amount AMOUNT")),
-            "it doesn't say how to call: {told:?}"
-        );
+        *lock(&self.printed) = told.concat();
         Ok(())
+    }
+
+    /// Waits until the demo has printed these words.
+    async fn wait_printed(&self, words: &str) -> Result<()> {
+        wait_until_within(STEP_MAX, &format!("the demo prints {words:?}"), async || {
+            let printed = lock(&self.printed);
+            ensure!(printed.contains(words), "it has printed: {printed}");
+            Ok(())
+        })
+        .await
     }
 
     /// Interrupts the demo, like Ctrl-C.
@@ -153,6 +171,10 @@ impl<'a> Reader<'a> {
         ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
         Ok(())
     }
+}
+
+fn lock(text: &Mutex<String>) -> MutexGuard<'_, String> {
+    text.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The kind and content of each block of a page.
@@ -219,6 +241,7 @@ fn expected_lines_may_contain_ellipses() {
 }
 
 #[test]
+#[ignore = "compiles services: make test-all"]
 fn every_command_of_the_guide_works_as_described() {
     scenario(async |s| {
         s.may_take(8); // Builds a crate four times.
@@ -240,7 +263,7 @@ fn every_command_of_the_guide_works_as_described() {
 }
 
 #[test]
-fn bytes_module_builds_without_a_registry() {
+fn bytes_module_builds_without_a_registry_and_runs_in_dev() {
     scenario(async |s| {
         let mut reader = Reader::new(s)?;
         let empty = s.dir().join("cargo");
@@ -249,21 +272,28 @@ fn bytes_module_builds_without_a_registry() {
         reader.run("replicator module new --bytes plain").await?.exits(0)?;
         let tested = reader.run("cd plain && cargo test").await?.exits(0)?;
         ensure!(tested.stdout.contains("test result: ok. 3 passed"), "{tested:?}");
-        Ok(())
+        reader.start_demo("replicator dev plain").await?;
+        let status = reader.run("replicator status").await?.exits(0)?.stdout;
+        ensure!(status.contains("plain"), "{status}");
+        reader.end_demo().await
     });
 }
 
 #[test]
+#[ignore = "compiles services: make test-all"]
 fn dev_reloads_the_module_after_each_saved_change() {
     scenario(async |s| {
         s.may_take(4); // Builds a crate three times.
         let mut reader = Reader::new(s)?;
         reader.run("replicator module new mine").await?.exits(0)?;
         reader.start_demo("replicator dev mine").await?;
+        reader.wait_printed(HOW_TO_CALL).await?;
         reader.run("replicator call add 3").await?.exits(0)?;
         let source = reader.folder.join("mine/src/lib.rs");
         let text = fs::read_to_string(&source)?;
         fs::write(&source, text.replace("fn value(", "fn value( this doesn't build"))?;
+        reader.wait_printed("doesn't build").await?;
+        ensure!(reader.run("replicator query value").await?.exits(0)?.stdout == "3\n", "the old version has stopped");
         fs::write(&source, text.replace("fn value(", "fn worth("))?;
         wait_until_within(STEP_MAX, "the new version runs", async || {
             let worth = reader.run("replicator query worth").await?.exits(0)?;
@@ -283,6 +313,7 @@ fn dev_reloads_the_module_after_each_saved_change() {
 }
 
 #[test]
+#[ignore = "compiles services: make test-all"]
 fn module_new_uses_an_existing_sdk_and_refuses_invalid_names() {
     scenario(async |s| {
         let reader = Reader::new(s)?;

@@ -223,6 +223,7 @@ fn query_that_traps_or_writes_has_no_effect() {
 }
 
 #[test]
+#[ignore = "depends on speed: make test-all"]
 fn long_queries_do_not_block_writes() {
     scenario(async |s| {
         let module = s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?;

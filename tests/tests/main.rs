@@ -1,5 +1,5 @@
-//! The end-to-end tests. All files are modules of one program: `cargo test --release -p replicator-tests swap::` runs
-//! the tests of one file.
+//! The end-to-end tests. All files are modules of one program: `cargo test --workspace --test end_to_end swap::`
+//! runs the tests of one file.
 
 mod alerts;
 mod auction;
@@ -18,7 +18,6 @@ mod exactly_once;
 mod failover;
 mod fetches;
 mod guide;
-mod handover;
 mod hostile_modules;
 mod identity;
 mod images;

@@ -110,9 +110,10 @@ fn every_node_serves_the_web_page_with_correct_headers() {
 }
 
 #[test]
+#[ignore = "needs browsers and proxies: make test-all"]
 fn open_page_survives_failures_and_learns_of_a_new_version() {
     scenario(async |s| {
-        let Some(mut browser) = Browser::start(s).await? else { return Ok(()) };
+        let mut browser = Browser::start(s).await?;
         let mut cluster = s.prepare(3).await?;
         cluster.start_all().await?;
         cluster.init(&with_page(s, "first").await?, &[]).await?;
@@ -124,7 +125,7 @@ fn open_page_survives_failures_and_learns_of_a_new_version() {
         }
         // One for each way to the nodes, on different devices. More would delay the nodes on two cores. Only `make street`,
         // which chooses the way, uses those on which this test takes half a minute longer.
-        let ways = Way::available()?;
+        let ways = Way::selected()?;
         let is_chosen = ways.len() == 1;
         for way in ways.into_iter().filter(|way| is_chosen || !matches!(way, Way::Slow | Way::Dying)) {
             let url = s.address_by(way, &cluster, 0).await?.page();

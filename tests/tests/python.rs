@@ -1,31 +1,13 @@
 //! Tests the Python example, which uses only the .proto files: it counts and receives events while nodes are killed.
 
-use std::{
-    path::{Path, PathBuf},
-    process::Stdio,
-};
+use std::{path::Path, process::Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use replicator_tests::{Cluster, cache_dir, command_with, module, print_notice, run, scenario, source};
+use replicator_tests::{Cluster, command_with, module, python, scenario, source};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Lines},
     process::{Child, ChildStdout},
 };
-
-/// Path of a Python with gRPC. None if there isn't one.
-async fn python() -> Option<PathBuf> {
-    let own = cache_dir("python/bin/python");
-    let python = if own.is_file() { own } else { PathBuf::from("python3") };
-    let found = run(&python, ["-c", "import grpc, grpc_tools"], &[]).await;
-    match found.and_then(|ran| ran.exits(0)) {
-        Ok(_) => Some(python),
-        Err(error) => {
-            let why = "skipped: the Python example is not tested, because Python or its packages grpcio and grpcio-tools are missing";
-            print_notice(&format!("{why}: {error:#}"));
-            None
-        }
-    }
-}
 
 /// The running example.
 struct Example {
@@ -101,10 +83,11 @@ fn at(cluster: &Cluster, address: &str) -> Result<usize> {
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn python_client_loses_and_duplicates_nothing_while_nodes_are_killed() {
     scenario(async |s| {
         const TIMES: usize = 600;
-        let Some(python) = python().await else { return Ok(()) };
+        let python = python()?;
         let mut cluster = s.prepare(3).await?;
         cluster.certify()?;
         cluster.start_all().await?;
@@ -136,9 +119,10 @@ fn python_client_loses_and_duplicates_nothing_while_nodes_are_killed() {
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn python_client_reports_module_errors() {
     scenario(async |s| {
-        let Some(python) = python().await else { return Ok(()) };
+        let python = python()?;
         // The echo module has no counters, so the example's first request fails, and the example must end with an
         // error.
         let cluster = s.cluster(1, &module("echo")).await?;

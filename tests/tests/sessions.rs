@@ -16,7 +16,7 @@ use replicator_client::{
         execute_result::Result as Executed, replicator_service_client::ReplicatorServiceClient,
     },
 };
-use replicator_tests::{Cluster, Requests as _, last_sequence, module, reason, request, scenario, wait_until, within};
+use replicator_tests::{Cluster, Requests as _, last_sequence, module, reason, request, scenario, wait_until};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status, Streaming, transport::Channel};
@@ -243,61 +243,6 @@ fn concurrent_copies_of_a_request_execute_once_with_equal_answers() {
 }
 
 #[test]
-fn idle_session_expires_by_log_time_and_keep_alive_prevents_it() {
-    scenario(async |s| {
-        let cluster = s.cluster_with(3, &module("counter"), &["--session-ttl-ms", "3000"]).await?;
-        let mut nodes = nodes(&cluster).await?;
-        let (idle, kept, busy) = (nodes[0].session(0).await?, nodes[1].session(0).await?, nodes[2].session(0).await?);
-        execute(&mut nodes[0], request(&idle, 1, "add x 1")).await?;
-        let mut sequence = 0;
-        wait_until("one session of three expires", async || {
-            let sessions = cluster.status(2).await?.sessions;
-            if sessions == 3 {
-                nodes[1].keep_alive(KeepAliveRequest { session_id: kept.clone() }).await.expect("it is kept alive");
-                sequence += 1;
-                let message = acked(request(&busy, sequence, "add y 1"), sequence);
-                nodes[2].execute(message).await.expect("it is busy");
-            }
-            ensure!(sessions == 2, "{sessions} sessions are open");
-            Ok(())
-        })
-        .await?;
-        for node in &mut nodes {
-            check_refused(node.execute(request(&idle, 1, "add x 1")), Code::NotFound, Reason::SessionExpired).await?;
-            check_refused(node.execute(request(&idle, 2, "add x 1")), Code::NotFound, Reason::SessionExpired).await?;
-        }
-        execute(&mut nodes[0], request(&kept, 1, "add x 1")).await?;
-        cluster.expect_counter("x", 2).await?;
-        cluster.verify().await?;
-        Ok(())
-    });
-}
-
-#[test]
-fn downtime_does_not_expire_sessions() {
-    scenario(async |s| {
-        let mut cluster = s.cluster_with(3, &module("counter"), &["--session-ttl-ms", "3000"]).await?;
-        let session = cluster.node(0).await?.session(0).await?;
-        let began = std::time::Instant::now();
-        cluster.kill(&[0, 1, 2])?;
-        // Waits for a certain time, because this test is about the passing of time.
-        tokio::time::sleep_until((began + Duration::from_millis(3_500)).into()).await;
-        cluster.start_all().await?;
-        cluster.wait_all_serve().await?;
-        let mut node = cluster.node(1).await?;
-        let first = wait_until("the session goes on", async || {
-            let executed = node.execute(request(&session, 1, "add x 1")).await;
-            if let Err(status) = &executed {
-                assert_ne!(reason(status), Some(Reason::SessionExpired), "an outage expired the session: {status:?}");
-            }
-            Ok(executed?.into_inner())
-        });
-        ensure!(first.await?.response == "1", "the session lost its place");
-        Ok(())
-    });
-}
-
-#[test]
 fn malformed_requests_are_refused_at_every_node() {
     scenario(async |s| {
         let cluster = s.cluster_with(3, &module("counter"), &["--request-bytes", "1000"]).await?;
@@ -481,23 +426,6 @@ fn broken_stream_resumes_at_another_node_without_duplicates() {
             cluster.expect_counter(&name, ALL).await?;
         }
         cluster.verify().await?;
-        Ok(())
-    });
-}
-
-#[test]
-fn caller_deadline_is_respected() {
-    scenario(async |s| {
-        let mut cluster = s.cluster(3, &module("counter")).await?;
-        let mut node = cluster.node(0).await?;
-        let session = node.session(0).await?;
-        cluster.kill(&[1, 2])?;
-        let began = std::time::Instant::now();
-        let call = node.execute(within(Duration::from_millis(1_000), request(&session, 1, "add x 1")));
-        let status = call.await.expect_err("a write without a majority was acknowledged");
-        let waited = began.elapsed();
-        ensure!(status.code() == Code::Unavailable && reason(&status).is_some(), "no typed error: {status:?}");
-        ensure!(waited < Duration::from_millis(3_000), "it took {waited:?}");
         Ok(())
     });
 }

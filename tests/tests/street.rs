@@ -134,7 +134,7 @@ async fn seen(browser: &mut Browser, tabs: &[Tab], expression: &str, began: Inst
 async fn measure<A: Application>(s: &Scenario) -> Result<()> {
     s.may_take(10);
     s.turn()?;
-    let Some(mut browser) = Browser::start(s).await? else { return Ok(()) };
+    let mut browser = Browser::start(s).await?;
     let devices: Vec<_> = browser.devices().collect();
     for &device in &devices {
         browser.open_in(device, "about:blank", true).await?; // Starts the browser.
@@ -142,7 +142,7 @@ async fn measure<A: Application>(s: &Scenario) -> Result<()> {
     let mut cluster = s.cluster(3, &module(A::MODULE)).await?;
     let mut application = A::start(s, &mut browser, &cluster).await?;
     let mut failures = Vec::new();
-    for way in Way::available()? {
+    for way in Way::selected()? {
         let measured = async {
             let address = s.address_by(way, &cluster, 0).await?;
             let began = Instant::now();

@@ -59,6 +59,7 @@ fn three_rounds_of_torture_find_no_defect() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn torture_finds_no_defect_in_a_chain() {
     scenario(async |s| {
         for order in s.one_of(["backups-first", "parallel"]) {
@@ -77,6 +78,7 @@ fn torture_finds_no_defect_in_a_chain() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn torture_of_five_nodes_injects_the_chosen_faults() {
     scenario(async |s| {
         let args = ["torture", "--rounds", "2", "--nodes", "5", "--faults", "stop-primary,all", "--writers", "5"];
@@ -95,6 +97,7 @@ fn torture_of_five_nodes_injects_the_chosen_faults() {
 }
 
 #[test]
+#[ignore = "depends on speed: make test-all"]
 fn torture_with_local_reads_reports_stale_reads_and_keeps_the_logs() {
     scenario(async |s| {
         let args = ["torture", "--rounds", "2", "--seed", "6", "--consistency", "local", "-o", "json"];
@@ -113,6 +116,7 @@ fn torture_with_local_reads_reports_stale_reads_and_keeps_the_logs() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn torture_reports_how_wiped_nodes_caught_up() {
     scenario(async |s| {
         let args = ["torture", "--mode", "chain", "--faults", "wipe", "--rounds", "2", "--seed", "2", "-o", "json"];
@@ -131,6 +135,7 @@ fn torture_reports_how_wiped_nodes_caught_up() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn torture_slows_down_disks_and_links_and_names_the_fault_of_the_longest_pause() {
     scenario(async |s| {
         for (fault, words) in [("slow-disk", "slow down the disk of n"), ("slow-link", "slow down the link to n")] {
@@ -146,15 +151,11 @@ fn torture_slows_down_disks_and_links_and_names_the_fault_of_the_longest_pause()
 }
 
 #[test]
-fn torture_fills_disks_or_reports_that_it_can_not() {
+#[ignore = "needs root: make test-all"]
+fn torture_fills_disks() {
     scenario(async |s| {
         let args = ["torture", "--full-disk", "--faults", "full-disk", "--rounds", "2", "--seed", "1", "-o", "json"];
         let ran = run_in_test_dir(s, &args).await?;
-        if ran.code == Some(2) {
-            ran.complains_of(&["tmpfs", "as root", "--full-disk"])?;
-            eprintln!("SKIPPED: only root can mount the small disks that are filled");
-            return Ok(());
-        }
         let value = ran.exits(0)?.json()?;
         above_zero(&value, &["disks_filled", "full_disks_noticed", "refused"])?;
         assert_fields(&value, &[("lost", 0.into()), ("doubled", 0.into()), ("digests", "equal".into())])?;
@@ -165,6 +166,17 @@ fn torture_fills_disks_or_reports_that_it_can_not() {
 }
 
 #[test]
+fn bench_reports_its_load_and_whether_it_is_optimised() {
+    scenario(async |s| {
+        let table = run_in_test_dir(s, &["bench", "--clients", "2", "--seconds", "1"]).await?.exits(0)?.stdout;
+        let is_unoptimised = replicator().parent().is_some_and(|profile| profile.ends_with("debug"));
+        ensure!(table.contains("app=echo") && table.contains("unoptimised") == is_unoptimised, "{table}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "depends on speed: make test-all"]
 fn bench_measures_its_own_cluster() {
     scenario(async |s| {
         for (flags, transport) in [
@@ -197,6 +209,7 @@ fn bench_measures_its_own_cluster() {
 }
 
 #[test]
+#[ignore = "depends on speed: make test-all"]
 fn bench_runs_several_loads_on_an_existing_cluster() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("journal")).await?;
@@ -225,6 +238,7 @@ fn loads_and_figures(value: &Value) -> Result<(Vec<&Value>, Vec<&Value>)> {
 }
 
 #[test]
+#[ignore = "depends on speed: make test-all"]
 fn bench_experiments_compare_loads_and_report_results() {
     scenario(async |s| {
         let small = ["--state-mib", "8", "--clients", "4", "--seconds", "1", "--rounds", "1", "-o", "json"];
@@ -253,6 +267,7 @@ fn bench_experiments_compare_loads_and_report_results() {
 }
 
 #[test]
+#[ignore = "depends on speed: make test-all"]
 fn bench_replay_applies_the_whole_log_and_soak_limits_disk_usage() {
     scenario(async |s| {
         let replay = ["bench", "replay", "--entries", "20000", "--rounds", "1", "-o", "json"];

@@ -128,26 +128,35 @@ async fn log_in_in_two_tabs(cluster: &Cluster, provider: &Provider) -> Result<[V
     logins.try_into().map_err(|_| anyhow!("there are two tabs"))
 }
 
-/// Logs in with real browsers behind proxies that tell the nodes which address the browser has opened.
-async fn log_in_behind_proxies(s: &Scenario, cluster: &Cluster) -> Result<()> {
-    let Some(mut browser) = Browser::start(s).await? else { return Ok(()) };
-    for way in Way::available()?.into_iter().filter(|way| matches!(way, Way::Caddy | Way::Balancer)) {
-        let url = s.address_by(way, cluster, 0).await?.url;
-        let tab = browser.open(&format!("{url}/v1/login?then=/v1/user")).await?;
-        browser.shows(&tab, "document.body.textContent.includes('#ann')", json!(true)).await?;
-        browser.close(tab).await?;
-    }
-    Ok(())
+/// The proxies tell the nodes which address the browser has opened.
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
+fn browsers_log_in_behind_proxies() {
+    scenario(async |s| {
+        let provider = Provider::start().await?;
+        provider.behave(Habits { token_bytes: 8_000, ..Habits::default() });
+        let cluster = cluster_with_logins(s, &provider).await?;
+        let mut browser = Browser::start(s).await?;
+        for way in [Way::Caddy, Way::Balancer] {
+            let url = s.address_by(way, &cluster, 0).await?.url;
+            let tab = browser.open(&format!("{url}/v1/login?then=/v1/user")).await?;
+            browser.shows(&tab, "document.body.textContent.includes('#ann')", json!(true)).await?;
+            browser.close(tab).await?;
+        }
+        Ok(())
+    });
+}
+
+async fn cluster_with_logins(s: &Scenario, provider: &Provider) -> Result<Cluster> {
+    let login = format!("[[login]]\nissuer = \"{}\"\naudience = \"shop\"\n", provider.issuer);
+    s.cluster_by("majority", &login, &module("tally"), &[]).await
 }
 
 #[test]
 fn each_browser_and_each_login_is_a_user() {
     scenario(async |s| {
         let provider = Provider::start().await?;
-        let login = format!("[[login]]\nissuer = \"{}\"\naudience = \"shop\"\n", provider.issuer);
-        let mut cluster = s.prepare_with(3, 0, &login).await?;
-        cluster.start_all().await?;
-        cluster.init(&module("tally"), &[]).await?;
+        let cluster = cluster_with_logins(s, &provider).await?;
 
         let (ann, name) = Visitor::log_in(&cluster, 0, "").await?;
         let (bob, other) = Visitor::log_in(&cluster, 1, "").await?;
@@ -157,7 +166,6 @@ fn each_browser_and_each_login_is_a_user() {
         ensure!(name == format!("openid:{}#8", provider.issuer), "{name}");
 
         provider.behave(Habits { token_bytes: 8_000, ..Habits::default() });
-        log_in_behind_proxies(s, &cluster).await?;
         let [eve, other_tab] = log_in_in_two_tabs(&cluster, &provider).await?;
         let user = async |browser: &Visitor| anyhow::Ok(browser.ask(&cluster, 1, "GET /v1/user", &[], "").await?.body);
         let name = user(&eve).await?["ok"].to_string();

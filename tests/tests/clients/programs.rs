@@ -8,7 +8,9 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use replicator_tests::{Scenario, cache_dir, command_with, module, print_notice, replicator, run, run_command, source};
+use replicator_tests::{
+    Scenario, cache_dir, command_with, find_program, module, python, replicator, run, run_command, source,
+};
 use tokio::process::Command;
 
 /// How long a compiler may take on a busy machine, without a cache.
@@ -43,9 +45,9 @@ impl Programs {
     }
 }
 
-/// Path of the TypeScript compiler, which may be missing.
+/// Path of the TypeScript compiler.
 pub(super) fn typescript_compiler() -> PathBuf {
-    cache_dir("typescript/node_modules/typescript/bin/tsc")
+    source().join("tests/tools/node_modules/typescript/bin/tsc")
 }
 
 pub(super) async fn compile(compiler: &Path, args: &[&str], environment: &[(&str, &str)]) -> Result<()> {
@@ -71,42 +73,19 @@ async fn generate_client(s: &Scenario, lang: &str, programs: &[&str], place: &st
     Ok(dir)
 }
 
-/// Reports that a language is skipped.
-pub(super) fn report_skipped(language: &str, why: &str) {
-    print_notice(&format!("skipped: the client in {language} is not fully tested: {why}"));
-}
-
-/// Generates the client of a language, and builds these programs with it. Returns None, and prints a notice, if the
-/// language's tools are missing.
-pub(super) async fn build(s: &Scenario, language: &str, programs: &[&str]) -> Result<Option<Programs>> {
-    let runs = async |program: &Path, args: &[&str]| run(program, args, &[]).await.is_ok_and(|ran| ran.code == Some(0));
+/// Generates the client of a language, and builds these programs with it.
+pub(super) async fn build(s: &Scenario, language: &str, programs: &[&str]) -> Result<Programs> {
     let (interpreter, dir, ending) = match language {
-        "python" => {
-            let own = cache_dir("python/bin/python");
-            let python = if own.is_file() { own } else { PathBuf::from("python3") };
-            if !runs(&python, &["-c", "from typing import NotRequired"]).await {
-                report_skipped("Python", "there is no Python 3.11");
-                return Ok(None);
-            }
-            (Some(python), generate_client(s, language, programs, "NAME.py").await?, ".py")
-        }
+        "python" => (Some(python()?), generate_client(s, language, programs, "NAME.py").await?, ".py"),
         "typescript" => {
-            let compiler = typescript_compiler();
-            let node = PathBuf::from("node");
-            if !compiler.is_file() || !runs(&node, &["--version"]).await {
-                report_skipped("TypeScript", "there is no Node.js, or no TypeScript in target/typescript");
-                return Ok(None);
-            }
+            let (compiler, node) = (typescript_compiler(), find_program("node")?);
             let dir = generate_client(s, language, programs, "NAME.ts").await?;
             let [compiler, project] = [&compiler, &dir].map(|path| path.display().to_string());
             compile(&node, &[&compiler, "--project", &project], &[]).await?;
             (Some(node), dir, ".js")
         }
         "go" => {
-            if !runs(Path::new("go"), &["version"]).await {
-                report_skipped("Go", "there is no Go");
-                return Ok(None);
-            }
+            find_program("go")?;
             let dir = generate_client(s, language, programs, "NAME/main.go").await?;
             let at = dir.display().to_string();
             let formatted = run(Path::new("gofmt"), ["-l", &at], &[]).await?.exits(0)?;
@@ -133,5 +112,5 @@ pub(super) async fn build(s: &Scenario, language: &str, programs: &[&str]) -> Re
         }
         language => bail!("there is no client in {language}"),
     };
-    Ok(Some(Programs { interpreter, dir, ending }))
+    Ok(Programs { interpreter, dir, ending })
 }

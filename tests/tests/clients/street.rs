@@ -65,8 +65,8 @@ fn programs_see_changes_on_each_way() {
         let mut cluster = s.cluster(3, &module("hall")).await?;
         let mut booked = 0;
         for language in LANGUAGES {
-            let Some(programs) = build(s, language, &["watch"]).await? else { continue };
-            for way in Way::available()? {
+            let programs = build(s, language, &["watch"]).await?;
+            for way in Way::selected()? {
                 let times = measure(s, &mut cluster, &programs, way, &mut booked).await;
                 let [first, new, after_death] = times.with_context(|| format!("{language}, {}", way.name()))?;
                 println!("street {language} {} {first:.1} {new:.1} {after_death:.1}", way.name());

@@ -1,7 +1,7 @@
 //! The counter in C, `statemachine/examples/counter-c`, must behave like the one in Rust: with equal replies, events
 //! and snapshots.
 
-use std::{io::Write as _, path::Path, process::Command, sync::OnceLock};
+use std::{path::Path, process::Command, sync::OnceLock};
 
 use counter_module::Counters;
 use replicator_machine::{Limits, RequestResult};
@@ -10,23 +10,18 @@ use wasmtime::{Engine, Instance, Memory, Module, Store, WasmParams, WasmResults}
 
 use crate::harness::{Node, limits, reply_of};
 
-/// Returns the compiled module. If it can't be built here, prints the reason and returns None.
-fn counter_in_c() -> Option<&'static [u8]> {
-    static BUILT: OnceLock<Option<Vec<u8>>> = OnceLock::new();
+/// Returns the compiled module.
+fn counter_in_c() -> &'static [u8] {
+    static BUILT: OnceLock<Vec<u8>> = OnceLock::new();
     let build = || {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../statemachine/examples/counter-c/build.sh");
         let wasm = Path::new(env!("CARGO_TARGET_TMPDIR")).join("counter-c.wasm");
         let built = Command::new("sh").arg(script).arg(&wasm).output().expect("there is a shell");
         let told = String::from_utf8_lossy(&built.stderr);
-        if built.status.code() == Some(77) {
-            // Writes to standard error directly, because the test harness hides the output of passed tests.
-            let _ = write!(std::io::stderr(), "skipped: the counter in C is not tested, because {told}");
-            return None;
-        }
         assert!(built.status.success(), "{told}");
-        Some(std::fs::read(wasm).expect("it is built"))
+        std::fs::read(wasm).expect("it is built")
     };
-    BUILT.get_or_init(build).as_deref()
+    BUILT.get_or_init(build)
 }
 
 fn node(module: &[u8]) -> Node {
@@ -154,8 +149,9 @@ fn requests() -> impl Iterator<Item = Vec<u8>> {
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn c_and_rust_counters_have_equal_responses_and_pushes() {
-    let Some(module) = counter_in_c() else { return };
+    let module = counter_in_c();
     let (mut c, mut rust) = (node(module), Harness::<Counters>::new(b"").expect("no configuration is a good one"));
     let (mut client, session) = (c.open(), rust.connect().session);
     let (mut taken, mut refused) = (0, 0);
@@ -178,8 +174,9 @@ fn c_and_rust_counters_have_equal_responses_and_pushes() {
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn c_and_rust_counters_restore_each_others_snapshots() {
-    let Some(module) = counter_in_c() else { return };
+    let module = counter_in_c();
     let mut rust = Harness::<Counters>::new(b"").expect("no configuration is a good one");
     let client = rust.connect().session;
     for i in 0..5_000 {
@@ -199,8 +196,9 @@ fn c_and_rust_counters_restore_each_others_snapshots() {
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
 fn c_counter_refuses_invalid_snapshots_and_configurations() {
-    let Some(module) = counter_in_c() else { return };
+    let module = counter_in_c();
     for (config, why) in [
         (&b"max_counters=many"[..], "must be a number"),
         (b"max_counter=1", "is empty or"),

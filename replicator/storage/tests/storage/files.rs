@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    io::ErrorKind,
     os::unix::{fs::PermissionsExt, process::CommandExt},
     path::Path,
     process::Command,
@@ -251,15 +250,13 @@ const SHARED_FOLDER: &str = "REPLICATOR_TEST_SHARED_FOLDER";
 /// Kubernetes mounts a volume with `fsGroup` like this: the folder belongs to root, and the container's group may write
 /// to it.
 #[test]
+#[ignore = "needs root: make test-all"]
 fn group_writable_folder_of_another_owner_is_accepted() {
     if let Some(path) = std::env::var_os(SHARED_FOLDER) {
         assert!(fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).is_err(), "it is somebody else's");
         let dir = NodeDir::open(&path, "n1").unwrap();
         assert_eq!(dir.raise_incarnation().unwrap().0, 1);
         return;
-    }
-    if !rustix::process::geteuid().is_root() {
-        return; // Only root can create such a folder.
     }
     const NOBODY: u32 = 65_534;
     const GROUP: u32 = 4_242;
@@ -271,16 +268,9 @@ fn group_writable_folder_of_another_owner_is_accepted() {
         fs::set_permissions(dir, fs::Permissions::from_mode(mode)).unwrap();
     }
     let name = std::thread::current().name().map(str::to_owned).unwrap();
-    let mut other = Command::new(std::env::current_exe().unwrap());
-    other.args(["--exact", &name, "--nocapture"]).env(SHARED_FOLDER, &path).uid(NOBODY).gid(GROUP);
-    let output = match other.output() {
-        Ok(output) => output,
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            eprintln!("not tried: nobody may not run this program: {error}");
-            return;
-        }
-        Err(error) => panic!("{error}"),
-    };
+    let mut other = Command::new("/proc/self/exe"); // The other user may have no access to the program's folder.
+    other.args(["--exact", &name, "--ignored", "--nocapture"]).env(SHARED_FOLDER, &path).uid(NOBODY).gid(GROUP);
+    let output = other.output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.contains("1 passed"), "{said}{}", String::from_utf8_lossy(&output.stderr));
 }

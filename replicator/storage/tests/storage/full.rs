@@ -70,8 +70,9 @@ fn append_later(log: &DiskLog, record: LogRecord) -> Receiver<Result<(), Storage
 
 /// Not a test by itself: runs in a child process whose files are limited to 1.5 MiB.
 #[test]
+#[ignore = "runs as the child process of another test"]
 fn child_fills_its_disk() {
-    let Some(path) = env::var_os(DIR) else { return };
+    let path = env::var_os(DIR).expect("the parent test names a folder");
     let log = open(&PathBuf::from(path));
     limit_files();
     // The first segment has 1 MiB. The second one would have 2 MiB, which is more than the limit for files.
@@ -103,8 +104,9 @@ fn child_fills_its_disk() {
 /// Not a test by itself: a child process can't write to a part of a segment that exists already, as on a file system
 /// that writes changed blocks to a new place. The batch is larger than one write, so that a part of it is durable.
 #[test]
+#[ignore = "runs as the child process of another test"]
 fn child_lacks_space_for_existing_blocks() {
-    let Some(path) = env::var_os(DIR) else { return };
+    let path = env::var_os(DIR).expect("the parent test names a folder");
     let log = open(&PathBuf::from(path));
     append(&log, (0..3).map(|index| sized(index, 300 << 10)).collect());
     wait_for(&log, "with a second segment", |room| room.reserved_bytes > 2 << 20);
@@ -124,8 +126,9 @@ fn child_lacks_space_for_existing_blocks() {
 
 /// Not a test by itself: a child process closes its log while the log waits for space.
 #[test]
+#[ignore = "runs as the child process of another test"]
 fn child_closes_its_log_on_a_full_disk() {
-    let Some(path) = env::var_os(DIR) else { return };
+    let path = env::var_os(DIR).expect("the parent test names a folder");
     let log = open(&PathBuf::from(path));
     limit_files();
     append(&log, (0..600).map(kib).collect());
@@ -149,8 +152,9 @@ fn child_closes_its_log_on_a_full_disk() {
 
 /// Not a test by itself: a child process stores a module that is too large for its disk.
 #[test]
+#[ignore = "runs as the child process of another test"]
 fn child_stores_a_module_on_a_full_disk() {
-    let Some(path) = env::var_os(DIR) else { return };
+    let path = env::var_os(DIR).expect("the parent test names a folder");
     let path = PathBuf::from(path);
     let modules = NodeDir::open(&path, NODE).unwrap().modules().unwrap();
     limit_files();
@@ -166,7 +170,7 @@ fn child_stores_a_module_on_a_full_disk() {
 /// Runs one of the tests above in a child process.
 fn limited(path: &Path, test: &str) -> String {
     // Ignores the signal SIGXFSZ, so that writes beyond the limit fail with an error.
-    let script = format!("trap '' XFSZ; exec \"$0\" full::{test} --exact --nocapture");
+    let script = format!("trap '' XFSZ; exec \"$0\" full::{test} --exact --ignored --nocapture");
     let output =
         Command::new("sh").args(["-c", &script]).arg(env::current_exe().unwrap()).env(DIR, path).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -214,34 +218,29 @@ fn log_closed_on_a_full_disk_keeps_all_durable_entries() {
 struct SmallDisk(TempDir);
 
 impl SmallDisk {
-    /// Mounts a disk of this size (tmpfs). Returns None, and prints a message, if this process may not mount one.
-    fn mount(mebibytes: u32) -> Option<Self> {
+    /// Mounts a disk of this size (tmpfs).
+    fn mount(mebibytes: u32) -> Self {
         let size = format!("size={mebibytes}m");
         Self::mount_with(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]))
     }
 
     /// Mounts a disk with btrfs, which writes each changed block to a new place.
-    fn mount_btrfs(mebibytes: u64) -> Option<Self> {
+    fn mount_btrfs(mebibytes: u64) -> Self {
         let image = folder();
         let file = image.path().join("image");
         File::create(&file).unwrap().set_len(mebibytes << 20).unwrap();
         let path = env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
         let made = Command::new("mkfs.btrfs").arg("-q").arg(&file).env("PATH", path).output();
-        if !made.is_ok_and(|output| output.status.success()) {
-            println!("SKIPPED: no mkfs.btrfs");
-            return None;
-        }
+        assert!(made.as_ref().is_ok_and(|output| output.status.success()), "mkfs.btrfs: {made:?}");
         // The mounted disk keeps the deleted image.
         Self::mount_with(Command::new("mount").args(["-o", "loop"]).arg(&file))
     }
 
-    fn mount_with(command: &mut Command) -> Option<Self> {
+    fn mount_with(command: &mut Command) -> Self {
         let scratch = folder();
-        if command.arg(scratch.path()).output().is_ok_and(|output| output.status.success()) {
-            return Some(Self(scratch));
-        }
-        println!("SKIPPED: only root can mount a small disk");
-        None
+        let mounted = command.arg(scratch.path()).output().unwrap();
+        assert!(mounted.status.success(), "{mounted:?}");
+        Self(scratch)
     }
 
     /// Fills the disk to its last block with files in a folder.
@@ -275,8 +274,9 @@ impl Drop for SmallDisk {
 }
 
 #[test]
+#[ignore = "needs root: make test-all"]
 fn filling_and_freeing_a_small_disk_loses_no_entry() {
-    let Some(disk) = SmallDisk::mount(16) else { return };
+    let disk = SmallDisk::mount(16);
     let path = disk.0.path().to_owned();
     let dir = NodeDir::open(path.join(NODE), NODE).unwrap();
     let options = || DiskLogOptions {
@@ -326,9 +326,10 @@ fn filling_and_freeing_a_small_disk_loses_no_entry() {
 }
 
 #[test]
+#[ignore = "needs root: make test-all"]
 fn votes_are_stored_on_a_full_disk_while_the_log_waits() {
     // The log tries to get the space that was reserved for votes, and may not have it.
-    let Some(disk) = SmallDisk::mount(8) else { return };
+    let disk = SmallDisk::mount(8);
     let dir = NodeDir::open(disk.0.path().join(NODE), NODE).unwrap();
     dir.reserve_disk_space().unwrap();
     let options = DiskLogOptions { segment_bytes_max: 1 << 20, reserve_bytes: 0, ..Default::default() };
@@ -348,8 +349,9 @@ fn votes_are_stored_on_a_full_disk_while_the_log_waits() {
 }
 
 #[test]
+#[ignore = "needs root: make test-all"]
 fn full_btrfs_is_no_damage_and_loses_no_entry() {
-    let Some(disk) = SmallDisk::mount_btrfs(256) else { return };
+    let disk = SmallDisk::mount_btrfs(256);
     let dir = NodeDir::open(disk.0.path().join(NODE), NODE).unwrap();
     dir.reserve_disk_space().unwrap();
     let (log, _) = DiskLog::open(&dir, LOG, DiskLogOptions::default()).unwrap();
@@ -375,8 +377,9 @@ fn full_btrfs_is_no_damage_and_loses_no_entry() {
 }
 
 #[test]
+#[ignore = "needs root: make test-all"]
 fn reserved_space_allows_a_start_on_a_full_disk() {
-    let Some(disk) = SmallDisk::mount(8) else { return };
+    let disk = SmallDisk::mount(8);
     let dir = NodeDir::open(disk.0.path().join(NODE), NODE).unwrap();
     let spare = dir.path().join("spare");
     dir.reserve_disk_space().unwrap();

@@ -23,8 +23,9 @@ const BYTES: usize = 200_000;
 /// Not a test by itself: the child process that will be killed. It writes one image after the other, keeps two, and
 /// prints each finished one.
 #[test]
+#[ignore = "runs as the child process of another test"]
 fn child_writes_images_until_it_is_killed() {
-    let Some(path) = env::var_os(KILL) else { return };
+    let path = env::var_os(KILL).expect("the parent test names a folder");
     let store = store(&PathBuf::from(path));
     let first = indexes(&store).last().map_or(0, |last| last + 1);
     for index in first.. {
@@ -40,7 +41,13 @@ fn only_complete_images_survive_a_kill() {
     let mut finished = None;
     for round in 1..=8 {
         let mut child = Command::new(env::current_exe().unwrap())
-            .args(["image_kill::child_writes_images_until_it_is_killed", "--exact", "--nocapture", "--test-threads=1"])
+            .args([
+                "image_kill::child_writes_images_until_it_is_killed",
+                "--exact",
+                "--ignored",
+                "--nocapture",
+                "--test-threads=1",
+            ])
             .env(KILL, scratch.path())
             .stdout(Stdio::piped())
             .spawn()
@@ -69,8 +76,9 @@ fn only_complete_images_survive_a_kill() {
 
 /// Not a test by itself: runs in a child process whose files have a size limit.
 #[test]
+#[ignore = "runs as the child process of another test"]
 fn child_writes_an_image_on_a_full_disk() {
-    let Some(path) = env::var_os(FULL) else { return };
+    let path = env::var_os(FULL).expect("the parent test names a folder");
     let path = PathBuf::from(path);
     let store = store(&path);
     write(&store, 1, &image(1, 300_000));
@@ -96,7 +104,7 @@ fn full_disk_during_an_image_keeps_the_older_one() {
     let output = Command::new("sh")
         .args([
             "-c",
-            "trap '' XFSZ; ulimit -f 1024; exec \"$0\" image_kill::child_writes_an_image_on_a_full_disk --exact --nocapture",
+            "trap '' XFSZ; ulimit -f 1024; exec \"$0\" image_kill::child_writes_an_image_on_a_full_disk --exact --ignored --nocapture",
         ])
         .arg(env::current_exe().unwrap())
         .env(FULL, scratch.path())

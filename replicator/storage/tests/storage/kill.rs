@@ -16,8 +16,9 @@ const DIR: &str = "REPLICATOR_STORAGE_TEST_KILL";
 /// Not a test by itself: the child process that will be killed. It appends entries one by one, and prints each durable
 /// index.
 #[test]
+#[ignore = "runs as the child process of another test"]
 fn child_appends_until_it_is_killed() {
-    let Some(path) = env::var_os(DIR) else { return };
+    let path = env::var_os(DIR).expect("the parent test names a folder");
     let dir = NodeDir::open(PathBuf::from(path), NODE).unwrap();
     let (log, _) = open(&dir).unwrap();
     let first = log.ends().last.map_or(0, |last| last.index.0 + 1);
@@ -38,7 +39,7 @@ fn durable_entries_survive_a_kill() {
     let mut records: Vec<LogRecord> = Vec::new();
     for round in 1..=5_u64 {
         let mut child = Command::new(env::current_exe().unwrap())
-            .args(["kill::child_appends_until_it_is_killed", "--exact", "--nocapture", "--test-threads=1"])
+            .args(["kill::child_appends_until_it_is_killed", "--exact", "--ignored", "--nocapture", "--test-threads=1"])
             .env(DIR, scratch.path())
             .stdout(Stdio::piped())
             .spawn()

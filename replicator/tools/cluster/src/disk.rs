@@ -106,9 +106,8 @@ mod tests {
 
     use super::*;
 
-    fn disk(within: &Path) -> Option<SmallDisk> {
-        let disk = SmallDisk::mount(within.join("disk"), 16 << 20);
-        disk.inspect_err(|error| eprintln!("SKIPPED, nothing was tested: only root can mount a disk: {error}")).ok()
+    fn disk(within: &Path) -> SmallDisk {
+        SmallDisk::mount(within.join("disk"), 16 << 20).unwrap()
     }
 
     fn is_mounted(within: &Path) -> bool {
@@ -117,9 +116,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: make test-all"]
     fn full_disk_refuses_writes_until_freed_and_keeps_its_content() {
         let folder = tempfile::tempdir().unwrap();
-        let Some(disk) = disk(folder.path()) else { return };
+        let disk = disk(folder.path());
         let data = disk.path().join("data");
         fs::create_dir(&data).unwrap();
         let mut file = fs::File::create(data.join("log")).unwrap();
@@ -141,9 +141,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: make test-all"]
     fn dropped_disk_is_unmounted() {
         let folder = tempfile::tempdir().unwrap();
-        let Some(disk) = disk(folder.path()) else { return };
+        let disk = disk(folder.path());
         assert!(is_mounted(folder.path()));
         drop(disk);
         assert!(!is_mounted(folder.path()));

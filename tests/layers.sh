@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the layers ("floors") of ARCHITECTURE.md by the dependencies of the crates.
+# Checks the layers of ARCHITECTURE.md by the dependencies of the crates.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 failed=0
@@ -9,7 +9,7 @@ without() { # without CRATE BANNED...: checks that the crate doesn't depend on t
   tree=$(cargo tree --locked -q -e normal --prefix none -p "$crate" | awk '{print $1}' | sort -u)
   for banned in "$@"; do
     if grep -qx "$banned" <<<"$tree"; then
-      echo "floors: $crate depends on $banned; see ARCHITECTURE.md"
+      echo "layers: $crate depends on $banned; see ARCHITECTURE.md"
       failed=1
     fi
   done
@@ -19,7 +19,7 @@ without replicator-chain tokio tonic prost wasmtime openraft replicator-machine 
 without replicator-machine tokio tonic prost openraft replicator-storage
 without replicator-storage tokio tonic prost wasmtime openraft replicator-machine
 without replicator-offline tokio tonic prost openraft replicator-chain replicator
-without replicator-node prost replicator-proto replicator-service # the node has no generated message types
+without replicator-node prost replicator-proto replicator-offline replicator-service # the node has no generated message types
 without replicator-client wasmtime openraft replicator-machine replicator-storage
 without chat wasmtime openraft replicator-machine replicator-storage replicator
 without statemachine tokio tonic wasmtime prost sha2 # no dependencies: `module new` copies this crate
@@ -29,7 +29,7 @@ only() { # only PATTERN DESCRIPTION FOLDER...
   local pattern=$1 what=$2
   shift 2
   if git grep -nE "$pattern" -- 'replicator/*.rs' ':!*tests*' ':!*/benches/*' "${@/#/:!replicator/}"; then
-    echo "floors: $what may be named only in $*"
+    echo "layers: $what may be named only in $*"
     failed=1
   fi
 }
@@ -47,18 +47,18 @@ files=$(git ls-files 'replicator/*.rs' | grep -vE "tests|/benches/|^replicator/(
 ')
 if [ -n "$files" ]; then
   echo "$files"
-  echo "floors: files may be opened only in replicator/($may_open)"
+  echo "layers: files may be opened only in replicator/($may_open)"
   failed=1
 fi
-# The modules ("rooms") of the node crate, lowest layer first. Each may import only earlier ones. lib.rs, start.rs and
+# The components of the node crate, lowest layer first. Each may import only earlier ones. lib.rs, start.rs and
 # status.rs combine them, and may import all.
-node_rooms="config folder changes error replica writes addresses clocks repair shelf quarantine apply requests fetches images
-  modules comparison identity founding full_disk restart recovery stopped"
-upward=$(git ls-files 'replicator/node/src/*.rs' | grep -v 'tests\.rs$' | xargs awk -v rooms="$node_rooms" '
-  BEGIN { count = split(rooms, order); for (i = 1; i <= count; i++) floor[order[i]] = i }
+node_components="config folder changes error replica writes addresses clocks repair shelf quarantine apply requests fetches images
+  modules comparison identity founding full_disk restart recovery"
+upward=$(git ls-files 'replicator/node/src/*.rs' | grep -v 'tests\.rs$' | xargs awk -v components="$node_components" '
+  BEGIN { count = split(components, order); for (i = 1; i <= count; i++) layer[order[i]] = i }
   function knows(name) {
-    if (name != "" && name != room && !(name in floor && floor[name] < floor[room]))
-      print FILENAME ":" FNR ": " room " knows " name ", which does not stand below it"
+    if (name != "" && name != component && !(name in layer && layer[name] < layer[component]))
+      print FILENAME ":" FNR ": " component " knows " name ", which does not stand below it"
   }
   function knows_all(list, names, i) { # checks the first path segment of each import in a list
     while (gsub(/[{][^{}]*[}]/, "", list)) {}
@@ -66,11 +66,11 @@ upward=$(git ls-files 'replicator/node/src/*.rs' | grep -v 'tests\.rs$' | xargs 
     count = split(list, names, ",")
     for (i = 1; i <= count; i++) { gsub(/^ +|::.*|;/, "", names[i]); knows(names[i]) }
   }
-  FNR == 1 { room = FILENAME; sub("^replicator/node/src/", "", room); sub("(/.*|[.]rs)$", "", room); listed = 0 }
-  room ~ /^(lib|start|status)$/ { next }
-  FNR == 1 && !(room in floor) { print FILENAME ":1: this room has no place in the order" }
+  FNR == 1 { component = FILENAME; sub("^replicator/node/src/", "", component); sub("(/.*|[.]rs)$", "", component); listed = 0 }
+  component ~ /^(lib|start|status)$/ { next }
+  FNR == 1 && !(component in layer) { print FILENAME ":1: this component has no place in the order" }
   /^ *\/\// { next }
-  /^(pub[^ ]* )?use super::/ && FILENAME ~ "src/[a-z_]*(/mod)?[.]rs$" { print FILENAME ":" FNR ": write crate:: for another room" }
+  /^(pub[^ ]* )?use super::/ && FILENAME ~ "src/[a-z_]*(/mod)?[.]rs$" { print FILENAME ":" FNR ": write crate:: for another component" }
   /use crate::[{]$/ { listed = 1; next }
   /^}/ { listed = 0 }
   listed { if (/^    [a-z]/) knows_all($0); next }
@@ -79,20 +79,22 @@ upward=$(git ls-files 'replicator/node/src/*.rs' | grep -v 'tests\.rs$' | xargs 
 ')
 if [ -n "$upward" ]; then
   echo "$upward"
-  echo "floors: a room of the node knows what stands above it; see ARCHITECTURE.md"
+  echo "layers: a component of the node knows what stands above it; see ARCHITECTURE.md"
   failed=1
 fi
 if cargo tree --locked -q -e features -p replicator -p chat | grep planted-bugs; then
-  echo "floors: the programs would have deliberate faults, which only the simulation may have"
+  echo "layers: the programs would have deliberate faults, which only the simulation may have"
   failed=1
 fi
 # If the tests need a dependency with other features, it is compiled twice, and so are all crates that use it.
 features() { cargo tree --locked -q -e "$1" --prefix none -f '{p} with {f}' "${@:2}" | sed 's/ ([^)]*)//' | sort -u; }
-twice=$(comm -23 <(features normal -p replicator -p chat) <(features normal,dev --workspace))
+# Only crates that the programs use count. They are built with the features of the whole workspace.
+used=$(features normal -p replicator -p chat | awk '{print $1 " " $2 " with "}')
+twice=$(comm -23 <(features normal --workspace) <(features normal,dev --workspace) | { grep -F "$used" || true; })
 if [ -n "$twice" ]; then
   echo "$twice"
-  echo "floors: the tests want these with more features; give them the same in Cargo.toml"
+  echo "layers: the tests want these with more features; add these to the dependencies of the end-to-end tests"
   failed=1
 fi
-[ "$failed" = 0 ] && echo "floors: hold"
+[ "$failed" = 0 ] && echo "layers: hold"
 exit "$failed"

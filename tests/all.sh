@@ -1,0 +1,46 @@
+#!/usr/bin/env bash
+# Runs what `make test-all` adds to `make test`, or the steps that are given as arguments. Needs root, the tools of
+# tests/install.sh, and the programs and tests of both profiles. A step that lacks something fails. No step is tried twice.
+set -uo pipefail
+cd "$(dirname "$0")/.." || exit
+target=${CARGO_TARGET_DIR:-target}
+release=$target/release
+# With --package instead of --workspace, dependencies would be compiled again with other features.
+test=("${CARGO:-cargo}" test --locked --workspace --no-fail-fast)
+export PROGRAMS=release CHOICE=${CHOICE:-0}
+
+step_components() { # Unit tests that need root, a recent kernel or a C compiler.
+  "${test[@]}" --exclude replicator-tests --exclude forgetful --tests -- --ignored --skip ::child_
+}
+step_clusters() { # End-to-end tests that need browsers, proxies or other languages, or take long.
+  RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored \
+    --skip cuts:: --skip power:: --skip disks:: --skip transfer:: --skip street::
+}
+step_faults() { STRICT=1 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
+step_torture() {
+  local modes=(majority chain)
+  "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[CHOICE % 2]}" --swap --limits &&
+    "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[1 - CHOICE % 2]}" --wipe --full-disk
+}
+step_fuzz() { FUZZ_TIMES=5 "${test[@]}" --test fuzz; }
+step_simulation() { "$release/simulation" --seeds 1..301 && "$release/simulation" --seeds 1..21 --nodes real; }
+step_planted_faults() { "$target/debug/simulation" --bugs && "$target/debug/simulation" --bugs --nodes real; }
+step_package() {
+  DPKG_DEB_COMPRESSOR_TYPE=none replicator/package/build.sh "$target" "$target/packages" && tests/package.sh "$target"/packages/*.deb
+}
+step_released() { tests/released.sh "$RELEASED"; }
+
+steps=(components clusters faults torture fuzz simulation planted_faults package)
+if [ -n "${RELEASED:-}" ]; then steps+=(released); else echo "not run: the comparison with releases; RELEASED=FOLDER names them"; fi
+[ $# = 0 ] || steps=("$@")
+failed=()
+for step in "${steps[@]}"; do
+  began=$SECONDS
+  "step_$step" || failed+=("$step")
+  echo "$step: $((SECONDS - began)) s"
+done
+if [ ${#failed[@]} != 0 ]; then
+  echo "FAILED: ${failed[*]}. To repeat: CHOICE=$CHOICE ${RELEASED:+RELEASED=$RELEASED }tests/all.sh ${failed[*]}"
+  exit 1
+fi
+echo "passed with CHOICE=$CHOICE: ${steps[*]}"

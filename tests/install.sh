@@ -1,0 +1,48 @@
+#!/usr/bin/env bash
+# Installs the tools of `make verify` and `make test-all` on Debian or Ubuntu, as root: packages of the system, and the
+# rest into target/tools. Python 3.11 and Node.js 20 must be there.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+tools=${CARGO_TARGET_DIR:-target}/tools
+mkdir -p "$tools/bin"
+export PATH=$PATH:/usr/sbin:$tools/bin DEBIAN_FRONTEND=noninteractive
+
+# Programs, and the packages that have them.
+declare -A packages=(
+  [chromium]=chromium [firefox-esr]=firefox-esr [nginx]=nginx-light [caddy]=caddy [haproxy]=haproxy
+  [clang]=clang [wasm-ld]=lld [go]=golang-go [shellcheck]=shellcheck
+  [nft]=nftables [mkfs.ext4]=e2fsprogs [mkfs.btrfs]=btrfs-progs [debootstrap]=debootstrap [systemd-nspawn]=systemd-container
+)
+missing=()
+for program in "${!packages[@]}"; do command -v "$program" >/dev/null || missing+=("${packages[$program]}"); done
+if [ ${#missing[@]} != 0 ] || ! command -v promtool >/dev/null; then apt-get update -qq; fi
+if [ ${#missing[@]} != 0 ]; then
+  # Debian starts installed servers, unless this program forbids it.
+  forbid=/usr/sbin/policy-rc.d
+  if [ ! -e $forbid ]; then
+    trap 'rm $forbid' EXIT
+    printf '#!/bin/sh\nexit 101\n' >$forbid
+    chmod +x $forbid
+  fi
+  apt-get install -qq -y --no-install-recommends "${missing[@]}" >/dev/null
+fi
+
+# Prometheus is only unpacked, as nothing but promtool is needed.
+if ! command -v promtool >/dev/null; then
+  (cd "$tools" && apt-get download -qq prometheus && dpkg-deb --fsys-tarfile prometheus_*.deb |
+    tar -x --strip-components=2 ./usr/bin/promtool && rm prometheus_*.deb)
+fi
+
+# conda-forge has a build of cargo-deny, which saves some minutes.
+if ! command -v cargo-deny >/dev/null; then
+  if command -v micromamba >/dev/null; then
+    micromamba create --quiet --yes --prefix "$(realpath "$tools")/conda" --channel conda-forge cargo-deny
+    ln -s ../conda/bin/cargo-deny "$tools/bin/"
+  else
+    cargo install --locked --root "$tools" cargo-deny
+  fi
+fi
+
+python3 -m venv "$tools/python"
+"$tools/python/bin/pip" install --quiet --disable-pip-version-check --requirement tests/tools/requirements.txt
+npm ci --silent --prefix tests/tools
