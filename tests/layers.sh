@@ -35,7 +35,7 @@ only() { # only PATTERN DESCRIPTION FOLDER...
 }
 only '\bopenraft::' openraft replication/src/majority
 # Only some folders may open files. Imports may span several lines: `use std::{fs, …};`.
-may_open='storage|tools|src|tls|seams/src/clock_ahead|node/src/config|service/src/users/fetch'
+may_open='storage|tools|src|tls|environment/src/clock_ahead|node/src/config|service/src/users/fetch'
 files=$(git ls-files 'replicator/*.rs' | grep -vE "tests|/benches/|^replicator/($may_open)[/.]" | xargs awk '
   FNR == 1 { import = ""; tested = 0 }
   /^mod tests [{]$/ { tested = 1 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the tests of pages, logins and generated clients by each way that people have to the nodes (`Way` in
-# tests/src/street.rs), or by those that are given as arguments. Then prints how long people wait there, as a table for
+# tests/e2e/src/street.rs), or by those that are given as arguments. Then prints how long people wait there, as a table for
 # docs/testing.md. With MEASURE=only, runs no tests before. Expects that the programs are built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -15,7 +15,7 @@ run() { # run ARGUMENT…: runs end-to-end tests
 
 failed=()
 # All tests that ask for the address that people open.
-tests=$(grep -lE 's\.address(_by)?\(' tests/tests/*.rs | sed -E 's|.*/(.*)\.rs|\1::|' | grep -v '^street::')
+tests=$(grep -lE 's\.address(_by)?\(' tests/e2e/tests/*.rs | sed -E 's|.*/(.*)\.rs|\1::|' | grep -v '^street::')
 for way in "${ways[@]}"; do
   [ "${MEASURE:-}" != only ] || break
   echo "== by $way"

@@ -1,4 +1,4 @@
-# Tests of alerts.yml. `make verify` runs them if promtool is installed. tests/tests/alerts.rs tests the rules with the
+# Tests of alerts.yml. `make verify` runs them if promtool is installed. tests/e2e/tests/alerts.rs tests the rules with the
 # metrics of real nodes; here are the cases that take hours, or that no test can bring about.
 rule_files: [alerts.yml]
 tests:

@@ -17,7 +17,7 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use replicator_cli::{Failure, code_cache, failure, interface};
-use replicator_seams::{Environment, build_runtime};
+use replicator_environment::{Environment, build_runtime};
 use replicator_terminal::with_plain_variables;
 use tokio::runtime::{Builder, Runtime};
 
@@ -55,10 +55,10 @@ enum Command {
     },
 }
 
-/// Runs the program. A node uses `seams` as its interface to the outside world.
+/// Runs the program. A node uses `environment` as its interface to the outside world.
 #[must_use]
-pub fn main(seams: Environment) -> ExitCode {
-    let seams = Environment { build: BUILD, ..seams };
+pub fn main(environment: Environment) -> ExitCode {
+    let environment = Environment { build: BUILD, ..environment };
     let as_json = failure::wants_json(env::args_os().skip(1));
     let cli = match parse(env::args_os().collect(), |name| env::var_os(name)) {
         Ok(cli) => cli,
@@ -84,7 +84,7 @@ pub fn main(seams: Environment) -> ExitCode {
     let done = runtime.block_on(async {
         match cli.command {
             Command::Play(command) => command.run().await,
-            Command::Operate(command) => command.run(seams).await,
+            Command::Operate(command) => command.run(environment).await,
             Command::Console(args) => replicator_console::run(args).await,
             Command::Completions { shell } => completions(shell),
             Command::Manual { dir } => manual(&dir),

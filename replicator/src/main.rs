@@ -4,7 +4,7 @@ mod allocator;
 
 use std::process::ExitCode;
 
-use replicator_seams::Environment;
+use replicator_environment::Environment;
 
 /// mimalloc is faster here than the allocator of glibc, because each entry causes about ten allocations that are freed
 /// on another thread.

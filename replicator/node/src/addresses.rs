@@ -168,7 +168,7 @@ impl Addresses {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
-    use replicator_seams::TcpNetwork;
+    use replicator_environment::TcpNetwork;
     use replicator_storage::KnownMember;
 
     use super::*;

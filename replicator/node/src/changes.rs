@@ -8,8 +8,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use replicator_environment::Clock;
 use replicator_replication::{GroupView, Strategy};
-use replicator_seams::Clock;
 use replicator_storage::{ChangeList, NodeDir, RecordedChange, StorageError};
 use tokio::task::JoinHandle;
 

@@ -20,8 +20,8 @@ use std::{
 };
 
 use futures::future::join_all;
+use replicator_environment::Clock;
 use replicator_machine::LogTime;
-use replicator_seams::Clock;
 
 use crate::{addresses::Addresses, replica::RunningReplica};
 

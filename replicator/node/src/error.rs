@@ -1,7 +1,7 @@
 //! Errors that answer the calls of clients and peers.
 
+use replicator_environment::MemoryFull;
 use replicator_machine::{CursorExpired, RequestRefusal, Trap};
-use replicator_seams::MemoryFull;
 use replicator_storage::StorageError;
 use replicator_types::Lineage;
 

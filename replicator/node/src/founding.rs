@@ -8,9 +8,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_environment::{Environment, catch_panic};
 use replicator_machine::{Command, Entry, Genesis, Limits, Machine, Outcome, engine_fingerprint, with_apply_stack};
 use replicator_replication::Member;
-use replicator_seams::{Environment, catch_panic};
 use replicator_types::{ClusterId, FEATURE_LEVEL, Lineage, LogIndex, ModuleHash, Position, Seed};
 
 use crate::{
@@ -64,7 +64,7 @@ impl ClusterSettings {
         &self,
         identity: &NodeIdentity,
         shelf: &Arc<ModuleCache>,
-        seams: &Environment,
+        environment: &Environment,
     ) -> Result<(), FoundingError> {
         let (config, name) = (&identity.config, &identity.config.name);
         if config.witness {
@@ -110,7 +110,7 @@ impl ClusterSettings {
             )));
         }
         let command = self.genesis(self.cluster, Lineage(0));
-        let entry = Entry { time_us: seams.clock.now_us(), seed: Seed(seams.random()), command };
+        let entry = Entry { time_us: environment.clock.now_us(), seed: Seed(environment.random()), command };
         let shelf = shelf.clone();
         let tried = tokio::task::spawn_blocking(move || {
             catch_panic(|| with_apply_stack(|| Machine::new(shelf).apply(Position::new(1, 1), &entry).map(drop)))

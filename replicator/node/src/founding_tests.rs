@@ -2,9 +2,9 @@
 
 use std::{path::Path, sync::Arc};
 
+use replicator_environment::Environment;
 use replicator_machine::Limits;
 use replicator_replication::Member;
-use replicator_seams::Environment;
 use replicator_types::ClusterId;
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Starts a node that forms a cluster alone. It listens on no port.
-pub(crate) async fn alone(data_dir: &Path, limits: Limits, seams: Environment) -> Arc<Node> {
+pub(crate) async fn alone(data_dir: &Path, limits: Limits, environment: Environment) -> Arc<Node> {
     let flags = NodeFlags {
         name: "n1".parse().ok(),
         data_dir: Some(data_dir.to_owned()),
@@ -22,7 +22,7 @@ pub(crate) async fn alone(data_dir: &Path, limits: Limits, seams: Environment) -
         ..NodeFlags::default()
     };
     let config = NodeConfig::load(&flags, false).expect("settings");
-    let node = Node::start(config, seams, DamagedLogs::default()).await.expect("it starts");
+    let node = Node::start(config, environment, DamagedLogs::default()).await.expect("it starts");
     let module = wat::parse_str(include_str!("../../machine/tests/machine/guest.wat")).expect("a module");
     let (module, _) = node.modules.store(module.into(), None).await.expect("it loads");
     let member = Member {

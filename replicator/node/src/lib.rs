@@ -34,11 +34,11 @@ mod writes;
 use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
+use replicator_environment::{Environment, ReplicationRuntime};
 use replicator_replication::{
     Member, ReplicaRole,
     transport::{DigestsAnswer, Join},
 };
-use replicator_seams::{Environment, ReplicationRuntime};
 use replicator_types::{ClusterId, Lineage, LogIndex};
 use tokio::sync::{mpsc, oneshot};
 
@@ -94,7 +94,7 @@ const RETIRE_AGAIN: Duration = Duration::from_millis(200);
 /// A running node.
 pub struct Node {
     /// The node's network, clock and threads.
-    pub seams: Environment,
+    pub environment: Environment,
     /// The runtime on which replication runs.
     pub group: ReplicationRuntime,
     applier: ApplyHandle,
@@ -127,10 +127,10 @@ impl Node {
     /// If the folder is locked, damaged or belongs to another node, or if a thread can't be started.
     pub fn start(
         config: NodeConfig,
-        seams: Environment,
+        environment: Environment,
         damaged: DamagedLogs,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
-        start::start(config, seams, damaged).boxed()
+        start::start(config, environment, damaged).boxed()
     }
 
     #[must_use]

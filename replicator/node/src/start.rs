@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
+use replicator_environment::{ClientMemory, Environment};
 use replicator_replication::{
     Strategy,
     chain::{self, Chain},
     majority::{self, Majority},
     transport::{Envelope, Peers},
 };
-use replicator_seams::{ClientMemory, Environment};
 use replicator_storage::{Log as _, NodeDir};
 use replicator_types::{ClusterId, Lineage, LogIndex};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -47,13 +47,13 @@ pub(crate) type FoundingCall = (ClusterSettings, oneshot::Sender<Result<LogIndex
 /// Opens the folder, and starts the tasks that don't need a cluster. Another task then joins the replication group.
 pub(crate) async fn start(
     config: NodeConfig,
-    seams: Environment,
+    environment: Environment,
     damaged: DamagedLogs,
 ) -> Result<Arc<Node>, StartError> {
     let dir = NodeDir::open(&config.data_dir, config.name.as_str())?;
     let meta = dir.meta();
     let folder = NodeFolder::new(dir.clone());
-    let addresses = Addresses::new(dir.clone(), &config.peers, Peers::new(seams.network.clone()));
+    let addresses = Addresses::new(dir.clone(), &config.peers, Peers::new(environment.network.clone()));
     let (log, report) = open_log(&folder, &addresses, LOG, &damaged, |_| ()).await?;
     let logs = NodeLogs::new(folder.clone(), log, damaged);
     let known = known_cluster(&dir, &logs);
@@ -76,26 +76,37 @@ pub(crate) async fn start(
     if known.is_some() {
         replica.set_stage(ReplicaState::Checking("starting".into()));
     }
-    let shelf = ModuleCache::open(folder.clone(), addresses.clone(), seams.threads.clone())?;
+    let shelf = ModuleCache::open(folder.clone(), addresses.clone(), environment.threads.clone())?;
     let quarantine = Quarantine::open(folder.clone())?;
     let (ephemeral, pushed) = mpsc::channel(QUERIES_WAITING_MAX);
     let client_memory = ClientMemory::new(config.client_memory_bytes);
-    let applier = ApplyHandle::start(&shelf, Arc::new(quarantine), ephemeral, client_memory, &seams)?;
+    let applier = ApplyHandle::start(&shelf, Arc::new(quarantine), ephemeral, client_memory, &environment)?;
     applier.reported.extend_to(logs.last_index());
-    let group = seams.threads.start_replication_runtime("group")?;
+    let group = environment.threads.start_replication_runtime("group")?;
     let log = logs.application.clone();
-    let clocks = Arc::new(Clocks::new(seams.clock.clone(), log.ends().last.is_none()));
-    let requests =
-        Requests::new(config.witness, seams.clone(), replica.clone(), applier.clone(), clocks.clone(), log.clone());
-    let fetches =
-        Fetches::new(config.fetch_hosts.clone(), seams.clone(), requests.clone(), applier.clone(), clocks.clone());
+    let clocks = Arc::new(Clocks::new(environment.clock.clone(), log.ends().last.is_none()));
+    let requests = Requests::new(
+        config.witness,
+        environment.clone(),
+        replica.clone(),
+        applier.clone(),
+        clocks.clone(),
+        log.clone(),
+    );
+    let fetches = Fetches::new(
+        config.fetch_hosts.clone(),
+        environment.clone(),
+        requests.clone(),
+        applier.clone(),
+        clocks.clone(),
+    );
     let images = NodeImages::open(
         folder.clone(),
         log.clone(),
         shelf.clone(),
         applier.clone(),
         addresses.clone(),
-        seams.clone(),
+        environment.clone(),
         config.images,
     )?;
     let (uploads, uploaded) = mpsc::unbounded_channel();
@@ -115,7 +126,7 @@ pub(crate) async fn start(
         config,
         disk: meta.disk,
         incarnation,
-        start: u64::from_le_bytes(seams.random()),
+        start: u64::from_le_bytes(environment.random()),
         folder: folder.clone(),
         logs: logs.clone(),
         addresses: addresses.clone(),
@@ -133,9 +144,9 @@ pub(crate) async fn start(
     tokio::spawn(modules.clone().spread_uploads(uploaded));
     tokio::spawn(forward_pushes(replica, addresses, pushed));
     let (foundings, founded) = mpsc::channel(1);
-    let changes = Changes::new(&folder, identity.config.name.as_str(), seams.clock.clone());
+    let changes = Changes::new(&folder, identity.config.name.as_str(), environment.clock.clone());
     let node = Arc::new(Node {
-        seams,
+        environment,
         group,
         applier,
         clocks,
@@ -236,7 +247,7 @@ impl Node {
     /// Checks the settings of a new cluster, and whether the round trips between its nodes are short enough for the
     /// heartbeat.
     async fn check(&self, founding: &ClusterSettings) -> Result<(), FoundingError> {
-        founding.check(&self.identity, &self.modules.shelf, &self.seams).await?;
+        founding.check(&self.identity, &self.modules.shelf, &self.environment).await?;
         match self.identity.describe_distant_node().await {
             Some(distant) => Err(FoundingError::Refused(distant)),
             None => Ok(()),
@@ -257,7 +268,7 @@ impl Node {
                 Some((founding, answer)) = beginnings.founded.recv() => {
                     match self.check(&founding).await {
                         Ok(()) => {
-                            let lineage = Lineage(u64::from_le_bytes(self.seams.random()));
+                            let lineage = Lineage(u64::from_le_bytes(self.environment.random()));
                             return ((founding.cluster, lineage), Some((founding, answer)));
                         }
                         Err(error) => drop(answer.send(Err(error))),
@@ -280,7 +291,7 @@ impl Node {
     }
 
     async fn join_group(&self, cluster: ClusterId, lineage: Lineage) -> Result<Arc<RunningReplica>, StartError> {
-        let Self { seams, group, applier, clocks, identity, requests, images, logs, .. } = self;
+        let Self { environment, group, applier, clocks, identity, requests, images, logs, .. } = self;
         let NodeIdentity { disk, incarnation, folder, .. } = &**identity;
         let envelope = Envelope { cluster, lineage, from: *disk, incarnation: *incarnation, to: *disk };
         let addresses = identity.addresses.with_own_connections();
@@ -305,7 +316,7 @@ impl Node {
             running: running.clone(),
             applier: applier.clone(),
             images: images.clone(),
-            clock: seams.clock.clone(),
+            clock: environment.clock.clone(),
             rounds: Rounds::default(),
         };
         tokio::spawn(comparison.run());

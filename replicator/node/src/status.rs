@@ -153,7 +153,7 @@ impl Node {
             refusal: self.refusal(),
             write_refusal: None,
             upgrade_held: self.modules.holds_upgrade(),
-            build: self.seams.build,
+            build: self.environment.build,
             clock_ahead_us: self.clocks.ahead_us(),
         };
         let stage = self.identity.replica.stage();

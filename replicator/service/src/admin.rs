@@ -11,13 +11,13 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use replicator_environment::{ConnectionSlots, SlotHolder};
 use replicator_machine::{Limits, LogOut};
 use replicator_node::{
     ActivateError, ActivationResult, ClusterSettings, ListedFetch, Node, ReadLogError, SetLimitsError, UpgradeError,
 };
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
 use replicator_replication::{ChangeError, Member, ReplicaRole};
-use replicator_seams::{ConnectionSlots, SlotHolder};
 use replicator_storage::ChangeList;
 use replicator_storage::ImagePiece;
 use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, User};
@@ -174,7 +174,8 @@ impl AdminService for AdminApi {
         request: Request<pb::ListMetricsRequest>,
     ) -> Result<Response<pb::ListMetricsResponse>, Status> {
         let last_us = i64::try_from(request.get_ref().last_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
-        let from_us = if last_us == 0 { i64::MIN } else { self.node.seams.clock.now_us().saturating_sub(last_us) };
+        let from_us =
+            if last_us == 0 { i64::MIN } else { self.node.environment.clock.now_us().saturating_sub(last_us) };
         Ok(Response::new(self.metrics.since(from_us)))
     }
 

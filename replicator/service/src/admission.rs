@@ -1,6 +1,6 @@
 //! Access control: identifies callers, and lets them use only the methods that are for them ([`access`]). This also
 //! counts the calls in progress on each connection, because new calls are refused when too many connections are busy
-//! ([`replicator_seams::ConnectionSlots`]).
+//! ([`replicator_environment::ConnectionSlots`]).
 
 use std::{
     convert::Infallible,
@@ -10,8 +10,8 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 use http_body_util::BodyExt as _;
+use replicator_environment::{CallGuard, ConnectionOrigin, contain_panics};
 use replicator_node::NodeError;
-use replicator_seams::{CallGuard, ConnectionOrigin, contain_panics};
 use replicator_tls::Caller;
 use replicator_types::User;
 use tonic::{
@@ -310,8 +310,8 @@ mod tests {
     use bytes::Bytes;
     use futures::future::Ready;
     use http_body::Frame;
+    use replicator_environment::{ConnectionSlot, ConnectionSlots};
     use replicator_node::config::{AccessConfig, LoginConfig};
-    use replicator_seams::{ConnectionSlot, ConnectionSlots};
     use replicator_tls::{Role, Subject};
     use tonic::codegen::http::header::CACHE_CONTROL;
 

@@ -7,10 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_environment::ConnectionOrigin;
 use replicator_machine::Command;
 use replicator_node::{Node, NodeError, Request as ExecuteRequest};
 use replicator_proto::replicator::v1::{self as pb, replicator_service_server::ReplicatorService};
-use replicator_seams::ConnectionOrigin;
 use replicator_types::{Sequence, SessionId, User};
 use tonic::{Request, Response, Status, Streaming, codegen::http::HeaderMap};
 

@@ -12,7 +12,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use replicator_seams::{ClientMemory, Connection, ConnectionMemory, ConnectionOrigin, Incoming, contain_panics};
+use replicator_environment::{ClientMemory, Connection, ConnectionMemory, ConnectionOrigin, Incoming, contain_panics};
 use tokio::sync::watch;
 use tonic::{
     Status,
@@ -158,7 +158,7 @@ async fn serve_connection(
     if is_http1 {
         drop(stopping);
         // An idle connection stays open until the client closes it, or until another client needs its slot
-        // ([`replicator_seams::ConnectionSlots`]). Load balancers keep idle connections for a minute or longer, and a
+        // ([`replicator_environment::ConnectionSlots`]). Load balancers keep idle connections for a minute or longer, and a
         // call that they send while the node closes the connection fails.
         let _ = http1::Builder::new().max_buf_size(HTTP1_BUFFER_BYTES).serve_connection(connection, service).await;
         return;
@@ -203,7 +203,7 @@ mod tests {
     use futures::stream;
     use http_body::Frame;
     use http_body_util::{BodyExt as _, StreamBody};
-    use replicator_seams::EndsOnPanic;
+    use replicator_environment::EndsOnPanic;
     use tonic::transport::Endpoint;
 
     use super::*;

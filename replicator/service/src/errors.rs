@@ -162,7 +162,7 @@ pub(super) fn response(
     };
     let (epoch, node_id) = (executed.position.epoch.0, node.config().name.to_string());
     let mut answer = pb::ExecuteResponse { response, log_index, epoch, node_id, state_digest };
-    if let Some(other) = node.seams.faults.as_ref().and_then(|faults| faults.replace_response(&answer.response)) {
+    if let Some(other) = node.environment.faults.as_ref().and_then(|faults| faults.replace_response(&answer.response)) {
         (answer.response, answer.state_digest) = (other.into(), !state_digest);
     }
     Ok(answer)

@@ -15,7 +15,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use http_body::{Frame, SizeHint};
 use http_body_util::{BodyExt as _, Limited};
 use prost::Message;
-use replicator_seams::{CallGuard, ConnectionOrigin, contain_panics};
+use replicator_environment::{CallGuard, ConnectionOrigin, contain_panics};
 use tonic::{
     Status,
     body::Body,

@@ -35,6 +35,7 @@ use std::{
 };
 
 use futures::{future::BoxFuture, stream::BoxStream};
+use replicator_environment::{ConnectionSlots, Incoming};
 use replicator_node::{
     Node, NodeError,
     config::{AccessConfig, HostPort},
@@ -42,7 +43,6 @@ use replicator_node::{
 use replicator_proto::replicator::v1::{
     self as pb, admin_service_server::AdminServiceServer, replicator_service_server::ReplicatorServiceServer,
 };
-use replicator_seams::{ConnectionSlots, Incoming};
 use replicator_types::SessionId;
 use tonic::{Status, codegen::http::HeaderMap, server::NamedService as _};
 use tonic_health::server::HealthReporter;
@@ -96,7 +96,7 @@ pub fn serve(node: Arc<Node>) -> BoxFuture<'static, io::Result<RunningServers>> 
 async fn bind_and_serve(node: Arc<Node>) -> io::Result<RunningServers> {
     let peer_address = node.group.handle.spawn(serve_peers(node.clone())).await.map_err(io::Error::other)??;
     let config = node.config();
-    let slots = ConnectionSlots::of_clients(replicator_seams::files_max());
+    let slots = ConnectionSlots::of_clients(replicator_environment::files_max());
     tracing::info!(
         connections_max = slots.max(),
         "places for clients, by the number of files that this process may have open"
@@ -217,7 +217,7 @@ async fn bind(
     slots: ConnectionSlots,
 ) -> io::Result<(String, Incoming)> {
     let address = listening.unwrap_or(reached);
-    node.seams.network.listen(address.to_string(), slots).await.map_err(|error| {
+    node.environment.network.listen(address.to_string(), slots).await.map_err(|error| {
         let key = if listening.is_some() { "listen_address" } else { "address" };
         let hint = match error.kind() {
             io::ErrorKind::AddrInUse => "; another process has it: use another port".to_owned(),

@@ -1,4 +1,4 @@
-//! Counts the memory of each call against the limit for all clients ([`replicator_seams::ClientMemory`]).
+//! Counts the memory of each call against the limit for all clients ([`replicator_environment::ClientMemory`]).
 //!
 //! A call is refused while its request doesn't fit. A response that doesn't fit ends with an error that says nothing
 //! about the call's effect, like a broken connection.
@@ -9,8 +9,8 @@ mod response;
 
 use std::sync::Arc;
 
+use replicator_environment::{ConnectionMemory, HeldMemory, MemoryFull};
 use replicator_node::NodeError;
-use replicator_seams::{ConnectionMemory, HeldMemory, MemoryFull};
 use tonic::{
     Status,
     codegen::http::{Extensions, HeaderMap, Request, header::CONTENT_TYPE},

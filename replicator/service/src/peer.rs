@@ -13,6 +13,7 @@ use futures::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
+use replicator_environment::{ConnectionOrigin, contain_panics};
 use replicator_machine::Push;
 use replicator_node::{DamagedLogs, EnvelopeError, Node};
 use replicator_replication::{
@@ -22,7 +23,6 @@ use replicator_replication::{
         TransportError,
     },
 };
-use replicator_seams::{ConnectionOrigin, contain_panics};
 use replicator_storage::AnchoredEntries;
 use replicator_tls::Caller;
 use replicator_types::{Position, codec};
@@ -170,7 +170,7 @@ async fn answer(
             let served = served.ok_or_else(|| Status::not_found(format!("no image of {at_least} here")))?;
             let mut manifest = served.manifest.clone();
             if let Some(other) =
-                node.seams.faults.as_ref().and_then(|faults| faults.replace_image_digest(manifest.info.digest))
+                node.environment.faults.as_ref().and_then(|faults| faults.replace_image_digest(manifest.info.digest))
             {
                 manifest.info.digest = other;
             }
@@ -202,7 +202,7 @@ async fn answer(
         PeerRequest::Digests { history, indexes, kept } => {
             single_answer(node.on_digests(history, &indexes, &kept).map_err(envelope_error)?)
         }
-        PeerRequest::Clock => single_answer(node.seams.clock.now_us()),
+        PeerRequest::Clock => single_answer(node.environment.clock.now_us()),
         PeerRequest::LogEnd { history, log } => single_answer(node.logs.end(history, &log).map_err(envelope_error)?),
     })
 }

@@ -4,9 +4,9 @@ use std::{collections::VecDeque, mem, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, stream::FuturesUnordered};
+use replicator_environment::{MemoryFull, contain_panics};
 use replicator_node::{Node, NodeError, QueryAnswer, QueryRequest, ReadConsistency};
 use replicator_proto::replicator::v1::{self as pb, query_result};
-use replicator_seams::{MemoryFull, contain_panics};
 use replicator_types::{Lineage, LogIndex, User};
 use tonic::{Status, Streaming};
 
@@ -40,7 +40,7 @@ fn parse(
 /// Converts the answer to a query for the client.
 pub(super) fn query_response(node: &Node, answered: QueryAnswer) -> Result<pb::QueryResponse, pb::Error> {
     let (response, index) = answered.map_err(|error| errors::error_with_details(node, error))?;
-    let other = node.seams.faults.as_ref().and_then(|faults| faults.replace_response(&response));
+    let other = node.environment.faults.as_ref().and_then(|faults| faults.replace_response(&response));
     let response = other.map_or(response, Into::into);
     let lineage = node.requests.lineage().map_or(0, |lineage| lineage.0);
     Ok(pb::QueryResponse { response, log_index: index.0, node_id: node.config().name.to_string(), lineage })

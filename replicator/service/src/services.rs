@@ -4,7 +4,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use futures::future::BoxFuture;
-use replicator_seams::{ClientMemory, Incoming};
+use replicator_environment::{ClientMemory, Incoming};
 use tonic::{
     body::Body,
     codegen::{

@@ -4,8 +4,8 @@ mod executions;
 
 use std::{sync::Arc, time::Duration};
 
+use replicator_environment::{ConnectionSlots, Environment};
 use replicator_node::{DamagedLogs, Node, StartError, config::NodeConfig};
-use replicator_seams::{ConnectionSlots, Environment};
 use tokio::sync::oneshot;
 
 use self::executions::log_long_executions;
@@ -19,11 +19,11 @@ const CLOSE_MAX: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// As [`Node::start`].
-pub async fn start(config: NodeConfig, seams: Environment) -> Result<Arc<Node>, StartError> {
+pub async fn start(config: NodeConfig, environment: Environment) -> Result<Arc<Node>, StartError> {
     let damaged = DamagedLogs::default();
     let (started, starting) = oneshot::channel();
-    let serving = tokio::spawn(serve_damaged(damaged.clone(), config.clone(), seams.clone(), starting));
-    let node = Node::start(config, seams, damaged).await;
+    let serving = tokio::spawn(serve_damaged(damaged.clone(), config.clone(), environment.clone(), starting));
+    let node = Node::start(config, environment, damaged).await;
     drop(started);
     // The node itself will listen at the same address, so the temporary server must have ended.
     let _ = tokio::time::timeout(CLOSE_MAX, serving).await;
@@ -34,7 +34,7 @@ pub async fn start(config: NodeConfig, seams: Environment) -> Result<Arc<Node>, 
 async fn serve_damaged(
     damaged: DamagedLogs,
     config: NodeConfig,
-    seams: Environment,
+    environment: Environment,
     mut started: oneshot::Receiver<()>,
 ) {
     tokio::select! {
@@ -42,7 +42,7 @@ async fn serve_damaged(
         _ = &mut started => return,
     }
     let address = config.peer_listen_address.as_ref().unwrap_or(&config.peer_address).to_string();
-    match seams.network.listen(address.clone(), ConnectionSlots::of_peers()).await {
+    match environment.network.listen(address.clone(), ConnectionSlots::of_peers()).await {
         Ok((_, incoming)) => {
             peer_services(PeerApi::Damaged(damaged)).serve(incoming, async move { drop(started.await) }).await;
         }

@@ -5,9 +5,9 @@ use std::{collections::VecDeque, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures::Stream;
+use replicator_environment::{COUNTED_BYTES_MIN, contain_panics};
 use replicator_node::{Node, PipelineResult};
 use replicator_proto::replicator::v1::{self as pb, execute_result};
-use replicator_seams::{COUNTED_BYTES_MIN, contain_panics};
 use replicator_types::User;
 use tonic::{Status, Streaming};
 

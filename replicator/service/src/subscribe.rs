@@ -8,10 +8,10 @@ use std::{
 };
 
 use futures::Stream;
+use replicator_environment::contain_panics;
 use replicator_machine::{Push, PushCursor, RequestRefusal};
 use replicator_node::{Node, NodeError, PushTarget, ReadConsistency, Subscription, SubscriptionEvent};
 use replicator_proto::replicator::v1::{self as pb, subscribe_response::Item};
-use replicator_seams::contain_panics;
 use replicator_types::{Lineage, LogIndex, SessionId};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;

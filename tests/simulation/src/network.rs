@@ -16,7 +16,7 @@ use std::{
 use bytes::{Buf as _, BytesMut};
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use hyper_util::rt::TokioIo;
-use replicator_seams::{Connection, ConnectionSlots, Incoming, Network};
+use replicator_environment::{Connection, ConnectionSlots, Incoming, Network};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::mpsc,

@@ -16,7 +16,7 @@ use std::{
     },
 };
 
-use replicator_seams::{Environment, Faults};
+use replicator_environment::{Environment, Faults};
 
 struct PlantedFaults {
     appended: Option<String>,

@@ -3,9 +3,9 @@
 use std::{mem, time::Duration};
 
 use bytes::Bytes;
+use replicator_environment::{MemoryFull, Panicked, catch_panic};
 use replicator_machine::{Command, Entry, Halt, Outcome, RequestResult, is_checkpoint};
 use replicator_replication::{CommittedEntry, UnreadableEntry, transport::DigestAt};
-use replicator_seams::{MemoryFull, Panicked, catch_panic};
 use replicator_types::{LogIndex, ModuleHash, Position};
 use tokio::time::Instant;
 

@@ -3,9 +3,9 @@
 use std::{io, sync::Arc};
 
 use futures::{FutureExt, future::BoxFuture};
+use replicator_environment::{ClientMemory, Environment};
 use replicator_machine::{Image, ImageUnavailable, Machine, Push};
 use replicator_replication::{ApplySink, CommittedEntry};
-use replicator_seams::{ClientMemory, Environment};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
@@ -76,7 +76,7 @@ impl ApplyHandle {
         quarantine: Arc<Quarantine>,
         ephemeral: mpsc::Sender<Vec<Push>>,
         client_memory: ClientMemory,
-        seams: &Environment,
+        environment: &Environment,
     ) -> io::Result<Self> {
         let (work, queue) = mpsc::channel(WORK_MAX);
         let (queries, asked) = mpsc::channel(WORK_MAX);
@@ -98,7 +98,7 @@ impl ApplyHandle {
             hub: SubscriptionHub::new(&client_memory),
             ephemeral,
             answers,
-            faults: seams.faults.clone(),
+            faults: environment.faults.clone(),
             image_position: None,
             machine_dropped: false,
             reported: reported.clone(),
@@ -109,7 +109,7 @@ impl ApplyHandle {
         };
         // The guest's stack, and some room for the host's own frames.
         let stack_bytes = replicator_machine::APPLY_STACK_BYTES_MIN + (1 << 20);
-        seams.threads.start_apply("apply", stack_bytes, applying.run(queue, asked).boxed())?;
+        environment.threads.start_apply("apply", stack_bytes, applying.run(queue, asked).boxed())?;
         Ok(Self { work, queries, state, slow_state, waiters, client_memory, quarantine, reported, long_executions })
     }
 

@@ -15,9 +15,9 @@ mod waiters;
 
 use std::{mem, sync::Arc, time::Duration};
 
+use replicator_environment::{ClientMemory, Faults};
 use replicator_machine::{Halt, Machine, Push};
 use replicator_replication::{CommittedEntry, UnreadableEntry, transport::DigestAt};
-use replicator_seams::{ClientMemory, Faults};
 use replicator_storage::StorageError;
 use replicator_types::{Digest, LogIndex, Position, Seed};
 use tokio::{

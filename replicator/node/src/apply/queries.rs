@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use replicator_environment::catch_panic;
 use replicator_machine::{Halt, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
-use replicator_seams::catch_panic;
 use replicator_types::{LogIndex, SessionId, User};
 use tokio::{sync::oneshot, time::Instant};
 

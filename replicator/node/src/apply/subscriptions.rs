@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
+use replicator_environment::{ClientMemory, HeldMemory, MemoryFull};
 use replicator_machine::{Machine, Push, PushCursor, RetainedPush};
-use replicator_seams::{ClientMemory, HeldMemory, MemoryFull};
 use replicator_types::LogIndex;
 use tokio::sync::mpsc;
 

@@ -26,11 +26,11 @@ use std::{
 };
 
 use futures::future::join_all;
+use replicator_environment::Clock;
 use replicator_replication::{
     Images as _, Member,
     transport::{DigestAt, DigestsAnswer},
 };
-use replicator_seams::Clock;
 use replicator_storage::{DiskLog, StorageError};
 use replicator_types::{ClusterId, DiskId, Lineage, LogIndex};
 use tokio::task::JoinHandle;

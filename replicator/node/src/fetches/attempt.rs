@@ -7,7 +7,7 @@ use hyper::{
     Method, Response, Uri,
     header::{AUTHORIZATION, COOKIE, LOCATION},
 };
-use replicator_seams::{Network, WebError, catch_panic, send_to_web};
+use replicator_environment::{Network, WebError, catch_panic, send_to_web};
 
 use super::{
     filling::{FillError, has_secret, take_user},

@@ -20,9 +20,9 @@ use std::{
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use replicator_environment::{Environment, contain_panics};
 use replicator_machine::{Command, Outcome, PendingFetch};
 use replicator_replication::{GroupView, ReplicaRole};
-use replicator_seams::{Environment, contain_panics};
 use replicator_types::{FetchId, LogIndex};
 use tokio::{
     sync::watch,
@@ -78,12 +78,12 @@ pub struct ListedFetch {
 impl Fetches {
     pub(crate) fn new(
         hosts: Vec<FetchHost>,
-        seams: Environment,
+        environment: Environment,
         requests: Arc<Requests>,
         applier: ApplyHandle,
         clocks: Arc<Clocks>,
     ) -> Arc<Self> {
-        Arc::new(Self { sender: Sender::new(hosts, seams), requests, applier, clocks })
+        Arc::new(Self { sender: Sender::new(hosts, environment), requests, applier, clocks })
     }
 
     /// Sends all pending requests whenever this node is the primary.

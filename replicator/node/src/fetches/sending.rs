@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use hyper::Response;
-use replicator_seams::Environment;
+use replicator_environment::Environment;
 use replicator_storage::LatencyHistogram;
 use replicator_types::FetchId;
 use tokio::{
@@ -60,7 +60,7 @@ pub(super) struct FetchProgress {
 /// Sends requests to the configured hosts.
 pub(super) struct Sender {
     pub(super) hosts: Arc<Vec<FetchHost>>,
-    seams: Environment,
+    environment: Environment,
     slots: Slots,
     /// The requests that have failed at least once, and are sent again.
     progress: Mutex<HashMap<FetchId, FetchProgress>>,
@@ -75,11 +75,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Sender {
-    pub(super) fn new(hosts: Vec<FetchHost>, seams: Environment) -> Self {
+    pub(super) fn new(hosts: Vec<FetchHost>, environment: Environment) -> Self {
         let metrics = Mutex::new(vec![FetchHostMetrics::default(); hosts.len()]);
         Self {
             hosts: Arc::new(hosts),
-            seams,
+            environment,
             slots: Slots::default(),
             progress: Mutex::default(),
             metrics,
@@ -127,7 +127,7 @@ impl Sender {
             };
             drop(slot);
             progress.record(attempts.count, failure);
-            let pause = attempts.pause(last.as_ref(), u32::from_le_bytes(self.seams.random()));
+            let pause = attempts.pause(last.as_ref(), u32::from_le_bytes(self.environment.random()));
             // A server can ask for any pause, even one after which there is no time.
             if Instant::now().checked_add(pause).is_none_or(|next| next >= deadline) {
                 break;
@@ -155,7 +155,7 @@ impl Sender {
         let slot = self.slots.acquire(&host).await;
         let began = Instant::now();
         // Many requests may wait for their turn. So only those that are sent have memory for it.
-        let attempted = Box::pin(attempt(&*self.seams.network, &self.hosts, request, key, body_bytes_max));
+        let attempted = Box::pin(attempt(&*self.environment.network, &self.hosts, request, key, body_bytes_max));
         let attempted = timeout(ATTEMPT_MAX, attempted).await;
         let late = || AttemptError::Passing(format!("{host} didn't answer within {} s", ATTEMPT_MAX.as_secs()));
         let attempted = attempted.unwrap_or_else(|_| Err(late()));

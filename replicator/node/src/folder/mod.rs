@@ -9,8 +9,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use replicator_environment::Threads;
 use replicator_replication::Member;
-use replicator_seams::Threads;
 use replicator_storage::{KnownMember, Meta, NodeDir, Repair, StorageError};
 use tokio::sync::{SetOnce, oneshot};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use replicator_environment::Environment;
 use replicator_machine::Limits;
 use replicator_replication::transport::Join;
-use replicator_seams::Environment;
 use replicator_storage::{KnownDisk, NodeDir};
 use replicator_types::{DiskId, Incarnation, LogIndex};
 

@@ -230,7 +230,7 @@ impl NodeImages {
         let (progress, from) = (self.catch_up.clone(), from.to_owned());
         let (position, resumed_at) = (receiver.manifest().position(), receiver.resume_at());
         progress.send_replace(Some(ImageTransfer { from: from.clone(), position, ..ImageTransfer::default() }));
-        let taking = run_low_priority(&*self.seams.threads, "image-receive", move || {
+        let taking = run_low_priority(&*self.environment.threads, "image-receive", move || {
             while let Some(piece) = coming.blocking_recv() {
                 receiver.take(&piece)?;
                 progress.send_replace(Some(ImageTransfer {

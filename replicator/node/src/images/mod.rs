@@ -28,9 +28,9 @@ use std::{
 };
 
 use futures::{FutureExt, future::BoxFuture};
+use replicator_environment::{Environment, catch_panic};
 use replicator_machine::{Halt, ImageError, Machine};
 use replicator_replication::{Image, Images, ImagesError, Member};
-use replicator_seams::{Environment, catch_panic};
 use replicator_storage::{
     DiskLog, ImageManifest, ImageReceiver, ImageStore, ImageStoreOptions, Log, Repair, StorageError,
 };
@@ -144,7 +144,7 @@ pub struct NodeImages {
     shelf: Arc<ModuleCache>,
     applier: ApplyHandle,
     addresses: Addresses,
-    seams: Environment,
+    environment: Environment,
     config: ImageConfig,
     /// The runtime for transfers and files, so that they don't block the replication thread.
     runtime: Handle,
@@ -182,7 +182,7 @@ impl NodeImages {
         shelf: Arc<ModuleCache>,
         applier: ApplyHandle,
         addresses: Addresses,
-        seams: Environment,
+        environment: Environment,
         config: ImageConfig,
     ) -> Result<Arc<Self>, StorageError> {
         Ok(Arc::new(Self {
@@ -193,7 +193,7 @@ impl NodeImages {
             shelf,
             applier,
             addresses,
-            seams,
+            environment,
             config,
             runtime: Handle::current(),
             newest: RwLock::default(),

@@ -3,9 +3,9 @@
 
 use std::{io, path::Path};
 
+use replicator_environment::{Environment, ReplicationRuntime, Threads};
 use replicator_machine::{Command, Entry, Limits};
 use replicator_replication::ProposalOutcome;
-use replicator_seams::{Environment, ReplicationRuntime, Threads};
 use replicator_types::{DiskId, ModuleHash, Seed, codec};
 use tokio::sync::mpsc;
 
@@ -37,8 +37,8 @@ impl Threads for WithoutWriters {
 async fn alone(data_dir: &Path) -> (Arc<Node>, Arc<RunningReplica>, mpsc::UnboundedReceiver<Body>) {
     let (writers, writes) = mpsc::unbounded_channel();
     let real = Environment::real();
-    let seams = Environment { threads: Arc::new(WithoutWriters(real.threads.clone(), writers)), ..real };
-    let node = founding_tests::alone(data_dir, Limits::default(), seams).await;
+    let environment = Environment { threads: Arc::new(WithoutWriters(real.threads.clone(), writers)), ..real };
+    let node = founding_tests::alone(data_dir, Limits::default(), environment).await;
     let running = node.running().expect("it takes part");
     (node, running, writes)
 }

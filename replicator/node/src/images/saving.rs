@@ -51,7 +51,7 @@ impl NodeImages {
                 Err(error) => return Err(error),
             }
         };
-        let (images, saved_us) = (self.clone(), self.seams.clock.now_us());
+        let (images, saved_us) = (self.clone(), self.environment.clock.now_us());
         let file = self.send(self.clone().source(position, mode).await?, || ());
         Ok((file.when_sent(move || images.record_backup(saved_us)), up_to_date))
     }
@@ -121,7 +121,7 @@ impl NodeImages {
             node: self.folder.dir.meta().node.clone(),
             mode: mode.to_string(),
             program: env!("CARGO_PKG_VERSION").to_owned(),
-            saved_us: self.seams.clock.now_us(),
+            saved_us: self.environment.clock.now_us(),
         };
         let runtime = self.runtime.clone();
         let opened = runtime.spawn_blocking(move || {

@@ -157,7 +157,7 @@ impl NodeImages {
         let _taking = self.taking.read().await;
         let began = Instant::now();
         let image = self.applier.ask(Work::Image).await.ok_or(TakeImageError::Halted)??;
-        let (position, created_us) = (image.position(), self.seams.clock.now_us());
+        let (position, created_us) = (image.position(), self.environment.clock.now_us());
         let info = ImageInfo {
             position,
             lineage: running.envelope.lineage,
@@ -171,7 +171,7 @@ impl NodeImages {
         let reserved = running.strategy.group().reserved_log().after(Instant::now());
         let images = self.clone();
         // Use a low-priority thread: the log and the clients go first, and an image can take longer.
-        let written = run_low_priority(&*self.seams.threads, "image-write", move || {
+        let written = run_low_priority(&*self.environment.threads, "image-write", move || {
             let (mut writer, checker) = (images.store.begin(info)?, image.checker());
             let summary = image.write_to(&mut writer).map_err(|error| images.write_error(error))?;
             let manifest = writer.finish_checked(|written| images.check_written(checker, written))?;

@@ -17,12 +17,14 @@ use futures::StreamExt as _;
 use hyper_util::rt::TokioIo;
 // The serving node needs the types that the service crate uses. They differ from those of the crate under test, which
 // is compiled separately.
+use replicator_environment::{
+    Connection, ConnectionSlots, Environment, Incoming, Network, ReplicationRuntime, Threads,
+};
 use replicator_node::{
     DamagedLogs, Node,
     config::{AccessConfig, ConfiguredPeer, HostPort, LogFormat, Mode, NodeConfig},
 };
 use replicator_replication::{majority::RaftTiming, transport::Peers};
-use replicator_seams::{Connection, ConnectionSlots, Environment, Incoming, Network, ReplicationRuntime, Threads};
 use replicator_storage::{DiskLogOptions, ImageInfo, KnownMember, NodeDir};
 use replicator_types::{ClusterId, DiskId, Lineage, ModuleHash};
 use tempfile::TempDir;
@@ -213,7 +215,12 @@ const SERVER: (&str, &str) = ("a", "127.0.0.1:1");
 const OTHER: (&str, &str) = ("c", "127.0.0.1:3");
 
 /// Starts a node that has an image and serves it. Returns the image's manifest.
-async fn server(dir: &TempDir, seams: Environment, (name, at): (&str, &str), image_bytes: usize) -> ImageManifest {
+async fn server(
+    dir: &TempDir,
+    environment: Environment,
+    (name, at): (&str, &str),
+    image_bytes: usize,
+) -> ImageManifest {
     let config = NodeConfig {
         name: name.parse().expect("a name"),
         data_dir: dir.path().join(name),
@@ -275,7 +282,7 @@ async fn server(dir: &TempDir, seams: Environment, (name, at): (&str, &str), ima
         .expect("room");
         writer.finish().expect("room")
     };
-    let node = Node::start(config, seams, DamagedLogs::default()).await.expect("it starts");
+    let node = Node::start(config, environment, DamagedLogs::default()).await.expect("it starts");
     replicator_service::serve(node.clone()).await.expect("it listens");
     while node.status().cluster.is_none() {
         tokio::task::yield_now().await; // The node knows its cluster when it begins to ask the others about its disk.
@@ -284,30 +291,35 @@ async fn server(dir: &TempDir, seams: Environment, (name, at): (&str, &str), ima
 }
 
 /// The images of a receiving node, without the rest of the node.
-fn receiver(dir: &TempDir, seams: &Environment) -> Arc<NodeImages> {
+fn receiver(dir: &TempDir, environment: &Environment) -> Arc<NodeImages> {
     let dir = NodeDir::open(dir.path().join("b"), "b").expect("a folder");
     dir.update(|meta| meta.cluster = Some(CLUSTER)).expect("room");
     let (log, _) = DiskLog::open(&dir, LOG, DiskLogOptions::default()).expect("a log");
-    let (folder, addresses) = (NodeFolder::new(dir.clone()), addresses(dir, seams, &[SERVER]));
+    let (folder, addresses) = (NodeFolder::new(dir.clone()), addresses(dir, environment, &[SERVER]));
     let shelf =
-        ModuleCache::open(folder.clone(), addresses.clone(), seams.threads.clone()).expect("a folder of modules");
+        ModuleCache::open(folder.clone(), addresses.clone(), environment.threads.clone()).expect("a folder of modules");
     let quarantine = Arc::new(Quarantine::open(folder.clone()).expect("a folder"));
-    let applier =
-        ApplyHandle::start(&shelf, quarantine, mpsc::channel(1).0, replicator_seams::ClientMemory::new(1 << 30), seams)
-            .expect("no thread");
+    let applier = ApplyHandle::start(
+        &shelf,
+        quarantine,
+        mpsc::channel(1).0,
+        replicator_environment::ClientMemory::new(1 << 30),
+        environment,
+    )
+    .expect("no thread");
     let (log, config) = (Arc::new(log), ImageConfig::default());
-    NodeImages::open(folder, log, shelf, applier, addresses, seams.clone(), config).expect("a folder of images")
+    NodeImages::open(folder, log, shelf, applier, addresses, environment.clone(), config).expect("a folder of images")
 }
 
-fn addresses(dir: NodeDir, seams: &Environment, servers: &[(&str, &str)]) -> Addresses {
+fn addresses(dir: NodeDir, environment: &Environment, servers: &[(&str, &str)]) -> Addresses {
     let servers: Vec<_> = servers.iter().map(|(name, at)| format!("{name}={at}").parse().expect("a peer")).collect();
-    Addresses::new(dir, &servers, Peers::new(seams.network.clone()))
+    Addresses::new(dir, &servers, Peers::new(environment.network.clone()))
 }
 
 /// A node that fetches an image from another one, and the manifest and file that it should get.
 struct Transfer {
     dir: TempDir,
-    seams: Environment,
+    environment: Environment,
     wires: Arc<Wires>,
     /// The images of the node that fetches. None only while the test restarts that node.
     images: Option<Arc<NodeImages>>,
@@ -320,16 +332,16 @@ impl Transfer {
     async fn prepare(image_bytes: usize) -> Self {
         let (dir, wires) = (folder(), Arc::new(Wires::default()));
         wires.limit(u64::MAX, u64::MAX);
-        let seams = Environment {
+        let environment = Environment {
             network: Arc::new(InMemory(wires.clone())),
             threads: Arc::new(OneThread),
             ..Environment::real()
         };
-        let manifest = server(&dir, seams.clone(), SERVER, image_bytes).await;
-        let images = Some(receiver(&dir, &seams));
+        let manifest = server(&dir, environment.clone(), SERVER, image_bytes).await;
+        let images = Some(receiver(&dir, &environment));
         let path = files(&dir.path().join("a").join(IMAGES)).into_iter().find(|path| path.ends_with(".image"));
         let file = fs::read(path.expect("the server's image")).expect("it can be read");
-        Self { dir, seams, wires, images, manifest, file }
+        Self { dir, environment, wires, images, manifest, file }
     }
 
     fn images(&self) -> &Arc<NodeImages> {
@@ -353,7 +365,7 @@ impl Transfer {
     /// Sets the nodes from which images are fetched from now on, over new connections.
     fn ask(&mut self, servers: &[(&str, &str)]) {
         let images = self.images.as_mut().and_then(Arc::get_mut).expect("nobody else fetches");
-        images.addresses = addresses(images.folder.dir.clone(), &self.seams, servers);
+        images.addresses = addresses(images.folder.dir.clone(), &self.environment, servers);
     }
 
     /// Starts a transfer, and interrupts it after `to` bytes to the server or `from` bytes from it. Returns false if
@@ -379,7 +391,7 @@ impl Transfer {
     fn restart(&mut self) {
         // The old receiver must release the lock of its folder first.
         drop(self.images.take().and_then(Arc::into_inner).expect("nobody else fetches"));
-        self.images = Some(receiver(&self.dir, &self.seams));
+        self.images = Some(receiver(&self.dir, &self.environment));
     }
 
     /// Completes an interrupted transfer, and checks the result. Returns the number of bytes received.
@@ -491,7 +503,7 @@ fn partial_transfer_is_kept_when_another_peer_has_another_image() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let mut transfer = Transfer::prepare(4 * IMAGE_BYTES).await;
-        let other = server(&transfer.dir, transfer.seams.clone(), OTHER, 4 * IMAGE_BYTES).await;
+        let other = server(&transfer.dir, transfer.environment.clone(), OTHER, 4 * IMAGE_BYTES).await;
         assert_ne!(other, transfer.manifest);
         // Interrupt transfers after 40 KiB, in the middle of a 16 KiB frame, so that the last piece is incomplete.
         let piece = 40 << 10;

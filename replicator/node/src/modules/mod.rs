@@ -17,9 +17,9 @@ mod spreading;
 use std::sync::{Arc, atomic::AtomicBool};
 
 use bytes::Bytes;
+use replicator_environment::catch_panic;
 use replicator_machine::Halt;
 use replicator_replication::transport::ModuleStatus;
-use replicator_seams::catch_panic;
 use replicator_storage::{DiskLog, StorageError};
 use replicator_types::ModuleHash;
 use tokio::sync::mpsc;

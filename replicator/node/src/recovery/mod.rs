@@ -20,13 +20,13 @@ mod tests;
 
 use std::path::Path;
 
+use replicator_environment::Environment;
 use replicator_machine::{Command, Entry};
 use replicator_replication::{
     Member, UnreadableEntry,
     chain::offline::{self as group, ConfigurationHistory},
     majority::offline::{self, GroupHistory, GroupHistoryError},
 };
-use replicator_seams::Environment;
 use replicator_storage::{DiskLog, DiskLogOptions, ImageManifest, ImageStoreOptions, Log, Meta, NodeDir, StorageError};
 use replicator_types::{ClusterId, DiskId, Lineage, Position, codec};
 
@@ -100,7 +100,7 @@ impl Recovery {
     ///
     /// # Errors
     /// If the folder is in use, damaged, not a node's, or contains nothing to continue from.
-    pub fn open(path: &Path, seams: &Environment) -> Result<Self, RecoveryError> {
+    pub fn open(path: &Path, environment: &Environment) -> Result<Self, RecoveryError> {
         let dir = NodeDir::open_for_recovery(path)?;
         let meta = dir.meta();
         if let Some(begun) = &meta.recovery {
@@ -118,7 +118,7 @@ impl Recovery {
             };
         }
         let found = Findings::of(&dir, &meta)?;
-        let plan = Plan::make(&meta, &found, seams)?;
+        let plan = Plan::make(&meta, &found, environment)?;
         Ok(Self { dir, account: Some(FolderSummary::of(&meta, &found)), plan })
     }
 

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
+use replicator_environment::Environment;
 use replicator_replication::transport::{Envelope, Hello, HelloAnswer, Peers, TransportError};
-use replicator_seams::Environment;
 use replicator_storage::Meta;
 use replicator_types::{ClusterId, DiskId, Incarnation, LogIndex};
 
@@ -14,11 +14,11 @@ use crate::config::NodeConfig;
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Introduces this node with a random disk id, which peers don't know and so don't remember.
-fn introduction(config: &NodeConfig, seams: &Environment) -> Hello {
+fn introduction(config: &NodeConfig, environment: &Environment) -> Hello {
     Hello {
         cluster: None,
         node: config.name.to_string(),
-        disk: DiskId(u64::from_le_bytes(seams.random())),
+        disk: DiskId(u64::from_le_bytes(environment.random())),
         incarnation: Incarnation(1),
         start: 0,
         last_log_index: LogIndex(0),
@@ -29,9 +29,9 @@ fn introduction(config: &NodeConfig, seams: &Environment) -> Hello {
 
 /// Asks the peers that `config` names which cluster they belong to. Returns the names of those that answer and have
 /// one.
-pub async fn clusters_of_peers(config: &NodeConfig, seams: &Environment) -> Vec<(String, ClusterId)> {
-    let peers = Peers::new(seams.network.clone());
-    let hello = introduction(config, seams);
+pub async fn clusters_of_peers(config: &NodeConfig, environment: &Environment) -> Vec<(String, ClusterId)> {
+    let peers = Peers::new(environment.network.clone());
+    let hello = introduction(config, environment);
     let asked = config.peers.iter().map(async |peer| {
         let answer = peers.channel(peer.peer_address.as_str()).ok()?.hello(&hello, ANSWER_MAX).await.ok()?;
         let HelloAnswer { node, cluster: Some((cluster, _)), .. } = answer else { return None };
@@ -42,9 +42,9 @@ pub async fn clusters_of_peers(config: &NodeConfig, seams: &Environment) -> Vec<
 
 /// Whether the cluster in `meta` works without this node, so that other disks have all acknowledged writes: its primary
 /// confirms a linearizable read, or the cluster has removed this node's disk.
-pub(super) async fn is_dispensable(meta: &Meta, config: &NodeConfig, seams: &Environment) -> bool {
-    let peers = Peers::new(seams.network.clone());
-    let hello = introduction(config, seams);
+pub(super) async fn is_dispensable(meta: &Meta, config: &NodeConfig, environment: &Environment) -> bool {
+    let peers = Peers::new(environment.network.clone());
+    let hello = introduction(config, environment);
     let configured = config.peers.iter().map(|peer| &peer.peer_address).chain(&config.join).map(|at| at.as_str());
     let members = meta.members.iter().filter(|member| member.disk != meta.disk);
     let addresses: BTreeSet<&str> = configured.chain(members.map(|member| member.peer_address.as_str())).collect();

@@ -8,9 +8,9 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 use replicator_chain::MemberId;
+use replicator_environment::Environment;
 use replicator_machine::{Command, Entry, limits::Limit};
 use replicator_replication::{Member, chain::offline as group, majority::offline};
-use replicator_seams::Environment;
 use replicator_storage::{DiskLog, DiskLogOptions, KnownMember, Log, LogRecord, Meta, NodeDir, NodeKind, StorageError};
 use replicator_types::{
     ClusterId, DiskId, Epoch, Incarnation, Lineage, Position, Seed, SessionId,
@@ -101,7 +101,7 @@ pub(crate) struct LineageStart<'a> {
 }
 
 impl Plan {
-    pub(super) fn make(meta: &Meta, found: &Findings, seams: &Environment) -> Result<Self, RecoveryError> {
+    pub(super) fn make(meta: &Meta, found: &Findings, environment: &Environment) -> Result<Self, RecoveryError> {
         let replaces = meta.cluster.map(|(_, lineage)| lineage).or(found.lineages.last().copied());
         let voted = meta.vote.as_deref().map(offline::term_of).transpose();
         let voted = voted.map_err(|source| RecoveryError::Unreadable { what: "vote", source })?.unwrap_or_default();
@@ -128,13 +128,13 @@ impl Plan {
             chain,
             commands: Vec::new(),
         };
-        Ok(Self::begin(beginning, seams))
+        Ok(Self::begin(beginning, environment))
     }
 
     /// Creates the plan for a new lineage, with the exact bytes of all new entries.
-    pub(crate) fn begin(from: LineageStart<'_>, seams: &Environment) -> Self {
+    pub(crate) fn begin(from: LineageStart<'_>, environment: &Environment) -> Self {
         let LineageStart { founds, incarnation, own, places, known, replaces, base, term, chain, commands } = from;
-        let random = || u64::from_le_bytes(seams.random());
+        let random = || u64::from_le_bytes(environment.random());
         let disk = DiskId(std::iter::repeat_with(random).find(|id| *id != own.disk.0).expect("random"));
         let known = || known.iter().copied().chain([replaces]);
         // 0 stands for no lineage, and session ids contain only a part of the lineage, so that part must be new too.
@@ -142,7 +142,7 @@ impl Plan {
         let lineage = std::iter::repeat_with(|| Lineage(random())).find(new).expect("random");
         let own = Member { disk, voter: true, ..own };
         let commands = [Command::Recover { replaces, lineage }].into_iter().chain(commands);
-        let entry = |command| Entry { time_us: seams.clock.now_us(), seed: Seed(seams.random()), command };
+        let entry = |command| Entry { time_us: environment.clock.now_us(), seed: Seed(environment.random()), command };
         let entries: Vec<Vec<u8>> = commands.map(|command| codec::encode(&entry(command))).collect();
         let (log, group, term, least_chain) = match chain {
             None => {

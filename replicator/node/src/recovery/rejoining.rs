@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use replicator_seams::Environment;
+use replicator_environment::Environment;
 use replicator_storage::{NodeDir, StorageError};
 
 use super::neighbours::is_dispensable;
@@ -19,7 +19,7 @@ const RETRY: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// If the folder is in use or isn't a node's, or something can't be moved.
-pub async fn set_folder_aside(config: &NodeConfig, seams: &Environment) -> Result<Option<PathBuf>, StorageError> {
+pub async fn set_folder_aside(config: &NodeConfig, environment: &Environment) -> Result<Option<PathBuf>, StorageError> {
     // This unlocks the folder again, so that an operator can look into it in the meantime.
     let meta = match NodeDir::open_for_recovery(&config.data_dir) {
         Ok(dir) => Some(dir.meta()),
@@ -28,7 +28,7 @@ pub async fn set_folder_aside(config: &NodeConfig, seams: &Environment) -> Resul
     };
     if let Some(meta) = meta.filter(|meta| meta.cluster.is_some()) {
         let mut was_told = false;
-        while !is_dispensable(&meta, config, seams).await {
+        while !is_dispensable(&meta, config, environment).await {
             if !was_told {
                 tracing::warn!(
                     "{} isn't set aside yet: no other node confirms that the cluster works without it, so it may hold the only copy of the data. Start the \

@@ -1,5 +1,5 @@
+use replicator_environment::Environment;
 use replicator_machine::Limits;
-use replicator_seams::Environment;
 
 use super::*;
 use crate::founding_tests;

@@ -24,9 +24,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_environment::{ClientMemory, Environment, HeldMemory, catch_panic};
 use replicator_machine::{Command, Entry, Machine, Outcome, PushCursor, RequestRefusal, RequestResult};
 use replicator_replication::ReplicaRole;
-use replicator_seams::{ClientMemory, Environment, HeldMemory, catch_panic};
 use replicator_storage::Log;
 use replicator_types::{Digest, Lineage, LogIndex, Position, Seed, Sequence, SessionId, User};
 use tokio::{
@@ -125,7 +125,7 @@ fn outcome_of(done: EntryOutcome) -> Result<ExecutedRequest, NodeError> {
 /// Serves the clients of a node.
 pub struct Requests {
     is_witness: bool,
-    seams: Environment,
+    environment: Environment,
     replica: Replica,
     applier: ApplyHandle,
     clocks: Arc<Clocks>,
@@ -175,7 +175,7 @@ impl Health {
 impl Requests {
     pub(crate) fn new(
         is_witness: bool,
-        seams: Environment,
+        environment: Environment,
         replica: Replica,
         applier: ApplyHandle,
         clocks: Arc<Clocks>,
@@ -184,7 +184,7 @@ impl Requests {
         let live = Arc::new(LiveQueries::new(applier.client_memory.max() / LIVE_SHARE));
         Arc::new(Self {
             is_witness,
-            seams,
+            environment,
             replica,
             applier,
             clocks,
@@ -207,7 +207,7 @@ impl Requests {
             running: running.clone(),
             log: self.log.clone(),
             addresses: addresses.clone(),
-            clock: self.seams.clock.clone(),
+            clock: self.environment.clock.clone(),
         };
         group.spawn(proposer.run());
         let (reads, readers) = mpsc::channel(READERS_MAX);
@@ -354,7 +354,7 @@ impl Requests {
     }
 
     fn encode(&self, time_us: i64, command: Command) -> Result<Proposal, NodeError> {
-        let seed = Seed(self.seams.random());
+        let seed = Seed(self.environment.random());
         let entry = Entry { time_us, seed, command };
         let encoded = Bytes::from(entry.encode());
         if encoded.len() > ENTRY_BYTES_MAX {

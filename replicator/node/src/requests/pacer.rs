@@ -9,7 +9,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use replicator_seams::Clock;
+use replicator_environment::Clock;
 
 /// Batches are held back only if at least this many clients are active.
 const ENTRIES_MIN: usize = 16;

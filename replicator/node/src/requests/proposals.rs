@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use replicator_seams::HeldMemory;
+use replicator_environment::HeldMemory;
 use replicator_types::Seed;
 use tokio::sync::Notify;
 

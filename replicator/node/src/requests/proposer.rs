@@ -11,11 +11,11 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use replicator_environment::Clock;
 use replicator_replication::{
     GroupView, Member, ProposalOutcome, ReplicaRole,
     transport::{Envelope, ForwardResult},
 };
-use replicator_seams::Clock;
 use replicator_storage::Log;
 use replicator_types::{Seed, crossing_time};
 use tokio::{sync::watch, time::Instant};

@@ -7,8 +7,8 @@ use std::{
 };
 
 use futures::{TryFutureExt as _, future::join_all};
+use replicator_environment::contain_panics;
 use replicator_machine::RequestRefusal;
-use replicator_seams::contain_panics;
 use replicator_types::LogIndex;
 use tokio::sync::oneshot;
 

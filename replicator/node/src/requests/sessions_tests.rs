@@ -1,5 +1,5 @@
+use replicator_environment::Environment;
 use replicator_machine::{Limits, RequestResult};
-use replicator_seams::Environment;
 use replicator_types::Sequence;
 
 use super::*;

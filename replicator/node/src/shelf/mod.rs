@@ -16,9 +16,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_environment::{Panicked, Threads, catch_panic};
 use replicator_machine::{Halt, ModuleSource, SharedModule};
 use replicator_replication::transport::{ModuleReadiness, ModuleStatus};
-use replicator_seams::{Panicked, Threads, catch_panic};
 use replicator_storage::{ModuleStore, StorageError};
 use replicator_types::ModuleHash;
 use sha2::{Digest as _, Sha256};

@@ -6,8 +6,8 @@ use std::{
     process::{self, Command},
 };
 
+use replicator_environment::{EndsOnPanic, Panicked, catch_panic};
 use replicator_machine::with_apply_stack;
-use replicator_seams::{EndsOnPanic, Panicked, catch_panic};
 
 /// Environment variable that tells the child process of the test whether to catch the panic.
 const CATCHES: &str = "REPLICATOR_TEST_CATCHES";

@@ -18,7 +18,7 @@ use futures::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use replicator_seams::{CertificateRefused, Network};
+use replicator_environment::{CertificateRefused, Network};
 use replicator_types::{ClusterId, DiskId, Lineage, LogIndex, ModuleHash, Position, codec::CodecError};
 use serde::de::DeserializeOwned;
 use tonic::{

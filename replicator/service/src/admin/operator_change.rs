@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use replicator_environment::ConnectionOrigin;
 use replicator_node::Node;
 use replicator_proto::replicator::v1::{self as pb, ErrorReason};
-use replicator_seams::ConnectionOrigin;
 use replicator_storage::{ChangeList, RecordedChange};
 use replicator_tls::Caller;
 use tonic::{Request, Status, codegen::http::header::AUTHORIZATION};

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Full, Limited};
 use percent_encoding::percent_decode_str;
-use replicator_seams::HeldMemory;
+use replicator_environment::HeldMemory;
 use serde_json::Value;
 use tonic::{
     Status,
@@ -135,7 +135,7 @@ pub(super) fn text_of(value: &HeaderValue) -> String {
 mod tests {
     use http_body::Frame;
     use http_body_util::StreamBody;
-    use replicator_seams::ClientMemory;
+    use replicator_environment::ClientMemory;
     use serde_json::json;
 
     use super::*;

@@ -15,7 +15,7 @@ use flate2::{
 use futures::stream;
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use replicator_seams::HeldMemory;
+use replicator_environment::HeldMemory;
 use tokio::sync::OnceCell;
 use tonic::{
     Status,

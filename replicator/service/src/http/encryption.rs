@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use replicator_seams::ConnectionOrigin;
+use replicator_environment::ConnectionOrigin;
 use tonic::{
     body::Body,
     codegen::http::{

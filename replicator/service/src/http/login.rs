@@ -46,7 +46,7 @@ impl HttpApi {
         let login: Login = serde_json::from_str(&login)
             .map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, format!("the body: {error}")))?;
         let site = self.users.site(&parts.headers);
-        let (user, cookies) = self.users.log_in(login.token.as_deref(), &site, self.node.seams.random()).await?;
+        let (user, cookies) = self.users.log_in(login.token.as_deref(), &site, self.node.environment.random()).await?;
         Ok(with_cookies(user_answer(Some(&user)), cookies))
     }
 
@@ -54,7 +54,7 @@ impl HttpApi {
     pub(super) async fn redirect_login(&self, parts: &Parts) -> Result<Answer, HttpError> {
         let parameters: HashMap<String, Option<String>> = pairs(parts.uri.query().unwrap_or_default()).collect();
         let given = |name: &str| parameters.get(name).and_then(Option::as_deref);
-        let (headers, random) = (&parts.headers, self.node.seams.random());
+        let (headers, random) = (&parts.headers, self.node.environment.random());
         let site = self.users.site(headers);
         let answer = ProviderAnswer {
             code: given("code"),

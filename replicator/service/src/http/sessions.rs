@@ -7,10 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_environment::contain_panics;
 use replicator_machine::{Command, RequestRefusal};
 use replicator_node::{Node, NodeError, Request};
 use replicator_proto::replicator::v1 as pb;
-use replicator_seams::contain_panics;
 use replicator_types::{Sequence, SessionId, User};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;

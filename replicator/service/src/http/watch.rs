@@ -7,9 +7,9 @@ use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use replicator_environment::HeldMemory;
 use replicator_node::Node;
 use replicator_proto::replicator::v1::{self as pb, subscribe_response::Item};
-use replicator_seams::HeldMemory;
 use replicator_types::ModuleHash;
 use serde::Deserialize;
 use serde_json::{Value, json};

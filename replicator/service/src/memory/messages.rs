@@ -129,7 +129,7 @@ mod tests {
 
     use futures::{FutureExt as _, TryStreamExt as _, stream};
     use http_body_util::{BodyExt as _, StreamBody};
-    use replicator_seams::ClientMemory;
+    use replicator_environment::ClientMemory;
     use tonic::Code;
 
     use super::*;

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use replicator_seams::MemoryFull;
+use replicator_environment::MemoryFull;
 use tonic::{
     Status,
     codegen::http::{HeaderMap, Response, header::CONTENT_TYPE},

@@ -32,7 +32,7 @@ impl MetricsHistory {
     /// Samples the metrics every [`INTERVAL`]. Never ends.
     pub(in super::super) async fn record(self, monitored: Arc<Monitored>) {
         loop {
-            let (now_us, page) = (monitored.node.seams.clock.now_us(), monitored.page());
+            let (now_us, page) = (monitored.node.environment.clock.now_us(), monitored.page());
             self.0.lock().unwrap_or_else(PoisonError::into_inner).add(now_us, &page);
             tokio::time::sleep(INTERVAL).await;
         }

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Method, Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use replicator_environment::ConnectionSlots;
 use replicator_node::Node;
-use replicator_seams::ConnectionSlots;
 use tokio::sync::Semaphore;
 
 pub(super) use self::history::MetricsHistory;
@@ -34,7 +34,7 @@ pub(super) struct Monitored {
 impl Monitored {
     /// Describes a node whose process has just started.
     pub(super) fn new(node: Arc<Node>, clients: ConnectionSlots) -> Self {
-        Self { started_us: node.seams.clock.now_us(), node, clients }
+        Self { started_us: node.environment.clock.now_us(), node, clients }
     }
 
     /// Returns the present metrics, in the text format of Prometheus.
@@ -45,7 +45,7 @@ impl Monitored {
 
 /// Serves the monitoring endpoints on `address` until the process ends.
 pub(super) async fn serve(monitored: Arc<Monitored>, address: &str) -> io::Result<()> {
-    let listener = replicator_seams::bind(address).await?;
+    let listener = replicator_environment::bind(address).await?;
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     tokio::spawn(async move {
         loop {
@@ -55,7 +55,7 @@ pub(super) async fn serve(monitored: Arc<Monitored>, address: &str) -> io::Resul
                 continue;
             };
             let monitored = monitored.clone();
-            tokio::spawn(replicator_seams::contain_panics(async move {
+            tokio::spawn(replicator_environment::contain_panics(async move {
                 let answer =
                     service_fn(|request| std::future::ready(Ok::<_, Infallible>(answer(&monitored, &request))));
                 let mut http = http1::Builder::new();

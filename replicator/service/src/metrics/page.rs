@@ -3,9 +3,9 @@
 //! Everything here is read from memory or from the kernel, so a scrape is also answered while the disk is slow or the
 //! state machine stands still.
 
+use replicator_environment::{CertificateUse, ConnectionSlots};
 use replicator_node::{Node, NodeCondition, NodeStatus};
 use replicator_replication::{Images as _, ReplicaRole};
-use replicator_seams::{CertificateUse, ConnectionSlots};
 
 use super::{refusals, text::MetricsText};
 
@@ -183,7 +183,7 @@ fn write_certificates(page: &mut MetricsText, node: &Node) {
         CertificateUse::Authority => "authority",
         CertificateUse::Public => "public",
     };
-    let expiries = node.seams.network.certificate_expiries().into_iter();
+    let expiries = node.environment.network.certificate_expiries().into_iter();
     let expiries: Vec<_> = expiries.map(|expiry| (name(expiry.used_as), expiry.until_s as f64)).collect();
     if !expiries.is_empty() {
         let help = "When each certificate of this node expires, in seconds since 1970.";

@@ -2,11 +2,11 @@
 
 use std::{path::Path, sync::Arc};
 
+use replicator_environment::{ConnectionOrigin, ConnectionSlots, Environment};
 use replicator_node::{
     DamagedLogs, Node,
     config::{AccessConfig, NodeConfig, NodeFlags},
 };
-use replicator_seams::{ConnectionOrigin, ConnectionSlots, Environment};
 use replicator_tls::Caller;
 use tonic::{
     Code, Status,

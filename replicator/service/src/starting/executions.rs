@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use replicator_environment::contain_panics;
 use replicator_node::{LongExecution, Node};
-use replicator_seams::contain_panics;
 use serde_json::Value;
 use tokio::runtime::Handle;
 

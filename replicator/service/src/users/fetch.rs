@@ -7,7 +7,7 @@ use hyper::{
     body::Bytes,
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE},
 };
-use replicator_seams::{TcpNetwork, send_to_web};
+use replicator_environment::{TcpNetwork, send_to_web};
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -42,7 +42,7 @@ pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 impl Users {
     /// Finds the login of a call. Ignores logins for methods that are open to everybody, so that a user with an invalid
     /// login can log in again. Certificates, and tokens made from them, are verified by
-    /// [`ConnectionOrigin::caller`](replicator_seams::ConnectionOrigin::caller).
+    /// [`ConnectionOrigin::caller`](replicator_environment::ConnectionOrigin::caller).
     pub(crate) fn login_of(&self, request: &Request<Body>) -> Result<Option<PresentedLogin>, Status> {
         let headers = request.headers();
         let shows_nothing = !headers.contains_key(AUTHORIZATION) && !headers.contains_key(COOKIE);

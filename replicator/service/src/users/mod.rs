@@ -18,8 +18,8 @@ mod topics;
 
 use std::{net::IpAddr, sync::Arc, time::Instant};
 
+use replicator_environment::ConnectionOrigin;
 use replicator_node::{Node, config::AccessConfig};
-use replicator_seams::ConnectionOrigin;
 use replicator_types::{LoginHash, User};
 use tonic::{Status, codegen::http::HeaderMap};
 

@@ -16,8 +16,8 @@ use jsonwebtoken::{
     errors::ErrorKind,
     jwk::{Jwk, JwkSet, PublicKeyUse},
 };
+use replicator_environment::contain_panics;
 use replicator_node::config::LoginConfig;
-use replicator_seams::contain_panics;
 use replicator_types::User;
 use serde::Deserialize;
 

@@ -14,7 +14,7 @@ use super::{
 use crate::site::Site;
 
 #[expect(unreachable_pub, dead_code, reason = "the end-to-end tests use it, too")]
-#[path = "../../../../tests/src/provider.rs"]
+#[path = "../../../../tests/e2e/src/provider.rs"]
 mod provider;
 
 fn config(provider: &provider::Provider, keys: Option<String>) -> LoginConfig {

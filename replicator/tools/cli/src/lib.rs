@@ -36,7 +36,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use futures::future::LocalBoxFuture;
 use replicator_client::{Client, ClientBuilder};
-use replicator_seams::Environment;
+use replicator_environment::Environment;
 use replicator_terminal::list;
 use serde_json::Value;
 

@@ -9,12 +9,12 @@ use std::{
 
 use anyhow::Context as _;
 use clap::Args;
+use replicator_environment::{EndsOnPanic, Environment};
 use replicator_node::{
     Node, NodeCondition,
     config::{LogFormat, NodeConfig, NodeFlags},
     set_folder_aside,
 };
-use replicator_seams::{EndsOnPanic, Environment};
 use replicator_service::RunningServers;
 use replicator_storage::restrict_umask;
 use replicator_tls::{Role, Tls};
@@ -114,7 +114,7 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
             "without [tls], whoever reaches this node may read and change everything; `replicator certificates` makes what it needs"
         ),
     }
-    if let Err(error) = replicator_seams::raise_files_max() {
+    if let Err(error) = replicator_environment::raise_files_max() {
         tracing::warn!(%error, "can't raise this process's limit on open files, so it accepts fewer clients");
     }
     let listen = |kind| signal(kind).context("can't listen for signals");

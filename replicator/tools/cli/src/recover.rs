@@ -7,9 +7,9 @@ use std::{
 
 use anyhow::anyhow;
 use clap::Args;
+use replicator_environment::Environment;
 use replicator_node::{FolderSummary, Recovered, Recovery};
 use replicator_replication::Member;
-use replicator_seams::Environment;
 use replicator_storage::restrict_umask;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 // `replicator dev` generates the client, and updates it when the service's methods change.
-import { Accounts } from "./client/accounts.js";
-import { Auction } from "./client/index.js";
+import { Accounts } from "./generated/accounts.js";
+import { Auction } from "./generated/index.js";
 
 const auction = new Auction(); // connects to the nodes that serve this page
 const accounts = new Accounts(auction);

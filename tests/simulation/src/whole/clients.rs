@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::join_all;
 use replicator_client::{Client, Consistency, Error, Executed, Session};
-use replicator_seams::{Network as _, build_runtime};
+use replicator_environment::{Network as _, build_runtime};
 use tokio::runtime::Builder;
 
 use super::{host::client_address, operator, subscriber, threads};

@@ -9,11 +9,11 @@ use std::{
 };
 
 use futures::{FutureExt, future::BoxFuture};
+use replicator_environment::{Clock, Environment, build_runtime};
 use replicator_node::{
     config::{NodeConfig, NodeFlags},
     set_folder_aside,
 };
-use replicator_seams::{Clock, Environment, build_runtime};
 use rustix::{
     fs::{Mode, OFlags, fstat, open},
     io::{pread, pwrite},

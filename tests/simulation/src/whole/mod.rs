@@ -97,7 +97,7 @@ fn read_module(name: &str) -> Vec<u8> {
 
 /// Runs one cluster, and ends the process with 1 if it breaks a promise.
 pub(crate) fn run(run: &Run) -> ! {
-    let _ = replicator_seams::raise_files_max(); // Programs that have crashed leave some files open.
+    let _ = replicator_environment::raise_files_max(); // Programs that have crashed leave some files open.
     let (folder, module) = (make_folder(), Bytes::from(read_module("counter")));
     if let Err(halt) = replicator_machine::precompile(&module) {
         fail(&format!("the module can't run: {halt}"));

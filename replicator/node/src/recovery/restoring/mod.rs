@@ -21,8 +21,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_environment::Environment;
 use replicator_machine::{Command, Entry, ImageError, Machine, ModuleSource, Outcome, limits::Limit};
-use replicator_seams::Environment;
 use replicator_storage::{NodeDir, SavedSnapshot, SavedSnapshotHead, StorageError};
 use replicator_types::{Lineage, ModuleHash, Position, Seed, codec};
 
@@ -152,17 +152,17 @@ impl Restore {
         &self,
         config: &NodeConfig,
         witnesses: &[String],
-        seams: &Environment,
+        environment: &Environment,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Recovered, RestoreError> {
-        self.run(config, witnesses, seams, &Step::ALL, progress)
+        self.run(config, witnesses, environment, &Step::ALL, progress)
     }
 
     fn run(
         &self,
         config: &NodeConfig,
         witnesses: &[String],
-        seams: &Environment,
+        environment: &Environment,
         steps: &[Step],
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Recovered, RestoreError> {
@@ -171,7 +171,8 @@ impl Restore {
         let path = &config.data_dir;
         let begin = |disk| {
             let commands = commands(&self.limits);
-            let plan = Box::new(RestorePlan::make(&self.saved, &self.lineages, asked.clone(), commands, disk, seams));
+            let plan =
+                Box::new(RestorePlan::make(&self.saved, &self.lineages, asked.clone(), commands, disk, environment));
             codec::encode(&match self.limits.as_slice() {
                 [] => PendingOperation::Restore(plan),
                 limits => PendingOperation::RestoreWithLimits(plan, limits.to_vec()),

@@ -1,9 +1,9 @@
 //! Plans what a restore of a saved snapshot writes, and carries it out step by step.
 
 use bytes::Bytes;
+use replicator_environment::Environment;
 use replicator_machine::Command;
 use replicator_replication::{Member, majority::offline};
-use replicator_seams::Environment;
 use replicator_storage::{
     ImageInfo, ImageManifest, ImageStore, ImageStoreOptions, NodeDir, NodeKind, SavedSnapshot, StorageError,
 };
@@ -88,12 +88,12 @@ impl RestorePlan {
         asked: RestoreChoices,
         commands: Vec<Command>,
         old_disk: DiskId,
-        seams: &Environment,
+        environment: &Environment,
     ) -> Self {
         let old = &saved.head().manifest;
         let base = old.position();
-        let cluster = ClusterId(seams.random());
-        let disk = || DiskId(u64::from_le_bytes(seams.random()));
+        let cluster = ClusterId(environment.random());
+        let disk = || DiskId(u64::from_le_bytes(environment.random()));
         let own = Member {
             node: asked.name.clone(),
             disk: old_disk,
@@ -126,7 +126,7 @@ impl RestorePlan {
             chain: chain.then_some((Epoch(0), asked.least_chain)),
             commands,
         };
-        let plan = Plan::begin(beginning, seams);
+        let plan = Plan::begin(beginning, environment);
         let own = Member { disk: plan.disk, ..own };
         let extra = if chain { Vec::new() } else { offline::image_members(&own, &places, base) };
         let info = ImageInfo { cluster, lineage: plan.lineage, extra, ..old.info.clone() };

@@ -24,7 +24,7 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use replicator_seams::contain_panics;
+use replicator_environment::contain_panics;
 use replicator_types::LogIndex;
 use tokio::sync::{Notify, Semaphore};
 

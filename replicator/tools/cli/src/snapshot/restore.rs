@@ -3,11 +3,11 @@
 use std::{path::PathBuf, sync::Arc};
 
 use clap::Args;
+use replicator_environment::Environment;
 use replicator_node::{
     Recovered, Restore, clusters_of_peers,
     config::{NodeConfig, NodeFlags},
 };
-use replicator_seams::Environment;
 use replicator_storage::restrict_umask;
 use replicator_tls::Tls;
 use serde_json::json;

@@ -7,8 +7,8 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
+use replicator_environment::Environment;
 use replicator_proto::replicator::v1 as pb;
-use replicator_seams::Environment;
 use replicator_storage::{
     NodeDir, SavedSnapshotHead, SavedSnapshotSource, SavedSnapshotWriter, StorageError, restrict_umask,
 };

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
+use replicator_environment::Environment;
 use replicator_machine::Machine;
 use replicator_offline::{History, PointInTime, Replay};
-use replicator_seams::Environment;
 use replicator_storage::{
     ImageInfo, ImageStoreOptions, NodeDir, SavedOrigin, SavedSnapshotHead, SavedSnapshotSource, SavedSnapshotWriter,
     StorageError,

@@ -8,7 +8,7 @@ use super::journal::{self, Runs};
 /// executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Application {
-    /// `statemachine/examples/journal` stores the number of each request, and counts repetitions.
+    /// `tests/modules/journal` stores the number of each request, and counts repetitions.
     Journal,
     /// `statemachine/examples/counter`: each request adds 1 to the writer's counter, which was at `start` before the
     /// first one.

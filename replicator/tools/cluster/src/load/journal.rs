@@ -1,4 +1,4 @@
-//! Requests to the journal module, `statemachine/examples/journal`, and its answers.
+//! Requests to the journal module, `tests/modules/journal`, and its answers.
 
 use anyhow::Context as _;
 

@@ -12,7 +12,7 @@ use super::{
     },
 };
 
-const BASE: &str = include_str!("../../../../../../proto/go/replicator.go");
+const BASE: &str = include_str!("../../../../clients/go/replicator.go");
 
 pub(super) fn files(interface: &Interface) -> Vec<(String, String)> {
     let package: String = interface.app.chars().filter(char::is_ascii_alphanumeric).collect();

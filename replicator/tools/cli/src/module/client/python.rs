@@ -11,7 +11,7 @@ use super::types::{
 
 /// Part of the first lines of each generated file.
 pub(super) const MARK: &str = "Made by `replicator module client`";
-const BASE: &str = include_str!("../../../../../../proto/python/replicator_http.py");
+const BASE: &str = include_str!("../../../../clients/python/replicator_http.py");
 
 #[rustfmt::skip]
 const KEYWORDS: [&str; 35] = [

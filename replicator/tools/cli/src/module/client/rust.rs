@@ -13,7 +13,7 @@ use super::{
 };
 use crate::module::new::KEYWORDS;
 
-const BASE: &str = include_str!("../../../../../../proto/rust/replicator.rs");
+const BASE: &str = include_str!("../../../../clients/rust/replicator.rs");
 const DERIVES: &str = "#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]\n";
 
 pub(super) fn files(interface: &Interface) -> Vec<(String, String)> {

@@ -11,18 +11,18 @@ use super::{
 
 /// Files that are the same in each client. The first one marks a folder that contains a client.
 const LIBRARY: [(&str, &str); 12] = [
-    ("replicator.d.ts", include_str!("../../../../../../proto/typescript/replicator.d.ts")),
-    ("replicator.js", include_str!("../../../../../../proto/typescript/replicator.js")),
-    ("accounts.d.ts", include_str!("../../../../../../proto/typescript/accounts.d.ts")),
-    ("accounts.js", include_str!("../../../../../../proto/typescript/accounts.js")),
-    ("connection.js", include_str!("../../../../../../proto/typescript/connection.js")),
-    ("endpoints.js", include_str!("../../../../../../proto/typescript/endpoints.js")),
-    ("events.js", include_str!("../../../../../../proto/typescript/events.js")),
-    ("exchange.js", include_str!("../../../../../../proto/typescript/exchange.js")),
-    ("json.js", include_str!("../../../../../../proto/typescript/json.js")),
-    ("stream.js", include_str!("../../../../../../proto/typescript/stream.js")),
-    ("subscriptions.js", include_str!("../../../../../../proto/typescript/subscriptions.js")),
-    ("tabs.js", include_str!("../../../../../../proto/typescript/tabs.js")),
+    ("replicator.d.ts", include_str!("../../../../clients/typescript/replicator.d.ts")),
+    ("replicator.js", include_str!("../../../../clients/typescript/replicator.js")),
+    ("accounts.d.ts", include_str!("../../../../clients/typescript/accounts.d.ts")),
+    ("accounts.js", include_str!("../../../../clients/typescript/accounts.js")),
+    ("connection.js", include_str!("../../../../clients/typescript/connection.js")),
+    ("endpoints.js", include_str!("../../../../clients/typescript/endpoints.js")),
+    ("events.js", include_str!("../../../../clients/typescript/events.js")),
+    ("exchange.js", include_str!("../../../../clients/typescript/exchange.js")),
+    ("json.js", include_str!("../../../../clients/typescript/json.js")),
+    ("stream.js", include_str!("../../../../clients/typescript/stream.js")),
+    ("subscriptions.js", include_str!("../../../../clients/typescript/subscriptions.js")),
+    ("tabs.js", include_str!("../../../../clients/typescript/tabs.js")),
 ];
 /// Files that earlier releases generated. They must be deleted, because TypeScript would prefer them to the `.d.ts`
 /// files.

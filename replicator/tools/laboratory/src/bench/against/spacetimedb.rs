@@ -1,7 +1,7 @@
 //! A SpacetimeDB server, and a load of transfers between accounts.
 //!
 //! The server is one process, and answers before its disk has the transfer. It runs the module of
-//! `statemachine/examples/transfers/spacetimedb`.
+//! `tests/modules/transfers/spacetimedb`.
 
 use std::{
     fs,

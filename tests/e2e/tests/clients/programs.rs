@@ -57,7 +57,7 @@ pub(super) async fn compile(compiler: &Path, args: &[&str], environment: &[(&str
     Ok(())
 }
 
-/// Generates a client in a folder of the scenario, and adds programs of `tests/tests/clients`. `place` is the path of a
+/// Generates a client in a folder of the scenario, and adds programs of `tests/e2e/tests/clients`. `place` is the path of a
 /// program in the client's folder, with `NAME` for its name.
 async fn generate_client(s: &Scenario, lang: &str, programs: &[&str], place: &str) -> Result<PathBuf> {
     let dir = s.dir().join(lang);
@@ -66,7 +66,7 @@ async fn generate_client(s: &Scenario, lang: &str, programs: &[&str], place: &st
     run(&replicator(), ["module", "client", "--lang", lang, &module, "--dir", &at], &[]).await?.exits(0)?;
     for name in programs {
         let ending = place.rsplit('.').next().context("an ending")?;
-        let (from, to) = (format!("tests/tests/clients/{name}.{ending}"), dir.join(place.replace("NAME", name)));
+        let (from, to) = (format!("tests/e2e/tests/clients/{name}.{ending}"), dir.join(place.replace("NAME", name)));
         fs::create_dir_all(to.parent().context("a folder")?)?;
         fs::copy(source().join(from), to)?;
     }

@@ -157,7 +157,7 @@ fn owner_of_an_account_manages_its_password_and_logins() {
 #[test]
 fn committed_client_is_what_the_program_generates() {
     scenario(async |s| {
-        let committed = source().join("statemachine/examples/auction/web/client");
+        let committed = source().join("statemachine/examples/auction/web/generated");
         let (generated, module) = (s.dir().join("client"), module("auction").display().to_string());
         let command = ["module", "client", "--lang", "typescript", &module, "--dir"];
         run(&replicator(), [&command[..], &[&generated.display().to_string()]].concat(), &[]).await?.exits(0)?;

@@ -195,7 +195,7 @@ fn committed_asynchronous_client_is_what_the_program_generates() {
         let (dir, module) = (s.dir().join("client").display().to_string(), module("hall").display().to_string());
         let command = ["module", "client", "--lang", "rust", "--grpc", "https://git.example/replicator", &module];
         run(&replicator(), [&command[..], &["--dir", &dir]].concat(), &[]).await?.exits(0)?;
-        let committed = source().join("tests/tests/services/hall_client.rs");
+        let committed = source().join("tests/e2e/tests/services/hall_client.rs");
         let is_same = fs::read(s.dir().join("client/src/lib.rs"))? == fs::read(&committed)?;
         ensure!(is_same, "{} is old: copy src/lib.rs of `replicator {}`", committed.display(), command.join(" "));
         Ok(())
