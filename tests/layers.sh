@@ -19,7 +19,7 @@ without replicator-chain tokio tonic prost wasmtime openraft replicator-machine 
 without replicator-machine tokio tonic prost openraft replicator-storage
 without replicator-storage tokio tonic prost wasmtime openraft replicator-machine
 without replicator-offline tokio tonic prost openraft replicator-chain replicator
-without replicator-node prost replicator-proto replicator-offline replicator-service # the node has no generated message types
+without replicator-node prost replicator-proto replicator-offline replicator-server # the node has no generated message types
 without replicator-client wasmtime openraft replicator-machine replicator-storage
 without chat wasmtime openraft replicator-machine replicator-storage replicator
 without statemachine tokio tonic wasmtime prost sha2 # no dependencies: `module new` copies this crate

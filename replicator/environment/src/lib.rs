@@ -9,9 +9,9 @@ mod clock_ahead;
 mod connection_slots;
 mod faults;
 mod listener;
+mod outside;
 mod panics;
 mod runtime;
-mod web;
 
 use std::{
     fmt, io,
@@ -51,9 +51,9 @@ pub use self::{
     connection_slots::{CallGuard, ConnectionCounts, ConnectionSlot, ConnectionSlots, SlotCalls, SlotHolder},
     faults::Faults,
     listener::{TcpNetwork, bind},
+    outside::ConnectError,
     panics::{EndsOnPanic, Panicked, catch_panic, contain_panics},
     runtime::build_runtime,
-    web::{WebError, send_to_web},
 };
 
 /// The clock that gives entries their `time`. Timeouts use the runtime's timers.
@@ -90,8 +90,8 @@ pub trait Network: Send + Sync + 'static {
         host: &'a str,
         port: u16,
         may_connect: &'a (dyn Fn(IpAddr) -> bool + Sync),
-    ) -> BoxFuture<'a, Result<Box<dyn Io>, WebError>> {
-        web::connect(host, port, may_connect).boxed()
+    ) -> BoxFuture<'a, Result<Box<dyn Io>, ConnectError>> {
+        outside::connect(host, port, may_connect).boxed()
     }
 
     /// When the certificates expire that this node uses. Empty without TLS.

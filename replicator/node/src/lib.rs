@@ -59,7 +59,7 @@ pub use self::{
     },
     changes::Changes,
     error::{EnvelopeError, NodeError},
-    fetches::{FetchHostMetrics, Fetches, ListedFetch},
+    fetches::FetchQueue,
     folder::StartError,
     folder::{GROUP_LOG, LOG},
     founding::{ClusterSettings, FoundingError},
@@ -106,7 +106,7 @@ pub struct Node {
     /// Identifies this node to its peers, and its peers to this node.
     pub identity: Arc<NodeIdentity>,
     pub requests: Arc<Requests>,
-    pub fetches: Arc<Fetches>,
+    pub fetches: Arc<FetchQueue>,
     pub modules: Arc<Modules>,
     pub images: Arc<NodeImages>,
     pub logs: NodeLogs,

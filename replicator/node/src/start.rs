@@ -25,7 +25,7 @@ use crate::{
     clocks::Clocks,
     comparison::{Comparison, Rounds},
     config::{Mode, NodeConfig},
-    fetches::Fetches,
+    fetches::FetchQueue,
     folder::{LOG, NodeFolder, StartError},
     founding::{ClusterSettings, FoundingError},
     full_disk::keep_room,
@@ -93,13 +93,7 @@ pub(crate) async fn start(
         clocks.clone(),
         log.clone(),
     );
-    let fetches = Fetches::new(
-        config.fetch_hosts.clone(),
-        environment.clone(),
-        requests.clone(),
-        applier.clone(),
-        clocks.clone(),
-    );
+    let fetches = FetchQueue::new(requests.clone(), applier.clone(), clocks.clone());
     let images = NodeImages::open(
         folder.clone(),
         log.clone(),
@@ -303,7 +297,7 @@ impl Node {
         tokio::spawn(identity.clone().announce_start(running.clone()));
         tokio::spawn(clocks.clone().compare_periodically(running.clone(), identity.addresses.clone()));
         tokio::spawn(requests.clone().tick(running.clone()));
-        tokio::spawn(self.fetches.clone().run(running.clone()));
+        tokio::spawn(self.fetches.clone().follow_role(running.clone()));
         tokio::spawn(images.clone().take_images_periodically(running.clone()));
         tokio::spawn(keep_room(identity.clone(), images.clone(), running.clone()));
         tokio::spawn(images.clone().watch_barrier(running.clone()));

@@ -186,7 +186,6 @@ impl Node {
         if takes_part {
             let full = status.applied.fullness.iter().filter(|fullness| fullness.is_high());
             status.detail = full.fold(status.detail, |detail, full| joined([&detail, &full.to_string()]));
-            status.detail = joined([&status.detail, &self.fetches.describe_problem()]);
         }
         if let Some(full) = disk_full(&status).filter(|_| !self.config().witness) {
             status.detail = joined([&full, &status.detail]);

@@ -151,7 +151,7 @@ fn typescript_client_books_each_seat_once() {
             let file = file?.path();
             fs::copy(&file, tests.join(file.file_name().context("a name")?))?;
         }
-        fs::copy(source().join("replicator/service/src/http/pages/worker.js"), programs.dir.join("worker.js"))?;
+        fs::copy(source().join("replicator/web/src/http/pages/worker.js"), programs.dir.join("worker.js"))?;
         compile(programs.interpreter()?, &["--test", &tests.display().to_string()], &[]).await?;
         let [compiler, library] = [typescript_compiler(), source().join("replicator/tools/clients/typescript")]
             .map(|path| path.display().to_string());

@@ -1,4 +1,4 @@
-//! Answers the requests of other nodes, as `replicator-service` does, as far as the replication strategies make them.
+//! Answers the requests of other nodes, as `replicator-server` does, as far as the replication strategies make them.
 
 use std::{
     convert::Infallible,

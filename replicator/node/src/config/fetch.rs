@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, env, fmt, fs, io, net::IpAddr, path::PathBuf};
 
-use hyper::header::HeaderName;
+use http::HeaderName;
 use serde::Deserialize;
 
 use super::{ConfigError, IpRange};

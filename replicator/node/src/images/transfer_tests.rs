@@ -283,7 +283,7 @@ async fn server(
         writer.finish().expect("room")
     };
     let node = Node::start(config, environment, DamagedLogs::default()).await.expect("it starts");
-    replicator_service::serve(node.clone()).await.expect("it listens");
+    replicator_server::serve(node.clone()).await.expect("it listens");
     while node.status().cluster.is_none() {
         tokio::task::yield_now().await; // The node knows its cluster when it begins to ask the others about its disk.
     }

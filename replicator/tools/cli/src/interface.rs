@@ -4,7 +4,7 @@ use std::{env, path::PathBuf, time::Duration};
 
 use anyhow::Context as _;
 use replicator_client::Client;
-pub use replicator_service::interface::{Interface, Kind};
+pub use replicator_web::interface::{Interface, Kind};
 
 use super::{
     ClusterArgs, Failure, Output,

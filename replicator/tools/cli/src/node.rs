@@ -15,7 +15,7 @@ use replicator_node::{
     config::{LogFormat, NodeConfig, NodeFlags},
     set_folder_aside,
 };
-use replicator_service::RunningServers;
+use replicator_server::RunningServers;
 use replicator_storage::restrict_umask;
 use replicator_tls::{Role, Tls};
 use rustix::process::Signal;
@@ -132,7 +132,7 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
                 None => tracing::info!("nothing to move aside: the data folder is empty"),
             }
         }
-        replicator_service::start(config, environment).await
+        replicator_server::start(config, environment).await
     };
     // Handle signals during the start too. It can take as long as the node's peers are unreachable, because they must
     // confirm that a folder can be set aside, and a damaged log is repaired from them first.
@@ -142,7 +142,7 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
         _ = terminate.recv() => return Ok(()),
         () = &mut stdin, if args.exit_with_stdin => return Ok(()),
     };
-    let served = replicator_service::serve(node.clone()).await?;
+    let served = replicator_server::serve(node.clone()).await?;
     tracing::info!(clients = served.client_address, peers = served.peer_address, version = build, "serving");
 
     warn_of_loopback(node.config(), &served);

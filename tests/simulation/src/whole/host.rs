@@ -168,12 +168,12 @@ async fn run_node(config: NodeConfig, host: usize, rejoins: bool, stop: &Notify)
     if rejoins {
         set_folder_aside(&config, &environment).await.map_err(|error| error.to_string())?;
     }
-    let node = match replicator_service::start(config, environment).await {
+    let node = match replicator_server::start(config, environment).await {
         Ok(node) => node,
         Err(error) if error.is_damage() => return Ok(Ending::Damaged(error.to_string())),
         Err(error) => return Err(error.to_string()),
     };
-    replicator_service::serve(node.clone()).await.map_err(|error| error.to_string())?;
+    replicator_server::serve(node.clone()).await.map_err(|error| error.to_string())?;
     tell(format!("{} serves clients and peers", name(host)));
     loop {
         tokio::select! {

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use anyhow::anyhow;
 use replicator_client::{Answer, Executed};
-use replicator_service::interface::is_rounded;
+use replicator_web::interface::is_rounded;
 use serde_json::{Value, json};
 
 use crate::{

@@ -14,7 +14,7 @@ mod web;
 use std::path::Path;
 
 use clap::Subcommand;
-pub use replicator_service::page::Page;
+pub use replicator_web::page::Page;
 
 use super::{ClusterArgs, Failure, interface};
 

@@ -7,7 +7,7 @@ use std::{fs, path::PathBuf};
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
-use replicator_service::page;
+use replicator_web::page;
 use serde_json::json;
 
 use super::upload;
@@ -61,7 +61,7 @@ pub(super) fn run(args: WebArgs) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use replicator_service::page::Page;
+    use replicator_web::page::Page;
 
     use super::*;
 

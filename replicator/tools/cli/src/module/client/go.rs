@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use replicator_service::interface::{EventType, Interface, Kind, Method};
+use replicator_web::interface::{EventType, Interface, Kind, Method};
 
 use super::{
     comment,

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use replicator_service::interface::{Interface, Kind, Method};
+use replicator_web::interface::{Interface, Kind, Method};
 
 use super::types::{
     Field, Type, camel, enum_map_value, escape_reserved, format_arguments, is_plain, named_types, parse_type,

@@ -2,7 +2,7 @@
 
 use std::{fmt::Write as _, path::Path};
 
-use replicator_service::interface::{Interface, Kind, Method};
+use replicator_web::interface::{Interface, Kind, Method};
 
 use super::{
     comment,

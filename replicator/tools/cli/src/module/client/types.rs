@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use replicator_service::interface::{Argument, Interface, Method};
+use replicator_web::interface::{Argument, Interface, Method};
 use serde_json::Value;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

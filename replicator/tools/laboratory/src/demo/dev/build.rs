@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use replicator_cli::{init, interface::Interface, module::client};
-use replicator_service::page;
+use replicator_web::page;
 use serde_json::Value;
 use tokio::process::Command;
 

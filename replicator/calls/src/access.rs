@@ -1,0 +1,181 @@
+//! Defines which callers may use each method. docs/security.md has the same table, and a test compares the two.
+
+use replicator_tls::Role;
+use tonic::codegen::http::Request;
+
+/// Marks a request that isn't a gRPC call.
+#[derive(Debug, Clone, Copy)]
+pub struct PlainHttp;
+
+/// Who may call a method, from the least to the most restrictive level. Each level also admits the callers of the
+/// stricter ones. Nodes are the exception: they may call only the methods for nodes and for everybody.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AccessLevel {
+    Everybody,
+    /// Lets users call the method, and also anonymous callers if `public = true` in the configuration.
+    Public,
+    /// Lets holders of certificates call the method, and users who have logged in with an OpenID Connect provider.
+    Users,
+    Clients,
+    Operators,
+    Nodes,
+}
+
+impl AccessLevel {
+    /// Whether a caller whose certificate has this role is admitted.
+    pub fn lets_in(self, role: Option<Role>) -> bool {
+        match self {
+            Self::Everybody => true,
+            Self::Public | Self::Users | Self::Clients => matches!(role, Some(Role::Client | Role::Operator)),
+            Self::Operators => role == Some(Role::Operator),
+            Self::Nodes => role == Some(Role::Node),
+        }
+    }
+
+    /// Whether users without a certificate are admitted, if an OpenID Connect provider has identified them.
+    pub const fn lets_users_in(self) -> bool {
+        matches!(self, Self::Everybody | Self::Public | Self::Users)
+    }
+}
+
+/// The access levels of gRPC methods. Nobody may use other methods.
+pub const METHODS: [(&str, AccessLevel); 41] = [
+    ("/replicator.v1.ReplicatorService/OpenSession", AccessLevel::Public),
+    ("/replicator.v1.ReplicatorService/CloseSession", AccessLevel::Public),
+    ("/replicator.v1.ReplicatorService/KeepAlive", AccessLevel::Public),
+    ("/replicator.v1.ReplicatorService/Execute", AccessLevel::Public),
+    ("/replicator.v1.ReplicatorService/ExecuteStream", AccessLevel::Users),
+    ("/replicator.v1.ReplicatorService/Query", AccessLevel::Public),
+    ("/replicator.v1.ReplicatorService/QueryStream", AccessLevel::Users),
+    ("/replicator.v1.ReplicatorService/Subscribe", AccessLevel::Public),
+    ("/replicator.v1.ReplicatorService/Watch", AccessLevel::Public),
+    ("/replicator.v1.ReplicatorService/DescribeApplication", AccessLevel::Public),
+    // Clients that compare the answers of replicas use this to find the nodes.
+    ("/replicator.v1.AdminService/Status", AccessLevel::Clients),
+    ("/replicator.v1.AdminService/ListConnections", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ListMetrics", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/UploadModule", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ListModules", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ActivateModule", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/RollbackModule", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/DownloadModule", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/RemoveModule", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/UpgradeEngine", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/HoldUpgrade", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ListLimits", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/SetLimits", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/EndLogins", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ListFetches", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/GiveUpFetch", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/Bootstrap", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/TransferPrimary", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/TakeSnapshot", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/SaveSnapshot", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/QueryAs", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ExecuteAs", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ReadLog", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ListChanges", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/RemoveNode", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/AddNode", AccessLevel::Operators),
+    ("/replicator.peer.PeerService/Ask", AccessLevel::Nodes),
+    // Kubernetes calls this without a certificate and without TLS.
+    ("/grpc.health.v1.Health/Check", AccessLevel::Everybody),
+    ("/grpc.health.v1.Health/Watch", AccessLevel::Everybody),
+    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", AccessLevel::Clients),
+    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", AccessLevel::Clients),
+];
+
+/// The access levels of the HTTP API's paths, by their first two segments. The API answers 404 to other paths below
+/// `/v1`. All remaining paths are files of the module's web page, which are for everybody.
+const PATHS: [(&str, AccessLevel); 9] = [
+    ("/v1/call", AccessLevel::Public),
+    ("/v1/query", AccessLevel::Public),
+    ("/v1/webhook", AccessLevel::Public),
+    ("/v1/events", AccessLevel::Public),
+    ("/v1/watch", AccessLevel::Public),
+    ("/v1/interface", AccessLevel::Public),
+    ("/v1/login", AccessLevel::Everybody),
+    ("/v1/logout", AccessLevel::Everybody),
+    ("/v1/user", AccessLevel::Public),
+];
+
+/// A path of the HTTP API that [`PATHS`] lists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ApiPath<'a> {
+    /// The path's entry in the table, such as `/v1/call`.
+    pub name: &'static str,
+    /// The path after `name`, without the slash between them.
+    pub rest: &'a str,
+    level: AccessLevel,
+}
+
+impl<'a> ApiPath<'a> {
+    /// Finds a path in the table. The HTTP API routes requests by this result, so a path can't be answered under
+    /// another access level than its own, however many slashes a caller adds.
+    pub fn of(path: &'a str) -> Option<Self> {
+        let path = path.trim_matches('/');
+        PATHS.iter().find_map(|&(name, level)| {
+            let rest = path.strip_prefix(name.trim_start_matches('/'))?;
+            let rest = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
+            Some(Self { name, rest, level })
+        })
+    }
+}
+
+/// Returns the method or path of a request as its table names it, and its access level. The level is None for an
+/// unknown gRPC method, which nobody may call.
+pub fn method_access<B>(request: &Request<B>) -> (&str, Option<AccessLevel>) {
+    let path = request.uri().path();
+    if request.extensions().get::<PlainHttp>().is_none() {
+        return (path, METHODS.iter().find(|(known, _)| *known == path).map(|(_, level)| *level));
+    }
+    ApiPath::of(path).map_or((path, Some(AccessLevel::Everybody)), |found| (found.name, Some(found.level)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_keeps_its_access_level_with_more_slashes() {
+        let of = |path| ApiPath::of(path).map(|found| (found.name, found.rest));
+        for path in ["/v1/call/add", "//v1/call/add", "/v1/call/add/"] {
+            assert_eq!(of(path), Some(("/v1/call", "add")), "{path}");
+        }
+        assert_eq!(of("/v1/events/a/b"), Some(("/v1/events", "a/b")));
+        assert_eq!(of("/v1/watch/"), Some(("/v1/watch", "")));
+        for path in ["/v1/callers", "/v1//call/add", "/v1", "/call/add", "/"] {
+            assert_eq!(of(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn page_on_security_lists_every_method_with_its_callers() {
+        let page = include_str!("../../../docs/security.md");
+        let row = |level: AccessLevel| {
+            let begin = format!("| {} |", format!("{level:?}").to_lowercase());
+            page.lines().find(|line| line.starts_with(&begin)).unwrap_or_else(|| panic!("no row begins with {begin}"))
+        };
+        for (method, level) in METHODS.into_iter().chain(PATHS) {
+            let name = match method.strip_prefix("/v1/") {
+                Some(_) => method,
+                None => method.rsplit(['.', '/']).next().unwrap_or_default(),
+            };
+            let row = row(level);
+            assert!(row.contains(&format!("`{name}`")), "{method} isn't in the row {row}");
+        }
+        let listed: usize = [
+            AccessLevel::Everybody,
+            AccessLevel::Public,
+            AccessLevel::Users,
+            AccessLevel::Clients,
+            AccessLevel::Operators,
+            AccessLevel::Nodes,
+        ]
+        .map(|level| row(level).matches('`').count() / 2)
+        .into_iter()
+        .sum();
+        // Both versions of gRPC reflection have one method of the same name, which docs/security.md lists once.
+        assert_eq!(listed, METHODS.len() - 1 + PATHS.len(), "the page lists methods that there aren't");
+    }
+}

@@ -1,0 +1,185 @@
+//! The table that maps errors to what clients get: code, reason, message and details.
+
+use bytes::Bytes;
+use replicator_machine::{RequestRefusal, RequestResult, Trap, TrapKind};
+use replicator_node::{ActivateError, ExecutedRequest, Node, NodeError, RemoveModuleError, StoreModuleError};
+use replicator_proto::replicator::v1::{self as pb, ErrorReason as Reason};
+use replicator_storage::StorageError;
+use tonic::Code;
+
+use super::refusals;
+
+/// Creates an error without details. Calls with a single response return it as a [`tonic::Status`], and streams as a
+/// result.
+pub fn new(code: Code, reason: Reason, message: String) -> pb::Error {
+    pb::Error { code: code.into(), reason: reason.into(), message, ..pb::Error::default() }
+}
+
+pub fn invalid_argument(message: impl Into<String>) -> pb::Error {
+    new(Code::InvalidArgument, Reason::InvalidRequest, message.into())
+}
+
+/// Converts an error for clients, without details such as the primary's address. Also counts it.
+pub fn error_without_details(error: &NodeError) -> pb::Error {
+    let (code, reason) = code_and_reason(error);
+    refusals::count(error, reason);
+    new(code, reason, message(error))
+}
+
+/// Converts an error of `node` for clients, with details: the session's last sequence number, or the primary's address.
+pub fn error_with_details(node: &Node, error: NodeError) -> pb::Error {
+    let mut converted = error_without_details(&error);
+    if let NodeError::Refused(
+        RequestRefusal::Gap { last }
+        | RequestRefusal::Stale { last }
+        | RequestRefusal::Reused { last }
+        | RequestRefusal::WindowFull { last },
+    ) = error
+    {
+        converted.last_sequence = last.0;
+    }
+    if converted.code == i32::from(Code::Unavailable) {
+        converted.primary_address = node.redirect_target().map(|(_, address)| address).unwrap_or_default();
+    }
+    converted
+}
+
+/// Converts the reason why a module wasn't stored.
+pub fn of_store(error: &StoreModuleError) -> pb::Error {
+    let (code, reason) = match error {
+        StoreModuleError::Refused(_) => (Code::InvalidArgument, Reason::ModuleRefused),
+        StoreModuleError::TooLarge => (Code::InvalidArgument, Reason::ModuleTooLarge),
+        StoreModuleError::Corrupt { .. } => (Code::DataLoss, Reason::ModuleCorrupt),
+        StoreModuleError::Storage(StorageError::Full { .. }) => (Code::ResourceExhausted, Reason::DiskFull),
+        StoreModuleError::Storage(_) | StoreModuleError::Unchecked(_) => (Code::Internal, Reason::NotReady),
+    };
+    new(code, reason, error.to_string())
+}
+
+/// Converts the reason why a module wasn't activated.
+pub fn of_activation(node: &Node, error: ActivateError) -> pb::Error {
+    let words = error.to_string();
+    let (code, reason, log_index) = match error {
+        ActivateError::Node(NodeError::OutcomeUnknown) => {
+            let message = "no outcome in time: the module may have been activated, or may be yet; ask again with the same two hashes, and the answer says so".to_owned();
+            return pb::Error { message, ..error_with_details(node, NodeError::OutcomeUnknown) };
+        }
+        ActivateError::Node(error) => return error_with_details(node, error),
+        ActivateError::NotReady(_) => (Code::FailedPrecondition, Reason::ModuleNotReady, 0),
+        ActivateError::Unknown(_) => (Code::NotFound, Reason::ModuleUnknown, 0),
+        ActivateError::NoPrevious(_) => (Code::FailedPrecondition, Reason::ModuleUnknown, 0),
+        ActivateError::NotExpected { since, .. } => (Code::Aborted, Reason::ModuleNotExpected, since.0),
+        ActivateError::Refused { index, .. } => (Code::FailedPrecondition, Reason::ModuleRefused, index.0),
+    };
+    pb::Error { log_index, ..new(code, reason, words) }
+}
+
+/// Converts the reason why a module wasn't removed.
+pub fn of_removal(node: &Node, error: RemoveModuleError) -> pb::Error {
+    let words = error.to_string();
+    match error {
+        RemoveModuleError::Node(error) => error_with_details(node, error),
+        RemoveModuleError::Needed(..) => new(Code::FailedPrecondition, Reason::ModuleNeeded, words),
+        RemoveModuleError::Storage(_) | RemoveModuleError::Entry(_) => new(Code::Internal, Reason::NotReady, words),
+    }
+}
+
+fn code_and_reason(error: &NodeError) -> (Code, Reason) {
+    match error {
+        NodeError::Malformed(_) => (Code::InvalidArgument, Reason::InvalidRequest),
+        NodeError::NotReady(_) => (Code::Unavailable, Reason::NotReady),
+        NodeError::OutcomeUnknown => (Code::Unavailable, Reason::OutcomeUnknown),
+        NodeError::Halted(_) | NodeError::Quarantined(_) => (Code::Unavailable, Reason::NodeHalted),
+        NodeError::Overloaded => (Code::ResourceExhausted, Reason::Overloaded),
+        NodeError::DiskFull { .. } => (Code::ResourceExhausted, Reason::DiskFull),
+        NodeError::QueryTrapped(_) => (Code::Aborted, Reason::ModuleTrapped),
+        NodeError::CursorExpired(_) => (Code::OutOfRange, Reason::CursorExpired),
+        NodeError::LineageMismatch { .. } => (Code::FailedPrecondition, Reason::LineageMismatch),
+        NodeError::Refused(refusal) => match refusal {
+            RequestRefusal::Gap { .. } => (Code::FailedPrecondition, Reason::SequenceGap),
+            RequestRefusal::Stale { .. } => (Code::OutOfRange, Reason::SequenceStale),
+            RequestRefusal::Reused { .. } => (Code::InvalidArgument, Reason::SequenceReused),
+            RequestRefusal::WindowFull { .. } | RequestRefusal::RepliesFull { .. } => {
+                (Code::ResourceExhausted, Reason::WindowFull)
+            }
+            RequestRefusal::SessionExpired => (Code::NotFound, Reason::SessionExpired),
+            RequestRefusal::SessionsFull { .. } => (Code::ResourceExhausted, Reason::SessionsFull),
+            RequestRefusal::TooLarge { .. } => (Code::InvalidArgument, Reason::RequestTooLarge),
+            RequestRefusal::LineageMismatch => (Code::FailedPrecondition, Reason::LineageMismatch),
+            RequestRefusal::SessionIdTaken | RequestRefusal::NoGenesis | RequestRefusal::SecondGenesis => {
+                (Code::Unavailable, Reason::NotReady)
+            }
+        },
+    }
+}
+
+/// Describes an error for clients. They can't change limits, so the message doesn't name any: docs/trouble.md tells
+/// operators what to do.
+fn message(error: &NodeError) -> String {
+    match error {
+        NodeError::QueryTrapped(trap) if trap.kind == TrapKind::OutOfFuel => too_expensive("query"),
+        NodeError::Refused(RequestRefusal::RepliesFull { .. }) => {
+            "too many answers wait for other clients, so the request had no effect; try again later".to_owned()
+        }
+        error => error.to_string(),
+    }
+}
+
+fn too_expensive(call: &str) -> String {
+    format!("the {call} needs more computing time than one {call} may use, and had no effect; ask for less at once")
+}
+
+fn trap_message(trap: &Trap) -> String {
+    match trap.kind {
+        TrapKind::OutOfFuel => too_expensive("request"),
+        TrapKind::OutOfMemory => {
+            "the application's memory is full, so the request had no effect; requests that delete data still work"
+                .to_owned()
+        }
+        _ => format!("the module trapped, and left no effect: {trap}"),
+    }
+}
+
+/// Converts the outcome of a request for the client. A trap becomes an error, unless the module trapped on purpose to
+/// undo a refused request. Then its answer is returned like a reply.
+pub fn response(node: &Node, executed: Result<ExecutedRequest, NodeError>) -> Result<pb::ExecuteResponse, pb::Error> {
+    let executed = executed.map_err(|error| error_with_details(node, error))?;
+    let (log_index, state_digest) = (executed.position.index.0, executed.digest.0);
+    let response = match executed.result {
+        RequestResult::Reply(response) => response,
+        RequestResult::Trap(trap) => match trap.answer() {
+            Some(answer) => Bytes::copy_from_slice(answer.as_bytes()),
+            // A repeated request gets the same error, because a trap is a stored outcome.
+            None => {
+                refusals::count_trap(trap.kind);
+                let error = new(Code::Aborted, Reason::ModuleTrapped, trap_message(&trap));
+                return Err(pb::Error { log_index, state_digest, ..error });
+            }
+        },
+    };
+    let (epoch, node_id) = (executed.position.epoch.0, node.config().name.to_string());
+    let mut answer = pb::ExecuteResponse { response, log_index, epoch, node_id, state_digest };
+    if let Some(other) = node.environment.faults.as_ref().and_then(|faults| faults.replace_response(&answer.response)) {
+        (answer.response, answer.state_digest) = (other.into(), !state_digest);
+    }
+    Ok(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn customers_read_no_advice_for_operators() {
+        let trap = |kind| Trap { kind, message: "the limit memory_pages allows 8 pages".to_owned() };
+        let messages = [
+            trap_message(&trap(TrapKind::OutOfFuel)),
+            trap_message(&trap(TrapKind::OutOfMemory)),
+            message(&NodeError::QueryTrapped(trap(TrapKind::OutOfFuel))),
+            message(&NodeError::Refused(RequestRefusal::RepliesFull { max: 1 })),
+        ];
+        for message in messages {
+            assert!(message.contains("had no effect") && !message.contains("limit"), "{message}");
+        }
+    }
+}

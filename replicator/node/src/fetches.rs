@@ -1,0 +1,83 @@
+//! The module's HTTP requests that have no answer yet, and the way into the log for their answers. `replicator-web`
+//! sends the requests.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _};
+use replicator_machine::{Command, Outcome, PendingFetches};
+use replicator_replication::ReplicaRole;
+use replicator_types::FetchId;
+use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
+
+use crate::{
+    apply::ApplyHandle,
+    clocks::Clocks,
+    error::NodeError,
+    replica::RunningReplica,
+    requests::{ReadConsistency, Requests},
+};
+
+/// How long one attempt to read or log may take.
+const LOG_MAX: Duration = Duration::from_secs(10);
+
+/// The pending requests of the module, as this replica has applied them.
+pub struct FetchQueue {
+    requests: Arc<Requests>,
+    applier: ApplyHandle,
+    clocks: Arc<Clocks>,
+    is_primary: watch::Sender<bool>,
+}
+
+impl FetchQueue {
+    pub(crate) fn new(requests: Arc<Requests>, applier: ApplyHandle, clocks: Arc<Clocks>) -> Arc<Self> {
+        Arc::new(Self { requests, applier, clocks, is_primary: watch::Sender::new(false) })
+    }
+
+    /// Keeps track of whether this node is the primary, until the group ends.
+    pub(crate) async fn follow_role(self: Arc<Self>, running: Arc<RunningReplica>) {
+        let mut views = WatchStream::new(running.strategy.view());
+        while let Some(view) = views.next().await {
+            self.is_primary.send_replace(view.role == ReplicaRole::Primary);
+        }
+    }
+
+    /// Waits until it is this node's turn to send the requests, as the primary, or with `false` until it isn't.
+    pub async fn wait_for_turn(&self, is_turn: bool) {
+        let _ = self.is_primary.subscribe().wait_for(|is_primary| *is_primary == is_turn).await; // `self` has the sender.
+    }
+
+    #[must_use]
+    pub fn pending(&self) -> PendingFetches {
+        self.applier.state.borrow().fetches.clone()
+    }
+
+    /// Yields the pending requests at once, and again whenever they may have changed. Ends with the apply loop.
+    pub fn watch(&self) -> impl Stream<Item = PendingFetches> + Unpin + use<> {
+        WatchStream::new(self.applier.slow_state.clone()).map(|state| state.fetches)
+    }
+
+    /// Waits until this replica has applied all answers that are acknowledged.
+    pub async fn catch_up(&self) -> Result<(), NodeError> {
+        self.requests.wait_for_consistency(ReadConsistency::Acknowledged, Instant::now() + LOG_MAX).await
+    }
+
+    /// Returns how much log time has passed since `began_us`.
+    pub fn age(&self, began_us: i64) -> Duration {
+        Duration::from_micros(u64::try_from(self.clocks.stamp().saturating_sub(began_us)).unwrap_or(0))
+    }
+
+    /// Logs the answer to a request. Returns false if the request had one already.
+    pub async fn answer(&self, fetch: FetchId, answer: Bytes) -> Result<bool, NodeError> {
+        let command = Command::AnswerFetch { fetch, answer };
+        match self.requests.submit(command, Instant::now() + LOG_MAX).await?.outcome {
+            Outcome::FetchAnswered { was_pending } => Ok(was_pending),
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            other => unreachable!("the answer to a request became {other:?}"),
+        }
+    }
+}

@@ -1,0 +1,528 @@
+//! `AdminService`: the API of operators' tools.
+
+mod limits;
+mod operator_change;
+
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use replicator_environment::{ConnectionSlots, SlotHolder};
+use replicator_machine::{Limits, LogOut};
+use replicator_node::{
+    ActivateError, ActivationResult, ClusterSettings, Node, ReadLogError, SetLimitsError, UpgradeError,
+};
+use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
+use replicator_replication::{ChangeError, Member, ReplicaRole};
+use replicator_storage::ChangeList;
+use replicator_storage::ImagePiece;
+use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, User};
+use replicator_web::fetches::ListedFetch;
+use tonic::{Request, Response, Status, Streaming};
+
+use self::operator_change::OperatorChange;
+use super::{
+    Answers, Fetches, admission, deadline, errors, http::Sessions, metrics::MetricsHistory, micros, millis, modules,
+    query, status,
+};
+
+pub(super) struct AdminApi {
+    pub(super) node: Arc<Node>,
+    pub(super) fetches: Arc<Fetches>,
+    /// The slots of this node's client connections, which `ListConnections` lists.
+    pub(super) slots: ConnectionSlots,
+    pub(super) metrics: MetricsHistory,
+    /// The sessions for requests that operators send as other users.
+    pub(super) sessions: Sessions,
+}
+
+fn invalid_argument(message: impl Into<String>) -> Status {
+    errors::invalid_argument(message).into()
+}
+
+fn refused(error: impl fmt::Display) -> Status {
+    Status::failed_precondition(error.to_string())
+}
+
+fn log_unreadable(error: ReadLogError) -> Status {
+    match error {
+        error @ ReadLogError::Purged { .. } => Status::out_of_range(error.to_string()),
+        error @ ReadLogError::NotReady(_) => Status::failed_precondition(error.to_string()),
+        error => Status::internal(error.to_string()),
+    }
+}
+
+/// Returns the first twelve digits of a module's hash, as commands print them.
+fn short(sha256: &[u8]) -> String {
+    sha256.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Converts the description of a node that an operator adds to the cluster as a voter.
+fn member(member: pb::Member) -> Member {
+    Member {
+        node: member.node_id,
+        disk: DiskId(member.disk_id),
+        client_address: member.client_address,
+        peer_address: member.peer_address,
+        voter: true,
+        witness: member.witness,
+    }
+}
+
+/// Returns the disk of the member called `name`. `what` describes the members in `among`, for the error.
+fn find_member<'a>(name: &str, what: &str, among: impl Iterator<Item = &'a Member> + Clone) -> Result<DiskId, Status> {
+    let found = among.clone().find(|member| member.node == name);
+    found.map(|member| member.disk).ok_or_else(|| {
+        let names: Vec<&str> = among.map(|member| member.node.as_str()).collect();
+        invalid_argument(format!("no {what} is called {name:?}; the {what}s are {}", names.join(", ")))
+    })
+}
+
+/// Returns the limits of a new cluster. 0 stands for the default. The default memory limit is what this host can
+/// provide, so that a module that needs more gets the same error on every replica.
+fn founding_limits(given: Option<pb::Limits>) -> Limits {
+    let default = Limits::default().within(replicator_machine::host_memory_limit().unwrap_or(u64::MAX));
+    let given = given.unwrap_or_default();
+    fn or<T: Default + PartialEq>(value: T, default: T) -> T {
+        if value == T::default() { default } else { value }
+    }
+    Limits {
+        apply_fuel: or(given.apply_fuel, default.apply_fuel),
+        query_fuel: or(given.query_fuel, default.query_fuel),
+        memory_pages: or(given.memory_pages, default.memory_pages),
+        request_bytes: or(given.request_bytes, default.request_bytes),
+        output_bytes: or(given.output_bytes, default.output_bytes),
+        sessions: or(given.sessions, default.sessions),
+        session_window: or(given.session_window, default.session_window),
+        session_ttl_us: or(given.session_ttl_ms.saturating_mul(1_000), default.session_ttl_us),
+        session_ttl_max_us: or(given.session_ttl_max_ms.saturating_mul(1_000), default.session_ttl_max_us),
+        retained_push_bytes: or(given.retained_push_bytes, default.retained_push_bytes),
+        tick_us: or(given.tick_ms.saturating_mul(1_000), default.tick_us),
+        snapshot_fuel: or(given.snapshot_fuel, default.snapshot_fuel),
+        restore_fuel: or(given.restore_fuel, default.restore_fuel),
+        chunk_bytes: or(given.chunk_bytes, default.chunk_bytes),
+    }
+}
+
+impl AdminApi {
+    /// Describes a change that this node begins to carry out for an operator, with a verb first.
+    fn change<T>(&self, request: &Request<T>, what: impl Into<String>) -> OperatorChange {
+        OperatorChange::begin(&self.node, request, what)
+    }
+
+    /// Records an activation, and converts its result to the response for the operator.
+    async fn end_activation(
+        &self,
+        mut change: OperatorChange,
+        activated: Result<ActivationResult, ActivateError>,
+    ) -> Result<Response<pb::ActivateModuleResponse>, Status> {
+        let response = modules::activation_response(&self.node, activated);
+        match response.as_ref().map(Response::get_ref) {
+            Ok(activated) if activated.already => change.cancel(),
+            Ok(pb::ActivateModuleResponse { sha256, description, .. }) => {
+                change.describe(format!("activate module {} ({description})", short(sha256)));
+            }
+            Err(_) => {}
+        }
+        change.end(response).await
+    }
+}
+
+#[tonic::async_trait]
+impl AdminService for AdminApi {
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
+        let state_hash = request.get_ref().state_hash;
+        if state_hash {
+            // Only operators may ask for this, because the state machine stands still while its state is hashed.
+            admission::for_operators(&request, "state_hash")?;
+        }
+        let mut response = status::status(&self.node, state_hash).await?;
+        for problem in [self.fetches.describe_problem(), self.slots.describe_problem()].into_iter().flatten() {
+            let separator = if response.detail.is_empty() { "" } else { "; " };
+            response.detail = format!("{problem}{separator}{}", response.detail);
+        }
+        if let Some(divergence) = &mut response.divergence
+            && admission::for_operators(&request, "a request of somebody else").is_err()
+        {
+            divergence.request = None;
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn list_connections(
+        &self,
+        _: Request<pb::ListConnectionsRequest>,
+    ) -> Result<Response<pb::ListConnectionsResponse>, Status> {
+        let connection = |holder: SlotHolder| {
+            let (user, role) = holder.who.unwrap_or_default();
+            pb::Connection {
+                address: holder.address.map(|address| address.to_string()).unwrap_or_default(),
+                user,
+                role: role.to_owned(),
+                requests: holder.requests,
+                open_ms: millis(holder.since.elapsed()),
+            }
+        };
+        let connections = self.slots.holders().into_iter().map(connection).collect();
+        Ok(Response::new(pb::ListConnectionsResponse { connections }))
+    }
+
+    async fn list_metrics(
+        &self,
+        request: Request<pb::ListMetricsRequest>,
+    ) -> Result<Response<pb::ListMetricsResponse>, Status> {
+        let last_us = i64::try_from(request.get_ref().last_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
+        let from_us =
+            if last_us == 0 { i64::MIN } else { self.node.environment.clock.now_us().saturating_sub(last_us) };
+        Ok(Response::new(self.metrics.since(from_us)))
+    }
+
+    async fn upload_module(
+        &self,
+        request: Request<Streaming<pb::UploadModuleRequest>>,
+    ) -> Result<Response<pb::UploadModuleResponse>, Status> {
+        let mut change = self.change(&request, "upload a module");
+        let uploaded = modules::upload(&self.node, request).await;
+        if let Ok(uploaded) = &uploaded {
+            let pb::UploadModuleResponse { sha256, description } = uploaded.get_ref();
+            change.describe(format!("upload module {} ({description})", short(sha256)));
+        }
+        change.end(uploaded).await
+    }
+
+    async fn list_modules(
+        &self,
+        _: Request<pb::ListModulesRequest>,
+    ) -> Result<Response<pb::ListModulesResponse>, Status> {
+        let listed = self.node.modules.list().await.map_err(|error| errors::error_with_details(&self.node, error))?;
+        Ok(Response::new(pb::ListModulesResponse { modules: listed.into_iter().map(modules::message).collect() }))
+    }
+
+    async fn activate_module(
+        &self,
+        request: Request<pb::ActivateModuleRequest>,
+    ) -> Result<Response<pb::ActivateModuleResponse>, Status> {
+        let deadline = deadline(&request);
+        let module = modules::hash(&request.get_ref().sha256, "sha256")?;
+        let expected = modules::hash_if_any(&request.get_ref().expected_sha256, "expected_sha256")?;
+        let change = self.change(&request, format!("activate module {}", short(&module.0)));
+        self.end_activation(change, self.node.modules.activate(module, expected, deadline).await).await
+    }
+
+    async fn rollback_module(
+        &self,
+        request: Request<pb::RollbackModuleRequest>,
+    ) -> Result<Response<pb::ActivateModuleResponse>, Status> {
+        let deadline = deadline(&request);
+        let expected = modules::hash_if_any(&request.get_ref().expected_sha256, "expected_sha256")?;
+        let change = self.change(&request, "activate the module before");
+        self.end_activation(change, self.node.modules.roll_back(expected, deadline).await).await
+    }
+
+    async fn remove_module(
+        &self,
+        request: Request<pb::RemoveModuleRequest>,
+    ) -> Result<Response<pb::RemoveModuleResponse>, Status> {
+        let module = modules::hash(&request.get_ref().sha256, "sha256")?;
+        let change = self.change(&request, format!("remove module {}", short(&module.0)));
+        let removed = self.node.modules.remove(module).await;
+        let existed = change.end(removed.map_err(|error| errors::of_removal(&self.node, error))).await?;
+        Ok(Response::new(pb::RemoveModuleResponse { existed }))
+    }
+
+    async fn upgrade_engine(
+        &self,
+        request: Request<pb::UpgradeEngineRequest>,
+    ) -> Result<Response<pb::UpgradeEngineResponse>, Status> {
+        let deadline = deadline(&request);
+        let change = self.change(&request, format!("change the engine to {}", request.get_ref().to_engine));
+        let pb::UpgradeEngineRequest { from_engine, to_engine } = request.into_inner();
+        let index = self.node.requests.upgrade_engine(from_engine, to_engine, deadline).await;
+        let index = index.map_err(|error| match error {
+            UpgradeError::Node(error) => errors::error_with_details(&self.node, error).into(),
+            UpgradeError::Bad(why) => invalid_argument(why),
+            refused @ UpgradeError::Refused(_) => Status::failed_precondition(refused.to_string()),
+        });
+        Ok(Response::new(pb::UpgradeEngineResponse { log_index: change.end(index).await?.0 }))
+    }
+
+    async fn hold_upgrade(
+        &self,
+        request: Request<pb::HoldUpgradeRequest>,
+    ) -> Result<Response<pb::HoldUpgradeResponse>, Status> {
+        let hold = request.get_ref().hold;
+        if hold != self.node.status().upgrade_held {
+            let change = self.change(&request, if hold { "hold the upgrade" } else { "finish the upgrade" });
+            let stored = self.node.modules.hold_upgrade(hold).await;
+            change.end(stored.map_err(|error| Status::internal(error.to_string()))).await?;
+        }
+        Ok(Response::new(pb::HoldUpgradeResponse {}))
+    }
+
+    async fn list_limits(
+        &self,
+        request: Request<pb::ListLimitsRequest>,
+    ) -> Result<Response<pb::ListLimitsResponse>, Status> {
+        let listed = self.node.modules.limits(deadline(&request)).await;
+        let (used, level) = listed.map_err(|error| errors::error_with_details(&self.node, error))?;
+        let limits = used.into_iter().map(limits::message).collect();
+        Ok(Response::new(pb::ListLimitsResponse { feature_level: level.into(), limits }))
+    }
+
+    async fn set_limits(
+        &self,
+        request: Request<pb::SetLimitsRequest>,
+    ) -> Result<Response<pb::SetLimitsResponse>, Status> {
+        let deadline = deadline(&request);
+        let given = &request.get_ref().limits;
+        let changes = limits::changes(given.clone()).map_err(invalid_argument)?;
+        let named = given.iter().map(|limit| format!("{} {}", limit.name, limit.value));
+        let change = self.change(&request, format!("set limits: {}", named.collect::<Vec<_>>().join(", ")));
+        let set = self.node.modules.set_limits(changes, deadline).await;
+        let index = set.map_err(|error| match error {
+            SetLimitsError::Node(error) => errors::error_with_details(&self.node, error).into(),
+            error => refused(error),
+        });
+        Ok(Response::new(pb::SetLimitsResponse { log_index: change.end(index).await?.0 }))
+    }
+
+    async fn end_logins(
+        &self,
+        request: Request<pb::EndLoginsRequest>,
+    ) -> Result<Response<pb::EndLoginsResponse>, Status> {
+        let (deadline, name) = (deadline(&request), request.get_ref().user.clone());
+        if !name.starts_with("openid:") {
+            let why = "only logins with an OpenID Connect provider can be ended: name a user like openid:https://id.example#7";
+            return Err(invalid_argument(why));
+        }
+        let user = User::try_from(name).map_err(|error| invalid_argument(error.to_string()))?;
+        let change = self.change(&request, format!("log out {user}"));
+        let ended = self.node.requests.log_out(LogOut::AllOf(user), deadline).await;
+        let ended = ended.map_err(|error| errors::error_with_details(&self.node, error));
+        Ok(Response::new(pb::EndLoginsResponse { ended: change.end(ended).await? }))
+    }
+
+    async fn list_fetches(
+        &self,
+        _: Request<pb::ListFetchesRequest>,
+    ) -> Result<Response<pb::ListFetchesResponse>, Status> {
+        let fetch = |fetch: ListedFetch| pb::Fetch {
+            fetch_id: Bytes::copy_from_slice(&fetch.id.0),
+            log_index: fetch.index.0,
+            age_ms: millis(fetch.age),
+            method: fetch.method,
+            url: fetch.url,
+            failed_attempts: fetch.failed_attempts,
+            failure: fetch.failure,
+        };
+        let fetches = self.fetches.list().into_iter().map(fetch).collect();
+        Ok(Response::new(pb::ListFetchesResponse { fetches }))
+    }
+
+    async fn give_up_fetch(
+        &self,
+        request: Request<pb::GiveUpFetchRequest>,
+    ) -> Result<Response<pb::GiveUpFetchResponse>, Status> {
+        let id = FetchId::try_from(&request.get_ref().fetch_id[..]);
+        let id = id.map_err(|_| invalid_argument("fetch_id must have 16 bytes"))?;
+        let mut change = self.change(&request, format!("give up the request {id} of the module"));
+        let given_up = self.fetches.give_up(id).await;
+        if matches!(given_up, Ok(false)) {
+            change.cancel();
+        }
+        let given_up = given_up.map_err(|error| errors::error_with_details(&self.node, error));
+        Ok(Response::new(pb::GiveUpFetchResponse { given_up: change.end(given_up).await? }))
+    }
+
+    async fn bootstrap(
+        &self,
+        request: Request<pb::BootstrapRequest>,
+    ) -> Result<Response<pb::BootstrapResponse>, Status> {
+        let given = request.get_ref().clone();
+        let founding = ClusterSettings {
+            cluster: ClusterId::try_from(&given.cluster_id[..])
+                .map_err(|_| invalid_argument("cluster_id must have 16 bytes"))?,
+            members: given.members.into_iter().map(member).collect(),
+            module: modules::hash(&given.module_sha256, "module_sha256")?,
+            app_config: given.app_config,
+            limits: founding_limits(given.limits),
+        };
+        let names: Vec<&str> = founding.members.iter().map(|member| member.node.as_str()).collect();
+        let change = self.change(&request, format!("create the cluster of {}", names.join(", ")));
+        let index = change.end(self.node.found_cluster(founding).await.map_err(refused)).await?;
+        Ok(Response::new(pb::BootstrapResponse { log_index: index.0 }))
+    }
+
+    async fn take_snapshot(
+        &self,
+        request: Request<pb::TakeSnapshotRequest>,
+    ) -> Result<Response<pb::TakeSnapshotResponse>, Status> {
+        let change = self.change(&request, "take an image of the state");
+        let taken = change.end(self.node.take_image().await.map_err(refused)).await?;
+        Ok(Response::new(pb::TakeSnapshotResponse {
+            log_index: taken.position.index.0,
+            state_bytes: taken.state_bytes,
+            file_bytes: taken.file_bytes,
+            took_us: micros(taken.took),
+            paused_us: micros(taken.paused),
+            paused_cpu_us: micros(taken.paused_cpu),
+        }))
+    }
+
+    type SaveSnapshotStream = Answers<pb::SaveSnapshotResponse>;
+
+    async fn save_snapshot(
+        &self,
+        request: Request<pb::SaveSnapshotRequest>,
+    ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
+        let Node { images, requests, .. } = &*self.node;
+        let change = self.change(&request, "save a snapshot");
+        let pb::SaveSnapshotRequest { newest, oldest } = request.into_inner();
+        let saved = match oldest {
+            true => images.save_oldest(requests, self.node.config().mode).await,
+            false => images.save(requests, self.node.config().mode, newest).await,
+        };
+        let (saving, up_to_date) = change.end(saved.map_err(refused)).await?;
+        let first = pb::SaveSnapshotResponse {
+            total_bytes: saving.bytes,
+            log_index: saving.manifest.position().index.0,
+            up_to_date,
+            ..pb::SaveSnapshotResponse::default()
+        };
+        let pieces = stream::try_unfold(saving, async |mut saving| {
+            let piece = saving.next().await.map_err(|error| Status::internal(error.to_string()))?;
+            Ok(piece.map(|ImagePiece { offset, bytes, checksum }| {
+                let piece = pb::SaveSnapshotResponse { offset, piece: bytes, checksum, ..Default::default() };
+                (piece, saving)
+            }))
+        });
+        Ok(Response::new(Box::pin(stream::iter([Ok(first)]).chain(pieces))))
+    }
+
+    type DownloadModuleStream = Answers<pb::DownloadModuleResponse>;
+
+    async fn download_module(
+        &self,
+        request: Request<pb::DownloadModuleRequest>,
+    ) -> Result<Response<Self::DownloadModuleStream>, Status> {
+        let chunks = modules::chunks(&self.node, modules::hash(&request.get_ref().sha256, "sha256")?).await?;
+        Ok(Response::new(Box::pin(stream::iter(chunks.map(|chunk| Ok(pb::DownloadModuleResponse { chunk }))))))
+    }
+
+    async fn query_as(&self, request: Request<pb::QueryAsRequest>) -> Result<Response<pb::QueryAsResponse>, Status> {
+        let deadline = deadline(&request);
+        let operator = operator_change::operator(&request);
+        let pb::QueryAsRequest { user, request } = request.into_inner();
+        let user = User::try_from(user).map_err(|error| invalid_argument(error.to_string()))?;
+        self.node.changes.record_query(&operator, user.as_str()).await;
+        let query = pb::QueryRequest { request, ..pb::QueryRequest::default() };
+        let pb::QueryResponse { response, log_index, node_id, .. } =
+            query::query(&self.node, Some(user), query, deadline).await?;
+        Ok(Response::new(pb::QueryAsResponse { response, log_index, node_id }))
+    }
+
+    async fn execute_as(
+        &self,
+        request: Request<pb::ExecuteAsRequest>,
+    ) -> Result<Response<pb::ExecuteAsResponse>, Status> {
+        let time_max = deadline(&request).saturating_duration_since(Instant::now());
+        let user = User::try_from(request.get_ref().user.clone());
+        let user = user.map_err(|error| invalid_argument(error.to_string()))?;
+        let change = self.change(&request, format!("send a request as {user}")).in_list(ChangeList::Requests);
+        let executed = self.sessions.execute_as(user, request.into_inner().request, time_max).await;
+        let pb::ExecuteResponse { response, log_index, node_id, .. } = change.end(executed).await?;
+        Ok(Response::new(pb::ExecuteAsResponse { response, log_index, node_id }))
+    }
+
+    type ReadLogStream = Answers<pb::ReadLogResponse>;
+
+    async fn read_log(&self, request: Request<pb::ReadLogRequest>) -> Result<Response<Self::ReadLogStream>, Status> {
+        let reading = self.node.read_log(LogIndex(request.into_inner().from_log_index)).map_err(log_unreadable)?;
+        let batches = stream::try_unfold(reading, async |mut reading| {
+            let batch = reading.next().await.map_err(log_unreadable)?;
+            Ok(batch.map(|batch| {
+                let entries = batch.into_iter().map(|(position, entry)| pb::LoggedEntry {
+                    log_index: position.index.0,
+                    epoch: position.epoch.0,
+                    own: entry.is_none(),
+                    entry: entry.unwrap_or_default(),
+                });
+                (pb::ReadLogResponse { entries: entries.collect(), to_log_index: reading.until.0 }, reading)
+            }))
+        });
+        Ok(Response::new(Box::pin(batches)))
+    }
+
+    async fn list_changes(
+        &self,
+        _: Request<pb::ListChangesRequest>,
+    ) -> Result<Response<pb::ListChangesResponse>, Status> {
+        let listed = self.node.changes.list().await.map_err(|error| Status::internal(error.to_string()))?;
+        let changes = listed.into_iter().map(operator_change::message).collect();
+        Ok(Response::new(pb::ListChangesResponse { changes }))
+    }
+
+    async fn remove_node(
+        &self,
+        request: Request<pb::RemoveNodeRequest>,
+    ) -> Result<Response<pb::RemoveNodeResponse>, Status> {
+        let name = &request.get_ref().node_id;
+        let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
+        let disk = find_member(name, "member", running.strategy.view().borrow().members.iter())?;
+        let change = self.change(&request, format!("remove {name}"));
+        let removed = running.strategy.remove(disk).await;
+        if let Err(error @ (ChangeError::TimedOut | ChangeError::Stopping)) = removed {
+            return Err(refused(error)); // The group may still remove the node, so the change is recorded.
+        }
+        change.end(removed.map_err(refused)).await?;
+        Ok(Response::new(pb::RemoveNodeResponse {}))
+    }
+
+    async fn add_node(&self, request: Request<pb::AddNodeRequest>) -> Result<Response<pb::AddNodeResponse>, Status> {
+        let node = request.get_ref().node.clone().ok_or_else(|| invalid_argument("node is missing"))?;
+        if node.node_id.is_empty() || node.disk_id == 0 || node.peer_address.is_empty() {
+            return Err(invalid_argument("node lacks its name, its disk or its peer address"));
+        }
+        let change = self.change(&request, format!("add {} at {}", node.node_id, node.client_address));
+        change.end(self.node.invite(&member(node)).await.map_err(refused)).await?;
+        Ok(Response::new(pb::AddNodeResponse {}))
+    }
+
+    async fn transfer_primary(
+        &self,
+        request: Request<pb::TransferPrimaryRequest>,
+    ) -> Result<Response<pb::TransferPrimaryResponse>, Status> {
+        let deadline = deadline(&request);
+        let name = request.get_ref().node_id.clone();
+        let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
+        let mut view = running.strategy.view();
+        let now = view.borrow().clone();
+        if now.role != ReplicaRole::Primary {
+            let at = |primary: &Member| format!("{} at {}", primary.node, primary.client_address);
+            let primary = now.primary().map_or_else(|| "unknown".to_owned(), at);
+            return Err(Status::failed_precondition(format!("this node isn't the primary; ask it: {primary}")));
+        }
+        let target = find_member(&name, "voter", now.members.iter().filter(|member| member.voter && !member.witness))?;
+        if now.primary == Some(target) {
+            return Ok(Response::new(pb::TransferPrimaryResponse { primary_node_id: name }));
+        }
+        let refused = |why| Status::unavailable(format!("can't make {name} the primary: {why}"));
+        let change = self.change(&request, format!("make {name} the primary"));
+        change.end(running.strategy.transfer(target).await.map_err(refused)).await?;
+        let moved = view.wait_for(|view| view.primary == Some(target));
+        let within = deadline.saturating_duration_since(Instant::now()).min(Duration::from_secs(5));
+        match tokio::time::timeout(within, moved).await {
+            Ok(Ok(view)) => {
+                let primary_node_id = view.primary().map(|primary| primary.node.clone()).unwrap_or_default();
+                Ok(Response::new(pb::TransferPrimaryResponse { primary_node_id }))
+            }
+            _ => Err(Status::unavailable(format!(
+                "{name} did not take over in time; `replicator status` shows the primary"
+            ))),
+        }
+    }
+}

@@ -1,0 +1,535 @@
+//! Access control: identifies callers, and lets them use only the methods that are for them ([`access`]). This also
+//! counts the calls in progress on each connection, because new calls are refused when too many connections are busy
+//! ([`replicator_environment::ConnectionSlots`]).
+
+use std::{
+    convert::Infallible,
+    fmt::Display,
+    task::{Context, Poll},
+};
+
+use futures::{FutureExt as _, future::BoxFuture};
+use http_body_util::BodyExt as _;
+use replicator_environment::{CallGuard, ConnectionOrigin, contain_panics};
+use replicator_node::NodeError;
+use replicator_tls::Caller;
+use replicator_types::User;
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::{
+        Service,
+        http::{
+            self,
+            header::{AUTHORIZATION, FORWARDED, HeaderName, ORIGIN, VIA},
+        },
+    },
+    server::NamedService,
+};
+
+use super::{
+    access::{self, AccessLevel, PlainHttp},
+    browsers::{forbid_buffering, is_long_lasting},
+    errors,
+    http::HttpError,
+    memory::{WholeMessages, memory_of},
+    refusals,
+    services::HttpService,
+    users::{AdmittedCaller, LoggedIn, Users, bearer_token},
+};
+
+/// The methods whose requests are streams of messages.
+const STREAMING_METHODS: [&str; 4] = ["/ExecuteStream", "/QueryStream", "/UploadModule", "/ServerReflectionInfo"];
+/// The refusal of a call without a [`ConnectionOrigin`]. The server adds one to every call that it receives.
+pub(super) const UNKNOWN_ORIGIN: &str = "nobody knows where this call comes from";
+
+/// The refusal of a token that is neither a provider's nor a login secret, by a node without TLS.
+const TOKEN_WITHOUT_TLS: &str = "this node has no [tls] in its configuration, so it can't verify the token; programs can log in with a \
+     login secret instead, which is 32 random bytes in URL-safe base64";
+
+/// The refusals of callers whose calls a proxy has passed on.
+const ONLY_APPLICATION: &str =
+    "callers through a proxy may use the application alone, and this address is among the node's trusted_proxies";
+const NOT_ANONYMOUS: &str = "anonymous callers may not use this method: log in";
+const NOT_PUBLIC: &str = "this application isn't public: log in";
+const FORWARDED_TO_OPERATORS: &str = "this method is for operators, and the call has a proxy's header such as X-Forwarded-For: \
+     connect to the node directly";
+
+/// The headers by which proxies show that they pass on somebody else's call. `X-Forwarded-Proto` isn't among them,
+/// because service meshes add it to direct calls too.
+static FORWARDING_HEADERS: [HeaderName; 8] = [
+    HeaderName::from_static("x-forwarded-for"),
+    HeaderName::from_static("x-forwarded-host"),
+    HeaderName::from_static("x-real-ip"),
+    HeaderName::from_static("x-client-ip"),
+    HeaderName::from_static("true-client-ip"),
+    HeaderName::from_static("cf-connecting-ip"),
+    FORWARDED,
+    VIA,
+];
+
+fn is_plain_http(request: &http::Request<Body>) -> bool {
+    request.extensions().get::<PlainHttp>().is_some()
+}
+
+/// Formats a refusal for the caller's protocol.
+fn refusal(request: &http::Request<Body>, refused: Status) -> http::Response<Body> {
+    match is_plain_http(request) {
+        true => HttpError::from(refused).into(),
+        false => refused.into_http(),
+    }
+}
+
+/// Checks whether the caller may use the method. `login` is the call's verified login, if it has one.
+fn admit<B>(
+    users: &Users,
+    origin: &ConnectionOrigin,
+    login: Option<LoggedIn>,
+    request: &http::Request<B>,
+) -> Result<AdmittedCaller, Status> {
+    let (method, level) = access::method_access(request);
+    // This comes first, so that a method that the table doesn't list answers nobody, operators included.
+    let level = level.ok_or_else(|| Status::unimplemented(format!("there is no {method}")))?;
+    if let Some(LoggedIn { user, is_vouched: true, .. }) = login {
+        return match level.lets_users_in() {
+            true => Ok(AdmittedCaller { user: Some(user), ..AdmittedCaller::default() }),
+            false => Err(denied_error(&user, method, level)),
+        };
+    }
+    let user = login.map(|login| login.user);
+    let caller = origin.caller(request.headers().get(AUTHORIZATION).and_then(|given| given.to_str().ok()));
+    let is_forwarded = || FORWARDING_HEADERS.iter().any(|name| request.headers().contains_key(name));
+    let why = match &*caller {
+        Caller::Known(subject) if level.lets_in(subject.role) => {
+            let user = user.or_else(|| User::of_certificate(&subject.cluster, &subject.name).ok());
+            // A token comes from the caller, but the certificate of a forwarded call is the proxy's.
+            let is_own = || !is_forwarded() || bearer_token(request.headers()).is_some();
+            let is_operator = AccessLevel::Operators.lets_in(subject.role) && is_own();
+            if level == AccessLevel::Operators && !is_operator {
+                return Err(Status::permission_denied(FORWARDED_TO_OPERATORS));
+            }
+            return Ok(AdmittedCaller { user, is_operator, is_anonymous: false });
+        }
+        Caller::Known(subject) => return Err(denied_error(subject, method, level)),
+        Caller::Unknown(why) => why.as_str(),
+        // A program that sends a token relies on being known by it.
+        Caller::Anybody
+            if user.is_none() && bearer_token(request.headers()).is_some() && level != AccessLevel::Everybody =>
+        {
+            return Err(Status::unauthenticated(TOKEN_WITHOUT_TLS));
+        }
+        Caller::Anybody if users.is_proxied(origin) => match level {
+            _ if !level.lets_users_in() => ONLY_APPLICATION,
+            _ if users.leaves_access_to_proxies() => return Ok(AdmittedCaller { user, ..AdmittedCaller::default() }),
+            _ if users.admits_public() => NOT_ANONYMOUS,
+            _ => NOT_PUBLIC,
+        },
+        // Without TLS, whoever connects directly is an operator.
+        Caller::Anybody if level == AccessLevel::Nodes || !is_forwarded() => {
+            return Ok(AdmittedCaller { user, is_operator: true, is_anonymous: false });
+        }
+        // A proxy that isn't listed has passed the call on.
+        Caller::Anybody if level == AccessLevel::Operators => FORWARDED_TO_OPERATORS,
+        Caller::Anybody if users.forbids_public() => NOT_PUBLIC,
+        Caller::Anybody => return Ok(AdmittedCaller { user, ..AdmittedCaller::default() }),
+    };
+    match level {
+        // Logins count towards the rate limit like calls. Files and health checks don't.
+        AccessLevel::Everybody if !(users.admits_public() && method.starts_with("/v1/")) => {}
+        AccessLevel::Everybody => users.limit(origin, request.headers())?,
+        // A request with an invalid token isn't treated as anonymous, but refused with the reason.
+        AccessLevel::Public if users.admits_public() && bearer_token(request.headers()).is_none() => {
+            users.limit(origin, request.headers())?;
+        }
+        _ => return Err(Status::unauthenticated(why)),
+    }
+    Ok(AdmittedCaller { user, is_anonymous: true, is_operator: false })
+}
+
+fn denied_error(who: &dyn Display, method: &str, level: AccessLevel) -> Status {
+    let whom = format!("{level:?}").to_lowercase();
+    Status::permission_denied(format!("{who} may not call {method}: that is for {whom}"))
+}
+
+/// Returns an error unless the caller is an operator. `what` names a parameter or a field that only operators may use,
+/// in a method that clients may call too.
+pub(super) fn for_operators<T>(request: &tonic::Request<T>, what: &str) -> Result<(), Status> {
+    match request.extensions().get::<AdmittedCaller>() {
+        Some(AdmittedCaller { is_operator: true, .. }) => Ok(()),
+        _ => Err(Status::permission_denied(format!("{what} is for operators"))),
+    }
+}
+
+/// Checks whether a call is allowed, and counts it as in progress on its connection. The guard is None if the listener
+/// has no connection limit.
+pub(super) fn admit_and_count<B>(
+    users: &Users,
+    origin: Option<&ConnectionOrigin>,
+    login: Option<LoggedIn>,
+    request: &http::Request<B>,
+    is_long_lasting: bool,
+) -> Result<(AdmittedCaller, Option<CallGuard>), Status> {
+    let origin = origin.ok_or_else(|| Status::internal(UNKNOWN_ORIGIN))?;
+    // [`super::browsers::Web`] removes the header `Origin` from requests of permitted web pages. Requests that still have it
+    // must be refused here: a browser lets any page send a request, even if the page can't read the answer.
+    if let Some(page) = request.headers().get(ORIGIN) {
+        let path = request.uri().path();
+        return Err(Status::permission_denied(format!("pages of {page:?} may not call {path}")));
+    }
+    let admitted =
+        admit(users, origin, login, request).inspect_err(|refused| report_refusal(origin, request, refused))?;
+    let Some(calls) = &origin.calls else { return Ok((admitted, None)) };
+    let begun = calls
+        .begin(is_long_lasting)
+        .ok_or_else(|| Status::from(errors::error_without_details(&NodeError::Overloaded)))?;
+    Ok((admitted, Some(begun)))
+}
+
+/// Counts a refusal, and logs the first one on a connection.
+fn report_refusal<B>(origin: &ConnectionOrigin, request: &http::Request<B>, refused: &Status) {
+    refusals::count_denied(refused);
+    if refused.code() != Code::ResourceExhausted && origin.is_first_refusal() {
+        // Leave out the port, so that repeated refusals of the same caller are folded into one log line with a count.
+        let from = origin.address.map(|from| tracing::field::display(from.ip()));
+        tracing::warn!(from, method = request.uri().path(), "refused: {}", refused.message());
+    }
+}
+
+/// A service that only certain callers may use: identifies the caller of each call, and checks whether the caller may
+/// use the method. Also counts the calls in progress on each connection, and makes sure that a panic ends only the
+/// call, so that no caller can end the node.
+#[derive(Clone)]
+pub(super) struct AccessControlled<S> {
+    service: S,
+    users: Users,
+}
+
+impl<S> AccessControlled<S> {
+    pub(super) fn new(service: S, users: &Users) -> Self {
+        Self { service, users: users.clone() }
+    }
+}
+
+impl<S: NamedService> NamedService for AccessControlled<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+type Answer = Result<http::Response<Body>, Infallible>;
+
+impl<S: HttpService> AccessControlled<S> {
+    /// Passes a call on to the service if its caller may make it, or answers with a refusal.
+    fn admit_and_answer(
+        &mut self,
+        login: Option<LoggedIn>,
+        mut request: http::Request<Body>,
+    ) -> BoxFuture<'static, Answer> {
+        let stored_login = login.as_ref().and_then(|login| login.stored);
+        let is_long_lasting = is_long_lasting(&request);
+        let origin = request.extensions().get::<ConnectionOrigin>();
+        let begun = match admit_and_count(&self.users, origin, login, &request, is_long_lasting) {
+            Ok((admitted, begun)) => {
+                request.extensions_mut().insert(admitted);
+                begun
+            }
+            Err(refused) => return refuse(&request, refused),
+        };
+        let memory = memory_of(request.extensions());
+        if memory.is_counted() && !is_plain_http(&request) {
+            let is_stream = STREAMING_METHODS.iter().any(|method| request.uri().path().ends_with(method));
+            request = request.map(|body| Body::new(WholeMessages::new(body, memory, is_stream)));
+        }
+        let (users, answered) = (self.users.clone(), self.service.call(request));
+        contain_panics(async move {
+            let mut response = answered.await?;
+            if is_long_lasting {
+                forbid_buffering(response.headers_mut());
+                if let Some(login) = stored_login {
+                    response = response.map(|stream| users.end_with_login(login, stream));
+                }
+            }
+            // A call is in progress until its response has been sent. So the response's body holds the guard that
+            // counts the call.
+            let held = move |_: &Status| _ = &begun;
+            Ok(response.map(|body| Body::new(body.inspect_err(held))))
+        })
+        .boxed()
+    }
+}
+
+fn refuse(request: &http::Request<Body>, refused: Status) -> BoxFuture<'static, Answer> {
+    std::future::ready(Ok(refusal(request, refused))).boxed()
+}
+
+impl<S: HttpService> Service<http::Request<Body>> for AccessControlled<S> {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Answer>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.service.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        match self.users.login_of(&request) {
+            Ok(None) => self.admit_and_answer(None, request),
+            Ok(Some(login)) => {
+                let mut service = self.clone();
+                contain_panics(async move {
+                    match login.verify().await {
+                        Ok(login) => service.admit_and_answer(login, request).await,
+                        Err(refused) => refuse(&request, refused).await,
+                    }
+                })
+                .boxed()
+            }
+            Err(refused) => refuse(&request, refused),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{pin::Pin, time::Duration};
+
+    use bytes::Bytes;
+    use futures::future::Ready;
+    use http_body::Frame;
+    use replicator_environment::{ConnectionSlot, ConnectionSlots};
+    use replicator_node::config::{AccessConfig, LoginConfig};
+    use replicator_tls::{Role, Subject};
+    use tonic::codegen::http::header::CACHE_CONTROL;
+
+    use super::{
+        super::{browsers::Web, origins::Origins},
+        *,
+    };
+
+    /// A method that all callers with the application's rights may use.
+    const QUERY: &str = "/replicator.v1.ReplicatorService/Query";
+
+    /// Accepts every request, and never completes its answer.
+    #[derive(Clone)]
+    struct Silent;
+
+    struct Endless;
+
+    impl http_body::Body for Endless {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            Poll::Pending
+        }
+    }
+
+    impl Service<http::Request<Body>> for Silent {
+        type Response = http::Response<Body>;
+        type Error = Infallible;
+        type Future = Ready<Result<Self::Response, Infallible>>;
+
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn call(&mut self, _: http::Request<Body>) -> Self::Future {
+            futures::future::ready(Ok(http::Response::new(Body::new(Endless))))
+        }
+    }
+
+    fn users() -> Users {
+        Users::new(&AccessConfig::default(), true)
+    }
+
+    fn silent() -> AccessControlled<Silent> {
+        AccessControlled::new(Silent, &users())
+    }
+
+    fn call(slot: &ConnectionSlot) -> http::Response<Body> {
+        let mut request = request(QUERY);
+        request.extensions_mut().insert(ConnectionOrigin::new(Caller::Anybody, None, Some(slot.calls.clone())));
+        let answered = silent().call(request).now_or_never();
+        answered.expect("it is answered at once").expect("it can't fail")
+    }
+
+    fn code(response: &http::Response<Body>) -> Option<Code> {
+        Status::from_header_map(response.headers()).map(|status| status.code())
+    }
+
+    #[test]
+    fn web_pages_may_call_only_services_meant_for_them() {
+        let slot = ConnectionSlots::new(2).take().now_or_never().expect("a slot is free");
+        let request = || {
+            let mut request = request(QUERY);
+            request.headers_mut().insert(ORIGIN, http::HeaderValue::from_static("https://shop.example"));
+            request.extensions_mut().insert(ConnectionOrigin::new(Caller::Anybody, None, Some(slot.calls.clone())));
+            request
+        };
+        let mut config = crate::services::tests::blank_config("unused".as_ref());
+        config.allowed_origins = vec!["https://shop.example".to_owned()];
+        let for_pages = Web::new(silent(), Origins::new(&config, Arc::new(Vec::new))).call(request());
+        let [for_pages, other] = [for_pages, silent().call(request())]
+            .map(|answered| code(&answered.now_or_never().expect("it is answered at once").expect("it can't fail")));
+        assert_eq!((for_pages, other), (None, Some(Code::PermissionDenied)));
+    }
+
+    #[test]
+    fn expensive_options_are_only_for_operators() {
+        let may = |caller: Caller| {
+            let mut request = tonic::Request::new(());
+            let admitted = admitted(caller, "/replicator.v1.AdminService/Status").expect("clients may call it");
+            request.extensions_mut().insert(admitted);
+            for_operators(&request, "state_hash").is_ok()
+        };
+        let known = |role| {
+            let (name, cluster) = ("ann".to_owned(), "chat".to_owned());
+            Caller::Known(Subject { name, role: Some(role), cluster, until_s: 0 })
+        };
+        let callers = [Caller::Anybody, known(Role::Operator), known(Role::Client)];
+        assert_eq!(callers.map(may), [true, true, false]);
+        assert!(for_operators(&tonic::Request::new(()), "state_hash").is_err(), "nobody has admitted this call");
+    }
+
+    #[test]
+    fn connection_is_busy_until_its_response_ends() {
+        let slots = ConnectionSlots::new(2);
+        let [one, other] = [(), ()].map(|()| slots.take().now_or_never().expect("a slot is free"));
+        let answer = call(&one);
+        assert_eq!(code(&answer), None);
+        assert_eq!(code(&call(&other)), Some(Code::ResourceExhausted));
+        drop(answer);
+        assert_eq!(code(&call(&other)), None);
+    }
+
+    #[test]
+    fn proxies_pass_on_streams_at_once() {
+        let slot = ConnectionSlots::new(2).take().now_or_never().expect("a slot is free");
+        let headers = |path: &str| {
+            let mut request = request(path);
+            request.extensions_mut().insert(ConnectionOrigin::new(Caller::Anybody, None, Some(slot.calls.clone())));
+            let answered = silent().call(request).now_or_never().expect("it is answered at once");
+            let answer = answered.expect("it can't fail");
+            [CACHE_CONTROL.as_str(), "x-accel-buffering"].map(|name| answer.headers().get(name).cloned())
+        };
+        let expected = ["no-store, no-transform", "no"].map(|value| Some(http::HeaderValue::from_static(value)));
+        assert_eq!(headers("/replicator.v1.ReplicatorService/Subscribe"), expected);
+        assert_eq!(headers(QUERY), [None, None]);
+    }
+
+    fn request(path: &str) -> http::Request<Body> {
+        http::Request::get(path).body(Body::empty()).expect("the path is good")
+    }
+
+    fn admitted(caller: Caller, path: &str) -> Result<AdmittedCaller, Status> {
+        admit(&users(), &ConnectionOrigin::new(caller, None, None), None, &request(path))
+    }
+
+    #[test]
+    fn roles_limit_the_callable_methods() {
+        let subject = |role| Subject { name: "ann".to_owned(), role, cluster: "chat".to_owned(), until_s: 0 };
+        let may = |role: Option<Role>| {
+            ["ReplicatorService/Execute", "AdminService/ActivateModule"].map(|method| {
+                admitted(Caller::Known(subject(role)), &format!("/replicator.v1.{method}"))
+                    .map(|admitted| admitted.user)
+            })
+        };
+        let [execute, activate] = may(Some(Role::Client));
+        assert_eq!(execute.unwrap().unwrap().as_str(), "certificate:chat#ann");
+        assert_eq!(activate.unwrap_err().code(), Code::PermissionDenied);
+        for (role, expected) in [(Some(Role::Operator), true), (Some(Role::Node), false), (None, false)] {
+            assert!(may(role).iter().all(|admitted| admitted.is_ok() == expected), "{role:?}");
+        }
+        let stranger = || Caller::Unknown("no certificate was shown".to_owned());
+        let refused = admitted(stranger(), "/replicator.v1.ReplicatorService/Execute").err().unwrap();
+        assert_eq!((refused.code(), refused.message()), (Code::Unauthenticated, "no certificate was shown"));
+        assert!(admitted(stranger(), "/grpc.health.v1.Health/Check").is_ok());
+        let unlisted = admitted(Caller::Known(subject(Some(Role::Operator))), "/a.B/C").err().unwrap();
+        assert_eq!(unlisted.code(), Code::Unimplemented);
+    }
+
+    /// Returns whether a caller may read the application, and whether it may read the log.
+    fn doors(access: &AccessConfig, caller: &Caller, from: &str, header: Option<&'static str>) -> [bool; 2] {
+        let (users, origin) =
+            (Users::new(access, false), ConnectionOrigin::new(caller.clone(), from.parse().ok(), None));
+        [QUERY, "/replicator.v1.AdminService/ReadLog"].map(|method| {
+            let mut request = request(method);
+            header.map(|name| request.headers_mut().insert(name, http::HeaderValue::from_static("198.51.100.7")));
+            // Anybody can get a login secret, so it opens no door.
+            let login = LoggedIn { user: User::of_login(&[1; 32]), is_vouched: false, stored: None };
+            let [without, with] = [None, Some(login)].map(|login| admit(&users, &origin, login, &request).is_ok());
+            assert_eq!(without, with, "{method}");
+            without
+        })
+    }
+
+    #[test]
+    fn proxies_admit_strangers_only_if_the_configuration_does() {
+        let trusted_proxies = vec!["10.0.0.1".parse().unwrap()];
+        let silent = AccessConfig { trusted_proxies, public_calls_per_sec: 9, ..AccessConfig::default() };
+        let (issuer, audience) = ("https://id.example".to_owned(), vec!["shop".to_owned()]);
+        let login = LoginConfig { issuer, audience, keys: None, secret_file: None, lasts: Duration::ZERO };
+        for (access, by_listed, by_unlisted) in [
+            (silent.clone(), true, true),
+            (AccessConfig { public: true, is_public_set: true, ..silent.clone() }, true, true),
+            (AccessConfig { is_public_set: true, ..silent.clone() }, false, false),
+            (AccessConfig { logins: vec![login], ..silent }, false, true),
+        ] {
+            let doors = |from, header| doors(&access, &Caller::Anybody, from, header);
+            assert_eq!(doors("10.0.0.1:5", None), [by_listed, false], "{access:?}");
+            for header in ["x-forwarded-for", "forwarded", "x-real-ip", "via"] {
+                assert_eq!(doors("10.0.0.1:5", Some(header)), [by_listed, false], "{header}, {access:?}");
+                assert_eq!(doors("10.0.0.2:5", Some(header)), [by_unlisted, false], "{header}, {access:?}");
+            }
+            assert_eq!(doors("10.0.0.2:5", None), [true, true], "{access:?}");
+        }
+    }
+
+    #[test]
+    fn proxy_does_not_pass_on_the_rights_of_an_operators_certificate() {
+        let (name, cluster) = ("proxy".to_owned(), "shop".to_owned());
+        let proxy = Caller::Known(Subject { name, role: Some(Role::Operator), cluster, until_s: 0 });
+        let doors = |header| doors(&AccessConfig::default(), &proxy, "10.0.0.1:5", header);
+        assert_eq!([doors(None), doors(Some("x-forwarded-for"))], [[true, true], [true, false]]);
+    }
+
+    #[test]
+    fn token_that_cannot_be_verified_is_refused() {
+        let call = |path: &str, login: Option<LoggedIn>| {
+            let mut request = request(path);
+            request.headers_mut().insert(AUTHORIZATION, http::HeaderValue::from_static("Bearer x.y.z"));
+            admit(&users(), &ConnectionOrigin::new(Caller::Anybody, None, None), login, &request)
+        };
+        let refused = call(QUERY, None).err().unwrap();
+        assert_eq!((refused.code(), refused.message()), (Code::Unauthenticated, TOKEN_WITHOUT_TLS));
+        let user = User::of_login(&[1; 32]);
+        let login = LoggedIn { user: user.clone(), is_vouched: false, stored: None };
+        assert_eq!(call(QUERY, Some(login)).unwrap().user, Some(user));
+        assert!(call("/grpc.health.v1.Health/Check", None).is_ok());
+    }
+
+    #[test]
+    fn anonymous_callers_can_use_only_the_application() {
+        let access = AccessConfig { public: true, public_calls_per_sec: 2, ..AccessConfig::default() };
+        let users = Users::new(&access, true);
+        let call = |path: &str, is_plain_http: bool, caller: Caller| {
+            let mut request = request(path);
+            request.headers_mut().insert(AUTHORIZATION, http::HeaderValue::from_static("Basic YTpi"));
+            is_plain_http.then(|| request.extensions_mut().insert(PlainHttp));
+            let origin = ConnectionOrigin::new(caller, "192.0.2.1:5".parse().ok(), None);
+            admit(&users, &origin, None, &request).map(|admitted| admitted.user)
+        };
+        let stranger = || Caller::Unknown("no certificate was shown".to_owned());
+        let code = |path, is_plain_http| call(path, is_plain_http, stranger()).map_err(|refused| refused.code());
+        assert_eq!(code("/replicator.v1.ReplicatorService/ExecuteStream", false), Err(Code::Unauthenticated));
+        assert_eq!(code("/replicator.v1.AdminService/Status", false), Err(Code::Unauthenticated));
+        for _ in 0..4 {
+            assert_eq!(code("/v1/call/buy", true), Ok(None));
+        }
+        assert_eq!(code("/v1/query/lots", true), Err(Code::ResourceExhausted));
+        assert_eq!(code("/index.html", true), Ok(None), "files are for everybody");
+        let ann = Subject { name: "ann".to_owned(), role: Some(Role::Client), cluster: "shop".to_owned(), until_s: 0 };
+        assert!(
+            call("/v1/query/lots", true, Caller::Known(ann)).unwrap().is_some(),
+            "limits are for anonymous callers"
+        );
+    }
+}

@@ -1,0 +1,262 @@
+//! Implements `ReplicatorService`, which applications' clients call.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+    time::Instant,
+};
+
+use bytes::Bytes;
+use replicator_environment::ConnectionOrigin;
+use replicator_machine::Command;
+use replicator_node::{Node, NodeError};
+use replicator_proto::replicator::v1::{self as pb, replicator_service_server::ReplicatorService};
+use replicator_types::{SessionId, User};
+use tonic::{Request, Response, Status, Streaming, codegen::http::HeaderMap};
+
+use super::{
+    Answers,
+    anonymous::{self, AnonymousSessions},
+    deadline, deadline_in, errors,
+    http::Application,
+    live,
+    memory::memory_of,
+    micros,
+    modules::bytes_of,
+    query, session,
+    stream::{self, parse},
+    subscribe,
+    users::{AdmittedCaller, Subscriber, Users, user_of},
+};
+
+pub(super) struct ClientApi {
+    pub(super) node: Arc<Node>,
+    pub(super) application: Application,
+    pub(super) users: Users,
+    pub(super) anonymous: AnonymousSessions,
+}
+
+/// The caller of a unary call, and how long it waits for the answer.
+pub(super) struct CallContext {
+    deadline: Instant,
+    user: Option<User>,
+    /// The network of an anonymous caller. None for all others.
+    network: Option<IpAddr>,
+}
+
+impl ClientApi {
+    fn respond<T>(&self, result: Result<T, NodeError>) -> Result<Response<T>, Status> {
+        result.map(Response::new).map_err(|error| errors::error_with_details(&self.node, error).into())
+    }
+
+    /// Returns the network of an anonymous caller. None for all others.
+    fn anonymous_network<T>(&self, request: &Request<T>) -> Option<IpAddr> {
+        let extensions = request.extensions();
+        let (caller, headers) = (extensions.get::<AdmittedCaller>()?, request.metadata().as_ref());
+        self.network_if_anonymous(caller, extensions.get::<ConnectionOrigin>(), headers)
+    }
+
+    fn network_if_anonymous(
+        &self,
+        caller: &AdmittedCaller,
+        origin: Option<&ConnectionOrigin>,
+        headers: &HeaderMap,
+    ) -> Option<IpAddr> {
+        caller.is_anonymous.then(|| {
+            let network = origin.and_then(|origin| self.users.network(origin, headers));
+            network.unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+        })
+    }
+
+    /// Describes a call that access control has admitted.
+    pub(super) fn context_of(
+        &self,
+        caller: AdmittedCaller,
+        origin: Option<&ConnectionOrigin>,
+        headers: &HeaderMap,
+    ) -> CallContext {
+        let network = self.network_if_anonymous(&caller, origin, headers);
+        CallContext { deadline: deadline_in(headers), user: caller.user, network }
+    }
+
+    /// Implements the method `Execute`.
+    pub(super) async fn execute_one(
+        &self,
+        call: CallContext,
+        request: pb::ExecuteRequest,
+    ) -> Result<pb::ExecuteResponse, Status> {
+        let mut request = parse(&self.node, call.user, request)?;
+        if let Some(network) = call.network {
+            self.admit_anonymous_use(request.session, network)?;
+            // Anonymous sessions keep a single answer, so that they leave room for the answers of others.
+            request.acked_below = request.sequence;
+        }
+        let executed = self.node.requests.execute(request, call.deadline).await;
+        Ok(errors::response(&self.node, executed)?)
+    }
+
+    /// Implements the method `Query`.
+    pub(super) async fn query_one(
+        &self,
+        call: CallContext,
+        request: pb::QueryRequest,
+    ) -> Result<pb::QueryResponse, Status> {
+        Ok(query::query(&self.node, call.user, request, call.deadline).await?)
+    }
+
+    /// Admits the use of a session by an anonymous caller, who may have opened it at another node.
+    fn admit_anonymous_use(&self, session: SessionId, network: IpAddr) -> Result<(), Status> {
+        let now = Instant::now();
+        if !self.anonymous.renew(&session, now) {
+            self.anonymous.check_room(network, anonymous::sessions_max(&self.node), now)?;
+            self.anonymous.add(session, network, now);
+        }
+        Ok(())
+    }
+
+    /// Returns the client addresses of the replicas.
+    fn node_addresses(&self) -> Vec<String> {
+        let members = self.node.running().map(|running| running.members()).unwrap_or_default();
+        let replicas = members.iter().filter(|member| member.voter && !member.witness);
+        replicas.map(|member| member.client_address.clone()).filter(|address| !address.is_empty()).collect()
+    }
+}
+
+/// Returns a function that adds to the request count of the stream's connection, which `ListConnections` shows.
+fn counting<T>(request: &Request<T>) -> impl Fn(usize) + Send + use<T> {
+    let calls = request.extensions().get::<ConnectionOrigin>().and_then(|origin| origin.calls.clone());
+    move |n| {
+        calls.iter().for_each(|calls| calls.update_holder(|holder| holder.requests += n as u64));
+    }
+}
+
+#[tonic::async_trait]
+impl ReplicatorService for ClientApi {
+    async fn open_session(
+        &self,
+        request: Request<pb::OpenSessionRequest>,
+    ) -> Result<Response<pb::OpenSessionResponse>, Status> {
+        let (deadline, network) = (deadline(&request), self.anonymous_network(&request));
+        let mut ttl_us = request.into_inner().ttl_ms.saturating_mul(1_000);
+        if let Some(network) = network {
+            self.anonymous.check_room(network, anonymous::sessions_max(&self.node), Instant::now())?;
+            let ttl_max_us = micros(anonymous::TTL_MAX);
+            ttl_us = if ttl_us == 0 { ttl_max_us } else { ttl_us.min(ttl_max_us) };
+        }
+        let opened = async {
+            let (session, ttl_us, window, index) = self.node.requests.open_session(ttl_us, deadline).await?;
+            if let Some(network) = network {
+                self.anonymous.add(session, network, Instant::now());
+            }
+            Ok(pb::OpenSessionResponse {
+                session_id: Bytes::copy_from_slice(&session.0),
+                ttl_ms: ttl_us / 1_000,
+                window,
+                lineage: self.node.requests.lineage()?.0,
+                log_index: index.0,
+                request_bytes_max: self.node.requests.request_bytes_max(),
+                node_addresses: self.node_addresses(),
+            })
+        };
+        self.respond(opened.await)
+    }
+
+    async fn close_session(
+        &self,
+        request: Request<pb::CloseSessionRequest>,
+    ) -> Result<Response<pb::CloseSessionResponse>, Status> {
+        let deadline = deadline(&request);
+        let closed = async {
+            let session = session(&request.get_ref().session_id)?;
+            let index = self.node.requests.end_or_keep(Command::CloseSession { session }, deadline).await?;
+            self.anonymous.remove(&session);
+            Ok(pb::CloseSessionResponse { log_index: index.0 })
+        };
+        self.respond(closed.await)
+    }
+
+    async fn keep_alive(
+        &self,
+        request: Request<pb::KeepAliveRequest>,
+    ) -> Result<Response<pb::KeepAliveResponse>, Status> {
+        let deadline = deadline(&request);
+        let session = session(&request.get_ref().session_id);
+        if let (Some(network), Ok(session)) = (self.anonymous_network(&request), &session) {
+            self.admit_anonymous_use(*session, network)?;
+        }
+        let kept = async {
+            let index = self.node.requests.end_or_keep(Command::KeepAlive { session: session? }, deadline).await?;
+            Ok(pb::KeepAliveResponse { log_index: index.0, node_addresses: self.node_addresses() })
+        };
+        self.respond(kept.await)
+    }
+
+    async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let caller = extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
+        let call = self.context_of(caller, extensions.get(), metadata.as_ref());
+        self.execute_one(call, request).await.map(Response::new)
+    }
+
+    type ExecuteStreamStream = Answers<pb::ExecuteStreamResponse>;
+
+    async fn execute_stream(
+        &self,
+        request: Request<Streaming<pb::ExecuteStreamRequest>>,
+    ) -> Result<Response<Self::ExecuteStreamStream>, Status> {
+        let (count, user) = (counting(&request), user_of(request.extensions()));
+        let memory = memory_of(request.extensions());
+        Ok(Response::new(Box::pin(stream::execute_all(self.node.clone(), user, memory, request.into_inner(), count))))
+    }
+
+    async fn query(&self, request: Request<pb::QueryRequest>) -> Result<Response<pb::QueryResponse>, Status> {
+        let call = CallContext { deadline: deadline(&request), user: user_of(request.extensions()), network: None };
+        self.query_one(call, request.into_inner()).await.map(Response::new)
+    }
+
+    type QueryStreamStream = Answers<pb::QueryStreamResponse>;
+
+    async fn query_stream(
+        &self,
+        request: Request<Streaming<pb::QueryStreamRequest>>,
+    ) -> Result<Response<Self::QueryStreamStream>, Status> {
+        let (count, user) = (counting(&request), user_of(request.extensions()));
+        let memory = memory_of(request.extensions());
+        Ok(Response::new(Box::pin(query::query_all(self.node.clone(), user, memory, request.into_inner(), count))))
+    }
+
+    async fn describe_application(
+        &self,
+        _: Request<pb::DescribeApplicationRequest>,
+    ) -> Result<Response<pb::DescribeApplicationResponse>, Status> {
+        let (module, described) = self.application.active_description(&self.node).await?;
+        let interface = described.text.clone();
+        let serves = self.node.requests.health().borrow().serves();
+        let lineage = self.node.requests.lineage().ok().filter(|_| serves).unwrap_or_default().0;
+        Ok(Response::new(pb::DescribeApplicationResponse { module_sha256: bytes_of(module), interface, lineage }))
+    }
+
+    type WatchStream = Answers<pb::WatchResponse>;
+
+    async fn watch(&self, request: Request<pb::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let (deadline, user) = (deadline(&request), user_of(request.extensions()));
+        let results = live::watch(self.node.clone(), user, request.into_inner(), deadline).await;
+        self.respond(results.map(|results| Box::pin(results) as _))
+    }
+
+    type SubscribeStream = Answers<pb::SubscribeResponse>;
+
+    async fn subscribe(
+        &self,
+        request: Request<pb::SubscribeRequest>,
+    ) -> Result<Response<Self::SubscribeStream>, Status> {
+        let (deadline, user) = (deadline(&request), user_of(request.extensions()));
+        let (node, application, topics) =
+            (self.node.clone(), self.application.clone(), request.get_ref().topics.clone());
+        let memory = memory_of(request.extensions());
+        let subscriber = Subscriber { node, application, user, topics, memory: memory.clone() };
+        subscriber.check().await?;
+        let events = subscribe::subscribe(self.node.clone(), memory, request.into_inner(), deadline).await;
+        self.respond(events.map(|events| Box::pin(subscriber.watch_permission(events)) as _))
+    }
+}

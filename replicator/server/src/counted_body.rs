@@ -1,0 +1,98 @@
+//! Counts the parts of a response until they have been written to the connection.
+
+use std::{
+    mem,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use replicator_environment::MemoryFull;
+use tonic::{
+    Status,
+    codegen::http::{HeaderMap, Response, header::CONTENT_TYPE},
+};
+
+use crate::{
+    frequent_calls::ResponseBody,
+    memory::{BodyMemory, CallMemory, interrupted, is_grpc},
+};
+
+/// What a part needs in the connection's queue, besides its bytes.
+const PART_BYTES: usize = 256;
+/// The memory of a call covers a single answer up to this size.
+const SHORT_ANSWER_BYTES: usize = 1 << 10;
+
+/// The body of a response. If a part doesn't fit into the memory for clients, it ends with an error.
+pub(crate) struct CountedBody {
+    body: ResponseBody,
+    memory: CallMemory,
+    /// Whether the parts are counted.
+    counts_parts: bool,
+    /// What the body holds besides its parts, until that is counted.
+    extra_bytes: usize,
+    /// Whether the body ends with a gRPC status in trailers.
+    has_trailers: bool,
+    /// The size of the largest part, if tonic encodes them. It keeps a buffer of that size until the call ends.
+    buffer_bytes: Option<usize>,
+}
+
+impl CountedBody {
+    pub(crate) fn wrap(response: Response<ResponseBody>, memory: CallMemory) -> Response<Self> {
+        let declared = response.extensions().get::<BodyMemory>().copied();
+        let counts_parts = memory.is_counted()
+            && match response.body() {
+                ResponseBody::Message { message, .. } => message.as_ref().map_or(0, Bytes::len) > SHORT_ANSWER_BYTES,
+                ResponseBody::General(_) => !matches!(declared, Some(BodyMemory::Shared)),
+            };
+        let extra_bytes = if let Some(BodyMemory::Extra(bytes)) = declared { bytes } else { 0 };
+        let has_trailers = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "application/grpc");
+        let is_encoded = matches!(response.body(), ResponseBody::General(_)) && is_grpc(response.headers());
+        let buffer_bytes = is_encoded.then_some(0);
+        response.map(|body| Self { body, memory, counts_parts, extra_bytes, has_trailers, buffer_bytes })
+    }
+
+    fn count(&mut self, part: Bytes) -> Result<Bytes, MemoryFull> {
+        self.memory.grow(mem::take(&mut self.extra_bytes))?;
+        if let Some(buffer_bytes) = &mut self.buffer_bytes {
+            self.memory.grow(part.len().saturating_sub(*buffer_bytes))?;
+            *buffer_bytes = part.len().max(*buffer_bytes);
+        }
+        Ok(self.memory.hold_more(PART_BYTES + part.len())?.attach(part))
+    }
+
+    /// Drops the rest of the response, and returns its last frame.
+    fn interrupt(&mut self, full: MemoryFull) -> Result<Frame<Bytes>, Status> {
+        self.body = ResponseBody::default();
+        if !self.has_trailers {
+            return Err(interrupted(full));
+        }
+        let mut trailers = HeaderMap::new();
+        interrupted(full).add_header(&mut trailers)?;
+        Ok(Frame::trailers(trailers))
+    }
+}
+
+impl Body for CountedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Poll::Ready(match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+            Some(Ok(frame)) if self.counts_parts => Some(match frame.into_data() {
+                Ok(part) => self.count(part).map(Frame::data).or_else(|full| self.interrupt(full)),
+                Err(trailers) => Ok(trailers),
+            }),
+            other => other,
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,193 @@
+//! What `/metrics` tells about a node.
+//!
+//! Everything here is read from memory or from the kernel, so a scrape is also answered while the disk is slow or the
+//! state machine stands still.
+
+use replicator_environment::{CertificateUse, ConnectionSlots};
+use replicator_node::{Node, NodeCondition, NodeStatus};
+use replicator_replication::{Images as _, ReplicaRole};
+
+use super::text::MetricsText;
+use crate::{Fetches, refusals};
+
+/// Writes all metrics of a node, whose process has started at `started_us`.
+pub(super) fn page(node: &Node, fetches: &Fetches, clients: &ConnectionSlots, started_us: i64) -> String {
+    let status = node.status();
+    let mut page = MetricsText::default();
+    let cluster = status.cluster.map(|(cluster, _)| cluster.to_string()).unwrap_or_default();
+    let mode = node.config().mode.to_string();
+    page.head("info", "gauge", "Which node this is, and what it runs.");
+    let version = env!("CARGO_PKG_VERSION");
+    let labels = [("node", node.config().name.as_str()), ("cluster", &cluster), ("mode", &mode), ("version", version)];
+    page.sample("info", &labels, 1.0);
+    page.by_label(("build_info", "gauge"), "Which build of replicator runs.", "version", [(status.build, 1.0)]);
+    page.gauge("process_start_time_seconds", "When the process started, in seconds since 1970.", seconds(started_us));
+    write_condition(&mut page, node, &status);
+    write_log(&mut page, node, &status);
+    write_images(&mut page, node);
+    write_module(&mut page, &status);
+    write_requests(&mut page, node);
+    write_fetches(&mut page, fetches, &status);
+    write_connections(&mut page, clients);
+    write_certificates(&mut page, node);
+    page.0
+}
+
+/// Converts a time or a duration from microseconds to seconds.
+fn seconds(us: i64) -> f64 {
+    us as f64 / 1e6
+}
+
+fn write_condition(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
+    let serves = !node.config().witness && node.is_ready();
+    let is_primary = status.condition == NodeCondition::Running(ReplicaRole::Primary);
+    page.flag("witness", "Whether this node is a witness, which never serves clients.", node.config().witness);
+    page.flag("ready", "Whether this node is ready and serves clients, which a witness never does.", serves);
+    let help = "Whether the cluster refuses all writes, as far as this node knows. `replicator status` says why.";
+    page.flag("writes_refused", help, status.write_refusal.is_some());
+    page.flag("primary", "Whether this node is the primary.", is_primary);
+    page.flag("primary_known", "Whether this node knows a primary.", status.primary.is_some());
+    let is_halted = status.condition == NodeCondition::Halted;
+    page.flag("halted", "Whether the state machine stands still for good.", is_halted);
+    let is_quarantined = status.condition == NodeCondition::Quarantined;
+    page.flag("quarantined", "Whether this replica differs from the others.", is_quarantined);
+    let help = "How often this replica's state was found to differ, since the start. It then gets a new one.";
+    page.counter("wrong_states_total", help, node.wrong_states());
+    page.head("epoch", "gauge", "The term or epoch: rises with each change of primary.");
+    // A node that doesn't take part yet has no epoch. A 0 would look like a change.
+    if status.epoch.0 > 0 {
+        page.sample("epoch", &[], status.epoch.0 as f64);
+    }
+    let voters = status.members.iter().filter(|(member, _)| member.voter).count();
+    page.gauge("voters", "Nodes that vote.", voters as f64);
+    let copies = status.chain.as_ref().map_or(voters, |chain| chain.members.len());
+    page.gauge("copies", "Disks that new entries go to: the members of the chain, or all that vote.", copies as f64);
+    let help = "How far this machine's clock is ahead of those of the other nodes.";
+    page.gauge("clock_ahead_seconds", help, seconds(status.clock_ahead_us));
+}
+
+fn write_log(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
+    let stages = [
+        ("last", status.last),
+        ("durable", status.durable),
+        ("committed", status.committed),
+        ("applied", status.applied.index().unwrap_or_default()),
+        ("purged", status.purged.unwrap_or_default()),
+    ];
+    let stages = stages.map(|(stage, index)| (stage, index.0 as f64));
+    page.by_label(("log_index", "gauge"), "How far the log is, by what is known of it.", "stage", stages);
+    if status.condition == NodeCondition::Running(ReplicaRole::Primary) {
+        let others = status.members.iter().filter(|(member, _)| member.disk != node.identity.disk);
+        let others = others.map(|(member, matched)| (member.node.as_str(), matched.0 as f64));
+        let help = "What each other member is known to hold durably. On the primary.";
+        page.by_label(("follower_log_index", "gauge"), help, "node", others);
+    }
+    page.gauge("disk_free_bytes", "Free bytes on the disk of the data folder.", status.room.free_bytes as f64);
+    page.flag("disk_full", "Whether that is too little to take writes.", !status.room.open);
+    let help = "How long the disk took to make the writes of each log durable.";
+    page.histogram("fsync_duration_seconds", help, &node.logs.flush_latencies());
+}
+
+fn write_images(page: &mut MetricsText, node: &Node) {
+    let newest = node.images.newest().map(|image| image.position.index).unwrap_or_default();
+    page.gauge("image_index", "The last entry in the newest image.", newest.0 as f64);
+    let history = node.images.history();
+    page.counter("images_total", "Images taken since the start.", history.taken);
+    page.counter("image_failures_total", "Images that couldn't be stored since the start.", history.failed);
+    let help = "Whether the last image couldn't be stored, so that the log grows.";
+    page.flag("image_failing", help, history.is_failing);
+    if let Some(last) = history.last {
+        page.gauge("image_timestamp_seconds", "When the last one was taken, since 1970.", seconds(last.created_us));
+        page.gauge("image_bytes", "What the last one takes on disk.", last.file_bytes as f64);
+        page.gauge("image_duration_seconds", "How long it took.", last.took.as_secs_f64());
+        page.gauge("image_pause_seconds", "For how long it held up requests.", last.paused.as_secs_f64());
+    }
+    let saved_us = node.images.last_backup_us().unwrap_or_default();
+    let help = "When this node's state was last saved to a file, since 1970. 0: never.";
+    page.gauge("saved_snapshot_timestamp_seconds", help, seconds(saved_us));
+    let received = node.restarting.start_report().fetched.map_or(0, |fetched| fetched.bytes.0);
+    let help = "What this node has received of the last image that it needed from another node.";
+    page.gauge("image_received_bytes", help, received as f64);
+}
+
+fn write_module(page: &mut MetricsText, status: &NodeStatus) {
+    page.gauge("sessions", "Open sessions.", status.applied.sessions as f64);
+    page.gauge("module_memory_bytes", "The module's linear memory.", status.applied.memory_bytes as f64);
+    let used =
+        status.applied.fullness.iter().map(|full| (full.limit.name(), full.used as f64 / full.max.max(1) as f64));
+    let help = "How much of what grows with the application's data is in use: 1 is all.";
+    page.by_label(("limit_used_ratio", "gauge"), help, "limit", used);
+    page.counter("traps_total", "Requests that trapped.", status.applied.traps);
+    page.counter("fuel_total", "Fuel that the module has burned, by replayed requests too.", status.applied.fuel);
+}
+
+fn write_requests(page: &mut MetricsText, node: &Node) {
+    let answers = node.requests.answers();
+    let outcomes =
+        [("done", answers.done), ("trapped", answers.trapped), ("refused", answers.refused), ("late", answers.late)];
+    let outcomes = outcomes.map(|(outcome, count)| (outcome, count as f64));
+    let help = "What became of entries that clients of this node have waited for.";
+    page.by_label(("requests_total", "counter"), help, "outcome", outcomes);
+    let help = "How long they took: queued until they were given to the primary, then replicated until they were applied here.";
+    let parts = [("queued", answers.queued), ("replicated", answers.replicated)];
+    page.histogram("request_duration_seconds", help, &parts);
+    let help = "How long the module took for each request of the log, whoever sent it, and for each query.";
+    page.histogram("execution_duration_seconds", help, &[("request", answers.executed), ("query", answers.queried)]);
+    let help = "Errors that clients of this node got, by reason: docs/trouble.md says what to do about each.";
+    let refusals = refusals::counts().into_iter().map(|(reason, count)| (reason, count as f64));
+    page.by_label(("refused_requests_total", "counter"), help, "reason", refusals);
+}
+
+fn write_fetches(page: &mut MetricsText, fetches: &Fetches, status: &NodeStatus) {
+    let help = "The module's requests to other servers that have no answer yet.";
+    page.gauge("fetches_pending", help, status.applied.fetches.len() as f64);
+    let age = fetches.oldest_age().unwrap_or_default();
+    page.gauge("fetch_oldest_seconds", "How long the oldest of them has been pending.", age.as_secs_f64());
+    let hosts: Vec<_> = fetches.host_metrics().collect();
+    let help = "Attempts to send such requests, by the `host` in the configuration. On the primary.";
+    page.head("fetch_attempts_total", "counter", help);
+    for (host, metrics) in &hosts {
+        for (result, count) in [("answered", metrics.answered), ("failed", metrics.failed)] {
+            page.sample("fetch_attempts_total", &[("host", host), ("result", result)], count as f64);
+        }
+    }
+    let took: Vec<_> = hosts.iter().map(|(host, metrics)| (host.as_str(), metrics.took)).collect();
+    page.histogram("fetch_duration_seconds", "How long these attempts took, by host.", &took);
+}
+
+fn write_connections(page: &mut MetricsText, clients: &ConnectionSlots) {
+    let counts = clients.counts();
+    let states = [("busy", counts.busy), ("idle", counts.open.saturating_sub(counts.busy))];
+    let states = states.map(|(state, count)| (state, count as f64));
+    page.by_label(
+        ("connections", "gauge"),
+        "Connections of clients, with and without calls in progress.",
+        "state",
+        states,
+    );
+    page.gauge("connections_max", "How many connections of clients there can be.", clients.max() as f64);
+    let refused = [
+        ("busy", counts.refused_calls),
+        ("idle", counts.evicted),
+        ("handshake", counts.failed_handshakes),
+        ("open_files", counts.not_accepted),
+    ];
+    let help = "Connections that were refused a call because too many others are busy, closed while idle to make room, \
+                ended before their first call, or not accepted for lack of open files.";
+    let refused = refused.map(|(reason, count)| (reason, count as f64));
+    page.by_label(("refused_connections_total", "counter"), help, "reason", refused);
+}
+
+fn write_certificates(page: &mut MetricsText, node: &Node) {
+    let name = |used_as| match used_as {
+        CertificateUse::Own => "node",
+        CertificateUse::Authority => "authority",
+        CertificateUse::Public => "public",
+    };
+    let expiries = node.environment.network.certificate_expiries().into_iter();
+    let expiries: Vec<_> = expiries.map(|expiry| (name(expiry.used_as), expiry.until_s as f64)).collect();
+    if !expiries.is_empty() {
+        let help = "When each certificate of this node expires, in seconds since 1970.";
+        page.by_label(("certificate_expiry_timestamp_seconds", "gauge"), help, "certificate", expiries);
+    }
+}

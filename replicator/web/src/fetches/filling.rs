@@ -1,0 +1,196 @@
+//! Makes the HTTP request that is sent from the one that a module has written: fills in the secrets of the host, and the
+//! key that stays the same over all attempts.
+
+use std::borrow::Cow;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use hyper::{
+    Method, Request,
+    header::{AUTHORIZATION, CONTENT_TYPE},
+};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use replicator_node::config::{FetchHost, SecretError, SecretPlace};
+
+use super::message::FetchRequest;
+
+/// The header by which a server recognises the repetition of a request.
+const KEY_HEADER: &str = "idempotency-key";
+/// The beginning of a placeholder such as `{secret:sms}`.
+const PLACEHOLDER: &str = "{secret:";
+/// The characters of a secret that must be encoded in a URL or a form.
+const ENCODED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@');
+
+/// Why a request can't be made from what the module has written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FillError {
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    /// The message doesn't quote the request, because that contains secrets by now.
+    #[error("the URL or a header isn't valid HTTP")]
+    Invalid(#[from] hyper::http::Error),
+}
+
+/// Whether a text has a placeholder for a secret.
+pub(super) fn has_secret(text: &str) -> bool {
+    text.contains(PLACEHOLDER)
+}
+
+/// Takes the user and the password out of a URL: `https://ann:pw@a.example/` becomes `https://a.example/` and `ann:pw`.
+pub(super) fn take_user(url: &str) -> (Cow<'_, str>, Option<&str>) {
+    let start = url.find("://").map_or(0, |at| at + 3);
+    let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |length| start + length);
+    match url[start..end].rfind('@') {
+        Some(length) => {
+            let (user, host) = (start + length, start + length + 1);
+            (Cow::Owned(format!("{}{}", &url[..start], &url[host..])), Some(&url[start..user]))
+        }
+        None => (Cow::Borrowed(url), None),
+    }
+}
+
+impl FetchRequest {
+    /// Fills in the secrets of `host`. `key` tells the server that repetitions are the same request. Reads files.
+    pub(super) fn fill_in(&self, host: &FetchHost, key: &str) -> Result<Request<Bytes>, FillError> {
+        let (url, user) = take_user(&self.url);
+        let mut request = Request::builder().method(&self.method).uri(fill_url(&url, host)?);
+        for (name, value) in &self.headers {
+            request = request.header(name, fill(value, host, &SecretPlace::Header(name.clone()), str::to_owned)?);
+        }
+        if let Some(user) = user {
+            let user = fill(
+                &percent_decode_str(user).decode_utf8_lossy(),
+                host,
+                &SecretPlace::Header(AUTHORIZATION),
+                str::to_owned,
+            )?;
+            request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(user)));
+        }
+        let is_read = matches!(self.method, Method::GET | Method::HEAD);
+        if !is_read && self.headers.iter().all(|(name, _)| name != KEY_HEADER) {
+            request = request.header(KEY_HEADER, key);
+        }
+        let body = match std::str::from_utf8(&self.body) {
+            Ok(text) if self.has_secrets_in_body && has_secret(text) => {
+                let is_form = self.headers.iter().any(|(name, value)| {
+                    name == CONTENT_TYPE && value.starts_with("application/x-www-form-urlencoded")
+                });
+                fill(text, host, &SecretPlace::Body, if is_form { encode } else { str::to_owned })?.into()
+            }
+            _ => self.body.clone(),
+        };
+        Ok(request.body(body)?)
+    }
+}
+
+fn encode(secret: &str) -> String {
+    utf8_percent_encode(secret, ENCODED).to_string()
+}
+
+/// Fills in the path and the parameters of a URL.
+fn fill_url(url: &str, host: &FetchHost) -> Result<String, SecretError> {
+    let (path, query) = url.split_at(url.find('?').map_or(url.len(), |at| at + 1));
+    let mut filled = fill(path, host, &SecretPlace::Path, encode)?;
+    for parameter in query.split_inclusive('&') {
+        let name = parameter.split_once('=').map_or("", |(name, _)| name);
+        filled += &fill(parameter, host, &SecretPlace::Parameter(name.to_owned()), encode)?;
+    }
+    Ok(filled)
+}
+
+/// Replaces each placeholder by the host's secret of this name, if the host allows secrets in `place`. A placeholder
+/// without a name stands for the text `{secret:`.
+fn fill(text: &str, host: &FetchHost, place: &SecretPlace, encode: fn(&str) -> String) -> Result<String, SecretError> {
+    let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
+    while let Some((before, after)) = rest.split_once(PLACEHOLDER)
+        && let Some((name, after)) = after.split_once('}')
+    {
+        filled += before;
+        filled += &match name {
+            "" => PLACEHOLDER.to_owned(),
+            name if host.allows_secrets_in(place) => encode(&host.read_secret(name)?),
+            name => format!("{PLACEHOLDER}{name}}}"),
+        };
+        rest = after;
+    }
+    Ok(filled + rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filled(request: &str) -> Result<Request<Bytes>, FillError> {
+        filled_with("", request)
+    }
+
+    /// Fills in a request for a host that also has these settings.
+    fn filled_with(settings: &str, request: &str) -> Result<Request<Bytes>, FillError> {
+        let secret = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(secret.path(), "a+b/c\n").unwrap();
+        let host = format!("host = \"sms.example\"\nsecret_files = {{ sms = {:?} }}\n{settings}", secret.path());
+        let request = FetchRequest::parse(&Bytes::from(request.to_owned())).unwrap();
+        request.fill_in(&toml::from_str(&host).unwrap(), "k1")
+    }
+
+    #[test]
+    fn secrets_are_filled_in_where_the_request_says_so() {
+        let request = filled(
+            ":method: POST\n:url: https://u:{secret:sms}@sms.example/{secret:sms}?k={secret:sms}\n\
+             x-key: Bearer {secret:sms}\n\nmy text is {secret:sms}",
+        )
+        .unwrap();
+        assert_eq!(request.uri(), "https://sms.example/a%2Bb%2Fc?k=a%2Bb%2Fc");
+        assert_eq!(request.headers()["x-key"], "Bearer a+b/c");
+        assert_eq!(request.headers()["authorization"], format!("Basic {}", BASE64_STANDARD.encode("u:a+b/c")));
+        assert_eq!(request.headers()["idempotency-key"], "k1");
+        assert_eq!(request.body(), "my text is {secret:sms}", "a user may have written this text");
+
+        let body = |kind: &str| {
+            let head = format!(":method: POST\n:url: https://sms.example\n:secrets: body\ncontent-type: {kind}\n\n");
+            filled(&(head + "k={secret:sms}&t={x}")).unwrap().into_body()
+        };
+        assert_eq!(body("application/x-www-form-urlencoded"), "k=a%2Bb%2Fc&t={x}");
+        assert_eq!(body("text/plain"), "k=a+b/c&t={x}");
+    }
+
+    #[test]
+    fn own_key_of_a_module_is_kept() {
+        let request = filled(":method: PUT\n:url: https://sms.example\nIdempotency-Key: mine\n\n").unwrap();
+        assert_eq!(request.headers().get_all("idempotency-key").iter().collect::<Vec<_>>(), ["mine"]);
+        assert!(!filled(":url: https://sms.example\n\n").unwrap().headers().contains_key("idempotency-key"));
+    }
+
+    #[test]
+    fn unknown_secret_is_an_error() {
+        let error = filled(":url: https://sms.example\nx-key: {secret:mail}\n\n").unwrap_err().to_string();
+        assert_eq!(error, "the configuration has no secret \"mail\" for sms.example");
+    }
+
+    #[test]
+    fn escaped_placeholder_is_sent_as_text() {
+        let request = filled(":url: https://sms.example\ntitle: {secret:}sms} {secret:}} {secret:sms}\n\n").unwrap();
+        assert_eq!(request.headers()["title"], "{secret:sms} {secret:} a+b/c");
+    }
+
+    #[test]
+    fn secrets_go_only_to_the_places_that_the_operator_lists() {
+        let request = ":url: https://u:{secret:sms}@sms.example/{secret:sms}?key={secret:sms}&q=?key={secret:sms}\n\
+                       :secrets: body\nx-key: {secret:sms}\ntitle: {secret:sms}\n\n{secret:sms}";
+        let places = ["authorization", ":path", "?key", "?q", "X-Key", "title", ":body"];
+        for allowed in places {
+            let sent = filled_with(&format!("secret_places = [{allowed:?}]"), request).unwrap();
+            let header = |name| sent.headers()[name].to_str().unwrap();
+            let user = String::from_utf8(BASE64_STANDARD.decode(&header("authorization")[6..]).unwrap()).unwrap();
+            let (key, q) = sent.uri().query().unwrap().split_once('&').unwrap();
+            let body = std::str::from_utf8(sent.body()).unwrap();
+            let texts = [&*user, sent.uri().path(), key, q, header("x-key"), header("title"), body];
+            for (place, text) in places.into_iter().zip(texts) {
+                assert_eq!(text.ends_with("{secret:sms}"), place != allowed, "{allowed} is listed; {place} is {text}");
+            }
+        }
+        let unknown = filled_with("secret_places = []", ":url: https://sms.example\ntitle: {secret:mail}\n\n");
+        assert_eq!(unknown.unwrap().headers()["title"], "{secret:mail}");
+    }
+}

@@ -1,0 +1,212 @@
+//! Makes the HTTP requests that the module has asked for.
+//!
+//! The machine keeps the requests that have no answer yet, on every replica (`replicator-machine`, `fetches.rs`). The
+//! primary sends them, and proposes each answer as a log entry. If the primary changes, the next one sends all pending
+//! requests again, with the same idempotency keys. So a server may get a request several times, but the module gets one
+//! answer.
+
+mod attempt;
+mod filling;
+mod message;
+mod retry;
+mod sending;
+
+use std::{
+    collections::HashMap,
+    panic::AssertUnwindSafe,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _};
+use replicator_environment::contain_panics;
+use replicator_machine::PendingFetch;
+use replicator_node::{FetchQueue, Node, NodeError, Requests};
+use replicator_types::{FetchId, LogIndex};
+use tokio::task::{AbortHandle, JoinSet};
+
+pub use self::sending::FetchHostMetrics;
+use self::{
+    message::{FetchRequest, encode_error},
+    sending::{Sender, Slot},
+};
+
+/// Pause before the next attempt to log an answer.
+const LOG_AGAIN: Duration = Duration::from_millis(100);
+/// The age from which on a failing request is a problem that `status` reports.
+const SLOW: Duration = Duration::from_mins(1);
+
+/// Sends the requests of the module while this node is the primary.
+pub struct Fetches {
+    sender: Sender,
+    requests: Arc<Requests>,
+    queue: Arc<FetchQueue>,
+}
+
+/// A request without an answer, as operators see it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListedFetch {
+    pub id: FetchId,
+    /// The log entry that began the request.
+    pub index: LogIndex,
+    /// Time since the request began.
+    pub age: Duration,
+    pub method: String,
+    /// The URL without its secrets.
+    pub url: String,
+    /// How many attempts have failed. Only the primary knows this.
+    pub failed_attempts: u32,
+    /// Why the last attempt failed.
+    pub failure: String,
+}
+
+impl Fetches {
+    /// Sends all pending requests whenever the node is the primary, until the process ends.
+    pub fn start(node: &Node) -> Arc<Self> {
+        let sender = Sender::new(node.config().fetch_hosts.clone(), node.environment.clone());
+        let fetches = Arc::new(Self { sender, requests: node.requests.clone(), queue: node.fetches.clone() });
+        tokio::spawn(fetches.clone().run());
+        fetches
+    }
+
+    async fn run(self: Arc<Self>) {
+        loop {
+            self.queue.wait_for_turn(true).await;
+            tokio::select! {
+                () = self.queue.wait_for_turn(false) => {}
+                () = self.send_pending() => return, // The apply loop has ended.
+            }
+        }
+    }
+
+    /// Sends each pending request, and stops when it is answered or given up. Dropping the future stops all of them.
+    async fn send_pending(self: &Arc<Self>) {
+        // The last primary may have logged answers that this replica hasn't applied yet.
+        while let Err(error) = self.queue.catch_up().await {
+            tracing::debug!(%error, "pending requests of the module have to wait");
+            tokio::time::sleep(LOG_AGAIN).await;
+        }
+        let mut changes = self.queue.watch();
+        let (mut tasks, mut handles) = (JoinSet::new(), HashMap::<FetchId, AbortHandle>::new());
+        let mut is_taken_over = true;
+        while let Some(pending) = changes.next().await {
+            let began = Instant::now();
+            handles.retain(|id, task| {
+                let is_pending = pending.get(id).is_some();
+                if !is_pending {
+                    task.abort();
+                }
+                is_pending
+            });
+            while tasks.try_join_next().is_some() {}
+            let mut new: Vec<_> = pending.iter().filter(|(id, _)| !handles.contains_key(id)).collect();
+            new.sort_by_key(|(_, fetch)| (fetch.index, fetch.ordinal));
+            for (id, fetch) in new {
+                let task = tasks.spawn(self.clone().carry_out(*id, fetch.clone(), is_taken_over));
+                handles.insert(*id, task);
+            }
+            is_taken_over = false;
+            // With very many pending requests, don't go through all of them for each batch of entries.
+            tokio::time::sleep(10 * began.elapsed()).await;
+        }
+    }
+
+    /// Sends one request until there is an answer, and logs it.
+    async fn carry_out(self: Arc<Self>, id: FetchId, fetch: PendingFetch, is_taken_over: bool) {
+        // Otherwise a request that causes a panic would end one primary after the other.
+        let sending = AssertUnwindSafe(self.send(id, &fetch, is_taken_over)).catch_unwind();
+        let panicked = |_| (encode_error("the node's program panicked, which is a bug; its log says where"), None);
+        let (answer, _slot) = contain_panics(sending).await.unwrap_or_else(panicked);
+        self.log_answer(id, answer).await;
+    }
+
+    /// Returns the answer to a request for the module, like [`Sender::send`].
+    async fn send(&self, id: FetchId, fetch: &PendingFetch, is_taken_over: bool) -> (Bytes, Option<Slot<'_>>) {
+        let request = match FetchRequest::parse(&fetch.request) {
+            Ok(request) => request,
+            Err(why) => return (encode_error(&why), None),
+        };
+        let deadline = tokio::time::Instant::now() + request.timeout.saturating_sub(self.queue.age(fetch.began_us));
+        let body_bytes_max = usize::try_from(self.requests.request_bytes_max()).unwrap_or(usize::MAX);
+        self.sender.send(id, &request, deadline, is_taken_over, body_bytes_max).await
+    }
+
+    async fn log_answer(&self, fetch: FetchId, mut answer: Bytes) {
+        loop {
+            match self.queue.answer(fetch, answer.clone()).await {
+                Ok(_) => return,
+                Err(NodeError::Refused(refusal)) => {
+                    answer = encode_error(&format!("the answer can't be logged: {refusal}"));
+                }
+                Err(error) => tracing::debug!(%error, "the answer to a request of the module isn't logged yet"),
+            }
+            tokio::time::sleep(LOG_AGAIN).await;
+        }
+    }
+
+    /// Ends a request without an answer. The module gets an error. Returns false if the request isn't pending.
+    ///
+    /// # Errors
+    /// If the log takes no entry.
+    pub async fn give_up(&self, fetch: FetchId) -> Result<bool, NodeError> {
+        self.queue.catch_up().await?;
+        if self.queue.pending().get(&fetch).is_none() {
+            return Ok(false);
+        }
+        self.queue.answer(fetch, encode_error("an operator has given the request up")).await
+    }
+
+    /// Lists all requests without an answer, the oldest first.
+    #[must_use]
+    pub fn list(&self) -> Vec<ListedFetch> {
+        let pending = self.queue.pending();
+        let progress = self.sender.progress();
+        let mut listed: Vec<_> = pending
+            .iter()
+            .map(|(id, fetch)| {
+                let request = FetchRequest::parse(&fetch.request).ok();
+                let progress = progress.get(id).cloned().unwrap_or_default();
+                let listed = ListedFetch {
+                    id: *id,
+                    index: fetch.index,
+                    age: self.queue.age(fetch.began_us),
+                    method: request.as_ref().map(|request| request.method.to_string()).unwrap_or_default(),
+                    url: request.map(|request| request.url).unwrap_or_default(),
+                    failed_attempts: progress.attempts,
+                    failure: progress.failure,
+                };
+                (fetch.ordinal, listed)
+            })
+            .collect();
+        listed.sort_by_key(|(ordinal, fetch)| (fetch.index, *ordinal));
+        listed.into_iter().map(|(_, fetch)| fetch).collect()
+    }
+
+    /// Returns what became of the attempts to reach each configured host since the start.
+    pub fn host_metrics(&self) -> impl Iterator<Item = (String, FetchHostMetrics)> {
+        self.sender.hosts.iter().map(|host| host.host.to_string()).zip(self.sender.metrics())
+    }
+
+    /// Returns the age of the oldest request without an answer.
+    #[must_use]
+    pub fn oldest_age(&self) -> Option<Duration> {
+        let pending = self.queue.pending();
+        pending.iter().map(|(_, fetch)| fetch.began_us).min().map(|began_us| self.queue.age(began_us))
+    }
+
+    /// Describes the requests that fail for long. None if there are none.
+    pub fn describe_problem(&self) -> Option<String> {
+        let pending = self.queue.pending();
+        let failing =
+            self.sender.progress().into_keys().filter_map(|id| Some(self.queue.age(pending.get(&id)?.began_us)));
+        let slow: Vec<Duration> = failing.filter(|age| *age > SLOW).collect();
+        slow.iter().max().map(|oldest| {
+            format!(
+                "{} requests of the module to other servers fail, the oldest for {} s; `replicator fetches` says why",
+                slow.len(),
+                oldest.as_secs()
+            )
+        })
+    }
+}

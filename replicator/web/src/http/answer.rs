@@ -1,0 +1,165 @@
+//! Answers of the HTTP API, and the HTTP statuses of errors.
+
+use bytes::Bytes;
+use http_body_util::Full;
+use replicator_proto::replicator::v1::{self as pb, ErrorReason as Reason};
+use serde_json::{Value, json};
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::http::{
+        self, StatusCode,
+        header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS},
+    },
+};
+
+pub(super) type Answer = http::Response<Body>;
+
+/// The beginning of a module's answer to an invalid request.
+const INVALID: &[u8] = br#"{"invalid""#;
+
+/// An error of the HTTP API: the status, and the JSON object that explains it.
+#[derive(Debug)]
+pub struct HttpError {
+    pub(super) status: StatusCode,
+    why: Value,
+    /// The HTTP methods that the path supports, for status 405.
+    allow: Option<&'static str>,
+}
+
+impl HttpError {
+    /// Creates an error whose JSON object is `{"invalid": why}`.
+    pub(crate) fn invalid(status: StatusCode, why: impl Into<String>) -> Self {
+        Self { status, why: json!({ "invalid": why.into() }), allow: None }
+    }
+
+    pub(super) fn method_not_allowed(allow: &'static str) -> Self {
+        let why = format!("this path takes only {allow}");
+        Self { allow: Some(allow), ..Self::invalid(StatusCode::METHOD_NOT_ALLOWED, why) }
+    }
+
+    /// Returns a JSON object that describes the failure.
+    pub(super) fn text(&self) -> String {
+        self.why.to_string()
+    }
+
+    /// Whether the same request may succeed later, or at another node.
+    pub(super) fn is_temporary(&self) -> bool {
+        matches!(self.status.as_u16(), 429 | 502 | 503 | 504)
+    }
+}
+
+impl From<Status> for HttpError {
+    fn from(status: Status) -> Self {
+        let why = match status.code() {
+            Code::Unauthenticated if status.message().ends_with("certificate was shown") => {
+                format!("{}; a bearer token will do, too", status.message())
+            }
+            _ => status.message().to_owned(),
+        };
+        Self { status: status_of(status.code()), why: json!({ "failed": { "message": why } }), allow: None }
+    }
+}
+
+impl From<pb::Error> for HttpError {
+    fn from(error: pb::Error) -> Self {
+        let status = match error.reason() {
+            Reason::RequestTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            _ => status_of(Code::from(error.code)),
+        };
+        let why = json!({ "failed": { "message": error.message, "reason": error.reason().name() } });
+        Self { status, why, allow: None }
+    }
+}
+
+impl From<HttpError> for Answer {
+    fn from(HttpError { status, why, allow }: HttpError) -> Self {
+        let mut answer = json_answer(status, why.to_string());
+        let headers = answer.headers_mut();
+        headers.extend(allow.map(|allow| (ALLOW, HeaderValue::from_static(allow))));
+        if status == StatusCode::UNAUTHORIZED {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        answer
+    }
+}
+
+/// The HTTP status for a gRPC code.
+fn status_of(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::FailedPrecondition | Code::AlreadyExists => StatusCode::CONFLICT,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+/// An answer in JSON that must not be cached, because the next request may have another result.
+pub(super) fn json_answer(status: StatusCode, body: impl Into<Bytes>) -> Answer {
+    let mut answer = http::Response::new(Body::new(Full::new(body.into())));
+    *answer.status_mut() = status;
+    let headers = answer.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    answer
+}
+
+/// Answers with the module's answer. The status is 409 if that is an application error, 400 if the module found the
+/// request invalid, and otherwise 200.
+pub(super) fn module_answer(answer: Bytes) -> Answer {
+    if answer.starts_with(br#"{"error":"#) {
+        json_answer(StatusCode::CONFLICT, answer)
+    } else if answer.starts_with(INVALID) {
+        json_answer(StatusCode::BAD_REQUEST, without_json_position(answer))
+    } else {
+        json_answer(StatusCode::OK, answer)
+    }
+}
+
+/// Removes the line and column at the end of a module's error message. They refer to the request that this node has
+/// built from the caller's arguments, which the caller has never seen.
+pub(super) fn without_json_position(answer: Bytes) -> Bytes {
+    if !answer.starts_with(INVALID) {
+        return answer;
+    }
+    let parsed: Option<Value> = serde_json::from_slice(&answer).ok();
+    let complaint = parsed.as_ref().and_then(|parsed| parsed["invalid"].as_str());
+    let is_place = |place: &str| place.split(" column ").all(|number| number.parse::<u32>().is_ok());
+    match complaint.and_then(|text| text.rsplit_once(" at line ")) {
+        Some((complaint, place)) if is_place(place) => json!({ "invalid": complaint }).to_string().into(),
+        _ => answer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_omits_positions_in_generated_json() {
+        for (told, expected) in [
+            (r#"{"invalid":"missing field `name` at line 1 column 12"}"#, r#"{"invalid":"missing field `name`"}"#),
+            (r#"{"invalid":"no seat at line 7, row 2"}"#, r#"{"invalid":"no seat at line 7, row 2"}"#),
+        ] {
+            assert_eq!(without_json_position(Bytes::from_static(told.as_bytes())), expected);
+        }
+    }
+
+    #[test]
+    fn error_statuses_have_the_required_headers() {
+        let answer = Answer::from(HttpError::method_not_allowed("POST"));
+        assert_eq!((answer.status().as_u16(), &answer.headers()[ALLOW]), (405, &HeaderValue::from_static("POST")));
+        let answer = Answer::from(HttpError::from(Status::unauthenticated("no certificate was shown")));
+        assert_eq!(answer.headers()[WWW_AUTHENTICATE], "Bearer");
+        let too_large = pb::Error { reason: Reason::RequestTooLarge.into(), ..pb::Error::default() };
+        assert_eq!(HttpError::from(too_large).status, StatusCode::PAYLOAD_TOO_LARGE);
+    }
+}

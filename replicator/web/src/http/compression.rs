@@ -1,0 +1,230 @@
+//! Compresses the answers of the HTTP API for clients that accept gzip.
+
+use std::{
+    collections::VecDeque,
+    io::{self, Write as _},
+    mem,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use bytes::Bytes;
+use flate2::{
+    Compression,
+    write::{DeflateEncoder, GzEncoder},
+};
+use futures::stream;
+use http_body::{Body as _, Frame};
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use replicator_environment::HeldMemory;
+use tokio::sync::OnceCell;
+use tonic::{
+    Status,
+    body::Body,
+    codegen::http::{
+        HeaderMap,
+        header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY},
+    },
+};
+
+use super::answer::Answer;
+use crate::memory::BodyMemory;
+
+/// Minimum size of an answer or message that is compressed. Shorter ones fit into one packet anyway.
+const BYTES_MIN: usize = 1_024;
+/// How much is compressed at a time. Between these steps the thread can run other tasks, and the rest of an answer waits
+/// for a slow client.
+const STEP_BYTES: usize = 32 << 10;
+/// The memory of an encoder.
+const ENCODER_BYTES: usize = 320 << 10;
+
+/// Whether the client accepts compressed answers.
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
+    headers.get_all(ACCEPT_ENCODING).iter().any(names_gzip)
+}
+
+/// Whether the header `Accept-Encoding` lists gzip, and not with the weight 0.
+fn names_gzip(value: &HeaderValue) -> bool {
+    let text = value.to_str().unwrap_or_default().to_ascii_lowercase();
+    text.split(',').any(|coding| {
+        let mut parts = coding.split(';').map(str::trim);
+        parts.next() == Some("gzip") && !parts.any(|part| matches!(part, "q=0" | "q=0.0" | "q=0.00" | "q=0.000"))
+    })
+}
+
+/// Compresses the answer to a gRPC-Web call with a single response. Browsers decode it like any other answer.
+pub(crate) async fn compress_response(answer: Answer) -> Answer {
+    let (parts, body) = answer.into_parts();
+    match body.collect().await {
+        Ok(whole) => compress(Answer::from_parts(parts, Body::new(Full::new(whole.to_bytes()))), true).await,
+        Err(status) => status.into_http(),
+    }
+}
+
+/// Compresses an answer if the client accepts gzip and it pays. Leaves streams, and files of web pages, which are
+/// stored compressed.
+pub(super) async fn compress(answer: Answer, takes_gzip: bool) -> Answer {
+    let is_long = answer.body().size_hint().exact().is_some_and(|bytes| bytes >= BYTES_MIN as u64);
+    if !is_long || answer.headers().contains_key(VARY) {
+        return answer;
+    }
+    let (mut parts, body) = answer.into_parts();
+    parts.headers.insert(VARY, HeaderValue::from_static("accept-encoding"));
+    if !takes_gzip {
+        return Answer::from_parts(parts, body);
+    }
+    parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    let plain = match body.collect().await {
+        Ok(whole) => whole.to_bytes(),
+        Err(status) => return status.into_http(),
+    };
+    parts.extensions.insert(BodyMemory::Extra(ENCODER_BYTES + plain.len()));
+    Answer::from_parts(parts, Body::new(StreamBody::new(gzip(plain))))
+}
+
+/// Compresses `plain` in steps, as fast as the client reads.
+fn gzip(plain: Bytes) -> impl futures::Stream<Item = Result<Frame<Bytes>, Status>> + Send {
+    let encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    stream::try_unfold(Some((encoder, plain)), |state| async {
+        let Some((mut encoder, mut rest)) = state else { return Ok::<_, Status>(None) };
+        loop {
+            encoder.write_all(&rest.split_to(rest.len().min(STEP_BYTES)))?;
+            if rest.is_empty() {
+                return Ok(Some((Frame::data(encoder.finish()?.into()), None)));
+            }
+            tokio::task::yield_now().await;
+            let compressed = mem::take(encoder.get_mut());
+            if !compressed.is_empty() {
+                return Ok(Some((Frame::data(compressed.into()), Some((encoder, rest)))));
+            }
+        }
+    })
+}
+
+/// The beginning of a gzip stream (RFC 1952): no name, no time, and an unknown system.
+pub(super) const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+/// Maximum size of the messages that [`MessageCompressor`] keeps.
+const KEPT_BYTES_MAX: usize = 8 << 20;
+/// Maximum number of messages that [`MessageCompressor`] keeps.
+const KEPT_MAX: usize = 16;
+
+/// Compresses the messages of event streams.
+///
+/// Each message becomes a part of a gzip stream that refers to no earlier part. So a stream needs no memory for its
+/// compression, and a long message to many pages, such as the result of a live query, is compressed only once.
+#[derive(Default)]
+pub(super) struct MessageCompressor {
+    /// The last long messages, the newest one at the end.
+    kept: Mutex<VecDeque<(Arc<str>, Compressed)>>,
+}
+
+/// A compressed message, as soon as the first stream that needs it has compressed it.
+type Compressed = Arc<OnceCell<Bytes>>;
+
+impl MessageCompressor {
+    /// Returns a message as the next part of a gzip stream.
+    pub(super) async fn compress(&self, message: String, memory: &HeldMemory) -> io::Result<Bytes> {
+        if message.len() < BYTES_MIN {
+            return Ok(stored_block(&message));
+        }
+        let (message, compressed) = self.kept(message);
+        let compress = async || {
+            let _held = memory.hold_more(ENCODER_BYTES + message.len()).map_err(io::Error::other)?;
+            deflate(&message).await
+        };
+        compressed.get_or_try_init(compress).await.cloned()
+    }
+
+    /// Returns the copy of a message that all streams share, and its compressed form.
+    fn kept(&self, message: String) -> (Arc<str>, Compressed) {
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = kept.iter().find(|(other, _)| **other == *message) {
+            return known.clone();
+        }
+        let new = (Arc::from(message), Compressed::default());
+        kept.push_back(new.clone());
+        while kept.len() > KEPT_MAX || kept.iter().map(|(message, _)| message.len()).sum::<usize>() > KEPT_BYTES_MAX {
+            kept.pop_front();
+        }
+        new
+    }
+}
+
+/// A block of a deflate stream that isn't compressed (RFC 1951, section 3.2.4).
+fn stored_block(text: &str) -> Bytes {
+    let length = u16::try_from(text.len()).expect("a short text");
+    [&[0][..], &length.to_le_bytes(), &(!length).to_le_bytes(), text.as_bytes()].concat().into()
+}
+
+/// Compresses a text to blocks of a deflate stream. The stream can go on after them.
+async fn deflate(text: &str) -> io::Result<Bytes> {
+    let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
+    for step in text.as_bytes().chunks(STEP_BYTES) {
+        encoder.write_all(step)?;
+        tokio::task::yield_now().await;
+    }
+    encoder.flush()?;
+    Ok(mem::take(encoder.get_mut()).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use flate2::{read::GzDecoder, write};
+    use tonic::codegen::http::StatusCode;
+
+    use super::{super::answer::json_answer, *};
+
+    #[test]
+    fn encoding_header_is_parsed() {
+        let value = HeaderValue::from_static;
+        assert!(names_gzip(&value("gzip, deflate, br")) && names_gzip(&value("br;q=1.0, GZIP;q=0.5")));
+        assert!(!names_gzip(&value("identity")) && !names_gzip(&value("gzip;q=0")));
+    }
+
+    #[tokio::test]
+    async fn only_long_answers_are_compressed() {
+        for (bytes, takes_gzip, expected) in [(300_000, true, true), (300_000, false, false), (100, true, false)] {
+            let plain: Vec<u8> = (0..bytes).map(|n: u32| b"0123456789"[n as usize % 10]).collect();
+            let answer = compress(json_answer(StatusCode::OK, plain.clone()), takes_gzip).await;
+            let is_compressed = answer.headers().get(CONTENT_ENCODING).is_some_and(|coding| coding == "gzip");
+            assert_eq!((is_compressed, answer.headers().contains_key(VARY)), (expected, bytes > 100), "{bytes}");
+            let mut got = answer.into_body().collect().await.expect("it is complete").to_bytes().to_vec();
+            if is_compressed {
+                let sent = mem::take(&mut got);
+                assert!(sent.len() < plain.len() / 2);
+                GzDecoder::new(&*sent).read_to_end(&mut got).expect("it is gzip");
+            }
+            assert_eq!(got, plain);
+        }
+    }
+
+    #[tokio::test]
+    async fn response_to_a_grpc_web_call_is_compressed() {
+        let parts =
+            ["0123456789".repeat(999), "the end".to_owned()].map(|part| Ok::<_, Status>(Frame::data(part.into())));
+        let response = Answer::new(Body::new(StreamBody::new(stream::iter(parts))));
+        let compressed =
+            compress_response(response).await.into_body().collect().await.expect("it is complete").to_bytes();
+        let mut text = String::new();
+        GzDecoder::new(&*compressed).read_to_string(&mut text).expect("it is gzip");
+        assert!(text.starts_with("0123") && text.ends_with("the end") && compressed.len() < 999, "{}", text.len());
+    }
+
+    #[tokio::test]
+    async fn messages_of_a_stream_can_be_read_one_by_one() {
+        let compressor = MessageCompressor::default();
+        let long = "0123456789".repeat(9_999);
+        let mut decoder = write::GzDecoder::new(Vec::new());
+        decoder.write_all(&GZIP_HEADER).expect("it is a header");
+        for message in [":\n\n", &long, "short", &long] {
+            let compressed =
+                compressor.compress(message.to_owned(), &HeldMemory::default()).await.expect("memory suffices");
+            assert!(compressed.len() < 2_000, "{}", compressed.len());
+            decoder.write_all(&compressed).expect("it is deflated");
+            decoder.flush().expect("there is no file");
+            assert!(mem::take(decoder.get_mut()) == message.as_bytes(), "{} bytes", message.len());
+        }
+        assert_eq!(compressor.kept.lock().expect("no panic").len(), 1, "the long message is compressed once");
+    }
+}

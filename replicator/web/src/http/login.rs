@@ -1,0 +1,138 @@
+//! Logs browsers in and out, by a cookie.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use replicator_types::User;
+use serde::Deserialize;
+use serde_json::json;
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::http::{
+        Extensions, StatusCode,
+        header::{HeaderValue, LOCATION, SET_COOKIE},
+        request::Parts,
+    },
+};
+
+use super::{
+    HttpApi,
+    answer::{Answer, HttpError, json_answer},
+    arguments::{from_body, pairs},
+    notice::{Notice, is_opened_by_person},
+};
+use crate::{
+    DEADLINE,
+    browsers::FromPage,
+    memory::memory_of,
+    site::Site,
+    users::{FailedLogin, LoginLink, ProviderAnswer, form},
+};
+
+/// What a page sends to log in.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Login {
+    /// The token of an OpenID Connect provider. Without one, the browser gets a new login secret.
+    token: Option<String>,
+}
+
+impl HttpApi {
+    /// Logs a browser in by a cookie, and answers with the user.
+    pub(super) async fn log_in(&self, parts: &Parts, body: Body) -> Result<Answer, HttpError> {
+        self.check_address(&parts.extensions)?;
+        let login = from_body(body, DEADLINE, false, &memory_of(&parts.extensions)).await?;
+        let login: Login = serde_json::from_str(&login)
+            .map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, format!("the body: {error}")))?;
+        let site = self.users.site(&parts.headers);
+        let (user, cookies) = self.users.log_in(login.token.as_deref(), &site, self.node.environment.random()).await?;
+        Ok(with_cookies(user_answer(Some(&user)), cookies))
+    }
+
+    /// Redirects a browser to the provider for a login, or completes the login when the browser returns.
+    pub(super) async fn redirect_login(&self, parts: &Parts) -> Result<Answer, HttpError> {
+        let parameters: HashMap<String, Option<String>> = pairs(parts.uri.query().unwrap_or_default()).collect();
+        let given = |name: &str| parameters.get(name).and_then(Option::as_deref);
+        let (headers, random) = (&parts.headers, self.node.environment.random());
+        let site = self.users.site(headers);
+        let answer = ProviderAnswer {
+            code: given("code"),
+            state: given("state"),
+            iss: given("iss"),
+            error: given("error"),
+            error_description: given("error_description"),
+        };
+        let redirected = if answer.code.is_some() || answer.error.is_some() {
+            self.users.end_login(answer, headers, &site, random).await
+        } else {
+            let (issuer, then, prompt) = (given("issuer"), given("then").unwrap_or("/"), given("prompt"));
+            let begun = self.users.begin_login(LoginLink { issuer, then, prompt }, headers, &site, random).await;
+            begun.map_err(|reason| FailedLogin { reason, pending: None })
+        };
+        match redirected {
+            Ok(redirect) => Ok(with_cookies(redirect_to(&redirect.to)?, redirect.cookies)),
+            // The browser has opened the provider's answer again, for example from its history.
+            Err(failed) if answer.code.is_some() && self.users.is_logged_in(headers, &site).await => {
+                redirect_to(&site.path_of(failed.then()))
+            }
+            Err(failed) if is_opened_by_person(headers) => Ok(failure_page(&failed, answer.error, &site)),
+            Err(failed) => Err(failed.reason.into()),
+        }
+    }
+
+    /// Ends the login of a browser, and deletes its cookies.
+    pub(super) async fn log_out(&self, parts: &Parts) -> Result<Answer, HttpError> {
+        let site = self.users.site(&parts.headers);
+        Ok(with_cookies(user_answer(None), self.users.log_out(&parts.headers, &site).await?))
+    }
+
+    /// With `public_url`, refuses logins from pages at other addresses: the browser wouldn't send the cookie to
+    /// `public_url`.
+    fn check_address(&self, extensions: &Extensions) -> Result<(), Status> {
+        let Some(url) = &self.node.config().access.public_url else { return Ok(()) };
+        match extensions.get::<FromPage>() {
+            Some(FromPage(origin)) if origin != url.origin() => {
+                Err(Status::permission_denied(format!("logins belong to the pages at {url}: open that address")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Tells a person why a login has failed. `error` is the provider's code for the failure.
+fn failure_page(failed: &FailedLogin, error: Option<&str>, site: &Site) -> Answer {
+    let (FailedLogin { reason, pending }, then) = (failed, failed.then());
+    let (title, text) = match error {
+        Some("access_denied") if pending.is_some() => {
+            ("You haven't logged in", "The login was cancelled, or the provider doesn't permit it")
+        }
+        _ if reason.code() == Code::Unavailable => ("You can't log in right now", reason.message()),
+        _ => ("You haven't logged in", reason.message()),
+    };
+    let mut query = vec![("then", then)];
+    query.extend(pending.as_ref().map(|login| ("issuer", login.issuer.as_str())));
+    let [again, back] = [site.path_of(&format!("/v1/login?{}", form(&query))), site.path_of(then)];
+    Notice { title, text, links: &[("Log in again", &again), ("Back", &back)] }
+        .answer(HttpError::from(reason.clone()).status)
+}
+
+fn redirect_to(url: &str) -> Result<Answer, HttpError> {
+    let location =
+        HeaderValue::from_str(url).map_err(|_| Status::internal("the address has characters that no URL has"))?;
+    let mut answer = json_answer(StatusCode::SEE_OTHER, Bytes::new());
+    answer.headers_mut().insert(LOCATION, location);
+    Ok(answer)
+}
+
+fn with_cookies(mut answer: Answer, cookies: Vec<HeaderValue>) -> Answer {
+    for cookie in cookies {
+        answer.headers_mut().append(SET_COOKIE, cookie);
+    }
+    answer
+}
+
+/// Answers with the name of the user, or with null if there is none.
+pub(super) fn user_answer(user: Option<&User>) -> Answer {
+    json_answer(StatusCode::OK, json!({ "ok": user.map(User::as_str) }).to_string())
+}

@@ -1,0 +1,371 @@
+//! Handles plain HTTP requests, for browsers and `curl`. docs/guide/clients.md lists them.
+
+mod answer;
+mod application;
+mod arguments;
+mod compression;
+mod encryption;
+mod events;
+mod heartbeats;
+mod live;
+mod login;
+mod notice;
+mod pages;
+mod sessions;
+mod topics;
+mod watch;
+mod webhook;
+
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Instant,
+};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
+use replicator_node::Node;
+use replicator_proto::replicator::v1 as pb;
+use serde_json::Value;
+use tonic::{
+    Status,
+    body::Body,
+    codegen::{
+        Service,
+        http::{
+            self, Extensions, Method, Request, StatusCode,
+            header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, RANGE},
+        },
+    },
+};
+
+pub use self::{answer::HttpError, application::Application, pages::Pages, sessions::Sessions};
+use self::{
+    answer::{Answer, json_answer, module_answer},
+    application::ModuleDescription,
+    arguments::{buffer_small_body, decoded, from_body, from_query, read, text_of},
+    compression::{MessageCompressor, compress},
+    events::{cursor_after, events, reconnect_answer, topics_in},
+    heartbeats::{HEARTBEATS, INTERVAL, answer_with_heartbeats},
+    watch::{WatchedItems, watch},
+    webhook::from_webhook,
+};
+pub(crate) use self::{compression::accepts_gzip, compression::compress_response, live::is_live};
+use super::{
+    DEADLINE, DEADLINE_MAX,
+    access::{ApiPath, PlainHttp},
+    interface::Interface,
+    memory::{is_grpc, memory_of},
+    query,
+    users::{AdmittedCaller, Subscriber, Users, user_of},
+};
+
+/// The response header with the position of the last log entry that an answer reflects.
+const POSITION: HeaderName = HeaderName::from_static("log-position");
+
+/// Handles the requests that belong to no gRPC service.
+#[derive(Clone)]
+pub struct Fallback<S>(pub S);
+
+impl<S, B> Service<Request<B>> for Fallback<S>
+where
+    S: Service<Request<Body>, Response = Answer, Error = Infallible> + Clone + Send + 'static,
+    S::Future: Send,
+    B: http_body::Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+{
+    type Response = Answer;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Answer, Infallible>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let mut request = request.map(Body::new);
+        if is_grpc(request.headers()) {
+            return std::future::ready(Ok(Status::unimplemented("this node has no such service").into_http())).boxed();
+        }
+        request.extensions_mut().insert(PlainHttp);
+        // HTTP/2 requests have the host in `:authority`.
+        if let Some(authority) = request.uri().authority().map(|authority| HeaderValue::from_str(authority.as_str()))
+            && let Ok(host) = authority
+        {
+            request.headers_mut().entry(HOST).or_insert(host);
+        }
+        let is_for_person = request.method() == Method::GET && notice::is_opened_by_person(request.headers());
+        let mut service = self.0.clone();
+        if request.headers().contains_key(HEARTBEATS) {
+            return service.call(request).boxed(); // The heartbeats begin before the body is complete.
+        }
+        async move {
+            let (parts, body) = request.into_parts();
+            let answer = match buffer_small_body(body, &memory_of(&parts.extensions)).await {
+                Ok(body) => service.call(Request::from_parts(parts, body)).await?,
+                Err(failed) => failed.into(),
+            };
+            Ok(if is_for_person { notice::explain(answer).await } else { answer })
+        }
+        .boxed()
+    }
+}
+
+/// Handles the requests of the HTTP API and of the module's web page.
+#[derive(Clone)]
+pub struct HttpApi {
+    node: Arc<Node>,
+    application: Application,
+    pages: Pages,
+    sessions: Sessions,
+    users: Users,
+    compressor: Arc<MessageCompressor>,
+}
+
+impl Service<Request<Body>> for HttpApi {
+    type Response = Answer;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Answer, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let api = self.clone();
+        let is_head = request.method() == Method::HEAD;
+        if is_head {
+            *request.method_mut() = Method::GET;
+            request.headers_mut().remove(RANGE); // RFC 9110 defines ranges only for GET.
+        }
+        let takes_gzip = accepts_gzip(request.headers());
+        let takes_heartbeats = request.headers().contains_key(HEARTBEATS)
+            && !is_live(request.headers())
+            && ApiPath::of(request.uri().path()).is_some_and(|path| matches!(path.name, "/v1/call" | "/v1/query"));
+        async move {
+            let node = api.node.clone();
+            let answering = async move { api.answer(request).await.unwrap_or_else(Answer::from) };
+            let answer = if takes_heartbeats {
+                let is_alive = move || node.requests.health().borrow().confirmed;
+                answer_with_heartbeats(answering.boxed(), INTERVAL, is_alive).await
+            } else {
+                answering.await
+            };
+            let answer = compress(answer, takes_gzip).await;
+            Ok(if is_head { without_body(answer) } else { answer })
+        }
+        .boxed()
+    }
+}
+
+/// Removes the body of an answer to a HEAD request. The headers stay the same as for GET.
+fn without_body(answer: Answer) -> Answer {
+    let (mut parts, body) = answer.into_parts();
+    if let Some(bytes) = http_body::Body::size_hint(&body).exact() {
+        parts.headers.insert(CONTENT_LENGTH, bytes.into());
+    }
+    http::Response::from_parts(parts, Body::empty())
+}
+
+/// What a request is for, according to its path.
+#[derive(Debug, PartialEq, Eq)]
+enum Route<'a> {
+    Interface,
+    Call(String),
+    Query(String),
+    Webhook(String),
+    Events(&'a str),
+    Watch,
+    Login,
+    Logout,
+    User,
+    /// A file of the module's web page, or a path that the page itself handles.
+    Page,
+}
+
+impl<'a> Route<'a> {
+    /// Finds the route, and checks that it supports the HTTP method.
+    fn of(method: &Method, path: &'a str) -> Result<Self, HttpError> {
+        let found = ApiPath::of(path).map(|found| (found.name, found.rest));
+        let (route, allow) = match found {
+            Some(("/v1/interface", "")) => (Self::Interface, "GET, HEAD"),
+            Some(("/v1/call", method)) if !method.is_empty() => (Self::Call(decoded(method)), "POST"),
+            Some(("/v1/query", method)) if !method.is_empty() => (Self::Query(decoded(method)), "GET, HEAD, POST"),
+            Some(("/v1/webhook", method)) if !method.is_empty() => (Self::Webhook(decoded(method)), "POST"),
+            Some(("/v1/events", topics)) if !topics.is_empty() => (Self::Events(topics), "GET, HEAD"),
+            Some(("/v1/watch", "")) => (Self::Watch, "GET, HEAD, POST"),
+            Some(("/v1/login", "")) => (Self::Login, "GET, POST"),
+            Some(("/v1/logout", "")) => (Self::Logout, "POST"),
+            Some(("/v1/user", "")) => (Self::User, "GET, HEAD"),
+            None if path.trim_matches('/').split('/').next() != Some("v1") => (Self::Page, "GET, HEAD"),
+            _ => {
+                let there = "there are /v1/call/METHOD, /v1/query/METHOD, /v1/events/TOPIC and /v1/interface";
+                return Err(HttpError::invalid(StatusCode::NOT_FOUND, there));
+            }
+        };
+        if allow.split(", ").any(|allowed| allowed == method.as_str()) {
+            Ok(route)
+        } else {
+            Err(HttpError::method_not_allowed(allow))
+        }
+    }
+}
+
+impl HttpApi {
+    pub fn new(node: Arc<Node>, application: Application, pages: Pages, users: Users) -> Self {
+        Self { sessions: Sessions::new(node.clone()), node, application, pages, users, compressor: Arc::default() }
+    }
+
+    fn subscriber(&self, extensions: &Extensions, topics: Vec<String>) -> Subscriber {
+        let (node, application) = (self.node.clone(), self.application.clone());
+        Subscriber { node, application, user: user_of(extensions), topics, memory: memory_of(extensions) }
+    }
+
+    async fn answer(&self, request: Request<Body>) -> Result<Answer, HttpError> {
+        let (parts, body) = request.into_parts();
+        let route = Route::of(&parts.method, parts.uri.path())?;
+        let (query, memory) = (parts.uri.query().unwrap_or_default(), memory_of(&parts.extensions));
+        match route {
+            Route::Events(topics) => {
+                let mut topics = topics_in(topics);
+                // If the path has several topics, [`topics_in`] adds the whole text as another one, for clients of
+                // earlier versions. A module that controls access to topics may refuse it, so drop it.
+                if topics.len() > 1
+                    && self
+                        .application
+                        .active_description(&self.node)
+                        .await
+                        .is_ok_and(|(_, app)| app.topics().is_some())
+                {
+                    topics.pop();
+                }
+                return events(self.subscriber(&parts.extensions, topics), &parts.headers).await;
+            }
+            Route::Watch => {
+                let subscriber = self.subscriber(&parts.extensions, Vec::new());
+                let items = match parts.method {
+                    Method::POST => WatchedItems::in_body(&read(body, DEADLINE_MAX, &memory).await?, &memory)?,
+                    _ => WatchedItems::in_url(query),
+                };
+                return watch(subscriber, &self.pages, &self.compressor, items, &parts.headers).await;
+            }
+            Route::Page => {
+                return match self.redirect_to_https(&parts) {
+                    Some(redirect) => Ok(redirect),
+                    None => self.pages.answer(&parts.uri, &parts.headers).await,
+                };
+            }
+            Route::Login if parts.method == Method::GET => return self.redirect_login(&parts).await,
+            Route::Login => return self.log_in(&parts, body).await,
+            Route::Logout => return self.log_out(&parts).await,
+            Route::User => return Ok(login::user_answer(user_of(&parts.extensions).as_ref())),
+            Route::Interface | Route::Call(_) | Route::Query(_) | Route::Webhook(_) => {}
+        }
+        let described = match self.application.active_description(&self.node).await {
+            Ok((_, described)) => described,
+            Err(status) if is_live(&parts.headers) => return reconnect_answer(&parts.headers, status.into()),
+            Err(status) => return Err(status.into()),
+        };
+        let interface = require_interface(&described)?;
+        // A client that gets heartbeats waits for as long as a call executes.
+        let time_max = if parts.headers.contains_key(HEARTBEATS) { DEADLINE_MAX } else { DEADLINE };
+        // In JSON schemas, schemars gives 128-bit integers the format `int128` or `uint128`.
+        let has_int128 = described.text.contains("int128\"");
+        match route {
+            Route::Call(method) => {
+                let once = idempotency_field(parts.headers.get("idempotency-key").map(text_of))?;
+                let arguments = from_body(body, DEADLINE_MAX, has_int128, &memory).await?;
+                let call = format!("{{{once}{}:{arguments}}}", Value::from(method));
+                let caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
+                let executed = self.sessions.execute(caller, call.into(), time_max).await?;
+                Ok(self.with_position(module_answer(executed.response), executed.log_index))
+            }
+            Route::Webhook(method) => {
+                let body = read(body, DEADLINE_MAX, &memory).await?;
+                let call = from_webhook(interface, &method, query, &parts.headers, &body)?;
+                let caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
+                let executed = self.sessions.execute(caller, call.into(), time_max).await?;
+                Ok(self.with_position(module_answer(executed.response), executed.log_index))
+            }
+            Route::Query(method) => {
+                let request = match parts.uri.query().filter(|_| parts.method == Method::GET) {
+                    Some(query) => from_query(interface, &method, query)?,
+                    None => {
+                        format!(
+                            "{{{}:{}}}",
+                            Value::from(method),
+                            from_body(body, DEADLINE_MAX, has_int128, &memory).await?
+                        )
+                    }
+                };
+                let user = user_of(&parts.extensions);
+                if is_live(&parts.headers) {
+                    return live::events(&self.node, user, request.into(), &parts.headers).await;
+                }
+                let request = pb::QueryRequest {
+                    request: request.into(),
+                    consistency: pb::Consistency::Linearizable.into(),
+                    ..pb::QueryRequest::default()
+                };
+                let answered = query::query(&self.node, user, request, Instant::now() + time_max).await?;
+                Ok(self.with_position(module_answer(answered.response), answered.log_index))
+            }
+            _ => Ok(json_answer(StatusCode::OK, described.text.clone())),
+        }
+    }
+
+    /// Adds the header with the position of the last log entry that the answer reflects. A client that subscribes after
+    /// this position misses no event.
+    fn with_position(&self, mut answer: Answer, index: u64) -> Answer {
+        let position = HeaderValue::from_str(&cursor_after(&self.node, index).to_string());
+        answer.headers_mut().extend(position.ok().map(|position| (POSITION, position)));
+        answer
+    }
+}
+
+/// Returns the module's description of its methods, or an error if it has none.
+fn require_interface(described: &ModuleDescription) -> Result<&Interface, HttpError> {
+    let untyped = "this application doesn't say which methods it has; it is reached by gRPC";
+    described.interface.as_ref().ok_or_else(|| HttpError::invalid(StatusCode::NOT_IMPLEMENTED, untyped))
+}
+
+/// Returns the field of a request that holds its idempotency key. The module then executes repeated calls only once.
+/// Empty if there is no key.
+fn idempotency_field(key: Option<String>) -> Result<String, HttpError> {
+    match key {
+        Some(key) if key.is_empty() => {
+            let why = "the Idempotency-Key is empty: give each call a key of its own, or leave the header out";
+            Err(HttpError::invalid(StatusCode::BAD_REQUEST, why))
+        }
+        Some(key) => Ok(format!("\"$once\":{},", Value::from(key))),
+        None => Ok(String::new()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_decoded_and_routed_to_methods() {
+        let of = |method: Method, path| Route::of(&method, path).map_err(|failed| failed.status.as_u16());
+        assert_eq!(of(Method::GET, "/v1/query/%67et"), Ok(Route::Query("get".to_owned())));
+        assert_eq!(of(Method::POST, "/v1/call/add"), Ok(Route::Call("add".to_owned())));
+        assert_eq!(of(Method::GET, "/v1/events/a%2Cb,c"), Ok(Route::Events("a%2Cb,c")));
+        for (method, path, status) in [
+            (Method::GET, "/v1/x", 404),
+            (Method::POST, "/", 405),
+            (Method::GET, "/v1/call/add", 405),
+            (Method::DELETE, "/v1/query/get", 405),
+        ] {
+            assert_eq!(of(method, path), Err(status), "{path}");
+        }
+    }
+
+    #[test]
+    fn empty_idempotency_key_is_refused() {
+        assert_eq!(idempotency_field(None).unwrap(), "");
+        assert_eq!(idempotency_field(Some("a".to_owned())).unwrap(), "\"$once\":\"a\",");
+        assert_eq!(idempotency_field(Some(String::new())).unwrap_err().status, StatusCode::BAD_REQUEST);
+    }
+}

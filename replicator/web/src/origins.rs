@@ -1,0 +1,246 @@
+//! Decides which web pages may call a node. Browsers send a page's origin in the header `Origin`, and the address that
+//! the page has requested in `Host`.
+//!
+//! Without TLS, `Host` must be a name that nobody else can own. If an attacker makes his page's name resolve to this
+//! node for a moment (DNS rebinding), the browser takes the node for the page's own server, and only `Host` reveals the
+//! attack.
+
+use std::{net::IpAddr, sync::Arc};
+
+use replicator_node::config::NodeConfig;
+use tonic::codegen::http::{
+    HeaderMap, Uri,
+    header::{HOST, ORIGIN},
+    uri::Authority,
+};
+
+/// Suffixes of host names that nobody can register in the public DNS: reserved ones, and those that Kubernetes (`.svc`,
+/// `.cluster.local`), routers and companies use inside their networks. Names without a dot can't be registered either.
+const PRIVATE_SUFFIXES: [&str; 10] =
+    [".localhost", ".local", ".internal", ".svc", ".home.arpa", ".test", ".lan", ".home", ".corp", ".localdomain"];
+
+/// The entry of `allowed_origins` that permits all pages from `localhost` and loopback addresses, whatever their port.
+const THIS_MACHINE: &str = "localhost";
+/// The entry of `allowed_origins` that permits the pages of all sites.
+const EVERYBODY: &str = "*";
+
+/// A function that returns the client addresses of the cluster's nodes.
+pub type Members = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+
+/// A web page that may send requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PermittedPage {
+    /// A page of this application, according to the configuration or its address. Its requests have the user's login.
+    Own,
+    /// Another page, permitted by `*` in `allowed_origins`. Its requests are anonymous, even if the user is logged in.
+    Foreign,
+}
+
+/// The pages that may call a node.
+#[derive(Clone)]
+pub struct Origins {
+    /// The entries of `allowed_origins` and the origin of `public_url`, in the form that browsers use.
+    allowed: Arc<[String]>,
+    /// The host names of this node, according to its configuration.
+    names: Arc<[String]>,
+    /// Whether this node uses TLS. Its certificate then proves its name, so DNS rebinding can't work.
+    has_tls: bool,
+    members: Members,
+}
+
+/// Why a request is refused.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// The header `Host` isn't known to be a name of this node.
+    UnknownHost(String),
+    /// The page's origin isn't allowed.
+    ForeignPage(String),
+}
+
+impl Origins {
+    /// Reads the configuration, and warns of entries that no page can match.
+    pub fn new(config: &NodeConfig, members: Members) -> Self {
+        let mut allowed = Vec::new();
+        for entry in &config.allowed_origins {
+            match normalize_origin(entry) {
+                Some(origin) => allowed.push(origin),
+                None => tracing::warn!(
+                    entry,
+                    "allowed_origins has an entry that is no origin, so it allows no page: write SCHEME://HOST or SCHEME://HOST:PORT, as in https://shop.example"
+                ),
+            }
+        }
+        // The configuration was validated, so the URL has an origin.
+        allowed.extend(config.access.public_url.iter().filter_map(|url| normalize_origin(url.origin())));
+        let addresses = [Some(&config.client_address), config.client_listen_address.as_ref()];
+        let own = addresses.into_iter().flatten().filter_map(|address| host_of(address.as_str()));
+        let names = own.chain(allowed.iter().filter_map(|origin| host_of(origin.split_once("://")?.1))).collect();
+        Self { allowed: allowed.into(), names, has_tls: config.tls.is_some(), members }
+    }
+
+    /// Returns which kind of page sent the request. None if the request has no `Origin`.
+    ///
+    /// # Errors
+    /// If the page isn't permitted, or `Host` isn't known to be a name of this node.
+    pub(crate) fn check(&self, uri: &Uri, headers: &HeaderMap) -> Result<Option<PermittedPage>, Refusal> {
+        let host = headers.get(HOST).and_then(|host| host.to_str().ok()).or(uri.authority().map(Authority::as_str));
+        let host = host.unwrap_or_default();
+        // Browsers send `Sec-Fetch-Site` only over HTTPS and to loopback addresses, and pages can't set it. So a
+        // request that has it comes through a proxy with a certificate for this name, or from a program that is no
+        // browser.
+        let site = headers.get("sec-fetch-site");
+        if !self.has_tls && site.is_none() && !self.knows(host) {
+            return Err(Refusal::UnknownHost(host.to_owned()));
+        }
+        let Some(origin) = headers.get(ORIGIN) else { return Ok(None) };
+        let Ok(origin) = origin.to_str() else { return Err(Refusal::ForeignPage(format!("{origin:?}"))) };
+        // Behind a proxy, `Host` may differ from the host in the page's address, so `Sec-Fetch-Site` decides too.
+        let is_own = site.is_some_and(|site| site == "same-origin");
+        if is_own || self.is_own(origin, host) || self.allowed.iter().any(|allowed| is_allowed(allowed, origin)) {
+            return Ok(Some(PermittedPage::Own));
+        }
+        match self.allowed.iter().any(|allowed| allowed == EVERYBODY) {
+            true => Ok(Some(PermittedPage::Foreign)),
+            false => Err(Refusal::ForeignPage(origin.to_owned())),
+        }
+    }
+
+    /// Whether a page of this origin was loaded from this node, whose address is in `host`, or from another node of the
+    /// cluster.
+    fn is_own(&self, origin: &str, host: &str) -> bool {
+        let scheme = if self.has_tls { "https" } else { "http" };
+        let is_at = |address: &str| normalize_origin(&format!("{scheme}://{address}")).is_some_and(|own| own == origin);
+        is_at(host) || (self.members)().iter().any(|address| is_at(address))
+    }
+
+    /// Whether `Host` is the name of a node of this cluster, or a name that nobody else can own. An empty `Host` is
+    /// accepted: some programs send none, but browsers always do.
+    fn knows(&self, host: &str) -> bool {
+        let Some(name) = host_of(host) else { return host.is_empty() };
+        let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        let is_private = !name.contains('.') || PRIVATE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+        is_address
+            || is_private
+            || self.names.contains(&name)
+            || (self.members)().iter().any(|address| host_of(address).as_ref() == Some(&name))
+            || self.allowed.iter().any(|allowed| allowed == EVERYBODY)
+    }
+}
+
+/// Whether an entry of `allowed_origins` allows a page.
+fn is_allowed(allowed: &str, origin: &str) -> bool {
+    let is_local = || {
+        let host = origin.split_once("://").and_then(|(_, address)| host_of(address)).unwrap_or_default();
+        host == THIS_MACHINE
+            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    };
+    allowed == origin || allowed == THIS_MACHINE && is_local()
+}
+
+/// The host of `HOST:PORT`, in lower case and without the dot at its end.
+fn host_of(address: &str) -> Option<String> {
+    let address: Authority = address.parse().ok()?;
+    Some(address.host().trim_end_matches('.').to_ascii_lowercase())
+}
+
+/// Converts an origin to the form that browsers use: in lower case, and without the scheme's default port. None if
+/// `text` is no origin.
+fn normalize_origin(text: &str) -> Option<String> {
+    if text == EVERYBODY || text == THIS_MACHINE {
+        return Some(text.to_owned());
+    }
+    let (scheme, rest) = text.split_once("://")?;
+    let scheme = scheme.to_ascii_lowercase();
+    let address: Authority = rest.strip_suffix('/').unwrap_or(rest).parse().ok()?;
+    let host = address.host().to_ascii_lowercase();
+    if host.is_empty() || host.contains('*') || address.as_str().contains('@') {
+        return None;
+    }
+    let port = address.port_u16().filter(|port| !matches!((&*scheme, port), ("http", 80) | ("https", 443)));
+    Some(port.map_or_else(|| format!("{scheme}://{host}"), |port| format!("{scheme}://{host}:{port}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Origins {
+        /// Allows these origins, at a node without TLS whose name is `node.example`.
+        pub(crate) fn of(allowed: &[&str]) -> Self {
+            Self {
+                allowed: allowed.iter().map(|&origin| origin.to_owned()).collect(),
+                names: ["node.example".to_owned()].into(),
+                has_tls: false,
+                members: Arc::new(|| vec!["10.0.0.2:7101".to_owned(), "other.example:7101".to_owned()]),
+            }
+        }
+    }
+
+    fn check(origins: &Origins, headers: &[(&'static str, &str)]) -> Result<Option<PermittedPage>, Refusal> {
+        let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
+        origins.check(&Uri::from_static("/v1/interface"), &headers)
+    }
+
+    #[test]
+    fn origins_are_normalized_like_in_browsers() {
+        for (written, expected) in [
+            ("https://shop.example", Some("https://shop.example")),
+            ("https://Shop.Example/", Some("https://shop.example")),
+            ("https://shop.example:443", Some("https://shop.example")),
+            ("http://shop.example:443", Some("http://shop.example:443")),
+            ("http://[::1]:8080", Some("http://[::1]:8080")),
+            ("*", Some("*")),
+            ("shop.example", None),
+            ("https://shop.example/cart", None),
+            ("https://*.shop.example", None),
+            ("https://", None),
+        ] {
+            assert_eq!(normalize_origin(written).as_deref(), expected, "{written}");
+        }
+    }
+
+    #[test]
+    fn host_header_with_a_public_domain_name_is_refused() {
+        let origins = Origins::of(&[]);
+        for host in [
+            "127.0.0.1:7101",
+            "[::1]:7101",
+            "localhost",
+            "n1",
+            "node.example:7101",
+            "NODE.example.",
+            "other.example",
+            "a.internal",
+            "replicator.shop.svc:7101",
+            "n1.replicator.shop.svc.cluster.local",
+        ] {
+            assert_eq!(check(&origins, &[("host", host)]), Ok(None), "{host}");
+        }
+        let elsewhere = "elsewhere.example:7101";
+        assert_eq!(check(&origins, &[("host", elsewhere), ("sec-fetch-site", "none")]), Ok(None));
+        assert_eq!(check(&origins, &[("host", elsewhere)]), Err(Refusal::UnknownHost(elsewhere.to_owned())));
+        let with_tls = Origins { has_tls: true, ..origins };
+        assert_eq!(check(&with_tls, &[("host", elsewhere)]), Ok(None));
+    }
+
+    #[test]
+    fn pages_of_the_cluster_and_allowed_origins_may_call() {
+        let origins = Origins::of(&["https://shop.example"]);
+        let from = |origin: &str| check(&origins, &[("host", "127.0.0.1:7101"), ("origin", origin)]).is_ok();
+        assert!(from("https://shop.example") && from("http://127.0.0.1:7101") && from("http://10.0.0.2:7101"));
+        let local = Origins::of(&["localhost"]);
+        for (origin, expected) in
+            [("http://localhost:5173", true), ("http://[::1]:80", true), ("http://localhost.example", false)]
+        {
+            assert_eq!(check(&local, &[("host", "n1"), ("origin", origin)]).is_ok(), expected, "{origin}");
+        }
+        assert!(!from("http://127.0.0.1:7102") && !from("https://127.0.0.1:7101") && !from("null"));
+        let behind_proxy =
+            [("host", "127.0.0.1:7101"), ("origin", "https://a.example"), ("sec-fetch-site", "same-origin")];
+        assert_eq!(check(&origins, &behind_proxy), Ok(Some(PermittedPage::Own)));
+        let all = Origins::of(&["*"]);
+        let from = |origin| check(&all, &[("host", "n1:80"), ("origin", origin)]).unwrap();
+        assert_eq!(from("https://a.example"), Some(PermittedPage::Foreign), "it can't use logins");
+        assert_eq!(from("http://n1"), Some(PermittedPage::Own));
+    }
+}

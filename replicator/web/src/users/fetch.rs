@@ -1,0 +1,70 @@
+//! Reads the documents of OpenID Connect providers: from a file, or by HTTP.
+
+use std::{io, time::Duration};
+
+use hyper::{
+    Request, StatusCode,
+    body::Bytes,
+    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE},
+};
+use replicator_environment::TcpNetwork;
+use tokio::time::timeout;
+
+use crate::client::send_to_web;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const BYTES_MAX: usize = 1 << 20;
+
+/// A form that is sent to a provider.
+pub(super) struct Form {
+    pub(super) fields: String,
+    /// The header with the client secret, if the provider wants it there.
+    pub(super) authorization: Option<String>,
+}
+
+/// An HTTP answer.
+pub(super) struct Response {
+    pub(super) status: StatusCode,
+    pub(super) body: Vec<u8>,
+}
+
+impl Response {
+    /// Describes an answer that isn't a success.
+    pub(super) fn failure(&self) -> String {
+        format!("{}: {}", self.status, String::from_utf8_lossy(&self.body[..self.body.len().min(200)]))
+    }
+}
+
+/// Returns the content of `source`, a path or a URL. Redirects aren't followed.
+pub(super) async fn read(source: &str) -> Result<Vec<u8>, String> {
+    let named = |error: String| format!("{source}: {error}");
+    if !source.starts_with("http://") && !source.starts_with("https://") {
+        let path = source.to_owned();
+        let read = tokio::task::spawn_blocking(move || std::fs::read(path)).await.map_err(io::Error::other);
+        return read.and_then(|read| read).map_err(|error| named(error.to_string()));
+    }
+    let response = send(source, None).await?;
+    if response.status.is_success() { Ok(response.body) } else { Err(named(response.failure())) }
+}
+
+/// Sends a form to a URL, and returns the answer, whatever its status is.
+pub(super) async fn post(url: &str, form: Form) -> Result<Response, String> {
+    send(url, Some(form)).await
+}
+
+async fn send(source: &str, form: Option<Form>) -> Result<Response, String> {
+    let named = |error: String| format!("{source}: {error}");
+    let mut request = match &form {
+        Some(_) => Request::post(source).header(CONTENT_TYPE, "application/x-www-form-urlencoded"),
+        None => Request::get(source),
+    };
+    if let Some(authorization) = form.as_ref().and_then(|form| form.authorization.as_ref()) {
+        request = request.header(AUTHORIZATION, authorization);
+    }
+    let fields = Bytes::from(form.map(|form| form.fields).unwrap_or_default());
+    let request = request.header(ACCEPT, "application/json").body(fields).map_err(|error| named(error.to_string()))?;
+    let answered = timeout(TIMEOUT, send_to_web(&TcpNetwork::default(), request, BYTES_MAX, |_| true)).await;
+    let response = answered.map_err(|_| named("no answer in time".to_owned()))?;
+    let response = response.map_err(|error| named(error.to_string()))?;
+    Ok(Response { status: response.status(), body: response.into_body().to_vec() })
+}

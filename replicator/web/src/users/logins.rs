@@ -1,0 +1,231 @@
+//! Creates, verifies and ends the logins of browsers.
+//!
+//! A browser's cookie contains one of three kinds of login:
+//!
+//! - a secret whose hash the cluster stores, with the user and the end of the login. An OpenID Connect provider has
+//!   identified the user. The size of the cookie doesn't depend on the provider's token, and the login can be ended.
+//! - the provider's token. It is used while the cluster has members that don't know stored logins.
+//! - a *login secret*, whose hash is the user's name. The cluster doesn't store it.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use futures::{FutureExt as _, StreamExt as _};
+use http_body_util::{BodyStream, StreamBody};
+use replicator_machine::LogOut;
+use replicator_node::{Node, NodeError};
+use replicator_types::{LoginHash, User};
+use sha2::{Digest as _, Sha256};
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::http::{HeaderMap, HeaderValue},
+};
+
+use super::{
+    LoggedIn, SECRET_BYTES, Users,
+    cookie::{self, Cookie},
+    openid::{self, Provider},
+};
+use crate::{DEADLINE, errors, site::Site};
+
+/// The beginning of a cookie with a login that the cluster stores.
+const STORED: &str = "stored:";
+/// How often a stream checks whether the user's login has ended.
+const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// How long browsers keep a login that the cluster doesn't store. They allow at most 400 days.
+const UNSTORED_AGE: Duration = Duration::from_secs(400 * 24 * 3_600);
+
+/// The login that a call presents. It isn't verified yet.
+pub struct PresentedLogin {
+    pub(super) users: Users,
+    pub(super) login: String,
+    pub(super) is_by_cookie: bool,
+}
+
+impl PresentedLogin {
+    /// Verifies the login, and returns its user. None if the login has ended, or if nobody can have created it.
+    ///
+    /// # Errors
+    /// If a bearer token is invalid, with the reason. A cookie that isn't valid any more is ignored, so that the browser
+    /// can still do what everybody may do.
+    pub async fn verify(self) -> Result<Option<LoggedIn>, Status> {
+        if !self.is_by_cookie {
+            return self.users.verify(&self.login).await;
+        }
+        match self.users.verify_cookie(&self.login).await {
+            Err(refused) if refused.code() == Code::Unauthenticated => Ok(None),
+            verified => verified,
+        }
+    }
+}
+
+impl Users {
+    /// Whether the cluster stores logins. If not, some of its nodes may run an earlier version.
+    pub(super) fn stores_logins(&self) -> bool {
+        self.0.node.as_ref().is_some_and(|node| node.requests.supports_logins())
+    }
+
+    /// Returns the provider of a token. None if this isn't a token of OpenID Connect.
+    ///
+    /// # Errors
+    /// If the provider isn't configured.
+    async fn provider_of(&self, token: &str) -> Result<Option<&Arc<Provider>>, Status> {
+        let Some(issuer) = openid::issuer_of(token) else { return Ok(None) };
+        self.provider_named(&issuer).await.map(Some).ok_or_else(|| {
+            Status::unauthenticated(format!(
+                "the token is of {issuer:?}, which isn't among the providers below [[login]] in this node's configuration"
+            ))
+        })
+    }
+
+    /// Returns the configured provider that issues tokens under this name.
+    async fn provider_named(&self, issuer: &str) -> Option<&Arc<Provider>> {
+        for provider in &self.0.providers {
+            if provider.issuer_of_users(issuer).await.is_some() {
+                return Some(provider);
+            }
+        }
+        None
+    }
+
+    /// Verifies a provider's token or a login secret.
+    pub(super) async fn verify(&self, login: &str) -> Result<Option<LoggedIn>, Status> {
+        let Some(provider) = self.provider_of(login).await? else {
+            return Ok(secret_user(login).map(|user| LoggedIn { user, is_vouched: false, stored: None }));
+        };
+        let user = provider.verify(login).await.map_err(Status::unauthenticated)?;
+        Ok(Some(LoggedIn { user, is_vouched: true, stored: None }))
+    }
+
+    async fn verify_cookie(&self, login: &str) -> Result<Option<LoggedIn>, Status> {
+        let Some(secret) = login.strip_prefix(STORED) else { return self.verify(login).await };
+        let Some(node) = &self.0.node else { return Ok(None) };
+        let login = hash(secret);
+        let user = node.requests.user_of_login(&login).await.map_err(|error| status(node, error))?;
+        match user {
+            Some(user) if self.has_provider_of(&user).await => {
+                Ok(Some(LoggedIn { user, is_vouched: true, stored: Some(login) }))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Whether the provider that has identified a user is still in the configuration.
+    async fn has_provider_of(&self, user: &User) -> bool {
+        let name = user.as_str().strip_prefix("openid:").and_then(|name| name.split_once('#'));
+        match name {
+            Some((issuer, _)) => self.provider_named(issuer).await.is_some(),
+            None => false,
+        }
+    }
+
+    /// Ends a stream when the user's login ends. The browser then connects again, as a stranger.
+    pub fn end_with_login(&self, login: LoginHash, stream: Body) -> Body {
+        let Some(node) = self.0.node.clone() else { return stream };
+        let ended = async move {
+            loop {
+                tokio::time::sleep(LOGIN_CHECK_INTERVAL).await;
+                if matches!(node.requests.user_of_login(&login).await, Ok(None)) {
+                    return;
+                }
+            }
+        };
+        Body::new(StreamBody::new(BodyStream::new(stream).take_until(ended.boxed())))
+    }
+
+    /// Returns whether a browser is logged in.
+    pub(crate) async fn is_logged_in(&self, headers: &HeaderMap, site: &Site) -> bool {
+        match Cookie::Login.find(headers, site) {
+            Some(login) => self.verify_cookie(login).await.is_ok_and(|login| login.is_some()),
+            None => false,
+        }
+    }
+
+    /// Logs a browser in, with a provider's token or with a new secret. Returns the user and the cookies to set.
+    pub(crate) async fn log_in(
+        &self,
+        token: Option<&str>,
+        site: &Site,
+        random: [u8; SECRET_BYTES],
+    ) -> Result<(User, Vec<HeaderValue>), Status> {
+        if let Some(token) = token
+            && let Some(provider) = self.provider_of(token).await?
+        {
+            let user = provider.verify(token).await.map_err(Status::unauthenticated)?;
+            let cookies = self.start_login(user.clone(), provider, token, site, random).await?;
+            return Ok((user, cookies));
+        }
+        let secret = token.map_or_else(|| BASE64_URL_SAFE_NO_PAD.encode(random), str::to_owned);
+        let user = secret_user(&secret).ok_or_else(|| Status::unauthenticated("this is no token of OpenID Connect"))?;
+        Ok((user, cookies(&secret, UNSTORED_AGE, site)?))
+    }
+
+    /// Starts the login of a user whom a provider has identified by `token`. Returns the cookies to set.
+    pub(super) async fn start_login(
+        &self,
+        user: User,
+        provider: &Provider,
+        token: &str,
+        site: &Site,
+        random: [u8; SECRET_BYTES],
+    ) -> Result<Vec<HeaderValue>, Status> {
+        let Some(node) = self.0.node.as_ref().filter(|_| self.stores_logins()) else {
+            return cookies(token, UNSTORED_AGE, site);
+        };
+        let (secret, lasts) = (BASE64_URL_SAFE_NO_PAD.encode(random), provider.login_duration());
+        let stored = node.requests.log_in(hash(&secret), user, lasts, Instant::now() + DEADLINE).await;
+        stored.map_err(|error| status(node, error))?;
+        cookies(&format!("{STORED}{secret}"), lasts, site)
+    }
+
+    /// Ends the login of a browser. Returns the headers that delete its cookies.
+    ///
+    /// # Errors
+    /// If the cluster can't store the end of the login. The browser must then keep its cookies.
+    pub(crate) async fn log_out(&self, headers: &HeaderMap, site: &Site) -> Result<Vec<HeaderValue>, Status> {
+        let sent = Cookie::Login.find_all(headers, site);
+        for secret in sent.iter().filter_map(|cookie| cookie.value.strip_prefix(STORED)) {
+            if let Some(node) = &self.0.node {
+                let ended = node.requests.log_out(LogOut::Login(hash(secret)), Instant::now() + DEADLINE).await;
+                ended.map_err(|error| status(node, error))?;
+            }
+        }
+        let mut deleted: Vec<HeaderValue> =
+            sent.iter().flat_map(|cookie| Cookie::Login.delete(cookie.name, site)).collect();
+        deleted.extend(Cookie::LoginChange.delete(Cookie::LoginChange.name(), site));
+        Ok(deleted)
+    }
+}
+
+fn hash(secret: &str) -> LoginHash {
+    LoginHash(Sha256::digest(secret).into())
+}
+
+fn status(node: &Node, error: NodeError) -> Status {
+    errors::error_with_details(node, error).into()
+}
+
+/// Returns the headers that store a login in the browser.
+fn cookies(login: &str, age: Duration, site: &Site) -> Result<Vec<HeaderValue>, Status> {
+    let invalid = || Status::invalid_argument("the token has characters that no token has");
+    let stored = Cookie::Login.set("", login, age, site).ok_or_else(invalid)?;
+    if login.len() > cookie::VALUE_BYTES_MAX {
+        let length = login.len();
+        return Err(Status::failed_precondition(format!(
+            "the provider's token has {length} characters, and browsers ignore such long cookies. All nodes of the \
+             cluster must run the newest version, then the length doesn't matter"
+        )));
+    }
+    let change: String = Sha256::digest(login)[..4].iter().map(|byte| format!("{byte:02x}")).collect();
+    Ok([Some(stored), Cookie::LoginChange.set("", &change, age, site)].into_iter().flatten().collect())
+}
+
+/// Returns the user with this login secret. None if no node can have created the secret.
+fn secret_user(secret: &str) -> Option<User> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(secret).ok()?;
+    (bytes.len() == SECRET_BYTES).then(|| User::of_login(&Sha256::digest(secret).into()))
+}

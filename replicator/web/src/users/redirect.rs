@@ -1,0 +1,237 @@
+//! Logs people in by sending their browsers to an OpenID Connect provider and back: the authorization code flow with
+//! PKCE (OpenID Connect Core 1.0, section 3.1; RFC 7636).
+//!
+//! Nodes store nothing during a login, so the browser may return to another node. A cookie contains the secret of the
+//! unfinished login. The values that the provider receives (`state`, `nonce` and the PKCE challenge) are hashes of this
+//! secret.
+
+use std::{sync::Arc, time::Duration};
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use tonic::{
+    Status,
+    codegen::http::{HeaderMap, HeaderValue},
+};
+
+use super::{SECRET_BYTES, Users, cookie::Cookie, openid::Provider};
+use crate::site::Site;
+
+/// How long a browser remembers an unfinished login.
+const PENDING_MAX: Duration = Duration::from_secs(900);
+/// Maximum size of a browser's cookies for unfinished logins. Older ones are deleted, because many proxies refuse
+/// requests with more than 8 KiB of headers.
+const PENDING_BYTES_MAX: usize = 3_000;
+/// Maximum length of the path to open after a login. A longer one is replaced by the start page.
+const PATH_BYTES_MAX: usize = 1_000;
+
+/// The characters that are encoded in forms and queries.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The characters that a URL can't contain.
+const INVALID: &AsciiSet = &CONTROLS.add(b' ');
+
+/// An unfinished login. A cookie contains it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PendingLogin {
+    secret: String,
+    pub issuer: String,
+    /// The path to open after the login.
+    then: String,
+}
+
+/// What a login link asks for.
+pub(crate) struct LoginLink<'a> {
+    /// The issuer of the provider. None means the first provider.
+    pub issuer: Option<&'a str>,
+    /// The path to open after the login.
+    pub then: &'a str,
+    /// The parameter `prompt` for the provider, such as `select_account`: what it asks people who are still logged in
+    /// there (OpenID Connect Core 1.0, section 3.1.2.1).
+    pub(crate) prompt: Option<&'a str>,
+}
+
+/// A redirect during a login.
+pub(crate) struct Redirect {
+    /// The URL to open next.
+    pub to: String,
+    pub(crate) cookies: Vec<HeaderValue>,
+}
+
+/// The fields that a provider adds to the URL when it sends a browser back.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ProviderAnswer<'a> {
+    pub code: Option<&'a str>,
+    pub state: Option<&'a str>,
+    pub(crate) iss: Option<&'a str>,
+    pub error: Option<&'a str>,
+    pub(crate) error_description: Option<&'a str>,
+}
+
+/// A login with a provider that has failed.
+#[derive(Debug)]
+pub(crate) struct FailedLogin {
+    pub reason: Status,
+    /// The login, if this browser has begun it.
+    pub pending: Option<PendingLogin>,
+}
+
+impl FailedLogin {
+    /// Returns the path that the person wanted to open after the login. It is the start page if this browser hasn't begun
+    /// the login.
+    pub(crate) fn then(&self) -> &str {
+        self.pending.as_ref().map_or("/", |login| &login.then)
+    }
+}
+
+impl PendingLogin {
+    fn of(cookie: &str) -> Option<Self> {
+        serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(cookie).ok()?).ok()
+    }
+
+    /// Derives a value for `purpose` from the login's secret. Nobody can compute this value without the secret.
+    fn proof(&self, purpose: &str) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(format!("{purpose}:{}", self.secret)))
+    }
+
+    /// Returns the PKCE challenge, a hash of the verifier. Later, the verifier proves to the provider that the code is
+    /// redeemed by the same login.
+    fn challenge(&self) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(self.proof("verifier")))
+    }
+}
+
+/// Encodes a value for the query of a URL, or for a form.
+pub(crate) fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// Encodes pairs as the query of a URL, or as the body of a form.
+pub(crate) fn form(pairs: &[(&str, &str)]) -> String {
+    pairs.iter().map(|(name, value)| format!("{name}={}", encoded(value))).collect::<Vec<_>>().join("&")
+}
+
+/// Checks the path that a page wants to open after a login. It may be a whole URL of this site, as in `location.href`.
+fn path_after_login(then: &str, site: &Site) -> Result<String, Status> {
+    // Browsers ignore tabs and line ends in a URL, so `/\t/evil.example` would lead to another site.
+    let then = utf8_percent_encode(then, INVALID).to_string();
+    let path = then.strip_prefix(&site.origin).unwrap_or(&then);
+    if !path.starts_with('/') || path.starts_with("//") || path.contains('\\') {
+        return Err(Status::invalid_argument("`then` must be a path of this site, such as /lots"));
+    }
+    Ok(if path.len() > PATH_BYTES_MAX { "/".to_owned() } else { path.to_owned() })
+}
+
+fn redirect_uri(site: &Site) -> String {
+    format!("{}{}/v1/login", site.origin, site.path)
+}
+
+impl Users {
+    /// Redirects a browser to a provider.
+    pub(crate) async fn begin_login(
+        &self,
+        link: LoginLink<'_>,
+        headers: &HeaderMap,
+        site: &Site,
+        random: [u8; SECRET_BYTES],
+    ) -> Result<Redirect, Status> {
+        let is_meant = |provider: &&Arc<Provider>| link.issuer.is_none_or(|issuer| provider.issuer() == issuer);
+        let provider = self.0.providers.iter().find(is_meant);
+        let provider = provider.ok_or_else(|| Status::not_found("no such provider stands below [[login]]"))?;
+        let then = path_after_login(link.then, site)?;
+        let discovery = provider.discovery().await.map_err(Status::unavailable)?;
+        let endpoint = discovery.authorization_endpoint().map_err(Status::failed_precondition)?;
+        let secret = BASE64_URL_SAFE_NO_PAD.encode(random);
+        let login = PendingLogin { secret, issuer: provider.issuer().to_owned(), then };
+        let (redirect_uri, state, nonce, challenge) =
+            (redirect_uri(site), login.proof("state"), login.proof("nonce"), login.challenge());
+        let mut fields = vec![
+            ("response_type", "code"),
+            ("scope", "openid"),
+            ("client_id", provider.client_id()),
+            ("redirect_uri", &*redirect_uri),
+            ("state", &*state),
+            ("nonce", &*nonce),
+        ];
+        if discovery.permits_pkce() {
+            fields.extend([("code_challenge", &*challenge), ("code_challenge_method", "S256")]);
+        }
+        fields.extend(link.prompt.map(|prompt| ("prompt", prompt)));
+        let separator = if endpoint.contains('?') { '&' } else { '?' };
+        let to = format!("{endpoint}{separator}{}", form(&fields));
+        Ok(Redirect { to, cookies: self.remember(&login, headers, site) })
+    }
+
+    /// Returns the cookies that store an unfinished login in the browser, beside those of other tabs.
+    fn remember(&self, login: &PendingLogin, headers: &HeaderMap, site: &Site) -> Vec<HeaderValue> {
+        let value = BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(login).unwrap_or_default());
+        // Nodes of earlier versions find only a cookie without a suffix.
+        let suffix = if self.stores_logins() { format!("-{}", &login.proof("state")[..8]) } else { String::new() };
+        let mut cookies: Vec<HeaderValue> =
+            Cookie::PendingLogin.set(&suffix, &value, PENDING_MAX, site).into_iter().collect();
+        let mut bytes = value.len();
+        for older in Cookie::PendingLogin.find_all(headers, site).iter().rev() {
+            bytes += older.name.len() + older.value.len();
+            if bytes > PENDING_BYTES_MAX {
+                cookies.extend(Cookie::PendingLogin.delete(older.name, site));
+            }
+        }
+        cookies
+    }
+
+    /// Completes the login of a browser that returns from the provider.
+    pub(crate) async fn end_login(
+        &self,
+        answer: ProviderAnswer<'_>,
+        headers: &HeaderMap,
+        site: &Site,
+        random: [u8; SECRET_BYTES],
+    ) -> Result<Redirect, FailedLogin> {
+        let begun = Cookie::PendingLogin.find_all(headers, site).into_iter().find_map(|cookie| {
+            let login = PendingLogin::of(cookie.value)?;
+            (Some(&*login.proof("state")) == answer.state).then_some((cookie.name, login))
+        });
+        let Some((cookie, login)) = begun else {
+            let reason = Status::permission_denied("this browser hasn't begun this login, or too long ago");
+            return Err(FailedLogin { reason, pending: None });
+        };
+        match self.complete(&login, answer, site, random).await {
+            Ok(mut cookies) => {
+                cookies.extend(Cookie::PendingLogin.delete(cookie, site));
+                Ok(Redirect { to: site.path_of(&login.then), cookies })
+            }
+            Err(reason) => {
+                if answer.error != Some("access_denied") {
+                    tracing::info!(reason = reason.message(), "a login with an OpenID Connect provider has failed");
+                }
+                Err(FailedLogin { reason, pending: Some(login) })
+            }
+        }
+    }
+
+    /// Gets the user's token from the provider. Returns the cookies that log the user in.
+    async fn complete(
+        &self,
+        login: &PendingLogin,
+        answer: ProviderAnswer<'_>,
+        site: &Site,
+        random: [u8; SECRET_BYTES],
+    ) -> Result<Vec<HeaderValue>, Status> {
+        let issuer = &login.issuer;
+        let Some(code) = answer.code else {
+            let why = answer.error_description.or(answer.error).unwrap_or("it gives no reason");
+            return Err(Status::unauthenticated(format!("{issuer} hasn't logged you in: {why}")));
+        };
+        let provider = self.0.providers.iter().find(|provider| provider.issuer() == issuer);
+        let provider = provider.ok_or_else(|| Status::not_found("this node doesn't know the provider"))?;
+        if !provider.discovery().await.map_err(Status::unavailable)?.is_sender(answer.iss) {
+            return Err(Status::unauthenticated(format!("the answer doesn't come from {issuer}")));
+        }
+        let token = provider.redeem(code, &redirect_uri(site), &login.proof("verifier")).await;
+        let token = token.map_err(Status::unauthenticated)?;
+        let user = provider.verify_for(&token, Some(&login.proof("nonce"))).await.map_err(Status::unauthenticated)?;
+        self.start_login(user, provider, &token, site, random).await
+    }
+}
