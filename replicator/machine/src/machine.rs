@@ -371,6 +371,8 @@ impl Machine {
         let restored = reading::read(image, |head| load_active_module(&head.metadata, modules.as_ref()))?;
         let (head, Tables { sessions, logins, fetches, pushes }, mut application) = restored;
         let sessions = if is_planted("lost-sessions") { Sessions::default() } else { sessions };
+        let logins = if is_planted("lost-logins") { Default::default() } else { logins };
+        let fetches = if is_planted("lost-fetches") { Default::default() } else { fetches };
         let Head { position, digest, metadata, .. } = head;
         application.set_level(metadata.level);
         let (awaits_engine, image) = (false, Weak::new());

@@ -32,6 +32,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use replicator_types::is_planted;
 use rustix::{
     io::Errno,
     time::{ClockId, clock_gettime},
@@ -371,6 +372,9 @@ impl Journal {
     pub(crate) fn restore_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
         assert!(!self.is_torn, "an interrupted copy is repeated before the next call");
         let (size, file) = (self.memory_bytes, &Arc::clone(guest.file()));
+        if self.shadow.is_in_file() && is_planted("skipped-rollback") {
+            return Ok(());
+        }
         if self.shadow.is_in_file() && matches!(self.written, WriteDetection::PrivatePages) {
             // Dropping all pages costs no more than finding the private ones, and makes further rollbacks cheap.
             return Ok(file.discard_live(0..size)?);

@@ -39,7 +39,19 @@ const IN_STRATEGIES: [&str; 17] = [
 ];
 
 /// Faults that only real nodes can have.
-const IN_NODES: [&str; 4] = ["repeated-request", "lost-sessions", "repeated-activation", "busy-meta"];
+const IN_NODES: [&str; 11] = [
+    "repeated-request",
+    "lost-sessions",
+    "repeated-activation",
+    "busy-meta",
+    "lost-logins",
+    "lost-fetches",
+    "ignored-key",
+    "ignored-hold",
+    "skipped-rollback",
+    "strict-image-reader",
+    "refused-but-executed",
+];
 
 static PLANTED: OnceLock<String> = OnceLock::new();
 

@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    net::IpAddr,
     pin::Pin,
     sync::{
         Arc, Mutex, Weak,
@@ -16,7 +17,7 @@ use std::{
 use bytes::{Buf as _, BytesMut};
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use hyper_util::rt::TokioIo;
-use replicator_environment::{Connection, ConnectionSlots, Incoming, Network};
+use replicator_environment::{ConnectError, Connection, ConnectionSlots, Incoming, Io, Network};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::mpsc,
@@ -274,6 +275,20 @@ impl Service<Uri> for Connector {
 impl Network for SimulatedNetwork {
     fn channel(&self, endpoint: Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(Connector(self.0))
+    }
+
+    fn connect_to_web<'a>(
+        &self,
+        host: &'a str,
+        port: u16,
+        _: &'a (dyn Fn(IpAddr) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<Box<dyn Io>, ConnectError>> {
+        let mut connector = Connector(self.0);
+        async move {
+            let uri = format!("http://{host}:{port}").parse().map_err(io::Error::other)?;
+            Ok(Box::new(connector.call(uri).await?.into_inner()) as Box<dyn Io>)
+        }
+        .boxed()
     }
 
     fn listen(&self, address: String, _: ConnectionSlots) -> BoxFuture<'static, io::Result<(String, Incoming)>> {

@@ -39,6 +39,8 @@ pub(crate) struct Run {
     pub(crate) clients: Option<u64>,
     /// Whether the nodes are real ones, with all their threads.
     pub(crate) are_real: bool,
+    /// What the command line has chosen for real nodes.
+    pub(crate) scenario: whole::Scenario,
 }
 
 impl Run {
@@ -56,6 +58,7 @@ impl Run {
             .chain(faults.map(|faults| ["--faults".to_owned(), faults]))
             .chain(optional)
             .chain(kind)
+            .chain(self.scenario.arguments())
             .flatten()
             .collect()
     }

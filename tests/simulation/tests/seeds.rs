@@ -22,33 +22,42 @@ fn seeds_that_once_found_a_fault_find_none() {
     }
 }
 
-/// With the planted fault `busy-meta`, a replica never joins its chain in this seed.
+/// Runs real nodes through the faults of `script`, and returns the output.
+fn run_real_nodes(mode: &str, script: &str) -> String {
+    let output = simulate(&["--nodes", "real", "--seed", "1", "--mode", mode, "--script", script]);
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{printed}");
+    printed
+}
+
+/// Checks that each of these things has happened in a run.
+fn assert_counted(printed: &str, names: &str) {
+    for name in names.split(' ') {
+        let times = printed.split_whitespace().find_map(|count| count.strip_prefix(name)?.strip_prefix('='));
+        assert!(times.is_some_and(|times| times != "0"), "the run has no {name}: {printed}");
+    }
+}
+
+/// With the planted fault `busy-meta`, the replica never joins.
 #[test]
 fn replica_joins_its_chain_while_all_disks_are_slow() {
-    let output = simulate(&["--seed", "48", "--nodes", "real"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-}
-
-/// Seed 1090 runs in majority mode. The other seeds with real nodes run chains.
-#[test]
-fn real_nodes_survive_power_failures_a_blank_disk_and_a_new_module() {
-    let output = simulate(&["--seed", "1090", "--nodes", "real"]);
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{printed}");
-    for fault in ["PowerLossOfAll=", "BlankDisk=", "Activation=", "FlippedBit=", "FullDisk="] {
-        assert!(printed.contains(fault), "the seed has no {fault} any more, so choose another one: {printed}");
-    }
+    run_real_nodes("chain", "SlowDisks,Crash");
 }
 
 #[test]
-fn real_nodes_survive_many_faults_in_the_same_way_each_time() {
-    let [first, second] = [(); 2].map(|()| simulate(&["--seed", "1103", "--nodes", "real"]));
-    let printed = String::from_utf8_lossy(&first.stdout);
-    assert!(first.status.success(), "{printed}");
-    for fault in ["PowerLossOfAll=", "BlankDisk=", "Activation=", "FlippedBit=", "FullDisk=", "Image="] {
-        assert!(printed.contains(fault), "the seed has no {fault} any more, so choose another one: {printed}");
-    }
-    assert_eq!(printed, String::from_utf8_lossy(&second.stdout));
+fn real_nodes_run_a_service_through_tight_limits_power_failures_and_damage() {
+    let script = "SlowMachine,Activation,TightLimits,Image,PowerLossOfAll,BlankDisk,FlippedBit,FullDisk";
+    let printed = run_real_nodes("majority", script);
+    assert_counted(&printed, "errors traps refusals timers fetches events live_results activations tight_limits");
+    assert_counted(&printed, "http_calls repeated_calls logins logouts writes_of_users");
+}
+
+#[test]
+fn real_nodes_finish_a_held_upgrade_in_the_same_way_each_time() {
+    let [first, second] =
+        [(); 2].map(|()| run_real_nodes("witnesses", "Image,PowerLossOfAll,FinishedUpgrade,Activation"));
+    assert_counted(&first, "held_upgrades activations");
+    assert_eq!(first, second);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use futures::future::join_all;
 use replicator_machine::Command;
 use replicator_replication::Member;
 use replicator_storage::StorageError;
-use replicator_types::FEATURE_LEVEL;
+use replicator_types::{FEATURE_LEVEL, is_planted};
 
 use super::Modules;
 use crate::{folder::blocking, replica::RunningReplica};
@@ -58,7 +58,7 @@ impl Modules {
     /// Returns the feature level that this node reports to the primary.
     #[must_use]
     pub fn reported_level(&self) -> u8 {
-        if self.holds_upgrade() { HELD } else { FEATURE_LEVEL }
+        if self.holds_upgrade() && !is_planted("ignored-hold") { HELD } else { FEATURE_LEVEL }
     }
 
     /// Whether this node holds the cluster's feature level.

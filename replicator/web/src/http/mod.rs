@@ -27,6 +27,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use replicator_node::Node;
 use replicator_proto::replicator::v1 as pb;
+use replicator_types::is_planted;
 use serde_json::Value;
 use tonic::{
     Status,
@@ -337,6 +338,7 @@ fn idempotency_field(key: Option<String>) -> Result<String, HttpError> {
             let why = "the Idempotency-Key is empty: give each call a key of its own, or leave the header out";
             Err(HttpError::invalid(StatusCode::BAD_REQUEST, why))
         }
+        Some(_) if is_planted("ignored-key") => Ok(String::new()),
         Some(key) => Ok(format!("\"$once\":{},", Value::from(key))),
         None => Ok(String::new()),
     }

@@ -19,7 +19,7 @@ use std::{
 use libc::{pthread_attr_t, pthread_t, timespec};
 
 use super::{
-    disk,
+    disk, host,
     shortage::{Resource, is_lacking},
     threads::{self, Signal, Turn, is_simulated},
     unsynced,
@@ -184,7 +184,7 @@ unsafe extern "C" fn run_thread(start: *mut c_void) -> *mut c_void {
     // SAFETY: the key is valid.
     unsafe { libc::pthread_setspecific(*key, start) };
     // SAFETY: whoever started the thread takes care of it.
-    unsafe { routine(argument) }
+    host::run_thread(|| unsafe { routine(argument) })
 }
 
 unsafe extern "C" fn end_thread(_: *mut c_void) {

@@ -6,6 +6,7 @@ use super::{
     disk,
     host::{self, Ending, Settings},
     operator::{self, Order},
+    scenario::{Fault, SLOW_FLUSH_MS},
     shortage::{self, Resource},
     threads,
 };
@@ -21,38 +22,8 @@ use crate::{
 /// How long a supervisor or an operator needs to start a program again.
 const RESTART: Duration = Duration::from_secs(1);
 
-/// A kind of fault.
-#[derive(Debug, Clone, Copy)]
-enum Fault {
-    SlowDisk,
-    FastDisks,
-    FullDisk,
-    SlowLinks,
-    Cut,
-    Division,
-    Pause,
-    Crash,
-    PowerLossOfAll,
-    Shortage,
-    WrongClock,
-    Stop,
-    Transfer,
-    Image,
-    Activation,
-    BlankDisk,
-}
-
-impl Fault {
-    /// Picks a random kind of fault. A kind that is listed twice is twice as likely.
-    #[rustfmt::skip]
-    fn draw() -> Self {
-        use Fault::*;
-        pick([
-            SlowDisk, SlowDisk, FastDisks, FullDisk, SlowLinks, Cut, Division, Pause, Crash, Crash, PowerLossOfAll, Shortage,
-            WrongClock, Stop, Transfer, Image, Activation, BlankDisk,
-        ])
-    }
-}
+/// How wrong a clock may be. Twice this is less than the day for which the service stores idempotency keys.
+const CLOCK_ERROR_MAX_S: i64 = 40_000;
 
 pub(super) struct Cluster {
     folder: &'static Path,
@@ -69,6 +40,7 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts blank nodes.
     pub(super) fn start(folder: &'static Path, settings: Settings) -> Self {
+        host::draw_memory_kinds(settings.hosts());
         for host in 0..settings.hosts() {
             if let Err(error) = host::configure(folder, host, &settings) {
                 fail(&format!("can't write into {}: {error}", folder.display()));
@@ -97,11 +69,6 @@ impl Cluster {
         self.restarts_ns[at] = Some(now_ns() + ns(time));
     }
 
-    /// Whether this host's disk may lose data.
-    fn may_lose_data(&mut self, at: usize) -> bool {
-        *self.lossy.get_or_insert(at) == at
-    }
-
     /// Starts a program again that has ended by itself, as docs/trouble.md says.
     fn on_ended(&mut self, at: usize, ending: Ending) {
         if let Ending::Damaged(why) = ending {
@@ -116,9 +83,7 @@ impl Cluster {
     }
 
     /// Ends all faults. Disks and links may stay slow.
-    pub(super) fn heal(&mut self) -> Slowness {
-        // The slowness depends only on the seed, so a seed keeps it when the code of the nodes changes.
-        let slowness = events::with_numbers_of(u64::MAX, Slowness::draw);
+    pub(super) fn heal(&mut self, slowness: Slowness) {
         links::heal(self.settings.hosts(), slowness.delay_ms);
         shortage::end_all();
         for at in 0..self.settings.hosts() {
@@ -127,7 +92,6 @@ impl Cluster {
             threads::pause_host(at, Duration::ZERO);
         }
         self.restarts_ns.iter_mut().flatten().for_each(|restart_ns| *restart_ns = now_ns());
-        slowness
     }
 }
 
@@ -161,10 +125,16 @@ impl World for Cluster {
     }
 
     fn inject_fault(&mut self) {
-        let nodes = self.restarts_ns.len();
+        self.inject(Fault::draw());
+    }
+}
+
+impl Cluster {
+    /// Injects a fault, at a random host.
+    pub(super) fn inject(&mut self, fault: Fault) {
+        let (nodes, settings) = (self.restarts_ns.len(), self.settings);
         let at = usize::try_from(random(0..=nodes as u64 - 1)).unwrap_or(0);
         let (host, replica) = (name(at), at % self.settings.replicas);
-        let fault = Fault::draw();
         count(format!("{fault:?}"), 1);
         match fault {
             Fault::SlowDisk => {
@@ -172,6 +142,10 @@ impl World for Cluster {
                 let shortest = if one_in(2) { longest } else { 0 };
                 tell(format!("{host}'s disk takes {shortest} to {longest} ms for each flush"));
                 disk::set_flush_ms(at, shortest, longest);
+            }
+            Fault::SlowDisks => {
+                tell(format!("all disks take up to {SLOW_FLUSH_MS} ms for each flush"));
+                (0..nodes).for_each(|host| disk::set_flush_ms(host, 0, SLOW_FLUSH_MS));
             }
             Fault::FastDisks => {
                 tell("all disks are fast again");
@@ -182,17 +156,23 @@ impl World for Cluster {
                 tell(format!("{host} stands still for {} ms", time.as_millis()));
                 threads::pause_host(at, time);
             }
+            Fault::SlowMachine => {
+                let time = random_ms(1_000..=5_000);
+                tell(format!("{}'s machine is busy for {} ms", name(replica), time.as_millis()));
+                threads::pause_thread(replica, c"apply", time);
+            }
             Fault::Crash => {
                 let (time, is_power_failure) = (random_ms(10..=8_000), one_in(2));
                 let what = if is_power_failure { "loses its power" } else { "crashes" };
                 tell(format!("{host} {what}, for {} ms", time.as_millis()));
                 self.crash(at, time, is_power_failure);
-                if one_in(2)
-                    && self.may_lose_data(at)
-                    && let Some(file) = host::flip_bit(self.folder, at)
-                {
-                    tell(format!("a bit of {host}'s {} flips", file.display()));
-                    count("FlippedBit", 1);
+            }
+            Fault::FlippedBit => {
+                let at = *self.lossy.get_or_insert(at);
+                self.crash(at, random_ms(10..=8_000), one_in(2));
+                // Some kinds of files may not exist yet.
+                if let Some(file) = (0..20).find_map(|_| host::flip_bit(self.folder, at)) {
+                    tell(format!("{} crashes, and a bit of its {} flips", name(at), file.display()));
                 }
             }
             Fault::PowerLossOfAll => {
@@ -214,14 +194,16 @@ impl World for Cluster {
                 tell(format!("{host} is told to stop"));
                 host::terminate(at);
             }
-            Fault::Transfer => operator::give(Order::Transfer(replica), nodes),
-            Fault::Image => operator::give(Order::TakeImage(replica), nodes),
+            Fault::Transfer => operator::give(Order::Transfer(replica), settings),
+            Fault::Image => operator::give(Order::TakeImage(replica), settings),
             Fault::Activation => {
-                operator::give(Order::Activate([replica, (replica + 1) % self.settings.replicas]), nodes)
+                operator::give(Order::Activate([replica, (replica + 1) % self.settings.replicas]), settings)
             }
-            Fault::BlankDisk => operator::give(Order::ReplaceDisk(*self.lossy.get_or_insert(at)), nodes),
+            Fault::BlankDisk => operator::give(Order::ReplaceDisk(*self.lossy.get_or_insert(at)), settings),
+            Fault::TightLimits => operator::give(Order::TightenLimits, settings),
+            Fault::FinishedUpgrade => operator::give(Order::FinishUpgrade, settings),
             Fault::WrongClock => {
-                let ahead_s = pick([0, 1, 60, -60, 86_400, -86_400]);
+                let ahead_s = pick([0, 1, 60, -60, CLOCK_ERROR_MAX_S, -CLOCK_ERROR_MAX_S]);
                 tell(format!("{host}'s clock is {ahead_s} s ahead"));
                 host::set_clock(at, ahead_s);
             }

@@ -1,16 +1,21 @@
 //! The hosts of a cluster of real nodes. Each runs the node's program in threads of its own, on a folder of its own.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io, mem,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicI64, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use futures::{FutureExt, future::BoxFuture};
 use replicator_environment::{Clock, Environment, build_runtime};
+use replicator_machine::bench::ImitatedHost;
 use replicator_node::{
+    Node, NodeCondition,
     config::{NodeConfig, NodeFlags},
     set_folder_aside,
 };
@@ -20,7 +25,7 @@ use rustix::{
 };
 use tokio::{runtime::Builder, sync::Notify};
 
-use super::{disk, shortage, threads, unsynced};
+use super::{clients, disk, provider, shortage, threads, unsynced, upgrade};
 use crate::{
     events::{self, fail, pick, random, tell},
     network::{self, SimulatedNetwork},
@@ -29,8 +34,8 @@ use crate::{
 };
 
 const CLIENT_PORT: u16 = 7_101;
-/// How often each node is asked whether its state differs from that of the others.
-const COMPARISON_PERIOD: Duration = Duration::from_secs(1);
+/// How often [`check_node`] looks at each node.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// Bits flip only in this many bytes at the beginning of a file.
 const DAMAGED_BYTES_MAX: usize = 1 << 20;
 
@@ -52,6 +57,9 @@ static ENDED: Mutex<Vec<(usize, Ending)>> = Mutex::new(Vec::new());
 /// The signals that stop the programs, by host.
 static STOP_SIGNALS: Mutex<BTreeMap<usize, Arc<Notify>>> = Mutex::new(BTreeMap::new());
 
+/// The hosts in whose files bits have flipped.
+static DAMAGED: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
+
 pub(super) fn take_ended() -> Vec<(usize, Ending)> {
     mem::take(&mut *lock(&ENDED))
 }
@@ -59,8 +67,17 @@ pub(super) fn take_ended() -> Vec<(usize, Ending)> {
 /// By how many microseconds the clock of a host is ahead.
 static AHEAD_US: Mutex<BTreeMap<usize, i64>> = Mutex::new(BTreeMap::new());
 
+/// The most by which any clock has been ahead, in seconds.
+static AHEAD_MAX_S: AtomicI64 = AtomicI64::new(0);
+
+/// Sets all clocks as far ahead as any of them has ever been.
+pub(super) fn set_clocks_to_latest(hosts: usize) {
+    (0..hosts).for_each(|host| set_clock(host, AHEAD_MAX_S.load(Relaxed)));
+}
+
 /// Sets the clock of a host ahead, or back.
 pub(super) fn set_clock(host: usize, ahead_s: i64) {
+    AHEAD_MAX_S.fetch_max(ahead_s, Relaxed);
     lock(&AHEAD_US).insert(host, ahead_s * 1_000_000);
 }
 
@@ -90,11 +107,45 @@ pub(super) struct Settings {
     pub(super) replicas: usize,
     /// The number of witnesses, which follow the replicas.
     pub(super) witnesses: usize,
+    /// Whether the cluster begins with a held upgrade, at the first feature level.
+    pub(super) is_held: bool,
 }
 
 impl Settings {
     pub(super) const fn hosts(&self) -> usize {
         self.replicas + self.witnesses
+    }
+
+    /// Returns the host of a random replica.
+    pub(super) fn draw_replica(&self) -> usize {
+        random(0..=self.replicas as u64 - 1) as usize
+    }
+}
+
+/// The ways in which hosts keep the module's memory. Of any three neighbours, at least one keeps it once and one twice.
+const MEMORY_KINDS: [Option<ImitatedHost>; 5] = [
+    None,
+    Some(ImitatedHost::SecondCopyUpTo(0)),
+    Some(ImitatedHost::WithoutPageMap),
+    Some(ImitatedHost::WithoutUserfaultfd),
+    Some(ImitatedHost::SecondCopyUpTo(300 << 10)),
+];
+
+/// How each host keeps the module's memory, unless it does so in the usual way.
+static IMITATED: Mutex<BTreeMap<usize, ImitatedHost>> = Mutex::new(BTreeMap::new());
+
+/// Gives the hosts different ways to keep the module's memory. Their states must be equal nevertheless.
+pub(super) fn draw_memory_kinds(hosts: usize) {
+    let kinds = MEMORY_KINDS.into_iter().cycle().skip(random(0..=4) as usize);
+    *lock(&IMITATED) = (0..hosts).zip(kinds).filter_map(|(host, kind)| Some((host, kind?))).collect();
+}
+
+/// Runs the body of a new thread, with its host's way to keep the module's memory.
+pub(super) fn run_thread<T>(body: impl FnOnce() -> T) -> T {
+    let imitated = lock(&IMITATED).get(&threads::host()).copied();
+    match imitated {
+        Some(imitated) => imitated.runs(body),
+        None => body(),
     }
 }
 
@@ -104,16 +155,24 @@ pub(super) fn configure(folder: &Path, host: usize, settings: &Settings) -> io::
         let (name, address) = (name(peer), network::address(peer));
         format!("    {{ name = \"{name}\", peer_address = \"{address}\" }},\n")
     });
+    let keys = folder.join("keys.json");
+    fs::write(&keys, provider::key_set())?;
     let text = format!(
         "name = \"{}\"\ndata_dir = \"{}\"\nclient_address = \"{}\"\npeer_address = \"{}\"\nmode = \"{}\"\n\
          peers = [\n{}]\n\
-         [images]\nlog_bytes = 65536\n",
+         [images]\nlog_bytes = 65536\n\
+         [[login]]\nissuer = \"{}\"\naudience = \"{}\"\nkeys = \"{}\"\n\
+         [[fetch_host]]\nhost = \"{}\"\n",
         name(host),
         data_dir(folder, host).display(),
         client_address(host),
         network::address(host),
         if settings.is_chain { "chain" } else { "majority" },
-        peers.collect::<String>()
+        peers.collect::<String>(),
+        provider::ISSUER,
+        provider::AUDIENCE,
+        keys.display(),
+        name(clients::HOST),
     );
     fs::write(config_file(folder, host), text)
 }
@@ -184,14 +243,30 @@ async fn run_node(config: NodeConfig, host: usize, rejoins: bool, stop: &Notify)
                 error => fail(&format!("{} has stopped: {error}", name(host))),
             },
             () = stop.notified() => break,
-            () = tokio::time::sleep(COMPARISON_PERIOD) => {}
+            () = tokio::time::sleep(CHECK_PERIOD) => {}
         }
-        if let Some(found) = node.status().divergence {
-            fail(&format!("the state of {} is wrong: {found:?}", name(host)));
-        }
+        check_node(&node, host);
     }
     node.hand_over_and_leave().await;
     Ok(Ending::Stopped)
+}
+
+/// Checks what a running node says about itself.
+fn check_node(node: &Node, host: usize) {
+    let status = node.status();
+    upgrade::on_level(host, status.applied.level);
+    if let Some(found) = status.divergence {
+        fail(&format!("the state of {} is wrong: {found:?}", name(host)));
+    }
+    if status.condition == NodeCondition::Halted {
+        fail(&format!("{} has halted: {}", name(host), status.detail));
+    }
+    let repairs = node.restarting.start_report().repaired;
+    if let Some(repair) = repairs.iter().find(|repair| repair.contains("was damaged"))
+        && !lock(&DAMAGED).contains(&host)
+    {
+        fail(&format!("{} reports damage of a sound disk: {repair}", name(host)));
+    }
 }
 
 /// Tells the host's program to stop, as SIGTERM does.
@@ -232,6 +307,7 @@ pub(super) fn flip_bit(folder: &Path, host: usize) -> Option<PathBuf> {
     if let Err(error) = damage() {
         fail(&format!("can't damage {}: {error}", path.display()));
     }
+    lock(&DAMAGED).insert(host);
     path.strip_prefix(&data_dir).ok().map(Path::to_owned)
 }
 

@@ -1,16 +1,24 @@
 //! Runs clusters of real nodes from a seed: their programs are unchanged, with all their threads, on real files. Only
 //! the clock, the network and waiting are simulated.
 
+mod browser;
 mod calls;
 mod clients;
 mod cluster;
 mod disk;
 mod host;
+mod ledger;
+mod limits;
+mod module;
 mod operator;
+mod provider;
+mod scenario;
 mod shortage;
 mod subscriber;
 mod threads;
 mod unsynced;
+mod upgrade;
+mod web;
 
 use std::{
     env, fs,
@@ -20,22 +28,22 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use rustix::fs::statvfs;
 
-pub(crate) use self::calls::poll;
-use self::{cluster::Cluster, host::Settings};
+use self::cluster::Cluster;
+pub(crate) use self::{calls::poll, scenario::Scenario};
 use crate::{
-    events::{self, fail, one_in, random, tell},
+    events::{self, fail, random, tell},
     node::name,
     run::{Run, inject_faults},
+    system,
 };
 
 /// How long the nodes may need for the first write.
 const FOUND_MAX: Duration = Duration::from_secs(20);
 /// How long the cluster may need to answer again after all faults have ended.
 const RESUME_MAX: Duration = Duration::from_secs(60);
-/// How long the nodes may need to become full members again after that.
+/// How long the nodes may need after that to become full members again, to run all timers and to answer all fetches.
 const READY_MAX: Duration = Duration::from_secs(120);
 /// With slow disks, `RESUME_MAX` and `READY_MAX` are each extended by the time of this many flushes.
 const FLUSHES_MAX: u64 = 30;
@@ -88,48 +96,43 @@ fn make_folder() -> &'static Path {
     Path::new(FOLDER_ALIAS)
 }
 
-/// Reads a module that `make` has built.
-fn read_module(name: &str) -> Vec<u8> {
-    let program = env::current_exe().unwrap_or_default();
-    let file = program.parent().unwrap_or(&program).join("../modules").join(name).with_extension("wasm");
-    fs::read(&file).unwrap_or_else(|error| fail(&format!("{}: {error}; run `make modules` first", file.display())))
-}
-
 /// Runs one cluster, and ends the process with 1 if it breaks a promise.
 pub(crate) fn run(run: &Run) -> ! {
     let _ = replicator_environment::raise_files_max(); // Programs that have crashed leave some files open.
-    let (folder, module) = (make_folder(), Bytes::from(read_module("counter")));
-    if let Err(halt) = replicator_machine::precompile(&module) {
-        fail(&format!("the module can't run: {halt}"));
-    }
+    let (folder, (module, _compiled)) = (make_folder(), module::load());
+    system::start_simulation(run.seed); // Compiling uses other random numbers than loading the code.
     threads::begin();
-    let settings = draw_settings();
+    let settings = run.scenario.draw_settings();
     let hosts = settings.hosts();
     let mut cluster = Cluster::start(folder, settings);
-    clients::spawn(0, move |host| async move {
-        let client = clients::connect(host, hosts);
-        match operator::found_cluster(&client, hosts, module).await {
+    clients::spawn(move || async move {
+        let client = clients::connect(settings);
+        match operator::found_cluster(&client, settings, module).await {
             Ok(()) => tell("the cluster is founded"),
             Err(error) => fail(&format!("the cluster can't be founded: {error}")),
         }
-        clients::start(hosts);
+        tokio::join!(limits::limit_answers(&client, settings), clients::run_all(settings));
     });
     if !cluster.wait_until(FOUND_MAX, || clients::answers() > 0) {
         fail("the new cluster accepts no writes");
     }
-    let faults = inject_faults(&mut cluster, run.faults.as_deref());
-    let slowness = cluster.heal();
+    let chosen = run.faults.as_deref();
+    let faults = run.scenario.play(&mut cluster, chosen).unwrap_or_else(|| inject_faults(&mut cluster, chosen));
+    let slowness = run.scenario.draw_slowness();
+    cluster.heal(slowness);
     let flushes = Duration::from_millis(FLUSHES_MAX * slowness.flush_ms);
     let (resume_max, ready_max) = (RESUME_MAX + flushes, READY_MAX + flushes);
     wait_for_answer(&mut cluster, resume_max, "after all faults had ended");
-    clients::end(ready_max);
-    if !cluster.wait_until(resume_max + ready_max, clients::have_ended) {
-        fail("some clients get no answers");
+    host::set_clocks_to_latest(hosts); // Timers that were set while the cluster's time was ahead wait for this time.
+    clients::end();
+    cluster.wait_until(resume_max + ready_max, || clients::missing().is_none());
+    if let Some(missing) = clients::missing() {
+        fail(&format!("long after all faults have ended, {missing}"));
     }
     let lost = usize::try_from(random(0..=hosts as u64 - 1)).unwrap_or(0);
     tell(format!("{} loses its power for good", name(lost)));
     cluster.crash(lost, Duration::from_secs(1 << 30), true);
-    clients::write_once(hosts);
+    clients::write_once(settings);
     wait_for_answer(&mut cluster, resume_max, "after a node was lost for good");
     let (answers, flush_ms) = (clients::answers(), slowness.flush_ms);
     events::count("answers", answers);
@@ -143,13 +146,5 @@ fn wait_for_answer(cluster: &mut Cluster, patience: Duration, when: &str) {
     let before = clients::answers();
     if !cluster.wait_until(patience, || clients::answers() > before) {
         fail(&format!("no request was answered for {} s {when}", patience.as_secs()));
-    }
-}
-
-fn draw_settings() -> Settings {
-    match random(0..=3) {
-        0 | 1 => Settings { is_chain: false, replicas: if one_in(4) { 5 } else { 3 }, witnesses: 0 },
-        2 => Settings { is_chain: true, replicas: 3, witnesses: 0 },
-        _ => Settings { is_chain: true, replicas: 3, witnesses: 2 },
     }
 }

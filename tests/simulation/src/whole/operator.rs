@@ -4,7 +4,7 @@ use std::{
     error::Error,
     sync::{
         Mutex,
-        atomic::{AtomicU8, Ordering::Relaxed},
+        atomic::{AtomicU8, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -13,14 +13,23 @@ use bytes::Bytes;
 use futures::{future::join_all, stream};
 use replicator_client::{Client, proto as pb};
 
-use super::{clients, host::client_address};
+use super::{
+    clients,
+    host::{Settings, client_address},
+    limits, upgrade,
+};
 use crate::{
-    events::{fail, tell},
+    events::{count, fail, tell},
     node::name,
     system::lock,
 };
 
-type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+pub(super) type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+/// How long an operator waits for the answer to a call.
+const ANSWER_MAX: Duration = Duration::from_secs(15);
+/// The fuel for a request. It is low, so that endless loops take little time.
+const FUEL: u64 = 10_000_000;
 
 /// What an operator does while the cluster is in use. The numbers are those of hosts.
 #[derive(Debug, Clone, Copy)]
@@ -31,6 +40,8 @@ pub(super) enum Order {
     Activate([usize; 2]),
     /// Asks for a blank disk in one of the hosts, if all nodes are ready.
     ReplaceDisk(usize),
+    TightenLimits,
+    FinishUpgrade,
 }
 
 /// The module of the cluster.
@@ -40,16 +51,35 @@ static VERSIONS: AtomicU8 = AtomicU8::new(0);
 /// The host that shall get a blank disk.
 static REPLACED: Mutex<Option<usize>> = Mutex::new(None);
 
+/// How many orders are being carried out.
+static OPEN_ORDERS: AtomicU64 = AtomicU64::new(0);
+/// How many orders have failed.
+static FAILED_ORDERS: AtomicU64 = AtomicU64::new(0);
+
+/// Whether all orders have ended.
+pub(super) fn is_idle() -> bool {
+    OPEN_ORDERS.load(Relaxed) == 0
+}
+
+pub(super) fn failed_orders() -> u64 {
+    FAILED_ORDERS.load(Relaxed)
+}
+
+/// Gives up a call after [`ANSWER_MAX`].
+pub(super) async fn within_time<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(ANSWER_MAX, call).await?
+}
+
 /// Returns the host that shall get a blank disk now.
 pub(super) fn take_replaced() -> Option<usize> {
     lock(&REPLACED).take()
 }
 
 /// Founds a cluster of all hosts, which must be blank.
-pub(super) async fn found_cluster(client: &Client, hosts: usize, module: Bytes) -> Result<()> {
+pub(super) async fn found_cluster(client: &Client, settings: Settings, module: Bytes) -> Result<()> {
     *lock(&MODULE) = module.clone();
     let (mut members, mut module_sha256) = (Vec::new(), Bytes::new());
-    for client_address in (0..hosts).map(client_address) {
+    for client_address in (0..settings.hosts()).map(client_address) {
         let status = loop {
             match client.status(&client_address, false).await {
                 Ok(status) => break status,
@@ -67,7 +97,10 @@ pub(super) async fn found_cluster(client: &Client, hosts: usize, module: Bytes) 
             matched_log_index: 0,
         });
     }
-    let limits = Some(pb::Limits::default());
+    if settings.is_held {
+        upgrade::hold(client, settings).await?;
+    }
+    let limits = Some(pb::Limits { apply_fuel: FUEL, query_fuel: 10 * FUEL, ..pb::Limits::default() });
     let (cluster_id, app_config) = (Bytes::from_static(&[7; 16]), Bytes::new());
     let request = pb::BootstrapRequest { cluster_id, members, module_sha256, app_config, limits };
     client.admin(&client_address(0)).await?.bootstrap(request).await?;
@@ -81,39 +114,47 @@ async fn upload(client: &Client, node: &str, module: Bytes) -> Result<Bytes> {
     Ok(stored.into_inner().sha256)
 }
 
-/// Carries out an order on a host of its own.
-pub(super) fn give(order: Order, hosts: usize) {
-    clients::spawn(2, move |host| async move {
-        let client = clients::connect(host, hosts);
-        match order.carry_out(&client, hosts).await {
+/// Carries out an order on a thread of its own.
+pub(super) fn give(order: Order, settings: Settings) {
+    OPEN_ORDERS.fetch_add(1, Relaxed);
+    clients::spawn(move || async move {
+        match order.carry_out(&clients::connect(settings), settings).await {
             Ok(()) => tell(format!("done: {order:?}")),
-            Err(error) => tell(format!("{order:?} failed: {error}")),
+            Err(error) => {
+                tell(format!("{order:?} failed: {error}"));
+                FAILED_ORDERS.fetch_add(1, Relaxed);
+            }
         }
+        OPEN_ORDERS.fetch_sub(1, Relaxed);
     });
 }
 
 impl Order {
-    async fn carry_out(self, client: &Client, hosts: usize) -> Result<()> {
+    async fn carry_out(self, client: &Client, settings: Settings) -> Result<()> {
         match self {
             Self::Transfer(to) => {
                 let primary = client.status(&client_address(to), false).await?.primary_address;
                 let request = pb::TransferPrimaryRequest { node_id: name(to) };
                 client.admin(&primary).await?.transfer_primary(request).await?;
             }
-            Self::TakeImage(at) => {
-                client.admin(&client_address(at)).await?.take_snapshot(pb::TakeSnapshotRequest {}).await?;
-            }
+            Self::TakeImage(at) => take_image(client, at).await?,
             Self::Activate(at) => activate_new_version(client, at).await?,
             Self::ReplaceDisk(at) => {
-                let unready = find_unready(client, hosts).await;
-                if !unready.is_empty() {
-                    return Err(unready.join("; ").into());
+                if let Some(unready) = find_unready(client, settings.hosts()).await {
+                    return Err(unready.into());
                 }
                 *lock(&REPLACED) = Some(at);
             }
+            Self::TightenLimits => limits::tighten(client, settings).await?,
+            Self::FinishUpgrade => upgrade::finish(client, settings).await,
         }
         Ok(())
     }
+}
+
+pub(super) async fn take_image(client: &Client, at: usize) -> Result<()> {
+    client.admin(&client_address(at)).await?.take_snapshot(pb::TakeSnapshotRequest {}).await?;
+    Ok(())
 }
 
 /// Uploads a new module, and asks two hosts at once to activate it. Fails the run if it is activated twice.
@@ -131,12 +172,12 @@ async fn activate_new_version(client: &Client, at: [usize; 2]) -> Result<()> {
         (Ok(first), Ok(second)) if first != second => {
             fail(&format!("a module was activated twice, at the indexes {first} and {second}"))
         }
-        (first, second) => first.or(second).map(drop),
+        (first, second) => first.or(second).map(|_| count("activations", 1)),
     }
 }
 
-/// Returns which nodes aren't ready, and why.
-async fn find_unready(client: &Client, hosts: usize) -> Vec<String> {
+/// Returns which nodes aren't ready, and why. None if all are ready.
+pub(super) async fn find_unready(client: &Client, hosts: usize) -> Option<String> {
     let statuses =
         join_all((0..hosts).map(async |host| (host, client.status(&client_address(host), false).await))).await;
     let unready = statuses.into_iter().filter_map(|(host, status)| {
@@ -146,24 +187,6 @@ async fn find_unready(client: &Client, hosts: usize) -> Vec<String> {
         };
         (!why.is_empty()).then(|| format!("{}: {why}", name(host)))
     });
-    unready.collect()
-}
-
-/// Waits until all nodes are ready.
-pub(super) async fn check_nodes(client: &Client, hosts: usize, time: Duration) {
-    let end = tokio::time::Instant::now() + time;
-    loop {
-        let unready = find_unready(client, hosts).await;
-        if unready.is_empty() {
-            return;
-        }
-        if tokio::time::Instant::now() > end {
-            fail(&format!(
-                "after {} s without faults, not all nodes are ready: {}",
-                time.as_secs(),
-                unready.join("; ")
-            ));
-        }
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    let unready: Vec<_> = unready.collect();
+    (!unready.is_empty()).then(|| format!("not all nodes are ready: {}", unready.join("; ")))
 }

@@ -1,50 +1,87 @@
-//! A client that follows the events of all counters, and checks that it gets each one once and in order.
+//! Clients that follow the service: a subscriber, which must get each event once and in order, and a live query, whose
+//! results must never go back.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::sync::{
+    Mutex,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
-use replicator_client::{Client, Error};
+use replicator_client::{Client, Error, Subscription};
+use serde::Deserialize;
 
-use super::clients;
+use super::{
+    clients,
+    ledger::{self, Effect, Ending, Reply, Values},
+};
 use crate::{
-    events::{fail, tell},
+    events::{count, fail, random},
     system::lock,
 };
 
-/// The last value of each counter that an event has told, by the counter's name.
-static SEEN: Mutex<BTreeMap<String, i64>> = Mutex::new(BTreeMap::new());
+/// How many events the subscriber has got.
+static EVENTS: AtomicU64 = AtomicU64::new(0);
+/// The last result of the live query.
+static SHOWN: Mutex<Option<Values>> = Mutex::new(None);
 
-/// Starts the subscriber.
-pub(super) fn start(nodes: usize) {
-    clients::spawn(3, move |host| follow(clients::connect(host, nodes)));
+/// An event of the service.
+#[derive(Deserialize)]
+enum Event {
+    Happened { number: u64, id: u64, effect: Effect },
 }
 
-/// Returns the last value of a counter that the subscriber knows. None if it has got no event of the counter.
-pub(super) fn last_value(counter: &str) -> Option<i64> {
-    lock(&SEEN).get(counter).copied()
+/// Subscribes to the events. Call this before the first write.
+pub(super) async fn subscribe(client: &Client) -> Subscription {
+    let mut events = client.subscribe(None, ["effects"], None);
+    if let Err(error) = events.established().await {
+        fail(&format!("the new cluster accepts no subscription: {error}"));
+    }
+    events
 }
 
-async fn follow(client: Client) {
+/// Checks each event.
+pub(super) async fn follow(mut events: Subscription) {
     loop {
-        let mut events = client.subscribe(None, ["counters"], None);
-        while let Some(event) = events.next().await {
-            match event {
-                Ok(event) => on_event(&String::from_utf8_lossy(&event.payload)),
-                Err(Error::Unavailable { .. }) => {} // The subscription goes on.
-                Err(error) => tell(format!("the subscription has ended: {error}")),
-            }
+        let Event::Happened { number, id, effect } = match events.next().await {
+            Some(Ok(event)) => ledger::parse(&event.payload),
+            Some(Err(Error::Unavailable { .. })) => continue,
+            other => fail(&format!("the subscription has ended: {other:?}")),
+        };
+        let before = EVENTS.fetch_add(1, Relaxed);
+        if number != before + 1 {
+            fail(&format!("after event {before} came event {number}"));
         }
-        lock(&SEEN).clear();
+        count("events", 1);
+        ledger::on_effect(id, effect);
     }
 }
 
-/// Each event has the name and the new value of a counter, to which every write adds 1.
-fn on_event(event: &str) {
-    let Some((name, value)) = event.split_once(' ').and_then(|(name, value)| Some((name, value.parse::<i64>().ok()?)))
-    else {
-        fail(&format!("there is an event {event:?}"));
-    };
-    let before = lock(&SEEN).insert(name.to_owned(), value);
-    if let Some(before) = before.filter(|before| before + 1 != value) {
-        fail(&format!("after the event \"{name} {before}\" came \"{event}\""));
+/// Checks the results of a live query, which begins anew from time to time.
+pub(super) async fn watch(client: Client) {
+    loop {
+        let (mut least, mut last) = (ledger::written(), None);
+        let mut results = client.watch(clients::values_query(Ending::Success), None);
+        for _ in 0..random(1..=100) {
+            let values = match results.next().await {
+                Some(Ok(answer)) => ledger::parse(&answer.response),
+                Some(Err(Error::Unavailable { .. })) => continue,
+                other => fail(&format!("the live query has failed: {other:?}")),
+            };
+            let Reply::Ok(values) = values else { fail("the live query has returned an error") };
+            ledger::check_values("a live query", least, values);
+            if last.replace(values) == Some(values) {
+                fail(&format!("a live query saw {values:?} twice"));
+            }
+            count("live_results", 1);
+            (least, *lock(&SHOWN)) = (values, Some(values));
+        }
     }
+}
+
+/// Returns what hasn't arrived, if the service has emitted this many events and has these values in the end.
+pub(super) fn find_missing(events: u64, values: Values) -> Option<String> {
+    let (got, shown) = (EVENTS.load(Relaxed), *lock(&SHOWN));
+    if got != events {
+        return Some(format!("the subscriber has got {got} of {events} events"));
+    }
+    (shown != Some(values)).then(|| format!("the live query shows {shown:?} instead of {values:?}"))
 }

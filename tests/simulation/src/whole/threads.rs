@@ -7,7 +7,7 @@
 use std::{
     cell::Cell,
     collections::BTreeMap,
-    ffi::c_int,
+    ffi::{CStr, c_int},
     io, ptr,
     sync::{
         Mutex,
@@ -63,7 +63,10 @@ impl Wait {
 pub(super) type Turn = &'static AtomicU32;
 
 struct Thread {
+    id: u64,
     host: usize,
+    /// Until when the thread stands still.
+    paused_until_ns: u64,
     /// 1 while it is the thread's turn. The thread sleeps until then.
     turn: Turn,
     /// What the thread waits for, or None if it could go on.
@@ -73,7 +76,8 @@ struct Thread {
 }
 
 struct Threads {
-    threads: BTreeMap<u64, Thread>,
+    /// Ordered by their ids. Each change of threads reads all of them, which takes long in a map without optimisation.
+    threads: Vec<Thread>,
     /// The threads by their ids in the C library.
     handles: BTreeMap<libc::pthread_t, u64>,
     /// Until when the threads of a host stand still.
@@ -85,7 +89,7 @@ struct Threads {
 }
 
 static THREADS: Mutex<Threads> = Mutex::new(Threads {
-    threads: BTreeMap::new(),
+    threads: Vec::new(),
     handles: BTreeMap::new(),
     paused_until_ns: BTreeMap::new(),
     count: 0,
@@ -117,7 +121,7 @@ pub(super) fn spawn(host: usize, name: String, body: impl FnOnce() + Send + 'sta
 /// Adds a thread that is about to start.
 pub(super) fn add() -> (u64, Turn) {
     let mut threads = lock(&THREADS);
-    let own = threads.threads.get(&CURRENT.get()).map_or(WORLD, |own| own.host);
+    let own = threads.find(CURRENT.get()).map_or(WORLD, |own| own.host);
     let host = threads.next_host.take().unwrap_or(own);
     threads.add(host)
 }
@@ -127,7 +131,7 @@ pub(super) fn started(id: u64, handle: Option<libc::pthread_t>) {
     let mut threads = lock(&THREADS);
     match handle {
         Some(handle) => drop(threads.handles.insert(handle, id)),
-        None => drop(threads.threads.remove(&id)),
+        None => threads.threads.retain(|thread| thread.id != id),
     }
 }
 
@@ -140,7 +144,7 @@ pub(super) fn enter(id: u64, turn: Turn) {
 /// Ends the current thread.
 pub(super) fn exit() {
     let id = CURRENT.replace(0);
-    lock(&THREADS).threads.remove(&id);
+    lock(&THREADS).threads.retain(|thread| thread.id != id);
     wake(Signal::Exit(id), usize::MAX);
     let next = lock(&THREADS).choose();
     give_turn(next);
@@ -148,9 +152,9 @@ pub(super) fn exit() {
 
 /// Returns the signal for the end of a thread, or None if it has ended.
 pub(super) fn exit_of(handle: libc::pthread_t) -> Option<Signal> {
-    let threads = lock(&THREADS);
-    let id = threads.handles.get(&handle)?;
-    threads.threads.contains_key(id).then_some(Signal::Exit(*id))
+    let mut threads = lock(&THREADS);
+    let id = *threads.handles.get(&handle)?;
+    threads.find(id).map(|_| Signal::Exit(id))
 }
 
 /// Lets other threads run until the signal arrives or the time is over. Returns false in the latter case.
@@ -160,12 +164,12 @@ pub(super) fn wait(signal: Signal, deadline_ns: Option<u64>) -> bool {
         let mut threads = lock(&THREADS);
         threads.count += 1;
         let wait = Wait { signal, deadline_ns: deadline_ns.unwrap_or(u64::MAX), order: threads.count };
-        if let Some(own) = threads.threads.get_mut(&id) {
+        if let Some(own) = threads.find(id) {
             own.wait = Some(wait);
         }
     }
     pass_turn();
-    lock(&THREADS).threads.get(&id).is_some_and(|own| !own.is_late)
+    lock(&THREADS).find(id).is_some_and(|own| !own.is_late)
 }
 
 pub(super) fn sleep(time: Duration) {
@@ -176,7 +180,7 @@ pub(super) fn sleep(time: Duration) {
 pub(super) fn wake(signal: Signal, max: usize) -> usize {
     let mut threads = lock(&THREADS);
     for count in 0..max {
-        let waiting = threads.threads.values_mut().filter_map(|thread| match &thread.wait {
+        let waiting = threads.threads.iter_mut().filter_map(|thread| match &thread.wait {
             Some(wait) if wait.signal == signal => Some((wait.order, thread)),
             _ => None,
         });
@@ -191,7 +195,7 @@ pub(super) fn pass_turn() {
     let id = CURRENT.get();
     let (next, own) = {
         let mut threads = lock(&THREADS);
-        (threads.choose(), threads.threads[&id].turn)
+        (threads.choose(), threads.find(id).expect("a thread that runs wasn't stopped").turn)
     };
     if !ptr::eq(own, next) {
         give_turn(next);
@@ -201,19 +205,39 @@ pub(super) fn pass_turn() {
 
 /// Lets the threads of a host stand still for a while.
 pub(super) fn pause_host(host: usize, time: Duration) {
-    lock(&THREADS).paused_until_ns.insert(host, now_ns() + ns(time));
+    let (mut threads, until_ns) = (lock(&THREADS), now_ns() + ns(time));
+    threads.paused_until_ns.insert(host, until_ns);
+    threads
+        .threads
+        .iter_mut()
+        .filter(|thread| thread.host == host)
+        .for_each(|thread| thread.paused_until_ns = until_ns);
+}
+
+/// Lets the thread of a host with this name stand still for a while, if it runs.
+pub(super) fn pause_thread(host: usize, name: &CStr, time: Duration) {
+    let Threads { threads, handles, .. } = &mut *lock(&THREADS);
+    for (handle, id) in handles {
+        let Some(thread) = threads.iter_mut().find(|thread| thread.id == *id && thread.host == host) else { continue };
+        let mut own = [0_u8; 16];
+        // SAFETY: the thread hasn't ended, and the buffer has this length.
+        unsafe { libc::pthread_getname_np(*handle, own.as_mut_ptr().cast(), own.len()) };
+        if own.starts_with(name.to_bytes_with_nul()) {
+            thread.paused_until_ns = thread.paused_until_ns.max(now_ns() + ns(time));
+        }
+    }
 }
 
 /// Ends the threads of a host wherever they are, as `kill -9` does. They never get another turn.
 pub(super) fn stop_host(host: usize) {
     let mut threads = lock(&THREADS);
-    threads.threads.retain(|_, thread| thread.host != host);
+    threads.threads.retain(|thread| thread.host != host);
     threads.paused_until_ns.remove(&host);
 }
 
 /// Returns the host of the current thread.
 pub(super) fn host() -> usize {
-    lock(&THREADS).threads.get(&CURRENT.get()).map_or(WORLD, |thread| thread.host)
+    lock(&THREADS).find(CURRENT.get()).map_or(WORLD, |thread| thread.host)
 }
 
 fn give_turn(turn: Turn) {
@@ -229,10 +253,16 @@ fn wait_for_turn(turn: Turn) {
 }
 
 impl Threads {
+    fn find(&mut self, id: u64) -> Option<&mut Thread> {
+        let at = self.threads.binary_search_by_key(&id, |thread| thread.id).ok()?;
+        Some(&mut self.threads[at])
+    }
+
     fn add(&mut self, host: usize) -> (u64, Turn) {
         self.count += 1;
         let turn: Turn = Box::leak(Box::default());
-        self.threads.insert(self.count, Thread { host, turn, wait: None, is_late: false });
+        let paused_until_ns = self.paused_until_ns.get(&host).copied().unwrap_or_default();
+        self.threads.push(Thread { id: self.count, host, paused_until_ns, turn, wait: None, is_late: false });
         (self.count, turn)
     }
 
@@ -242,10 +272,9 @@ impl Threads {
         loop {
             let now_ns = now_ns();
             let mut next_ns = u64::MAX;
-            let mut ready = 0;
-            for thread in self.threads.values_mut() {
-                let paused_until_ns = self.paused_until_ns.get(&thread.host).copied().unwrap_or_default();
-                let end_ns = thread.wait.as_ref().map_or(0, Wait::end_ns).max(paused_until_ns);
+            let mut ready = Vec::new();
+            for thread in &mut self.threads {
+                let end_ns = thread.wait.as_ref().map_or(0, Wait::end_ns).max(thread.paused_until_ns);
                 if end_ns > now_ns {
                     next_ns = next_ns.min(end_ns);
                     continue;
@@ -253,27 +282,17 @@ impl Threads {
                 if thread.wait.take().is_some() {
                     thread.is_late = true;
                 }
-                ready += 1;
+                ready.push((thread.id, thread.turn));
             }
-            if ready > 0 {
-                return self.pick(events::random(0..=ready - 1), now_ns);
+            if !ready.is_empty() {
+                let (id, turn) = ready[events::random(0..=ready.len() as u64 - 1) as usize];
+                events::trace(id);
+                return turn;
             }
             if next_ns == u64::MAX {
                 fail("all threads wait for each other");
             }
             advance_to(next_ns);
         }
-    }
-
-    /// Returns the turn of one of the threads that can go on.
-    fn pick(&self, number: u64, now_ns: u64) -> Turn {
-        let is_ready = |thread: &&Thread| {
-            thread.wait.is_none() && self.paused_until_ns.get(&thread.host).is_none_or(|until_ns| *until_ns <= now_ns)
-        };
-        let mut ready = self.threads.iter().filter(|(_, thread)| is_ready(thread));
-        let chosen = ready.nth(usize::try_from(number).unwrap_or(0));
-        let (id, thread) = chosen.unwrap_or_else(|| fail("no thread can go on"));
-        events::trace(*id);
-        thread.turn
     }
 }
