@@ -24,7 +24,7 @@ pub enum LogCommand {
     Verify(FolderArgs),
     /// Print the records of a stopped node's log
     Dump(DumpArgs),
-    /// List the last thousand changes of a running cluster: what each operator has changed, and all elections
+    /// List the recent changes of a running cluster: what each operator has changed or sent as a user, and all elections
     Changes(ClusterArgs),
     /// List the requests of users, with time, user, arguments and answer, from a running cluster or a stopped node
     Requests(requests::RequestsArgs),
