@@ -484,22 +484,20 @@ mod tests {
     }
 
     #[test]
-    fn rollback_is_right_after_a_query_has_panicked_during_a_copy() {
-        let (mut interrupted, mut whole) = (with_one_copy(), with_one_copy());
-        for application in [&mut interrupted, &mut whole] {
-            assert!(call(application, b"m").unwrap().is_ok());
-            application.journal.take_copy(&mut application.live).unwrap();
-            assert!(call(application, b"Lthese bytes reach a page that the next calls leave alone").unwrap().is_ok());
+    fn state_is_right_after_a_query_has_panicked_during_a_copy() {
+        for (step, traps_next) in [("finding pages", false), ("finding pages", true), ("moving pages", true)] {
+            let (mut interrupted, mut whole) = (with_one_copy(), with_one_copy());
+            crate::rollback::PANICS_AFTER.set(Some(step));
+            assert!(catch_unwind(AssertUnwindSafe(|| query(&mut interrupted, b"c"))).is_err());
+            crate::rollback::PANICS_AFTER.set(None);
+            interrupted.drop_query_instance();
+            if traps_next {
+                assert!(call(&mut interrupted, b"u").unwrap().is_err());
+            }
+            assert_eq!(query(&mut interrupted, b"c"), query(&mut whole, b"c"), "{step}");
+            assert!(interrupted.memory() == whole.memory(), "{step}");
+            assert_eq!(interrupted.fingerprint().unwrap(), whole.fingerprint().unwrap(), "{step}");
         }
-        crate::rollback::PANICS_IN_COPY.set(true);
-        assert!(catch_unwind(AssertUnwindSafe(|| query(&mut interrupted, b"c"))).is_err());
-        interrupted.drop_query_instance();
-        for application in [&mut interrupted, &mut whole] {
-            assert!(call(application, b"u").unwrap().is_err());
-        }
-        assert!(interrupted.memory() == whole.memory());
-        assert_eq!(query(&mut interrupted, b"c"), query(&mut whole, b"c"));
-        assert_eq!(interrupted.fingerprint().unwrap(), whole.fingerprint().unwrap());
     }
 
     #[test]

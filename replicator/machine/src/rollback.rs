@@ -82,8 +82,8 @@ const REPLAY_FUEL: u64 = 1 << 15;
 
 #[cfg(test)]
 thread_local! {
-    /// Makes the next rollback copy panic after it has found the written pages.
-    pub(crate) static PANICS_IN_COPY: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    /// The step of the next rollback copy after which it panics.
+    pub(crate) static PANICS_AFTER: std::cell::Cell<Option<&'static str>> = const { std::cell::Cell::new(None) };
 }
 
 /// The input of a successful call, which is repeated after a rollback.
@@ -227,7 +227,7 @@ impl Journal {
             self.sums.update(guest.memory(), &written);
         }
         #[cfg(test)]
-        assert!(!PANICS_IN_COPY.take(), "the test interrupts this copy");
+        assert_ne!(PANICS_AFTER.get(), Some("finding pages"));
         let was_in_file = self.shadow.is_in_file();
         if was_in_file {
             self.write_to_file(guest, &written)?;
@@ -238,6 +238,8 @@ impl Journal {
             self.shadow = Shadow::in_file(guest.file(), size)?;
             self.detect_writes_anew(size, guest.file())?;
         }
+        #[cfg(test)]
+        assert_ne!(PANICS_AFTER.get(), Some("moving pages"));
         self.track(size);
         self.memory_bytes = size;
         self.globals = guest.globals().collect();

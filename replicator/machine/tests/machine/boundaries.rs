@@ -44,10 +44,11 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let bytes = || prop::sample::select(&[0, 0, 0, 1, 64, 100, 100, 4_096, 30_000][..]);
-    let op = prop::sample::select(&b"eeeePPffpmg"[..]);
+    let bytes = || prop::sample::select(&[0, 0, 0, 0, 1, 64, 100, 100, 4_096, 30_000][..]);
+    let op = prop::sample::select(&b"eeeeeeeePPfffpmg"[..]);
     // These limits bound something that the state has, so they are changed most often.
-    let of_state = &[Limit::OutputBytes, Limit::SessionWindow, Limit::Sessions, Limit::KeptReplyBytes][..];
+    let of_state =
+        &[Limit::OutputBytes, Limit::OutputBytes, Limit::SessionWindow, Limit::Sessions, Limit::KeptReplyBytes][..];
     let limit = prop_oneof![prop::sample::select(&Limit::ALL[..]), prop::sample::select(of_state)];
     prop_oneof![
         2 => any::<bool>().prop_map(|is_shared| Step::Open { is_shared }),
@@ -69,7 +70,7 @@ struct RandomHistory {
     node: Node,
     /// Two versions of the module.
     modules: [ModuleHash; 2],
-    /// The clients of all sessions so far, with their last executed numbers.
+    /// The clients of the open sessions, with their last executed numbers.
     clients: Vec<Client>,
 }
 
@@ -155,6 +156,10 @@ impl RandomHistory {
             }
             _ => {}
         }
+        self.clients.retain(|client| self.node.machine.has_session(&client.session));
+        if self.clients.is_empty() && self.node.machine.awaits_engine().is_none() {
+            self.clients.push(self.node.open());
+        }
     }
 
     fn client(&mut self, session: SessionId) -> &mut Client {
@@ -182,7 +187,7 @@ fn range_end(machine: &Machine, limit: Limit, is_upper: bool) -> u64 {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
     fn every_state_can_be_restored_from_its_image(
