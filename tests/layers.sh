@@ -19,7 +19,7 @@ without replicator-chain tokio tonic prost wasmtime openraft replicator-machine 
 without replicator-machine tokio tonic prost openraft replicator-storage
 without replicator-storage tokio tonic prost wasmtime openraft replicator-machine
 without replicator-offline tokio tonic prost openraft replicator-chain replicator
-without replicator-node prost replicator-proto replicator-offline replicator-server # the node has no generated message types
+without replicator-node prost replicator-proto replicator-web replicator-offline replicator-client replicator-terminal
 without replicator-client wasmtime openraft replicator-machine replicator-storage
 without chat wasmtime openraft replicator-machine replicator-storage replicator
 without statemachine tokio tonic wasmtime prost sha2 # no dependencies: `module new` copies this crate
@@ -35,7 +35,7 @@ only() { # only PATTERN DESCRIPTION FOLDER...
 }
 only '\bopenraft::' openraft replication/src/majority
 # Only some folders may open files. Imports may span several lines: `use std::{fs, …};`.
-may_open='storage|tools|src|tls|environment/src/clock_ahead|node/src/config|service/src/users/fetch'
+may_open='storage|tools|src|tls|environment/src/clock_ahead|node/src/config|web/src/users/fetch'
 files=$(git ls-files 'replicator/*.rs' | grep -vE "tests|/benches/|^replicator/($may_open)[/.]" | xargs awk '
   FNR == 1 { import = ""; tested = 0 }
   /^mod tests [{]$/ { tested = 1 }

@@ -27,13 +27,14 @@ fn view_reads_live_memory_and_its_writes_stay_private() {
 }
 
 #[test]
+#[ignore = "needs Linux 6.7 and userfaultfd: make test-all"]
 fn pages_written_by_a_view_are_listed() {
     let mut live = mapping(None, 256 * page_size());
     bytes(&mut live).fill(7);
     let mut view = mapping(Some(&live), 256 * page_size());
     let file = Arc::clone(&live.file);
     let pages = || file.private_pages(256 * page_size());
-    let Some(none) = pages() else { return }; // the kernel is too old
+    let none = pages().unwrap();
     assert!(none.is_empty(), "{none:?}");
     assert!(bytes(&mut view).iter().all(|&byte| byte == 7));
     assert!(pages().unwrap().is_empty(), "reading makes no page private");

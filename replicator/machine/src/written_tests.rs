@@ -60,11 +60,12 @@ fn tracks() -> bool {
 }
 
 #[test]
+#[ignore = "needs Linux 6.7 and userfaultfd: make test-all"]
 fn written_pages_are_reported_until_write_protected_again() {
     let mut live = Live::new();
     let size = 4_096 * page_size();
     live.bytes(size)[5 * page_size()..9 * page_size()].fill(1);
-    let Some(mut tracker) = WriteTracker::new(live.0, CAPACITY) else { return }; // the kernel is too old
+    let mut tracker = WriteTracker::new(live.0, CAPACITY).unwrap();
     assert!(pages(&tracker, true).is_empty(), "nothing is tracked yet");
     tracker.extend_to(size).unwrap();
     assert!(pages(&tracker, false).is_empty());
@@ -91,10 +92,11 @@ fn written_pages_are_reported_until_write_protected_again() {
 }
 
 #[test]
+#[ignore = "needs Linux 6.7 and userfaultfd: make test-all"]
 fn grown_memory_is_tracked_after_extending_the_tracker() {
     let mut live = Live::new();
     live.bytes(16 * page_size()).fill(1);
-    let Some(mut tracker) = WriteTracker::new(live.0, CAPACITY) else { return }; // the kernel is too old
+    let mut tracker = WriteTracker::new(live.0, CAPACITY).unwrap();
     tracker.extend_to(16 * page_size()).unwrap();
     live.bytes(32 * page_size())[20 * page_size()] = 1;
     assert!(pages(&tracker, true).is_empty());
@@ -105,11 +107,12 @@ fn grown_memory_is_tracked_after_extending_the_tracker() {
 }
 
 #[test]
+#[ignore = "needs Linux 6.7 and userfaultfd: make test-all"]
 fn more_ranges_than_fit_one_scan_are_reported() {
     let mut live = Live::new();
     let size = 5 * REGIONS * page_size();
     live.bytes(size).fill(1);
-    let Some(mut tracker) = WriteTracker::new(live.0, CAPACITY) else { return }; // the kernel is too old
+    let mut tracker = WriteTracker::new(live.0, CAPACITY).unwrap();
     tracker.extend_to(size).unwrap();
     let scattered: Vec<_> = (0..5 * REGIONS).step_by(2).map(|page| (page, page + 1)).collect();
     scattered.iter().for_each(|(page, _)| live.bytes(size)[page * page_size()] = 2);
@@ -131,27 +134,18 @@ fn no_tracker_exists_if_the_kernel_refuses_tracking() {
 const EXPECTED: &str = "REPLICATOR_TEST_TRACKS";
 
 #[test]
+#[ignore = "needs root: make test-all"]
 fn unprivileged_user_can_track_pages_like_root() {
     if let Some(expected) = std::env::var_os(EXPECTED) {
         assert!(!rustix::process::geteuid().is_root());
         assert_eq!(expected.to_str(), Some(if tracks() { "yes" } else { "no" }));
         return;
     }
-    if !rustix::process::geteuid().is_root() {
-        return; // without root, the other tests here cover this case
-    }
     const NOBODY: u32 = 65_534;
     let name = std::thread::current().name().map(str::to_owned).unwrap();
-    let mut other = Command::new(std::env::current_exe().unwrap());
-    other.args(["--exact", &name, "--nocapture"]).env(EXPECTED, if tracks() { "yes" } else { "no" });
-    let output = match other.uid(NOBODY).gid(NOBODY).output() {
-        Ok(output) => output,
-        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-            eprintln!("not tried: nobody may not run this program: {error}");
-            return;
-        }
-        Err(error) => panic!("{error}"),
-    };
+    let mut other = Command::new("/proc/self/exe"); // The other user may have no access to the program's folder.
+    other.args(["--exact", &name, "--ignored", "--nocapture"]).env(EXPECTED, if tracks() { "yes" } else { "no" });
+    let output = other.uid(NOBODY).gid(NOBODY).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.contains("1 passed"), "{said}{}", String::from_utf8_lossy(&output.stderr));
 }

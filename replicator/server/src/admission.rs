@@ -366,7 +366,7 @@ mod tests {
         };
         let mut config = crate::services::tests::blank_config("unused".as_ref());
         config.allowed_origins = vec!["https://shop.example".to_owned()];
-        let for_pages = Web::new(silent(), Origins::new(&config, Arc::new(Vec::new))).call(request());
+        let for_pages = Web::new(silent(), Origins::new(&config, std::sync::Arc::new(Vec::new))).call(request());
         let [for_pages, other] = [for_pages, silent().call(request())]
             .map(|answered| code(&answered.now_or_never().expect("it is answered at once").expect("it can't fail")));
         assert_eq!((for_pages, other), (None, Some(Code::PermissionDenied)));

@@ -336,6 +336,7 @@ fn module_new_uses_an_existing_sdk_and_refuses_invalid_names() {
 
 /// Only a real module can tell string literals from other text.
 #[test]
+#[ignore = "compiles services: make test-all"]
 fn new_service_sends_secrets_only_where_its_author_has_put_them() {
     const SERVICE: &str = r#"
         use service::*;

@@ -7,17 +7,8 @@ use replicator_types::{Digest, LogIndex};
 
 use crate::harness::*;
 
-fn checkpoint(machine: &mut Machine) -> Option<Digest> {
-    machine.checkpoint().expect("it goes on")
-}
-
-/// Whether this system can track written pages. There are no checkpoints without that.
-fn tracks() -> bool {
-    let tracks = checkpoint(&mut Node::new().machine).is_some();
-    if !tracks {
-        println!("skipped: this system can't tell which pages were written (it takes Linux 6.7)");
-    }
-    tracks
+fn checkpoint(machine: &mut Machine) -> Digest {
+    machine.checkpoint().expect("it goes on").expect("Linux tells which pages were written")
 }
 
 #[test]
@@ -35,9 +26,6 @@ fn log_position_determines_checkpoints() {
 /// traps, memory growth and expiries.
 #[test]
 fn equal_states_have_equal_checkpoints() {
-    if !tracks() {
-        return;
-    }
     let mut often = Node::new();
     let mut client = often.open();
     for (round, request) in
@@ -60,9 +48,6 @@ fn equal_states_have_equal_checkpoints() {
 /// The requests have equal replies, but leave different bytes in memory.
 #[test]
 fn checkpoints_cover_memory_that_no_response_reveals() {
-    if !tracks() {
-        return;
-    }
     let (mut a, mut b) = (Node::new(), Node::new());
     let (of_a, of_b) = (a.open(), b.open());
     assert_eq!(checkpoint(&mut a.machine), checkpoint(&mut b.machine));
@@ -80,9 +65,6 @@ fn checkpoints_cover_memory_that_no_response_reveals() {
 /// The machines differ only in which session was kept alive. All their replies are equal.
 #[test]
 fn checkpoints_cover_sessions() {
-    if !tracks() {
-        return;
-    }
     let (mut a, mut b) = (Node::new(), Node::new());
     let (of_a, of_b) = (a.open(), b.open());
     let other = a.open();

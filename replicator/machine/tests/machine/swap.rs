@@ -401,10 +401,7 @@ fn modules_can_be_swapped_repeatedly() {
 #[test]
 fn checkpoints_restart_with_each_module() {
     let (mut node, mut client) = begun();
-    if checkpoint(&mut node.machine).is_none() {
-        println!("skipped: this system can't tell which pages were written (it takes Linux 6.7)");
-        return;
-    }
+    assert!(checkpoint(&mut node.machine).is_some(), "Linux tells which pages were written");
     let (refused, before) = (Notes { restore: LATE, ..V2 }.wasm(), image(&mut node.machine));
     let (mut seen, first) = (Vec::new(), node.log.len());
     for round in 0..9 {
