@@ -60,13 +60,34 @@ fn real_nodes_finish_a_held_upgrade_in_the_same_way_each_time() {
     assert_eq!(first, second);
 }
 
+fn check_claims(mode: &str, claims: &[&str]) {
+    for claim in claims {
+        let output = simulate(&["--nodes", "real", "--seed", "1", "--mode", mode, "--claim", claim]);
+        assert!(
+            output.status.success(),
+            "{claim}: {}",
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+        );
+    }
+}
+
+#[test]
+fn claims_about_time_hold_in_majority_mode() {
+    check_claims("majority", &["dead-follower", "transfer", "idle-session", "downtime", "no-majority"]);
+}
+
+#[test]
+fn claims_about_time_hold_in_a_chain() {
+    check_claims("witnesses", &["transfer", "removal"]);
+}
+
 #[test]
 fn planted_fault_is_found_and_fails_in_the_same_way_each_time() {
     let found = simulate(&["--seeds", "1..21", "--bug", "skipped-flush"]);
     assert_eq!(found.status.code(), Some(1));
     let found = String::from_utf8_lossy(&found.stdout).into_owned();
     // The last line has the command that repeats the shortened timeline.
-    let (_, command) = found.trim_end().rsplit_once("target/release/simulation ").expect("it names a command");
+    let (_, command) = found.trim_end().rsplit_once("/simulation ").expect("it names a command");
     let [first, second] = [(); 2].map(|()| simulate(&command.split(' ').collect::<Vec<_>>()).stdout);
     assert_eq!(first, second);
     let first = String::from_utf8_lossy(&first);

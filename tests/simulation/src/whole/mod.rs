@@ -16,6 +16,7 @@ mod scenario;
 mod shortage;
 mod subscriber;
 mod threads;
+mod timing;
 mod unsynced;
 mod upgrade;
 mod web;
@@ -99,12 +100,18 @@ fn make_folder() -> &'static Path {
 /// Runs one cluster, and ends the process with 1 if it breaks a promise.
 pub(crate) fn run(run: &Run) -> ! {
     let _ = replicator_environment::raise_files_max(); // Programs that have crashed leave some files open.
-    let (folder, (module, _compiled)) = (make_folder(), module::load());
+    let claim = run.scenario.claim;
+    let (folder, (module, _compiled)) =
+        (make_folder(), module::load(if claim.is_some() { "counter" } else { "workload" }));
     system::start_simulation(run.seed); // Compiling uses other random numbers than loading the code.
     threads::begin();
     let settings = run.scenario.draw_settings();
     let hosts = settings.hosts();
     let mut cluster = Cluster::start(folder, settings);
+    if let Some((name, claim)) = claim {
+        timing::check(claim, cluster, settings, module);
+        events::succeed(&format!("real nodes, {settings:?}: the claim {name} holds"));
+    }
     clients::spawn(move || async move {
         let client = clients::connect(settings);
         match operator::found_cluster(&client, settings, module).await {

@@ -7,11 +7,11 @@ use replicator_machine::{CodeStore, Compiler, SharedModule};
 
 use crate::events::fail;
 
-/// Reads the module that `make` has built, and compiles it for all nodes.
-pub(super) fn load() -> (Bytes, SharedModule) {
+/// Reads a module that `make` has built, and compiles it for all nodes.
+pub(super) fn load(name: &str) -> (Bytes, SharedModule) {
     let program = env::current_exe().unwrap_or_default();
     let folder = program.parent().unwrap_or(&program);
-    let file = folder.join("../modules/workload.wasm");
+    let file = folder.join(format!("../modules/{name}.wasm"));
     let module =
         fs::read(&file).unwrap_or_else(|error| fail(&format!("{}: {error}; run `make modules` first", file.display())));
     Compiler { is_parallel: false, store: Some(Box::new(CodeFolder(folder.join("simulation-code")))) }.install();

@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use super::{cluster::Cluster, host::Settings, operator};
+use super::{
+    cluster::Cluster,
+    host::Settings,
+    operator,
+    timing::{CLAIMS, Claim},
+};
 use crate::{
     events::{self, fail, one_in, pick, tell},
     faults::Slowness,
@@ -85,13 +90,17 @@ impl Mode {
 pub(crate) struct Scenario {
     mode: Option<Mode>,
     script: Option<Vec<Fault>>,
+    /// A claim with its name, which is checked instead of running the usual clients.
+    pub(super) claim: Option<(&'static str, Claim)>,
 }
 
 impl Scenario {
-    /// Takes the flag `--mode` or `--script`. Returns None if the value is wrong.
+    /// Takes the flag `--mode`, `--claim` or `--script`. Returns None if the value is wrong.
     pub(crate) fn choose(&mut self, flag: &str, value: &str) -> Option<()> {
         if flag == "--mode" {
             self.mode = Some(Mode::ALL.into_iter().find(|mode| mode.name() == value)?);
+        } else if flag == "--claim" {
+            self.claim = Some(CLAIMS.into_iter().find(|(name, _)| *name == value)?);
         } else {
             let find = |name| Fault::ALL.into_iter().find(|fault| format!("{fault:?}") == name);
             self.script = Some(value.split(',').map(find).collect::<Option<_>>()?);
@@ -102,13 +111,15 @@ impl Scenario {
     /// Returns the flags that choose this scenario, with their values.
     pub(crate) fn arguments(&self) -> impl Iterator<Item = [String; 2]> {
         let names = |script: &Vec<Fault>| script.iter().map(|fault| format!("{fault:?}")).collect::<Vec<_>>().join(",");
-        let flags = [("--mode", self.mode.map(Mode::name)), ("--script", self.script.as_ref().map(names))];
+        let claim = self.claim.map(|(name, _)| name.to_owned());
+        let flags =
+            [("--mode", self.mode.map(Mode::name)), ("--claim", claim), ("--script", self.script.as_ref().map(names))];
         flags.into_iter().filter_map(|(flag, value)| Some([flag.to_owned(), value?]))
     }
 
     /// Draws the settings. With a script, the upgrade is held if the script finishes it.
     pub(super) fn draw_settings(&self) -> Settings {
-        let (mode, has_five, is_held) = (pick(Mode::ALL), one_in(4), one_in(4));
+        let (mode, has_five, is_held) = (pick(Mode::ALL), one_in(4), one_in(4) && self.claim.is_none());
         let is_held = self.script.as_ref().map_or(is_held, |script| script.contains(&Fault::FinishedUpgrade));
         match self.mode.unwrap_or(mode) {
             Mode::Majority => {

@@ -1,0 +1,258 @@
+//! Checks claims about time, and about what doesn't happen. With real processes, such checks would fail whenever the
+//! machine is busy. In virtual time they always have the same result.
+
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use replicator_client::{
+    Client, ErrorReason,
+    proto::{self as pb, replicator_service_client::ReplicatorServiceClient},
+};
+use tokio::time::{Instant, sleep};
+use tonic::{Request, Status, transport::Channel};
+
+use super::{
+    clients,
+    cluster::Cluster,
+    host::{Settings, client_address},
+    operator::{self, Result},
+};
+use crate::{events::fail, node::name, run::World as _, system::lock};
+
+/// Checks a claim on a new cluster that runs the module `counter`.
+pub(super) type Claim = fn(&mut Stage);
+
+/// The claims, by the name that `--claim` takes.
+pub(super) const CLAIMS: [(&str, Claim); 6] = [
+    ("dead-follower", dead_follower_causes_no_election),
+    ("transfer", transfer_refuses_no_call),
+    ("removal", removal_refuses_no_call_at_other_nodes),
+    ("idle-session", only_idle_sessions_expire),
+    ("downtime", downtime_expires_no_session),
+    ("no-majority", calls_without_a_majority_fail_by_their_deadline),
+];
+
+/// How long a step of a claim may take.
+const STEP_MAX: Duration = Duration::from_secs(60);
+/// The time to live of sessions that shall expire.
+const SHORT_TTL: Duration = Duration::from_secs(3);
+/// The deadline of calls that can't succeed.
+const SHORT_DEADLINE: Duration = Duration::from_secs(1);
+
+/// How many writes and reads the pinned clients have completed.
+static PINNED_CALLS: AtomicU64 = AtomicU64::new(0);
+
+/// The cluster on which a claim is checked.
+pub(super) struct Stage {
+    cluster: Cluster,
+    settings: Settings,
+}
+
+/// Founds the cluster, and checks a claim. Fails the run if it doesn't hold.
+pub(super) fn check(claim: Claim, cluster: Cluster, settings: Settings, module: Bytes) {
+    let mut stage = Stage { cluster, settings };
+    stage.call(async move |client| operator::found_cluster(&client, settings, module).await);
+    stage.wait_ready();
+    claim(&mut stage);
+}
+
+fn dead_follower_causes_no_election(stage: &mut Stage) {
+    let (primary, epoch) = stage.primary();
+    stage.pin_clients([primary]);
+    stage.cluster.crash((primary + 1) % stage.settings.replicas, Duration::from_secs(2), false);
+    stage.advance();
+    stage.wait_ready();
+    stage.advance();
+    assert_eq!(stage.primary(), (primary, epoch), "the primary and its epoch");
+}
+
+fn transfer_refuses_no_call(stage: &mut Stage) {
+    stage.pin_clients(0..stage.settings.replicas);
+    for _ in 0..4 {
+        let primary = stage.primary().0;
+        let next = (primary + 1) % stage.settings.replicas;
+        stage.call(async move |client| {
+            let request = pb::TransferPrimaryRequest { node_id: name(next) };
+            Ok(client.admin(&client_address(primary)).await?.transfer_primary(request).await?)
+        });
+        stage.advance();
+        assert_eq!(stage.primary().0, next, "the primary after a transfer");
+    }
+}
+
+/// For chains. Removes the primary, and then the tail.
+fn removal_refuses_no_call_at_other_nodes(stage: &mut Stage) {
+    assert_eq!(stage.primary().0, 0, "a new chain begins at its first node");
+    stage.pin_clients([1]);
+    for leaving in [0, 2] {
+        stage.call(async move |client| {
+            let request = pb::RemoveNodeRequest { node_id: name(leaving) };
+            Ok(client.admin(&client_address(1)).await?.remove_node(request).await?)
+        });
+        stage.advance();
+        stage.cluster.crash(leaving, Duration::from_secs(1 << 30), false);
+        stage.advance();
+    }
+}
+
+fn only_idle_sessions_expire(stage: &mut Stage) {
+    let replicas = stage.settings.replicas;
+    stage.call(async move |client| {
+        let node = &mut client.node(&client_address(0)).await?;
+        let (idle, kept, busy) =
+            (open(node, SHORT_TTL).await?, open(node, SHORT_TTL).await?, open(node, SHORT_TTL).await?);
+        node.execute(add(&idle, 1)).await?;
+        for sequence in 1..=20 {
+            sleep(SHORT_TTL / 3).await;
+            node.keep_alive(pb::KeepAliveRequest { session_id: kept.clone() }).await?;
+            node.execute(add(&busy, sequence)).await?;
+        }
+        for host in 0..replicas {
+            // The first request was executed, and the second one is new.
+            for sequence in [1, 2] {
+                let repeated = client.node(&client_address(host)).await?.execute(add(&idle, sequence)).await;
+                assert_eq!(reason(repeated), Some(ErrorReason::SessionExpired), "request {sequence} at {}", name(host));
+            }
+        }
+        assert_eq!(node.execute(add(&kept, 1)).await?.into_inner().response, "22");
+        Ok(())
+    });
+}
+
+fn downtime_expires_no_session(stage: &mut Stage) {
+    let session = stage.call(async |client| open(&mut client.node(&client_address(0)).await?, SHORT_TTL).await);
+    (0..stage.settings.hosts()).for_each(|host| stage.cluster.crash(host, 10 * SHORT_TTL, false));
+    stage.wait_ready();
+    stage.call(async move |client| Ok(client.node(&client_address(1)).await?.execute(add(&session, 1)).await?));
+}
+
+/// First only the primary is left, and then only a follower.
+fn calls_without_a_majority_fail_by_their_deadline(stage: &mut Stage) {
+    for (behind_primary, value) in [(0, "1"), (1, "3")] {
+        let left = (stage.primary().0 + behind_primary) % stage.settings.replicas;
+        let session = stage.call(async move |client| {
+            let node = &mut client.node(&client_address(left)).await?;
+            let session = open(node, STEP_MAX).await?;
+            assert_eq!(node.execute(add(&session, 1)).await?.into_inner().response, value);
+            Ok(session)
+        });
+        let others = (0..stage.settings.hosts()).filter(|host| *host != left);
+        others.for_each(|host| stage.cluster.crash(host, 5 * SHORT_DEADLINE, false));
+        let write = add(&session, 2);
+        let repeated = write.clone();
+        stage.call(async move |client| {
+            let (mut node, began) = (client.node(&client_address(left)).await?, Instant::now());
+            // A node's own error has a reason, and that of the client's timer has none.
+            let written = reason(node.execute(hurried(write)).await);
+            assert!(matches!(written, Some(ErrorReason::OutcomeUnknown | ErrorReason::NotReady)), "{written:?}");
+            assert_eq!(
+                reason(node.query(hurried(get(pb::Consistency::Linearizable))).await),
+                Some(ErrorReason::NotReady)
+            );
+            assert!(began.elapsed() <= 2 * SHORT_DEADLINE, "the two calls took {:?}", began.elapsed());
+            assert_eq!(node.query(get(pb::Consistency::Local)).await?.into_inner().response, value);
+            Ok(())
+        });
+        stage.wait_ready();
+        stage.call(async move |client| Ok(client.node(&client_address(left)).await?.execute(repeated).await?));
+    }
+    let read = stage.call(async |client| {
+        Ok(client.node(&client_address(0)).await?.query(get(pb::Consistency::Linearizable)).await?)
+    });
+    assert_eq!(read.into_inner().response, "4", "each repeated write is executed once");
+}
+
+impl Stage {
+    /// Runs `work` with a new client, and returns its result. An error fails the run.
+    fn call<T: Send + 'static>(&mut self, work: impl AsyncFnOnce(Client) -> Result<T> + Send + 'static) -> T {
+        let result = Arc::new(Mutex::new(None));
+        let (settings, shared) = (self.settings, result.clone());
+        clients::spawn(async move || {
+            let done = work(clients::connect(settings)).await;
+            *lock(&shared) = Some(done.unwrap_or_else(|error| fail(&format!("a call has failed: {error}"))));
+        });
+        self.cluster.wait_until(STEP_MAX, || lock(&result).is_some());
+        let done = lock(&result).take();
+        done.unwrap_or_else(|| fail("a call doesn't end"))
+    }
+
+    fn wait_ready(&mut self) {
+        let hosts = self.settings.hosts();
+        self.call(async move |client| {
+            while operator::find_unready(&client, hosts).await.is_some() {
+                sleep(Duration::from_millis(100)).await;
+            }
+            Ok(())
+        });
+    }
+
+    /// Returns the host of the primary, and its epoch.
+    fn primary(&mut self) -> (usize, u64) {
+        let status = self.call(async |client| Ok(client.status(&client_address(0), false).await?));
+        let primary = (0..self.settings.replicas).find(|host| name(*host) == status.primary_node_id);
+        (primary.unwrap_or_else(|| fail("there is no primary")), status.epoch)
+    }
+
+    /// Starts a client for each host, which writes and reads only there, and tries no call again. A refused call fails
+    /// the run.
+    fn pin_clients(&mut self, hosts: impl IntoIterator<Item = usize>) {
+        let settings = self.settings;
+        for host in hosts {
+            clients::spawn(async move || {
+                if let Err(error) = write_and_read(&clients::connect(settings), host).await {
+                    fail(&format!("{} has refused a call: {error}", name(host)));
+                }
+            });
+        }
+        self.advance();
+    }
+
+    /// Lets half a second pass, in which the pinned clients must get answers.
+    fn advance(&mut self) {
+        let before = PINNED_CALLS.load(Relaxed);
+        self.cluster.run_for(Duration::from_millis(500));
+        assert!(PINNED_CALLS.load(Relaxed) >= before + 20, "the clients have hardly got any answers");
+    }
+}
+
+async fn write_and_read(client: &Client, host: usize) -> Result<()> {
+    let node = &mut client.node(&client_address(host)).await?;
+    let session = open(node, STEP_MAX).await?;
+    for sequence in 1.. {
+        node.execute(pb::ExecuteRequest { acked_below: sequence, ..add(&session, sequence) }).await?;
+        node.query(get(pb::Consistency::Linearizable)).await?;
+        PINNED_CALLS.fetch_add(2, Relaxed);
+        sleep(Duration::from_millis(5)).await;
+    }
+    Ok(())
+}
+
+async fn open(node: &mut ReplicatorServiceClient<Channel>, ttl: Duration) -> Result<Bytes> {
+    let request = pb::OpenSessionRequest { ttl_ms: ttl.as_millis().try_into()? };
+    Ok(node.open_session(request).await?.into_inner().session_id)
+}
+
+fn add(session: &Bytes, sequence: u64) -> pb::ExecuteRequest {
+    pb::ExecuteRequest { session_id: session.clone(), sequence, acked_below: 0, request: "add x 1".into() }
+}
+
+fn get(consistency: pb::Consistency) -> pb::QueryRequest {
+    pb::QueryRequest { request: "get x".into(), consistency: consistency.into(), ..pb::QueryRequest::default() }
+}
+
+fn hurried<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(SHORT_DEADLINE);
+    request
+}
+
+/// Returns why a node has refused a call. None if the call has succeeded, or has failed without a reason.
+fn reason<T>(answer: std::result::Result<T, Status>) -> Option<ErrorReason> {
+    pb::Error::of(&answer.err()?).map(|error| error.reason())
+}
