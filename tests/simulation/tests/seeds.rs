@@ -46,7 +46,7 @@ fn replica_joins_its_chain_while_all_disks_are_slow() {
 
 #[test]
 fn real_nodes_run_a_service_through_tight_limits_power_failures_and_damage() {
-    let script = "SlowMachine,Activation,TightLimits,Image,PowerLossOfAll,BlankDisk,FlippedBit,FullDisk";
+    let script = "CrowdedMachine,Activation,TightLimits,Image,PowerLossOfAll,BlankDisk,FlippedBit,FullDisk";
     let printed = run_real_nodes("majority", script);
     assert_counted(&printed, "errors traps refusals timers fetches events live_results activations tight_limits");
     assert_counted(&printed, "http_calls repeated_calls logins logouts writes_of_users");

@@ -134,7 +134,7 @@ async fn run(client: Client) {
 /// Adds 1 to a counter. Returns whether the session can be used for the next write.
 async fn write(session: &Session, padding: u64) -> bool {
     let write = ledger::begin_write(None, padding);
-    let mut outcome = session.execute(format!(r#"{{"add":{}}}"#, write.arguments())).await;
+    let mut outcome = session.execute(write.request()).await;
     while let Err(Error::OutcomeUnknown { .. }) = outcome {
         match session.resolve().await {
             Ok(mut resolved) => match resolved.pop() {

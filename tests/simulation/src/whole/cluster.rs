@@ -156,11 +156,8 @@ impl Cluster {
                 tell(format!("{host} stands still for {} ms", time.as_millis()));
                 threads::pause_host(at, time);
             }
-            Fault::SlowMachine => {
-                let time = random_ms(1_000..=5_000);
-                tell(format!("{}'s machine is busy for {} ms", name(replica), time.as_millis()));
-                threads::pause_thread(replica, c"apply", time);
-            }
+            Fault::SlowMachine => host::occupy_machine(replica),
+            Fault::CrowdedMachine => operator::give(Order::Crowd(replica), settings),
             Fault::Crash => {
                 let (time, is_power_failure) = (random_ms(10..=8_000), one_in(2));
                 let what = if is_power_failure { "loses its power" } else { "crashes" };

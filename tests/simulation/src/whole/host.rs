@@ -27,7 +27,7 @@ use tokio::{runtime::Builder, sync::Notify};
 
 use super::{clients, disk, provider, shortage, threads, unsynced, upgrade};
 use crate::{
-    events::{self, fail, pick, random, tell},
+    events::{self, fail, pick, random, random_ms, tell},
     network::{self, SimulatedNetwork},
     node::name,
     system::{lock, now_ns},
@@ -267,6 +267,13 @@ fn check_node(node: &Node, host: usize) {
     {
         fail(&format!("{} reports damage of a sound disk: {repair}", name(host)));
     }
+}
+
+/// Keeps the machine of a host busy for some seconds, as a slow query does.
+pub(super) fn occupy_machine(host: usize) {
+    let time = random_ms(1_000..=5_000);
+    tell(format!("{}'s machine is busy for {} ms", name(host), time.as_millis()));
+    threads::pause_thread(host, c"apply", time);
 }
 
 /// Tells the host's program to stop, as SIGTERM does.

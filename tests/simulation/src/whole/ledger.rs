@@ -144,6 +144,11 @@ impl Write {
         serde_json::to_string(self).expect("all keys are text")
     }
 
+    /// Returns the request for gRPC.
+    pub(super) fn request(&self) -> String {
+        format!(r#"{{"add":{}}}"#, self.arguments())
+    }
+
     /// Checks the service's answer. A repeated call may be answered again.
     pub(super) fn on_reply(&self, reply: &[u8]) {
         let ledger = &mut *lock(&LEDGER);

@@ -10,7 +10,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures::future::join_all;
 use replicator_client::{Client, ErrorReason, proto as pb};
 use tokio::{sync::Mutex, time::sleep};
@@ -18,6 +17,7 @@ use tonic::{Code, Status};
 
 use super::{
     clients,
+    crowd::{RawSession, pad_request},
     host::{self, Settings, client_address},
     operator::{Result, take_image, within_time},
     upgrade,
@@ -128,30 +128,18 @@ impl Operator<'_> {
     async fn tighten(&mut self) -> Result<()> {
         IS_ROOM_SCARCE.store(false, Relaxed);
         self.set(&WIDE).await?;
-        let session_id = within_time(self.store_answers()).await?;
+        let at = self.settings.draw_replica();
+        let session = RawSession::open(self.client, at).await?;
+        // The empty answer is stored although the one before it fills `output_bytes`.
+        session.execute(at, 1, pad_request(LONGEST_ANSWER_BYTES)).await?;
+        session.execute(at, 2, String::new()).await?;
         let tightened = self.lower_to_use().await;
         if tightened.is_ok() {
             join_all((0..self.settings.replicas).map(|at| within_time(take_image(self.client, at)))).await;
             host::terminate(self.settings.draw_replica());
             sleep(random_ms(0..=5_000)).await;
         }
-        let close = async {
-            let mut node = self.client.node(&client_address(self.settings.draw_replica())).await?;
-            Ok(node.close_session(pb::CloseSessionRequest { session_id }).await?)
-        };
-        within_time(close).await.and(tightened)
-    }
-
-    /// Opens a session that stores a long answer and an empty one. Returns its id.
-    async fn store_answers(&self) -> Result<Bytes> {
-        let mut node = self.client.node(&client_address(self.settings.draw_replica())).await?;
-        let session_id = node.open_session(pb::OpenSessionRequest { ttl_ms: 20_000 }).await?.into_inner().session_id;
-        let requests = [format!(r#"{{"pad":{{"bytes":{LONGEST_ANSWER_BYTES}}}}}"#), String::new()];
-        for (sequence, request) in (1..).zip(requests) {
-            let (session_id, request) = (session_id.clone(), request.into());
-            node.execute(pb::ExecuteRequest { session_id, sequence, acked_below: 1, request }).await?;
-        }
-        Ok(session_id)
+        session.close().await.and(tightened)
     }
 
     async fn lower_to_use(&mut self) -> Result<()> {

@@ -5,6 +5,7 @@ mod browser;
 mod calls;
 mod clients;
 mod cluster;
+mod crowd;
 mod disk;
 mod host;
 mod ledger;

@@ -14,7 +14,7 @@ use futures::{future::join_all, stream};
 use replicator_client::{Client, proto as pb};
 
 use super::{
-    clients,
+    clients, crowd,
     host::{Settings, client_address},
     limits, upgrade,
 };
@@ -40,6 +40,8 @@ pub(super) enum Order {
     Activate([usize; 2]),
     /// Asks for a blank disk in one of the hosts, if all nodes are ready.
     ReplaceDisk(usize),
+    /// Lets writes wait at the busy machine of this host.
+    Crowd(usize),
     TightenLimits,
     FinishUpgrade,
 }
@@ -145,6 +147,7 @@ impl Order {
                 }
                 *lock(&REPLACED) = Some(at);
             }
+            Self::Crowd(at) => crowd::crowd(client, settings, at).await?,
             Self::TightenLimits => limits::tighten(client, settings).await?,
             Self::FinishUpgrade => upgrade::finish(client, settings).await,
         }

@@ -36,6 +36,7 @@ pub(super) enum Fault {
     Division,
     Pause,
     SlowMachine,
+    CrowdedMachine,
     Crash,
     FlippedBit,
     PowerLossOfAll,
@@ -57,7 +58,7 @@ impl Fault {
         use Fault::*;
         [
             SlowDisk, SlowDisk, SlowDisks, FastDisks, FullDisk, SlowLinks, Cut, Division, Pause, SlowMachine,
-            SlowMachine, Crash, Crash, FlippedBit, PowerLossOfAll, Shortage, WrongClock, Stop, Transfer, Image,
+            CrowdedMachine, Crash, Crash, FlippedBit, PowerLossOfAll, Shortage, WrongClock, Stop, Transfer, Image,
             Activation, BlankDisk, TightLimits, FinishedUpgrade,
         ]
     };
