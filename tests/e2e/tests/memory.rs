@@ -5,9 +5,9 @@ use std::{any::Any, fs, future::poll_fn};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use replicator_proto::replicator::v1::{self as pb, replicator_service_client::ReplicatorServiceClient};
-use replicator_tests::{Cluster, Requests as _, scenario, wait_until};
-use tokio::{io::AsyncWriteExt as _, net::TcpStream, task::JoinSet};
-use tokio_stream::StreamExt as _;
+use replicator_tests::{Cluster, Requests as _, reason, scenario, wait_until};
+use tokio::{io::AsyncWriteExt as _, net::TcpStream, sync::mpsc, task::JoinSet};
+use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{
     body::Body,
     codegen::{Service as _, http},
@@ -43,12 +43,13 @@ fn clients_cannot_make_a_node_exceed_its_limits() {
         let before = peak_bytes(&process)?;
 
         let check = async |what: &str, held: Result<Held>| {
-            let _held = held.context(what.to_owned())?;
+            let held = held.context(what.to_owned())?;
             serves_others(&cluster).await.context(what.to_owned())?;
             let growth = peak_bytes(&process)? - before;
             println!("{what}: the node has grown by {} MiB", growth >> 20);
             ensure!(growth <= GROWTH_MAX, "{what}: the node has grown by {} MiB", growth >> 20);
-            Ok(())
+            drop(held);
+            wait_until(&format!("{what}: the memory is free again"), async || is_free(&cluster).await).await
         };
         check("open streams", open_streams(&cluster).await).await?;
         check("topics", topics(&cluster).await).await?;
@@ -84,6 +85,14 @@ async fn serves_others(cluster: &Cluster) -> Result<()> {
     .await
 }
 
+/// Fails unless the node reads a request that needs nearly all the memory that one connection may hold.
+async fn is_free(cluster: &Cluster) -> Result<()> {
+    let long = request(&vec![0; 16].into(), 1, vec![0; LIMIT / 8 * 3 - LONG / 2].into());
+    let refused = cluster.node(0).await?.execute(long).await.err().context("the request is too long")?;
+    ensure!(reason(&refused) == Some(pb::ErrorReason::RequestTooLarge), "{refused}");
+    Ok(())
+}
+
 /// Returns a request for which the module outputs a record of `bytes` bytes.
 fn output(tag: u32, bytes: usize, to: &[u8]) -> Bytes {
     [&tag.to_le_bytes()[..], &(bytes as u32).to_le_bytes(), to].concat().into()
@@ -113,6 +122,12 @@ async fn unread_channel(cluster: &Cluster) -> Result<Channel> {
     Ok(endpoint.initial_stream_window_size(1).connect().await?)
 }
 
+/// Returns a stream of requests that stays open until its sender is dropped.
+fn open_requests<T>(first: Option<T>) -> (mpsc::Sender<T>, impl Stream<Item = T>) {
+    let (sender, later) = mpsc::channel(1);
+    (sender, tokio_stream::iter(first).chain(ReceiverStream::new(later)))
+}
+
 /// Runs calls concurrently, and keeps the results of those that succeed. At least one must.
 async fn keep_all<T: Send + 'static>(
     calls: impl Iterator<Item: Future<Output = Result<T>> + Send + 'static>,
@@ -131,7 +146,10 @@ async fn post(mut channel: Channel, path: &str, body: String) -> Result<http::Re
 
 async fn open_streams(cluster: &Cluster) -> Result<Held> {
     let client = Client::new(cluster.channel(0).await?);
-    let open = async |mut client: Client| anyhow::Ok(client.query_stream(tokio_stream::pending()).await?);
+    let open = async |mut client: Client| {
+        let (open, messages) = open_requests(None);
+        anyhow::Ok((open, client.query_stream(messages).await?))
+    };
     keep_all((0..DEMAND / (20 << 10)).map(|_| open(client.clone()))).await
 }
 
@@ -212,14 +230,14 @@ fn queries(queries: impl IntoIterator<Item = pb::QueryRequest>) -> pb::QueryStre
 
 async fn unread_query_stream(cluster: &Cluster) -> Result<Held> {
     let message = queries(vec![query(output(REPLY, 4 * LONG, &[0; 16])); DEMAND / (4 * LONG)]);
-    let messages = tokio_stream::once(message).chain(tokio_stream::pending());
+    let (open, messages) = open_requests(Some(message));
     let (unread, mut client) = (Client::new(unread_channel(cluster).await?), cluster.node(0).await?);
     let stream = unread.clone().query_stream(messages).await?;
     // The same queries on a stream that is read take at least as long.
     let message = queries(vec![query(long_reply()); DEMAND / LONG]);
     let mut answers = client.query_stream(tokio_stream::once(message)).await?.into_inner();
     while let Ok(Some(_)) = answers.message().await {}
-    Ok(Box::new((unread, stream)))
+    Ok(Box::new((open, unread, stream)))
 }
 
 /// Sends long queries that wait for a log index in the far future.
@@ -240,12 +258,12 @@ async fn unread_execute_stream(cluster: &Cluster) -> Result<Held> {
     let mut client = cluster.node(0).await?;
     let (session, count) = (client.session(0).await?, (DEMAND / LONG) as u64);
     let requests = (1..=count).map(|sequence| request(&session, sequence, long_reply())).collect();
-    let messages = tokio_stream::once(pb::ExecuteStreamRequest { requests }).chain(tokio_stream::pending());
+    let (open, messages) = open_requests(Some(pb::ExecuteStreamRequest { requests }));
     let mut unread = Client::new(unread_channel(cluster).await?);
     let stream = unread.execute_stream(messages).await?;
     let next = request(&session, count + 1, output(REPLY, 8, &[0; 16]));
     wait_until("the stream's requests are executed", async || Ok(client.execute(next.clone()).await?)).await?;
-    Ok(Box::new((unread, stream)))
+    Ok(Box::new((open, unread, stream)))
 }
 
 /// Fills the backlogs of subscribers, each with other pushes.
