@@ -152,8 +152,11 @@ impl ApplyFeeder {
                     assert_eq!(last.index.0 + 1, next.0 + count, "{count} entries from {next} on end at {last} (15)");
                     self.sink.apply(batch).await;
                     next_index.send_replace(last.index.next());
-                } else {
-                    tokio::task::yield_now().await;
+                    continue;
+                }
+                // The entries were purged, so the machine can only continue from an image that isn't named yet.
+                if committable.changed().await.is_err() {
+                    return Ok(());
                 }
             } else if committable.changed().await.is_err() {
                 return Ok(());
@@ -178,6 +181,12 @@ impl ApplyFeeder {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::{
+        pin::pin,
+        sync::atomic::{AtomicBool, Ordering::Relaxed},
+        task::{Context, Wake, Waker},
+    };
+
     use bytes::Bytes;
     use futures::future::BoxFuture;
     use replicator_storage::{LogEnds, OnDurable, StorageError};
@@ -262,6 +271,38 @@ pub(crate) mod tests {
         ahead.offer(entries(5, 9));
         assert_eq!(ahead.take(LogIndex(3)), None);
         assert_eq!(ahead.take(LogIndex(5)), None, "what the machine can't take now is not kept");
+    }
+
+    #[derive(Default)]
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Relaxed);
+        }
+    }
+
+    #[test]
+    fn feeder_sleeps_between_a_purge_and_its_image() {
+        let (took, mut taken) = mpsc::unbounded_channel();
+        let (log, machine) = (Arc::new(MemoryLog::default()), Arc::new(Machine { allowed: Semaphore::new(1), took }));
+        let image = Some(Position::new(1, 7));
+        log.purge_through(Position::new(1, 7)).unwrap();
+        let applying = ApplyFeeder {
+            log,
+            sink: Arc::new(machine.clone()),
+            images: Some(machine),
+            ahead: ReadAhead::default(),
+            decode: |_| unreachable!("the log is empty"),
+        };
+        let (commit, committable) = watch::channel(ApplyTarget { image: None, to: Some(Position::new(1, 3)) });
+        let (next_index, woken) = (watch::Sender::new(LogIndex(0)), Arc::new(Woken::default()));
+        let (mut running, waker) = (pin!(applying.run(committable, &next_index)), Waker::from(woken.clone()));
+        let mut poll = || running.as_mut().poll(&mut Context::from_waker(&waker));
+        assert!(poll().is_pending() && !woken.0.load(Relaxed));
+        commit.send_replace(ApplyTarget::of_image(image));
+        assert!(woken.0.load(Relaxed) && poll().is_pending());
+        assert_eq!(taken.try_recv(), Ok((7, 7)));
     }
 
     #[tokio::test]
