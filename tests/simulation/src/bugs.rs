@@ -15,7 +15,7 @@ const OWN: [&str; 7] = [
 ];
 
 /// Faults in the replication strategies. Like those below, they exist only in builds with the feature `planted-bugs`.
-const IN_STRATEGIES: [&str; 17] = [
+const IN_STRATEGIES: [&str; 19] = [
     // In both strategies.
     "stale-read",
     "skipped-image",
@@ -25,6 +25,8 @@ const IN_STRATEGIES: [&str; 17] = [
     "impatient-candidate",
     "endless-transfer",
     "resumed-term",
+    "lease-read",
+    "hasty-elections",
     "transfer-to-itself",
     "replaced-leader",
     "stubborn-voter",

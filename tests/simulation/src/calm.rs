@@ -19,6 +19,9 @@ const SETTLE: Duration = Duration::from_secs(5);
 /// How long a crash may stop writes. That is enough for several elections, but a node whose machine can't answer clients
 /// waits longer before it starts one.
 const FAILOVER_MAX: Duration = Duration::from_millis(2_500);
+/// How long each flush takes in an election with slow disks, and how long a crash may stop writes then.
+const SLOW_FLUSH_MS: u64 = 500;
+const SLOW_FAILOVER_MAX: Duration = Duration::from_secs(15);
 /// How long a node may need to catch up after its start.
 const RETURN_MAX: Duration = Duration::from_secs(20);
 
@@ -38,6 +41,7 @@ pub(crate) fn check(cluster: &mut Cluster) {
         count("failover_ms", pause.as_millis() as u64);
     }
     cut_off_primary(cluster);
+    check_slow_election(cluster);
 }
 
 /// Neither slow disks nor a transfer to the primary itself may cause an election.
@@ -91,6 +95,19 @@ fn check_failed_transfer(cluster: &mut Cluster) {
     count("failed_transfers", 1);
     count("failed_transfer_ms", pause.as_millis() as u64);
     faults::set_unfit(cluster, &BTreeSet::new());
+}
+
+/// If all disks are equally slow, no vote arrives within an election timeout, and an election must succeed even so.
+fn check_slow_election(cluster: &mut Cluster) {
+    let primary = primary(cluster);
+    tell(format!("all disks take {SLOW_FLUSH_MS} ms for each flush, and {} crashes", name(primary)));
+    set_flush_ms(cluster, SLOW_FLUSH_MS);
+    cluster.crash(primary, 2 * SLOW_FAILOVER_MAX, false);
+    let pause = wait_for_write(cluster, SLOW_FAILOVER_MAX, "after the primary had crashed, with slow disks");
+    count("slow_failovers", 1);
+    count("slow_failover_ms", pause.as_millis() as u64);
+    set_flush_ms(cluster, 0);
+    wait_for_members(cluster);
 }
 
 /// Ends a node's program until the others accept writes, and returns how long that took.

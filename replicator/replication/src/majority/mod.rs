@@ -191,8 +191,8 @@ fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
         heartbeat_interval: timing.answer_ms(),
         enable_heartbeat: false,
         // Elections are started by `elections`.
-        enable_tick: false,
-        enable_elect: false,
+        enable_tick: is_planted("hasty-elections"),
+        enable_elect: is_planted("hasty-elections"),
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
@@ -242,7 +242,9 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
     let raft = Raft::new(disk, config, links.clone(), store, machine).await.map_err(io::Error::other)?;
     tokio::spawn(membership::finish_changes(raft.clone()));
     tokio::spawn(timing::beat(raft.clone(), timing));
-    tokio::spawn(elections.clone().run(disk, raft.clone()));
+    if !is_planted("hasty-elections") {
+        tokio::spawn(elections.clone().run(disk, raft.clone()));
+    }
     let (publish, view) = watch::channel(view_of(&raft));
     // Only the configuration group of a chain has no images.
     let is_chain = images.is_none();
@@ -390,6 +392,10 @@ impl Strategy for Majority {
         async move {
             if is_planted("stale-read") {
                 return self.progress().committed;
+            }
+            if is_planted("lease-read") {
+                let leased = self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await.ok()?;
+                return Some(position(leased.read_log_id().log_id()).index);
             }
             let (read, committed) = (self.confirmations.add(), self.snapshots.committed());
             let confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;

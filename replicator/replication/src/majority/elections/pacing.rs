@@ -109,6 +109,9 @@ impl ElectionPacer {
 
     /// Whether this replica is a candidate that may still win, or has voted for one other than `peer`.
     pub(super) fn prefers_another_candidate(&self, peer: DiskId, now: Instant) -> bool {
+        if is_planted("hasty-elections") {
+            return false;
+        }
         let may_win = |until| now < until || is_planted("stubborn-voter");
         !self.awaited.is_empty() || self.candidate.is_some_and(|(candidate, until)| candidate != peer && may_win(until))
     }
