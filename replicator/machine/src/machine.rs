@@ -361,8 +361,7 @@ impl Machine {
     /// Restores a machine from an image, which is read to its end. The result equals the original in everything that
     /// affects results.
     ///
-    /// Memory is only allocated for data that was really read. No code of the module runs. 1 GiB
-    /// takes about a second.
+    /// Memory is only allocated for data that was really read. No code of the module runs. 1 GiB takes about a second.
     ///
     /// # Errors
     /// If the image is damaged, truncated or has another format, or if this node can't continue from it.

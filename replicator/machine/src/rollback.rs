@@ -217,7 +217,8 @@ impl Journal {
 
     fn take_copy_with(&mut self, guest: &mut Guest, reserve: room::Reserve) -> Result<(), Halt> {
         if mem::replace(&mut self.is_torn, true) && self.shadow.is_in_file() {
-            // The tracker has forgotten the pages of the interrupted copy, but those that weren't moved are still private.
+            // The tracker has forgotten the pages of the interrupted copy, but those that weren't moved are still
+            // private.
             self.written = WriteDetection::PrivatePages;
         }
         let began = (Instant::now(), thread_time());

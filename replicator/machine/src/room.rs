@@ -3,8 +3,8 @@
 //!
 //! The kernel kills a process that exceeds them without a message, and after a restart the same log entry would get it
 //! killed again. So the module's memory is requested here first. If it isn't available, the machine waits, as other
-//! memory may be freed soon. After a minute it halts and says why, and the node goes on replicating. The available memory
-//! never influences a result: the logged limits alone do.
+//! memory may be freed soon. After a minute it halts and says why, and the node goes on replicating. The available
+//! memory never influences a result: the logged limits alone do.
 
 use std::{
     path::{Path, PathBuf},

@@ -35,8 +35,8 @@ use crate::{
 
 mod encoding;
 
-/// Overhead that each stored outcome counts in addition to its reply: its place in the session's queue, the queue's spare
-/// capacity, and the allocations of the reply.
+/// Overhead that each stored outcome counts in addition to its reply: its place in the session's queue, the queue's
+/// spare capacity, and the allocations of the reply.
 const OUTCOME_OVERHEAD_BYTES: u64 = 256;
 
 /// How much one session stores, or several together.

@@ -28,8 +28,8 @@ use crate::memory::{HostMemoryError, MemoryFile};
 
 /// The size of a chunk: a wasm page, so that each memory is a whole number of chunks.
 pub(crate) const CHUNK_BYTES: usize = crate::limits::PAGE_BYTES;
-/// The size of the pages in which a module's memory is hashed and saved. Images leave out pages of zeros. It is equal on
-/// all hosts: a host with larger pages reports a write as several of these.
+/// The size of the pages in which a module's memory is hashed and saved. Images leave out pages of zeros. It is equal
+/// on all hosts: a host with larger pages reports a write as several of these.
 pub(crate) const PAGE_BYTES: usize = 4 << 10;
 
 type Bytes = Box<[u8]>;

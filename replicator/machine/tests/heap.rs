@@ -69,8 +69,8 @@ fn node(module: &str, limits: Limits) -> Node {
     node
 }
 
-/// Applies a command without keeping its entry. Takes a rollback copy often, so that the calls since the last one, which
-/// have a limit of their own, don't count.
+/// Applies a command without keeping its entry. Takes a rollback copy often, so that the calls since the last one,
+/// which have a limit of their own, don't count.
 fn apply(node: &mut Node, command: Command) -> AppliedEntry {
     let (position, entry) = node.entry(command);
     let applied = node.machine.apply(position, &entry).expect("it goes on");

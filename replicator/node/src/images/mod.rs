@@ -6,8 +6,8 @@
 //! with the log from the older one on. So a follower that was away for a while needs only the log, and a damaged image
 //! only makes the next replay longer.
 //!
-//! *Invariant:* an image is deleted, and the log before it purged, only when this program has read a replacement (safety
-//! rule 22).
+//! *Invariant:* an image is deleted, and the log before it purged, only when this program has read a replacement
+//! (safety rule 22).
 
 mod catalog;
 mod fetching;

@@ -87,8 +87,8 @@ fn remove_images(dir: &Path, position: Position, kept: Option<&Path>) -> Result<
 /// Deletes the unfinished files that a crash has left. Keeps a partly received image.
 ///
 /// With `is_state_safe`, also deletes data files without a manifest. Otherwise it keeps them, since the manifest of the
-/// only image may have been lost. If a manifest can't be read, deletes no data file of its position, since it may belong
-/// to that manifest.
+/// only image may have been lost. If a manifest can't be read, deletes no data file of its position, since it may
+/// belong to that manifest.
 pub(super) fn clean(dir: &Path, is_state_safe: bool) -> Result<(), StorageError> {
     let receiving = ImageManifest::read(&dir.join(receiver::MANIFEST_FILE)).ok().flatten();
     if let Some(receiving) = &receiving
