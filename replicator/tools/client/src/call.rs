@@ -215,10 +215,9 @@ impl<'a> Attempts<'a> {
         self.cause.clone().unwrap_or_else(|| Box::new(Status::deadline_exceeded("no time was left")))
     }
 
-    /// The error of a request that was refused, while an earlier attempt may still execute it.
+    /// [`unknown_despite`] for this call.
     pub(crate) fn unknown_despite(&self, refusal: &Error, sequence: u64) -> Error {
-        let cause = Status::unavailable(format!("an attempt had no answer, and a later one was refused: {refusal}"));
-        Error::OutcomeUnknown { sequence: Sequence(sequence), waited: self.began.elapsed(), cause: Box::new(cause) }
+        unknown_despite(refusal, sequence, self.began)
     }
 
     /// The error of a call whose deadline has passed. The outcome is unknown if an attempt may have executed the
@@ -241,6 +240,12 @@ where
         Ok(answer) => answer.map(Response::into_inner).map_err(CallFailure::Status),
         Err(_) => Err(CallFailure::TimedOut { sent: true }),
     }
+}
+
+/// The error of a request that was refused, while an earlier attempt may still execute it.
+pub(crate) fn unknown_despite(refusal: &Error, sequence: u64, began: Instant) -> Error {
+    let cause = Status::unavailable(format!("an attempt had no answer, and a later one was refused: {refusal}"));
+    Error::OutcomeUnknown { sequence: Sequence(sequence), waited: began.elapsed(), cause: Box::new(cause) }
 }
 
 /// Makes a unary call at one node after another. `sequence` is the request's number, if any, as in [`repeat`].

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    call::{after, await_unary, call, repeat, send},
+    call::{after, await_unary, call, repeat, send, unknown_despite},
     client::{Client, service},
     error::{Error, Result},
     lane::Executions,
@@ -144,7 +144,7 @@ impl Session {
     fn execute_boxed(&self, request: Bytes, limit: Duration) -> BoxFuture<'_, Result<Executed>> {
         Box::pin(async move {
             let (mut sequencer, deadline, message) = self.begin(request, limit).await?;
-            let outcome = self.settle(&mut sequencer, deadline, &message).await;
+            let outcome = self.settle(&mut sequencer, deadline, &message, false).await;
             if matches!(outcome, Err(Error::Unavailable { .. })) {
                 sequencer.withdraw(message.sequence);
             }
@@ -338,7 +338,7 @@ impl Session {
         while let Some((sequence, request)) = sequencer.take_over() {
             let message = self.message(sequencer, sequence, request);
             let sequence = Sequence(sequence);
-            let outcome = self.settle(sequencer, deadline, &message).await;
+            let outcome = self.settle(sequencer, deadline, &message, true).await;
             if sequencer.take_over().is_some_and(|(unsettled, _)| unsettled == sequence.0) {
                 return Err(match outcome {
                     // A node may have executed the request, because it was sent before this call.
@@ -373,16 +373,19 @@ impl Session {
     }
 
     /// Sends the first unsettled request until it has its outcome. Returns [`Error::Unavailable`] if no attempt has
-    /// reached a node.
+    /// reached a node. `was_sent`: an earlier call has sent the request, and has got no answer.
     async fn settle(
         &self,
         sequencer: &mut Sequencer,
         deadline: Instant,
         message: &pb::ExecuteRequest,
+        was_sent: bool,
     ) -> Result<Executed> {
-        let sequence = message.sequence;
+        let (sequence, began) = (message.sequence, Instant::now());
         match send::<Executions>(&self.client, deadline, Some(sequence), message).await {
             Err(error @ (Error::Unavailable { .. } | Error::OutcomeUnknown { .. })) => Err(error),
+            // The earlier copy may still find room.
+            Err(full @ Error::WindowFull { .. }) if was_sent => Err(unknown_despite(&full, sequence, began)),
             answer => {
                 self.record_outcome(sequencer, sequence, answer.map(|response| Executed::new(sequence, response)))
             }

@@ -92,6 +92,9 @@ async fn resolve_returns_the_lost_outcome() {
     let session = cluster.impatient().build().unwrap().open_session(None).await.unwrap();
     cluster.at(0, &[Fault::Silent]);
     session.execute_within("x", Duration::from_millis(100)).await.unwrap_err();
+    cluster.state().is_full = true;
+    assert!(session.resolve().await.unwrap_err().is_outcome_unknown(), "the first attempt may still find room");
+    cluster.state().is_full = false;
     let outcomes = session.resolve().await.unwrap();
     assert!(matches!(&outcomes[..], [(Sequence(1), Ok(done))] if done.log_index == LogIndex(101)), "{outcomes:?}");
     assert!(session.resolve().await.unwrap().is_empty());

@@ -94,6 +94,8 @@ pub(crate) struct State {
     pub(crate) wrong: HashMap<usize, &'static str>,
     /// Nodes that refuse every request.
     pub(crate) refusing: HashSet<usize>,
+    /// Whether the stored replies leave no room for another one.
+    pub(crate) is_full: bool,
     /// The members that every node lists.
     pub(crate) members: Vec<pb::Member>,
     /// How often nodes were asked for their status.
@@ -241,6 +243,9 @@ pub(crate) fn status(error: &pb::Error, primary: Option<String>) -> Status {
 impl State {
     fn execute(&mut self, node: usize, request: &pb::ExecuteRequest) -> Result<pb::ExecuteResponse, pb::Error> {
         self.received.push((node, request.sequence, request.acked_below, request.request.to_vec()));
+        if self.is_full {
+            return Err(error(Code::ResourceExhausted, pb::ErrorReason::WindowFull, 0));
+        }
         if self.refusing.contains(&node) {
             return Err(error(Code::InvalidArgument, pb::ErrorReason::InvalidRequest, 0));
         }
