@@ -8,8 +8,12 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use forgetful::Disk;
-use replicator_client::{Client, Consistency, proto::replicator_service_client::ReplicatorServiceClient};
+use replicator_client::{
+    Client, Consistency,
+    proto::{StatusResponse, replicator_service_client::ReplicatorServiceClient},
+};
 use replicator_cluster::PATIENCE;
+use replicator_types::FEATURE_LEVEL;
 use serde_json::Value;
 use tonic::transport::Channel;
 
@@ -112,10 +116,15 @@ impl Cluster {
         Ok(endpoint.connect().await?)
     }
 
-    /// Creates the cluster with `replicator init`, and waits until every node serves.
+    /// Creates the cluster with `replicator init`, and waits until every node serves at this program's feature level.
     pub async fn init(&mut self, module: &Path, flags: &[&str]) -> Result<()> {
         self.try_init(module, flags).await?.exits(0)?;
-        self.wait_all_serve().await
+        self.wait_all_serve().await?;
+        for index in self.replicas() {
+            let is_raised = |status: &StatusResponse| status.feature_level == u32::from(FEATURE_LEVEL);
+            self.wait_status(index, "has the newest feature level", is_raised).await?;
+        }
+        Ok(())
     }
 
     /// Runs `replicator init`.
