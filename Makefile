@@ -23,6 +23,7 @@ MODULE_FLAGS = --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(RUST_SOURCE
 MODULE := $(CARGO) rustc --locked --release --target $(WASM) --lib --crate-type cdylib
 # Unoptimised programs are built with --workspace, as the tests are. Both then share all compiled dependencies.
 DEV := $(CARGO) build --locked --workspace
+SIMULATION := $(CARGO) build --locked --release -p simulation --features planted-bugs
 # tests/install.sh puts some tools here.
 export PATH := $(PATH):$(abspath $(TARGET_DIR))/tools/bin
 # For `make test-all`: selects browsers, proxies, replication modes and seeds, where not all combinations fit. RELEASED
@@ -98,7 +99,7 @@ test: modules ## Run the tests that need only Rust: unit, property and golden te
 	@CARGO="$(CARGO)" tests/run.sh
 
 test-all: test build ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
-	$(call timed,optimised simulation,$(CARGO) build --locked --release -p replicator -p chat -p replicator-wrong -p simulation)
+	$(call timed,faulty programs,$(CARGO) build --locked --release -p replicator -p chat -p replicator-wrong; $(SIMULATION))
 	@CARGO="$(CARGO)" tests/all.sh
 
 street: modules build ## Test pages, logins and clients behind each proxy and on each line that people have, and print what they see: WAYS="nginx slow" for some
@@ -120,7 +121,8 @@ faults: modules build ## Test failures of links, power, disks and transfers, as 
 	@CARGO="$(CARGO)" PROGRAMS=release RUNS=$(RUNS) SEED=$(SEED) TEST="$(TEST)" tests/faults.sh $(FAULTS)
 
 sim: $(if $(NODES),modules) ## Simulate clusters with random seeds for a minute, or for SECONDS=N or HOURS=N. SEED=N repeats one. NODES=real: real nodes. BUGS=all: look for planted faults
-	@$(CARGO) run --quiet --locked --release -p simulation $(if $(BUGS),--features planted-bugs) -- $(if $(NODES),--nodes $(NODES)) \
+	@$(SIMULATION) --quiet
+	@$(TARGET_DIR)/release/simulation $(if $(NODES),--nodes $(NODES)) \
 	  $(if $(BUGS),--bugs,$(if $(GIVEN_SEED),--seeds $(GIVEN_SEED),--seconds $(if $(HOURS),$$((3600 * $(HOURS))),$(SECONDS_EACH))))
 
 fuzz: ## Test random and damaged modules and output lists: SECONDS=60 for each. SEED=, TARGET=loader and CASE= repeat a case

@@ -24,7 +24,7 @@ step_torture() {
 }
 step_fuzz() { FUZZ_TIMES=5 "${test[@]}" --test fuzz; }
 step_simulation() { "$release/simulation" --seeds 1..301 && "$release/simulation" --seeds 1..21 --nodes real; }
-step_planted_faults() { "$target/debug/simulation" --bugs && "$target/debug/simulation" --bugs --nodes real; }
+step_planted_faults() { "$release/simulation" --bugs && "$release/simulation" --bugs --nodes real; }
 step_package() {
   DPKG_DEB_COMPRESSOR_TYPE=none replicator/package/build.sh "$target" "$target/packages" && tests/package.sh "$target"/packages/*.deb
 }
