@@ -23,7 +23,8 @@ MODULE_FLAGS = --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(RUST_SOURCE
 MODULE := $(CARGO) rustc --locked --release --target $(WASM) --lib --crate-type cdylib
 # Unoptimised programs are built with --workspace, as the tests are. Both then share all compiled dependencies.
 DEV := $(CARGO) build --locked --workspace
-SIMULATION := $(CARGO) build --locked --release -p simulation --features planted-bugs
+# With the packages of the programs, the simulation shares their compiled dependencies.
+SIMULATION := $(CARGO) build --locked --release -p replicator -p chat -p simulation --bin simulation --features simulation/planted-bugs
 # tests/install.sh puts some tools here.
 export PATH := $(PATH):$(abspath $(TARGET_DIR))/tools/bin
 # For `make test-all`: selects browsers, proxies, replication modes and seeds, where not all combinations fit. RELEASED

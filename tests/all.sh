@@ -9,6 +9,10 @@ release=$target/release
 test=("${CARGO:-cargo}" test --locked --workspace --no-fail-fast)
 export PROGRAMS=release CHOICE=${CHOICE:-0}
 
+step_embedded() { # The committed chat modules are what the sources give. `make carried` updates them.
+  cmp {"$target/modules",replicator/tools/laboratory/generated}/chat.wasm &&
+    cmp {"$target/modules",replicator/tools/laboratory/generated}/chat-v1.wasm
+}
 step_components() { # Unit tests that need root, a recent kernel or a C compiler.
   "${test[@]}" --exclude replicator-tests --exclude forgetful --tests -- --ignored --skip ::child_
 }
@@ -30,7 +34,7 @@ step_package() {
 }
 step_released() { tests/released.sh "$RELEASED"; }
 
-steps=(components clusters faults torture fuzz simulation planted_faults package)
+steps=(embedded components clusters faults torture fuzz simulation planted_faults package)
 if [ -n "${RELEASED:-}" ]; then steps+=(released); else echo "not run: the comparison with releases; RELEASED=FOLDER names them"; fi
 [ $# = 0 ] || steps=("$@")
 failed=()
