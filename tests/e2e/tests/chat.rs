@@ -389,6 +389,7 @@ fn refused_command_succeeds_after_its_cause_is_removed() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn conversation_survives_killed_nodes_without_lost_or_repeated_messages() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("chat")).await?;
@@ -447,6 +448,7 @@ fn conversation_survives_killed_nodes_without_lost_or_repeated_messages() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn files_arrive_once_and_unchanged_when_the_primary_is_killed() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("chat")).await?;
@@ -501,6 +503,7 @@ fn files_arrive_once_and_unchanged_when_the_primary_is_killed() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn typing_and_presence_notices_reach_users_at_other_nodes() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("chat")).await?;

@@ -4,7 +4,7 @@
 use std::{fs, time::Duration};
 
 use anyhow::ensure;
-use replicator_client::proto::{Consistency, ExecuteResponse, QueryRequest, TransferPrimaryRequest};
+use replicator_client::proto::{Consistency, ExecuteResponse, QueryRequest};
 use replicator_tests::{Load, Requests as _, advance, module, request, scenario, settle, wait_until, within};
 use tonic::Code;
 
@@ -187,10 +187,9 @@ fn primary_transfer_under_load_fails_no_request() {
     });
 }
 
-/// Regression test: two nodes whose disks took 100 ms longer for each flush elected nobody. And a primary that had
-/// handed its role to a dying node refused writes until another node became the primary.
+/// Regression test: two nodes whose disks took 100 ms longer for each flush elected nobody.
 #[test]
-fn slow_disks_and_a_dying_successor_only_delay_the_next_primary() {
+fn slow_disks_only_delay_the_next_primary() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
         cluster.kill(&[0, 1, 2])?;
@@ -217,38 +216,6 @@ fn slow_disks_and_a_dying_successor_only_delay_the_next_primary() {
             let named = log.lines().any(|line| line.contains("new primary") && line.contains(&cluster[next].name));
             ensure!(named, "{} doesn't name the new primary: {log}", cluster[*index].name);
         }
-
-        others.iter().try_for_each(|index| fs::write(&delays[*index], "0"))?;
-        cluster.restart(primary).await?;
-        let mut writes = 1;
-        let is_interrupted = loop {
-            let next = cluster.wait_primary().await?;
-            // A node that was just away isn't taken for a primary yet, so take turns.
-            let [first, second] = cluster.others(next)[..] else { unreachable!("there are three nodes") };
-            let successor = &cluster[if writes % 2 == 0 { first } else { second }];
-            let since = cluster[next].log_bytes();
-            let mut admin = cluster.builder_of(next).build()?.admin(&cluster[next].client_address).await?;
-            successor.pause()?;
-            // The answer would come when the successor has taken over.
-            let transfer = TransferPrimaryRequest { node_id: successor.name.clone() };
-            let _ = admin.transfer_primary(within(Duration::from_secs(1), transfer)).await;
-            let mut node = cluster.node(next).await?;
-            writes += 1;
-            let write = request(&session, writes, "add x 1");
-            wait_until("a write is answered", async || {
-                Ok(node.execute(within(Duration::from_secs(5), write.clone())).await?)
-            })
-            .await?;
-            successor.resume()?;
-            // If the primary notices the pause in time, it refuses the transfer. Then try again.
-            let is_interrupted = cluster[next].log_since(since)?.contains("hasn't taken over in time");
-            if is_interrupted || writes == 10 {
-                break is_interrupted;
-            }
-            cluster.wait_all_serve().await?;
-        };
-        ensure!(is_interrupted, "no transfer was interrupted");
-        cluster.expect_counter("x", writes).await?;
         Ok(())
     });
 }

@@ -56,6 +56,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn wiped_node_joins_with_a_new_disk_that_replaces_the_old_one() {
     scenario(async |s| {
         let mut cluster = used_cluster(s).await?;

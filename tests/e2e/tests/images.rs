@@ -71,6 +71,7 @@ fn nodes_that_know_at_most_one_peer_join_after_a_log_purge() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn wiped_node_restores_from_an_image_under_load() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -91,6 +92,7 @@ fn wiped_node_restores_from_an_image_under_load() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn node_behind_the_purged_log_restores_from_an_image() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -115,6 +117,7 @@ fn node_behind_the_purged_log_restores_from_an_image() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn killed_cluster_restarts_from_images_and_later_log_entries() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -179,6 +182,7 @@ fn damaged_image_is_replaced_by_an_older_one_or_a_peers() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn image_transfer_resumes_after_a_kill() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {

@@ -36,6 +36,7 @@ async fn remove(cluster: &mut Cluster, load: &Load, name: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn single_node_grows_to_five_and_shrinks_to_another_single_node() {
     scenario(async |s| {
         let mut cluster = s.prepare(1).await?;
@@ -191,6 +192,7 @@ async fn grow_and_shrink(s: &Scenario, mode: &str, joining: &[&str], leaving: &[
 
 /// `RUNS=20` repeats the test 20 times.
 #[test]
+#[ignore = "takes long: make test-all"]
 fn membership_changes_complete_while_nodes_are_killed() {
     for _ in 0..number("RUNS", 1) {
         scenario(async |s| {

@@ -247,6 +247,7 @@ fn running_majority_is_compared_from_genesis_under_load() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn running_chain_is_compared_from_an_image_under_load() {
     scenario(async |s| {
         let told = compare_online(s, "chain", "[images]\nlog_bytes = 262144\n", 12_000).await?;

@@ -159,6 +159,7 @@ fn diverging_state_with_equal_answers_is_detected() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn diverging_primary_hands_over_its_role() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -331,6 +332,7 @@ fn images_of_a_diverging_state_are_discarded() {
 
 /// The first peer that is asked reports a wrong digest for its image, which another node contradicts.
 #[test]
+#[ignore = "takes long: make test-all"]
 fn image_contradicted_by_another_node_is_not_installed() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(3, 0, OFTEN).await?;

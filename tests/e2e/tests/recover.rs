@@ -178,6 +178,7 @@ fn chain_recovers_from_a_member_without_its_configuration_group() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn chain_recovers_from_a_member_of_an_earlier_epoch() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 2, "parallel", &module("counter")).await?;

@@ -113,6 +113,7 @@ fn subscriber_resumes_at_a_node_restored_from_an_image() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn node_restored_from_an_image_retains_the_same_events() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -185,6 +186,7 @@ fn new_subscriber_at_a_lagging_node_gets_no_earlier_events() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn subscription_continues_while_its_node_installs_an_image() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {

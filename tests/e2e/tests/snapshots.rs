@@ -149,6 +149,7 @@ async fn check_save_and_restore(s: &Scenario, from: &str, to: &str) -> Result<()
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn snapshot_of_a_majority_restores_a_chain() {
     scenario(async |s| check_save_and_restore(s, "majority", "chain").await);
 }
@@ -236,6 +237,7 @@ async fn as_user(s: &Scenario, cluster: &Cluster, name: &str, args: &[&str]) -> 
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn restored_chat_keeps_messages_and_requires_a_new_login() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -311,6 +313,7 @@ fn original_and_restored_clusters_refuse_each_other() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn killed_restore_is_resumed_by_the_same_command() {
     scenario(async |s| {
         let old = cluster(s, "chain", "counter").await?;

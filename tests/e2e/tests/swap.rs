@@ -281,6 +281,7 @@ fn hex_bytes(digits: &str) -> Result<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn node_down_during_an_activation_fetches_the_module_later() {
     scenario(async |s| {
         s.may_take(2);
@@ -305,6 +306,7 @@ fn node_down_during_an_activation_fetches_the_module_later() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn node_wiped_after_an_activation_can_still_roll_back() {
     scenario(async |s| {
         s.may_take(2);
@@ -341,6 +343,7 @@ fn node_wiped_after_an_activation_can_still_roll_back() {
 }
 
 #[test]
+#[ignore = "repeats the simulation: make test-all"]
 fn killing_the_primary_during_activations_completes_each_once() {
     scenario(async |s| {
         s.may_take(2);

@@ -14,7 +14,7 @@ const OWN: [&str; 7] = [
     "repeated-write",
 ];
 
-/// Faults in the replication strategies. Like those below, they exist only in builds with the feature `planted-bugs`.
+/// Faults in the replication strategies. Like those below, they exist only where `is_planted` can be true.
 const IN_STRATEGIES: [&str; 19] = [
     // In both strategies.
     "stale-read",
@@ -59,7 +59,7 @@ static PLANTED: OnceLock<String> = OnceLock::new();
 
 /// Returns the names of the faults that this program can plant.
 pub(crate) fn names() -> Vec<&'static str> {
-    match cfg!(feature = "planted-bugs") {
+    match cfg!(any(debug_assertions, feature = "planted-bugs")) {
         true => [&OWN[..], &IN_STRATEGIES, &IN_NODES].concat(),
         false => OWN.to_vec(),
     }

@@ -41,6 +41,7 @@ fn assert_counted(printed: &str, names: &str) {
 /// The images let a minute pass. With the planted fault `busy-meta`, writes of `meta` pile up in that time, and the
 /// cluster doesn't recover from the crash.
 #[test]
+#[ignore = "takes long: make test-all"]
 fn replica_joins_its_chain_while_all_disks_are_slow() {
     run_real_nodes("chain", "SlowDisks,Image,Image,Image,Image,Image,Image,Crash");
 }

@@ -1,10 +1,4 @@
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
 use futures::future::join_all;
 use replicator_client::{Client, Consistency, Error, LogIndex, Sequence, Session};
@@ -92,14 +86,8 @@ async fn messages_have_a_maximum_size() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_calls_open_one_connection() {
     let cluster = Cluster::start(1).await;
-    let made = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&made);
-    let builder = cluster.builder().streams(true).connect_with(move |endpoint| {
-        counted.fetch_add(1, Ordering::Relaxed);
-        async move { endpoint.connect().await }
-    });
-    sessions(&builder.build().unwrap(), 40).await;
-    assert_eq!(made.load(Ordering::Relaxed), 1);
+    sessions(&client(&cluster), 40).await;
+    assert_eq!(cluster.state().connections, 1);
 }
 
 #[tokio::test(start_paused = true)]

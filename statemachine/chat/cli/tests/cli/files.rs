@@ -54,7 +54,7 @@ fn file_is_sent_and_saved_without_replacing_another_one() {
     assert_eq!(said, format!("saved the file of 1 as {other_path}\n"));
     assert!(fs::read(&other).unwrap() == content, "it wasn't replaced");
     let (_, error) = bob.run(1, &["save", "9"]);
-    assert!(error.contains("the message has no file"), "{error}");
+    assert!(error.contains("no such message"), "{error}");
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn two_users_talk() {
     assert_eq!(alice.run(0, &["-o", "json", "list"]).0, "{\"accounts\":[\"alice\",\"bob\"]}\n");
     assert_eq!(alice.run(0, &["send", "bob", "Hello,", "Bob!"]).0, "sent 1 to bob\n");
     let (_, error) = alice.run(1, &["send", "nobody", "x"]);
-    assert!(error.contains("`chat list` shows all accounts"), "{error}");
+    assert!(error.contains("list the accounts"), "{error}");
     assert_eq!(bob.run(0, &["whoami"]).0, "bob; 1 unread\n");
     let (read, _) = bob.run(0, &["-o", "json", "read"]);
     assert!(read.contains("\"text\":\"Hello, Bob!\"") && read.contains("\"from\":\"alice\""), "{read}");
@@ -138,7 +138,7 @@ fn errors_are_json_in_json_mode() {
     };
     let refused = told(1, &["-o", "json", "send", "nobody", "x"], "");
     assert_eq!(refused[0]["error"]["reason"], "NO_SUCH_ACCOUNT", "{refused:?}");
-    assert!(refused[0]["error"]["message"].as_str().unwrap().contains("chat list"), "{refused:?}");
+    assert!(refused[0]["error"]["message"].as_str().unwrap().contains("list the accounts"), "{refused:?}");
     assert_eq!(told(2, &["-o", "json", "send"], "")[0]["error"]["reason"], "USAGE");
     assert_eq!(told(2, &["--output=json", "frob"], "")[0]["error"]["reason"], "USAGE");
     assert_eq!(told(2, &["-o", "json", "delete-account"], "")[0]["error"]["reason"], "USAGE");
@@ -218,7 +218,7 @@ fn reactions_and_edits_appear_in_all_commands() {
     assert_eq!(bob.run(0, &["react", "1", "👍"]).0, "reacted to 1: 👍\n");
     assert_eq!(alice.run(0, &["edit", "bob", "1", "hello,", "Bob"]).0, "edited 1 to bob\n");
     let (shown, _) = bob.run(0, &["messages"]);
-    assert!(shown.contains("hello, Bob (edited) [👍]"), "{shown}");
+    assert!(shown.contains("hello, Bob (edited) [👍 bob]"), "{shown}");
 
     let (heard, _) = bob.run(0, &["listen", "--timeout", "3"]);
     assert!(heard.contains("alice: hello, Bob (edited)") && heard.contains("edited: "), "{heard}");
@@ -279,6 +279,7 @@ fn silent_servers_are_reported_by_the_deadline() {
 #[test]
 fn unanswered_command_can_be_repeated_after_listening() {
     let server = Server::start(1);
+    server.roll_back(); // An older version marks single messages, and not all up to the last one.
     let alice = User::new(&server, "alice");
     alice.enter();
     server.faults(&vec![Fault::ExecutesThenBroken; 1000]);

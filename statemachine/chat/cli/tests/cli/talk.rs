@@ -117,6 +117,7 @@ fn couple(server: &Server) -> (User, User) {
 #[test]
 fn script_shows_the_latest_messages_and_sends_its_lines_in_order() {
     let server = Server::start(2);
+    server.roll_back(); // An older version marks single messages, and not all up to the last one.
     let (alice, bob) = couple(&server);
     for n in 1..=12 {
         server.deliver("bob", "alice", &format!("earlier {n}"));
@@ -252,6 +253,7 @@ fn messages_omitted_by_a_conversation_are_shown_by_listen() {
 #[test]
 fn shown_messages_are_marked_after_repeating_an_interrupted_command() {
     let server = Server::start(1);
+    server.roll_back(); // An older version marks single messages, and not all up to the last one.
     let (alice, _) = couple(&server);
     server.faults(&vec![Fault::ExecutesThenBroken; 1000]);
     alice.run(1, &["--deadline", "1", "send", "bob", "once"]);
@@ -578,6 +580,8 @@ fn terminal_is_restored_when_a_conversation_ends_within_a_line() {
     let mut terminal = Terminal::start(alice.command(&[]));
     let mode = |terminal: &Terminal| tcgetattr(&terminal.master).unwrap().local_modes;
     terminal.see("alice · 0 unread");
+    server.deliver("bob", "alice", "the subscription is open");
+    terminal.see("1 by bob");
     terminal.keys("some words");
     terminal.see("some words");
     assert!(!mode(&terminal).contains(LocalModes::ECHO), "a line is being edited");

@@ -23,7 +23,7 @@ fn vote_reports_agreeing_servers() {
     let (_, verdict) = alice.run(0, &["list", "--vote"]);
     assert_eq!(verdict, "AGREED 3/3\n", "of all pages together");
     let (_, refused) = alice.run(1, &["--vote", "send", "nobody", "x"]);
-    assert!(refused.contains("AGREED 3/3") && refused.contains("no such account"), "{refused}");
+    assert!(refused.contains("AGREED 3/3") && refused.contains("no account of this name"), "{refused}");
     let (lines, _) = alice.run_with(0, &["--vote", "-o", "json", "send", "alice", "--stdin"], "a\nb\n");
     assert!(lines.lines().all(|line| json(line)["vote"] == "AGREED 3/3"), "{lines}");
 }

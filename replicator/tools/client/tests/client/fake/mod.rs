@@ -96,6 +96,8 @@ pub(crate) struct State {
     pub(crate) refusing: HashSet<usize>,
     /// Whether the stored replies leave no room for another one.
     pub(crate) is_full: bool,
+    /// How many connections clients have tried to open.
+    pub(crate) connections: usize,
     /// The members that every node lists.
     pub(crate) members: Vec<pb::Member>,
     /// How often nodes were asked for their status.
@@ -160,8 +162,9 @@ impl Cluster {
 
     /// Builds a client that knows these addresses.
     pub(crate) fn builder_of(&self, addresses: impl IntoIterator<Item = impl ToString>) -> ClientBuilder {
-        let listeners = self.listeners.clone();
+        let (listeners, state) = (self.listeners.clone(), Arc::clone(&self.state));
         let connector = tower::service_fn(move |address: Uri| {
+            state.lock().unwrap().connections += 1;
             let (ours, mut theirs) = tokio::io::duplex(1 << 16);
             let node = usize::from(address.port_u16().unwrap()).checked_sub(PORT);
             let is_accepted = match address.authority().unwrap() == MUTE {
