@@ -125,7 +125,7 @@ fn owner_of_an_account_manages_its_password_and_logins() {
         browser.evaluate(&phone, "logout.click()").await?;
         browser.shows(&phone, "offer.hidden", json!(true)).await?;
 
-        let client = "Promise.all(['index', 'accounts'].map((file) => import(`${document.baseURI}client/${file}.js`))).then(([{ Auction }, { Accounts }]) => { \
+        let client = "Promise.all(['index', 'accounts'].map((file) => import(`${document.baseURI}generated/${file}.js`))).then(([{ Auction }, { Accounts }]) => { \
                       window.accounts = new Accounts(new Auction()); accounts.watch((name) => (window.user = name)); })";
         for tab in [&home, &phone] {
             browser.evaluate(tab, client).await?;

@@ -161,7 +161,13 @@ impl Search {
     pub(crate) fn find_all_bugs(&self, kind: &Run) -> bool {
         let mut are_all_found = true;
         for bug in bugs::names_for(kind.are_real) {
-            let (count, found) = self.run(&Run { bug: Some(bug.to_owned()), ..kind.clone() }, |_| ());
+            let mut planted = Run { bug: Some(bug.to_owned()), ..kind.clone() };
+            if bug == "busy-meta" {
+                // Few seeds have a replica that must join its chain while all disks are slow.
+                planted.scenario.choose("--mode", "chain");
+                planted.scenario.choose("--script", "SlowDisks,Crash");
+            }
+            let (count, found) = self.run(&planted, |_| ());
             let (is_found, what) = match found {
                 None => (false, "NOT FOUND".to_owned()),
                 Some((run, failure)) => match failure_without_bug(&run) {

@@ -222,7 +222,7 @@ fn reactions_and_edits_appear_in_all_commands() {
 
     let (heard, _) = bob.run(0, &["listen", "--timeout", "3"]);
     assert!(heard.contains("alice: hello, Bob (edited)") && heard.contains("edited: "), "{heard}");
-    let (heard, _) = alice.run(0, &["-o", "json", "listen", "--count", "1"]);
+    let (heard, _) = alice.run(0, &["-o", "json", "listen", "--timeout", "3"]);
     let told: serde_json::Value = serde_json::from_str(heard.trim()).unwrap();
     assert_eq!((&told["event"], &told["from"], &told["reaction"]), (&"reaction".into(), &"bob".into(), &"👍".into()));
     let (again, _) = alice.run(0, &["listen", "--timeout", "0.2"]);
