@@ -94,7 +94,7 @@ impl Application for Auction {
     async fn start(_s: &Scenario, browser: &mut Browser, cluster: &Cluster) -> Result<Self> {
         let eve = browser.open_apart(&format!("http://{}/", cluster[1].client_address)).await?;
         browser.shows(&eve, "login.hidden", json!(false)).await?;
-        let offer = "Promise.all(['index', 'accounts'].map((file) => import(`/client/${file}.js`))) \
+        let offer = "Promise.all(['index', 'accounts'].map((file) => import(`/generated/${file}.js`))) \
                      .then(async ([{ Auction }, { Accounts }]) => { \
                        window.auction = new Auction(); \
                        await new Accounts(auction).signUp('Eve', 'a password'); \
