@@ -109,6 +109,9 @@ pub(super) struct Worker {
     /// When the session was last known to exist. Wall-clock time, because the monotonic clock may stop while a computer
     /// sleeps.
     alive: SystemTime,
+    /// Conversations with the last message that was shown in each, while an interrupted command keeps them from being
+    /// marked as read.
+    unmarked_up_to: Vec<(u64, u64)>,
 }
 
 impl Worker {
@@ -118,7 +121,8 @@ impl Worker {
         account.unlock();
         let (jobs, mut waiting) = mpsc::channel(super::JOBS_MAX);
         let (sender, done) = mpsc::channel(super::JOBS_MAX);
-        let mut worker = Self { account, global: global.clone(), alive: SystemTime::UNIX_EPOCH };
+        let mut worker =
+            Self { account, global: global.clone(), alive: SystemTime::UNIX_EPOCH, unmarked_up_to: Vec::new() };
         tokio::spawn(async move {
             while let Some(job) = waiting.recv().await {
                 if sender.send(worker.run_job(job).await).await.is_err() {
@@ -193,9 +197,12 @@ impl Worker {
             Job::Mark { message_ids, up_to, cursor, first, last } => {
                 self.account.login.shown(first, last, cursor);
                 // `ReadUpTo`, like `MarkRead`, must not take the sequence number of an interrupted command.
-                let is_free = !self.account.login.unresolved;
-                for (conversation, message_id) in up_to.into_iter().filter(|_| is_free) {
-                    self.execute(Action::ReadUpTo(chat::ReadUpTo { conversation, message_id }), done).await?;
+                if self.account.login.unresolved {
+                    self.unmarked_up_to.extend(up_to);
+                } else {
+                    for (conversation, message_id) in up_to {
+                        self.execute(Action::ReadUpTo(chat::ReadUpTo { conversation, message_id }), done).await?;
+                    }
                 }
                 if let Some(marking) = self.account.marking(message_ids)? {
                     return self.execute(marking, done).await;
@@ -224,6 +231,11 @@ impl Worker {
         let reply = self.execute(action, done).await?;
         // Messages that were shown while an earlier command had no known outcome can be marked now. If this fails,
         // `chat read` shows them again.
+        for (conversation, message_id) in std::mem::take(&mut self.unmarked_up_to) {
+            if !self.account.login.unresolved {
+                let _ = self.account.execute(Action::ReadUpTo(chat::ReadUpTo { conversation, message_id })).await;
+            }
+        }
         let _ = self.account.mark(Vec::new()).await;
         Ok(reply)
     }

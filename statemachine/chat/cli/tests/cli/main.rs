@@ -279,7 +279,6 @@ fn silent_servers_are_reported_by_the_deadline() {
 #[test]
 fn unanswered_command_can_be_repeated_after_listening() {
     let server = Server::start(1);
-    server.roll_back(); // An older version marks single messages, and not all up to the last one.
     let alice = User::new(&server, "alice");
     alice.enter();
     server.faults(&vec![Fault::ExecutesThenBroken; 1000]);
@@ -292,7 +291,7 @@ fn unanswered_command_can_be_repeated_after_listening() {
     assert_eq!(server.texts("alice"), ["once"]);
     alice.run(0, &["send", "alice", "again"]);
     alice.run(0, &listen);
-    assert_eq!(server.unread("alice"), 1, "messages are marked again");
+    assert_eq!(server.unread("alice"), 0, "messages are marked again");
 }
 
 #[test]

@@ -79,7 +79,7 @@ struct State {
     connected: Vec<SessionId>,
     /// The retained events, each with the id of its session.
     pushes: Vec<([u8; 16], pb::Push)>,
-    /// Whether a version of the module runs that knows no reactions, editing or conversations.
+    /// Whether a version of the module runs that knows neither reactions nor editing.
     is_old: bool,
     log_index: u64,
     faults: VecDeque<Fault>,
@@ -155,7 +155,7 @@ impl Server {
         self.node.state().liars = nodes.to_vec();
     }
 
-    /// From now on a version runs that knows no reactions, editing or conversations.
+    /// From now on a version runs that knows neither reactions nor editing.
     pub(crate) fn roll_back(&self) {
         self.node.state().is_old = true;
     }
@@ -460,7 +460,6 @@ impl service::ReplicatorService for Node {
             // Each page has one account, so that clients must ask for the next page.
             Some(chat_query::Action::ListAccounts(list)) => list.page_size = 1,
             Some(chat_query::Action::Typing(typing)) => state.typed_to.push(typing.to.clone()),
-            Some(chat_query::Action::ListConversations(_)) if state.is_old => query.action = None,
             _ => {}
         }
         let outcome = state.chat.call(move |chat| chat.query(session_id(&request.session_id), &query.encode_to_vec()));

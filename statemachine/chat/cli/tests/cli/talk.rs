@@ -117,10 +117,10 @@ fn couple(server: &Server) -> (User, User) {
 #[test]
 fn script_shows_the_latest_messages_and_sends_its_lines_in_order() {
     let server = Server::start(2);
-    server.roll_back(); // An older version marks single messages, and not all up to the last one.
     let (alice, bob) = couple(&server);
+    User::new(&server, "eve").enter();
     for n in 1..=12 {
-        server.deliver("bob", "alice", &format!("earlier {n}"));
+        server.deliver(if n < 3 { "eve" } else { "bob" }, "alice", &format!("earlier {n}"));
     }
     let script = "/to bob\none\n@alice note to self\n/say /two\n\n/read 1\n/delete 3 4\n/list\n";
     let (said, _) = alice.run_with(0, &[], script);
@@ -134,8 +134,8 @@ fn script_shows_the_latest_messages_and_sends_its_lines_in_order() {
         2,
         "sent and pushed: {said:?}"
     );
-    assert!(said.iter().any(|line| line.ends_with("bob   earlier 1")), "the oldest unread one: {said:?}");
-    assert!(said.ends_with(&["deleted 2 of 2", "alice", "bob"]), "{said:?}");
+    assert!(said.iter().any(|line| line.ends_with("eve   earlier 1")), "the oldest unread one: {said:?}");
+    assert!(said.ends_with(&["deleted 2 of 2", "alice", "bob", "eve"]), "{said:?}");
     assert_eq!(server.texts("bob"), ["one", "/two"]);
     assert_eq!(server.unread("alice"), 1, "what was shown is read");
     bob.run(0, &["read"]);
@@ -251,9 +251,8 @@ fn messages_omitted_by_a_conversation_are_shown_by_listen() {
 }
 
 #[test]
-fn shown_messages_are_marked_after_repeating_an_interrupted_command() {
+fn shown_messages_are_marked_once_an_interrupted_command_is_settled() {
     let server = Server::start(1);
-    server.roll_back(); // An older version marks single messages, and not all up to the last one.
     let (alice, _) = couple(&server);
     server.faults(&vec![Fault::ExecutesThenBroken; 1000]);
     alice.run(1, &["--deadline", "1", "send", "bob", "once"]);
@@ -261,11 +260,11 @@ fn shown_messages_are_marked_after_repeating_an_interrupted_command() {
     let mut talk = Talk::json(&alice);
     server.deliver("bob", "alice", "now");
     assert_eq!(talk.event("message")["text"], "now");
-    talk.say("@bob once");
+    talk.say("@bob next");
     talk.event("sent");
     wait_until("it is marked", || server.unread("alice") == 0);
     assert_eq!(talk.end(), 0);
-    assert_eq!(server.texts("bob"), ["once"]);
+    assert_eq!(server.texts("bob"), ["once", "next"]);
 }
 
 #[test]
@@ -581,7 +580,7 @@ fn terminal_is_restored_when_a_conversation_ends_within_a_line() {
     let mode = |terminal: &Terminal| tcgetattr(&terminal.master).unwrap().local_modes;
     terminal.see("alice · 0 unread");
     server.deliver("bob", "alice", "the subscription is open");
-    terminal.see("1 by bob");
+    terminal.see("the subscription is open");
     terminal.keys("some words");
     terminal.see("some words");
     assert!(!mode(&terminal).contains(LocalModes::ECHO), "a line is being edited");
