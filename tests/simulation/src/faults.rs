@@ -166,6 +166,16 @@ pub(crate) fn is_complete(cluster: &Cluster) -> bool {
     })
 }
 
+/// Describes each node's log, and the members that it knows.
+pub(crate) fn describe_members(cluster: &Cluster) -> String {
+    let nodes = cluster.hosts.iter().enumerate().map(|(at, host)| {
+        let members = cluster.strategy(at).map(|strategy| strategy.view().borrow().members.clone()).unwrap_or_default();
+        let members: Vec<_> = members.iter().map(|member| (member.disk, member.voter)).collect();
+        format!("disk {} has {:?} and knows {members:?}", host.disk.id, host.disk.log.ends().durable)
+    });
+    nodes.collect::<Vec<_>>().join("; ")
+}
+
 /// Sets the disks whose machines can't answer clients.
 pub(crate) fn set_unfit(cluster: &mut Cluster, disks: &BTreeSet<DiskId>) {
     for at in 0..cluster.hosts.len() {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use replicator_replication::transport::Peers;
+use replicator_replication::{Strategy as _, transport::Peers};
 use replicator_types::DiskId;
 
 use crate::{
@@ -103,6 +103,10 @@ pub(crate) fn start_second_node(cluster: &mut Cluster, at: usize) {
     let (from, hosts, time) = ((at + 1) % cluster.hosts.len(), cluster.hosts.len(), random_ms(50..=8_000));
     tell(format!("a second {} with an empty folder wants to join, for {} ms", name(at), time.as_millis()));
     cluster.mistakes.namesakes.insert(namesake);
+    // Once an operator has removed the first node, its name is free.
+    let (first, view) = (cluster.hosts[at].disk.id, cluster.strategy(at).map(|strategy| strategy.group().view()));
+    let is_member =
+        move || view.as_ref().is_none_or(|view| view.borrow().members.iter().any(|member| member.disk == first));
     cluster.spawn(from, async move {
         let peers = Peers::new(Arc::new(SimulatedNetwork(from)));
         let joining = async {
@@ -114,7 +118,7 @@ pub(crate) fn start_second_node(cluster: &mut Cluster, at: usize) {
                         && answer.accepted
                     {
                         // Any other detail describes a namesake that is a member already.
-                        if host == at && answer.detail == "learns" {
+                        if host == at && answer.detail == "learns" && is_member() {
                             fail(&format!("{} has accepted another node in its own place", name(at)));
                         }
                         return tell(format!("{} has accepted the second {}", name(host), name(at)));

@@ -100,7 +100,8 @@ pub(crate) fn simulate(run: &Run) -> ! {
     while !cluster.wait_until(Duration::from_secs(10), faults::is_complete) {
         operators::tidy_up(&mut cluster);
         if system::now_ns() > end_ns {
-            fail("not all nodes are full members again two minutes after all faults had ended");
+            let members = faults::describe_members(&cluster);
+            fail(&format!("not all nodes are full members again two minutes after all faults had ended: {members}"));
         }
     }
     if cluster.hosts.len() > 1 {
