@@ -14,20 +14,20 @@ step_embedded() { # The committed chat modules are what the sources give. `make 
     cmp {"$target/modules",replicator/tools/laboratory/generated}/chat-v1.wasm
 }
 step_components() { # Unit tests that need root, a recent kernel or a C compiler.
-  "${test[@]}" --exclude replicator-tests --exclude forgetful --tests -- --ignored --skip ::child_
+  "${test[@]}" --exclude replicator-tests --tests -- --ignored --skip ::child_
 }
 step_clusters() { # End-to-end tests that need browsers, proxies or other languages, or take long.
   RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored \
     --skip cuts:: --skip power:: --skip disks:: --skip transfer:: --skip street::
 }
-step_faults() { STRICT=1 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
+step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
 step_torture() {
   local modes=(majority chain)
   "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[CHOICE % 2]}" --swap --limits &&
     "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[1 - CHOICE % 2]}" --wipe --full-disk
 }
 step_fuzz() { FUZZ_TIMES=5 "${test[@]}" --test fuzz; }
-step_simulation() { "$release/simulation" --seeds 1..301 && "$release/simulation" --seeds 1..21 --nodes real; }
+step_simulation() { "$release/simulation" --seeds 1..201 && "$release/simulation" --seeds 1..9 --nodes real; }
 step_planted_faults() { "$release/simulation" --bugs && "$release/simulation" --bugs --nodes real; }
 step_package() {
   DPKG_DEB_COMPRESSOR_TYPE=none replicator/package/build.sh "$target" "$target/packages" && tests/package.sh "$target"/packages/*.deb

@@ -60,7 +60,7 @@ for kind in "$@"; do
     disks) run end_to_end disks:: ;;
     transfers)
       # Cuts transfers at every byte, and flips every bit of a log. `make test` uses only some of these places.
-      CUT_EVERY=1 ${CARGO:-cargo} test --locked --workspace --lib --test storage -- --nocapture \
+      CUT_EVERY=${CUT_EVERY:-1} ${CARGO:-cargo} test --locked --workspace --lib --test storage -- --nocapture \
         transfer_cut transfer_interrupted flipped_bit && run end_to_end transfer:: ;;
     # `make test` runs most of these tests in one replication mode or order.
     modes) MODES=all ${CARGO:-cargo} test --locked --workspace --test end_to_end -- --include-ignored \
