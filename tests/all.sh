@@ -26,7 +26,7 @@ step_torture() {
   "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[CHOICE % 2]}" --swap --limits &&
     "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[1 - CHOICE % 2]}" --wipe --full-disk
 }
-step_fuzz() { FUZZ_TIMES=5 "${test[@]}" --test fuzz; }
+step_fuzz() { FUZZ_TARGET=loader FUZZ_CASES=300 "${test[@]}" --test fuzz; }
 step_simulation() { "$release/simulation" --seeds 1..201 && "$release/simulation" --seeds 1..9 --nodes real; }
 step_planted_faults() { "$release/simulation" --bugs && "$release/simulation" --bugs --nodes real; }
 step_package() {

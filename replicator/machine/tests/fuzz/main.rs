@@ -4,7 +4,7 @@
 //! It runs on the stable toolchain and needs no other program. A seed determines all cases, on every machine. First it
 //! tries the cases that have failed before, in `tests/fuzz/found`. `cargo test` tries a fixed number of cases.
 //!
-//! Environment variables: `FUZZ_SECONDS` for each target, or `FUZZ_TIMES` as many cases as usual, `FUZZ_SEED`,
+//! Environment variables: `FUZZ_SECONDS` or `FUZZ_CASES` for each target, `FUZZ_SEED`,
 //! `FUZZ_TARGET` (`loader` or `lists`), and `FUZZ_CASE` for a single case.
 
 mod generated;
@@ -77,7 +77,7 @@ fn run<T: Target>(seed: u64, seconds: Option<u64>) -> bool {
     let until = match (number("FUZZ_CASE"), seconds) {
         (Some(case), _) => Until::Only(case),
         (_, Some(seconds)) => Until::Time(Duration::from_secs(seconds)),
-        _ => Until::Cases(T::CASES * number("FUZZ_TIMES").unwrap_or(1)),
+        _ => Until::Cases(number("FUZZ_CASES").unwrap_or(T::CASES)),
     };
     let mut target = T::new();
     let found = found(T::NAME);
