@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. "Monitoring" in docs/running.md says how to name the scrape jobs, and what to do about
+# Alert rules for Prometheus. "Monitoring" in docs/operations/running.md says how to name the scrape jobs, and what to do about
 # each alert.
 #
 # `critical`: clients are refused, or data or the service are at risk. `warning`: somebody should look at it today.

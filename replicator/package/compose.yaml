@@ -1,8 +1,8 @@
-# Three nodes on one machine, to try the image. docs/installing.md, "Kubernetes", has the commands that set the variable
+# Three nodes on one machine, to try the image. docs/operations/installing.md, "Kubernetes", has the commands that set the variable
 # `image` and build it. Then run `export image; podman compose up --detach`, and
 #   podman compose exec n1 replicator init --endpoints n1:7101,n2:7101,n3:7101 --module /usr/share/replicator/modules/chat.wasm
 x-node: &node
-  image: ${image:?build an image first, as in docs/installing.md}
+  image: ${image:?build an image first, as in docs/operations/installing.md}
   restart: on-failure
 services:
   n1:

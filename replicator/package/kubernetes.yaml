@@ -1,9 +1,9 @@
-# A cluster of three nodes. docs/installing.md has the commands that build the image, write its name into this file, and
+# A cluster of three nodes. docs/operations/installing.md has the commands that build the image, write its name into this file, and
 # create the cluster.
 #
 # `kubectl scale statefulset replicator --replicas 5` adds members, and a lower number removes members. 0 stops all
 # nodes without removing them. For TLS, mount each pod's certificate as a secret with defaultMode 0440, and set
-# REPLICATOR_TLS_IDENTITY to its path (docs/security.md). To remove members, a pod then also needs an operator's
+# REPLICATOR_TLS_IDENTITY to its path (docs/operations/security.md). To remove members, a pod then also needs an operator's
 # certificate in REPLICATOR_TLS.
 apiVersion: v1
 kind: Service

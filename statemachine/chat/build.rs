@@ -1,4 +1,4 @@
-//! Puts the files of `web/generated` into the module, as its web page (docs/guest-abi.md).
+//! Puts the files of `web/generated` into the module, as its web page (docs/reference/guest-abi.md).
 //!
 //! The linker copies the custom sections of all objects into the module. So this makes an object with only that
 //! section.

@@ -31,7 +31,7 @@ certbot() {
   chmod 600 $folder/archive/chat.example/privkey1.pem
   for part in privkey fullchain; do ln -s ../../archive/chat.example/${part}1.pem $folder/live/chat.example/$part.pem; done
 }
-# A node for browsers, as docs/installing.md describes it.
+# A node for browsers, as docs/operations/installing.md describes it.
 public_node() {
   local live=/etc/letsencrypt/live
   certbot

@@ -1,4 +1,4 @@
-//! Defines which callers may use each method. docs/security.md has the same table, and a test compares the two.
+//! Defines which callers may use each method. docs/operations/security.md has the same table, and a test compares the two.
 
 use replicator_tls::Role;
 use tonic::codegen::http::Request;
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn page_on_security_lists_every_method_with_its_callers() {
-        let page = include_str!("../../../docs/security.md");
+        let page = include_str!("../../../docs/operations/security.md");
         let row = |level: AccessLevel| {
             let begin = format!("| {} |", format!("{level:?}").to_lowercase());
             page.lines().find(|line| line.starts_with(&begin)).unwrap_or_else(|| panic!("no row begins with {begin}"))
@@ -175,7 +175,7 @@ mod tests {
         .map(|level| row(level).matches('`').count() / 2)
         .into_iter()
         .sum();
-        // Both versions of gRPC reflection have one method of the same name, which docs/security.md lists once.
+        // Both versions of gRPC reflection have one method of the same name, which docs/operations/security.md lists once.
         assert_eq!(listed, METHODS.len() - 1 + PATHS.len(), "the page lists methods that there aren't");
     }
 }

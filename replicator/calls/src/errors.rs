@@ -113,7 +113,7 @@ fn code_and_reason(error: &NodeError) -> (Code, Reason) {
     }
 }
 
-/// Describes an error for clients. They can't change limits, so the message doesn't name any: docs/trouble.md tells
+/// Describes an error for clients. They can't change limits, so the message doesn't name any: docs/operations/trouble.md tells
 /// operators what to do.
 fn message(error: &NodeError) -> String {
     match error {

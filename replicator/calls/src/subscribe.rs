@@ -36,7 +36,7 @@ pub const TOPICS_MAX: usize = 1_000;
 /// How many copies of a topic's name a stream holds, to label its events and to check its permission.
 const NAME_COPIES: usize = 3;
 
-/// Returns the push target of a topic's events: the first 16 bytes of the SHA-256 of its name (docs/guest-abi.md).
+/// Returns the push target of a topic's events: the first 16 bytes of the SHA-256 of its name (docs/reference/guest-abi.md).
 fn topic_target(name: &str) -> PushTarget {
     let hash = Sha256::digest(name.as_bytes());
     hash[..16].try_into().expect("a SHA-256 has 32 bytes")

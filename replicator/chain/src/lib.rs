@@ -1,6 +1,6 @@
 //! The chain replication protocol as pure state machines: events go in, effects come out.
 //!
-//! `docs/chain.md` is the specification, and the names here are the same. The crate has no clock, files, network or
+//! `docs/internals/chain.md` is the specification, and the names here are the same. The crate has no clock, files, network or
 //! randomness: ticks are events, and the log is read through [`LogView`] and changed by effects. There are two state
 //! machines. Every disk that holds the log has a [`Replica`]. Every node has a [`Coordinator`], which acts while the
 //! node leads the configuration group. The state of that group is the [`ConfigurationRecord`].

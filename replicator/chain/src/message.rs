@@ -31,7 +31,7 @@ pub struct LinkStatus {
     pub silent_ticks: u32,
 }
 
-/// A message from one disk to another. Each carries the sender's epoch. docs/chain.md says what a receiver in another
+/// A message from one disk to another. Each carries the sender's epoch. docs/internals/chain.md says what a receiver in another
 /// epoch does with it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message {

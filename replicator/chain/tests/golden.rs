@@ -153,10 +153,11 @@ fn every_documented_crash_state_has_a_script() {
         "group-has-no-majority.txt",
         "primary-is-cut-off.txt",
     ];
-    let document = fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/chain.md")).unwrap();
+    let document =
+        fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/chain.md")).unwrap();
     let table = document.split("## What happens when").nth(1).unwrap().split("\n## ").next().unwrap();
     let described = table.lines().filter(|line| line.starts_with("| ")).count() - 1;
-    assert_eq!(described, rows.len(), "a row of docs/chain.md has no script, or the other way round");
+    assert_eq!(described, rows.len(), "a row of docs/internals/chain.md has no script, or the other way round");
     let stories: BTreeSet<String> = read_scripts().into_iter().map(|(name, _)| name).collect();
     let missing: Vec<_> = rows.iter().filter(|row| !stories.contains(**row)).collect();
     assert!(missing.is_empty(), "{missing:?}");

@@ -52,7 +52,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Encodes the 64-byte header that precedes the request, little-endian (`docs/guest-abi.md`). `user` is the user
+    /// Encodes the 64-byte header that precedes the request, little-endian (`docs/reference/guest-abi.md`). `user` is the user
     /// field that follows the header.
     #[inline]
     fn header(&self, user: &[u8]) -> [u8; HEADER_BYTES] {
@@ -92,7 +92,7 @@ pub(crate) struct Application {
 /// A call of the module for a log entry, recorded for the offline tools.
 #[derive(Debug, Clone)]
 pub struct RecordedCall {
-    /// The header and the request, as the module got them (`docs/guest-abi.md`).
+    /// The header and the request, as the module got them (`docs/reference/guest-abi.md`).
     pub input: Vec<u8>,
     /// The reply, or the trap that has undone the call.
     pub result: RequestResult,

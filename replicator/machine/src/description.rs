@@ -1,4 +1,4 @@
-//! Checks and reads a module's description, whose grammar is in `docs/guest-abi.md`.
+//! Checks and reads a module's description, whose grammar is in `docs/reference/guest-abi.md`.
 
 /// Checks the value of a `key=value` word in a description.
 type Check = fn(&str) -> bool;

@@ -1,4 +1,4 @@
-//! The wasm engine: one per process, with exactly the settings of `docs/guest-abi.md`, and its cache of compiled
+//! The wasm engine: one per process, with exactly the settings of `docs/reference/guest-abi.md`, and its cache of compiled
 //! modules.
 //!
 //! Whatever can change a result (fuel, features, NaN bits, instrumentation) is in [`engine_fingerprint`], which the
@@ -42,7 +42,7 @@ const INSTRUMENTATION: u32 = 2;
 const CACHE_ENTRIES_MAX: usize = 8;
 
 /// The oldest wasmtime version whose results equal those of the linked one, including fuel. So clusters that started
-/// with it need no upgrade of their engine (`docs/decisions.md`).
+/// with it need no upgrade of their engine (`docs/internals/decisions.md`).
 const WASMTIME_VERSION: &str = "48.0.8";
 
 /// Identifies everything about the wasm engine that can affect results. It must be equal on all nodes of a cluster
@@ -93,7 +93,7 @@ impl CompiledModule {
         &self.info
     }
 
-    /// Returns the module's service description as JSON (`docs/guest-abi.md`). Empty if it has none.
+    /// Returns the module's service description as JSON (`docs/reference/guest-abi.md`). Empty if it has none.
     ///
     /// # Errors
     /// If the module traps, or if this host can't run it now.
@@ -332,7 +332,7 @@ mod tests {
         let manifest = include_str!("../../../Cargo.toml");
         assert!(
             manifest.contains("\nwasmtime = { version = \"=48.0.12\""),
-            "docs/decisions.md says what to do for another one"
+            "docs/internals/decisions.md says what to do for another one"
         );
     }
 }

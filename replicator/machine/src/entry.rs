@@ -208,7 +208,7 @@ pub enum Command {
     /// level 3 on.
     AnswerFetch {
         fetch: FetchId,
-        /// The answer, or the reason why there is none, in the format of `docs/guest-abi.md`.
+        /// The answer, or the reason why there is none, in the format of `docs/reference/guest-abi.md`.
         #[serde(with = "codec::part")]
         answer: Bytes,
     },

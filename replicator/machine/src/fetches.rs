@@ -38,7 +38,7 @@ pub struct PendingFetch {
     pub ordinal: u32,
     /// Log time at which the fetch began, in microseconds since 1970.
     pub began_us: i64,
-    /// The HTTP request, in the format of `docs/guest-abi.md`. The machine hasn't checked it.
+    /// The HTTP request, in the format of `docs/reference/guest-abi.md`. The machine hasn't checked it.
     pub request: Bytes,
     pub(crate) token: [u8; 16],
 }

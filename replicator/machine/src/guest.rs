@@ -41,7 +41,7 @@ const PANIC_FUEL: u64 = 100_000;
 /// one, and this one must not fail.
 const UNLIMITED_FUEL: u64 = u64::MAX;
 const PANIC_BYTES_MAX: usize = 4 << 10;
-/// The panic message of a module that runs out of memory (`docs/guest-abi.md`).
+/// The panic message of a module that runs out of memory (`docs/reference/guest-abi.md`).
 const OUT_OF_MEMORY: &str = "out of memory";
 
 /// Why a call returned no output.
@@ -96,7 +96,7 @@ pub(crate) struct Input<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// Encodes the user field of the header (`docs/guest-abi.md`, "Users").
+/// Encodes the user field of the header (`docs/reference/guest-abi.md`, "Users").
 pub(crate) fn user_field(user: &User) -> Bytes {
     let name = user.as_str().as_bytes();
     let mut field = Vec::with_capacity((4 + name.len()).next_multiple_of(8));

@@ -76,10 +76,10 @@ pub enum Halt {
     /// wasmtime failed with an error that isn't a trap.
     #[error("wasm engine: {0}")]
     Engine(String),
-    /// Calls needed more native stack than calculated (`docs/decisions.md`): this host's compiler has generated larger
+    /// Calls needed more native stack than calculated (`docs/internals/decisions.md`): this host's compiler has generated larger
     /// frames than expected.
     #[error(
-        "the native stack ended before the module's calls had used up what they have (docs/decisions.md); keep the module and report it, and start \
+        "the native stack ended before the module's calls had used up what they have (docs/internals/decisions.md); keep the module and report it, and start \
          this node with a newer program"
     )]
     NativeStack,

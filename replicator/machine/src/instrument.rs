@@ -1,4 +1,4 @@
-//! Limits the depth of calls, so that a deep recursion fails at the same call on every node (docs/decisions.md).
+//! Limits the depth of calls, so that a deep recursion fails at the same call on every node (docs/internals/decisions.md).
 //!
 //! Each function gets one more parameter, the last: the remaining stack budget in bytes. On entry the function
 //! subtracts the size of its frame, traps if the budget is too small, and passes the rest to every function that it

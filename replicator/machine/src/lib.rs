@@ -1,6 +1,6 @@
 //! The deterministic part of replicator: turns log entries into outcomes.
 //!
-//! A [`Machine`] holds one application (a wasm32 module, `docs/guest-abi.md`), the session table, the logins of
+//! A [`Machine`] holds one application (a wasm32 module, `docs/reference/guest-abi.md`), the session table, the logins of
 //! browsers, the pending fetches, the retained pushes and the running digest. Two machines that applied the same
 //! entries at the same positions are equal in all of these, bit for bit. If a machine can't compute the same result as
 //! the others, the node stops applying ([`Halt`]); such a failure never becomes a logged result. This crate uses no

@@ -1,4 +1,4 @@
-//! Load checks: decides whether bytes are a valid state-machine module (`docs/guest-abi.md`).
+//! Load checks: decides whether bytes are a valid state-machine module (`docs/reference/guest-abi.md`).
 //!
 //! The decision depends only on the bytes, so all nodes agree, however long they take to compile. The limits bound the
 //! cost of compiling an accepted module. They are part of the engine fingerprint: if you change a limit, raise
@@ -85,7 +85,7 @@ pub enum LoadError {
          clocks, randomness or JavaScript glue"
     )]
     Import { module: String, name: String },
-    #[error("the module doesn't export {name:?}; see docs/guest-abi.md, or use the statemachine SDK")]
+    #[error("the module doesn't export {name:?}; see docs/reference/guest-abi.md, or use the statemachine SDK")]
     MissingExport { name: &'static str },
     /// The module can't be instrumented or compiled.
     #[error("the module can't be compiled: {0}")]

@@ -202,7 +202,7 @@ pub enum TrapKind {
     #[error("out of fuel")]
     OutOfFuel,
     /// The call stack is exhausted. The same call fails on every node, regardless of the generated code
-    /// (`docs/decisions.md`).
+    /// (`docs/internals/decisions.md`).
     #[error("call stack exhausted")]
     StackOverflow,
     /// The list in which the module returns its reply, pushes and log lines is malformed.

@@ -1,5 +1,5 @@
 //! Module activation: a new instance takes over the logical state of the running one (safety rule 21,
-//! `docs/guest-abi.md`).
+//! `docs/reference/guest-abi.md`).
 //!
 //! The old module exports its snapshot in a copy, a private view of the live memory, so that the calls change nothing.
 //! The chunks are passed directly to the new module, which has its own memory. The live instance is unchanged until

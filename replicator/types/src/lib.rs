@@ -16,7 +16,7 @@ pub use planted::is_planted;
 pub use position::{Epoch, Incarnation, LogIndex, Position, Sequence};
 pub use user::{USER_BYTES_MAX, User, UserTooLong};
 
-/// The feature level of this program: which messages, log entries and rules it knows (`docs/upgrading.md`, "Feature
+/// The feature level of this program: which messages, log entries and rules it knows (`docs/operations/upgrading.md`, "Feature
 /// levels").
 ///
 /// The releases before there were levels have level 1. Raise it once per release that adds a kind of message or log

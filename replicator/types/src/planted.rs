@@ -1,4 +1,4 @@
-//! Deliberate faults in the code of the product, which the simulation must find (docs/testing.md, "Planted faults").
+//! Deliberate faults in the code of the product, which the simulation must find (docs/internals/testing.md, "Planted faults").
 
 use std::sync::OnceLock;
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum length of a user's name, in bytes. Modules rely on it (docs/guest-abi.md, "Users").
+/// Maximum length of a user's name, in bytes. Modules rely on it (docs/reference/guest-abi.md, "Users").
 pub const USER_BYTES_MAX: usize = 512;
 
 /// The name of a user whom a node has identified: `SOURCE:AUTHORITY#SUBJECT`. The same subject at two authorities means

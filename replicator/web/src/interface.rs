@@ -1,4 +1,4 @@
-//! A module's description of its methods (docs/guest-abi.md), and the conversion of arguments from command lines and
+//! A module's description of its methods (docs/reference/guest-abi.md), and the conversion of arguments from command lines and
 //! URLs.
 
 use std::{collections::BTreeMap, fmt::Write as _};

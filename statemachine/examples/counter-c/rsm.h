@@ -1,4 +1,4 @@
-/* rsm.h: guest ABI 1 for modules in C, without a C library. docs/guest-abi.md specifies the ABI.
+/* rsm.h: guest ABI 1 for modules in C, without a C library. docs/reference/guest-abi.md specifies the ABI.
  *
  * Include this header in exactly one file of a module, and define the functions listed below as "Functions that the
  * module defines". The header implements the exports, the output list, and snapshots in the format of the Rust SDK. So
@@ -25,7 +25,7 @@ _Static_assert(sizeof(void *) == 4 && sizeof(u64) == 8, "this is for wasm32");
 
 enum rsm_kind { RSM_REQUEST, RSM_TICK, RSM_CONNECT, RSM_DISCONNECT };
 
-/* Header of every request and query. Integers are little-endian. docs/guest-abi.md describes the fields. */
+/* Header of every request and query. Integers are little-endian. docs/reference/guest-abi.md describes the fields. */
 struct rsm_context {
     u32 size;
     u32 kind;

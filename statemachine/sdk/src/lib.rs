@@ -1,7 +1,7 @@
 //! SDK for writing replicated state machines as wasm modules.
 //!
 //! A machine is a type that implements [`StateMachine`]. `export!` turns the type into a module that a replicator can
-//! host: it has no imports, and the exports that `docs/guest-abi.md` defines. You write no `unsafe` code, see no
+//! host: it has no imports, and the exports that `docs/reference/guest-abi.md` defines. You write no `unsafe` code, see no
 //! pointers, and can set `#![forbid(unsafe_code)]`. The same crate builds natively, where [`testing::Harness`] drives
 //! the machine in unit tests.
 //!
@@ -121,7 +121,7 @@ pub trait StateMachine: Sized + 'static {
     const SESSIONLESS: bool = false;
 
     /// Returns a description of the machine's methods for tools and clients, as JSON in the format of
-    /// `docs/guest-abi.md`. Empty if there is none.
+    /// `docs/reference/guest-abi.md`. Empty if there is none.
     fn interface() -> String {
         String::new()
     }
@@ -171,7 +171,7 @@ pub trait StateMachine: Sized + 'static {
         let _ = (context, reason, output);
     }
 
-    /// Called with the answer to a [fetch](Output::fetch), in the format of `docs/guest-abi.md`. If it panics, it is
+    /// Called with the answer to a [fetch](Output::fetch), in the format of `docs/reference/guest-abi.md`. If it panics, it is
     /// called once more, with an empty answer. So only store the answer here, and use it in a timer: the host calls
     /// [`timer`](Self::timer) next.
     fn answer(&mut self, context: &Context, fetch: [u8; 16], answer: &[u8], output: &mut Output) {

@@ -20,7 +20,7 @@ const RESERVE_BYTES: usize = 256 << 10;
 /// Minimum size of the memory reserve. If not even that fits, there is no reserve.
 const RESERVE_BYTES_MIN: usize = 16 << 10;
 
-/// The allocated bytes, always including the reserve. The host reads this number (docs/guest-abi.md).
+/// The allocated bytes, always including the reserve. The host reads this number (docs/reference/guest-abi.md).
 #[unsafe(export_name = "rsm_allocated")]
 static ALLOCATED: AtomicU64 = AtomicU64::new(0);
 /// Address of the memory reserve. Null while a call is using the memory, or if there is no reserve.

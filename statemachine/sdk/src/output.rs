@@ -158,7 +158,7 @@ impl Output {
     }
 
     /// Asks the cluster to make an HTTP request, whose answer [`StateMachine::answer`](crate::StateMachine::answer)
-    /// gets. `docs/guest-abi.md` has the format of the request. `fetch` is any id by which the machine recognises the
+    /// gets. `docs/reference/guest-abi.md` has the format of the request. `fetch` is any id by which the machine recognises the
     /// answer.
     ///
     /// The cluster accepts this only from machines with [`TIMERS`](crate::StateMachine::TIMERS), only for log entries,

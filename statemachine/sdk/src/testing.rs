@@ -55,7 +55,7 @@ pub struct Harness<M> {
 pub struct Fetch {
     /// The machine's id of the fetch.
     pub id: [u8; 16],
-    /// The HTTP request, in the format of `docs/guest-abi.md`.
+    /// The HTTP request, in the format of `docs/reference/guest-abi.md`.
     pub request: Vec<u8>,
 }
 

@@ -220,7 +220,7 @@ impl<'a> Context<'a> {
         self.timers().repeat(now_us, every_us, json(&call))
     }
 
-    /// Asks the cluster to make an HTTP request, in the format of `docs/guest-abi.md`, and to call a timer with the
+    /// Asks the cluster to make an HTTP request, in the format of `docs/reference/guest-abi.md`, and to call a timer with the
     /// answer.
     ///
     /// # Panics

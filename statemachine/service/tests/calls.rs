@@ -173,7 +173,7 @@ fn timer_with_an_error_is_undone_without_the_others() {
     assert_eq!(names(&bell.state().rung), ["a", "b"]);
 }
 
-/// Kinds of calls in `docs/guest-abi.md`.
+/// Kinds of calls in `docs/reference/guest-abi.md`.
 const REQUEST: u8 = 0;
 const TICK: u8 = 1;
 const TIMER: u8 = 4;

@@ -228,7 +228,8 @@ fn metrics_include_everything_that_alert_rules_need() {
         let told = get(&address, "/metrics").await?;
         ensure!(done(&told) >= done(&before).map(|before| before + 2), "{before}{told}");
         let docs = source().join("docs");
-        let (rules, manual) = (docs.join("monitoring/alerts.yml"), fs::read_to_string(docs.join("running.md"))?);
+        let (rules, manual) =
+            (docs.join("monitoring/alerts.yml"), fs::read_to_string(docs.join("operations/running.md"))?);
         for file in [rules, docs.join("monitoring/dashboard.json")] {
             let text = fs::read_to_string(&file)?;
             let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -1,4 +1,4 @@
-//! Clients make a node hold ten times as much as its limits allow (docs/limits.md), in each way that they can.
+//! Clients make a node hold ten times as much as its limits allow (docs/reference/limits.md), in each way that they can.
 
 use std::{any::Any, fs, future::poll_fn};
 
@@ -22,7 +22,7 @@ const DEMAND: usize = 10 * LIMIT;
 const GROWTH_MAX: usize = 6 * LIMIT;
 /// The size of a long request or reply.
 const LONG: usize = 256 << 10;
-/// The tags of output records (docs/guest-abi.md).
+/// The tags of output records (docs/reference/guest-abi.md).
 const REPLY: u32 = 0;
 const PUSH: u32 = 1;
 

@@ -44,7 +44,7 @@ async fn restore(cluster: &Cluster, index: usize, file: &Path, flags: &[&str]) -
     run(&replicator(), args.into_iter().chain(flags.iter().copied()), &[]).await
 }
 
-/// Creates a running cluster from a saved file, as described in docs/backup.md.
+/// Creates a running cluster from a saved file, as described in docs/operations/backup.md.
 async fn restore_cluster(cluster: &mut Cluster, mode: &str, file: &Path) -> Result<Value> {
     let flags: &[&str] = if mode == "chain" { &["--witness", "w1,w2"] } else { &[] };
     let told = restore(cluster, 0, file, flags).await?.exits(0)?.json()?;

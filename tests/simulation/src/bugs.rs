@@ -1,4 +1,4 @@
-//! The names of the deliberate faults that `--bug` plants, which show that the checks find real ones. docs/testing.md
+//! The names of the deliberate faults that `--bug` plants, which show that the checks find real ones. docs/internals/testing.md
 //! describes them.
 
 use std::sync::OnceLock;

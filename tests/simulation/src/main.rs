@@ -1,6 +1,6 @@
 //! Runs whole clusters from a seed: both replication strategies with real elections, streams and configuration groups,
 //! over logs, disks and a network in memory. One thread runs everything in virtual time, so each seed always has the
-//! same result. docs/testing.md, "The simulation", says how to use it.
+//! same result. docs/internals/testing.md, "The simulation", says how to use it.
 
 mod bugs;
 mod calm;

@@ -3,7 +3,7 @@
 //!
 //! Every node has a coordinator, and the one on the leader of the configuration group acts. Safety doesn't depend on
 //! there being only one: grants and the compare-and-set (safety rules 6 and 7) stop all attempts but the last. So a
-//! coordinator may be wrong about which members are alive. docs/chain.md, "The coordinator", describes the phases, the
+//! coordinator may be wrong about which members are alive. docs/internals/chain.md, "The coordinator", describes the phases, the
 //! reasons for a change, the order of the chain and the time limits.
 
 use std::collections::BTreeSet;

@@ -7,7 +7,7 @@ use crate::LogEntry;
 
 /// The positions of the log's last entry, of the last durable one and of the last committed one.
 ///
-/// Invariant 7 of docs/safety.md: `commit <= durable <= last`.
+/// Invariant 7 of docs/internals/safety.md: `commit <= durable <= last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct LogProgress {
     /// The last entry given to the log.

@@ -1,4 +1,4 @@
-//! A replica: one disk's part in the chain, as docs/chain.md specifies it.
+//! A replica: one disk's part in the chain, as docs/internals/chain.md specifies it.
 //!
 //! Only [`Replica::step`] changes a replica. It takes an event and returns effects. The driver carries out all effects
 //! of a step, in order, before the next step, so the log is always as the replica expects it. Messages may be lost:
@@ -6,7 +6,7 @@
 //!
 //! The replica guarantees: all entries of an epoch come from its primary, in order; an entry is acknowledged only when
 //! it is durable on this replica and on all replicas behind it; and after a promise nothing more is acknowledged in
-//! that epoch. Numbers in asserts are those of the invariants in docs/safety.md.
+//! that epoch. Numbers in asserts are those of the invariants in docs/internals/safety.md.
 
 mod active;
 mod configuring;
@@ -36,7 +36,7 @@ use self::{
 };
 use crate::{ChainTiming, Configuration, LinkStatus, MemberId, Message, Promise};
 
-/// One disk's part in the chain. See docs/chain.md, "A replica".
+/// One disk's part in the chain. See docs/internals/chain.md, "A replica".
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replica {
     member: MemberId,

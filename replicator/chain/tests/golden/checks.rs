@@ -1,4 +1,4 @@
-//! Checks the invariants of docs/safety.md on every effect of a node. A violation panics with the invariant's number.
+//! Checks the invariants of docs/internals/safety.md on every effect of a node. A violation panics with the invariant's number.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Recognises the transitions of docs/chain.md by events and their effects, to see which ones the scripts cover.
+//! Recognises the transitions of docs/internals/chain.md by events and their effects, to see which ones the scripts cover.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use replicator_chain::{
     ReplicaEffect, ReplicaEvent, ReplicaStatus,
 };
 
-/// Every transition of docs/chain.md, with each case on its own.
+/// Every transition of docs/internals/chain.md, with each case on its own.
 ///
 /// Two are missing, because whole nodes never take them; unit tests do. One is a replica that doesn't have the position
 /// named in an answer to `Fetch`, and asks for a lower one. A log differs from all others only in its last epoch, so a

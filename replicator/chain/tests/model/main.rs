@@ -1,4 +1,4 @@
-//! A model of the protocol in docs/chain.md, for the model checker stateright. It models the specification and not the
+//! A model of the protocol in docs/internals/chain.md, for the model checker stateright. It models the specification and not the
 //! code; "The model" there says what is left out. The checker visits every state within the bounds, breadth first, and
 //! checks the invariants in each. `without.rs` shows why each rule is needed.
 //!

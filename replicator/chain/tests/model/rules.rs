@@ -1,4 +1,4 @@
-//! The rules of docs/chain.md. The model can leave out one at a time, which shows why it is needed.
+//! The rules of docs/internals/chain.md. The model can leave out one at a time, which shows why it is needed.
 
 /// A rule of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

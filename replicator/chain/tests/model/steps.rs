@@ -60,7 +60,7 @@ pub(crate) const ENTERED_ELSEWHERE: u16 = 8;
 pub(crate) const STALE_READ: u16 = 9;
 pub(crate) const LOST_DISK_COUNTED: u16 = 11;
 
-/// The protocol of docs/chain.md, with all rules or without one of them.
+/// The protocol of docs/internals/chain.md, with all rules or without one of them.
 pub(crate) struct Protocol {
     pub(crate) bounds: Bounds,
     pub(crate) without: Option<Rule>,
@@ -163,7 +163,7 @@ impl Protocol {
         (after != *before).then_some(after)
     }
 
-    /// Checks invariants 3 and 4 of docs/safety.md, which any step may violate.
+    /// Checks invariants 3 and 4 of docs/internals/safety.md, which any step may violate.
     fn watch(before: &State, after: &mut State, slot: usize, step: Step) {
         let (was, is) = (before.disks[slot], after.disks[slot]);
         let same = was.member.disk == is.member.disk && step != Step::PutBack;

@@ -1,4 +1,4 @@
-//! Compares the parser of output lists with a second one, which follows docs/guest-abi.md as simply as possible.
+//! Compares the parser of output lists with a second one, which follows docs/reference/guest-abi.md as simply as possible.
 
 use replicator_machine::{TrapKind, bare};
 

@@ -1,5 +1,5 @@
 //! Tests images: a machine restored from one equals the original machine at that position (invariant 13 in
-//! docs/safety.md), whatever happened since.
+//! docs/internals/safety.md), whatever happened since.
 
 use std::{
     io::{self, Write},

@@ -1,6 +1,6 @@
 //! Compares results of modules, including the fuel they use, with recorded ones of wasmtime 48.0.8: the engine of the
 //! first released clusters. As long as the numbers are equal, a newer wasmtime counts as the same engine, and clusters
-//! needn't be upgraded to it by a log entry (docs/decisions.md).
+//! needn't be upgraded to it by a log entry (docs/internals/decisions.md).
 //!
 //! If they differ, the test prints the results of each module. Compare them with those that it prints with the older
 //! wasmtime, to find the module.

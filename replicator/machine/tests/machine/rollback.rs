@@ -1,4 +1,4 @@
-//! Tests rollbacks: after a trap, the machine is as if it had never seen the request (invariant 13 in docs/safety.md).
+//! Tests rollbacks: after a trap, the machine is as if it had never seen the request (invariant 13 in docs/internals/safety.md).
 
 use proptest::prelude::*;
 use replicator_machine::{Command, Limits, Outcome, RequestRefusal, RequestResult};

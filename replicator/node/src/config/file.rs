@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn configuration_page_lists_every_key_with_its_default() {
-        let page = include_str!("../../../../docs/configuration.md");
+        let page = include_str!("../../../../docs/reference/configuration.md");
         let (mut table, mut file) = (String::new(), String::new());
         for line in page.lines() {
             if let Some(title) = line.strip_prefix("## `") {

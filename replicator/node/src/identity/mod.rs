@@ -6,7 +6,7 @@
 //! peer that knows a later start or a longer log has seen a newer copy of the folder. Then this copy lacks votes and
 //! acknowledgements, so it must not vote again.
 //!
-//! docs/recovery.md lists the old copies that this check can't detect. Waiting for all voters would detect more, but
+//! docs/operations/recovery.md lists the old copies that this check can't detect. Waiting for all voters would detect more, but
 //! then one dead node would prevent all others from restarting.
 
 mod answering;

@@ -1,4 +1,4 @@
-//! The cluster's feature level: which log entries, images and rules its machines use (docs/upgrading.md, "Feature
+//! The cluster's feature level: which log entries, images and rules its machines use (docs/operations/upgrading.md, "Feature
 //! levels").
 //!
 //! Each message begins with its sender's level. When every member has reported a higher level than the cluster's,

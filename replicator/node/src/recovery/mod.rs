@@ -8,7 +8,7 @@
 //!
 //! The whole application log is kept. Three things are new: the disk id, so that nobody mistakes this disk for the one
 //! that made promises to the old members; the lineage, in `meta` and by a logged `Recover` command; and in chain mode
-//! the configuration group's log. docs/recovery.md explains what the operator must confirm.
+//! the configuration group's log. docs/operations/recovery.md explains what the operator must confirm.
 
 mod account;
 mod neighbours;

@@ -1,4 +1,4 @@
-//! Chain replication (`docs/chain.md`). The crate `replicator-chain` has the protocol as pure state machines. This
+//! Chain replication (`docs/internals/chain.md`). The crate `replicator-chain` has the protocol as pure state machines. This
 //! module connects them with the log, the promise store and the peers.
 //!
 //! An entry is committed when every member of the current chain has it durably. The configuration group, a small Raft

@@ -307,7 +307,7 @@ pub struct NodeModuleStatus {
     pub required: bool,
 }
 
-/// The primary's answer about a module that should be activated (docs/upgrading.md).
+/// The primary's answer about a module that should be activated (docs/operations/upgrading.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreparationStatus {
     /// Whether the module is stored and ready on enough replicas: on every member of the chain, or on a majority of the

@@ -133,7 +133,8 @@ fn write_requests(page: &mut MetricsText, node: &Node) {
     page.histogram("request_duration_seconds", help, &parts);
     let help = "How long the module took for each request of the log, whoever sent it, and for each query.";
     page.histogram("execution_duration_seconds", help, &[("request", answers.executed), ("query", answers.queried)]);
-    let help = "Errors that clients of this node got, by reason: docs/trouble.md says what to do about each.";
+    let help =
+        "Errors that clients of this node got, by reason: docs/operations/trouble.md says what to do about each.";
     let refusals = refusals::counts().into_iter().map(|(reason, count)| (reason, count as f64));
     page.by_label(("refused_requests_total", "counter"), help, "reason", refusals);
 }

@@ -22,7 +22,7 @@ use crate::{
     access::METHODS, admission::UNKNOWN_ORIGIN, client_services, frequent_calls::ResponseBody, metrics::MetricsHistory,
 };
 
-/// What the public may call, according to docs/security.md.
+/// What the public may call, according to docs/operations/security.md.
 const PUBLIC_METHODS: [&str; 10] = [
     "/grpc.health.v1.Health/Check",
     "/grpc.health.v1.Health/Watch",

@@ -37,7 +37,7 @@ async fn log(node: &Node, application: &Application, execution: LongExecution) {
 }
 
 /// Returns the name of the method that a request calls, if the module describes one that fits. A request is the
-/// method's name, or an object with the method's name as a key (docs/guest-abi.md).
+/// method's name, or an object with the method's name as a key (docs/reference/guest-abi.md).
 fn method_of(interface: &Interface, request: &[u8]) -> Option<String> {
     let name = |name: &String| interface.method(name).map(|method| method.name.clone());
     match serde_json::from_slice(request).ok()? {

@@ -3,7 +3,7 @@
 //! Overwriting a preallocated file changes no file system metadata, so a flush is a single command to the disk
 //! ([`block_file`], [`preparation`]). A change takes effect in memory at once ([`state`], [`index`]). The writer thread
 //! then makes it durable, with one flush in flight ([`writer`], [`segment_writer`]). Opening a log reads every byte; a
-//! durable [`watermark`] distinguishes damage from a torn tail ([`scanner`], [`tear`]). `docs/decisions.md` explains
+//! durable [`watermark`] distinguishes damage from a torn tail ([`scanner`], [`tear`]). `docs/internals/decisions.md` explains
 //! why we don't use a library for the log. The *global offset* of a record is the number of record bytes before it
 //! since the log began.
 

@@ -55,7 +55,7 @@ pub struct NodeArgs {
 }
 
 /// The documentation of the configuration file. `replicator node --help` shows its tables.
-const SETTINGS: &str = include_str!("../../../../docs/configuration.md");
+const SETTINGS: &str = include_str!("../../../../docs/reference/configuration.md");
 
 /// Formats all keys of the configuration file.
 fn settings() -> String {

@@ -1,5 +1,5 @@
 //! Opens a stopped node's folder for the offline tools. Tells them which log records are for the machine, and how many
-//! of them are certainly committed. The log itself doesn't say that; docs/offline.md lists what proves it.
+//! of them are certainly committed. The log itself doesn't say that; docs/reference/offline.md lists what proves it.
 
 use std::path::Path;
 

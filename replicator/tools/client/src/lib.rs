@@ -29,7 +29,7 @@
 //! ```
 //!
 //! *Invariants.* A session never uses a sequence number for two payloads. A payload never gets a second number, unless
-//! the cluster has said that it wasn't executed under the first. No number is left out. `docs/sessions.md` explains why
+//! the cluster has said that it wasn't executed under the first. No number is left out. `docs/reference/sessions.md` explains why
 //! each request is therefore executed exactly once.
 #![warn(missing_docs)]
 

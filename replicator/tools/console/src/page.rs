@@ -8,7 +8,7 @@ use include_dir::{Dir, include_dir};
 const PAGE: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/web/generated");
 
 /// What to do about each condition of a node and each error. The page shows the advice next to them.
-const ADVICE: &str = include_str!("../../../../docs/trouble.md");
+const ADVICE: &str = include_str!("../../../../docs/operations/trouble.md");
 
 /// Returns the content and the media type of a file. The path of the page itself is empty. With `folder`, the files there
 /// replace those of the program.

@@ -12,7 +12,7 @@ use crate::{
     client_response,
 };
 
-/// The kinds of calls that run a timer, and that tell the module of a failed one (`docs/guest-abi.md`).
+/// The kinds of calls that run a timer, and that tell the module of a failed one (`docs/reference/guest-abi.md`).
 const TIMER: [u8; 4] = 4_u32.to_le_bytes();
 const TIMER_FAILED: [u8; 4] = 5_u32.to_le_bytes();
 

@@ -10,7 +10,7 @@ use replicator_types::{LogIndex, Position, User};
 
 use crate::{OfflineError, Progress, Replay, history::first_entry};
 
-/// Size of a header without a user (`docs/guest-abi.md`).
+/// Size of a header without a user (`docs/reference/guest-abi.md`).
 const HEADER_BYTES: usize = 64;
 /// The names of the kinds of calls, by their numbers.
 const CALLS: [&str; 7] = ["request", "tick", "connect", "disconnect", "timer", "timer-failed", "answer"];

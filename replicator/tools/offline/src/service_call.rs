@@ -1,4 +1,4 @@
-//! Reads requests to services, whose format docs/guest-abi.md defines.
+//! Reads requests to services, whose format docs/reference/guest-abi.md defines.
 
 use std::fmt;
 

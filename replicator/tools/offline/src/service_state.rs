@@ -17,7 +17,7 @@ const DIFFERENCES_MAX: usize = 50;
 /// The first bytes of a service's state: the header of a MessagePack array with two items, the timers and the stored
 /// answers. The array is skipped.
 const BEGIN: [u8; 3] = [0xdc, 0, 2];
-/// The length that ends the records of a snapshot (`docs/guest-abi.md`).
+/// The length that ends the records of a snapshot (`docs/reference/guest-abi.md`).
 const END: u32 = u32::MAX;
 
 /// Decodes the logical state of a service. None for other modules, and for very large states.

@@ -1,5 +1,5 @@
 //! The text format in which modules write requests, and nodes write answers: lines `name: value`, an empty line, and the
-//! body. docs/guest-abi.md specifies it.
+//! body. docs/reference/guest-abi.md specifies it.
 
 use std::{str, time::Duration};
 

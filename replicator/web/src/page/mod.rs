@@ -1,4 +1,4 @@
-//! The web page that a module contains, as files in a custom section (docs/guest-abi.md).
+//! The web page that a module contains, as files in a custom section (docs/reference/guest-abi.md).
 
 mod inline;
 mod names;

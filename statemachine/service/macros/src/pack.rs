@@ -1,4 +1,4 @@
-//! Packs a folder of built web files into the content of a module's custom section `rsm_web` (docs/guest-abi.md).
+//! Packs a folder of built web files into the content of a module's custom section `rsm_web` (docs/reference/guest-abi.md).
 //! `replicator module web` includes this file too.
 
 use std::{

@@ -69,7 +69,7 @@ impl Cluster {
         self.restarts_ns[at] = Some(now_ns() + ns(time));
     }
 
-    /// Starts a program again that has ended by itself, as docs/trouble.md says.
+    /// Starts a program again that has ended by itself, as docs/operations/trouble.md says.
     fn on_ended(&mut self, at: usize, ending: Ending) {
         if let Ending::Damaged(why) = ending {
             if self.lossy != Some(at) {

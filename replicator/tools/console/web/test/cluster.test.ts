@@ -76,8 +76,8 @@ test("nodes don't cover each other, and fit into the window", () => {
   ok(layOut({ isChain: false, replicas: [], witnesses: [], others: ["n1"], links: [] }, 340, 100).boxes.has(CLIENTS));
 });
 
-test("advice comes from the tables of docs/trouble.md", () => {
-  const advice = readAdvice(readFileSync("../../../../docs/trouble.md", "utf8"));
+test("advice comes from the tables of docs/operations/trouble.md", () => {
+  const advice = readAdvice(readFileSync("../../../../docs/operations/trouble.md", "utf8"));
   ok(adviceFor(advice, "quarantined")?.meaning.includes("differs"));
   ok(adviceFor(advice, "follower", "the disk of n3, the primary, is full")?.todo.includes("free some space"));
   ok(adviceFor(advice, "follower", "no majority has answered for 12 s")?.todo.includes("network"));

@@ -29,7 +29,7 @@ use crate::local_cluster::{image_settings, survey, used_bytes};
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit code 1 if a folder ever took more than the bound, which docs/running.md derives from [images] log_bytes and the size of
+    after_help = "Exit code 1 if a folder ever took more than the bound, which docs/operations/running.md derives from [images] log_bytes and the size of
 an image, or if a request failed; 3 if the replicas differ at the end.
 
   replicator bench soak --requests 10000000
@@ -69,7 +69,7 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 /// configuration group.
 const REST_BYTES: u64 = 64 << 20;
 
-/// Returns the size limit of a node's folder (docs/running.md).
+/// Returns the size limit of a node's folder (docs/operations/running.md).
 ///
 /// The log begins at the image before the last. So it has up to `log_bytes` between the last two images, as much until
 /// the next image is due, and as much while that image is written. The segments add the unneeded part of the first one,

@@ -123,7 +123,7 @@ fn exports(found: &ModuleNames, report: &mut Report) {
             "exports",
             Finding::Refused,
             format!(
-                "{} missing; in Rust `statemachine::export!(YourMachine)` makes them, for other languages see docs/guest-abi.md",
+                "{} missing; in Rust `statemachine::export!(YourMachine)` makes them, for other languages see docs/reference/guest-abi.md",
                 join_some(missing, SHOWN)
             ),
         ),

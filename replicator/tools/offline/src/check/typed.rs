@@ -1,4 +1,4 @@
-//! Generates calls of a module's described methods (docs/guest-abi.md).
+//! Generates calls of a module's described methods (docs/reference/guest-abi.md).
 
 use bytes::Bytes;
 use serde_json::{Map, Value, json};

@@ -1,4 +1,4 @@
-// A session, in which each request is executed exactly once. See docs/sessions.md.
+// A session, in which each request is executed exactly once. See docs/reference/sessions.md.
 
 import type { OpenSessionResponse } from "../generated/replicator/v1/client_pb";
 import { Consistency } from "../generated/replicator/v1/client_pb";

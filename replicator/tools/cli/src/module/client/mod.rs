@@ -66,7 +66,7 @@ pub(super) async fn run(args: ClientArgs) -> Result<(), Failure> {
     };
     let interface = interface.ok_or_else(|| {
         anyhow!(
-            "this module doesn't say which methods it has: the crate `service` has it say so, or see docs/guest-abi.md"
+            "this module doesn't say which methods it has: the crate `service` has it say so, or see docs/reference/guest-abi.md"
         )
     })?;
     let files = match (args.lang, &args.grpc) {

@@ -1,4 +1,4 @@
-// Finds the advice of docs/trouble.md for what a node or a command says.
+// Finds the advice of docs/operations/trouble.md for what a node or a command says.
 
 export interface Advice {
   meaning: string;

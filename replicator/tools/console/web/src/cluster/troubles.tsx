@@ -8,10 +8,10 @@ import { nameOf, type NodeStatus, type Sample, type SilentNode, stateOf } from "
 const advice = signal<ReturnType<typeof readAdvice>>([]);
 void loadText("api/trouble.md").then((page) => (advice.value = readAdvice(page)), () => {});
 
-/** Returns the advice of docs/trouble.md for a message, or else for a node's state. */
+/** Returns the advice of docs/operations/trouble.md for a message, or else for a node's state. */
 export const adviceOn = (message: string, state = "") => adviceFor(advice.value, state, message);
 
-/** The nodes that need attention, with the advice of docs/trouble.md. */
+/** The nodes that need attention, with the advice of docs/operations/trouble.md. */
 export function Troubles({ now }: { now: Sample }) {
   const troubles = findTroubles(now);
   return (
