@@ -1,0 +1,217 @@
+//! A web shop: customers, orders with their lines, and two indexes. [`Shop::fill`] adds any number of invented orders,
+//! so tests and benchmarks use this module for large states. `fill.sh` fills a cluster.
+#![forbid(unsafe_code)]
+
+mod invented;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service::{Context, service};
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Shop {
+    customers: BTreeMap<u32, Customer>,
+    orders: BTreeMap<u64, Order>,
+    /// Index of the orders: customer and order id.
+    by_customer: BTreeSet<(u32, u64)>,
+    /// Index of the orders: time and order id.
+    by_date: BTreeSet<(i64, u64)>,
+    next_order: u64,
+    next_customer: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Customer {
+    name: String,
+    email: String,
+    country: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Order {
+    id: u64,
+    customer: u32,
+    /// When the order was placed, in milliseconds since 1970.
+    at_ms: i64,
+    status: Status,
+    address: String,
+    lines: Vec<Line>,
+    total_cents: u64,
+    /// The payment provider's reference. None until the order is paid.
+    payment: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Line {
+    sku: String,
+    count: u32,
+    /// Price of one item.
+    cents: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Status {
+    Placed,
+    Paid,
+    Shipped,
+}
+
+/// Why a request was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Refusal {
+    UnknownCustomer,
+    UnknownOrder,
+    /// The order's status doesn't allow this step.
+    WrongStatus,
+}
+
+#[service(app = "shop", schema = 1)]
+impl Shop {
+    /// Adds a customer, and returns the customer's id.
+    fn register(&mut self, name: String, email: String, country: String) -> u32 {
+        self.add_customer(Customer { name, email, country })
+    }
+
+    /// Places an order, and returns its id.
+    fn place(&mut self, cx: &mut Context, customer: u32, address: String, lines: Vec<Line>) -> Result<u64, Refusal> {
+        if !self.customers.contains_key(&customer) {
+            return Err(Refusal::UnknownCustomer);
+        }
+        Ok(self.add_order(Order::new(self.next_order, customer, cx.now_ms(), address, lines)))
+    }
+
+    /// Records the payment of an order.
+    fn pay(&mut self, order: u64, payment: String) -> Result<(), Refusal> {
+        self.advance(order, Status::Placed, Status::Paid)?.payment = Some(payment);
+        Ok(())
+    }
+
+    /// Records that a paid order has left the warehouse.
+    fn ship(&mut self, order: u64) -> Result<(), Refusal> {
+        self.advance(order, Status::Paid, Status::Shipped).map(drop)
+    }
+
+    /// Deletes a customer with all orders, and returns the number of these.
+    fn erase(&mut self, customer: u32) -> Result<u64, Refusal> {
+        self.customers.remove(&customer).ok_or(Refusal::UnknownCustomer)?;
+        let ids: Vec<u64> = self.order_ids(customer).collect();
+        for id in &ids {
+            let order = self.orders.remove(id).expect("the index has only existing orders");
+            self.by_customer.remove(&(customer, order.id));
+            self.by_date.remove(&(order.at_ms, order.id));
+        }
+        Ok(ids.len() as u64)
+    }
+
+    /// Adds invented orders, and a customer for every five. Returns the number of all orders.
+    fn fill(&mut self, count: u32) -> u64 {
+        for _ in 0..count {
+            if self.next_order.is_multiple_of(5) || self.customers.is_empty() {
+                self.add_customer(invented::customer(self.next_customer));
+            }
+            let wanted = invented::number(self.next_order, self.next_customer.into()) as u32;
+            let found = self.customers.range(wanted..).next().or(self.customers.first_key_value());
+            let (id, customer) = found.expect("a customer was added");
+            self.add_order(invented::order(self.next_order, *id, customer));
+        }
+        self.count()
+    }
+
+    /// The number of orders.
+    fn count(&self) -> u64 {
+        self.orders.len() as u64
+    }
+
+    /// One order.
+    fn order(&self, id: u64) -> Option<&Order> {
+        self.orders.get(&id)
+    }
+
+    /// The orders of a customer, oldest first.
+    fn orders_of(&self, customer: u32) -> Vec<&Order> {
+        self.order_ids(customer).map(|id| &self.orders[&id]).collect()
+    }
+
+    /// The sum of all orders from `from_ms` up to, but not including, `until_ms`, in cents.
+    fn revenue(&self, from_ms: i64, until_ms: i64) -> u64 {
+        let placed = self.by_date.range((from_ms, 0)..(until_ms.max(from_ms), 0));
+        placed.fold(0, |sum, (_, id)| sum.saturating_add(self.orders[id].total_cents))
+    }
+}
+
+impl Shop {
+    fn add_customer(&mut self, customer: Customer) -> u32 {
+        let id = self.next_customer;
+        self.customers.insert(id, customer);
+        self.next_customer += 1;
+        id
+    }
+
+    fn add_order(&mut self, order: Order) -> u64 {
+        let id = order.id;
+        self.by_customer.insert((order.customer, id));
+        self.by_date.insert((order.at_ms, id));
+        self.orders.insert(id, order);
+        self.next_order = id + 1;
+        id
+    }
+
+    fn order_ids(&self, customer: u32) -> impl Iterator<Item = u64> {
+        self.by_customer.range((customer, 0)..=(customer, u64::MAX)).map(|(_, id)| *id)
+    }
+
+    /// Changes the status of an order that has the status `from`.
+    fn advance(&mut self, order: u64, from: Status, to: Status) -> Result<&mut Order, Refusal> {
+        let order = self.orders.get_mut(&order).ok_or(Refusal::UnknownOrder)?;
+        if order.status != from {
+            return Err(Refusal::WrongStatus);
+        }
+        order.status = to;
+        Ok(order)
+    }
+}
+
+impl Order {
+    fn new(id: u64, customer: u32, at_ms: i64, address: String, lines: Vec<Line>) -> Self {
+        let prices = lines.iter().map(|line| u64::from(line.count) * u64::from(line.cents));
+        let total_cents = prices.fold(0, u64::saturating_add);
+        Self { id, customer, at_ms, status: Status::Placed, address, lines, total_cents, payment: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use service::testing::Harness;
+
+    use super::*;
+
+    #[test]
+    fn order_is_paid_before_it_is_shipped() {
+        let mut shop = Harness::<Shop>::new();
+        let ann = shop.register(None, "Ann", "ann@example.com", "DE");
+        let lines = vec![Line { sku: "tea".to_owned(), count: 3, cents: 450 }];
+        assert_eq!(shop.place(None, ann + 1, "Town", lines.clone()), Err(Refusal::UnknownCustomer));
+        let order = shop.place(None, ann, "Town", lines).unwrap();
+        assert_eq!(shop.ship(None, order), Err(Refusal::WrongStatus));
+        assert_eq!((shop.pay(None, order, "pi_1"), shop.ship(None, order)), (Ok(()), Ok(())));
+        assert_eq!(shop.revenue(None, 0, i64::MAX), 1_350);
+    }
+
+    #[test]
+    fn filled_shop_survives_an_erasure_and_a_swap() {
+        let mut shop = Harness::<Shop>::new();
+        assert_eq!((shop.fill(None, 1_000), shop.state().customers.len()), (1_000, 200));
+        let erased = shop.erase(None, 0).unwrap();
+        assert!(erased >= 5, "the first five orders are this customer's");
+        assert_eq!(shop.fill(None, 10), 1_010 - erased);
+        let state = shop.state();
+        assert_eq!((state.by_customer.len(), state.by_date.len()), (state.orders.len(), state.orders.len()));
+        assert!(state.orders.values().all(|order| state.customers.contains_key(&order.customer)));
+        let before = format!("{state:?}");
+        assert_eq!(format!("{:?}", shop.swap::<Shop>("").unwrap().state()), before);
+    }
+}
