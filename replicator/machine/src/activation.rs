@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     load::{LoadError, ModuleInfo},
-    outcome::Trap,
+    outcome::{Trap, TrapKind},
 };
 
 /// Why an activation was refused, so that the active module keeps running. Depends only on both modules' bytes, the
@@ -49,8 +49,8 @@ pub enum ActivationRefusal {
     },
     /// The active module trapped while it wrote its logical snapshot.
     #[error(
-        "the active module trapped in rsm_snapshot, after {bytes} bytes: {trap}; its state can't be taken over: mend what makes it trap \
-         by requests first"
+        "the active module trapped in rsm_snapshot, after {bytes} bytes: {trap}; its state can't be taken over. If it ran out of \
+         memory, raise the limit with `replicator limits --memory-pages`"
     )]
     SnapshotTrapped {
         /// How many bytes of the snapshot the module had written.
@@ -59,8 +59,8 @@ pub enum ActivationRefusal {
     },
     /// The active module used up its fuel while it wrote its logical snapshot.
     #[error(
-        "the active module's snapshot burned the {fuel} units of fuel that snapshot_fuel allows, and 64 for each of its {bytes} bytes; make the state \
-         smaller by requests first"
+        "the active module ran out of fuel after writing {bytes} bytes of its state; unless it is in an endless loop, raise the limit \
+         snapshot_fuel from {fuel} with `replicator limits --snapshot-fuel`"
     )]
     SnapshotOutOfFuel {
         /// How many bytes of the snapshot the module had written.
@@ -70,14 +70,15 @@ pub enum ActivationRefusal {
     },
     /// The active module's snapshot is larger than its memory could be, so it probably never ends.
     #[error(
-        "the active module's snapshot has more than {max} bytes, as much as memory_pages allows; does it ever end?"
+        "the active module's snapshot has more than {max} bytes; unless it is endless, raise the limit with `replicator limits \
+         --memory-pages`"
     )]
     SnapshotTooLong {
         /// The maximum size of a snapshot, in bytes.
         max: u64,
     },
     /// The new module trapped or returned an error during its initialisation, before it got any state.
-    #[error("the new module failed in {call}, before it got any state: {reason}; fix it, and upload it again")]
+    #[error("the new module failed in {call}, before it got any state: {reason}; {}", begin_remedy(reason))]
     Begin {
         /// The export that was called.
         call: String,
@@ -103,8 +104,8 @@ pub enum ActivationRefusal {
     },
     /// The new module used up its fuel while it restored the state.
     #[error(
-        "the new module burned the {fuel} units of fuel that restore_fuel allows, and 64 for each byte that it had, after {bytes} bytes of the state; make its restore \
-         cheaper, or the state smaller"
+        "the new module ran out of fuel after reading {bytes} bytes of the state; unless it is in an endless loop, raise the limit \
+         restore_fuel from {fuel} with `replicator limits --restore-fuel`"
     )]
     RestoreOutOfFuel {
         /// How many bytes of the old module's state the new module had read when it failed.
@@ -115,7 +116,7 @@ pub enum ActivationRefusal {
     /// The new module needs more memory for the state than the limits allow.
     #[error(
         "the new module trapped after {bytes} bytes of the state, as it needs more than the {pages} pages of memory that memory_pages \
-         allows; make it need less, or the state smaller"
+         allows; raise the limit with `replicator limits --memory-pages`"
     )]
     OutOfMemory {
         /// How many bytes of the state the module had taken.
@@ -126,6 +127,14 @@ pub enum ActivationRefusal {
     /// This activation is a duplicate in the log, and its first copy was decided already.
     #[error("this is a copy of an order that was decided before; nothing was done")]
     Repeated,
+}
+
+fn begin_remedy(reason: &str) -> &'static str {
+    if reason == TrapKind::OutOfFuel.to_string() {
+        "unless it is in an endless loop, raise the limit with `replicator limits --apply-fuel`"
+    } else {
+        "fix it, and upload it again"
+    }
 }
 
 impl From<LoadError> for ActivationRefusal {

@@ -20,7 +20,7 @@ use crate::{
     rollback::{CopyDuration, Journal},
     room,
     shadow::FrozenMemory,
-    swap::{self, SwapError},
+    swap::{DetachedCopy, Swap, SwapError},
 };
 
 /// Why the module is called.
@@ -81,6 +81,8 @@ pub(crate) struct Application {
     pub(crate) last_trap: Option<Trap>,
     /// Fuel used by calls for log entries, except for those after whose traps it isn't exact.
     pub(crate) fuel: u64,
+    /// Fuel used by the last call, for an entry or a query.
+    pub(crate) last_call_fuel: u64,
     /// The cluster's feature level. From level 2 on, a trap for lack of memory names the limit. From level 3 on,
     /// modules with timers may begin fetches.
     level: u8,
@@ -102,7 +104,17 @@ impl Application {
     fn from_guest(mut live: Guest) -> Result<Self, Halt> {
         let journal = Journal::new(&mut live)?;
         let (view, last_trap, recorded) = (None, None, None);
-        Ok(Self { live, journal, view, traps: 0, last_trap, fuel: 0, level: first_level(), recorded })
+        Ok(Self {
+            live,
+            journal,
+            view,
+            traps: 0,
+            last_trap,
+            fuel: 0,
+            last_call_fuel: 0,
+            level: first_level(),
+            recorded,
+        })
     }
 
     pub(crate) fn begin(prepared: Arc<CompiledModule>, limits: &Limits, config: &[u8]) -> Result<Self, Halt> {
@@ -218,7 +230,9 @@ impl Application {
         if self.journal.is_torn {
             self.journal.take_copy(&mut self.live)?;
         }
-        match self.live.apply(call) {
+        let called = self.live.apply(call);
+        self.last_call_fuel = self.live.fuel_used()?;
+        match called {
             Ok(called) if called.output.reply.len() > reply_bytes_max => self.roll_back().map(|()| None),
             Ok(called) => {
                 if !called.output.fetches.is_empty()
@@ -226,9 +240,8 @@ impl Application {
                 {
                     return self.undo_trapped_call(trap, reply_bytes_max);
                 }
-                let fuel = self.live.limits.apply_fuel - called.fingerprint.fuel_left;
-                self.fuel = self.fuel.wrapping_add(fuel);
-                if self.journal.record_call(call, called.fingerprint, fuel) {
+                self.fuel = self.fuel.wrapping_add(self.last_call_fuel);
+                if self.journal.record_call(call, called.fingerprint, self.last_call_fuel) {
                     self.journal.take_copy(&mut self.live)?;
                 }
                 Ok(Some(Ok(called.output)))
@@ -242,7 +255,7 @@ impl Application {
     #[cold]
     fn undo_trapped_call(&mut self, trap: Trap, reply_bytes_max: usize) -> Result<Option<Result<Output, Trap>>, Halt> {
         if trap.kind.has_exact_fuel() {
-            self.fuel = self.fuel.wrapping_add(self.live.fuel_used()?);
+            self.fuel = self.fuel.wrapping_add(self.last_call_fuel);
         }
         let trap = if self.level > first_level() { self.live.name_memory_limit(trap) } else { trap };
         if trap.answer().is_none() {
@@ -286,26 +299,30 @@ impl Application {
         self.journal.take_copy(&mut self.live)
     }
 
-    /// Replaces the module by `incoming`, which takes over the logical state, with the given `limits` and `config`.
-    /// Returns the size of the logical state.
+    /// Replaces the module by the one of `swap`, which takes over the logical state. Returns the size of that state.
     ///
     /// If the module is refused, nothing changes. An image that is being written isn't affected.
-    pub(crate) fn activate(
-        &mut self,
-        incoming: Arc<CompiledModule>,
-        limits: &Limits,
-        config: &[u8],
-    ) -> Result<u64, SwapError> {
-        let (live, state_bytes) = swap::successor(&mut self.fork()?, incoming, limits, config)?;
-        self.live = live;
+    pub(crate) fn activate(&mut self, swap: Swap) -> Result<u64, SwapError> {
+        let successor = swap.run(self.fork()?)?;
+        self.live = successor.guest;
         self.live.may_fetch = self.has_timers();
         self.journal.reset_for_module(&mut self.live)?;
-        Ok(state_bytes)
+        Ok(successor.state_bytes)
     }
 
-    /// Returns the logical state, as the module exports it. Has no effect on the live instance.
-    pub(crate) fn logical_state(&mut self) -> Result<Vec<u8>, SwapError> {
-        swap::logical_state(&mut self.fork()?)
+    /// Returns a copy of the live instance that another thread can use while this one goes on.
+    pub(crate) fn detached_copy(&mut self) -> Result<DetachedCopy, Halt> {
+        let bytes = self.live.memory().len();
+        self.view = None;
+        let Some(chunks) = self.journal.share_copy(&mut self.live)? else {
+            let fork = self.fork()?;
+            fork.file().pin_view(bytes)?;
+            return Ok(DetachedCopy::View(fork));
+        };
+        let mut guest = Guest::for_state(self.compiled_module(), &self.live.limits)?;
+        guest.file().clear(0..guest.memory().len())?; // clear the module's data segments
+        guest.set_globals(self.live.globals())?;
+        Ok(DetachedCopy::Chunks { guest, bytes, chunks })
     }
 
     /// Returns a copy of the live instance. Calls to it have no effect on the state.
@@ -371,6 +388,7 @@ impl Application {
             empty => empty.insert(QueryInstance::new(&self.live)?),
         };
         let (called, reusable) = view.query(&mut self.live, &input);
+        self.last_call_fuel = view.guest.query_fuel_used()?;
         if !reusable {
             self.view = None;
         }

@@ -220,16 +220,24 @@ pub fn with_apply_stack<T: Send>(run: impl FnOnce() -> T + Send) -> io::Result<T
     let run = &Mutex::new(Some(run));
     thread::scope(|scope| {
         let start = || {
-            let thread =
-                thread::Builder::new().name("apply-stack".to_owned()).stack_size(APPLY_STACK_BYTES_MIN + (1 << 20));
-            thread.spawn_scoped(scope, move || {
+            apply_stack_thread().spawn_scoped(scope, move || {
                 let run = run.lock().unwrap_or_else(PoisonError::into_inner).take();
                 run.expect("only one thread starts")()
             })
         };
         let running = retry_shortage(start, |_| true)?;
-        running.join().map_or_else(|panicked| panic!("{}", panic_message(&*panicked)), Ok)
+        Ok(repeat_panic(running.join()))
     })
+}
+
+/// Configures a thread that calls modules. Pass the result of joining it to [`repeat_panic`].
+pub(crate) fn apply_stack_thread() -> thread::Builder {
+    thread::Builder::new().name("apply-stack".to_owned()).stack_size(APPLY_STACK_BYTES_MIN + (1 << 20))
+}
+
+/// Returns the result of a thread, or panics with its message.
+pub(crate) fn repeat_panic<T>(joined: thread::Result<T>) -> T {
+    joined.unwrap_or_else(|panicked| panic!("{}", panic_message(&*panicked)))
 }
 
 fn panic_message(panicked: &(dyn Any + Send)) -> &str {

@@ -1,8 +1,8 @@
 //! An instance of the module, and its calls.
 //!
-//! The state of an instance consists only of its memory and its mutable globals. Tables and segments never change,
-//! because [`crate::load`] refuses the instructions for that. There are no imports, and each call starts with fresh
-//! fuel.
+//! The state of an instance consists only of its memory and its mutable globals. The module can't change tables
+//! and segments, because [`crate::load`] refuses the instructions for that. There are no imports, and each call starts
+//! with fresh fuel.
 
 use std::sync::Arc;
 
@@ -21,20 +21,23 @@ use crate::{
     load::{LoadError, ModuleInfo},
     memory::MemoryFile,
     outcome::{Trap, TrapKind},
+    room,
 };
 
 mod describing;
 mod instance;
+mod pipe;
 
 pub(crate) use describing::{describe, interface};
 pub(crate) use instance::{Instance, bits};
 use instance::{engine_failed, unchecked};
+pub(crate) use pipe::{Fuel, Pipe};
 
 /// Size of the header that precedes each request, without the user field.
 pub(crate) const HEADER_BYTES: usize = 64;
 /// Maximum size of the user field: the length of the name, the name, and padding.
 const USER_FIELD_BYTES_MAX: usize = 4 + USER_BYTES_MAX + 4;
-/// Fixed fuel cost of a call of `rsm_snapshot` or `rsm_restore`, which stands for the host's own work.
+/// Fixed fuel cost of a call of `rsm_snapshot`, `rsm_restore` or the pipe, which stands for the host's own work.
 const CALL_FUEL: u64 = 1_000;
 const PANIC_FUEL: u64 = 100_000;
 /// The fuel for another instance of a module that is active already. The limit may have been lowered since its first
@@ -232,10 +235,22 @@ impl Guest {
     ) -> Result<Result<(), (u32, String)>, Failure> {
         let restore: TypedFunc<(u32, u32, u32, u32), u32> = self.instance.function("rsm_restore")?;
         let arguments = (self.input as u32, len as u32, schema, u32::from(last));
-        Ok(match self.run_from(&restore, arguments, fuel)? {
+        let code = self.run_from(&restore, arguments, fuel)?;
+        Ok(self.verdict(code))
+    }
+
+    /// Returns the module's error code with its reason, unless the code is 0.
+    fn verdict(&mut self, code: u32) -> Result<(), (u32, String)> {
+        match code {
             0 => Ok(()),
             code => Err((code, self.panic_message().unwrap_or_else(|| "it gives no reason".to_owned()))),
-        })
+        }
+    }
+
+    /// Lets the memory of this temporary instance grow to `bytes_max`, as far as `reserve` finds room on this host.
+    pub(crate) fn allow_growth(&mut self, bytes_max: usize, reserve: room::Reserve) {
+        let host = self.instance.store.data_mut();
+        (host.memory_bytes_max, host.reserves_growth, host.reserve) = (bytes_max, true, reserve);
     }
 
     /// Returns whether the limit has stopped the memory from growing since the last call of this method.
@@ -291,13 +306,18 @@ impl Guest {
         Ok(self.limits.apply_fuel - self.instance.store.get_fuel().map_err(engine_failed)?)
     }
 
+    /// Like [`Self::fuel_used`], for the last query.
+    pub(crate) fn query_fuel_used(&self) -> Result<u64, Halt> {
+        Ok(self.limits.query_fuel.saturating_sub(self.instance.store.get_fuel().map_err(engine_failed)?))
+    }
+
     /// Calls `rsm_query` with the header and the payload.
     #[inline(never)]
     pub(crate) fn query(&mut self, input: &Input<'_>) -> Result<CallResult, Failure> {
         let arguments = self.put_input(input, self.limits.query_fuel)?;
-        self.instance.store.data_mut().answers_query = true;
+        self.instance.store.data_mut().reserves_growth = true;
         let region = self.query.call(&mut self.instance.store, arguments);
-        self.instance.store.data_mut().answers_query = false;
+        self.instance.store.data_mut().reserves_growth = false;
         self.take_output(region, false)
     }
 

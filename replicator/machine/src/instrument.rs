@@ -45,6 +45,9 @@ pub(crate) const UNCOUNTED_BYTES: u32 = 64 << 10;
 /// The prefix is reserved, so no module uses the name.
 pub(crate) const EXHAUSTED: &str = "__wizer_exhausted";
 
+/// Name under which instrumentation exports the first table of a module that has a pipe ([`crate::guest`]).
+pub(crate) const TABLE: &str = "__wizer_table";
+
 /// Counted size of what each frame has: return address, frame pointer, and the engine's own data.
 const FRAME_BYTES: u64 = 128;
 
@@ -64,7 +67,8 @@ const LEAF_BYTES_MAX: u64 = 4 << 10;
 /// Names what can't be encoded again. Modules that have passed the load checks contain nothing of that kind.
 pub(crate) fn instrument(wasm: &[u8], shape: &Shape) -> Result<Vec<u8>, String> {
     let entries = if is_counting() { &shape.entries[..] } else { &[] };
-    let mut counting = Counting { shape, entries, is_counting: is_counting(), next: 0, has_exhausted_global: false };
+    let mut counting =
+        Counting { shape, entries, is_counting: is_counting(), next: 0, has_exhausted_global: false, has_table: false };
     let mut module = Module::new();
     counting.parse_core_module(&mut module, Parser::new(0), wasm).map_err(|error| error.to_string())?;
     Ok(module.finish())
@@ -165,6 +169,7 @@ struct Counting<'a> {
     next: u32,
     /// Whether [`EXHAUSTED`] was added to the globals already.
     has_exhausted_global: bool,
+    has_table: bool,
 }
 
 impl Counting<'_> {
@@ -236,6 +241,11 @@ impl Reencode for Counting<'_> {
         Ok(())
     }
 
+    fn table_type(&mut self, kind: wasmparser::TableType) -> Result<wasm_encoder::TableType, Error<Infallible>> {
+        self.has_table = true;
+        utils::table_type(self, kind)
+    }
+
     fn parse_global_section(
         &mut self,
         globals: &mut GlobalSection,
@@ -269,6 +279,9 @@ impl Reencode for Counting<'_> {
         let mut wrapper = self.shape.functions.len() as u32;
         for export in section {
             let export = export?;
+            if export.name == "rsm_pipe" && self.has_table {
+                exports.export(TABLE, ExportKind::Table, 0);
+            }
             if self.is_counting && load::is_called_by_host(export.name) {
                 exports.export(export.name, ExportKind::Func, wrapper);
                 // Also export the wrapped function, under a reserved name. `ref.func` can only refer to declared

@@ -76,5 +76,5 @@ pub use machine::{
 pub use outcome::{AppliedEntry, Outcome, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
 pub use pushes::{CursorExpired, PushCursor, RetainedPush};
 pub use rollback::CopyDuration;
-pub use room::host_memory_limit;
-pub use swap::SwapError;
+pub use room::{free_host_memory, host_memory_limit, keep_memory_once};
+pub use swap::{PIPE_LEVEL, Rehearsal, StateReader, SwapError};

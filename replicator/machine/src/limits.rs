@@ -35,9 +35,9 @@ pub const SESSION_TTL_TICKS_MIN: u64 = 3;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// Fuel for one call of the module for a log entry: a request, a tick, a connect, a disconnect, and each call at
-    /// genesis. One wasm instruction uses about one unit. Range: 10,000 to 10^12. Default: 50,000,000.
+    /// genesis. One wasm instruction uses about one unit. Range: 10,000 to 10^12. Default: 1,000,000,000.
     pub apply_fuel: u64,
-    /// Fuel for one query. Range: 10,000 to 10^12. Default: 200,000,000.
+    /// Fuel for one query. Range: 10,000 to 10^12. Default: 1,000,000,000.
     pub query_fuel: u64,
     /// Maximum size of the linear memory, in pages of 64 KiB. Range: 1 to 65,535. Default: 16,384 (1 GiB). Beyond it,
     /// `memory.grow` returns -1.
@@ -63,11 +63,12 @@ pub struct Limits {
     pub retained_push_bytes: u64,
     /// Interval between ticks, which advance the session clock, in microseconds. Range: 1 ms to 1 h. Default: 1 s.
     pub tick_us: u64,
-    /// Fuel for the whole snapshot that the active module writes before another one is activated, in addition to 64 per
-    /// byte. Range: 10,000 to 10^13. Default: 1,000,000,000.
+    /// Fuel for the whole snapshot that the active module writes before another one is activated, in addition to the
+    /// fuel that grows with the state. Range: 10,000 to 10^13. Default: 1,000,000,000.
     pub snapshot_fuel: u64,
-    /// Fuel for restoring the whole snapshot in the new module, in addition to 64 per byte. The new module's earlier
-    /// calls have `apply_fuel` each, as at genesis. Range: 10,000 to 10^13. Default: 1,000,000,000.
+    /// Fuel for restoring the whole snapshot in the new module, in addition to the fuel that grows with the state. The
+    /// new module's earlier calls have `apply_fuel` each, as at genesis. Range: 10,000 to 10^13. Default:
+    /// 1,000,000,000.
     pub restore_fuel: u64,
     /// Maximum size of a snapshot chunk in bytes. Range: 64 KiB to 1 MiB. Default: 256 KiB.
     pub chunk_bytes: u32,
@@ -76,8 +77,8 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            apply_fuel: 50_000_000,
-            query_fuel: 200_000_000,
+            apply_fuel: 1_000_000_000,
+            query_fuel: 1_000_000_000,
             memory_pages: 16_384,
             request_bytes: 1 << 20,
             output_bytes: 8 << 20,

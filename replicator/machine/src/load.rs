@@ -400,6 +400,7 @@ fn at_most_pages(pages: u64, max: u64) -> Result<(), LoadError> {
         return Ok(());
     }
     Err(LoadError::Form(format!(
-        "the module's memory begins with {pages} pages, the limit is {max}; lower it or raise memory_pages at genesis"
+        "the module's memory begins with {pages} pages, the limit is {max}; raise memory_pages with `--memory-pages` of \
+         `replicator limits` or `replicator init`"
     )))
 }

@@ -43,6 +43,7 @@ mod checkpoint;
 mod commands;
 mod limits;
 mod survey;
+mod swaps;
 mod timers;
 
 pub use checkpoint::{CHECKPOINT_ENTRIES, is_checkpoint};
@@ -289,6 +290,13 @@ impl Machine {
         self.state.as_ref().map_or(0, |state| state.application.fuel)
     }
 
+    /// Returns the fuel used by the module's last call, for an entry or a query. After a trap of wasm itself, such as a
+    /// division by zero, a part may be missing.
+    #[must_use]
+    pub fn last_call_fuel(&self) -> u64 {
+        self.state.as_ref().map_or(0, |state| state.application.last_call_fuel)
+    }
+
     /// Returns the number of traps, as in [`Stats::traps`].
     #[must_use]
     pub fn traps(&self) -> u64 {
@@ -399,36 +407,6 @@ impl Machine {
     /// Returns the running module and the genesis entry, for [`crate::bench`].
     pub(crate) fn application(&mut self) -> Option<(&mut Application, &Genesis)> {
         self.state.as_mut().map(|state| (&mut state.application, &state.metadata.genesis))
-    }
-
-    /// Returns the application's logical state, as the active module exports it (`rsm_snapshot`). The module runs in a
-    /// copy, so nothing changes.
-    ///
-    /// # Errors
-    /// If the module traps or exceeds a limit, or if this node can't continue.
-    ///
-    /// # Panics
-    /// Before the genesis entry.
-    pub fn logical_state(&mut self) -> Result<Vec<u8>, SwapError> {
-        self.state.as_mut().expect("a history that has begun has a state").application.logical_state()
-    }
-
-    /// Replaces the active module at the applied position, like an activation, but without a log entry. Sessions,
-    /// pushes, time and digest continue. Returns the size of the logical state.
-    ///
-    /// This is only for comparisons: afterwards the machine differs from the cluster's. `module` may also be the active
-    /// one, whose state is then exported and restored.
-    ///
-    /// # Errors
-    /// If the module is refused, which changes nothing, or if this node can't continue.
-    ///
-    /// # Panics
-    /// Before the genesis entry.
-    pub fn replace_module(&mut self, module: ModuleHash) -> Result<u64, SwapError> {
-        let at = self.applied.unwrap_or_default();
-        let state = self.state.as_mut().expect("a history that has begun has a state");
-        let incoming = state.load_replacement(module, self.modules.as_ref())?;
-        state.replace(at, incoming)
     }
 
     #[must_use]

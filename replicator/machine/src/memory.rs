@@ -19,15 +19,17 @@
 //!
 //! A page of a view shows later writes of the live instance only as long as the view hasn't written it. So queries run
 //! on the apply thread, between entries, and all private pages are renewed before the first query after an entry.
+//! Only a *pinned* view keeps its content, and may be used on another thread ([`MemoryFile::pin_view`]).
 
 use std::{
     cell::RefCell,
+    hint::black_box,
     ops::Range,
     os::fd::OwnedFd,
     ptr,
     sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU8, AtomicUsize, Ordering},
     },
 };
 
@@ -88,6 +90,8 @@ pub(crate) struct MemoryFile {
     live_bytes: AtomicUsize,
     /// Base address of the newest copy-on-write view of the file, or 0 if there is none.
     view: AtomicUsize,
+    /// The addresses at which pinned views show the file.
+    pinned: Mutex<Vec<Range<usize>>>,
 }
 
 impl MemoryFile {
@@ -98,7 +102,7 @@ impl MemoryFile {
         let bytes = files_max.map_or(capacity, |max| max.min(capacity));
         ftruncate(&fd, bytes as u64)?; // the file is sparse: pages exist once they are written
         let [live, live_bytes, view] = [const { AtomicUsize::new(0) }; 3];
-        Ok(Self { fd, bytes, capacity, live, live_bytes, view })
+        Ok(Self { fd, bytes, capacity, live, live_bytes, view, pinned: Mutex::default() })
     }
 
     /// Makes the live memory, of `bytes` bytes, a private mapping. Pages written from now on aren't in the file.
@@ -172,6 +176,40 @@ impl MemoryFile {
         Ok(())
     }
 
+    /// Makes the view, which has `bytes` bytes, keep its content from now on: it gets a private copy of each page
+    /// before [`Self::write`] changes it. The live memory must be a private mapping, so that nothing else writes there.
+    ///
+    /// The caller holds the store that owns the view's instance.
+    pub(crate) fn pin_view(&self, bytes: usize) -> Result<(), HostMemoryError> {
+        let base = self.view();
+        let flags = MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE;
+        // The live memory may grow, but a view that grows must find zeros.
+        let beyond = ptr::with_exposed_provenance_mut(base + bytes);
+        // SAFETY: the range is within the view's mapping. Nothing refers to these bytes, which aren't accessible.
+        unsafe { mmap_anonymous(beyond, self.capacity - bytes, ProtFlags::empty(), flags) }?;
+        self.view.store(0, Ordering::Relaxed);
+        self.pinned().push(base..base + bytes);
+        Ok(())
+    }
+
+    fn pinned(&self) -> MutexGuard<'_, Vec<Range<usize>>> {
+        self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives each pinned view a private copy of the pages with these bytes of the file.
+    fn copy_to_pinned_views(&self, bytes: Range<usize>) {
+        let page = rustix::param::page_size();
+        for view in self.pinned().iter() {
+            let (start, end) = (view.start + bytes.start / page * page, view.end.min(view.start + bytes.end));
+            for address in (start..end).step_by(page) {
+                // SAFETY: the address is writable, and stays so while the lock is held. The view's thread may use the
+                // byte meanwhile, but an atomic OR with zero neither changes it nor undoes a write.
+                let byte = unsafe { AtomicU8::from_ptr(ptr::with_exposed_provenance_mut(address)) };
+                byte.fetch_or(black_box(0), Ordering::Relaxed); // The compiler would turn a visible zero into a read.
+            }
+        }
+    }
+
     /// Maps the file at `base`, in reserved space or over an earlier mapping, and makes its first `bytes` bytes
     /// accessible.
     fn map(&self, base: usize, bytes: usize, sharing: MapFlags) -> Result<(), HostMemoryError> {
@@ -207,6 +245,7 @@ impl MemoryFile {
 
     /// Writes `bytes` to the file, beginning at `at`.
     pub(crate) fn write(&self, at: usize, bytes: &[u8]) -> io::Result<()> {
+        self.copy_to_pinned_views(at..at + bytes.len());
         transfer_all(bytes.len(), |done| io::pwrite(&self.fd, &bytes[done..], (at + done) as u64))
     }
 
@@ -385,6 +424,7 @@ impl Drop for Mapping {
             // Reset the address of the newest view, unless another view has replaced this one.
             let base = self.base.expose_provenance();
             let _ = self.file.view.compare_exchange(base, 0, Ordering::Relaxed, Ordering::Relaxed);
+            self.file.pinned().retain(|view| view.start != base);
         }
         // SAFETY: this value owns the mapping, and nobody can access it any more.
         let unmapped = unsafe { munmap(self.base.cast(), self.capacity + self.guard) };

@@ -286,7 +286,7 @@ pub enum RequestRefusal {
     /// effect.
     #[error(
         "the request was taken back: its reply doesn't fit the {max} bytes that kept_reply_bytes allows for the unacknowledged replies of all sessions; \
-         try again later, or raise the limit (`replicator limits`)"
+         try again later, or raise the limit with `replicator limits --kept-reply-bytes`"
     )]
     RepliesFull {
         /// Maximum size of the stored replies of all sessions together.

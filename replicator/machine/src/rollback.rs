@@ -45,14 +45,13 @@ use crate::{
     memory::{HostMemoryError, MemoryFile},
     page_sums::PageSums,
     room,
-    shadow::{FrozenMemory, PAGE_BYTES, Shadow},
+    shadow::{FrozenMemory, PAGE_BYTES, Shadow, SharedChunk},
     written::WriteTracker,
 };
 
 /// A new rollback copy is due when the calls stored since the last one have more bytes than this.
 const BYTES_MAX: usize = 8 << 20;
-/// A new rollback copy is due when the calls since the last one have used this much fuel: 25 to 70 ms of computing,
-/// about as much as a single call may use by default.
+/// A new rollback copy is due when the calls since the last one have used this much fuel: 25 to 70 ms of computing.
 const FUEL_MAX: u64 = 1 << 26;
 /// A new rollback copy is due after a number of calls that adapts between `CALLS_MIN` and `CALLS_MAX`: fewer if the
 /// calls write many pages, so that a copy takes only some milliseconds; more if they write few, so that scanning the
@@ -156,6 +155,8 @@ impl WriteDetection {
 #[derive(Debug)]
 pub(crate) struct Journal {
     shadow: Shadow,
+    /// Whether the shadow may be a second copy of the memory, if the host has room for it.
+    may_keep_twice: bool,
     /// Whether the last copy was interrupted by an error or a panic, which the machine survives in a query. The shadow
     /// then has only some of the pages, and is useless until the next copy.
     pub(crate) is_torn: bool,
@@ -197,6 +198,7 @@ impl Journal {
     fn empty(file: &MemoryFile) -> Self {
         Self {
             shadow: Shadow::default(),
+            may_keep_twice: !room::keeps_memory_once(),
             is_torn: false,
             memory_bytes: 0,
             globals: Vec::new(),
@@ -262,12 +264,23 @@ impl Journal {
         if !self.calls.is_empty() && self.shadow.is_in_file() { self.take_copy_with(guest, reserve) } else { Ok(()) }
     }
 
+    /// Takes a new copy for the rehearsal of a swap. Returns its chunks, or None if it is in the memory's file.
+    ///
+    /// Drops a second copy if the host couldn't also hold what the rehearsal builds from it: an instance of each
+    /// module, and perhaps the serialised state.
+    pub(crate) fn share_copy(&mut self, guest: &mut Guest) -> Result<Option<Vec<SharedChunk>>, Halt> {
+        self.may_keep_twice &= room::free_host_memory() >= 3 * guest.memory().len() as u64;
+        self.take_copy_with(guest, room::reserve)?;
+        Ok((!self.shadow.is_in_file()).then(|| self.shadow.share_chunks()))
+    }
+
     /// Decides whether the shadow stays a second copy of the memory, and reserves the room for these ranges if it does.
     fn keeps_second_copy(&self, written: &[Range<usize>]) -> Result<bool, HostMemoryError> {
         let missing = self.shadow.missing_bytes(written);
         match self.written {
             WriteDetection::PrivatePages => Ok(false),
             WriteDetection::Unknown => room::wait_for(missing).map(|()| true),
+            WriteDetection::Tracked(_) if !self.may_keep_twice => Ok(false),
             WriteDetection::Tracked(_) if missing == 0 => Ok(true),
             WriteDetection::Tracked(_) => {
                 let bytes = (self.shadow.own_bytes() + missing) as u64;

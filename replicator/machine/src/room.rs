@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         LazyLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -115,6 +115,28 @@ pub fn host_memory_limit() -> Option<u64> {
     smallest_allowance().map(|room| room.limit)
 }
 
+/// How many more bytes this process may take for modules, by its control groups and by the machine's free memory.
+#[must_use]
+pub fn free_host_memory() -> u64 {
+    let meminfo = read(Path::new("/proc/meminfo")).unwrap_or_default();
+    let swap = meminfo_bytes(&meminfo, "SwapFree:").unwrap_or(0);
+    let machine = meminfo_bytes(&meminfo, "MemAvailable:").map(|available| available + swap);
+    let group = smallest_allowance().map(|room| room.left.saturating_sub(room.limit / RESERVED_SHARE));
+    machine.into_iter().chain(group).min().unwrap_or(UNLIMITED)
+}
+
+static KEEPS_MEMORY_ONCE: AtomicBool = AtomicBool::new(false);
+
+/// Makes the machines that this process creates from now on keep the module's memory once, even if the host has room
+/// for a second copy. Their writes are slower, so this is for tools that mostly read.
+pub fn keep_memory_once() {
+    KEEPS_MEMORY_ONCE.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn keeps_memory_once() -> bool {
+    KEEPS_MEMORY_ONCE.load(Ordering::Relaxed)
+}
+
 /// How large a second copy of the module's memory may become on this host.
 pub(crate) fn second_copy_bytes_max() -> u64 {
     static INSTALLED: LazyLock<Option<u64>> = LazyLock::new(|| installed_bytes(&read(Path::new("/proc/meminfo"))?));
@@ -128,7 +150,11 @@ pub(crate) fn second_copy_bytes_max() -> u64 {
 
 /// Returns the machine's memory, given the content of `/proc/meminfo`.
 fn installed_bytes(meminfo: &str) -> Option<u64> {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    meminfo_bytes(meminfo, "MemTotal:")
+}
+
+fn meminfo_bytes(meminfo: &str, key: &str) -> Option<u64> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(key))?;
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
@@ -138,6 +164,22 @@ pub(crate) type Reserve = fn(usize) -> Result<(), HostMemoryError>;
 /// Like [`reserve`], but outlasts a short peak of other memory. For memory without which the machine halts.
 pub(crate) fn wait_for(bytes: usize) -> Result<(), HostMemoryError> {
     retry_shortage(|| reserve(bytes), |_| true)
+}
+
+/// Like [`reserve`], but also leaves room on a machine without limits of control groups. For work that may fail.
+pub(crate) fn reserve_spare(bytes: usize) -> Result<(), HostMemoryError> {
+    /// The kernel is asked again after this many bytes.
+    const STEP_BYTES: u64 = 8 << 20;
+    static UNCHECKED: AtomicU64 = AtomicU64::new(0);
+    reserve(bytes)?;
+    if UNCHECKED.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64 >= STEP_BYTES {
+        UNCHECKED.store(0, Ordering::Relaxed);
+        let free = free_host_memory();
+        if free < bytes as u64 + STEP_BYTES {
+            return Err(HostMemoryError(format!("the module needs more memory, and only {} MiB are free", free >> 20)));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

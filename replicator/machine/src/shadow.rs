@@ -34,6 +34,9 @@ pub(crate) const PAGE_BYTES: usize = 4 << 10;
 
 type Bytes = Box<[u8]>;
 
+/// The address and the content of a chunk.
+pub(crate) type SharedChunk = (usize, Arc<[u8]>);
+
 /// A copy of the module's memory from some calls ago, for rollbacks and images. The apply thread owns it.
 #[derive(Debug, Default)]
 pub(crate) struct Shadow {
@@ -121,6 +124,15 @@ impl Shadow {
             self.shared.write(chunk, piece.start, &memory[piece])?;
         }
         Ok(())
+    }
+
+    /// Returns the chunks of a second copy, each with its address. They keep their content when the shadow changes.
+    pub(crate) fn share_chunks(&self) -> Vec<SharedChunk> {
+        let own = |(number, chunk): (usize, &Option<Chunk>)| match chunk {
+            Some(Chunk::Own(own)) => Some((number * CHUNK_BYTES, Arc::clone(own))),
+            _ => None,
+        };
+        self.shared.lock().chunks.iter().enumerate().filter_map(own).collect()
     }
 
     /// Returns the size of the second copy.

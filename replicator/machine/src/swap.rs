@@ -2,24 +2,49 @@
 //! `docs/reference/guest-abi.md`).
 //!
 //! The old module exports its snapshot in a copy, a private view of the live memory, so that the calls change nothing.
-//! The chunks are passed directly to the new module, which has its own memory. The live instance is unchanged until
-//! everything has succeeded. After any failure, the copy and the new instance are dropped.
+//! It runs on a thread of its own ([`export`]), while the new module restores the chunks in its own memory
+//! ([`restore`]). The live instance is unchanged until everything has succeeded. After any failure, the copy and the
+//! new instance are dropped.
+//!
+//! *Invariant:* the result doesn't depend on the timing of the two threads. The new module gets the same chunks in any
+//! case, and a failure of the old module counts only once the new one has read everything before it.
 
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use crate::{
     activation::ActivationRefusal,
     engine::CompiledModule,
-    guest::{Failure, Guest},
+    entry::Genesis,
+    guest::{Fuel, Guest},
     halt::Halt,
-    limits::Limits,
+    limits::{Limits, PAGE_BYTES},
     load::LoadError,
-    outcome::{Trap, TrapKind},
+    room,
 };
 
-/// Fuel that each byte of the state adds to the limits for snapshots and restores. So a large state may cost more, and
-/// an endless call blocks the service no longer than a small state would.
+mod export;
+mod rehearsal;
+mod restore;
+
+use export::Export;
+pub use export::StateReader;
+pub(crate) use rehearsal::DetachedCopy;
+pub use rehearsal::Rehearsal;
+
+/// The feature level from which on modules may use a pipe, and the limits of a swap grow with the module's memory.
+pub const PIPE_LEVEL: u8 = 5;
+
+/// Fuel that each byte of the state adds to the limits for snapshots and restores, before [`PIPE_LEVEL`].
 pub(crate) const FUEL_PER_BYTE: u64 = 64;
+/// Fuel that each byte of the state adds from [`PIPE_LEVEL`] on, and each byte of the active module's memory too. A
+/// module may work through all of its memory before it writes the first byte, or after it has read the last one.
+const GROWING_FUEL_PER_BYTE: u64 = 256;
+/// How many times as large as the module's memory a snapshot may be. Names of fields can outweigh their values.
+const SNAPSHOT_GROWTH_MAX: u64 = 16;
+/// The largest memory that a limit can allow.
+const MEMORY_BYTES_MAX: u64 = 65_535 * PAGE_BYTES as u64;
 
 /// Why a module couldn't take over the state.
 #[derive(Debug, thiserror::Error)]
@@ -32,57 +57,83 @@ pub enum SwapError {
     Halt(#[from] Halt),
 }
 
-/// Creates an instance of `incoming` with the given `limits`, which takes over the logical state of `fork`, a copy of
-/// the running instance. Also returns the size of that state.
-pub(crate) fn successor(
-    fork: &mut Guest,
-    incoming: Arc<CompiledModule>,
-    limits: &Limits,
-    config: &[u8],
-) -> Result<(Guest, u64), SwapError> {
-    let live = create_instance(incoming, limits, config)?;
-    let (schema, fuel) = (fork.info().schema(), live.limits.restore_fuel);
-    let mut restore = StateReceiver { live, schema, fuel, restored_bytes: 0, pending_bytes: 0 };
-    let state_bytes = for_each_chunk(fork, |chunk| restore.receive(chunk))?;
-    restore.restore_pending(true)?;
-    Ok((restore.live, state_bytes))
+/// What the two modules may use in a swap, in addition to the cluster's limits.
+#[derive(Debug, Clone, Copy)]
+struct Allowance {
+    may_use_pipe: bool,
+    /// Fuel for the snapshot, and as much for the restore.
+    fuel: u64,
+    fuel_per_byte: u64,
+    snapshot_bytes_max: u64,
 }
 
-/// Returns the logical state that the module exports. `fork` is a copy of the running instance.
-pub(crate) fn logical_state(fork: &mut Guest) -> Result<Vec<u8>, SwapError> {
-    let mut state = Vec::new();
-    for_each_chunk(fork, |chunk| {
-        state.extend_from_slice(chunk);
-        Ok(())
-    })?;
-    Ok(state)
-}
+impl Allowance {
+    /// Returns the allowance at a feature `level` for taking over from `fork`. Lets the memory of `fork` grow beyond
+    /// the limit if the level allows that, as a module without a pipe may need room for its whole snapshot.
+    fn grant(fork: &mut Guest, level: u8, reserve: room::Reserve) -> Self {
+        let (limit, memory) = (fork.limits.memory_bytes() as u64, fork.memory().len() as u64);
+        if level < PIPE_LEVEL {
+            return Self { may_use_pipe: false, fuel: 0, fuel_per_byte: FUEL_PER_BYTE, snapshot_bytes_max: limit };
+        }
+        let snapshot_bytes_max = limit.max(SNAPSHOT_GROWTH_MAX * memory);
+        fork.allow_growth((memory + snapshot_bytes_max).min(MEMORY_BYTES_MAX) as usize, reserve);
+        let fuel_per_byte = GROWING_FUEL_PER_BYTE;
+        Self { may_use_pipe: true, fuel: fuel_per_byte * memory, fuel_per_byte, snapshot_bytes_max }
+    }
 
-/// Exports the snapshot of `fork`, and passes each chunk to `take`. Returns the total size.
-fn for_each_chunk(fork: &mut Guest, mut take: impl FnMut(&[u8]) -> Result<(), SwapError>) -> Result<u64, SwapError> {
-    let (max, fuel_max) = (fork.limits.memory_bytes() as u64, fork.limits.snapshot_fuel);
-    let (mut bytes, mut fuel) = (0, fuel_max);
-    loop {
-        let chunk = fork.snapshot_chunk(&mut fuel).map_err(|failure| snapshot_failed(failure, bytes, fuel_max))?;
-        if chunk.is_empty() {
-            return Ok(bytes);
-        }
-        bytes += chunk.len() as u64;
-        fuel = fuel.saturating_add(FUEL_PER_BYTE * chunk.len() as u64);
-        if bytes > max {
-            return Err(ActivationRefusal::SnapshotTooLong { max }.into());
-        }
-        take(chunk)?;
+    /// Returns the fuel for a snapshot or a restore, given the cluster's `limit` for it.
+    const fn fuel(self, limit: u64) -> Fuel {
+        Fuel { left: limit + self.fuel, per_byte: self.fuel_per_byte }
     }
 }
 
-/// Creates an instance of `incoming`, and initialises it with the application's configuration.
-fn create_instance(incoming: Arc<CompiledModule>, limits: &Limits, config: &[u8]) -> Result<Guest, SwapError> {
-    let mut live = Guest::live(incoming, limits).map_err(refused_at_begin)?;
-    match live.begin(config) {
-        Ok(()) => Ok(live),
-        Err(Halt::ModuleRefused(_)) if live.take_limit_reached() => Err(out_of_memory(0, limits)),
-        Err(halt) => Err(refused_at_begin(halt)),
+/// A swap that is about to run: the new module, and everything else that decides the result except the state.
+pub(crate) struct Swap {
+    incoming: Arc<CompiledModule>,
+    /// The limits of the new instance.
+    limits: Limits,
+    config: Bytes,
+    level: u8,
+    /// Whether the swap fails at once if this host lacks memory. Otherwise it waits for some.
+    is_rehearsal: bool,
+}
+
+/// The new instance, after it has taken over the state.
+pub(crate) struct Successor {
+    pub(crate) guest: Guest,
+    /// Size of the logical state.
+    pub(crate) state_bytes: u64,
+    /// An estimate of the memory that the old module took to write the state.
+    export_memory_bytes: u64,
+}
+
+impl Swap {
+    /// Describes a swap to `incoming`, with the limits and the configuration of `genesis`, at a feature `level`.
+    pub(crate) fn new(incoming: Arc<CompiledModule>, genesis: &Genesis, level: u8) -> Self {
+        let (limits, config) = (genesis.limits.clone(), genesis.app_config.clone());
+        Self { incoming, limits, config, level, is_rehearsal: false }
+    }
+
+    /// Creates an instance of the new module, which takes over the logical state of `fork`, a copy of the running one.
+    pub(crate) fn run(self, mut fork: Guest) -> Result<Successor, SwapError> {
+        let mut guest = self.create_instance()?;
+        let reserve = if self.is_rehearsal { room::reserve_spare } else { room::wait_for };
+        let (schema, allowance) = (fork.info().schema(), Allowance::grant(&mut fork, self.level, reserve));
+        let export = restore::restore(&mut guest, Export::start(fork, allowance)?, schema, allowance)?;
+        Ok(Successor { guest, state_bytes: export.consumed_bytes, export_memory_bytes: export.memory_bytes })
+    }
+
+    /// Creates an instance of the new module, and initialises it with the application's configuration.
+    fn create_instance(&self) -> Result<Guest, SwapError> {
+        let mut guest = Guest::live(Arc::clone(&self.incoming), &self.limits).map_err(refused_at_begin)?;
+        if self.is_rehearsal {
+            guest.allow_growth(self.limits.memory_bytes(), room::reserve_spare);
+        }
+        match guest.begin(&self.config) {
+            Ok(()) => Ok(guest),
+            Err(Halt::ModuleRefused(_)) if guest.take_limit_reached() => Err(out_of_memory(0, &self.limits)),
+            Err(halt) => Err(refused_at_begin(halt)),
+        }
     }
 }
 
@@ -96,58 +147,6 @@ fn refused_at_begin(halt: Halt) -> SwapError {
     }
 }
 
-fn snapshot_failed(failure: Failure, bytes: u64, fuel: u64) -> SwapError {
-    match failure {
-        Failure::Trap(Trap { kind: TrapKind::OutOfFuel, .. }) => {
-            ActivationRefusal::SnapshotOutOfFuel { bytes, fuel }.into()
-        }
-        Failure::Trap(trap) => ActivationRefusal::SnapshotTrapped { bytes, trap }.into(),
-        Failure::Halt(halt) => SwapError::Halt(halt),
-    }
-}
-
 fn out_of_memory(bytes: u64, limits: &Limits) -> SwapError {
     ActivationRefusal::OutOfMemory { bytes, pages: limits.memory_pages }.into()
-}
-
-/// The new instance while it receives the state.
-struct StateReceiver {
-    live: Guest,
-    schema: u32,
-    fuel: u64,
-    /// How many bytes of the state the new instance has received.
-    restored_bytes: u64,
-    /// Size of the chunk that waits in the new instance's input buffer, or 0. It is restored only once the next chunk
-    /// is known, because `rsm_restore` must be told which chunk is the last.
-    pending_bytes: usize,
-}
-
-impl StateReceiver {
-    fn receive(&mut self, chunk: &[u8]) -> Result<(), SwapError> {
-        for piece in chunk.chunks(self.live.input_capacity()) {
-            if self.pending_bytes > 0 {
-                self.restore_pending(false)?;
-            }
-            self.live.put(piece);
-            self.pending_bytes = piece.len();
-        }
-        Ok(())
-    }
-
-    fn restore_pending(&mut self, last: bool) -> Result<(), SwapError> {
-        let bytes = self.restored_bytes;
-        self.restored_bytes += self.pending_bytes as u64;
-        self.fuel = self.fuel.saturating_add(FUEL_PER_BYTE * self.pending_bytes as u64);
-        self.live.take_limit_reached(); // Reset the flag: earlier failures to grow didn't matter.
-        match self.live.restore_piece(self.pending_bytes, self.schema, last, &mut self.fuel) {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err((code, reason))) => Err(ActivationRefusal::RestoreRefused { bytes, code, reason }.into()),
-            Err(Failure::Halt(halt)) => Err(SwapError::Halt(halt)),
-            Err(Failure::Trap(Trap { kind: TrapKind::OutOfFuel, .. })) => {
-                Err(ActivationRefusal::RestoreOutOfFuel { bytes, fuel: self.live.limits.restore_fuel }.into())
-            }
-            Err(Failure::Trap(_)) if self.live.take_limit_reached() => Err(out_of_memory(bytes, &self.live.limits)),
-            Err(Failure::Trap(trap)) => Err(ActivationRefusal::RestoreTrapped { bytes, trap }.into()),
-        }
-    }
 }

@@ -5,7 +5,7 @@ use std::{cell::UnsafeCell, fmt, panic, ptr};
 
 #[cfg(feature = "allocator")]
 use crate::memory;
-use crate::{StateMachine, guest::Guest, message::Message};
+use crate::{Piped, RecordReader, StateMachine, guest::Guest, message::Message, piped};
 
 /// A value that the exports share. The module has one thread and no imports, so calls can't nest.
 struct Global<T>(UnsafeCell<T>);
@@ -103,6 +103,38 @@ impl<M: StateMachine> Cell<M> {
         }
         verdict(restored)
     }
+}
+
+impl<M: Piped> Cell<M> {
+    /// Implements `rsm_write_state`.
+    pub fn write_state(&self) {
+        piped::write_stream(self.guest().machine(), |bytes| {
+            pipe()(bytes.as_ptr().cast_mut(), bytes.len());
+        });
+    }
+
+    /// Implements `rsm_read_state`.
+    pub fn read_state(&self, schema: i32) -> i32 {
+        let records = RecordReader::new(|buffer| pipe()(buffer.as_mut_ptr(), buffer.len()));
+        let machine = self.guest().restoring(schema as u32);
+        let restored = machine.and_then(|machine| machine.read_state(schema as u32, records));
+        #[cfg(feature = "allocator")]
+        memory::establish();
+        verdict(restored)
+    }
+}
+
+type Pipe = extern "C" fn(*mut u8, usize) -> usize;
+
+/// Returns the function whose place in the table the host takes during a swap. Implements `rsm_pipe`.
+pub fn pipe() -> Pipe {
+    extern "C" fn placeholder(_: *mut u8, _: usize) -> usize {
+        // The message also keeps the compiler from merging this function with another one.
+        panic!("the host hasn't connected the pipe")
+    }
+    static PIPE: Pipe = placeholder;
+    // SAFETY: the static is valid. A volatile read hides its value from the compiler, so calls go through the table.
+    unsafe { ptr::read_volatile(&raw const PIPE) }
 }
 
 /// Returns how many bytes are allocated, not counting the output buffer, which grows with long answers and can be

@@ -4,9 +4,27 @@
 ///
 /// Use it once, in a crate with `crate-type = ["cdylib", "rlib"]` that is built for `wasm32-unknown-unknown`. On other
 /// targets it only checks the machine's constants, so that several such crates can be linked into one native program.
+///
+/// `export!(Machine, piped)` also exports the methods of [`Piped`](crate::Piped).
 #[macro_export]
 macro_rules! export {
-    ($machine:ty) => {
+    (@piped $guest:ident) => {
+        #[unsafe(no_mangle)]
+        extern "C" fn rsm_pipe() -> i32 {
+            $crate::abi::pipe() as usize as i32
+        }
+
+        #[unsafe(no_mangle)]
+        extern "C" fn rsm_write_state() {
+            $guest.write_state()
+        }
+
+        #[unsafe(no_mangle)]
+        extern "C" fn rsm_read_state(schema: i32) -> i32 {
+            $guest.read_state(schema)
+        }
+    };
+    ($machine:ty $(, $option:ident)?) => {
         #[cfg(not(target_arch = "wasm32"))]
         const _: $crate::Description = $crate::describe::<$machine>();
 
@@ -15,6 +33,8 @@ macro_rules! export {
             static DESCRIPTION: $crate::Description = $crate::describe::<$machine>();
             // SAFETY: only the functions below use the static, and they are the module's exports.
             static GUEST: $crate::abi::Cell<$machine> = unsafe { $crate::abi::Cell::new() };
+
+            $($crate::export!(@$option GUEST);)?
 
             #[unsafe(no_mangle)]
             extern "C" fn rsm_abi_1() {}

@@ -42,7 +42,6 @@ impl<M: StateMachine> Guest<M> {
         &mut self.input
     }
 
-    #[cfg(not(target_arch = "wasm32"))]
     pub(crate) fn machine(&self) -> &M {
         self.slot.get()
     }
@@ -97,8 +96,8 @@ impl<M: StateMachine> Guest<M> {
         &self.chunk
     }
 
-    /// Restores the snapshot chunk in the first `len` bytes of the input.
-    pub(crate) fn restore(&mut self, len: usize, schema: u32, last: bool) -> Result<(), String> {
+    /// Returns the machine, if it can restore a snapshot of `schema`.
+    pub(crate) fn restoring(&mut self, schema: u32) -> Result<&mut M, String> {
         if self.slot.is_empty() {
             return Err("rsm_init comes before rsm_restore".to_owned());
         }
@@ -108,6 +107,12 @@ impl<M: StateMachine> Guest<M> {
                 "{app} {version} reads snapshots of schema {own} and of the others {others:?}, this one is of {schema}"
             ));
         }
+        Ok(self.slot.get_mut())
+    }
+
+    /// Restores the snapshot chunk in the first `len` bytes of the input.
+    pub(crate) fn restore(&mut self, len: usize, schema: u32, last: bool) -> Result<(), String> {
+        self.restoring(schema)?;
         let machine = self.slot.get_mut();
         self.restore.feed(&self.input[..len], last, &mut |record| machine.restore(schema, record))?;
         if last {

@@ -74,6 +74,7 @@ mod memory;
 #[cfg_attr(not(target_arch = "wasm32"), allow(dead_code))]
 mod message;
 mod output;
+mod piped;
 mod refusing;
 mod sha256;
 mod slot;
@@ -90,6 +91,7 @@ pub use context::{Context, HEADER_BYTES, Kind, SessionId, USER_BYTES_MAX};
 #[doc(hidden)]
 pub use describe::{Description, describe};
 pub use output::{Output, TopicId};
+pub use piped::{Piped, RecordReader};
 pub use refusing::refuse;
 
 /// A replicated application. It defines how log entries change the state.

@@ -5,7 +5,7 @@
 
 use std::mem;
 
-const END: u32 = u32::MAX;
+pub(crate) const END: u32 = u32::MAX;
 const LEN_BYTES: usize = 4;
 const END_BYTES: usize = 12;
 

@@ -1,6 +1,6 @@
 //! Adapts a service to the SDK.
 
-use statemachine::{Context as Entry, Output, StateMachine};
+use statemachine::{Context as Entry, Output, Piped, RecordReader, StateMachine};
 
 use crate::{
     Context, Interface, Saved, Service, User,
@@ -36,7 +36,7 @@ impl<S> Hosted<S> {
 
 /// These functions aren't generic, so that they are compiled once, and not again after each change of a service.
 impl FrameworkState {
-    fn write(&self, writer: &mut StateWriter) {
+    fn write(&self, writer: &mut StateWriter<'_>) {
         writer.write(&self.timers);
         writer.write(&self.once);
     }
@@ -57,6 +57,12 @@ fn describe(call: &str) -> &str {
 impl<S: Service> Hosted<S> {
     fn user_of(&self, entry: &Entry) -> Option<User> {
         self.state.user_of(User::from(entry.user()?))
+    }
+
+    fn take_over(&mut self, schema: u32, mut saved: Saved) -> Result<(), String> {
+        self.framework.restore(&mut saved)?;
+        self.state = S::restored(schema, saved)?;
+        Ok(())
     }
 
     /// Calls the method of a timer that is due, and returns the call. A timer that no method of this version fits is put
@@ -170,10 +176,9 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn snapshot(&self) -> impl Iterator<Item = Vec<u8>> {
-        let mut writer = StateWriter::begin();
-        self.framework.write(&mut writer);
-        writer.write(&self.state);
-        writer.into_records()
+        let mut records = Vec::new();
+        self.write_state(&mut |record| records.push(record.to_vec()));
+        records.into_iter()
     }
 
     fn restore(&mut self, _: u32, record: &[u8]) -> Result<(), String> {
@@ -182,9 +187,20 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn restored(&mut self, schema: u32) -> Result<(), String> {
-        let mut saved = std::mem::take(&mut self.coming);
-        self.framework.restore(&mut saved)?;
-        self.state = S::restored(schema, saved)?;
-        Ok(())
+        let saved = std::mem::take(&mut self.coming);
+        self.take_over(schema, saved)
+    }
+}
+
+impl<S: Service> Piped for Hosted<S> {
+    fn write_state(&self, write: &mut dyn FnMut(&[u8])) {
+        let mut writer = StateWriter::begin(write);
+        self.framework.write(&mut writer);
+        writer.write(&self.state);
+        writer.finish();
+    }
+
+    fn read_state(&mut self, schema: u32, records: RecordReader) -> Result<(), String> {
+        self.take_over(schema, Saved::piped(records))
     }
 }

@@ -85,8 +85,8 @@
 //!
 //! **The state** is serialised by serde, with the names of its fields, when another version of the module takes over.
 //! Give each new field `#[serde(default)]`. For other changes, raise `schema`, name the earlier type with
-//! `migrate_from(1 = HallV1)`, and implement `From<HallV1> for Hall`. During the switch, the module needs memory for
-//! both the state and its serialised form.
+//! `migrate_from(1 = HallV1)`, and implement `From<HallV1> for Hall`. A migration needs memory for both
+//! types at once, unless it moves their parts.
 #![warn(missing_docs)]
 
 #[cfg(feature = "accounts")]

@@ -61,12 +61,10 @@ impl<'de> Decoder<'de> {
         Self { source: Source::Saved(saved), has_text, peeked: None, depth: 0 }
     }
 
-    /// Whether everything was read.
-    pub(crate) fn is_at_end(&self) -> bool {
-        match &self.source {
-            Source::Slice(rest) => rest.is_empty(),
-            Source::Saved(saved) => saved.is_empty(),
-        }
+    /// Whether a whole slice was read.
+    #[cfg(test)]
+    fn is_at_end(&self) -> bool {
+        matches!(self.source, Source::Slice([]))
     }
 
     fn next(&mut self) -> Result<Token<'de>, Error> {
@@ -106,6 +104,7 @@ impl<'de> Decoder<'de> {
         })
     }
 
+    #[inline(always)]
     fn byte(&mut self) -> Result<u8, Error> {
         let byte = match &mut self.source {
             Source::Slice(rest) => rest.split_off_first().copied(),
@@ -345,7 +344,16 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         visitor.visit_enum(Variant { decoder: self, has_content })
     }
 
-    forward_to_deserialize_any! { bool char str string bytes byte_buf unit identifier ignored_any }
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let (Source::Saved(saved), None) = (&mut self.source, &self.peeked)
+            && let Some(name) = saved.next_name()
+        {
+            return visitor.visit_str(name);
+        }
+        self.deserialize_any(visitor)
+    }
+
+    forward_to_deserialize_any! { bool char str string bytes byte_buf unit ignored_any }
 }
 
 /// The elements of an array, or the entries of a map.

@@ -3,39 +3,35 @@
 use std::{
     collections::VecDeque,
     io::{self, Write},
-    mem,
 };
 
 use serde::{
     Serialize,
     de::{DeserializeOwned, value::Error},
 };
+use statemachine::RecordReader;
 
 use crate::message_pack::Decoder;
 
 /// Size of a written record.
 const RECORD_BYTES: usize = 64 << 10;
 
-/// Maximum size of the records that are joined to a single one for reading.
-const JOINED_BYTES_MAX: usize = 16 << 20;
-
 /// The beginning of the current format: an array of two, the timers and the stored answers. Earlier versions encoded
 /// its length in one byte, and types such as IP addresses and UUIDs as binary. As binary, these can't be read within
 /// tagged enums, so they are text now.
 const BEGIN: [u8; 3] = [0xdc, 0, 2];
 
-/// Writes a serialised state.
-#[derive(Debug)]
-pub(crate) struct StateWriter {
-    full: Vec<Vec<u8>>,
+/// Writes a serialised state, and passes on each record as soon as it is full.
+pub(crate) struct StateWriter<'a> {
+    pass_on: &'a mut dyn FnMut(&[u8]),
     /// The current record. It has memory for [`RECORD_BYTES`], and a free byte.
     record: Vec<u8>,
 }
 
-impl StateWriter {
+impl<'a> StateWriter<'a> {
     /// Starts a serialised state, to which the timers, the stored answers and the service's own state are then written.
-    pub(crate) fn begin() -> Self {
-        let mut writer = Self { full: Vec::new(), record: Vec::with_capacity(RECORD_BYTES) };
+    pub(crate) fn begin(pass_on: &'a mut dyn FnMut(&[u8])) -> Self {
+        let mut writer = Self { pass_on, record: Vec::with_capacity(RECORD_BYTES) };
         writer.append(&BEGIN);
         writer
     }
@@ -45,8 +41,11 @@ impl StateWriter {
         value.serialize(&mut serializer).expect("the state can be written");
     }
 
-    pub(crate) fn into_records(self) -> impl Iterator<Item = Vec<u8>> {
-        self.full.into_iter().chain([self.record]).filter(|record| !record.is_empty())
+    /// Passes on the last record.
+    pub(crate) fn finish(self) {
+        if !self.record.is_empty() {
+            (self.pass_on)(&self.record);
+        }
     }
 
     /// Copies short strings and numbers in parts of constant size. Any other copy in a wasm module is a call into the
@@ -64,7 +63,8 @@ impl StateWriter {
             self.record.extend_from_slice(now);
             bytes = later;
             if self.record.len() == RECORD_BYTES {
-                self.full.push(mem::replace(&mut self.record, Vec::with_capacity(RECORD_BYTES)));
+                (self.pass_on)(&self.record);
+                self.record.clear();
             }
         }
     }
@@ -78,7 +78,7 @@ impl StateWriter {
     }
 }
 
-impl Write for StateWriter {
+impl Write for StateWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.append(bytes);
         Ok(bytes.len())
@@ -99,31 +99,38 @@ impl Write for StateWriter {
     }
 }
 
-/// A serialised state that is being read. Its records are freed as soon as they are read, to make room for the state
-/// that is restored from them.
+/// A serialised state that is being read, one record at a time.
 #[derive(Debug, Default)]
 pub struct Saved {
-    records: VecDeque<Vec<u8>>,
-    /// How many bytes of the first record were read.
+    record: Vec<u8>,
+    /// How many bytes of `record` were read.
     read: usize,
+    /// The later records, if the host has passed all of them in advance. Each is freed once it is read, to make room
+    /// for the state that is restored from it.
+    later: VecDeque<Vec<u8>>,
+    /// The source of the later records, if the host passes them on request.
+    pipe: Option<RecordReader>,
+    /// Why `pipe` has ended early.
+    pipe_error: Option<String>,
     /// Whether types such as IP addresses are encoded as text.
     text: bool,
 }
 
 impl Saved {
+    pub(crate) fn piped(records: RecordReader) -> Self {
+        Self { pipe: Some(records), ..Self::default() }
+    }
+
     /// Adds a record at the end.
     pub(crate) fn push(&mut self, record: &[u8]) {
-        match self.records.back_mut() {
-            _ if record.is_empty() => {}
-            Some(last) if last.len() + record.len() <= JOINED_BYTES_MAX => last.extend_from_slice(record),
-            _ => self.records.push_back(record.to_vec()),
-        }
+        self.later.push_back(record.to_vec());
     }
 
     pub(crate) fn next<T: DeserializeOwned>(&mut self) -> Result<T, String> {
-        self.text |= self.records.front().is_some_and(|record| record[self.read..].starts_with(&BEGIN));
+        self.text |= self.unread().starts_with(&BEGIN);
         let text = self.text;
-        T::deserialize(&mut Decoder::of_saved(self, text)).map_err(|error| mismatch(&error))
+        let value = T::deserialize(&mut Decoder::of_saved(self, text));
+        value.map_err(|error| self.pipe_error.take().unwrap_or_else(|| mismatch(&error)))
     }
 
     /// Reads the service's own state, which must take up all remaining bytes.
@@ -131,46 +138,70 @@ impl Saved {
     /// # Errors
     /// If it has another type.
     pub fn read<T: DeserializeOwned>(mut self) -> Result<T, String> {
-        let (state, is_complete) = match self.records.front() {
-            // A single record is decoded in place. Without a copy of each string, this takes half of the time.
-            Some(record) if self.records.len() == 1 => {
-                let mut decoder = Decoder::new(&record[self.read..], self.text);
-                let state = T::deserialize(&mut decoder).map_err(|error| mismatch(&error))?;
-                (state, decoder.is_at_end())
-            }
-            _ => (self.next()?, self.is_empty()),
-        };
-        if is_complete { Ok(state) } else { Err("the written state is longer than its type says".to_owned()) }
+        let state = self.next()?;
+        if !self.unread().is_empty() {
+            return Err("the written state is longer than its type says".to_owned());
+        }
+        self.pipe_error.map_or(Ok(state), Err)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.records.is_empty()
-    }
-
+    #[inline(always)]
     pub(crate) fn next_byte(&mut self) -> Option<u8> {
-        let byte = *self.records.front()?.get(self.read)?;
-        self.skip(1);
+        let byte = match self.record.get(self.read) {
+            Some(byte) => *byte,
+            None => *self.unread().first()?,
+        };
+        self.read += 1;
         Some(byte)
     }
 
     pub(crate) fn next_bytes(&mut self, length: usize) -> Option<Vec<u8>> {
-        let mut bytes = Vec::with_capacity(length.min(JOINED_BYTES_MAX));
+        if let Some(bytes) = self.record[self.read..].get(..length) {
+            self.read += length;
+            return Some(bytes.to_vec());
+        }
+        let mut bytes = Vec::new();
+        let _ = bytes.try_reserve_exact(length); // If the length is wrong, the loop finds that out.
         while bytes.len() < length {
-            let left = &self.records.front()?[self.read..];
-            let part = &left[..left.len().min(length - bytes.len())];
-            bytes.extend_from_slice(part);
-            self.skip(part.len());
+            let unread = Some(self.unread()).filter(|unread| !unread.is_empty())?;
+            let part = unread.len().min(length - bytes.len());
+            bytes.extend_from_slice(&unread[..part]);
+            self.read += part;
         }
         Some(bytes)
     }
 
-    /// Counts bytes of the first record as read. Frees the record if these were the last ones.
-    fn skip(&mut self, bytes: usize) {
-        self.read += bytes;
-        if self.records.front().is_some_and(|record| record.len() == self.read) {
-            self.records.pop_front();
+    /// Reads the next value without copying it, if it is a text of up to 31 bytes within the current record. Nearly all
+    /// names of fields are.
+    pub(crate) fn next_name(&mut self) -> Option<&str> {
+        let [marker @ 0xa0..=0xbf, rest @ ..] = &self.record[self.read..] else { return None };
+        let name = str::from_utf8(rest.get(..usize::from(marker & 0x1f))?).ok()?;
+        self.read += 1 + name.len();
+        Some(name)
+    }
+
+    /// Returns the unread part of the current record, or else the next record. Empty at the end of the state.
+    #[inline(never)]
+    fn unread(&mut self) -> &[u8] {
+        while self.read == self.record.len() {
             self.read = 0;
+            if !self.load_record() {
+                self.record.clear();
+                break;
+            }
         }
+        &self.record[self.read..]
+    }
+
+    /// Replaces the current record by the next one. Returns false if there is none.
+    fn load_record(&mut self) -> bool {
+        let Some(pipe) = &mut self.pipe else {
+            return self.later.pop_front().map(|record| self.record = record).is_some();
+        };
+        pipe.read(&mut self.record).unwrap_or_else(|error| {
+            (self.pipe, self.pipe_error) = (None, Some(error));
+            false
+        })
     }
 }
 
@@ -195,20 +226,22 @@ mod tests {
         At { address: IpAddr },
     }
 
-    fn saved(writer: StateWriter) -> Saved {
+    /// Returns a state with stand-ins for the timers and the stored answers, followed by what `write` writes.
+    fn saved(write: impl FnOnce(&mut StateWriter<'_>)) -> Saved {
         let mut saved = Saved::default();
-        writer.into_records().for_each(|record| saved.push(&record));
+        let mut pass_on = |record: &[u8]| saved.push(record);
+        let mut writer = StateWriter::begin(&mut pass_on);
+        writer.write(&1);
+        writer.write(&2);
+        write(&mut writer);
+        writer.finish();
         saved
     }
 
     #[test]
     fn address_is_decoded_at_any_offset() {
         let address = IpAddr::from([10, 0, 0, 1]);
-        let mut writer = StateWriter::begin();
-        writer.write(&1);
-        writer.write(&2);
-        writer.write(&(Host::At { address }, address));
-        let mut saved = saved(writer);
+        let mut saved = saved(|writer| writer.write(&(Host::At { address }, address)));
         assert_eq!(saved.next(), Ok((1, 2)));
         assert_eq!(saved.read(), Ok((Host::At { address }, address)));
     }
@@ -218,20 +251,33 @@ mod tests {
         for items in [0, 1, 70_000, 700_000] {
             let state: Vec<(u64, String)> = (0..items).map(|item| (item, "x".repeat(item as usize % 50))).collect();
             for is_longer in [false, true] {
-                let mut writer = StateWriter::begin();
-                writer.write(&1);
-                writer.write(&2);
-                writer.write(&state);
-                if is_longer {
-                    writer.write(&7);
-                }
-                let mut saved = saved(writer);
+                let mut saved = saved(|writer| {
+                    writer.write(&state);
+                    if is_longer {
+                        writer.write(&7);
+                    }
+                });
                 assert_eq!(saved.next(), Ok((1, 2)));
                 match saved.read::<Vec<(u64, String)>>() {
                     Ok(decoded) => assert!(!is_longer && decoded == state, "{items} items"),
                     Err(error) => assert!(is_longer && error.contains("longer"), "{items} items: {error}"),
                 }
             }
+        }
+    }
+
+    #[test]
+    fn names_are_decoded_across_records() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Place {
+            straße: u32,
+        }
+        // Each place has 10 bytes, so with these offsets the first record ends at each byte of one.
+        for offset in 0..10 {
+            let state = ("x".repeat(offset), Vec::from_iter((0..7_000).map(|number| Place { straße: number % 100 })));
+            let mut saved = saved(|writer| writer.write(&state));
+            assert_eq!(saved.next(), Ok((1, 2)));
+            assert!(saved.read() == Ok(state), "offset {offset}");
         }
     }
 

@@ -39,7 +39,7 @@ impl Instance {
             memory_bytes_max,
             limit_reached: false,
             is_full: false,
-            answers_query: false,
+            reserves_growth: false,
             reserve: room::reserve,
         };
         let mut store = Store::new(engine::engine(), host);
@@ -111,8 +111,8 @@ pub(crate) struct Host {
     pub(crate) limit_reached: bool,
     /// Whether the memory tried to grow beyond the limit, or beyond the maximum in the module.
     pub(crate) is_full: bool,
-    /// Whether the instance is answering a query.
-    pub(crate) answers_query: bool,
+    /// Whether `reserve` is asked before the memory grows: in a query, and in the temporary instances of a swap.
+    pub(crate) reserves_growth: bool,
     /// Checks that the system allows this process so many more bytes.
     pub(crate) reserve: room::Reserve,
 }
@@ -122,7 +122,7 @@ impl ResourceLimiter for Host {
         let granted = desired <= self.memory_bytes_max;
         // The memory of a query comes on top of what this host needs for the state. If there isn't enough, the query
         // must fail: the system would kill the process, and then those of the nodes that get the same query next.
-        if granted && self.answers_query {
+        if granted && self.reserves_growth {
             (self.reserve)(desired.saturating_sub(size))?;
         }
         self.limit_reached |= !granted;

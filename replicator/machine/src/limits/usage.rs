@@ -30,6 +30,16 @@ impl Fullness {
     pub const fn is_high(&self) -> bool {
         self.used.saturating_mul(5) >= self.max.saturating_mul(4)
     }
+
+    /// Returns a warning for operators if the use is high. For the memory it begins at 50 %, because a new version of
+    /// the module needs some room to take over the state.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        if self.limit == Limit::MemoryPages && self.used.saturating_mul(2) >= self.max {
+            return Some(format!("{self}, and above 80 % a new version may not be able to take over the state"));
+        }
+        self.is_high().then(|| self.to_string())
+    }
 }
 
 impl fmt::Display for Fullness {
@@ -42,5 +52,18 @@ impl fmt::Display for Fullness {
             _ => write!(f, "{percent} % of the limit {} are in use", self.limit.name()),
         }?;
         write!(f, "; `replicator limits --{flag}` raises it")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_warns_earlier_than_other_limits() {
+        let warning = |limit, used| Fullness { limit, used, max: 100 }.warning();
+        assert_eq!([warning(Limit::MemoryPages, 49), warning(Limit::Sessions, 79)], [None, None]);
+        assert!(warning(Limit::MemoryPages, 50).unwrap().contains("`replicator limits --memory-pages`"));
+        assert!(warning(Limit::Sessions, 80).unwrap().contains("`replicator limits --sessions`"));
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     outcome::{AppliedEntry, Outcome, RequestRefusal, RequestResult, Trap},
     pushes::RetainedPushes,
     sessions::Sessions,
-    swap::SwapError,
+    swap::{Swap, SwapError},
 };
 
 impl State {
@@ -122,16 +122,20 @@ impl State {
             Err(Halt::ModuleRefused(error)) => return Err(ActivationRefusal::from(error).into()),
             loaded => loaded?,
         };
-        prepared.info.fits(&self.metadata.genesis.limits).map_err(ActivationRefusal::from)?;
-        prepared.info.can_replace(self.application.info())?;
+        self.check_replacement(&prepared)?;
         Ok(prepared)
     }
 
-    /// Replaces the active module from position `at` on. Returns the size of the logical state.
-    pub(super) fn replace(&mut self, at: Position, incoming: Arc<CompiledModule>) -> Result<u64, SwapError> {
+    pub(super) fn check_replacement(&self, incoming: &CompiledModule) -> Result<(), ActivationRefusal> {
+        incoming.info.fits(&self.metadata.genesis.limits)?;
+        incoming.info.can_replace(self.application.info())
+    }
+
+    /// Replaces the active module from position `at` on, by the rules of the feature `level`. Returns the size of the
+    /// logical state.
+    pub(super) fn replace(&mut self, at: Position, incoming: Arc<CompiledModule>, level: u8) -> Result<u64, SwapError> {
         let module = incoming.hash;
-        let Genesis { limits, app_config, .. } = &self.metadata.genesis;
-        let state_bytes = self.application.activate(incoming, limits, app_config)?;
+        let state_bytes = self.application.activate(Swap::new(incoming, &self.metadata.genesis, level))?;
         if self.metadata.history.active() != module {
             self.metadata.history.record_activation(at, module);
         }
@@ -148,7 +152,7 @@ impl State {
     ) -> Result<Outcome, Halt> {
         self.metadata.time_us = self.metadata.time_us.max(entry.time_us);
         let previous = self.metadata.history.active();
-        let outcome = match incoming.and_then(|incoming| self.replace(at, incoming)) {
+        let outcome = match incoming.and_then(|incoming| self.replace(at, incoming, self.metadata.level)) {
             Ok(state_bytes) => Outcome::Activated { module: self.metadata.history.active(), previous, state_bytes },
             Err(SwapError::Refused(refusal)) => Outcome::ActivationRefused(refusal),
             Err(SwapError::Halt(halt)) => return Err(halt),

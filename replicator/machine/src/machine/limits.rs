@@ -8,7 +8,7 @@ use crate::{
     history::{HistoryMetadata, first_level},
     limits::{Fullness, Limit, LimitUse, LimitsRefusal, PAGE_BYTES, SESSION_TTL_TICKS_MIN},
     outcome::Outcome,
-    swap::SwapError,
+    swap::{Swap, SwapError},
 };
 
 impl State {
@@ -23,7 +23,7 @@ impl State {
     }
 
     pub(super) fn set_limits(&mut self, seed: Seed, changes: &[(Limit, u64)]) -> Result<Outcome, Halt> {
-        let changed = match self.changed_limits(seed, changes) {
+        let changed = match self.changed_limits(Some(seed), changes) {
             Ok(changed) => self.apply_limits_change(changed),
             Err(refusal) => Err(refusal.into()),
         };
@@ -36,12 +36,17 @@ impl State {
     }
 
     /// Returns the history's metadata with the changed limits, or an error if a limit would be below its current use.
-    fn changed_limits(&self, seed: Seed, changes: &[(Limit, u64)]) -> Result<HistoryMetadata, LimitsRefusal> {
+    /// `seed` is that of the log entry, if there is one yet.
+    pub(super) fn changed_limits(
+        &self,
+        seed: Option<Seed>,
+        changes: &[(Limit, u64)],
+    ) -> Result<HistoryMetadata, LimitsRefusal> {
         let level = self.metadata.level;
         if level == first_level() {
             return Err(LimitsRefusal::Level { level });
         }
-        if self.metadata.history.was_applied(seed) {
+        if seed.is_some_and(|seed| self.metadata.history.was_applied(seed)) {
             return Err(LimitsRefusal::Repeated);
         }
         let mut changed = self.metadata.clone();
@@ -71,7 +76,7 @@ impl State {
         } else {
             // An instance can't change its input buffer. So a new instance takes over the state, as at an activation.
             let module = self.application.compiled_module();
-            self.application.activate(module, limits, &changed.genesis.app_config)?;
+            self.application.activate(Swap::new(module, &changed.genesis, changed.level))?;
         }
         if limits.tick_us > before.tick_us {
             self.sessions.extend_deadlines(limits.tick_us * SESSION_TTL_TICKS_MIN, self.metadata.clock_us);

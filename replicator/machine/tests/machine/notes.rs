@@ -36,14 +36,17 @@ pub(crate) const WRITE: &str =
 
 impl Notes {
     pub(crate) fn wasm(&self) -> Vec<u8> {
+        wat::parse_str(self.text()).expect("it is valid")
+    }
+
+    pub(crate) fn text(&self) -> String {
         let Self { description, step, init, snapshot, restore } = self;
-        let text = include_str!("notes.wat")
+        include_str!("notes.wat")
             .replace("{description}", description)
             .replace("{describe}", &((16u64 << 32) | description.len() as u64).to_string())
             .replace("{step}", &step.to_string())
             .replace("{init}", init)
             .replace("{snapshot}", snapshot)
-            .replace("{restore}", restore);
-        wat::parse_str(text).expect("it is valid")
+            .replace("{restore}", restore)
     }
 }

@@ -13,18 +13,18 @@ use crate::{harness::*, notes::*};
 
 impl Node {
     /// Activates `module` in place of the active one.
-    fn activate(&mut self, module: &[u8]) -> Outcome {
+    pub(crate) fn activate(&mut self, module: &[u8]) -> Outcome {
         let module = self.modules.add(module);
         let expected = self.machine.active_module().expect("the history has begun");
         self.apply(Command::Activate { module, expected }).outcome
     }
 
-    fn swap(&mut self, to: Notes) {
+    pub(crate) fn swap(&mut self, to: Notes) {
         let outcome = self.activate(&to.wasm());
         assert!(matches!(outcome, Outcome::Activated { .. }), "{outcome:?}");
     }
 
-    fn refused(&mut self, module: &[u8]) -> No {
+    pub(crate) fn refused(&mut self, module: &[u8]) -> No {
         match self.activate(module) {
             Outcome::ActivationRefused(refusal) => refusal,
             other => panic!("not refused: {other:?}"),
@@ -32,7 +32,7 @@ impl Node {
     }
 
     /// A machine whose state has a text of several chunks.
-    fn with_text(client: &mut Client, module: Notes, limits: Limits) -> Self {
+    pub(crate) fn with_text(client: &mut Client, module: Notes, limits: Limits) -> Self {
         let mut node = Self::with(&module.wasm(), limits);
         *client = node.open();
         for byte in 0..4 {
@@ -42,7 +42,7 @@ impl Node {
     }
 }
 
-const NOBODY: Client = Client { session: replicator_types::SessionId([0; 16]), sequence: 0 };
+pub(crate) const NOBODY: Client = Client { session: replicator_types::SessionId([0; 16]), sequence: 0 };
 
 fn begun() -> (Node, Client) {
     let mut client = NOBODY;
@@ -51,7 +51,7 @@ fn begun() -> (Node, Client) {
 }
 
 /// Hashes of all parts of the state that don't change with every entry.
-fn lasting(machine: &mut Machine) -> StatePartHashes {
+pub(crate) fn lasting(machine: &mut Machine) -> StatePartHashes {
     // Leave out the module history too, because it also records refused activations.
     StatePartHashes { digest: 0, history: 0, ..machine.state_parts() }
 }
@@ -67,7 +67,7 @@ fn checkpoint(machine: &mut Machine) -> Option<Digest> {
 }
 
 /// Checks that a machine that replays the log, and one that starts from an image, equal this one.
-fn assert_all_equal(node: &mut Node) {
+pub(crate) fn assert_all_equal(node: &mut Node) {
     let mut replayed = node.replayed_with(node.modules.clone());
     assert_eq!(replayed.machine.state_parts(), node.machine.state_parts());
     let mut restored = Machine::from_image(&mut &image(&mut node.machine)[..], node.modules.clone()).expect("good");

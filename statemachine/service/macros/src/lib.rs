@@ -137,7 +137,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
             }
         }
 
-        ::service::__private::export!(::service::Hosted<#state>);
+        ::service::__private::export!(::service::Hosted<#state>, piped);
         #web
     })
 }

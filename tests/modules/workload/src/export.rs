@@ -3,14 +3,14 @@
 
 pub(crate) use framework::__private::*;
 use framework::Hosted;
-use statemachine::{Context, Output, StateMachine};
+use statemachine::{Context, Output, Piped, RecordReader, StateMachine};
 
 use crate::Workload;
 
 /// Replaces the macro by which `#[service]` exports the service.
 macro_rules! export_wrapped {
-    ($hosted:ty) => {
-        statemachine::export!($crate::__private::WithEmptyAnswers);
+    ($hosted:ty, piped) => {
+        statemachine::export!($crate::__private::WithEmptyAnswers, piped);
     };
 }
 pub(crate) use export_wrapped as export;
@@ -72,5 +72,15 @@ impl StateMachine for WithEmptyAnswers {
 
     fn restored(&mut self, schema: u32) -> Result<(), String> {
         self.0.restored(schema)
+    }
+}
+
+impl Piped for WithEmptyAnswers {
+    fn write_state(&self, write: &mut dyn FnMut(&[u8])) {
+        self.0.write_state(write);
+    }
+
+    fn read_state(&mut self, schema: u32, records: RecordReader) -> Result<(), String> {
+        self.0.read_state(schema, records)
     }
 }

@@ -1,0 +1,84 @@
+//! Exports the state, and replaces the module, without a log entry: for rehearsals and for the offline tools.
+//!
+//! All methods here panic before the genesis entry.
+
+use replicator_types::ModuleHash;
+
+use super::{Machine, State};
+use crate::{
+    engine::SharedModule,
+    halt::Halt,
+    limits::Limit,
+    swap::{PIPE_LEVEL, Rehearsal, StateReader, Swap, SwapError},
+};
+
+impl Machine {
+    fn begun(&mut self) -> &mut State {
+        self.state.as_mut().expect("a history that has begun has a state")
+    }
+
+    /// Prepares the rehearsal of an activation of `incoming`. This takes some milliseconds, like an image.
+    ///
+    /// # Errors
+    /// If the module is refused by its description, or if this host lacks memory. The machine can go on in any case.
+    pub fn rehearse_activation(&mut self, incoming: SharedModule) -> Result<Rehearsal, SwapError> {
+        self.check_not_halted()?;
+        let state = self.begun();
+        state.check_replacement(&incoming)?;
+        let swap = Swap::new(incoming, &state.metadata.genesis, state.metadata.level);
+        Ok(Rehearsal::new(swap, state.application.detached_copy()?))
+    }
+
+    /// Prepares the rehearsal of the swap that these changes of limits need. None if they need none, or would be
+    /// refused before it.
+    ///
+    /// # Errors
+    /// If this host lacks memory. The machine can go on.
+    pub fn rehearse_limits(&mut self, changes: &[(Limit, u64)]) -> Result<Option<Rehearsal>, Halt> {
+        self.check_not_halted()?;
+        let state = self.begun();
+        let request_bytes = state.metadata.genesis.limits.request_bytes;
+        let changed = state.changed_limits(None, changes).ok();
+        let Some(changed) = changed.filter(|changed| changed.genesis.limits.request_bytes != request_bytes) else {
+            return Ok(None);
+        };
+        let swap = Swap::new(state.application.compiled_module(), &changed.genesis, changed.level);
+        Ok(Some(Rehearsal::new(swap, state.application.detached_copy()?)))
+    }
+
+    /// Starts to export the application's logical state, as the active module writes it for a swap. The module runs in
+    /// a copy, so nothing changes. Its fuel and memory grow with the state, whatever the cluster's feature level is.
+    ///
+    /// # Errors
+    /// If this host lacks memory.
+    pub fn state_reader(&mut self) -> Result<StateReader<'_>, SwapError> {
+        Ok(StateReader::start(self.begun().application.fork()?)?)
+    }
+
+    /// Returns everything that [`Self::state_reader`] reads.
+    ///
+    /// # Errors
+    /// If the module traps or doesn't end, or if this host lacks memory.
+    pub fn logical_state(&mut self) -> Result<Vec<u8>, SwapError> {
+        let (mut reader, mut state) = (self.state_reader()?, Vec::new());
+        while let Some(chunk) = reader.next_chunk()? {
+            state.extend(chunk);
+        }
+        Ok(state)
+    }
+
+    /// Replaces the active module at the applied position, like an activation at the newest feature level, but without
+    /// a log entry. Sessions, pushes, time and digest continue. Returns the size of the logical state.
+    ///
+    /// This is only for comparisons: afterwards the machine differs from the cluster's. `module` may also be the active
+    /// one, whose state is then exported and restored.
+    ///
+    /// # Errors
+    /// If the module is refused, which changes nothing, or if this node can't continue.
+    pub fn replace_module(&mut self, module: ModuleHash) -> Result<u64, SwapError> {
+        let (at, modules) = (self.applied.unwrap_or_default(), self.modules.clone());
+        let state = self.begun();
+        let incoming = state.load_replacement(module, modules.as_ref())?;
+        state.replace(at, incoming, PIPE_LEVEL)
+    }
+}
