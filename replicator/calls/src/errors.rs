@@ -133,8 +133,7 @@ fn trap_message(trap: &Trap) -> String {
     match trap.kind {
         TrapKind::OutOfFuel => too_expensive("request"),
         TrapKind::OutOfMemory => {
-            "the application's memory is full, so the request had no effect; requests that delete data still work"
-                .to_owned()
+            "the application's memory is full, so the request had no effect; its operator can give it more".to_owned()
         }
         _ => format!("the module trapped, and left no effect: {trap}"),
     }

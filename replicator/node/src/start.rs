@@ -114,6 +114,7 @@ pub(crate) async fn start(
         requests: requests.clone(),
         uploads,
         holds_upgrade: dir.holds_upgrade().into(),
+        rehearsal: Default::default(),
     });
     let (adoptions, adopted) = mpsc::channel(1);
     let identity = Arc::new(NodeIdentity {

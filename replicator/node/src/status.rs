@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use replicator_machine::limits::Limit;
+use replicator_machine::{free_host_memory, limits::Limit};
 use replicator_replication::{ChainView, Member, ReplicaRole, SLOW_LATENCY};
 use replicator_storage::{Log, LogCapacity};
 use replicator_types::{ClusterId, Epoch, Lineage, LogIndex};
@@ -21,6 +21,9 @@ const MEMORY_REFUSALS: u32 = 3;
 
 /// Requests wait while a node starts. After this time, it counts as refusing them.
 const STARTING_MAX: Duration = Duration::from_secs(2);
+
+/// A module that uses less memory than this is no reason to warn of the node's memory.
+const SWAP_WARNING_BYTES_MIN: u64 = 16 << 20;
 
 /// What a node is doing, as `status` reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,8 +187,11 @@ impl Node {
             status.detail = joined([&status.detail, &self.clocks.describe_problem(status.applied.time)]);
         }
         if takes_part {
-            let full = status.applied.fullness.iter().filter(|fullness| fullness.is_high());
-            status.detail = full.fold(status.detail, |detail, full| joined([&detail, &full.to_string()]));
+            let fullness = &status.applied.fullness;
+            let memory = fullness.iter().find(|fullness| fullness.limit == Limit::MemoryPages);
+            let host = memory.and_then(|memory| short_of_memory(memory.used, free_host_memory));
+            let warnings = fullness.iter().filter_map(|fullness| fullness.warning()).chain(host);
+            status.detail = warnings.fold(status.detail, |detail, warning| joined([&detail, &warning]));
         }
         if let Some(full) = disk_full(&status).filter(|_| !self.config().witness) {
             status.detail = joined([&full, &status.detail]);
@@ -307,6 +313,17 @@ fn why_limits_refuse(applied: &AppliedState, refuses_sessions: bool) -> Option<S
     Some(format!("{whom} are refused: {refusing}"))
 }
 
+/// Warns if this node would soon lack the memory for a swap, in which the module's `used` bytes are needed twice. `free`
+/// returns the node's free memory.
+fn short_of_memory(used: u64, free: impl FnOnce() -> u64) -> Option<String> {
+    let free = (used >= SWAP_WARNING_BYTES_MIN).then(free).filter(|free| *free < used / 2 * 3)?;
+    Some(format!(
+        "it has {} MiB of memory free, and activating another module takes about {} MiB; give it more memory before the state grows",
+        free >> 20,
+        used >> 20
+    ))
+}
+
 /// Joins two texts with a semicolon, unless one of them is empty.
 fn joined([first, second]: [&str; 2]) -> String {
     let separator = if first.is_empty() || second.is_empty() { "" } else { "; " };
@@ -331,5 +348,17 @@ fn disk_full(status: &NodeStatus) -> Option<String> {
             Some(format!("its disk is full ({free} MiB free): its log waits for room, and it goes on by itself"))
         }
         _ => Some(format!("its disk is full ({free} MiB free): as primary it would refuse writes")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_warns_before_a_swap_stops_fitting_its_memory() {
+        let warning = |used_mib: u64, free_mib: u64| short_of_memory(used_mib << 20, || free_mib << 20);
+        assert_eq!([warning(100, 150), warning(2, 1)], [None, None]);
+        assert!(warning(100, 149).is_some_and(|text| text.contains("149 MiB") && text.contains("about 100 MiB")));
     }
 }

@@ -195,6 +195,10 @@ async fn answer(
             let running = node.identity.check_envelope(&envelope).map_err(envelope_error)?;
             single_answer(node.modules.prepare(running, module, Instant::now() + wait.min(PREPARE_MAX)).await)
         }
+        PeerRequest::FreeMemory(envelope) => {
+            node.identity.check_envelope(&envelope).map_err(envelope_error)?;
+            single_answer(node.modules.free_memory().await)
+        }
         PeerRequest::FetchLog { history, log, entries, anchor } => {
             let matching = node.logs.serve(history, &log, entries, anchor).await.map_err(envelope_error)?;
             single_answer(log_answer(matching, anchor))

@@ -86,6 +86,7 @@ pub(super) async fn status(node: &Node, state_hash_wanted: bool) -> Result<pb::S
         feature_level: status.applied.level.into(),
         upgrade_held: status.upgrade_held,
         open: node.config().tls.is_none(),
+        host_memory_limit_bytes: replicator_machine::host_memory_limit().unwrap_or_default(),
         pending_fetches: status.applied.fetches.len() as u64,
     })
 }

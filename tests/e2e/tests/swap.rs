@@ -16,9 +16,10 @@ use replicator_client::{
     },
 };
 use replicator_tests::{
-    Cluster, Load, MODES, Requests as _, Scenario, advance, module, reason, replicator, request, run, scenario, settle,
-    wait_until,
+    Cluster, Load, MODES, Requests as _, Scenario, advance, metadata, module, reason, replicator, request, run,
+    scenario, settle, wait_until,
 };
+use replicator_types::ModuleHash;
 use serde_json::Value;
 use tonic::Code;
 
@@ -239,6 +240,35 @@ fn failed_activation_keeps_the_active_module_and_says_why() {
             cluster.replicator(&["module", "rollback"]).await?.exits(1)?.complains_of(&["nothing to roll back to"])?;
             settle(&cluster, loads).await?;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn shop_that_fills_most_of_its_memory_is_swapped_and_a_refusal_is_not_logged() {
+    scenario(async |s| {
+        let limits = ["--memory-pages", "160", "--snapshot-fuel", "10000", "--restore-fuel", "10000"];
+        let cluster = s.cluster_by("majority", "", &module("shop"), &limits).await?;
+        cluster.replicator(&["call", "fill", "--count", "14000"]).await?.exits(0)?;
+        let warns = |status: &pb::StatusResponse| status.detail.contains("`replicator limits --memory-pages`");
+        cluster.wait_status(0, "warns of the memory", warns).await?;
+        let pages = cluster.status(0).await?.memory_bytes >> 16;
+        ensure!(pages >= 128, "the shop uses only {pages} pages");
+        let orders = async || cluster.replicator(&["query", "orders_of", "--customer", "7"]).await?.exits(0);
+        let before = orders().await?.stdout;
+
+        let refusing = build_described_module(s, "no", "app=shop version=9 schema=1 accepts_from=1", "(i32.const 7)")?;
+        let sha256 = upload(&cluster, &refusing).await?.parse::<ModuleHash>()?.0.to_vec().into();
+        let request = ActivateModuleRequest { sha256, ..Default::default() };
+        let mut admin = cluster.client()?.admin(&cluster[0].client_address).await?;
+        let refused = admin.activate_module(request).await.err().context("the module was activated")?;
+        ensure!(reason(&refused) == Some(Reason::ModuleRefused), "{refused:?}");
+        ensure!(metadata(&refused, "log_index").is_none_or(|index| index == "0"), "it was logged: {refused:?}");
+
+        let next = s.file("next.wasm", [&fs::read(module("shop"))?[..], &[0, 2, 1, b'x']].concat())?;
+        modules(&cluster, &["activate", &next.display().to_string()]).await?;
+        ensure!(before.contains("sku-") && orders().await?.stdout == before, "{before}");
+        cluster.verify().await?;
         Ok(())
     });
 }

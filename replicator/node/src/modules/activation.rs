@@ -3,8 +3,8 @@
 //! The primary proposes an activation only when the module is durable, checked and compiled on every member of the
 //! chain, or on a majority of the voters (safety rule 21). So no crash can leave an activation in the log whose module
 //! is lost. The primary also waits a little for the other replicas, because a replica that lacks the module stops at
-//! the activation until it has fetched the module. Whether the module can take over is decided when the entry is
-//! applied, equally on every replica.
+//! the activation until it has fetched the module. The activation is rehearsed first
+//! ([`super::rehearsal`]). Whether the module takes over is decided when the entry is applied, equally on every replica.
 //!
 //! An activation names the module that it replaces. So if a call is repeated after a lost answer, the module is
 //! activated only once, and the repeated call returns the index of the first activation.
@@ -23,6 +23,7 @@ use replicator_types::{Digest, DiskId, LogIndex, ModuleHash};
 
 use super::{
     Modules,
+    rehearsal::{Change, RehearsalError},
     spreading::{at_replica, description_of},
 };
 use crate::{apply::AppliedState, error::NodeError, replica::RunningReplica, requests::ReadConsistency};
@@ -62,7 +63,7 @@ pub enum ActivateError {
     /// This node can't serve, or doesn't know the outcome.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// Too few replicas are ready to run the module.
+    /// Too few replicas are ready to run the module, or one lacks the memory for the swap.
     #[error("{0}")]
     NotReady(String),
     /// No replica that answers has the module.
@@ -82,7 +83,7 @@ pub enum ActivateError {
     /// The module can't take over the state of the old one, which stays active.
     #[error("the module was not activated: {reason}. The active module goes on as if nothing had been")]
     Refused {
-        /// Log index of the refused activation.
+        /// Log index of the refused activation. 0 if it was refused in its rehearsal.
         index: LogIndex,
         reason: String,
     },
@@ -112,6 +113,20 @@ impl Modules {
             return Err(not_expected(active, expected));
         }
         let prepared = self.prepared_module(module, deadline).await?;
+        let rehearsed = self.rehearse(Change::Module(module), deadline).await;
+        // Another call may have activated a module meanwhile, and then the rehearsal says nothing.
+        let applied = self.applier.state.borrow().clone();
+        match (active_module(&applied)?, rehearsed) {
+            (active, _) if active.module == module => return Ok(active_already(&applied, active)),
+            (active, _) if active.module != expected => return Err(not_expected(active, expected)),
+            (_, Ok(())) => {}
+            (_, Err(RehearsalError::Node(error))) => return Err(error.into()),
+            (_, Err(RehearsalError::Unable(why))) => return Err(ActivateError::NotReady(why)),
+            (_, Err(RehearsalError::Refused(refusal))) => {
+                tracing::warn!(%module, %refusal, "refused an activation");
+                return self.interpret_refusal(LogIndex(0), refusal);
+            }
+        }
         let done = self.requests.submit(Command::Activate { module, expected }, deadline).await?;
         let index = done.position.index;
         match done.outcome {

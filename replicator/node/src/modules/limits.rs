@@ -8,7 +8,10 @@ use replicator_machine::{
 };
 use replicator_types::LogIndex;
 
-use super::Modules;
+use super::{
+    Modules,
+    rehearsal::{Change, RehearsalError},
+};
 use crate::error::NodeError;
 
 /// The feature level from which on limits can be changed.
@@ -29,6 +32,9 @@ pub enum SetLimitsError {
     /// A limit is out of range, or too low for the application's state.
     #[error("{0}. Nothing was done")]
     Refused(LimitsRefusal),
+    /// A new instance of the module would have to take over the state, and a replica lacks the memory for that.
+    #[error("{0}")]
+    Unable(String),
 }
 
 impl Modules {
@@ -55,6 +61,14 @@ impl Modules {
             let running = self.replica.running()?;
             let lacking = self.lacking_level(&running, LIMITS_LEVEL).await;
             return Err(SetLimitsError::Unsupported { lacking });
+        }
+        // Only this limit needs a new instance. Other changes mustn't wait for a rehearsal that is running.
+        if changes.iter().any(|(limit, _)| *limit == Limit::RequestBytes) {
+            self.rehearse(Change::Limits(changes.clone()), deadline).await.map_err(|error| match error {
+                RehearsalError::Node(error) => error.into(),
+                RehearsalError::Refused(refusal) => SetLimitsError::Refused(LimitsRefusal::Module(refusal)),
+                RehearsalError::Unable(why) => SetLimitsError::Unable(why),
+            })?;
         }
         let done = self.requests.submit(Command::SetLimits { changes }, deadline).await?;
         match done.outcome {

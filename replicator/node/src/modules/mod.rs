@@ -3,14 +3,15 @@
 //! A module arrives from an operator ([`Modules::store`]) or from a peer ([`crate::shelf`]). It is stored durably under
 //! its hash first, and then a low-priority thread checks and compiles it. The replica to which it was uploaded tells
 //! the others to fetch it ([`spreading`]). An activation is a log entry, which is proposed only when enough replicas
-//! are ready ([`activation`], safety rule 21). A replica without the module stops at this entry until it has fetched
-//! the module.
+//! are ready ([`activation`], safety rule 21), and after a [`rehearsal`]. A replica without the module stops at this
+//! entry until it has fetched the module.
 //!
 //! Log entries also change the limits for modules ([`limits`]) and the cluster's feature level ([`level`]).
 
 mod activation;
 mod level;
 mod limits;
+mod rehearsal;
 mod removal;
 mod spreading;
 
@@ -53,6 +54,7 @@ pub struct Modules {
     pub(crate) uploads: mpsc::UnboundedSender<ModuleHash>,
     /// Whether this node holds the cluster's feature level. The folder has the same.
     pub(crate) holds_upgrade: AtomicBool,
+    pub(crate) rehearsal: rehearsal::CurrentRehearsal,
 }
 
 /// Why a module wasn't stored, or a stored one can't be used.

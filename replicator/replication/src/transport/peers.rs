@@ -445,6 +445,11 @@ impl PeerChannel {
         self.ask(PeerRequest::PrepareModule { envelope, module, wait }, wait + Duration::from_secs(1)).await
     }
 
+    /// Asks how many bytes of memory the peer has free for a swap of modules.
+    pub async fn free_memory(&self, envelope: Envelope, bound: Duration) -> Result<u64, TransportError> {
+        self.ask(PeerRequest::FreeMemory(envelope), bound).await
+    }
+
     /// Fetches a module of at most `bytes_max` bytes. The caller must check its hash.
     pub async fn fetch_module(&self, hash: ModuleHash, bytes_max: usize) -> Result<Bytes, TransportError> {
         let mut parts = within(PART_MAX, self.open(PeerRequest::FetchModule(hash), stream::empty().boxed())).await?;

@@ -103,6 +103,9 @@ pub enum PeerRequest {
         /// The name of the log.
         log: String,
     },
+    /// Asks how much memory the receiver has free for a swap of modules. Sent to each replica before an activation is
+    /// proposed, from feature level 5 on. Answered by a `u64` with the bytes.
+    FreeMemory(Envelope),
 }
 
 /// A future member of a cluster that is being founded.

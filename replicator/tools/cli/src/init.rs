@@ -53,10 +53,10 @@ pub(super) const LIMITS_HEADING: &str = "Limits, which `replicator limits` chang
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = LIMITS_HEADING)]
 pub struct LimitFlags {
-    /// Fuel for executing one request. A wasm instruction uses about one unit
+    /// Fuel for executing one request. A wasm instruction uses about one unit. Default: 1000000000
     #[arg(long, value_name = "N")]
     apply_fuel: Option<u64>,
-    /// Fuel for executing one query. A wasm instruction uses about one unit
+    /// Fuel for executing one query. A wasm instruction uses about one unit. Default: 1000000000
     #[arg(long, value_name = "N")]
     query_fuel: Option<u64>,
     /// Maximum linear memory of the module, in pages of 64 KiB. Default: 16384, but at most two fifths of the memory
@@ -87,11 +87,12 @@ pub struct LimitFlags {
     /// Maximum size in bytes of the recent events that are stored for subscribers that reconnect
     #[arg(long, value_name = "BYTES", value_parser = size::<u64>)]
     retained_push_bytes: Option<u64>,
-    /// Fuel for the logical snapshot that the active module writes before another one is activated, in addition to 64
-    /// units per byte
+    /// Fuel for the logical snapshot that the active module writes before another one is activated, in addition to the
+    /// fuel that grows with the state
     #[arg(long, value_name = "N")]
     snapshot_fuel: Option<u64>,
-    /// Fuel for restoring the logical snapshot in a newly activated module, in addition to 64 units per byte
+    /// Fuel for restoring the logical snapshot in a newly activated module, in addition to the fuel that grows with the
+    /// state
     #[arg(long, value_name = "N")]
     restore_fuel: Option<u64>,
     /// Maximum size in bytes of each chunk of the logical snapshot that is passed between modules

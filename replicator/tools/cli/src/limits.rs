@@ -1,12 +1,14 @@
 //! `replicator limits`: shows and changes the limits of the module and of sessions, with their current use.
 
+use std::time::Duration;
+
 use anyhow::Context as _;
 use clap::Args;
-use replicator_machine::limits::Limit;
+use replicator_machine::limits::{Limit, Limits};
 use replicator_proto::replicator::v1 as pb;
 use replicator_terminal::size;
 use serde_json::json;
-use tonic::Code;
+use tonic::{Code, Request};
 
 use super::{
     ClusterArgs, Failure,
@@ -15,14 +17,17 @@ use super::{
     status::answers,
 };
 
+/// How long a change may take. One of --request-bytes is rehearsed and applied like an activation.
+const CHANGE_MAX: Duration = Duration::from_secs(60);
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Without options, shows all limits and how much of each is in use. Otherwise changes the given limits on all replicas at the \
 same log index: all of them, or none. A limit can't be lowered below the current use, except for retained events, of which the \
 oldest are dropped. Changing --request-bytes takes as long as `module activate`, because the module needs a new input buffer.
 
-If a host doesn't have the memory that the module needs, its replica halts, and the others continue. So first give all hosts twice \
-the memory of --memory-pages.")]
+If a host doesn't have the memory that the module needs, its replica halts, and the others continue. So first give all hosts two \
+and a half times the memory of --memory-pages, which also leaves room to activate another module.")]
 pub struct LimitsArgs {
     #[command(flatten)]
     changes: ChangeFlags,
@@ -59,9 +64,12 @@ pub(super) async fn run(args: LimitsArgs) -> Result<(), Failure> {
     }
     let (mut admin, mut told) = found.context("no replica answers whose program can tell its limits")?;
     let limits = args.changes.limit_values()?;
+    let pages = limits.iter().find(|limit| limit.name == Limit::MemoryPages.name()).map(|limit| limit.value);
     let mut changed = None;
     if !limits.is_empty() {
-        changed = Some(admin.set_limits(pb::SetLimitsRequest { limits }).await?.into_inner().log_index);
+        let mut request = Request::new(pb::SetLimitsRequest { limits });
+        request.set_timeout(CHANGE_MAX);
+        changed = Some(admin.set_limits(request).await?.into_inner().log_index);
         told = admin.list_limits(pb::ListLimitsRequest {}).await?.into_inner();
     }
     let limits: Vec<_> = told
@@ -73,6 +81,24 @@ pub(super) async fn run(args: LimitsArgs) -> Result<(), Failure> {
     args.cluster.print(json, || {
         let changed = changed.map(|index| format!("changed at log index {index}\n")).unwrap_or_default();
         format!("{changed}{}", table(&told.limits))
+    })?;
+    for remark in answers(&nodes).filter_map(|(_, status)| too_little_memory(status, pages?)) {
+        output::print_remark(args.cluster.output.output, &remark);
+    }
+    Ok(())
+}
+
+/// Warns if a replica's container is too small to swap a module that uses `pages` of memory.
+fn too_little_memory(status: &pb::StatusResponse, pages: u64) -> Option<String> {
+    let host = Some(status.host_memory_limit_bytes).filter(|bytes| *bytes > 0 && !status.witness)?;
+    let fitting = Limits { memory_pages: u32::MAX, ..Limits::default() }.within(host).memory_pages;
+    (pages > fitting.into()).then(|| {
+        format!(
+            "the container of {} has {}, which is enough for {fitting} pages. If the module uses more, activations may be refused, and \
+             later the node halts; give it more memory first",
+            status.node_id,
+            output::bytes(host)
+        )
     })
 }
 
@@ -110,6 +136,13 @@ fn table(limits: &[pb::LimitUse]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_limit_beyond_a_container_gets_a_warning() {
+        let node = |mib: u64| pb::StatusResponse { host_memory_limit_bytes: mib << 20, ..Default::default() };
+        assert_eq!([too_little_memory(&node(512), 3_276), too_little_memory(&node(0), 65_535)], [None, None]);
+        assert!(too_little_memory(&node(512), 6_000).is_some_and(|text| text.contains("enough for 3276 pages")));
+    }
 
     #[test]
     fn limits_have_the_names_of_init_flags() {

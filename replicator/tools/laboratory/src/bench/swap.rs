@@ -70,9 +70,11 @@ async fn measure(args: &SwapArgs, cluster: &mut Cluster, found: &mut Comparison)
     for _ in 0..rounds {
         let alone = ms(swapper.swap().await?);
         filled.refresh(cluster).await?;
-        let (measured, quiet, _) = load_with_swap(args, &filled, None).await?;
+        // The load must outlast the rehearsal and the swap, which are slower under it.
+        let seconds = args.trials.seconds + (8.0 * alone / 1e3) as u32;
+        let (measured, quiet, _) = load_with_swap(clients, seconds, &filled, None).await?;
         found.load("no swap", measured);
-        let (measured, gap, paused) = load_with_swap(args, &filled, Some(&mut swapper)).await?;
+        let (measured, gap, paused) = load_with_swap(clients, seconds, &filled, Some(&mut swapper)).await?;
         found.load("one swap", measured);
         let (gap, allowed) = (ms(gap), 1.2 * alone + 20.0);
         kept += u32::from(gap <= allowed);
@@ -95,28 +97,27 @@ fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// Runs a load, with an activation in its middle if there is a swapper. Also returns the longest time without an
-/// acknowledgement in the second half, and how long the machine was paused.
+/// Runs a load, with an activation after its first quarter if there is a swapper. Also returns the longest time without
+/// an acknowledgement from then on, and how long the machine was paused.
 async fn load_with_swap(
-    args: &SwapArgs,
+    clients: u32,
+    seconds: u32,
     filled: &FilledCluster,
     swapper: Option<&mut Swapper>,
 ) -> anyhow::Result<(LoadMeasurement, Duration, Option<Duration>)> {
     let done = Arc::new(AtomicU64::new(0));
-    let load =
-        filled.run_counted(filled.writes(args.trials.clients, WRITE_BYTES, args.trials.seconds), Arc::clone(&done));
-    let half = WARM_UP + Duration::from_secs(args.trials.seconds.into()) / 2;
-    let quarter = Duration::from_secs(args.trials.seconds.into()) / 4;
+    let load = filled.run_counted(filled.writes(clients, WRITE_BYTES, seconds), Arc::clone(&done));
+    let whole = Duration::from_secs(seconds.into());
+    let (start, watched) = (WARM_UP + whole / 4, whole * 5 / 8);
     let gap = async {
-        tokio::time::sleep(half - Duration::from_millis(100)).await;
-        longest_gap(|| done.load(Ordering::Relaxed), quarter + Duration::from_millis(100)).await
+        tokio::time::sleep(start).await;
+        longest_gap(|| done.load(Ordering::Relaxed), watched).await
     };
     let swap = async {
-        tokio::time::sleep(half).await;
-        match swapper {
-            Some(swapper) => swapper.swap().await.map(Some),
-            None => Ok(None),
-        }
+        let Some(swapper) = swapper else { return Ok(None) };
+        tokio::time::sleep(start).await;
+        let paused = tokio::time::timeout(watched, swapper.swap()).await;
+        paused.context("the activation took longer than the load; raise --seconds")?.map(Some)
     };
     let (measured, gap, paused) = futures::future::join3(load, gap, swap).await;
     Ok((measured?, gap, paused?))
