@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of pages, logins and generated clients by each way that people have to the nodes (`Way` in
-# tests/e2e/src/street.rs), or by those that are given as arguments. Then prints how long people wait there, as a table for
-# docs/internals/testing.md. With MEASURE=only, runs no tests before. Expects that the programs are built.
+# tests/e2e/src/street.rs), or by those that are given as arguments. Then prints how long people wait there.
+# With MEASURE=only, runs no tests before. Expects that the programs are built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 ways=(direct nginx path caddy compressing balancer ipv6 slow dying)

@@ -143,6 +143,9 @@ fn manual(dir: &Path) -> Result<(), Failure> {
 }
 
 #[cfg(test)]
+mod manual_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -165,66 +168,5 @@ mod tests {
         for line in ["replicator call add --name a", "replicator call --endpoints n1:7101"] {
             assert!(!told(line).contains(tip), "{line}");
         }
-    }
-
-    /// Returns everything on a page of the manual that may be a command: lines of code blocks, and text between
-    /// backticks.
-    fn typed(page: &str) -> Vec<String> {
-        let mut typed = Vec::new();
-        for (at, part) in page.split("```").enumerate() {
-            match at % 2 {
-                0 => typed.extend(part.split('`').skip(1).step_by(2).map(str::to_owned)),
-                _ => typed.extend(part.lines().map(|line| line.trim_start_matches("$ ").to_owned())),
-            }
-        }
-        typed
-    }
-
-    fn pages(folder: &Path, found: &mut Vec<PathBuf>) {
-        for entry in fs::read_dir(folder).expect("the manual is beside the program") {
-            let path = entry.expect("a folder can be read").path();
-            match path.is_dir() {
-                true => pages(&path, found),
-                false => found.extend(Some(path).filter(|path| path.extension().is_some_and(|ending| ending == "md"))),
-            }
-        }
-    }
-
-    #[test]
-    fn every_command_in_the_manual_exists() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let mut found = vec![root.join("README.md")];
-        pages(&root.join("docs"), &mut found);
-        let (mut tried, mut unknown) = (0, Vec::new());
-        for page in found {
-            let text = fs::read_to_string(&page).expect("a page is text");
-            for line in typed(&text) {
-                let Some(words) = shlex::split(&line.replace("; ", " ; ")) else { continue };
-                for command in words.split(|word| ["|", "||", "&&", "&", ";"].contains(&word.as_str())) {
-                    if command.len() < 2 || command[0] != "replicator" {
-                        continue;
-                    }
-                    tried += 1;
-                    let Err(error) = Cli::try_parse_from(command) else { continue };
-                    // Accept incomplete commands: `--endpoints` may come from the environment, and … or N stands for a
-                    // value.
-                    let is_known = match error.kind() {
-                        ErrorKind::MissingRequiredArgument
-                        | ErrorKind::DisplayHelp
-                        | ErrorKind::DisplayVersion
-                        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => true,
-                        ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
-                            [" …", " N"].iter().any(|value| line.contains(value))
-                        }
-                        _ => false,
-                    };
-                    if !is_known {
-                        unknown.push(format!("{}: {line}\n{error}", page.display()));
-                    }
-                }
-            }
-        }
-        assert!(unknown.is_empty(), "{}", unknown.join("\n"));
-        assert!(tried > 100, "only {tried} commands were found");
     }
 }

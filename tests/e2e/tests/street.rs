@@ -1,5 +1,5 @@
-//! Measures what people see of the chat and the auction on each way to the nodes. `make street` runs this, and prints the
-//! table for docs/internals/testing.md.
+//! Measures what people see of the chat and the auction on each way to the nodes. `make street` runs this, and prints a
+//! table.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Handles plain HTTP requests, for browsers and `curl`. docs/guide/clients.md lists them.
+//! Handles plain HTTP requests, for browsers and `curl`. docs/reference/http.md lists them.
 
 mod answer;
 mod application;

@@ -1,5 +1,5 @@
 //! Measures how long programs with a generated client wait, on each way to the nodes. `make street` runs this, and
-//! prints the table for docs/internals/testing.md.
+//! prints a table.
 
 use std::time::{Duration, Instant};
 
