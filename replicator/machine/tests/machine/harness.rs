@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use bytes::Bytes;
@@ -52,7 +52,9 @@ pub(crate) fn hash(bytes: &[u8]) -> ModuleHash {
 }
 
 pub(crate) fn hostile() -> Vec<u8> {
-    wat::parse_str(include_str!("guest.wat")).expect("the guest is valid")
+    // Some tests need the module thousands of times, and the unoptimised parser is slow.
+    static BYTES: OnceLock<Vec<u8>> = OnceLock::new();
+    BYTES.get_or_init(|| wat::parse_str(include_str!("guest.wat")).expect("the guest is valid")).clone()
 }
 
 /// Small limits, so that tests reach them.
