@@ -45,6 +45,7 @@ mod outcome;
 mod page_sums;
 mod pagemap;
 mod patience;
+mod presenter;
 mod pushes;
 mod query;
 mod rollback;
@@ -74,6 +75,7 @@ pub use machine::{
     is_checkpoint,
 };
 pub use outcome::{AppliedEntry, Outcome, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
+pub use presenter::{Presenter, Shown};
 pub use pushes::{CursorExpired, PushCursor, RetainedPush};
 pub use rollback::CopyDuration;
 pub use room::{free_host_memory, host_memory_limit, keep_memory_once};

@@ -12,7 +12,7 @@
 //!                    └▶ settings                         limits and operators, which the cluster's operators change
 //! timer ─┬▶ notifications ─▶ web_push                    for browsers whose page is closed
 //!        └▶ cleaning                                     deletes what nobody has any more
-//! snapshot: the whole state, as records
+//! snapshot: the whole state, as records; showing: requests and records as JSON, for people
 //! ```
 //!
 //! Everything is bounded: texts, mailboxes, conversations, accounts, logins, files, the size of all messages, the
@@ -48,13 +48,14 @@ mod release;
 mod requests;
 mod search;
 mod settings;
+mod showing;
 mod snapshot;
 mod web_push;
 mod wildcard;
 
 use std::collections::BTreeMap;
 
-use statemachine::{Context, Output, StateMachine, export};
+use statemachine::{Context, Output, Shown, StateMachine, export};
 
 use crate::{
     accounts::Accounts,
@@ -92,6 +93,10 @@ impl StateMachine for Chat {
     const TICKS: bool = !release::IS_V1;
     const TIMERS: bool = !release::IS_V1;
     const USERS: bool = !release::IS_V1;
+
+    fn show(shown: Shown<'_>) -> Option<String> {
+        showing::show(shown).map(|json| json.to_string())
+    }
 
     fn init(config: &[u8]) -> Result<Self, String> {
         Ok(Self {

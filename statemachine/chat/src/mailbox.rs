@@ -126,7 +126,7 @@ mod tests {
         assert_eq!(listed(0, false), [5, 4, 3, 2, 1]);
         assert_eq!(listed(3, false), [5, 4]);
         assert_eq!(listed(0, true), [4, 3, 1]);
-        assert_eq!(listed(u64::MAX, false), []);
+        assert!(listed(u64::MAX, false).is_empty());
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub(crate) fn short(text: &str) -> Vec<u8> {
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
-    fn bytes(&mut self, len: usize) -> Result<&'a [u8], String> {
+    pub(crate) fn bytes(&mut self, len: usize) -> Result<&'a [u8], String> {
         let (bytes, rest) = self.0.split_at_checked(len).ok_or("a record is truncated")?;
         self.0 = rest;
         Ok(bytes)

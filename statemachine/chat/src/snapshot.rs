@@ -61,37 +61,37 @@ use crate::{
     web_push::Recipient,
 };
 
-const COUNTERS: u8 = 0;
-const ACCOUNT: u8 = 1;
-const LOGIN: u8 = 2;
-const RECEIVED: u8 = 3;
+pub(crate) const COUNTERS: u8 = 0;
+pub(crate) const ACCOUNT: u8 = 1;
+pub(crate) const LOGIN: u8 = 2;
+pub(crate) const RECEIVED: u8 = 3;
 /// The first kind of record that older versions of the module may ignore.
 const ADDITIONS: u8 = 16;
 const OWNERS_REACTION: u8 = 16;
-const EDIT: u8 = 17;
-const GROUP: u8 = 18;
-const SEAT: u8 = 19;
-const OTHER_MESSAGE: u8 = 20;
-const REPLY: u8 = 21;
-const REACTION: u8 = 22;
-const FILE: u8 = 23;
-const FILE_CONTENT: u8 = 24;
-const UPLOAD: u8 = 25;
-const RECOVERY_KEY: u8 = 26;
-const DEVICE: u8 = 27;
+pub(crate) const EDIT: u8 = 17;
+pub(crate) const GROUP: u8 = 18;
+pub(crate) const SEAT: u8 = 19;
+pub(crate) const OTHER_MESSAGE: u8 = 20;
+pub(crate) const REPLY: u8 = 21;
+pub(crate) const REACTION: u8 = 22;
+pub(crate) const FILE: u8 = 23;
+pub(crate) const FILE_CONTENT: u8 = 24;
+pub(crate) const UPLOAD: u8 = 25;
+pub(crate) const RECOVERY_KEY: u8 = 26;
+pub(crate) const DEVICE: u8 = 27;
 const READ: u8 = 28;
-const LOGIN_DETAILS: u8 = 29;
-const CLEANING: u8 = 30;
-const ERASED: u8 = 31;
-const MENTIONS: u8 = 32;
-const NOTICE: u8 = 33;
-const MUTED: u8 = 34;
-const RESERVED: u8 = 35;
-const ADMIN: u8 = 36;
-const SETTING: u8 = 37;
-const WEB_PUSH_KEY: u8 = 38;
-const SUBSCRIPTION: u8 = 39;
-const NOTIFICATION: u8 = 40;
+pub(crate) const LOGIN_DETAILS: u8 = 29;
+pub(crate) const CLEANING: u8 = 30;
+pub(crate) const ERASED: u8 = 31;
+pub(crate) const MENTIONS: u8 = 32;
+pub(crate) const NOTICE: u8 = 33;
+pub(crate) const MUTED: u8 = 34;
+pub(crate) const RESERVED: u8 = 35;
+pub(crate) const ADMIN: u8 = 36;
+pub(crate) const SETTING: u8 = 37;
+pub(crate) const WEB_PUSH_KEY: u8 = 38;
+pub(crate) const SUBSCRIPTION: u8 = 39;
+pub(crate) const NOTIFICATION: u8 = 40;
 
 impl Chat {
     pub(crate) fn records(&self) -> impl Iterator<Item = Vec<u8>> {

@@ -5,7 +5,7 @@ use std::{cell::UnsafeCell, fmt, panic, ptr};
 
 #[cfg(feature = "allocator")]
 use crate::memory;
-use crate::{Piped, RecordReader, StateMachine, guest::Guest, message::Message, piped};
+use crate::{Piped, RecordReader, Shown, StateMachine, guest::Guest, message::Message, piped};
 
 /// A value that the exports share. The module has one thread and no imports, so calls can't nest.
 struct Global<T>(UnsafeCell<T>);
@@ -14,6 +14,9 @@ struct Global<T>(UnsafeCell<T>);
 unsafe impl<T> Sync for Global<T> {}
 
 static MESSAGE: Global<Message> = Global(UnsafeCell::new(Message::new()));
+
+/// The text that `rsm_show` has returned last.
+static SHOWN: Global<String> = Global(UnsafeCell::new(String::new()));
 
 pub(crate) fn set_message(text: fmt::Arguments<'_>) {
     // SAFETY: there is one thread, and `Message::set` calls only code that formats the text. That code can't call this
@@ -58,6 +61,16 @@ impl<M: StateMachine> Cell<M> {
         let guest = self.guest();
         guest.allocate_input(len as u32 as usize);
         guest.input().as_ptr() as i32
+    }
+
+    /// Implements `rsm_show`.
+    pub fn show(&self, ptr: i32, len: i32, kind: i32, request_len: i32) -> i64 {
+        let (guest, len) = self.input(ptr, len);
+        let shown = Shown::decode(kind as u32, &guest.input()[..len], request_len as u32 as usize);
+        // SAFETY: only this export uses the static, and only one export runs at a time.
+        let text = unsafe { &mut *SHOWN.0.get() };
+        *text = shown.and_then(M::show).unwrap_or_default();
+        region(text.as_bytes())
     }
 
     /// Implements `rsm_init`.

@@ -50,6 +50,11 @@ macro_rules! export {
             }
 
             #[unsafe(no_mangle)]
+            extern "C" fn rsm_show(ptr: i32, len: i32, kind: i32, request_len: i32) -> i64 {
+                GUEST.show(ptr, len, kind, request_len)
+            }
+
+            #[unsafe(no_mangle)]
             extern "C" fn rsm_input(len: i32) -> i32 {
                 GUEST.allocate_input(len)
             }

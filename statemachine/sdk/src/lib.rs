@@ -77,6 +77,8 @@ mod output;
 mod piped;
 mod refusing;
 mod sha256;
+#[cfg_attr(not(target_arch = "wasm32"), allow(dead_code))]
+mod shown;
 mod slot;
 mod stream;
 
@@ -93,6 +95,7 @@ pub use describe::{Description, describe};
 pub use output::{Output, TopicId};
 pub use piped::{Piped, RecordReader};
 pub use refusing::refuse;
+pub use shown::Shown;
 
 /// A replicated application. It defines how log entries change the state.
 ///
@@ -126,6 +129,13 @@ pub trait StateMachine: Sized + 'static {
     /// `docs/reference/guest-abi.md`. Empty if there is none.
     fn interface() -> String {
         String::new()
+    }
+
+    /// Translates the machine's bytes to JSON, for the console and the commands that show requests and states to people.
+    /// Leave out secrets. With None, tools show the bytes as they are.
+    fn show(shown: Shown<'_>) -> Option<String> {
+        let _ = shown;
+        None
     }
 
     /// Creates the machine in its initial state, from the cluster's application configuration.

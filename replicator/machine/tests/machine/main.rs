@@ -15,6 +15,7 @@ mod load;
 mod logins;
 mod notes;
 mod pipe;
+mod presenter;
 mod pushes;
 mod queries;
 mod recorded;

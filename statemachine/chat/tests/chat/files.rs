@@ -44,7 +44,7 @@ fn file_is_sent_and_read_in_parts() {
     let one = read_file(&mut world, bob, id, 0).unwrap();
     let other = read_file(&mut world, bob, id, one.data.len() as u64).unwrap();
     assert_eq!([one.data, other.data].concat(), whole);
-    assert_eq!(read_file(&mut world, bob, id, u64::MAX).unwrap().data, []);
+    assert_eq!(read_file(&mut world, bob, id, u64::MAX).unwrap().data, b"");
     assert_eq!(read_file(&mut world, eve, id, 0), Err(Code::NoSuchMessage));
     assert_eq!(read_file(&mut world, ada, 1, 0), Err(Code::NoSuchFile));
     world.ask(ada, Action::Unsend(Unsend { message_id: id }));

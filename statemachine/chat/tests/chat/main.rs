@@ -12,6 +12,7 @@ mod notices;
 mod notifications;
 mod queries;
 mod settings;
+mod showing;
 mod snapshot;
 mod versions;
 mod world;

@@ -13,7 +13,7 @@ use crate::world::{World, edit, post, react, recovery_code, texts};
 const SCHEMA: u32 = 4;
 
 /// Creates a server whose snapshot has every kind of record.
-fn full() -> World {
+pub(crate) fn full() -> World {
     let (mut world, [ada, bob, eve]) = World::of(["ada", "bob", "eve"]);
     world.send(ada, "bob", "read");
     world.send(eve, "bob", "from somebody who goes");

@@ -1,0 +1,206 @@
+//! Translates requests, answers, events and records to JSON, for the console, `replicator log requests` and `replicator
+//! export`. Keys, signatures, secrets, session ids and the contents of files are left out.
+
+use prost::Message as _;
+use replicator_proto::chat::v1::{
+    ChatPush, ChatRequest, ChatResponse, GroupNotice, Message, Setting, chat_push::Event, chat_request::Action,
+    chat_response::Result as Answer,
+};
+use serde_json::{Map, Value, json};
+use statemachine::Shown;
+
+use crate::{records::Fields, snapshot as kind};
+
+/// Creates an object with these fields of a message.
+macro_rules! fields {
+    ($message:ident: $($field:ident),*) => {
+        json!({ $(stringify!($field): $message.$field),* })
+    };
+}
+
+pub(crate) fn show(shown: Shown<'_>) -> Option<Value> {
+    let (name, value) = match shown {
+        Shown::Request(bytes) => request(ChatRequest::decode(bytes).ok()?.action?),
+        Shown::Answer { answer: bytes, .. } => match ChatResponse::decode(bytes).ok()?.result? {
+            Answer::LoggedIn(it) => return Some(json!({ "ok": fields!(it: account, unread), "caller": it.account })),
+            result => answer(result)?,
+        },
+        Shown::Event(bytes) => event(ChatPush::decode(bytes).ok()?.event?),
+        Shown::Record(bytes) => record(bytes).ok()?,
+        _ => return None,
+    };
+    Some(json!({ name: value }))
+}
+
+fn request(action: Action) -> (&'static str, Value) {
+    match action {
+        Action::Register(it) => ("register", fields!(it: account)),
+        Action::Login(it) => ("login", fields!(it: account)),
+        Action::Logout(_) => ("logout", json!({})),
+        Action::Send(it) => ("send", fields!(it: to, text)),
+        Action::ReadNext(it) => ("read_next", fields!(it: limit)),
+        Action::MarkRead(it) => ("mark_read", fields!(it: message_ids)),
+        Action::DeleteMessages(it) => ("delete_messages", fields!(it: message_ids)),
+        Action::DeleteAccount(_) => ("delete_account", json!({})),
+        Action::React(it) => ("react", fields!(it: message_id, reaction)),
+        Action::Edit(it) => ("edit", without_defaults(fields!(it: to, message_id, text))),
+        Action::Post(it) => {
+            let mut post = fields!(it: conversation, to, text, reply_to);
+            post["file"] = it.file.map(|file| file.name).into();
+            ("post", without_defaults(post))
+        }
+        Action::Unsend(it) => ("unsend", fields!(it: message_id)),
+        Action::ReadUpTo(it) => ("read_up_to", fields!(it: conversation, message_id)),
+        Action::CreateGroup(it) => ("create_group", fields!(it: name, members)),
+        Action::Invite(it) => ("invite", fields!(it: conversation, accounts)),
+        Action::LeaveGroup(it) => ("leave_group", fields!(it: conversation)),
+        Action::RenameGroup(it) => ("rename_group", fields!(it: conversation, name)),
+        Action::Upload(it) => ("upload", json!({ "offset": it.offset, "bytes": it.data.len() })),
+        Action::ChangePassword(it) => ("change_password", fields!(it: account, end_other_logins)),
+        Action::SetRecoveryKey(it) => ("set_recovery_key", without_defaults(fields!(it: account))),
+        Action::AddDevice(it) => ("add_device", fields!(it: name)),
+        Action::DeviceLogin(it) => ("device_login", fields!(it: account, login_id)),
+        Action::EndLogin(it) => ("end_login", fields!(it: login_id)),
+        Action::EraseAccount(_) => ("erase_account", json!({})),
+        Action::RemoveMember(it) => ("remove_member", fields!(it: conversation, account)),
+        Action::Mute(it) => ("mute", fields!(it: conversation, is_muted)),
+        Action::SetAdmin(it) => ("set_admin", fields!(it: conversation, account, is_admin)),
+        Action::ChangeSettings(it) => ("change_settings", settings(it.settings)),
+        Action::SetWebPush(it) => ("set_web_push", json!({ "is_on": !it.endpoint.is_empty() })),
+    }
+}
+
+/// None for answers that only queries get.
+fn answer(answer: Answer) -> Option<(&'static str, Value)> {
+    let value = match answer {
+        Answer::Error(error) => return Some(("error", error.message.into())),
+        Answer::Registered(_) | Answer::LoggedOut(_) | Answer::Reacted(_) | Answer::Edited(_) | Answer::Done(_) => {
+            Value::Null
+        }
+        Answer::Sent(it) => fields!(it: message_id),
+        Answer::Messages(it) => it.messages.into_iter().map(message).collect(),
+        Answer::Marked(it) => fields!(it: count),
+        Answer::Deleted(it) => fields!(it: count),
+        Answer::AccountDeleted(it) => fields!(it: messages, unread),
+        Answer::Conversation(it) => fields!(it: id, name, members),
+        Answer::Uploaded(it) => fields!(it: bytes),
+        Answer::DeviceAdded(it) => fields!(it: login_id),
+        Answer::Settings(it) => settings(it.settings),
+        _ => return None,
+    };
+    Some(("ok", value))
+}
+
+fn event(event: Event) -> (&'static str, Value) {
+    match event {
+        Event::Message(it) => ("message", message(it)),
+        Event::Edited(it) => ("edited", message(it)),
+        Event::Updated(it) => ("updated", message(it)),
+        Event::AccountDeleted(_) => ("account_deleted", json!({})),
+        Event::LoggedOut(_) => ("logged_out", json!({})),
+        Event::Typing(it) => ("typing", fields!(it: from, conversation)),
+        Event::Presence(it) => ("presence", fields!(it: account, presence)),
+        Event::Reaction(it) => ("reaction", fields!(it: message_id, from, reaction)),
+        Event::Unsent(it) => ("unsent", fields!(it: conversation, message_id)),
+        Event::ConversationChanged(it) => ("conversation_changed", fields!(it: conversation)),
+    }
+}
+
+fn message(message: Message) -> Value {
+    fields!(message: id, from, text)
+}
+
+fn settings(settings: Vec<Setting>) -> Value {
+    settings.into_iter().map(|setting| (setting.key, setting.value)).collect()
+}
+
+/// Removes the fields that the caller hasn't set.
+fn without_defaults(mut object: Value) -> Value {
+    if let Value::Object(fields) = &mut object {
+        fields.retain(|_, value| !(value.is_null() || *value == 0 || *value == ""));
+    }
+    object
+}
+
+/// A field of a record, with its name for people.
+#[derive(Clone, Copy)]
+enum Field {
+    Number(&'static str),
+    Time(&'static str),
+    /// A text after its length.
+    Name(&'static str),
+    /// A text up to the end of the record.
+    Text(&'static str),
+    /// Numbers up to the end of the record.
+    Numbers(&'static str),
+    /// The rest of the record, of which only the size is shown.
+    Content,
+    /// A `GroupNotice` up to the end of the record.
+    Notice,
+    /// This many bytes that aren't shown.
+    Hidden(usize),
+}
+
+/// Returns the collection of a kind of record, and its first fields. `snapshot.rs` specifies the layouts.
+fn layout(kind: u8) -> Option<(&'static str, &'static [Field])> {
+    use Field::{Content, Hidden, Name, Notice, Number, Numbers, Text, Time};
+    Some(match kind {
+        kind::COUNTERS => ("counters", &[Number("next_account_or_group"), Number("next_message")]),
+        kind::ACCOUNT => ("accounts", &[Number("id"), Hidden(32), Text("name")]),
+        kind::LOGIN => ("logins", &[Hidden(16), Number("account")]),
+        kind::RECEIVED | kind::OTHER_MESSAGE => (
+            "messages",
+            &[Number("to"), Number("id"), Hidden(1), Time("time_us"), Hidden(8), Name("from"), Text("text")],
+        ),
+        kind::EDIT => ("edits", &[Hidden(8), Number("message"), Time("time_us")]),
+        kind::GROUP => ("groups", &[Number("id"), Hidden(16), Text("name")]),
+        kind::SEAT => ("members", &[Number("account"), Number("conversation"), Hidden(8), Number("read_up_to")]),
+        kind::REPLY => ("replies", &[Number("message"), Number("reply_to")]),
+        kind::REACTION => ("reactions", &[Number("message"), Hidden(8), Name("from"), Text("reaction")]),
+        kind::FILE => ("files", &[Number("message"), Number("bytes"), Name("name"), Text("media_type")]),
+        kind::FILE_CONTENT => ("file_contents", &[Number("message"), Content]),
+        kind::UPLOAD => ("uploads", &[Hidden(16), Content]),
+        kind::RECOVERY_KEY => ("recovery_keys", &[Number("account")]),
+        kind::DEVICE => (
+            "devices",
+            &[Number("account"), Number("login"), Hidden(32), Time("since_us"), Time("used_us"), Text("name")],
+        ),
+        kind::LOGIN_DETAILS => ("login_details", &[Hidden(16), Number("login"), Time("since_us"), Number("device")]),
+        kind::CLEANING => ("cleaning", &[Number("next_message"), Number("end_message")]),
+        kind::ERASED => ("erased_accounts", &[Number("account")]),
+        kind::MENTIONS => ("mentions", &[Number("message"), Numbers("accounts")]),
+        kind::NOTICE => ("group_notices", &[Number("message"), Notice]),
+        kind::MUTED => ("muted_conversations", &[Number("account"), Number("conversation")]),
+        kind::RESERVED => ("reserved_names", &[Hidden(32), Time("until_us"), Text("name")]),
+        kind::ADMIN => ("admins", &[Number("group"), Number("account")]),
+        kind::SETTING => ("settings", &[Name("key"), Text("value")]),
+        kind::WEB_PUSH_KEY => ("web_push_keys", &[]),
+        kind::SUBSCRIPTION => ("web_push_subscriptions", &[Number("account"), Number("device")]),
+        kind::NOTIFICATION => ("notifications", &[Time("due_us"), Number("account"), Number("conversation")]),
+        _ => return None,
+    })
+}
+
+fn record(record: &[u8]) -> Result<(&'static str, Value), String> {
+    let mut fields = Fields(record);
+    let [kind] = fields.array()?;
+    let (collection, layout) = layout(kind).ok_or("unknown kind of record")?;
+    let mut row = Map::new();
+    for field in layout {
+        let (name, value): (&str, Value) = match *field {
+            Field::Number(name) => (name, fields.number()?.into()),
+            Field::Time(name) => (name, fields.time()?.into()),
+            Field::Name(name) => (name, fields.short()?.into()),
+            Field::Text(name) => (name, fields.rest()?.into()),
+            Field::Numbers(name) => (name, std::iter::from_fn(|| fields.number().ok()).collect()),
+            Field::Content => ("bytes", fields.0.len().into()),
+            Field::Notice => ("accounts", GroupNotice::decode(fields.0).unwrap_or_default().accounts.into()),
+            Field::Hidden(bytes) => {
+                fields.bytes(bytes)?;
+                continue;
+            }
+        };
+        row.insert(name.to_owned(), value);
+    }
+    Ok((collection, row.into()))
+}
