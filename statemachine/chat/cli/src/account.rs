@@ -1,6 +1,9 @@
 //! A login in use: its lock, its session, and what is saved after each answer.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use anyhow::{Context as _, Result, bail};
 use prost::Message as _;
@@ -84,6 +87,8 @@ pub(crate) struct Account {
     fresh: bool,
     /// Ids of shown messages that can't be marked as read yet, because an earlier command has no known outcome.
     unmarked: Vec<u64>,
+    /// The last shown message of each conversation that isn't marked as read yet.
+    pub(crate) unmarked_up_to: BTreeMap<u64, u64>,
     /// Options of the command line. `deadline` is how long a request is tried before its outcome counts as unknown.
     pub(crate) global: Global,
 }
@@ -110,7 +115,17 @@ impl Account {
     /// Wraps a new login and its session, whose lock is held.
     pub(crate) fn logged_in(global: &Global, store: Store, lock: Lock, login: Login, session: Session) -> Self {
         let (name, global) = (login.account.clone(), global.clone());
-        Self { name, session, login, store, lock: Some(lock), fresh: false, unmarked: Vec::new(), global }
+        Self {
+            name,
+            session,
+            login,
+            store,
+            lock: Some(lock),
+            fresh: false,
+            unmarked: Vec::new(),
+            unmarked_up_to: BTreeMap::new(),
+            global,
+        }
     }
 
     /// Lets other commands use the login, until [`Account::lock`] is called.
@@ -194,6 +209,15 @@ impl Account {
         let count = self.unmarked.len().min(PAGE as usize);
         let message_ids = self.unmarked.drain(..count).collect();
         Ok(Some(chat_request::Action::MarkRead(chat::MarkRead { message_ids })))
+    }
+
+    /// Creates the request that marks the next conversation of `unmarked_up_to` as read. None if there is none, or if it
+    /// must wait like that of [`Account::marking`].
+    pub(crate) fn marking_conversation(&mut self) -> Option<chat_request::Action> {
+        // Before version 3 the chat module has no conversations, and their id is 0.
+        self.unmarked_up_to.remove(&0);
+        let (conversation, message_id) = if self.login.unresolved { None } else { self.unmarked_up_to.pop_first() }?;
+        Some(chat_request::Action::ReadUpTo(chat::ReadUpTo { conversation, message_id }))
     }
 
     /// Marks messages as read, see [`Account::marking`].

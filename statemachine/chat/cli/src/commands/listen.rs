@@ -4,15 +4,12 @@
 //! between, the next `listen` shows the message again. The login is locked only while messages are marked, so that
 //! other commands of the account can run meanwhile.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
 use prost::Message as _;
 use replicator_client::{Error, Push, Subscription};
-use replicator_proto::chat::v1::{ChatPush, ReadUpTo, chat_push::Event, chat_request::Action};
+use replicator_proto::chat::v1::{ChatPush, chat_push::Event};
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
@@ -38,8 +35,7 @@ pub(super) async fn listen(global: &Global, count: Option<u64>, limit: Option<Du
     account.unlock();
     let _alive = account.session.keep_alive_in_background();
     let stop = Instant::now() + limit.unwrap_or(FAR);
-    let up_to = BTreeMap::new();
-    let mut listener = Listener { global, account, topics, has_changed: false, up_to, count, shown: 0, stop };
+    let mut listener = Listener { global, account, topics, has_changed: false, count, shown: 0, stop };
     listener.run().await?;
     match count {
         Some(count) if listener.shown < count => bail!("{} of {count} messages came in time", listener.shown),
@@ -65,8 +61,6 @@ struct Listener<'a> {
     topics: BTreeSet<String>,
     /// Whether the user's conversations have changed, so that other topics may be needed.
     has_changed: bool,
-    /// The last shown message of each conversation, until it is marked as read.
-    up_to: BTreeMap<u64, u64>,
     /// Stop after this number of messages.
     count: Option<u64>,
     shown: u64,
@@ -157,7 +151,7 @@ impl Listener<'_> {
                 print(self.global, message_json(&message), || line(&message))?;
                 ids.push(message.id);
                 self.account.login.shown(0, message.id, None); // Ids ascend, so this is the last one.
-                self.up_to.insert(message.conversation, message.id);
+                self.account.unmarked_up_to.insert(message.conversation, message.id);
                 self.shown += 1;
             }
             // A message to a group, or one that has changed.
@@ -165,7 +159,7 @@ impl Listener<'_> {
                 if message.from != self.account.name && !self.account.login.was_shown(message.id) {
                     print(self.global, message_json(&message), || line(&message))?;
                     self.account.login.shown(0, message.id, None);
-                    self.up_to.insert(message.conversation, message.id);
+                    self.account.unmarked_up_to.insert(message.conversation, message.id);
                     self.shown += 1;
                 }
             }
@@ -193,12 +187,8 @@ impl Listener<'_> {
     async fn mark(&mut self, message_ids: Vec<u64>, cursor: Option<replicator_client::Cursor>) -> Result<()> {
         self.account.lock().await?;
         self.account.login.shown(0, message_ids.last().copied().unwrap_or(0), cursor);
-        for (conversation, message_id) in std::mem::take(&mut self.up_to) {
-            // Marks nothing as read while an interrupted command needs the next sequence number, or if the chat module
-            // is older than version 3 and has no conversations.
-            if conversation != 0 && !self.account.login.unresolved {
-                self.account.execute(Action::ReadUpTo(ReadUpTo { conversation, message_id })).await?;
-            }
+        while let Some(marking) = self.account.marking_conversation() {
+            self.account.execute(marking).await?;
         }
         let marked = self.account.mark(message_ids).await;
         self.account.save(false)?;

@@ -109,9 +109,6 @@ pub(super) struct Worker {
     /// When the session was last known to exist. Wall-clock time, because the monotonic clock may stop while a computer
     /// sleeps.
     alive: SystemTime,
-    /// Conversations with the last message that was shown in each, while an interrupted command keeps them from being
-    /// marked as read.
-    unmarked_up_to: Vec<(u64, u64)>,
 }
 
 impl Worker {
@@ -121,8 +118,7 @@ impl Worker {
         account.unlock();
         let (jobs, mut waiting) = mpsc::channel(super::JOBS_MAX);
         let (sender, done) = mpsc::channel(super::JOBS_MAX);
-        let mut worker =
-            Self { account, global: global.clone(), alive: SystemTime::UNIX_EPOCH, unmarked_up_to: Vec::new() };
+        let mut worker = Self { account, global: global.clone(), alive: SystemTime::UNIX_EPOCH };
         tokio::spawn(async move {
             while let Some(job) = waiting.recv().await {
                 if sender.send(worker.run_job(job).await).await.is_err() {
@@ -196,13 +192,9 @@ impl Worker {
             }
             Job::Mark { message_ids, up_to, cursor, first, last } => {
                 self.account.login.shown(first, last, cursor);
-                // `ReadUpTo`, like `MarkRead`, must not take the sequence number of an interrupted command.
-                if self.account.login.unresolved {
-                    self.unmarked_up_to.extend(up_to);
-                } else {
-                    for (conversation, message_id) in up_to {
-                        self.execute(Action::ReadUpTo(chat::ReadUpTo { conversation, message_id }), done).await?;
-                    }
+                self.account.unmarked_up_to.extend(up_to);
+                while let Some(marking) = self.account.marking_conversation() {
+                    self.execute(marking, done).await?;
                 }
                 if let Some(marking) = self.account.marking(message_ids)? {
                     return self.execute(marking, done).await;
@@ -231,10 +223,8 @@ impl Worker {
         let reply = self.execute(action, done).await?;
         // Messages that were shown while an earlier command had no known outcome can be marked now. If this fails,
         // `chat read` shows them again.
-        for (conversation, message_id) in std::mem::take(&mut self.unmarked_up_to) {
-            if !self.account.login.unresolved {
-                let _ = self.account.execute(Action::ReadUpTo(chat::ReadUpTo { conversation, message_id })).await;
-            }
+        while let Some(marking) = self.account.marking_conversation() {
+            let _ = self.account.execute(marking).await;
         }
         let _ = self.account.mark(Vec::new()).await;
         Ok(reply)
