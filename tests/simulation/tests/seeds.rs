@@ -13,10 +13,11 @@ fn clusters_keep_their_promises_with_fixed_seeds() {
 }
 
 /// In seed 92 the primary is removed while it is cut off, and goes on as if it were one. In seed 13832023 a removal is
-/// interrupted. In seed 100018 an attempt to add a learner to a chain is given up after the learner's promise.
+/// interrupted. In seed 100018 an attempt to add a learner to a chain is given up after the learner's promise. In
+/// seed 265 a disk joins after the replacement of another one was interrupted.
 #[test]
 fn seeds_that_once_found_a_fault_find_none() {
-    for seed in ["92", "13832023", "100018"] {
+    for seed in ["92", "13832023", "100018", "265"] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }

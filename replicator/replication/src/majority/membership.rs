@@ -113,8 +113,10 @@ pub(super) async fn join(raft: &MajorityRaft, own: DiskId, join: Join) -> JoinAn
         return refused(explain_living_disk(&members, alive, &join.node));
     }
     let before = members.iter().find(|member| member.node == join.node);
-    let (disk, address) = addresses_of(join, before);
-    match raft.add_learner(disk, address, false).await {
+    // Each change also completes an interrupted change of the voters. `Raft::add_learner` would then keep the removed
+    // voters as learners.
+    let learner = ChangeMembers::AddNodes(BTreeMap::from([addresses_of(join, before)]));
+    match raft.change_membership(learner, false).await {
         Ok(_) => accepted("learns".into()),
         Err(error) => refused(explain(raft, own, &error).to_string()),
     }
