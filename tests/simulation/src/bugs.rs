@@ -1,57 +1,93 @@
-//! The names of the deliberate faults that `--bug` plants, which show that the checks find real ones. docs/internals/testing.md
-//! describes them.
+//! The names of the deliberate faults that `--bug` plants, which show that the checks find real ones.
 
 use std::sync::OnceLock;
 
 /// Faults in the disks and clients of this program.
 const OWN: [&str; 7] = [
+    // A disk reports flushes that it hasn't done.
     "skipped-flush",
+    // A disk keeps the votes of its Raft group in memory.
     "forgotten-vote",
+    // A disk keeps the promises to end an epoch of the chain in memory.
     "forgotten-seal",
+    // A node starts with an older copy of its log.
     "old-copy",
+    // The log is purged behind an image that isn't durable.
     "unflushed-image",
+    // A wiped disk returns under its old id, and votes.
     "wiped-voter",
+    // A client sends an interrupted write again, as a new one.
     "repeated-write",
 ];
 
 /// Faults in the replication strategies. Like those below, they exist only where `is_planted` can be true.
 const IN_STRATEGIES: [&str; 19] = [
     // In both strategies.
+    // A primary answers reads without asking the others.
     "stale-read",
+    // A node continues after an image without loading it.
     "skipped-image",
     // In majority mode, and in the configuration group of chains.
+    // A client gets an answer before its write is committed.
     "early-answer",
+    // A follower answers no heartbeat before its log is durable.
     "heartbeat-waits-for-disk",
+    // A candidate doesn't wait for votes that need several flushes.
     "impatient-candidate",
+    // A primary keeps its role after a transfer that nobody takes up.
     "endless-transfer",
+    // A restarted primary goes on in its old term, and answers reads from an old state.
     "resumed-term",
+    // A primary answers reads for as long as its own clock says that no other one is elected.
     "lease-read",
+    // Openraft's own timer starts the elections, however slow the disks are.
     "hasty-elections",
+    // A primary that is asked to transfer its role to itself votes for itself.
     "transfer-to-itself",
+    // A leader lets a second node take its own name.
     "replaced-leader",
+    // A voter never gives up the candidate that it has voted for.
     "stubborn-voter",
     // In chain mode.
+    // A member of a chain acknowledges entries that aren't durable.
     "early-acknowledgement",
+    // A member of a chain takes received entries for durable ones.
     "received-is-durable",
+    // A member answers `Seal` before its log is durable.
     "seal-before-log",
+    // A restarted process goes on as a member of the chain.
     "resumed-member",
+    // A primary takes entries that were cut off for committed ones.
     "lost-proposal",
+    // The next chain has a member that hasn't confirmed the target.
     "unequal-member",
+    // A chain that is too short for writes doesn't take back a member with a slow disk.
     "slow-disk-kept-out",
 ];
 
 /// Faults that only real nodes can have.
 const IN_NODES: [&str; 11] = [
+    // A session executes a repeated request again.
     "repeated-request",
+    // A machine that continues from an image has no sessions.
     "lost-sessions",
+    // A machine activates the module that is active already.
     "repeated-activation",
+    // A node stores each report of a peer's log length, however slow its disk is.
     "busy-meta",
+    // A machine that continues from an image has no logins.
     "lost-logins",
+    // A machine that continues from an image has no pending fetches.
     "lost-fetches",
+    // A node drops the idempotency key of an HTTP call.
     "ignored-key",
+    // A node that holds the upgrade lets the feature level rise.
     "ignored-hold",
+    // A host that keeps the memory once doesn't undo a trap.
     "skipped-rollback",
+    // A node refuses an image at the boundary of a limit, and deletes it.
     "strict-image-reader",
+    // A node reports a refusal while another copy of the request may follow.
     "refused-but-executed",
 ];
 
@@ -62,6 +98,15 @@ pub(crate) fn names() -> Vec<&'static str> {
     match cfg!(any(debug_assertions, feature = "planted-bugs")) {
         true => [&OWN[..], &IN_STRATEGIES, &IN_NODES].concat(),
         false => OWN.to_vec(),
+    }
+}
+
+/// Returns the options of the scenario in which to look for a fault. Most faults need none.
+pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] {
+    match bug {
+        // Few seeds have a replica that must join its chain while all disks are slow.
+        "busy-meta" => &[("--mode", "chain"), ("--script", "SlowDisks,Crash")],
+        _ => &[],
     }
 }
 

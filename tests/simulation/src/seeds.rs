@@ -162,10 +162,8 @@ impl Search {
         let mut are_all_found = true;
         for bug in bugs::names_for(kind.are_real) {
             let mut planted = Run { bug: Some(bug.to_owned()), ..kind.clone() };
-            if bug == "busy-meta" {
-                // Few seeds have a replica that must join its chain while all disks are slow.
-                planted.scenario.choose("--mode", "chain");
-                planted.scenario.choose("--script", "SlowDisks,Crash");
+            for (name, value) in bugs::options_for(bug) {
+                planted.scenario.choose(name, value);
             }
             let (count, found) = self.run(&planted, |_| ());
             let (is_found, what) = match found {
