@@ -1,6 +1,8 @@
 //! The results of a `replicator bench` experiment: loads compared with the first load, and figures compared with the
 //! machine's own speed.
 
+use std::io;
+
 use anstyle::AnsiColor;
 use replicator_cli::{
     Failure,
@@ -19,6 +21,8 @@ pub(super) struct Comparison {
     /// The loads in the order of their first run. Each is compared with the first load, round by round.
     loads: Vec<Loads>,
     figures: Vec<Figure>,
+    /// How many of `figures` [`Comparison::print_ready`] has printed.
+    printed: usize,
 }
 
 /// The runs of one load, one per round.
@@ -118,7 +122,7 @@ impl Comparison {
     pub(super) fn new(cluster: &Cluster) -> Self {
         let machine = HostInfo::here(Some(cluster.dir()));
         let notes = machine.warnings();
-        Self { machine, about: String::new(), notes, loads: Vec::new(), figures: Vec::new() }
+        Self { machine, about: String::new(), notes, loads: Vec::new(), figures: Vec::new(), printed: 0 }
     }
 
     /// Adds a run of the load with this name.
@@ -146,6 +150,25 @@ impl Comparison {
         output::print(format, self.json(), || self.text())
     }
 
+    /// Prints the figures that were added since the last call, which must have all their values. As JSON they go to
+    /// standard error, one on each line, because standard output gets a single document at the end.
+    pub(super) fn print_ready(&mut self, format: Format) -> io::Result<()> {
+        let first = std::mem::replace(&mut self.printed, self.figures.len());
+        let ready = &self.figures[first..];
+        match format {
+            Format::Table if first == 0 => output::print_text(self.head() + &figures_table(ready)),
+            Format::Table => output::print_text(format_args!("\n{}", figures_table(ready))),
+            Format::Json => {
+                ready.iter().flat_map(Figure::json).for_each(|row| output::print_stderr(json!({ "figure": row })));
+                Ok(())
+            }
+        }
+    }
+
+    fn head(&self) -> String {
+        head(&self.machine, &self.about, &self.notes)
+    }
+
     /// The 99th percentile of this load relative to the first load, in each round.
     fn p99_ratios(&self, loads: &Loads) -> Vec<f64> {
         let first = self.loads.first().map(|first| first.quantile(0.99)).unwrap_or_default();
@@ -153,7 +176,7 @@ impl Comparison {
     }
 
     fn text(&self) -> String {
-        let mut text = head(&self.machine, &self.about, &self.notes);
+        let mut text = self.head();
         if !self.loads.is_empty() {
             let head = ["load", "requests/s", "p50 us", "p99 us", "max us", "errors", "p99, times", "of each round"];
             let mut table = output::table(&head);
@@ -179,11 +202,7 @@ impl Comparison {
             }
         }
         if !self.figures.is_empty() {
-            let mut table = output::table(&["figure", "median", "greatest", "compared with", "median", "times"]);
-            for row in self.figures.iter().flat_map(Figure::rows) {
-                table.add_row(row);
-            }
-            text += &output::table_text(&mut table);
+            text += &figures_table(&self.figures);
         }
         text
     }
@@ -211,6 +230,14 @@ impl Comparison {
             "figures": self.figures.iter().flat_map(Figure::json).collect::<Vec<_>>(),
         })
     }
+}
+
+fn figures_table(figures: &[Figure]) -> String {
+    let mut table = output::table(&["figure", "median", "greatest", "compared with", "median", "times"]);
+    for row in figures.iter().flat_map(Figure::rows) {
+        table.add_row(row);
+    }
+    output::table_text(&mut table)
 }
 
 /// The first lines of a report: the machine, the experiment, and notes.
@@ -269,6 +296,7 @@ mod tests {
             notes: Vec::new(),
             loads: Vec::new(),
             figures: Vec::new(),
+            printed: 0,
         };
         for (without, with) in [(100, 200), (300, 600), (100, 150)] {
             comparison.load("without", load(without));

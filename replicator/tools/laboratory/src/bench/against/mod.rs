@@ -23,7 +23,10 @@ use std::{
 use anyhow::{Context as _, anyhow, bail};
 use clap::ValueEnum as _;
 use futures::future::LocalBoxFuture;
-use replicator_cli::{Failure, output};
+use replicator_cli::{
+    Failure,
+    output::{self, Format},
+};
 use replicator_client::Consistency;
 use replicator_cluster::Cluster;
 
@@ -131,7 +134,7 @@ fn transfer_loads(seconds: f64) -> Loads {
     ]
 }
 
-/// Compares with all programs of `--against`, and prints one report.
+/// Compares with all programs of `--against`, and prints the figures of each load when it has ended.
 pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
     let missing = args.against.iter().filter_map(|program| find_program(program.executable()).err());
     let missing: Vec<String> = missing.map(|error| error.to_string()).collect();
@@ -149,16 +152,26 @@ pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
         if !programs.is_empty() {
             let earlier = report.take();
             let measuring = async |cluster: &mut Cluster| {
-                let mut report = earlier.unwrap_or_else(|| Comparison::new(cluster));
-                compare(cluster, &programs, &loads, args.rounds, &mut report).await.map(|()| report)
+                let mut report = earlier.unwrap_or_else(|| new_report(cluster, args));
+                compare(cluster, &programs, &loads, args, &mut report).await.map(|()| report)
             };
             report = Some(args.cluster.run(&layout, "", module, measuring).await?);
         }
     }
-    let mut report = report.context("--against names no program")?;
+    let report = report.context("--against names no program")?;
+    match args.cluster.output.output {
+        Format::Json => report.print(Format::Json),
+        Format::Table => Ok(()),
+    }
+}
+
+fn new_report(cluster: &Cluster, args: &BenchArgs) -> Comparison {
+    let mut report = Comparison::new(cluster);
     let rounds = output::count(args.rounds as usize, "round");
-    report.about = format!("{rounds} of {seconds} s in turn; medians, and the median of each round's ratio");
-    report.print(args.cluster.output.output)
+    report.about = format!("{rounds} of {} s in turn; medians, and the median of each round's ratio", args.seconds);
+    let programs = OtherProgram::value_variants().iter().filter(|program| args.against.contains(program));
+    report.notes.extend(programs.map(|program| program.describe().1.to_owned()));
+    report
 }
 
 /// Starts the programs, and runs the loads on them and on the cluster.
@@ -166,19 +179,19 @@ async fn compare(
     cluster: &Cluster,
     programs: &[OtherProgram],
     loads: &Loads,
-    rounds: u32,
+    args: &BenchArgs,
     report: &mut Comparison,
 ) -> anyhow::Result<()> {
     let mut systems = Vec::new();
     for program in programs {
-        let (name, durability) = program.describe();
+        let (name, _) = program.describe();
         let system = program.start(&cluster.dir().join(name)).await.with_context(|| format!("can't start {name}"))?;
-        report.notes.push(durability.to_owned());
         systems.push((*program, name, system));
     }
     compare_idle(cluster, &systems, report).await;
+    report.print_ready(args.cluster.output.output)?;
     for (load_name, load) in loads {
-        for _ in 0..rounds {
+        for _ in 0..args.rounds {
             let primary = cluster.builder_of(cluster.wait_primary().await?);
             let ours = measure(cluster.pids(), async |done| load::run(load, &primary, done).await);
             let ours = ours.await.with_context(|| (*load_name).to_owned())?;
@@ -197,6 +210,7 @@ async fn compare(
                 }
             }
         }
+        report.print_ready(args.cluster.output.output)?;
     }
     Ok(())
 }
