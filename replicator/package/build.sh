@@ -13,7 +13,9 @@ tree=$root/$name
 
 install -Dm755 -t "$tree/bin" "$built"/release/{replicator,chat}
 install -Dm644 -t "$tree/share/replicator/modules" "$built"/modules/*.wasm
-install -Dm644 -t "$tree/share/doc/replicator" "$here"/../../{README.md,LICENSE-MIT,LICENSE-APACHE}
+install -Dm644 -t "$tree/share/doc/replicator" "$here"/../../{README.md,ARCHITECTURE.md,LICENSE-MIT,LICENSE-APACHE}
+# Error messages name pages of the manual.
+cp -r --no-preserve=mode "$here/../../docs" "$tree/share/doc/replicator/"
 "$tree/bin/replicator" manual "$tree/share/man/man1"
 gzip -n9 "$tree"/share/man/man1/*
 for shell in bash/completions:bash:replicator zsh/site-functions:zsh:_replicator fish/vendor_completions.d:fish:replicator.fish; do

@@ -52,6 +52,35 @@ public_node() {
     within 60 replicator init --tls /root/certificates/me.pem --endpoints 127.0.0.1:443 --module $module
 }
 
+# Prints the block of this language in the manual's section on several applications, with addresses of this machine.
+from_manual() {
+  sed -n '/^## Several applications/,/^## Upgrading/p' /usr/share/doc/replicator/docs/operations/installing.md |
+    sed -n "/^\`\`\`$1/,/^\`\`\`\$/p" | sed '/^```/d; s/10\.0\.0\.9/127.0.0.1/; s/10\.0\.0\./127.0.0./g'
+}
+serves() { # serves NAME APP: the proxy leads https://NAME.example to this application
+  curl --silent --insecure --resolve "$1.example:443:127.0.0.1" "https://$1.example/v1/interface" | grep -q "\"app\": *\"$2\""
+}
+application() { # application NAME DIGIT MODULE: starts one node
+  replicator certificates node n1 --address 127.0.0.1 --dir "/root/$1" >/dev/null
+  replicator certificates operator me --dir "/root/$1" >/dev/null
+  install -o replicator -g replicator -m 600 "/root/$1/n1.pem" "/etc/replicator/$1.pem"
+  install -m 644 "/root/$1/authority.pem" "/etc/caddy/$1-authority.pem"
+  from_manual toml | sed "s/shop/$1/; s/:7\([12]\)11/:7\1${2}1/" >"/etc/replicator/$1.toml"
+  systemctl start "replicator@$1"
+  within 60 replicator init --tls "/root/$1/me.pem" --endpoints "127.0.0.1:71${2}1" --module "${module%/*}/$3.wasm"
+}
+two_applications() {
+  check "a first application" application shop 1 tally
+  check "a second one" application hall 2 hall
+  { printf '{\n\tlocal_certs\n\tskip_install_trust\n}\n'; from_manual caddyfile; } >/etc/caddy/Caddyfile
+  systemctl restart caddy
+  check "one proxy serves the first" within 30 serves shop tally
+  check "and the second" within 30 serves hall hall
+  systemctl stop replicator@shop
+  check "also without the first" serves hall hall
+  systemctl disable --now caddy replicator@hall
+}
+
 first_boot() {
   check "installs" dpkg -i /root/replicator.deb
   check "names its build" test "replicator $(dpkg-query -W -f '${Version}' replicator)" = "$(replicator --version)"
@@ -69,6 +98,7 @@ first_boot() {
   check "a backup of the second cluster" systemctl start replicator-backup@a
   check "is in a folder of its own" sh -c 'test -s /var/backups/replicator/a/*.snapshot'
   systemctl enable --now replicator-backup@a.timer
+  two_applications
   public_node
   # Only one of these three nodes starts at the next boot.
   systemctl disable replicator@b replicator@c
