@@ -52,7 +52,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target modules page screenshots carried build demo test test-all street package torture faults sim fuzz verify fix bench clean
+.PHONY: all help target modules page screenshots carried build demo test end-to-end-tests other-tests test-all street package torture faults sim fuzz verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -98,6 +98,12 @@ demo: ## Run a replicated chat, kill its primary and swap its module
 test: modules ## Run the tests that need only Rust: unit, property and golden tests, simulations, and real processes
 	$(call timed,programs and tests,$(DEV) --bins; $(CARGO) test --locked --workspace --no-run --quiet)
 	@CARGO="$(CARGO)" tests/run.sh
+
+# The two halves of `make test`.
+end-to-end-tests:
+	@$(CARGO) test --locked --workspace --test end_to_end
+other-tests:
+	@$(CARGO) test --locked --workspace --exclude replicator-tests --no-fail-fast
 
 test-all: test build ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
 	$(call timed,faulty programs,$(CARGO) build --locked --release -p replicator -p chat -p replicator-wrong; $(SIMULATION))
