@@ -9,7 +9,8 @@ use statemachine::{SessionId, Shown, StateMachine, testing::records};
 use crate::world::{World, login, post, send};
 
 fn show(shown: Shown<'_>) -> Value {
-    serde_json::from_str(&Chat::show(shown).unwrap_or_else(|| panic!("{shown:?} isn't shown"))).unwrap()
+    serde_json::from_str(&Chat::show(shown).unwrap_or_else(|| panic!("{shown:?} isn't shown")))
+        .expect("the text is JSON")
 }
 
 /// Executes a request, and shows it with its answer and its events for `listener`.
