@@ -2,10 +2,12 @@ import { useEffect, useState } from "preact/hooks";
 
 import { BASE } from "../address";
 import { isLive } from "../net/events";
+import { watchPage } from "../net/page-version";
 
 /** How long the connection must be lost before the user is notified. A failover usually takes less time. */
 const SHOW_AFTER_MS = 1_200;
 const RELOAD_CHECK_MS = 60_000;
+const isPageOld = watchPage(BASE);
 
 /** A banner if the connection is lost, or if the servers have a newer version of the page. */
 export function LinkState() {
@@ -40,25 +42,11 @@ export function LinkState() {
   );
 }
 
-/** Returns the id of the page that is open. The node has sent it in the header `Server-Timing: page;desc="ID"`. */
-function loadedPage() {
-  const [loaded] = performance.getEntriesByType("navigation") as PerformanceNavigationTiming[];
-  return loaded?.serverTiming.find(({ name }) => name === "page")?.description;
-}
-
-async function servedPage() {
-  const index = await fetch(BASE, { method: "HEAD", cache: "no-store" });
-  return index.headers.get("server-timing")?.match(/page;desc="(.*?)"/)?.[1];
-}
-
 /** Whether the nodes serve another version of the page than the open one. */
 function useNewerPage() {
   const [isOld, setOld] = useState(false);
   useEffect(() => {
-    const check = async () => {
-      const [loaded, served] = [loadedPage(), await servedPage().catch(() => undefined)];
-      setOld(loaded !== undefined && served !== undefined && loaded !== served);
-    };
+    const check = async () => setOld(await isPageOld());
     void check();
     const timer = setInterval(() => void (document.hidden || check()), RELOAD_CHECK_MS);
     return () => clearInterval(timer);
