@@ -1,13 +1,26 @@
 //! Injects faults into the links between the nodes of a cluster. Each node is reached through a proxy of its own.
 //!
 //! A proxy knows which node it forwards to. To find out which node has opened a connection, it looks for the process that
-//! owns the other end of the connection.
+//! owns the other end of the connection. The kernel needs milliseconds to list its sockets, and nodes without contact
+//! open many connections. So one search serves all connections, and searches take at most a tenth of a core.
 
 use std::{
+    collections::HashMap,
     fs,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
+
+use tokio::{
+    sync::{self, Notify},
+    task::spawn_blocking,
+    time::{Instant, sleep_until},
+};
+
+/// How many times as long as a search has taken the pause after it is.
+const PAUSE_FACTOR: u32 = 9;
+/// The longest such pause. A search may also take long because other processes use the cores.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// What is wrong with the links between a node and all others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,7 +33,23 @@ pub struct LinkFault {
 
 /// The process and the link fault of each node of a cluster, by the node's index. All proxies of the cluster share them.
 #[derive(Debug)]
-pub(crate) struct Links(Mutex<Vec<LinkedNode>>);
+pub(crate) struct Links {
+    nodes: Mutex<Vec<LinkedNode>>,
+    /// Wakes the connections that wait for a cut link.
+    changed: Notify,
+    /// The lock is held during a search, and during the pause before it.
+    last_search: sync::Mutex<Option<Search>>,
+}
+
+/// The connections that the nodes had at one time.
+#[derive(Debug)]
+struct Search {
+    began: Instant,
+    /// When the next search may begin.
+    pause_ends: Instant,
+    /// The index of the node that owns a socket, by the socket's local and remote port.
+    owners: HashMap<[u16; 2], usize>,
+}
 
 #[derive(Debug, Clone, Default)]
 struct LinkedNode {
@@ -30,11 +59,15 @@ struct LinkedNode {
 
 impl Links {
     pub(crate) fn new(nodes: usize) -> Self {
-        Self(Mutex::new(vec![LinkedNode::default(); nodes]))
+        Self {
+            nodes: Mutex::new(vec![LinkedNode::default(); nodes]),
+            changed: Notify::new(),
+            last_search: sync::Mutex::default(),
+        }
     }
 
     fn nodes(&self) -> MutexGuard<'_, Vec<LinkedNode>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_pid(&self, index: usize, pid: u32) {
@@ -43,22 +76,39 @@ impl Links {
 
     pub(crate) fn set_fault(&self, index: usize, fault: LinkFault) {
         self.nodes()[index].fault = fault;
+        self.changed.notify_waiters();
     }
 
     pub(crate) fn has_fault(&self) -> bool {
         self.nodes().iter().any(|node| node.fault != LinkFault::default())
     }
 
-    /// Returns the node that has opened a connection between these ports of 127.0.0.1. None if it was another process.
-    pub(crate) fn caller(&self, from: u16, to: u16) -> Option<usize> {
-        let sockets = fs::read_to_string("/proc/net/tcp").ok()?;
-        let socket = format!("socket:[{}]", find_inode(&sockets, from, to)?);
-        let owns_socket = |pid: u32| {
-            let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-            files.filter_map(|file| fs::read_link(file.path()).ok()).any(|target| target.as_os_str() == &*socket)
-        };
-        let pids: Vec<_> = self.nodes().iter().map(|node| node.pid).collect();
-        pids.into_iter().position(|pid| pid.is_some_and(owns_socket))
+    /// Returns the node that has opened a connection between these ports of 127.0.0.1, not later than at `opened`. None
+    /// if it was another process.
+    pub(crate) async fn caller(&self, ports: [u16; 2], opened: Instant) -> Option<usize> {
+        let mut last = self.last_search.lock().await;
+        if last.as_ref().is_none_or(|search| search.began <= opened) {
+            if let Some(search) = &*last {
+                sleep_until(search.pause_ends).await;
+            }
+            let pids: Vec<_> = self.nodes().iter().map(|node| node.pid).collect();
+            let began = Instant::now();
+            let owners = spawn_blocking(move || find_owners(&pids)).await.ok()?;
+            let pause_ends = Instant::now() + PAUSE_MAX.min(began.elapsed() * PAUSE_FACTOR);
+            *last = Some(Search { began, pause_ends, owners });
+        }
+        last.as_ref()?.owners.get(&ports).copied()
+    }
+
+    /// Waits until `is_cut` returns false. It is called again after each change of a fault.
+    pub(crate) async fn wait_while(&self, is_cut: impl Fn() -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if !is_cut() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Returns what is wrong with the link between two nodes.
@@ -69,14 +119,25 @@ impl Links {
     }
 }
 
-/// Returns the inode of the socket with this local and this remote port, from the kernel's table of TCP sockets. Several
-/// connections can have the same local port.
-fn find_inode(sockets: &str, from: u16, to: u16) -> Option<&str> {
-    let [from, to] = [from, to].map(|port| format!(":{port:04X}"));
-    sockets.lines().map(|line| line.split_whitespace().collect::<Vec<_>>()).find_map(|columns| {
-        let [_, local, remote, _, _, _, _, _, _, inode, ..] = columns[..] else { return None };
-        (local.ends_with(&from) && remote.ends_with(&to)).then_some(inode)
-    })
+/// Lists the TCP connections of these processes: the index of the process, by the local and the remote port.
+fn find_owners(pids: &[Option<u32>]) -> HashMap<[u16; 2], usize> {
+    let sockets = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
+    let mut inodes = HashMap::new();
+    for (index, pid) in pids.iter().enumerate() {
+        let files = pid.and_then(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).into_iter().flatten().flatten();
+        let targets = files.filter_map(|file| fs::read_link(file.path()).ok());
+        let inode = |target: &str| target.strip_prefix("socket:[")?.strip_suffix(']')?.parse::<u64>().ok();
+        inodes.extend(targets.filter_map(|target| Some((inode(target.to_str()?)?, index))));
+    }
+    sockets.lines().filter_map(parse_socket).filter_map(|(ports, inode)| Some((ports, *inodes.get(&inode)?))).collect()
+}
+
+/// Returns the local and the remote port, and the inode, from a line of the kernel's table of TCP sockets.
+fn parse_socket(line: &str) -> Option<([u16; 2], u64)> {
+    let mut columns = line.split_whitespace().skip(1);
+    let mut port = || u16::from_str_radix(columns.next()?.rsplit_once(':')?.1, 16).ok();
+    let ports = [port()?, port()?];
+    Some((ports, columns.nth(6)?.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -97,15 +158,22 @@ mod tests {
         assert!(links.has_fault() && !Links::new(3).has_fault());
     }
 
-    #[test]
-    fn calling_node_is_found_by_its_port() {
+    #[tokio::test]
+    async fn one_search_finds_the_callers_of_all_earlier_connections() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let caller = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let [from, to] = [caller.local_addr(), caller.peer_addr()].map(|address| address.unwrap().port());
+        let connect = || TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let ports =
+            |caller: &TcpStream| [caller.local_addr(), caller.peer_addr()].map(|address| address.unwrap().port());
         let links = Links::new(2);
-        assert_eq!(links.caller(from, to), None);
+        let (first, second, opened) = (connect(), connect(), Instant::now());
+        assert_eq!(Links::new(2).caller(ports(&first), opened).await, None);
         links.set_pid(1, std::process::id());
-        assert_eq!(links.caller(from, to), Some(1));
-        assert_eq!(links.caller(from, from), None);
+        assert_eq!(links.caller(ports(&first), opened).await, Some(1));
+        let closed = ports(&second);
+        drop(second);
+        assert_eq!(links.caller(closed, opened).await, Some(1), "a new search wouldn't find it");
+        assert_eq!(links.caller([closed[0]; 2], opened).await, None);
+        let later = connect();
+        assert_eq!(links.caller(ports(&later), Instant::now()).await, Some(1));
     }
 }

@@ -16,9 +16,9 @@ use anyhow::{Context as _, Result};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpSocket, TcpStream},
-    sync::{Mutex as Turn, mpsc},
-    task::{JoinHandle, spawn_blocking},
-    time::{Instant, sleep, sleep_until},
+    sync::{Mutex as Turn, mpsc, watch},
+    task::JoinHandle,
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use crate::{
@@ -39,9 +39,11 @@ const SLOW_BUFFER_BYTES: u32 = 16 << 10;
 const TIMER_LATENESS_MAX: Duration = Duration::from_millis(20);
 /// The speed to which [`Proxy::slow_down`] limits the connections.
 const SLOW_BYTES_PER_SEC: u64 = 2 << 20;
-
-/// How often a connection over a cut link checks whether the link works again.
-const CUT_POLL: Duration = Duration::from_millis(20);
+/// How long a new connection waits for a cut link. Nodes keep their attempts open for up to a minute, and thousands of
+/// them would use up this process's files.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// Pause after a connection couldn't be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -73,6 +75,13 @@ impl Shared {
             _ => LinkFault::default(),
         }
     }
+
+    /// Waits while the link of a connection is cut.
+    async fn wait_for_link(&self, connection: &Connection) {
+        if let Some((links, _)) = &self.links {
+            links.wait_while(|| self.link_fault(connection).is_cut).await;
+        }
+    }
 }
 
 /// A connection through a proxy.
@@ -81,6 +90,7 @@ struct Connection {
     number: u64,
     /// The ports of the caller and of the proxy.
     ports: [u16; 2],
+    opened: Instant,
     /// Whether the search for the caller has begun. It waits until a link has a fault.
     is_searched: AtomicBool,
     /// Index of the node that has opened the connection, once it is known.
@@ -88,14 +98,14 @@ struct Connection {
 }
 
 impl Connection {
-    /// Begins to search for the caller on another thread. None if that has happened before.
+    /// Begins to search for the caller in another task. None if that has happened before.
     fn search_caller(&self, links: &Arc<Links>) -> Option<JoinHandle<()>> {
         if self.is_searched.swap(true, Ordering::AcqRel) {
             return None;
         }
-        let (links, [from, to], caller) = (links.clone(), self.ports, self.caller.clone());
-        Some(spawn_blocking(move || {
-            let _ = caller.set(links.caller(from, to)); // Only this search sets it.
+        let (links, ports, opened, caller) = (links.clone(), self.ports, self.opened, self.caller.clone());
+        Some(tokio::spawn(async move {
+            let _ = caller.set(links.caller(ports, opened).await); // Only this search sets it.
         }))
     }
 }
@@ -173,7 +183,11 @@ impl Proxy {
         let target = targets.first().context("no node to forward to")?.clone();
         let carrying = shared.clone();
         let listening = tokio::spawn(async move {
-            while let Ok((caller, address)) = listener.accept().await {
+            loop {
+                let Ok((caller, address)) = listener.accept().await else {
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                };
                 let (targets, carrying) = (targets.clone(), carrying.clone());
                 tokio::spawn(async move {
                     for target in targets {
@@ -249,13 +263,22 @@ async fn carry(caller: TcpStream, ports: [u16; 2], node: TcpStream, shared: Arc<
     let _ = (caller.set_nodelay(true), node.set_nodelay(true));
     let limit = shared.limits.lock().unwrap_or_else(PoisonError::into_inner).pop_front().unwrap_or(u64::MAX);
     let number = shared.opened.fetch_add(1, Ordering::AcqRel);
-    let connection = Connection { number, ports, is_searched: AtomicBool::new(false), caller: Arc::default() };
+    let connection = Connection {
+        number,
+        ports,
+        opened: Instant::now(),
+        is_searched: AtomicBool::new(false),
+        caller: Arc::default(),
+    };
     // If a link has a fault, find out which node has called before anything is forwarded. Otherwise the first bytes of a
     // new connection would pass a cut link.
     if let Some((links, _)) = shared.links.as_ref().filter(|(links, _)| links.has_fault())
         && let Some(search) = connection.search_caller(links)
     {
         let _ = search.await; // The search doesn't panic.
+    }
+    if timeout(CONNECT_MAX, shared.wait_for_link(&connection)).await.is_err() {
+        return;
     }
     let (from_caller, to_caller) = caller.into_split();
     let (from_node, to_node) = node.into_split();
@@ -282,7 +305,10 @@ async fn copy(
 ) -> bool {
     let (queue, mut queued) = mpsc::channel::<(Instant, Vec<u8>)>(QUEUED_MAX);
     let is_dead = || connection.number < shared.first_alive.load(Ordering::Acquire);
+    // Its receiver learns when the sender of the bytes has closed the connection.
+    let (is_reading, mut has_ended) = watch::channel(());
     let reading = async move {
+        let _is_reading = is_reading;
         let mut rest = limit;
         while rest > 0 {
             let piece = line.piece_bytes();
@@ -304,8 +330,11 @@ async fn copy(
     let writing = async {
         while let Some((due, chunk)) = queued.recv().await {
             sleep_until(due).await;
-            while shared.link_fault(connection).is_cut {
-                sleep(CUT_POLL).await;
+            tokio::select! {
+                biased;
+                () = shared.wait_for_link(connection) => {}
+                // The sender has given up. Otherwise each of its attempts would keep two sockets until the cut ends.
+                _ = has_ended.changed() => return Err(()),
             }
             if is_dead() {
                 pending::<()>().await;
@@ -315,7 +344,7 @@ async fn copy(
         }
         Ok::<_, ()>(())
     };
-    // An error means that the receiver has closed the connection.
+    // An error means that one end has closed the connection.
     tokio::try_join!(reading, writing).map_or(true, |(is_whole, ())| is_whole)
 }
 
@@ -367,6 +396,24 @@ mod tests {
         assert!(read.is_err(), "it got {read:?}");
         links.set_fault(1, LinkFault::default());
         assert_eq!(node.read(&mut [0]).await.unwrap(), 1);
+    }
+
+    #[tokio::test]
+    async fn connections_over_a_cut_link_do_not_pile_up() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let links = Arc::new(Links::new(2));
+        let proxy = Proxy::to_node(&listener.local_addr().unwrap().to_string(), links.clone(), 0).await.unwrap();
+        let mut caller = TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap();
+        let (mut node, _) = listener.accept().await.unwrap();
+        caller.write_all(b"a").await.unwrap();
+        assert_eq!(node.read(&mut [0]).await.unwrap(), 1);
+        links.set_fault(0, LinkFault { is_cut: true, ..LinkFault::default() });
+        caller.write_all(b"b").await.unwrap();
+        drop(caller);
+        assert_eq!(node.read(&mut [0]).await.unwrap(), 0, "the caller has given up");
+        tokio::time::pause();
+        let mut later = TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap();
+        assert_eq!(later.read(&mut [0]).await.unwrap(), 0, "a new connection times out");
     }
 
     #[tokio::test]
