@@ -6,6 +6,9 @@ use super::{NodeSurvey, answers};
 
 /// Returns why the cluster accepts no writes. None if it does, or if there is no cluster yet.
 pub(crate) fn why_no_writes(nodes: &[NodeSurvey]) -> Option<String> {
+    if answers(nodes).next().is_none() {
+        return Some("no node answers".to_owned());
+    }
     let members = answers(nodes).map(|(_, status)| status).filter(|status| status.state() != NodeState::Blank);
     members.clone().next()?;
     let replicas = members.filter(|status| !status.witness);
@@ -63,6 +66,7 @@ mod tests {
         assert_eq!(why_no_writes(&[node(Blank, "no cluster"), node(Blank, "no cluster")]), None);
         assert_eq!(why_no_writes(&[node(Candidate, "cut off"), down()]).as_deref(), Some("n: cut off"));
         assert_eq!(why_no_writes(&[node(Witness, "a witness"), down()]).as_deref(), Some("no replica answers"));
+        assert_eq!(why_no_writes(&[down(), down()]).as_deref(), Some("no node answers"));
     }
 
     #[test]
