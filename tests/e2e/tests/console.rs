@@ -1,89 +1,225 @@
-//! Tests the console of a demo in a browser, as somebody uses it who sees the product for the first time.
+//! Tests the console of a demo in a browser, as somebody uses it who sees the product for the first time. After each
+//! button, the page must say what `replicator status` says.
 
-use std::fs;
+use std::{collections::BTreeMap, fs, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use replicator_tests::{Browser, Scenario, module, replicator, run, scenario};
-use serde_json::json;
+use replicator_tests::{Browser, CommandOutput, Scenario, Tab, module, replicator, run, scenario, wait_until_within};
+use serde_json::{Value, json};
 
 use crate::commands::Demo;
 
-/// Functions that find what a person would click or read.
-const HELPERS: &str = "
-  window.seek = (selector, text) => [...document.querySelectorAll(selector)].find((one) => one.innerText.trim().startsWith(text) && !one.disabled);
-  window.press = (text, selector = 'button') => { const found = seek(selector, text); found?.click(); return !!found; };
-  window.primary = () => document.querySelector('.node.primary strong')?.innerText ?? '';
-  window.title = () => document.querySelector('h1')?.innerText;
-  window.load = (step) => {
-    const slider = document.querySelector('[type=range]');
-    slider.value = step;
-    return slider.dispatchEvent(new Event('change', { bubbles: true }));
-  };
-  window.type = (field, text) => {
-    const input = seek('label', field).querySelector('input');
-    input.value = text;
-    input.dispatchEvent(new Event('input', { bubbles: true }));
-  };
-  window.choose = (name, content) => {
-    const files = new DataTransfer();
-    files.items.add(new File([Uint8Array.from(atob(content), (byte) => byte.charCodeAt(0))], name));
-    const input = document.querySelector('[type=file]');
-    input.files = files.files;
-    input.dispatchEvent(new Event('change'));
-  };
-  document.querySelectorAll('.node').length";
+const HELPERS: &str = include_str!("console/helpers.js");
+/// How long the cluster and the page may take to reach a state.
+const STATE_MAX: Duration = Duration::from_secs(60);
 
-/// Kills the primary, disconnects a node, replaces the module, and looks at the way of a request.
-async fn break_demo(s: &Scenario, mode: &str, nodes: usize) -> Result<()> {
+const WORKS: &str = "The service works";
+const GOES_ON: &str = "The service goes on";
+const NO_WRITES: &str = "The service takes no writes";
+const SILENT: &str = "The cluster doesn't answer";
+
+/// The console of a demo, in a browser.
+struct Page {
+    browser: Browser,
+    tab: Tab,
+    /// The variables with which `replicator` finds the demo's nodes.
+    environment: BTreeMap<String, String>,
+}
+
+impl Page {
+    /// Evaluates an expression until it is true.
+    async fn shows(&mut self, expression: &str) -> Result<()> {
+        self.browser.shows(&self.tab, expression, json!(true)).await
+    }
+
+    /// Returns the names of the nodes, in the order of the page: the primary is the first, and witnesses are the last.
+    async fn names(&mut self) -> Result<Vec<String>> {
+        let names = "[...document.querySelectorAll('.node strong')].map((name) => name.textContent)";
+        Ok(serde_json::from_value(self.browser.evaluate(&self.tab, names).await?)?)
+    }
+
+    /// Presses a button on the cards of these nodes, and waits until the page shows `title`, and `role` on these cards,
+    /// and agrees with `status`. The buttons are pressed again if they return, as that of a killed node does.
+    async fn reach(&mut self, button: &str, names: &[String], role: &str, title: &str) -> Result<()> {
+        let press = format!("for (const name of {}) press(`{button} ${{name}}`, '.node button'); true", json!(names));
+        wait_until_within(STATE_MAX, &format!("after {button} {names:?}, the page says {title:?}"), async || {
+            self.browser.evaluate(&self.tab, &press).await?;
+            let view = self.browser.evaluate(&self.tab, "view()").await?;
+            let has_roles = role.is_empty() || names.iter().all(|name| view["roles"][name] == role);
+            ensure!(view["title"] == title && has_roles, "it shows {view}");
+            let status = status(&self.environment).await?;
+            compare(&view, &status.json()?, status.code == Some(0))
+                .with_context(|| format!("{view}\n{}", status.stdout))
+        })
+        .await
+    }
+
+    /// Waits until the whole cluster works.
+    async fn recover(&mut self, button: &str, names: &[String]) -> Result<()> {
+        self.reach(button, names, "", WORKS).await
+    }
+
+    /// Waits until "What has happened" has a text.
+    async fn tells(&mut self, text: &str) -> Result<()> {
+        self.shows(&format!("textOf('.events').includes({})", json!(text))).await
+    }
+
+    /// Opens the details of a node, and evaluates `action` until it is true.
+    async fn act_on(&mut self, name: &str, action: &str) -> Result<()> {
+        self.shows(&format!("details('{name}') && {action}")).await
+    }
+
+    /// Runs the command of the open dialog, and closes the dialog.
+    async fn confirm(&mut self) -> Result<()> {
+        self.shows("press('Run', 'dialog button')").await?;
+        self.shows("press('Close', 'dialog button')").await
+    }
+}
+
+async fn status(environment: &BTreeMap<String, String>) -> Result<CommandOutput> {
+    let environment: Vec<_> = environment.iter().map(|(name, value)| (&**name, &**value)).collect();
+    run(&replicator(), ["status", "-o", "json"], &environment).await
+}
+
+/// Returns the variables that the demo has printed, with the addresses of its witnesses too.
+async fn find_environment(s: &Scenario) -> Result<BTreeMap<String, String>> {
+    let printed = fs::read_to_string(s.dir().join("demo.out"))?;
+    let exported = printed.lines().filter_map(|line| line.trim().strip_prefix("export ")?.split_once('='));
+    let variables = exported.filter(|(name, _)| name.starts_with("REPLICATOR_"));
+    let mut environment = variables.map(|(name, value)| (name.into(), value.trim_matches('\'').into())).collect();
+    let status = status(&environment).await?.json()?;
+    let nodes = status["nodes"].as_array().context("no nodes")?;
+    let endpoints: Vec<_> = nodes.iter().filter_map(|node| node["endpoint"].as_str()).collect();
+    environment.insert("REPLICATOR_ENDPOINTS".into(), endpoints.join(","));
+    Ok(environment)
+}
+
+/// Compares what the page shows with the output of `status`, which has succeeded if the cluster `takes_writes`.
+fn compare(view: &Value, status: &Value, takes_writes: bool) -> Result<()> {
+    ensure!(view["lies"] == json!([]), "the page has shown what can't be");
+    ensure!([WORKS, GOES_ON].iter().any(|title| view["title"] == *title) == takes_writes, "the headline differs");
+    ensure!((view["flows"] != 0) == takes_writes, "writes flow only if the cluster takes them");
+    let nodes = status["nodes"].as_array().context("no nodes")?;
+    let roles = view["roles"].as_object().context("no roles")?;
+    let silent = roles.values().filter(|role| *role == "killed" || *role == "frozen").count();
+    ensure!(nodes.len() == roles.len(), "the nodes differ");
+    ensure!(nodes.iter().filter(|node| node["error"].is_string()).count() == silent, "other nodes are silent");
+    let primary = nodes.iter().filter(|node| node["state"] == "primary").max_by_key(|node| node["epoch"].as_u64());
+    for node in nodes.iter().filter(|node| node["state"].is_string()) {
+        let name = node["node_id"].as_str().context("no name")?;
+        let (is_primary, serves) = (Some(node) == primary, node["unready"] == "" && node["excluded"] == false);
+        let is_right = match roles.get(name).and_then(Value::as_str).context("no card")? {
+            "primary" => is_primary,
+            "follower" | "replica" | "tail" => node["state"] == "follower" && (serves || !takes_writes),
+            "witness" => node["state"] == "witness",
+            "removed" => node["excluded"] == true,
+            "cut off" | "no majority" | "candidate" => !serves || !takes_writes,
+            _ => !takes_writes,
+        };
+        ensure!(is_right, "the card of {name} differs");
+    }
+    Ok(())
+}
+
+/// Kills, disconnects, freezes and slows down nodes, in numbers that the cluster survives and in those that it doesn't.
+async fn break_nodes(page: &mut Page) -> Result<()> {
+    page.shows("type('Load', 5)").await?;
+    page.recover("Start", &[]).await?;
+    let names = page.names().await?;
+    page.shows("press(`Kill ${primary()}, the primary`)").await?;
+    page.reach("Kill", &names[..1], "killed", GOES_ON).await?;
+    page.tells("Writes go on, after a pause of").await?;
+    page.recover("Start", &names).await?;
+
+    // The primary, a follower, and the last node, which is a witness in a chain.
+    for place in [0, 1, names.len() - 1] {
+        let name = [page.names().await?.remove(place)];
+        page.reach("Disconnect", &name, "cut off", GOES_ON).await?;
+        page.tells(&format!("{} is cut off", name[0])).await?;
+        page.recover("Connect", &name).await?;
+    }
+
+    let majority = page.names().await?[1..=names.len() / 2 + 1].to_vec();
+    page.reach("Disconnect", &majority, "cut off", NO_WRITES).await?;
+    page.shows("textOf('.troubles').includes('Too few nodes are connected')").await?;
+    page.recover("Connect", &majority).await?;
+    page.reach("Kill", &names, "killed", SILENT).await?;
+    page.recover("Start", &names).await?;
+
+    let primary = [page.names().await?.remove(0)];
+    page.act_on(&primary[0], "press('Freeze')").await?;
+    page.reach("Start", &primary, "frozen", GOES_ON).await?;
+    page.act_on(&primary[0], "press('Let it continue')").await?;
+    page.recover("Start", &[]).await?;
+
+    let primary = page.names().await?.remove(0);
+    page.act_on(&primary, "type('Slow down', 50) && type('Clock', 3600) && type('Load', 45)").await?;
+    page.shows("textOf('.timeline .hint').includes('are delayed') && textOf('.advice').includes('Wrong clock')")
+        .await?;
+    page.recover("Start", &[]).await?;
+    page.act_on(&primary, "type('Slow down', 0) && type('Clock', 0) && type('Load', 5)").await?;
+    page.shows("Math.abs(textOf('.clients strong') - 25) <= 3 && textOf('.advice').endsWith('Nothing.')").await
+}
+
+/// Calls a method, replaces the module, and looks at the way of a request.
+async fn use_service(page: &mut Page, next_module: &[u8]) -> Result<()> {
+    page.shows("location.hash = 'data'; !!document.querySelector('.method')").await?;
+    page.shows("type('name', 'apples') && type('amount', '7')").await?;
+    page.shows("press('Send')").await?;
+    page.shows("textOf('.method .json').trim() === '7'").await?;
+
+    page.shows("location.hash = 'operate'; !!document.querySelector('[type=file]')").await?;
+    page.shows(&format!("choose('next.wasm', '{}'); true", BASE64_STANDARD.encode(next_module))).await?;
+    page.confirm().await?;
+
+    page.shows("location.hash = 'requests'; press('add', '.requests td')").await?;
+    page.shows("textOf('[aria-selected=true] + tr .changed').includes('apples')").await?;
+    page.shows("location.hash = 'cluster'; textOf('.events').includes('Another module runs')").await
+}
+
+/// Moves the primary's role, takes an image, and removes a node.
+async fn change_members(page: &mut Page) -> Result<()> {
+    let names = page.names().await?;
+    page.act_on(&names[1], "press('Make it the primary')").await?;
+    page.confirm().await?;
+    page.reach("Start", &names[1..2], "primary", WORKS).await?;
+    page.act_on(&names[1], "press('Take an image')").await?;
+    page.confirm().await?;
+    page.act_on(&names[2], "press('Remove')").await?;
+    page.confirm().await?;
+    page.reach("Start", &names[2..3], "removed", WORKS).await
+}
+
+async fn try_demo(s: &Scenario, mode: &str, nodes: usize) -> Result<()> {
     let mut browser = Browser::start(s).await?;
-    let page = s.dir().join("page");
-    fs::create_dir(&page)?;
-    fs::write(page.join("index.html"), "<!doctype html>The next version")?;
+    let folder = s.dir().join("page");
+    fs::create_dir(&folder)?;
+    fs::write(folder.join("index.html"), "<!doctype html>The next version")?;
     let next = s.dir().join("next.wasm");
     fs::copy(module("tally"), &next)?;
-    run(&replicator(), ["module", "web", &page.display().to_string(), &next.display().to_string()], &[])
+    run(&replicator(), ["module", "web", &folder.display().to_string(), &next.display().to_string()], &[])
         .await?
         .exits(0)?;
     let demo = Demo::start_with(s, &["--mode", mode, "--module", &module("tally").display().to_string()]).await?;
     s.share();
     let tab = browser.open(&demo.console_address(s).await?).await?;
-    browser.shows(&tab, HELPERS, json!(nodes)).await?;
-    let mut shows = async |expression: &str| -> Result<()> { browser.shows(&tab, expression, json!(true)).await };
-
-    shows("title() === 'The service works' && load(5)").await?;
-    shows("!!document.querySelector('.flow')").await?;
-    shows("window.first = primary(); press(`Kill ${first}, the primary`)").await?;
-    shows("primary() !== '' && primary() !== first && !!document.querySelector('.flow')").await?;
-    shows("title() === 'The service works'").await?;
-
-    shows("press('Disconnect', '.node:not(.primary) button')").await?;
-    shows("!!document.querySelector('.flow') && !!seek('button', 'Connect')").await?;
-    shows("press('Connect')").await?;
-
-    shows("location.hash = 'data'; !!document.querySelector('.method')").await?;
-    shows("type('name', 'apples'); type('amount', '7'); true").await?;
-    shows("press('Send')").await?;
-    shows("document.querySelector('.method .json')?.innerText.trim() === '7'").await?;
-
-    let content = BASE64_STANDARD.encode(fs::read(&next)?);
-    shows("location.hash = 'operate'; !!document.querySelector('[type=file]')").await?;
-    shows(&format!("choose('next.wasm', '{content}'); true")).await?;
-    shows("press('Run', 'dialog button')").await?;
-    shows("press('Close', 'dialog button')").await?;
-
-    shows("location.hash = 'requests'; press('add', '.requests td')").await?;
-    shows("document.querySelector('.way .changed')?.innerText.includes('values.apples')").await
+    browser.shows(&tab, "document.querySelectorAll('.node').length", json!(nodes)).await?;
+    browser.evaluate(&tab, &format!("(() => {{ {HELPERS} return true; }})()")).await?;
+    let mut page = Page { browser, tab, environment: find_environment(s).await? };
+    break_nodes(&mut page).await?;
+    use_service(&mut page, &fs::read(&next)?).await?;
+    change_members(&mut page).await
 }
 
 #[test]
 #[ignore = "needs browsers and proxies: make test-all"]
-fn newcomer_breaks_a_majority_and_the_service_goes_on() {
-    scenario(async |s| break_demo(s, "majority", 3).await);
+fn page_agrees_with_status_after_each_button_of_a_majority() {
+    scenario(async |s| try_demo(s, "majority", 3).await);
 }
 
 #[test]
 #[ignore = "needs browsers and proxies: make test-all"]
-fn newcomer_breaks_a_chain_and_the_service_goes_on() {
-    scenario(async |s| break_demo(s, "chain", 5).await);
+fn page_agrees_with_status_after_each_button_of_a_chain() {
+    scenario(async |s| try_demo(s, "chain", 5).await);
 }

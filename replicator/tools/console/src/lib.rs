@@ -17,7 +17,6 @@
 //!   that a command such as `snapshot save NAME` has written.
 //! - `GET api/console` returns `{"faults": null}`. In a demo, `faults` are the present [`Faults`].
 //! - `POST api/faults` with a [`FaultOrder`] changes the faults of a demo, and returns the new [`Faults`].
-//! - `GET api/trouble.md` returns the advice of docs/operations/trouble.md.
 
 mod access;
 mod command_output;

@@ -7,15 +7,9 @@ use include_dir::{Dir, include_dir};
 
 const PAGE: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/web/generated");
 
-/// What to do about each condition of a node and each error. The page shows the advice next to them.
-const ADVICE: &str = include_str!("../../../../docs/operations/trouble.md");
-
 /// Returns the content and the media type of a file. The path of the page itself is empty. With `folder`, the files there
 /// replace those of the program.
 pub(crate) fn file(folder: Option<&Path>, path: &str) -> Option<(Bytes, &'static str)> {
-    if path == "api/trouble.md" {
-        return Some((ADVICE.into(), "text/markdown; charset=utf-8"));
-    }
     let path = if path.is_empty() { "index.html" } else { path };
     let media_type = match path.rsplit('.').next()? {
         "html" => "text/html; charset=utf-8",

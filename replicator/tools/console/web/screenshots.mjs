@@ -1,4 +1,4 @@
-// Takes the screenshots of the console for the README, for `make screenshots`: somebody has just killed the primary of a
+// Takes the screenshot of the console for the README, for `make screenshots`: somebody has just killed the primary of a
 // `replicator demo`.
 
 import { spawn } from "node:child_process";
@@ -23,18 +23,15 @@ const browser = await chromium.launch({
   executablePath: process.env.BROWSER ?? "/usr/bin/chromium",
   args: ["--disable-background-networking", "--disable-component-update"],
 });
-const page = await browser.newPage({ viewport: { width: 1080, height: 700 }, locale: "en-GB" });
+const page = await browser.newPage({ viewport: { width: 1080, height: 740 }, locale: "en-GB" });
 await page.goto(await start());
-const phone = await browser.newPage({ viewport: { width: 390, height: 844 }, deviceScaleFactor: 2, isMobile: true, colorScheme: "dark", locale: "en-GB" });
-await phone.goto(page.url());
 await page.locator("[type=range]").fill("10");
 await page.waitForTimeout(25_000);
 await page.click(".kill");
 await page.waitForSelector(".node.dead");
 await page.waitForSelector(".node.primary");
 await page.mouse.move(0, 0);
-await page.waitForTimeout(2_000);
+await page.waitForTimeout(2_500);
 await page.screenshot({ path: `${folder}/console.png` });
-await phone.screenshot({ path: `${folder}/console-phone.png` });
 await browser.close();
 process.exit();

@@ -84,8 +84,6 @@ export const loadFaults = async () => (JSON.parse(await (await send("api/console
 export const changeFaults = async (change: FaultChange) =>
   JSON.parse(await (await send("api/faults", { method: "POST", body: JSON.stringify(change) })).text()) as Faults;
 
-export const loadText = async (path: string) => (await send(path)).text();
-
 async function send(path: string, init?: RequestInit) {
   const answer = await fetch(path, init).catch((error: unknown) => {
     if (init?.signal?.aborted) throw error;

@@ -1,58 +1,124 @@
-import { deepEqual, equal, ok } from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { deepEqual, equal, match, ok } from "node:assert/strict";
 import { test } from "node:test";
 
-import { adviceFor, readAdvice } from "../src/cluster/advice";
+import { advise } from "../src/cluster/advice";
+import type { Agreement } from "../src/cluster/agreement";
+import { ChangeLog } from "../src/cluster/changes";
 import { CLIENTS, layOut } from "../src/cluster/layout";
-import { type NodeStatus, type Sample, topologyOf } from "../src/cluster/status";
+import { explainRate, scaleOf } from "../src/cluster/rates";
+import { faulty, follow, healthy, link, node, repeat, sample, silent } from "./samples";
 
-const member = (node_id: string, matched_log_index = 0, witness = false) => ({ node_id, matched_log_index, witness, voter: true, client_address: "" });
-const node = (node_id: string, more: Partial<NodeStatus>) =>
-  ({ node_id, endpoint: node_id, mode: "majority", state: "follower", epoch: 2, committed_log_index: 7, last_log_index: 7, members: [], ...more }) as NodeStatus;
-const silent = (node_id: string) => ({ node_id, endpoint: node_id, error: "can't connect" });
+const summary = ({ service, nodes }: Agreement) => `${service}: ${nodes.map(({ condition }) => condition).join(", ")}`;
+/** The different summaries, in their order. */
+const story = (all: Agreement[]) => all.map(summary).filter((text, place, texts) => text !== texts[place - 1]);
+const titles = (all: Agreement[]) => advise(all.at(-1)!).map(({ title }) => title);
+function events(all: Agreement[]) {
+  const log = new ChangeLog();
+  return all.flatMap((now) => log.take(now).map(({ text }) => text));
+}
 
-/** Three nodes, of which n2 is the primary. */
-const majority = (matched: [number, number], committed: number): Sample => ({
-  primary_node_id: "n2",
-  nodes: [
-    node("n1", {}),
-    node("n2", { state: "primary", last_log_index: 9, committed_log_index: committed, members: [member("n1", matched[0]), member("n2"), member("n3", matched[1])] }),
-    node("n3", {}),
-  ],
-});
+const ALONE = { detail: "no majority has answered for 2 s", refusal: "no majority has answered for 2 s" };
+const WORKS = "works: primary, follower, follower";
 
-test("writes go from the primary to each follower", () => {
-  const { replicas, links } = topologyOf(majority([9, 4], 9));
-  deepEqual(replicas, ["n2", "n1", "n3"]);
-  deepEqual(links, [
-    { from: "n2", to: "n1", behind: 0, isAwaited: false },
-    { from: "n2", to: "n3", behind: 5, isAwaited: false },
+test("a primary of an earlier epoch is no primary, whatever it says", () => {
+  const split = sample([node("n1", "n1", 2, 10, { last_log_index: 40 }), node("n2", "n2", 3, 20), node("n3", "n2", 3, 20)]);
+  const all = follow([healthy(), ...repeat(12, split)]);
+  deepEqual(story(all), [WORKS, "degraded: former primary, primary, follower", "degraded: cut off, primary, follower"]);
+  deepEqual(all.at(-1)!.replicas, ["n2", "n1", "n3"]);
+  deepEqual(titles(all), ["Cut off: n1"]);
+  deepEqual(story(follow([split])), ["degraded: cut off, primary, follower"], "a page that is opened later");
+  deepEqual(events(follow([healthy(), ...repeat(5, split), healthy("n2", 3, 30)])), [
+    "n2 is the primary",
+    "Writes go on, after a pause of less than 1 second",
+    "n1 is cut off from the others",
+    "n1 takes part again",
   ]);
 });
 
-test("an entry that stays uncommitted waits for the fastest follower", () => {
-  const stuck = majority([8, 4], 8);
-  deepEqual(topologyOf(stuck, stuck).links.map(({ isAwaited }) => isAwaited), [true, false]);
+test("a demo's cut shows at once, and is no alarm", () => {
+  const all = follow([healthy(), healthy(), sample([node("n1", "n1", 2, 10), node("n2", "n2", 3, 20), node("n3", "n2", 3, 20)])], faulty("n1", { is_disconnected: true }));
+  deepEqual(story(all), [WORKS, "electing: disconnected, follower, follower", "degraded: disconnected, primary, follower"]);
+  deepEqual(advise(all.at(-1)!).map(({ isAlarm }) => isAlarm), [false]);
 });
 
-test("a chain has its newest order, and leaves out nodes that aren't in it", () => {
-  const chain = (epoch: number, names: string[], silent_ms = 0) => ({
-    epoch,
-    members: names.map((node_id) => ({ node_id })),
-    link: { node_id: "", sent_log_index: 7, received_log_index: 5, silent_ms },
-    detail: "",
-    coordinator_node_id: "w1",
-  });
-  const members = [member("n1"), member("n2"), member("n3"), member("w1", 0, true)];
-  const drawn = topologyOf({
-    primary_node_id: "n2",
-    nodes: [
-      node("n2", { mode: "chain", epoch: 4, members, chain: chain(4, ["n2", "n3"], 300) }),
-      node("n3", { mode: "chain", epoch: 3, members, chain: chain(3, ["n1", "n2", "n3"]) }),
-      silent("n1"),
-    ],
-  });
-  deepEqual(drawn, { isChain: true, replicas: ["n2", "n3"], witnesses: ["w1"], others: ["n1"], links: [{ from: "n2", to: "n3", behind: 2, isAwaited: true }] });
+test("a primary without a majority takes no writes, and the pause is measured", () => {
+  const alone = sample([node("n1", "n1", 2, 10, ALONE), silent("n2"), silent("n3")], "n1: no majority has answered for 2 s");
+  const all = follow([healthy(), ...repeat(11, alone)]);
+  equal(summary(all.at(-1)!), "stopped: no majority, unreachable, unreachable");
+  deepEqual(titles(all), ["Too few nodes are connected", "No answer: n2 and n3"]);
+  deepEqual(events(follow([healthy(), ...repeat(11, alone), healthy("n1", 2, 11)])).slice(2), [
+    "Writes have stopped",
+    "n2 takes part again",
+    "n3 takes part again",
+    "Writes go on, after a pause of about 6 seconds",
+  ]);
+});
+
+test("an outage never reads as blank nodes", () => {
+  const blank = (name: string) => node(name, "", 0, 0, { state: "blank", cluster_id: "", members: [] });
+  const dead = sample(["n1", "n2", "n3"].map(silent));
+  const last = follow([healthy(), dead]).at(-1)!;
+  deepEqual([last.service, last.replicas, last.committed], ["silent", ["n1", "n2", "n3"], 10]);
+  equal(follow([dead])[0]!.service, "silent");
+  equal(follow([sample([blank("n1"), silent("n2"), silent("n3")])])[0]!.service, "silent");
+  equal(follow([sample([node("n1", "", 0, 0, { state: "checking", members: [] }), blank("n2")], "n1: it checks its disk")])[0]!.service, "stopped");
+  equal(follow([sample(["n1", "n2", "n3"].map(blank))])[0]!.service, "blank");
+});
+
+test("a follower that complains of the last primary, or still commits, isn't cut off", () => {
+  const stale = { detail: "the primary, n2 at h:1, doesn't answer this node, and no majority has elected another one" };
+  const after = (index: number) => sample([silent("n1"), node("n2", "n2", 3, index), node("n3", "n2", 3, index, stale)]);
+  const all = follow([healthy(), after(11), after(11), ...[12, 13, 14, 15, 16, 17, 18, 19].map(after)], faulty("n1", { is_dead: true }));
+  deepEqual(story(all), [WORKS, "degraded: killed, primary, follower"]);
+  deepEqual(titles(all.slice(0, 7)), []);
+  deepEqual(titles(all), ["Slow link: n3"], "the complaint has lasted");
+});
+
+test("a primary that only the console doesn't reach stays the primary", () => {
+  const all = follow([healthy(), ...repeat(12, sample([silent("n1"), node("n2", "n1", 2, 10), node("n3", "n1", 2, 10)]))]);
+  deepEqual(all.map(({ service }) => service).filter((one, place, each) => one !== each[place - 1]), ["works", "electing", "degraded"]);
+});
+
+test("entries that stay uncommitted stall the service", () => {
+  const waiting = sample([node("n1", "n1", 2, 10, { last_log_index: 12 }), node("n2", "n1", 2, 10), node("n3", "n1", 2, 10)]);
+  deepEqual(follow([...repeat(3, waiting), healthy("n1", 2, 12)]).map(({ service }) => service), ["works", "works", "stalled", "works"]);
+});
+
+test("a chain has its newest order, and leaves out the nodes that aren't in it", () => {
+  const [old, next] = [["n1", "n2", "n3"], ["n2", "n3"]];
+  const whole = sample([...old, "w1", "w2"].map((name) => link(name, old, 3, 10)));
+  const cut = sample([link("n1", old, 3, 10), ...[...next, "w1", "w2"].map((name) => link(name, next, 4, 20))]);
+  const all = follow([whole, ...repeat(4, cut)]);
+  const { replicas, witnesses, others } = all.at(-1)!;
+  deepEqual([replicas, witnesses, others], [next, ["w1", "w2"], ["n1"]]);
+  equal(summary(all.at(-1)!), "degraded: cut off, primary, follower, witness, witness");
+  ok(events(all).includes("The chain has dropped n1"));
+  const outvoted = { detail: "no majority of the 5 nodes that decide about the chain can be reached" };
+  const few = follow(repeat(8, sample([silent("n1"), ...next.map((name) => link(name, next, 4, 20, outvoted)), silent("w1"), silent("w2")])));
+  equal(summary(few.at(-1)!), "degraded: unreachable, primary, follower, unreachable, unreachable");
+  ok(titles(few).includes("No spare votes: n2 and n3"));
+});
+
+test("nodes of two clusters aren't shown as one", () => {
+  equal(follow([sample([node("n1", "n1", 2, 10), node("n2", "n2", 1, 5, { cluster_id: "d" })])])[0]!.service, "mixed");
+});
+
+test("a report that has no advice is shown in the node's words", () => {
+  const reporting = (detail: string) => follow(repeat(8, sample([node("n1", "n1", 2, 10), node("n2", "n1", 2, 10, { detail }), node("n3", "n1", 2, 10)])));
+  deepEqual(titles(reporting("its disk is full (3 MiB free)")), ["Full disk: n2"]);
+  deepEqual(advise(reporting("something new").at(-1)!)[0]!.reports, ["something new"]);
+  deepEqual(titles(reporting("")), []);
+});
+
+test("the chart follows a higher load at once, and a load that isn't reached is explained", () => {
+  const rates = (...values: number[]) => values.map((perSecond, place) => ({ time: place * 500, perSecond }));
+  equal(scaleOf(rates(...Array<number>(100).fill(4), 410)), 500);
+  equal(scaleOf([]), 10);
+  const now = follow(repeat(20, healthy())).at(-1)!;
+  equal(explainRate(rates(98, 104), now, faulty("n2", {}, 100), 0), "");
+  equal(explainRate(rates(40, 40), now, faulty("n2", {}, 100), now.time), "", "the load has just changed");
+  match(explainRate(rates(40, 40), now, faulty("n2", { delay_ms: 50 }, 100), 0), /^Only 40 .* n2 are delayed/);
+  match(explainRate(rates(300, 300), now, faulty("n2", {}, 100), 0), /other clients/);
 });
 
 test("nodes don't cover each other, and fit into the window", () => {
@@ -60,7 +126,7 @@ test("nodes don't cover each other, and fit into the window", () => {
   for (const width of [340, 620, 760, 1_040]) {
     for (const isChain of [false, true]) {
       for (let nodes = 1; nodes <= names.length; nodes += 1) {
-        const drawn = { isChain, replicas: names.slice(0, nodes), witnesses: isChain ? ["w1", "w2"] : [], others: [], links: [] };
+        const drawn = { isChain, replicas: names.slice(0, nodes), witnesses: isChain ? ["w1", "w2"] : [], others: [] };
         const { boxes, height } = layOut(drawn, width, 100);
         equal(boxes.size, nodes + drawn.witnesses.length + 1);
         const all = [...boxes.values()];
@@ -73,14 +139,5 @@ test("nodes don't cover each other, and fit into the window", () => {
       }
     }
   }
-  ok(layOut({ isChain: false, replicas: [], witnesses: [], others: ["n1"], links: [] }, 340, 100).boxes.has(CLIENTS));
-});
-
-test("advice comes from the tables of docs/operations/trouble.md", () => {
-  const advice = readAdvice(readFileSync("../../../../docs/operations/trouble.md", "utf8"));
-  ok(adviceFor(advice, "quarantined")?.meaning.includes("differs"));
-  ok(adviceFor(advice, "follower", "the disk of n3, the primary, is full")?.todo.includes("free some space"));
-  ok(adviceFor(advice, "follower", "no majority has answered for 12 s")?.todo.includes("network"));
-  equal(adviceFor(advice, "follower", "all is well"), undefined);
-  equal(adviceFor(advice, "follower"), undefined);
+  ok(layOut({ isChain: false, replicas: [], witnesses: [], others: ["n1"] }, 340, 100).boxes.has(CLIENTS));
 });

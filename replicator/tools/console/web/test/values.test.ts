@@ -3,6 +3,7 @@ import { test } from "node:test";
 
 import { answerOf, fieldOf, type Method, requestOf } from "../src/data/methods";
 import { append, Metrics, type NodeMetrics } from "../src/history/metrics";
+import { describeLimit, parseAmount, unitFor } from "../src/operate/limit-units";
 import { answerText, type LoggedRequest, requestText } from "../src/requests/request";
 
 const types = { Price: { type: "string", enum: ["full", "half"] } };
@@ -55,11 +56,22 @@ test("newer metrics join earlier ones, without repeated or old samples", () => {
   ]);
 });
 
+test("limits are shown and entered in units that people use", () => {
+  const shown = (name: string, value: number) => {
+    const [unit, size] = unitFor(value, describeLimit(name).units);
+    return `${value / size} ${unit}`;
+  };
+  deepEqual([shown("memory_pages", 16_384), shown("memory_pages", 3), shown("session_ttl_ms", 90_000), shown("apply_fuel", 2e9)], ["1 GiB", "192 KiB", "90 seconds", "2 billion"]);
+  equal(shown("later_bytes", 1_025), "1025 bytes");
+  deepEqual(["1.5", " 1,5 ", "1.1", "1,000", "0", "", "-1", "many"].map((text) => parseAmount(text, 1_000)), [1_500, 1_500, 1_100, ...Array<undefined>(5).fill(undefined)]);
+});
+
 test("requests of modules without methods show their readable parts", () => {
   const request = { outcome: "ok", request_hex: "0a290a05677565737412200ebf", answer: "\u001a\u0007\n\u0005guest" } as LoggedRequest;
   equal(requestText(request), "guest");
   equal(requestText({ request: "add x\n1" } as LoggedRequest), "add x\n1");
   equal(requestText({ request: '"^ \u0005guest\u0012UWelcome!' } as LoggedRequest), "guest · UWelcome!");
   equal(answerText(request), "guest");
+  equal(requestText({ request_hex: "ff6162636465".repeat(25_600) } as LoggedRequest), "150 KiB of binary data");
   equal(answerText({ outcome: "refused", answer: "log in first" } as LoggedRequest), "refused: log in first");
 });

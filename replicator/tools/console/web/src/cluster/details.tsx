@@ -1,22 +1,30 @@
+import { useEffect, useRef } from "preact/hooks";
+
 import { propose } from "../view/command";
 import { bytes, count } from "../view/units";
-import { describeModule, faults, sample, setFault } from "./live";
-import { selected } from "./diagram";
-import { nameOf, type NodeStatus, stateOf } from "./status";
+import type { AgreedNode } from "./agreement";
+import { faults, setFault } from "./live";
+import { describeModule, type NodeStatus, stateOf } from "./status";
 
 /** The details of one node, and what can be done with it. */
-export function Details({ name }: { name: string }) {
-  const node = sample.value!.nodes.find((node) => nameOf(node) === name);
+export function Details({ node, style, close }: { node: AgreedNode; style: Record<string, string>; close: () => void }) {
+  const { name, status } = node;
   const faulty = faults.value?.nodes[name];
+  const panel = useRef<HTMLElement>(null);
+  useEffect(() => {
+    const closeOnEscape = ({ key }: KeyboardEvent) => key === "Escape" && !document.querySelector("dialog[open]") && close();
+    panel.current!.querySelector("button")!.focus();
+    addEventListener("keydown", closeOnEscape);
+    return () => removeEventListener("keydown", closeOnEscape);
+  }, []);
   return (
-    <section class="details" aria-label={`Details of ${name}`}>
+    <section ref={panel} class="details" style={style} aria-label={`Details of ${name}`}>
       <header>
         <h2>{name}</h2>
-        <button type="button" onClick={() => (selected.value = undefined)}>
+        <button type="button" onClick={close}>
           Close
         </button>
       </header>
-      {!node || "error" in node ? <p>{node?.error ?? "It isn't known any more."}</p> : <Facts node={node} />}
       {faulty && (
         <div class="row">
           <button type="button" disabled={faulty.is_dead} aria-pressed={faulty.is_frozen} onClick={() => setFault({ node: name, freeze: !faulty.is_frozen })}>
@@ -44,14 +52,18 @@ export function Details({ name }: { name: string }) {
           </label>
         </div>
       )}
-      {node && !("error" in node) && <Actions node={node} />}
+      {status && node.condition !== "refused" && node.condition !== "blank" && <Actions node={status} isFollower={node.condition === "follower"} />}
+      {status ? <Facts node={status} /> : <p class="hint">{node.message}</p>}
     </section>
   );
 }
 
+/** The facts that mean nothing for a witness. */
+const OF_REPLICAS = ["Log", "Newest image", "Memory", "Sessions", "Module"];
+
 function Facts({ node }: { node: NodeStatus }) {
   const facts: [string, string][] = [
-    ["State", stateOf(node) + (node.detail && `: ${node.detail}`)],
+    ["Its own view", stateOf(node) + (node.detail && `: ${node.detail}`)],
     ["Epoch", String(node.epoch)],
     ["Log", `last entry ${count(node.last_log_index)}, durable ${count(node.durable_log_index)}, committed ${count(node.committed_log_index)}, applied ${count(node.applied_log_index)}`],
     ["Newest image", node.snapshot_log_index ? `entry ${count(node.snapshot_log_index)}` : "none"],
@@ -64,7 +76,7 @@ function Facts({ node }: { node: NodeStatus }) {
   ];
   return (
     <dl>
-      {facts.map(([name, value]) => (
+      {facts.filter(([name]) => !node.witness || !OF_REPLICAS.includes(name)).map(([name, value]) => (
         <div key={name}>
           <dt>{name}</dt>
           <dd>{value}</dd>
@@ -74,11 +86,11 @@ function Facts({ node }: { node: NodeStatus }) {
   );
 }
 
-function Actions({ node }: { node: NodeStatus }) {
+function Actions({ node, isFollower }: { node: NodeStatus; isFollower: boolean }) {
   const name = node.node_id;
   return (
     <div class="row">
-      {node.state === "follower" && (
+      {isFollower && (
         <button type="button" onClick={() => propose({ title: `Make ${name} the primary`, command: ["member", "transfer", name], text: "No request is lost." })}>
           Make it the primary
         </button>

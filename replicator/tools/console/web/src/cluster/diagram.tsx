@@ -4,13 +4,15 @@ import { signal } from "@preact/signals";
 import type { RefObject } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 
-import { bytes, count, rounded } from "../view/units";
-import { CLIENTS, layOut } from "./layout";
-import { faults, rates, sample, setFault } from "./live";
-import { committed, type Link, nameOf, stateOf, type Topology } from "./status";
+import { bytes, count } from "../view/units";
+import { type AgreedNode, type Agreement, isCut, isDown, nodeOf, takesPart, takesWrites } from "./agreement";
+import { Details } from "./details";
+import { type Box, CLIENTS, layOut } from "./layout";
+import { faults, rates, setFault } from "./live";
+import { averageRate } from "./rates";
 
 /** The node whose details are shown. */
-export const selected = signal<string>();
+const selected = signal<string>();
 
 const [CARD_HEIGHT, CARD_HEIGHT_WITH_BUTTONS] = [74, 100];
 /** Up to this many writes per second, dots move along the lines. More writes are a solid line, which needs no drawing. */
@@ -18,8 +20,11 @@ const DOTS_MAX = 5_000;
 /** Milliseconds between two pictures of the dots, and by how many pixels they move. */
 const [DOTS_PERIOD_MS, DOTS_STEP] = [80, 2];
 const DOTS_DISTANCE = 20;
+const DETAILS_WIDTH = 440;
+/** A successor that hasn't answered for this time holds up the writes of a chain. */
+const SILENT_MS = 300;
 
-export function Diagram({ drawn }: { drawn: Topology }) {
+export function Diagram({ now }: { now: Agreement }) {
   const frame = useRef<HTMLDivElement>(null);
   const [width, setWidth] = useState(0);
   useLayoutEffect(() => {
@@ -27,13 +32,15 @@ export function Diagram({ drawn }: { drawn: Topology }) {
     observer.observe(frame.current!);
     return () => observer.disconnect();
   }, []);
-  const layout = layOut(drawn, width, faults.value ? CARD_HEIGHT_WITH_BUTTONS : CARD_HEIGHT);
-  const rate = rates.value.at(-1)?.perSecond ?? 0;
+  const layout = layOut(now, width, faults.value ? CARD_HEIGHT_WITH_BUTTONS : CARD_HEIGHT);
+  const rate = takesWrites(now) ? averageRate(rates.value) : 0;
   const flow = rate > DOTS_MAX ? "flow" : "flow dots";
   useMovingDots(frame, rate > 0 && rate <= DOTS_MAX);
-  const states = new Map(sample.value!.nodes.map((node) => [nameOf(node), stateOf(node)]));
-  const isUp = (name: string) => name === CLIENTS || !["unreachable", "refused", undefined].includes(states.get(name));
-  const linkOf = (from: string, to: string) => drawn.links.find((link) => link.from === from && link.to === to);
+  const isLinked = (name: string) => {
+    const node = nodeOf(now, name);
+    return name === CLIENTS || (node !== undefined && !isDown(node) && !isCut(node));
+  };
+  const opened = layout.boxes.get(selected.value ?? "?");
   const clients = layout.boxes.get(CLIENTS)!;
   return (
     <div class="diagram" ref={frame} style={{ height: `${layout.height}px` }}>
@@ -44,8 +51,8 @@ export function Diagram({ drawn }: { drawn: Topology }) {
               <path class="arrow" d="M0 0L8 4L0 8Z" />
             </marker>
             {layout.lines.map(({ from, to, path }) => {
-              const works = isUp(from) && isUp(to);
-              const state = !works ? "broken" : linkOf(from, to)?.isAwaited ? "awaited" : "";
+              const works = isLinked(from) && isLinked(to);
+              const state = !works ? "broken" : isAwaited(now, to) ? "awaited" : "";
               return (
                 <g key={`${from}→${to}`} class={`line ${state}`}>
                   <path d={path} marker-end="url(#arrow)" />
@@ -55,14 +62,15 @@ export function Diagram({ drawn }: { drawn: Topology }) {
             })}
           </svg>
           <div class="clients" style={place(clients)}>
-            <strong>{rounded(recentRate())}</strong>
+            <strong>{count(rate)}</strong>
             <small>writes/s</small>
           </div>
           <ul aria-label="Nodes, in the order in which writes reach them">
-            {[...drawn.replicas, ...drawn.witnesses, ...drawn.others].map((name) => (
-              <Card key={name} name={name} drawn={drawn} style={place(layout.boxes.get(name)!)} link={drawn.links.find(({ to }) => to === name)} />
+            {[...now.replicas, ...now.witnesses, ...now.others].map((name) => (
+              <Card key={name} node={nodeOf(now, name) ?? unknown(name)} now={now} style={place(layout.boxes.get(name)!)} />
             ))}
           </ul>
+          {opened && <Details key={selected.value} node={nodeOf(now, selected.value) ?? unknown(selected.value!)} style={below(opened, width)} close={() => (selected.value = undefined)} />}
         </>
       )}
     </div>
@@ -82,40 +90,40 @@ function useMovingDots(frame: RefObject<HTMLElement | null>, isMoving: boolean) 
   }, [isMoving]);
 }
 
-const place = ({ x, y, width, height }: { x: number; y: number; width: number; height: number }) => ({
+const place = ({ x, y, width, height }: Box) => ({
   transform: `translate(${Math.round(x)}px, ${Math.round(y)}px)`,
   width: `${Math.round(width)}px`,
   height: `${Math.round(height)}px`,
 });
 
-/** The average of the last two seconds. */
-export function recentRate() {
-  const recent = rates.value.slice(-4);
-  return recent.reduce((sum, { perSecond }) => sum + perSecond, 0) / Math.max(1, recent.length);
+/** Places the details of a node right below its card, within a diagram of this width. */
+function below(card: Box, width: number) {
+  const wide = Math.min(width, DETAILS_WIDTH);
+  const left = Math.max(0, Math.min(width - wide, card.x + (card.width - wide) / 2));
+  return { top: `${card.y + card.height + 6}px`, left: `${left}px`, width: `${wide}px` };
 }
 
-interface CardProps {
-  name: string;
-  drawn: Topology;
-  style: Record<string, string>;
-  link?: Link;
-}
+/** A member that has no client address yet, so that nobody can ask it. */
+const unknown = (name: string): AgreedNode => ({ name, condition: "unreachable", since: 0, message: "Its address isn't known." });
 
-function Card({ name, drawn, style, link }: CardProps) {
-  const node = sample.value!.nodes.find((node) => nameOf(node) === name);
-  const state = node ? stateOf(node) : "unreachable";
+/** Whether the writes of a chain wait for this node. */
+const isAwaited = ({ nodes, epoch }: Agreement, name: string) =>
+  nodes.some(({ status }) => status?.epoch === epoch && status.chain?.link?.node_id === name && status.chain.link.silent_ms >= SILENT_MS);
+
+function Card({ node, now, style }: { node: AgreedNode; now: Agreement; style: Record<string, string> }) {
+  const { name, condition } = node;
   const faulty = faults.value?.nodes[name];
-  const role = faulty?.is_dead ? "killed" : faulty?.is_frozen ? "frozen" : roleOf(name, state, drawn);
-  const tone = state === "primary" ? "primary" : ["follower", "witness"].includes(state) ? "" : state === "unreachable" ? "dead" : "waiting";
+  const handicaps = [faulty?.delay_ms && `${faulty.delay_ms} ms slower`, faulty?.clock_ahead_s && "wrong clock"].filter(Boolean).join(", ");
+  const tone = condition === "primary" ? "primary" : takesPart(node) ? "" : isDown(node) || isCut(node) ? "dead" : "waiting";
   return (
     <li class={`node ${tone}`} style={style}>
       <button type="button" class="face" aria-expanded={selected.value === name} onClick={() => (selected.value = selected.value === name ? undefined : name)}>
-        <strong>{name}</strong> <span class="role">{role}</span>
-        <small>{detailOf(name, link)}</small>
+        <strong>{name}</strong> <span class="role">{roleOf(node, now)}</span>
+        <small>{(takesPart(node) && handicaps) || progressOf(node, now)}</small>
       </button>
       {faulty && (
         <div class="breakers">
-          <button type="button" class={state === "primary" ? "danger" : ""} onClick={() => setFault({ node: name, kill: !faulty.is_dead })}>
+          <button type="button" class={condition === "primary" ? "danger" : ""} onClick={() => setFault({ node: name, kill: !faulty.is_dead })}>
             {faulty.is_dead ? "Start" : "Kill"}<span class="unseen"> {name}</span>
           </button>
           <button type="button" disabled={faulty.is_dead} aria-pressed={faulty.is_disconnected} onClick={() => setFault({ node: name, disconnect: !faulty.is_disconnected })}>
@@ -127,24 +135,25 @@ function Card({ name, drawn, style, link }: CardProps) {
   );
 }
 
-function roleOf(name: string, state: string, { isChain, replicas }: Topology) {
-  if (state === "unreachable") return "doesn't answer";
-  if (state === "follower" && isChain) return replicas.at(-1) === name ? "tail" : "replica";
-  return state;
+const ROLES: Record<string, string> = { unreachable: "no answer", disconnected: "cut off", learner: "catching up", refused: "removed" };
+
+function roleOf({ name, condition }: AgreedNode, { isChain, replicas }: Agreement) {
+  if (condition === "follower" && isChain) return replicas.at(-1) === name ? "tail" : "replica";
+  return ROLES[condition] ?? condition;
 }
 
 /** How far the node is: a running image transfer, entries that it lacks, or its last entry. */
-function detailOf(name: string, link?: Link) {
-  const node = sample.value!.nodes.find((node) => nameOf(node) === name);
-  if (!node || "error" in node) return "";
-  const transfer = node.restart?.whole_state;
-  if (transfer && !transfer.entered && !node.restart!.caught_up) {
+function progressOf(node: AgreedNode, now: Agreement) {
+  const { name, status, condition } = node;
+  if (!status || isDown(node) || condition === "refused" || condition === "blank") return "";
+  const transfer = status.restart?.whole_state;
+  if (transfer && !transfer.entered && !status.restart!.caught_up) {
     return `gets the state from ${transfer.from_node_id}: ${bytes(transfer.bytes)} of ${bytes(transfer.bytes_total)}`;
   }
-  if (node.witness) return node.chain?.coordinator_node_id === name ? "votes, and changes the chain" : "votes";
-  const behind = Math.max(link?.behind ?? 0, committed(sample.value!) - node.applied_log_index);
+  if (status.witness) return !takesPart(node) ? "can't vote" : status.chain?.coordinator_node_id === name ? "votes, coordinates" : "votes";
+  if (isAwaited(now, name)) return "writes wait for it";
+  const behind = now.committed - status.applied_log_index;
   // A second's worth of entries is always on its way.
-  if (behind > Math.max(5, recentRate())) return `${count(behind)} entries behind`;
-  if (link?.isAwaited) return "writes wait for this node";
-  return `entry ${count(node.applied_log_index)}`;
+  const isBehind = behind > (takesPart(node) ? Math.max(5, averageRate(rates.value)) : 1);
+  return isBehind ? `${count(behind)} entries behind` : `entry ${count(status.applied_log_index)}`;
 }

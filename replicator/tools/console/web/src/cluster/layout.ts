@@ -1,6 +1,6 @@
 // Places the nodes on the screen: the clients first, then the nodes in the order in which writes reach them.
 
-import type { Topology } from "./status";
+import type { Topology } from "./agreement";
 
 export interface Box {
   x: number;

@@ -1,41 +1,36 @@
 // The cluster as it is now, the last two minutes, and what has happened in them.
 
-import { computed, signal } from "@preact/signals";
+import { batch, signal } from "@preact/signals";
 
 import { changeFaults, type FaultChange, type Faults, loadFaults, run } from "../api";
-import { answers, committed, nameOf, type Sample, stateOf, topologyOf } from "./status";
+import { agree, type Agreement } from "./agreement";
+import { ChangeLog, type ClusterEvent } from "./changes";
+import type { Rate } from "./rates";
+import type { Sample } from "./status";
 
 /** Seconds between two samples. A failover takes less than one. */
 const PERIOD_S = "0.5";
 /** The same while nobody sees the page. */
 const HIDDEN_PERIOD_S = "5";
-/** How long rates and events are shown. */
+/** How long rates are shown. */
 export const SHOWN_MS = 120_000;
+/** How long `status --watch` waits for a node that hangs. */
+const HANG_MS = 1_000;
 const RETRY_MS = 1_000;
+const EVENTS_MAX = 50;
 
-/** Log entries that became committed per second, at a time. */
-export interface Rate {
-  time: number;
-  perSecond: number;
-}
-
-export interface ClusterEvent {
-  time: number;
-  text: string;
-  isBad: boolean;
-}
-
-export const sample = signal<Sample>();
-const previous = signal<Sample>();
+export const cluster = signal<Agreement>();
 export const rates = signal<Rate[]>([]);
+/** The newest event is the first. */
 export const events = signal<ClusterEvent[]>([]);
 /** Why the page can't show the cluster. */
 export const trouble = signal("");
 /** What is broken on purpose. Null if the cluster isn't a demo. */
 export const faults = signal<Faults | null>(null);
-const lastPrimary = signal<string>();
+/** When the demo's load was last changed. */
+export const loadSince = signal(0);
 
-export const topology = computed(() => sample.value && topologyOf(sample.value, previous.value, lastPrimary.value));
+const changes = new ChangeLog();
 
 /** Watches the cluster until the page is closed. */
 export async function watch() {
@@ -44,9 +39,18 @@ export async function watch() {
     const { signal } = shownOrHidden;
     document.addEventListener("visibilitychange", () => shownOrHidden.abort(), { signal });
     try {
-      faults.value = await loadFaults();
-      const period = document.hidden ? HIDDEN_PERIOD_S : PERIOD_S;
-      for await (const output of run(["status", "--watch", period], { signal })) take(output as Sample, Date.now());
+      await updateFaults(loadFaults());
+      let lastAskedMs: number | undefined;
+      for await (const output of run(["status", "--watch", document.hidden ? HIDDEN_PERIOD_S : PERIOD_S], { signal })) {
+        const sample = output as Sample;
+        if (faults.value) void updateFaults(loadFaults()).catch(() => {});
+        // The other nodes have answered before the wait for one that hangs.
+        const ageMs = sample.nodes.some((node) => "error" in node && node.error.includes("in time")) ? HANG_MS : 0;
+        // The command's clock gives the period, because a busy browser reads several samples at once.
+        const askedMs = sample.elapsed_ms - ageMs;
+        batch(() => take(sample, Math.max(Date.now() - ageMs, (cluster.value?.time ?? 0) + 1), askedMs - (lastAskedMs ?? askedMs)));
+        lastAskedMs = askedMs;
+      }
     } catch (error) {
       if (signal.aborted) continue;
       trouble.value = String((error as Error).message);
@@ -56,63 +60,41 @@ export async function watch() {
   }
 }
 
-let lastTime = 0;
-
-function take(next: Sample, time: number) {
-  const before = sample.value;
+/** `periodMs` is the time since the sample before. It is 0 for the first sample of a command. */
+function take(sample: Sample, time: number, periodMs: number) {
+  const before = cluster.value;
+  const now = agree(sample, time, faults.value, before);
+  if (periodMs > 0 && before?.history === now.history) {
+    // Entries that were committed while no node answered belong to an unknown time.
+    const entries = before.service === "silent" || before.committed === 0 ? 0 : now.committed - before.committed;
+    rates.value = [...rates.value, { time: now.time, perSecond: (entries * 1_000) / periodMs }].filter(({ time }) => now.time - time < SHOWN_MS);
+  }
+  addEvents(changes.take(now));
+  cluster.value = now;
   trouble.value = "";
-  if (before) {
-    const entries = Math.max(0, committed(next) - committed(before));
-    const perSecond = committed(before) > 0 ? entries / Math.max(0.001, (time - lastTime) / 1_000) : 0;
-    rates.value = [...rates.value, { time, perSecond }].filter((rate) => time - rate.time < SHOWN_MS);
-    const news = changesBetween(before, next, lastPrimary.value).map((change) => ({ ...change, time }));
-    if (news.length > 0) events.value = [...news.reverse(), ...events.value].slice(0, 50);
-  }
-  lastTime = time;
-  previous.value = before;
-  sample.value = next;
-  lastPrimary.value = next.primary_node_id ?? lastPrimary.value;
-  if (faults.value) void loadFaults().then((now) => (faults.value = now), () => {});
 }
 
-/** Describes what has happened between two samples. */
-export function changesBetween(before: Sample, next: Sample, lastPrimary?: string): Omit<ClusterEvent, "time">[] {
-  const changes: Omit<ClusterEvent, "time">[] = [];
-  const states = new Map(before.nodes.map((node) => [nameOf(node), stateOf(node)]));
-  for (const node of next.nodes) {
-    const [name, was, is] = [nameOf(node), states.get(nameOf(node)), stateOf(node)];
-    if (was === undefined || was === is) continue;
-    if (is === "unreachable") changes.push({ text: `${name} doesn't answer any more`, isBad: true });
-    else if (is === "refused") changes.push({ text: `the cluster refuses ${name}`, isBad: true });
-    else if (["halted", "quarantined"].includes(is)) changes.push({ text: `${name} is ${is}`, isBad: true });
-    else if (was === "unreachable") changes.push({ text: `${name} answers again`, isBad: false });
-  }
-  const primary = next.primary_node_id;
-  if (primary && primary !== lastPrimary) changes.push({ text: `${primary} is the primary`, isBad: false });
-  const [old, now] = [before, next].map((sample) => topologyOf(sample));
-  if (old!.isChain && now!.isChain) {
-    const isIn = ({ replicas }: { replicas: string[] }, name: string) => replicas.includes(name);
-    for (const name of old!.replicas) if (now!.replicas.length > 0 && !isIn(now!, name)) changes.push({ text: `the chain goes on without ${name}`, isBad: true });
-    for (const name of now!.replicas) if (old!.replicas.length > 0 && !isIn(old!, name)) changes.push({ text: `${name} has joined the chain`, isBad: false });
-  }
-  const module = (sample: Sample) => answers(sample).find(({ state }) => state === "primary")?.module;
-  if (module(before) && module(next) && module(before) !== module(next)) {
-    changes.push({ text: `another module runs: ${describeModule(module(next)!)}`, isBad: false });
-  }
-  return changes;
+function addEvents(news: ClusterEvent[]) {
+  if (news.length > 0) events.value = [...news.reverse(), ...events.value].slice(0, EVENTS_MAX);
 }
 
-/** Shortens a module's description to its name and version. */
-export function describeModule(description: string) {
-  const word = (key: string) => description.match(new RegExp(`(?:^| )${key}=(\\S+)`))?.[1];
-  return [word("app"), word("version")].filter(Boolean).join(" ") || description;
+let [requestsSent, newestAnswered] = [0, 0];
+
+/** Shows the faults that a request returns, unless a later request has been answered before it. */
+async function updateFaults(request: Promise<Faults | null>) {
+  const number = ++requestsSent;
+  const now = await request;
+  if (number < newestAnswered) return;
+  newestAnswered = number;
+  if (now?.load !== faults.value?.load) loadSince.value = Date.now();
+  if (JSON.stringify(now) !== JSON.stringify(faults.value)) faults.value = now;
 }
 
-/** Changes a fault of the demo, and shows at once what is broken now. */
+/** Changes a fault of the demo. */
 export async function setFault(change: FaultChange) {
   try {
-    faults.value = await changeFaults(change);
+    await updateFaults(changeFaults(change));
   } catch (error) {
-    events.value = [{ time: Date.now(), text: (error as Error).message, isBad: true }, ...events.value];
+    addEvents([{ time: Date.now(), text: (error as Error).message, isBad: true }]);
   }
 }

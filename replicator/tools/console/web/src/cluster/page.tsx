@@ -1,23 +1,25 @@
+import { useState } from "preact/hooks";
+
 import { History } from "../history/page";
-import { Details } from "./details";
-import { Diagram, selected } from "./diagram";
-import { faults, sample, setFault, topology, trouble } from "./live";
-import type { Sample } from "./status";
+import { type Agreement, type Service, takesPart, takesWrites } from "./agreement";
+import { Diagram } from "./diagram";
+import { cluster, faults, loadSince, rates, setFault, trouble } from "./live";
+import { explainRate } from "./rates";
 import { Events, Timeline } from "./timeline";
 import { Troubles } from "./troubles";
 
 export function ClusterPage() {
-  const [now, drawn] = [sample.value, topology.value];
-  if (!now || !drawn) return <main class="waiting">{trouble.value ? <p class="error" role="alert">{trouble.value}</p> : <p>Asking the nodes…</p>}</main>;
+  const now = cluster.value;
+  // Without new samples, the last picture of the cluster may be wrong.
+  if (!now || trouble.value) return <main class="waiting">{trouble.value ? <p class="error" role="alert">{trouble.value}</p> : <p>Asking the nodes…</p>}</main>;
   return (
     <main>
       <Headline now={now} />
       <section class="live" aria-label="Cluster">
-        <Diagram drawn={drawn} />
-        {faults.value && <Breakers />}
-        <Timeline />
+        <Diagram now={now} />
+        {faults.value && <Breakers now={now} />}
+        <Timeline note={faults.value ? explainRate(rates.value, now, faults.value, loadSince.value) : ""} />
       </section>
-      {selected.value !== undefined && <Details name={selected.value} />}
       <div class="pair">
         <Events />
         <Troubles now={now} />
@@ -27,49 +29,76 @@ export function ClusterPage() {
   );
 }
 
+const HEADLINES: Record<Service, [tone: string, title: string]> = {
+  works: ["good", "The service works"],
+  degraded: ["good", "The service goes on"],
+  electing: ["waiting", "The nodes choose a new primary…"],
+  stalled: ["waiting", "Writes are waiting…"],
+  stopped: ["bad", "The service takes no writes"],
+  silent: ["bad", "The cluster doesn't answer"],
+  blank: ["waiting", "The nodes are blank"],
+  mixed: ["bad", "These nodes belong to several clusters"],
+};
+
 /** Whether the service works, in one sentence, and how. */
-function Headline({ now }: { now: Sample }) {
-  const { isChain, replicas } = topology.value!;
-  const primary = now.primary_node_id;
-  const up = now.nodes.filter((node) => !("error" in node)).length;
-  const [tone, title] = trouble.value
-    ? ["bad", trouble.value]
-    : now.write_refusal
-      ? ["bad", "The service takes no writes"]
-      : replicas.length === 0
-        ? ["waiting", "The nodes are blank: replicator init creates the cluster"]
-        : !primary
-          ? ["waiting", "The nodes choose a new primary…"]
-          : ["good", up === now.nodes.length ? "The service works" : "The service goes on"];
-  const how = isChain
-    ? "Each write passes through the whole chain, and is on the disk of every node in it before its client gets the answer."
-    : `${primary ?? "The primary"} orders all writes. Each is on the disks of a majority before its client gets the answer.`;
+function Headline({ now }: { now: Agreement }) {
+  const [tone, title] = HEADLINES[now.service];
   return (
     <header class="headline">
       <h1 class={tone} aria-live="polite">
         {title}
       </h1>
-      <p>
-        {up} of {now.nodes.length} nodes answer. {now.write_refusal ? `${now.write_refusal}.` : replicas.length > 1 && how}
-      </p>
+      <p>{summarize(now)}</p>
     </header>
   );
 }
 
+function summarize(now: Agreement) {
+  const { isChain, nodes, primary, replicas, service } = now;
+  if (service === "blank") return "They wait for the command that creates the cluster.";
+  const members = nodes.filter(({ condition }) => condition !== "refused" && condition !== "blank");
+  const share = (part: number, verb: string) => `${part} of ${members.length} ${members.length === 1 ? "node" : "nodes"} ${verb}`;
+  if (!takesWrites(now)) {
+    const answering = members.filter(({ status }) => status).length;
+    const state = service === "silent" ? "The nodes are down, or this machine doesn't reach them." : service === "mixed" ? "" : "Acknowledged writes are safe, and new ones wait.";
+    return `${share(answering, answering === 1 ? "answers" : "answer")}. ${state}`;
+  }
+  const active = members.filter(takesPart).length;
+  const how =
+    replicas.length === 1
+      ? `Each write is on the disk of ${primary} before its client gets the answer.`
+      : isChain
+        ? "Each write is on the disk of every node in the chain before its client gets the answer."
+        : `${primary} orders all writes. Each is on the disks of a majority before its client gets the answer.`;
+  return `${share(active, active === 1 ? "takes part" : "take part")}. ${how}`;
+}
+
+const LOAD_MAX = 2_000;
+const loadAt = (step: string) => Math.min(LOAD_MAX, Number(step) ** 2);
+
 /** The demo's button for the primary, and its slider for the load. */
-function Breakers() {
+function Breakers({ now: { primary } }: { now: Agreement }) {
   const { nodes, load } = faults.value!;
-  const primary = sample.value!.primary_node_id;
+  // The load under the finger, until the demo has it. Otherwise each sample would move the slider back.
+  const [dragged, drag] = useState<number>();
+  const shown = dragged ?? load ?? 0;
   return (
     <div class="toolbar">
       <button type="button" class="kill" disabled={!primary || nodes[primary]?.is_dead !== false} onClick={() => setFault({ node: primary!, kill: true })}>
         {primary ? `Kill ${primary}, the primary` : "Kill the primary"}
       </button>
-      <p class="hint">The others go on. It comes back after five seconds.</p>
+      <p class="hint">A killed node comes back after five seconds.</p>
       {load !== null && (
         <label>
-          Load <output>{load} requests/s</output>
-          <input type="range" min="0" max="45" value={Math.round(Math.sqrt(load))} onChange={({ currentTarget }) => setFault({ load: Math.min(2_000, Number(currentTarget.value) ** 2) })} />
+          Load <output>{shown} requests/s</output>
+          <input
+            type="range"
+            min="0"
+            max="45"
+            value={Math.round(Math.sqrt(shown))}
+            onInput={({ currentTarget }) => drag(loadAt(currentTarget.value))}
+            onChange={({ currentTarget }) => setFault({ load: loadAt(currentTarget.value) }).then(() => drag(undefined))}
+          />
         </label>
       )}
     </div>

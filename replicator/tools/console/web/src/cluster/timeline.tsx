@@ -2,21 +2,23 @@
 
 import { clock, count, rounded } from "../view/units";
 import { events, rates, SHOWN_MS } from "./live";
+import { scaleOf } from "./rates";
 
 /** The least time that is shown. The chart of a page that was just opened isn't nearly empty. */
 const SHOWN_MIN_MS = 30_000;
 
+const EVENTS_SHOWN = 8;
+
 const [WIDTH, HEIGHT] = [1_000, 90];
 
-export function Timeline() {
+/** `note` explains the present rate. */
+export function Timeline({ note }: { note: string }) {
   const shown = rates.value;
   const now = shown.at(-1)?.time ?? Date.now();
   const shownMs = Math.min(SHOWN_MS, Math.max(SHOWN_MIN_MS, now - (shown[0]?.time ?? now)));
-  // A burst, as after an interruption, is cut off. Otherwise everything else would look flat.
-  const sorted = shown.map(({ perSecond }) => perSecond).sort((a, b) => a - b);
-  const most = Math.max(10, Math.min(sorted.at(-1) ?? 0, 3 * (sorted[sorted.length >> 1] ?? 0)));
+  const most = scaleOf(shown);
   const x = (time: number) => WIDTH * (1 - (now - time) / shownMs);
-  const y = (rate: number) => HEIGHT - (Math.min(rate, most) / most) * (HEIGHT - 6);
+  const y = (rate: number) => HEIGHT - (rate / most) * (HEIGHT - 2);
   const line = shown.map(({ time, perSecond }) => `${x(time).toFixed(1)} ${y(perSecond).toFixed(1)}`).join("L");
   const marks = events.value.filter(({ time }) => now - time < shownMs);
   const current = shown.at(-1)?.perSecond ?? 0;
@@ -34,6 +36,7 @@ export function Timeline() {
           </path>
         ))}
       </svg>
+      {note && <p class="hint">{note}</p>}
     </figure>
   );
 }
@@ -43,7 +46,7 @@ export function Events() {
     <section class="events" aria-label="What has happened">
       <h2>What has happened</h2>
       <ol aria-live="polite">
-        {events.value.slice(0, 6).map(({ time, text, isBad }) => (
+        {events.value.slice(0, EVENTS_SHOWN).map(({ time, text, isBad }) => (
           <li key={`${time}${text}`} class={isBad ? "bad" : ""}>
             <time>{clock(time)}</time> {text}
           </li>

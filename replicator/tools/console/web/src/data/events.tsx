@@ -2,9 +2,10 @@ import { useState } from "preact/hooks";
 
 import { eventText, type PushedEvent } from "../requests/request";
 import { useStream } from "../view/answer";
-import { clock } from "../view/units";
+import { clock, cut } from "../view/units";
 
 const SHOWN_MAX = 50;
+const TEXT_MAX = 500;
 
 /** The events of topics, as subscribers get them. */
 export function EventList() {
@@ -40,7 +41,7 @@ export function EventList() {
         <ol class="json" aria-live="polite">
           {events.map(({ number, time, event }) => (
             <li key={number}>
-              <time>{clock(time)}</time> <span class="key">{event.topic}</span> {eventText(event)}
+              <time>{clock(time)}</time> <span class="key">{event.topic}</span> {cut(eventText(event), TEXT_MAX)}
             </li>
           ))}
         </ol>

@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 
-import { describeModule, sample } from "../cluster/live";
-import { answers } from "../cluster/status";
+import { cluster } from "../cluster/live";
+import { describeModule } from "../cluster/status";
 import { useAnswer } from "../view/answer";
 import { CommandText } from "../view/command";
 import { Found, Tree } from "../view/tree";
@@ -46,7 +46,7 @@ export function DataPage() {
 
 /** What there is to see of a module that isn't a service. */
 function OtherData() {
-  const node = answers(sample.value ?? { primary_node_id: null, nodes: [] }).find(({ module }) => module);
+  const node = cluster.value?.nodes.find(({ status }) => status?.module)?.status;
   const page = node && `${node.open ? "http" : "https"}://${node.endpoint}/`;
   return (
     <main>

@@ -52,14 +52,14 @@ export function Chart({ title, times, lines, format, atLeast = 0 }: ChartProps) 
   );
 }
 
-/** A line with gaps where values are missing. */
+/** A line with gaps where values are missing. A single value is a dot. */
 function pathOf(values: Values, x: (place: number) => number, y: (value: number) => number) {
   let isDrawing = false;
   return values
     .map((value, place) => {
       const command = isDrawing ? "L" : "M";
       isDrawing = value !== null;
-      return value === null ? "" : `${command}${x(place).toFixed(1)} ${y(value).toFixed(1)}`;
+      return value === null ? "" : `${command}${x(place).toFixed(1)} ${y(value).toFixed(1)}${command === "M" ? "h0" : ""}`;
     })
     .join("");
 }

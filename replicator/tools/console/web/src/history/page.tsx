@@ -3,6 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 
 import { ask } from "../api";
+import { describeLimit } from "../operate/limit-units";
 import { bytes, count, percent, rounded, seconds, span } from "../view/units";
 import { Chart } from "./chart";
 import { append, latest, Metrics, type NodeMetrics } from "./metrics";
@@ -59,7 +60,7 @@ function Charts({ metrics }: { metrics: Metrics }) {
   const flushes = "replicator_fsync_duration_seconds";
   const logs = [...new Set(metrics.labels(`${flushes}_count`).map((labels) => labels.match(/part="(.*?)"/)?.[1] ?? ""))];
   const limits = metrics.labels("replicator_limit_used_ratio");
-  const labelOf = (labels: string) => labels.match(/="(.*?)"/)?.[1]?.replaceAll("_", " ") ?? labels;
+  const labelOf = (labels: string) => describeLimit(labels.match(/="(.*?)"/)?.[1] ?? labels).label.toLowerCase();
   // A witness has no memory for a module.
   const perNode = (metric: string) => nodes.map((name) => ({ name, values: metrics.values(name, metric) })).filter(({ values }) => latest(values));
   return (

@@ -2,11 +2,12 @@ import { useState } from "preact/hooks";
 
 import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
-import { bytes, count, percent, span } from "../view/units";
+import { percent } from "../view/units";
+import { describeLimit, parseAmount, unitFor } from "./limit-units";
 
 interface Limit {
   name: string;
-  value: number;
+  value: number | bigint;
   used: number | null;
 }
 
@@ -23,34 +24,41 @@ export function Limits() {
   );
 }
 
-const PAGE_BYTES = 64 << 10;
-
-/** The value in the unit that people use. Empty for plain numbers. */
-function readable(name: string, value: number) {
-  if (name.endsWith("_bytes")) return bytes(value);
-  if (name.endsWith("_pages")) return bytes(value * PAGE_BYTES);
-  return name.endsWith("_ms") ? span(value) : "";
-}
-
-function Row({ limit: { name, value, used }, reload }: { limit: Limit; reload: () => void }) {
-  const [text, setText] = useState(String(value));
-  const label = name.replaceAll("_", " ");
-  const facts = [readable(name, value), used !== null && `${percent(used / Math.max(1, value))} used`].filter(Boolean);
+function Row({ limit: { name, value: exact, used }, reload }: { limit: Limit; reload: () => void }) {
+  const { label, meaning, units } = describeLimit(name);
+  const value = Number(exact);
+  const [unit, size] = unitFor(value, units);
+  const [entered, enter] = useState({ text: String(value / size), unit });
+  const next = parseAmount(entered.text, units.find(([name]) => name === entered.unit)![1]);
+  const change = () =>
+    propose({
+      title: `Change the limit: ${label.toLowerCase()}`,
+      command: ["limits", `--${name.replaceAll("_", "-")}`, String(next)],
+      text: `From ${value / size} ${unit} to ${entered.text} ${entered.unit}, on all nodes.`,
+      done: reload,
+    });
   return (
     <li>
       <span class="grows">
-        {label}
-        <small> {facts.join(", ")}</small>
+        {label} {used !== null && <span class="tag">{percent(used / Math.max(1, value))} used</span>}
+        <small>{meaning}</small>
       </span>
       <form
         class="row"
         onSubmit={(event) => {
           event.preventDefault();
-          propose({ title: `Change the limit: ${label}`, command: ["limits", `--${name.replaceAll("_", "-")}`, text], text: `From ${count(value)} to ${count(Number(text))}, on all nodes.`, done: reload });
+          if (next !== undefined) change();
         }}
       >
-        <input inputMode="numeric" pattern="\d+" required value={text} aria-label={label} onInput={({ currentTarget }) => setText(currentTarget.value)} />
-        {text !== String(value) && <button type="submit">Change…</button>}
+        <input inputMode="decimal" required value={entered.text} aria-label={label} onInput={({ currentTarget }) => enter({ ...entered, text: currentTarget.value })} />
+        <select aria-label={`${label}: unit`} value={entered.unit} disabled={units.length === 1} onChange={({ currentTarget }) => enter({ ...entered, unit: currentTarget.value })}>
+          {units.map(([name]) => <option key={name}>{name}</option>)}
+        </select>
+        {(entered.text !== String(value / size) || entered.unit !== unit) && (
+          <button type="submit" disabled={next === undefined}>
+            {next === undefined ? "Not a number" : "Change…"}
+          </button>
+        )}
       </form>
     </li>
   );

@@ -1,13 +1,12 @@
 import { useState } from "preact/hooks";
 
-import { sample } from "../cluster/live";
-import { nameOf, stateOf } from "../cluster/status";
+import { cluster } from "../cluster/live";
 import { propose } from "../view/command";
 
 export function Members() {
   const [address, setAddress] = useState("");
   const [old, setOld] = useState("");
-  const nodes = sample.value?.nodes ?? [];
+  const nodes = cluster.value?.nodes ?? [];
   const add = () =>
     old
       ? propose({ title: `Replace ${old}`, command: ["member", "replace", old, address], text: "Adds the new node, and then removes the old one." })
@@ -17,11 +16,11 @@ export function Members() {
       <h2>Members</h2>
       <ul class="list">
         {nodes.map((node) => {
-          const [name, state] = [nameOf(node), stateOf(node)];
+          const { name, condition: state, status } = node;
           return (
             <li key={name}>
               <span class="grows">
-                <strong>{name}</strong> {state} <small>{node.endpoint}</small>
+                <strong>{name}</strong> {state} <small>{status?.endpoint}</small>
               </span>
               {state === "follower" && (
                 <button type="button" onClick={() => propose({ title: `Make ${name} the primary`, command: ["member", "transfer", name], text: "No request is lost." })}>
@@ -48,8 +47,8 @@ export function Members() {
         <select aria-label="What the node is for" value={old} onChange={({ currentTarget }) => setOld(currentTarget.value)}>
           <option value="">as another node</option>
           {nodes.map((node) => (
-            <option key={nameOf(node)} value={nameOf(node)}>
-              in place of {nameOf(node)}
+            <option key={node.name} value={node.name}>
+              in place of {node.name}
             </option>
           ))}
         </select>

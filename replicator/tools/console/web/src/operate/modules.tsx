@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 
 import { ask, upload } from "../api";
-import { describeModule } from "../cluster/live";
+import { describeModule } from "../cluster/status";
 import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
 import { bytes, count, seconds } from "../view/units";

@@ -1,8 +1,7 @@
 import { useState } from "preact/hooks";
 
 import { fileUrl } from "../api";
-import { committed } from "../cluster/status";
-import { sample } from "../cluster/live";
+import { cluster } from "../cluster/live";
 import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
 import { count, when } from "../view/units";
@@ -24,7 +23,7 @@ export const OperatePage = () => (
 
 function Snapshots() {
   const save = () => {
-    const name = `snapshot-${committed(sample.value!)}-${Date.now()}.snap`;
+    const name = `snapshot-${cluster.value?.committed ?? 0}-${Date.now()}.snap`;
     const done = () => Object.assign(document.createElement("a"), { href: fileUrl(name), download: name }).click();
     propose({ title: "Save a backup", command: ["snapshot", "save", name], text: "Saves the whole state and its modules to a file, which your browser then downloads.", done });
   };

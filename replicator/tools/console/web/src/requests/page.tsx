@@ -1,12 +1,15 @@
+import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 
 import { useAnswer } from "../view/answer";
 import { CommandText } from "../view/command";
-import { count, when } from "../view/units";
+import { count, cut, when } from "../view/units";
 import { answerText, callerOf, type LoggedRequest, requestText } from "./request";
 import { Way } from "./way";
 
 const SHOWN_MAX = "200";
+/** How many characters of a text a row shows. */
+const CELL_MAX = 140;
 
 /** The latest requests of the log, and the way of one of them through the nodes. */
 export function RequestsPage() {
@@ -20,10 +23,9 @@ export function RequestsPage() {
   ];
   const { value, error, isLoading, reload } = useAnswer<{ requests: LoggedRequest[]; left_out: number }>(command);
   const requests = value?.requests.toReversed() ?? [];
-  const open = requests.find(({ log_index }) => log_index === chosen);
   const set = (change: Partial<typeof filter>) => setFilter({ ...filter, ...change });
   return (
-    <main class={open ? "columns" : ""}>
+    <main>
       <section aria-label="Requests" aria-busy={isLoading}>
         <h2>Requests</h2>
         <form class="row" onSubmit={(event) => event.preventDefault()}>
@@ -41,39 +43,48 @@ export function RequestsPage() {
         {isLoading && <p class="hint">The log is executed again, to find the answers…</p>}
         {value && requests.length === 0 && <p class="hint">There are no such requests.</p>}
         {requests.length > 0 && (
-          <div class="scrolled">
-            <table class="requests">
-              <thead>
-                <tr>
-                  <th>Entry</th>
-                  <th>Time</th>
-                  <th>User</th>
-                  <th>Request</th>
-                  <th>Answer</th>
-                </tr>
-              </thead>
-              <tbody>
-                {requests.map((request) => (
-                  <tr key={request.log_index} class={request.outcome === "ok" ? "" : "bad"} aria-selected={request.log_index === chosen} onClick={() => choose(request.log_index)}>
-                    <td>
-                      <button type="button" class="link" aria-label={`Show the way of entry ${request.log_index}`}>
-                        {count(request.log_index)}
-                      </button>
-                    </td>
-                    <td>{when(request.time_us / 1_000)}</td>
-                    <td>{callerOf(request)}</td>
-                    <td>{requestText(request)}</td>
-                    <td>{answerText(request)}</td>
-                  </tr>
-                ))}
-              </tbody>
-            </table>
-          </div>
+          <table class="requests">
+            <thead>
+              <tr>
+                <th>Entry</th>
+                <th>Time</th>
+                <th>User</th>
+                <th>Request</th>
+                <th>Answer</th>
+              </tr>
+            </thead>
+            <tbody>
+              {requests.map((request) => {
+                const isOpen = request.log_index === chosen;
+                return (
+                  <Fragment key={request.log_index}>
+                    <tr class={request.outcome === "ok" ? "request" : "request bad"} aria-selected={isOpen} onClick={() => choose(isOpen ? undefined : request.log_index)}>
+                      <td>
+                        <button type="button" class="link" aria-expanded={isOpen} aria-label={`Show the way of entry ${request.log_index}`}>
+                          {count(request.log_index)}
+                        </button>
+                      </td>
+                      <td>{when(request.time_us / 1_000)}</td>
+                      <td>{cut(callerOf(request), CELL_MAX)}</td>
+                      <td>{cut(requestText(request), CELL_MAX)}</td>
+                      <td>{cut(answerText(request), CELL_MAX)}</td>
+                    </tr>
+                    {isOpen && (
+                      <tr>
+                        <td colSpan={5}>
+                          <Way request={request} />
+                        </td>
+                      </tr>
+                    )}
+                  </Fragment>
+                );
+              })}
+            </tbody>
+          </table>
         )}
         {(value?.left_out ?? 0) > 0 && <p class="hint">{count(value!.left_out)} earlier requests aren't shown.</p>}
         <CommandText command={command} />
       </section>
-      {open && <Way key={open.log_index} request={open} close={() => choose(undefined)} />}
     </main>
   );
 }

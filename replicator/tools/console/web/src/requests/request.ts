@@ -1,6 +1,7 @@
 // What the log knows of a request.
 
 import { textOf } from "../view/tree";
+import { bytes } from "../view/units";
 
 export interface LoggedRequest {
   log_index: number;
@@ -41,11 +42,17 @@ export const answerText = ({ outcome, answer, answer_hex }: LoggedRequest) => {
 
 export const eventText = ({ payload, payload_hex }: PushedEvent) => readable(payload, payload_hex);
 
+/** Binary data of more bytes has a picture or the like, in which letters are mere chance. */
+const WORDS_BYTES_MAX = 512;
+
 /** Returns a text, or the parts that people can read of binary data. `hex` are its bytes if it isn't text at all. */
 function readable(text: string | undefined, hex = "") {
   const isBinary = text === undefined || /[^\P{Cc}\s]/u.test(text);
   if (!isBinary) return text;
+  const size = text === undefined ? hex.length / 2 : new TextEncoder().encode(text).length;
+  const binary = `${bytes(size)} of binary data`;
+  if (size === 0 || size > WORDS_BYTES_MAX) return size === 0 ? "" : binary;
   const content = text ?? new TextDecoder().decode(Uint8Array.from(hex.match(/../g) ?? [], (digits) => parseInt(digits, 16)));
-  const words = content.match(/[\p{L}\p{N}\p{P}\p{Emoji} ]{3,}/gu)?.map((word) => word.trim());
-  return words?.filter(Boolean).join(" · ") || `${content.length} bytes`;
+  const words = content.match(/[\p{L}\p{N}\p{P}\p{Emoji} ]{4,}/gu)?.map((word) => word.trim());
+  return words?.filter(Boolean).join(" · ") || binary;
 }

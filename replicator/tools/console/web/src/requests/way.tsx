@@ -1,11 +1,13 @@
 import type { ComponentChildren } from "preact";
 
-import { sample, topology } from "../cluster/live";
-import { answers } from "../cluster/status";
+import { cluster } from "../cluster/live";
 import { useAnswer } from "../view/answer";
 import { Leaf } from "../view/tree";
-import { count, when } from "../view/units";
+import { count, cut, when } from "../view/units";
 import { answerText, callerOf, eventText, type LoggedRequest, requestText } from "./request";
+
+/** How many characters of a request, an answer or the events are shown. */
+const TEXT_MAX = 1_500;
 
 interface Change {
   epoch: number;
@@ -14,35 +16,29 @@ interface Change {
 }
 
 /** How a request went from its client through the nodes, and what became of it. */
-export function Way({ request, close }: { request: LoggedRequest; close: () => void }) {
+export function Way({ request }: { request: LoggedRequest }) {
   const { log_index: index, epoch } = request;
   const changes = useAnswer<{ changes: Change[] }>(["log", "changes"]);
   const primary = changes.value?.changes.findLast((change) => change.epoch === epoch && change.change === "became the primary")?.node_id;
-  const nodes = answers(sample.value!).filter(({ witness }) => !witness);
-  const has = (key: "durable_log_index" | "applied_log_index") => nodes.filter((node) => node[key] >= index).map(({ node_id }) => node_id);
+  const nodes = cluster.value?.nodes.flatMap(({ status }) => (status && !status.witness ? [status] : [])) ?? [];
+  const has = (key: "durable_log_index" | "applied_log_index") => nodes.filter((node) => node[key] >= index && node.committed_log_index >= index).map(({ node_id }) => node_id);
   const time = when(request.time_us / 1_000);
   return (
-    <section class="way" aria-label={`Request ${index}`}>
-      <header>
-        <h2>Request {count(index)}</h2>
-        <button type="button" onClick={close}>
-          Close
-        </button>
-      </header>
+    <div class="way">
       <ol>
         <Step who={callerOf(request)}>
-          <time>{time}</time> asked for <b>{requestText(request)}</b>
+          <time>{time}</time> asked for <b>{cut(requestText(request), TEXT_MAX)}</b>
         </Step>
         <Step who={primary ?? `the primary of epoch ${epoch}`}>gave the request its place in the log: entry {count(index)}</Step>
-        <Step who={has("durable_log_index").join(topology.value?.isChain ? " → " : ", ")}>have the entry on their disks</Step>
+        <Step who={has("durable_log_index").join(", ")}>have the entry on their disks</Step>
         <Step who={has("applied_log_index").join(", ")}>have executed it, with the same result</Step>
         <Step who={callerOf(request)}>
-          got the answer <b>{answerText(request)}</b>
+          got the answer <b>{cut(answerText(request), TEXT_MAX)}</b>
         </Step>
-        {request.events.length > 0 && <Step who="subscribers">got {request.events.map(eventText).join(", ")}</Step>}
+        {request.events.length > 0 && <Step who="subscribers">got {cut(request.events.map(eventText).join(", "), TEXT_MAX)}</Step>}
       </ol>
       {request.method !== undefined && <Changed index={index} />}
-    </section>
+    </div>
   );
 }
 

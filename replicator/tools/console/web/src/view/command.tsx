@@ -4,7 +4,6 @@ import { signal } from "@preact/signals";
 import { useEffect, useRef, useState } from "preact/hooks";
 
 import { ask, type Command } from "../api";
-import { adviceOn } from "../cluster/troubles";
 import { Dialog } from "./dialog";
 import { Tree } from "./tree";
 
@@ -56,7 +55,6 @@ function Confirmation({ action }: { action: Action }) {
       setState({ error: (error as Error).message });
     }
   };
-  const found = state.error ? adviceOn(state.error) : undefined;
   return (
     <Dialog title={action.title} close={() => (open.value = undefined)}>
       <p>{action.text}</p>
@@ -64,7 +62,6 @@ function Confirmation({ action }: { action: Action }) {
       {state.error && (
         <p class="error" role="alert">
           {state.error}
-          {found && <small>{found.todo}</small>}
         </p>
       )}
       {state.result !== undefined && (

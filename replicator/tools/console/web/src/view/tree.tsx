@@ -2,6 +2,10 @@
 
 import { useState } from "preact/hooks";
 
+import { count, cut } from "./units";
+
+/** How many characters of a value are shown at first. */
+const LEAF_MAX = 300;
 /** How many children are shown before a button shows more. */
 const CHILDREN_MAX = 100;
 const FOUND_MAX = 200;
@@ -43,7 +47,21 @@ export function Tree({ value, name, levels = name === undefined ? 2 : 0 }: Props
   );
 }
 
-export const Leaf = ({ value }: { value: unknown }) => <span class={`value ${value === null ? "null" : typeof value}`}>{textOf(value)}</span>;
+/** A value. A long one is cut, and a button shows the rest. */
+export function Leaf({ value }: { value: unknown }) {
+  const [isWhole, setWhole] = useState(false);
+  const text = textOf(value);
+  return (
+    <span class={`value ${value === null ? "null" : typeof value}`}>
+      {isWhole ? text : cut(text, LEAF_MAX)}{" "}
+      {!isWhole && text.length > LEAF_MAX && (
+        <button type="button" class="link" onClick={() => setWhole(true)}>
+          all {count(text.length)} characters
+        </button>
+      )}
+    </span>
+  );
+}
 
 /** A value on one line. */
 export const textOf = (value: unknown): string =>

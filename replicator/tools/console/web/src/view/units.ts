@@ -14,6 +14,14 @@ export function bytes(value: number) {
   return `${short.format(value / 2 ** (10 * power))} ${units[power]}`;
 }
 
+const list = new Intl.ListFormat("en-GB");
+
+/** Names as in a sentence: "n1, n2 and n3". */
+export const listed = (names: string[]) => list.format(names);
+
+/** Shortens a text to `max` characters. */
+export const cut = (text: string, max: number) => (text.length > max ? `${text.slice(0, max - 1).toWellFormed()}…` : text);
+
 export const percent = (share: number) => `${(share * 100).toFixed(share < 0.1 ? 1 : 0)} %`;
 
 export const seconds = (value: number) => (value < 1 ? `${rounded(value * 1_000)} ms` : `${rounded(value)} s`);
