@@ -57,6 +57,14 @@ impl Failure {
         }
     }
 
+    /// Returns the failure's message.
+    pub fn message(&self) -> String {
+        match self {
+            Self::Usage(message) => message.clone(),
+            Self::Failed(error) | Self::Damage(error) => join_messages(error),
+        }
+    }
+
     /// Prints the failure on standard error, as text or JSON, and returns the exit code.
     pub fn report(&self, as_json: bool) -> ExitCode {
         let (error, code) = match self {

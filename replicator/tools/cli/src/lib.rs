@@ -7,6 +7,7 @@ mod certificates;
 pub mod chain;
 pub mod code_cache;
 mod connections;
+pub mod export;
 pub mod failure;
 mod fetches;
 pub mod init;
@@ -66,6 +67,8 @@ pub enum Command {
     Query(call::query::QueryArgs),
     /// Print the events of topics as they arrive
     Listen(listen::ListenArgs),
+    /// Write the module's data as JSON lines or CSV: of a running cluster, of a backup, or as of a time
+    Export(export::ExportArgs),
     /// Add, remove or replace nodes, or change the primary
     #[command(subcommand)]
     Member(member::MemberCommand),
@@ -196,6 +199,7 @@ impl Command {
                 Self::Call(args) => call::run(args).await,
                 Self::Query(args) => call::query::run(args).await,
                 Self::Listen(args) => listen::run(args).await,
+                Self::Export(args) => export::run(args).await,
                 Self::Member(command) => member::run(command).await,
                 Self::Module(command) => module::run(command).await,
                 Self::Limits(args) => limits::run(args).await,

@@ -2,7 +2,7 @@
 
 use std::{
     fmt::Display,
-    io::{self, Write},
+    io::{self, BufWriter, Write},
 };
 
 use anstyle::AnsiColor;
@@ -11,6 +11,7 @@ pub use replicator_terminal::{
     Format, bytes, count, escape, escape_lines, escape_output, hex, paint, print_stderr, print_text, seconds, table,
     table_text, utc,
 };
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::Failure;
@@ -50,6 +51,31 @@ pub fn print_json(value: &Value) -> anyhow::Result<()> {
 pub fn print_json_line(value: &Value) -> anyhow::Result<()> {
     print_text(value)?;
     Ok(io::stdout().flush()?)
+}
+
+/// Standard output for long texts, which [`print_text`] gets in portions of whole lines. Flush it at the end.
+#[derive(Debug, Default)]
+pub(crate) struct EscapingStdout(Vec<u8>);
+
+impl Write for EscapingStdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let Some(end) = bytes.iter().rposition(|byte| *byte == b'\n') else { return self.0.write(bytes) };
+        self.0.extend_from_slice(&bytes[..=end]);
+        self.flush()?;
+        Ok(end + 1)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let text = String::from_utf8_lossy(&std::mem::take(&mut self.0)).replace("\r\n", "\n");
+        if text.is_empty() { Ok(()) } else { print_text(text) }
+    }
+}
+
+/// Prints a JSON document of any size over several lines.
+pub(crate) fn print_large_json(value: &impl Serialize) -> io::Result<()> {
+    let mut out = BufWriter::with_capacity(64 << 10, EscapingStdout::default());
+    serde_json::to_writer_pretty(&mut out, value)?;
+    out.flush()
 }
 
 /// Prints a remark on standard error, so that it doesn't mix with the result.

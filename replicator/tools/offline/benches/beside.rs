@@ -14,7 +14,7 @@ use replicator_offline::{
     History as _, HistoryEntry, InMemoryHistory, Modules, Replay, module_comparison::compare_modules,
 };
 use replicator_proto::chat::v1::{ChatRequest, Login, ReadNext, Register, Send, chat_request::Action};
-use replicator_types::{ClusterId, Lineage, Position, Seed, Sequence, SessionId, codec};
+use replicator_types::{ClusterId, Lineage, LogIndex, Position, Seed, Sequence, SessionId, codec};
 
 /// The allocator that the `replicator` program's own one is based on.
 #[global_allocator]
@@ -42,9 +42,10 @@ fn bench() {
         replay.run_to(last, &mut |_| {}).expect("it is applied");
         let alone = REQUESTS as f64 / began.elapsed().as_secs_f64();
         let (mut took_over, mut ended) = (Instant::now(), Instant::now());
-        let compared = compare_modules(&log, rebuilt.clone(), last, &mut |_| ended = Instant::now(), &mut || {
-            took_over = Instant::now()
-        });
+        let compared =
+            compare_modules(&log, rebuilt.clone(), LogIndex(0)..=last, &mut |_| ended = Instant::now(), &mut || {
+                took_over = Instant::now()
+            });
         let compared = compared.expect("it is compared");
         assert_eq!(compared.differences.total(), 0, "the same module answers alike");
         let both = compared.tally.requests() as f64 / (ended - took_over).as_secs_f64();

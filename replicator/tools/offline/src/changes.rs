@@ -2,10 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use replicator_machine::{Machine, SURVEY_PAGE_BYTES, StateHashes};
+use replicator_machine::{SURVEY_PAGE_BYTES, StateHashes};
 use replicator_types::{LogIndex, SessionId};
 
-use crate::{History, OfflineError, Progress, Replay, StateDifferences, Tally};
+use crate::{History, ModuleState, OfflineError, Progress, Replay, StateDifferences, Tally};
 
 /// How many ranges of changed pages are listed. In the others, the pages are only counted.
 const RUNS_MAX: usize = 16;
@@ -19,7 +19,7 @@ pub struct Changes {
     pub tally: Tally,
     pub memory: PagesChanged,
     pub sessions: SessionsChanged,
-    /// Changes in the state of a service. None for other modules.
+    /// Changes in the module's state. None if it isn't [readable](ModuleState::readable).
     pub state: Option<StateDifferences>,
     /// Problems that didn't stop the replay, such as damaged images.
     pub notes: Vec<String>,
@@ -62,20 +62,23 @@ pub fn changes(
     let mut replay = Replay::begin(history, from, history.modules())?;
     replay.run_to(from, progress)?;
     let (before, earlier) = (replay.machine().hash_state_pages(), replay.tally().clone());
-    let state_before = logical_state(replay.machine());
+    let state_before = module_state(&mut replay)?;
     replay.run_to(to, progress)?;
     let after = replay.machine().hash_state_pages();
-    let state = state_before.zip(logical_state(replay.machine()));
-    let state = state.and_then(|(before, after)| StateDifferences::between(&before, &after));
+    let states = state_before.zip(module_state(&mut replay)?);
+    let (tally, notes) = (replay.tally().since(&earlier), replay.notes().to_vec());
+    drop(replay);
+    let state = states.map(|(before, after)| StateDifferences::between(&before, &after)).transpose()?.flatten();
     let (memory, sessions) = (pages(&before, &after), sessions(&before, &after));
-    let notes = replay.notes().to_vec();
-    Ok(Changes { tally: replay.tally().since(&earlier), memory, sessions, state, before, after, notes })
+    Ok(Changes { tally, memory, sessions, state, before, after, notes })
 }
 
-/// Returns the module's logical state. None before the genesis entry, or if the module can't write it.
-fn logical_state(machine: &mut Machine) -> Option<Vec<u8>> {
-    machine.genesis()?;
-    machine.logical_state().ok()
+/// Returns the module's state. None before the genesis entry, or if the module can't write it.
+fn module_state(replay: &mut Replay<'_>) -> Result<Option<ModuleState>, OfflineError> {
+    match replay.module_state(&mut |_| {}) {
+        Err(OfflineError::Empty | OfflineError::ModuleRefused(_)) => Ok(None),
+        state => state.map(Some),
+    }
 }
 
 fn pages(before: &StateHashes, after: &StateHashes) -> PagesChanged {

@@ -37,6 +37,8 @@ pub enum OfflineError {
     },
     #[error("the query can't be answered: {0}")]
     Query(Halt),
+    #[error("can't use a temporary file: {0}; TMPDIR names the folder for such files")]
+    Scratch(std::io::Error),
     /// The machine can't write an image.
     #[error(transparent)]
     NoImage(#[from] ImageUnavailable),

@@ -25,7 +25,7 @@ impl HistoryEntry {
 }
 
 /// A log, and the images from which it can be replayed.
-pub trait History: Sync {
+pub trait History: Send + Sync {
     /// Positions of the images, oldest first.
     fn images(&self) -> Vec<Position>;
 

@@ -3,21 +3,26 @@
 //! There are two machines. The *old* one applies the log as replicas did, with all activations. The *new* one gets the
 //! old module's logical snapshot, like at an activation, and then the same entries. The results that clients see are
 //! compared: outcomes and pushes, without the running digest. At the end, the new module restores the old machine's
-//! snapshot once more, and the result is compared with the state that the new machine has reached by itself.
+//! snapshot once more, and the result is compared with the state that the new machine has reached by itself, and with
+//! what the old module has written.
 
 use std::{
+    ops::RangeInclusive,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use replicator_machine::{ActivationRefusal, AppliedEntry, Command, Entry, ImageError, Machine, Outcome};
+use replicator_machine::{ActivationRefusal, AppliedEntry, Command, Entry, Machine, Outcome};
 use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{
-    History, Modules, OfflineError, Progress, Replay, StateDifferences, Tally, client_response, history::first_entry,
+    DearestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences, Tally,
+    client_response, history::first_entry, rehearsal::take_over, replay::READ_BYTES_MAX, spool::Spool,
 };
 
+/// From this size of the state on, the new module takes it over a second time only if that can show something new.
+const LARGE_STATE_BYTES: u64 = 16 << 20;
 /// Limit on the examples of each kind of difference.
 pub const EXAMPLES_MAX: usize = 5;
 
@@ -152,9 +157,13 @@ pub struct ModuleComparison {
     pub traps: (u64, u64),
     pub differences: Differences,
     pub states: StateComparison,
-    /// The differences between the two states of a service at the end, from the one that the new module has taken over.
-    /// None for other modules, and if the states are equal.
+    /// The differences between the two states at the end, from the one that the new module has taken over. None if they
+    /// are equal, or not [readable](ModuleState::readable).
     pub state_differences: Option<StateDifferences>,
+    /// What an activation at the end would lose.
+    pub losses: Losses,
+    /// The request for which the new module has used the most fuel.
+    pub dearest_call: Option<DearestCall>,
     /// How long the new module took to take over the state at the end. An activation would stop the state machine for
     /// that long.
     pub takeover: Duration,
@@ -162,47 +171,72 @@ pub struct ModuleComparison {
     pub notes: Vec<String>,
 }
 
-/// Compares the results of `module` with those of the module that ran, up to the index `until`. The new module takes
-/// over at the newest image at or below `until`, or at the genesis entry, or at the last activation after these.
-/// `began` is called whenever the new module has taken over and the comparison begins.
+/// Compares the results of `module` with those of the module that ran, up to the end of `entries`. The new module takes
+/// over at the latest of: the start of `entries`, the newest image, the genesis entry, and the last activation. `began`
+/// is called when the new module has taken over and the comparison begins.
 ///
 /// # Errors
 /// If the history can't be replayed, or the cluster would refuse the module.
 pub fn compare_modules(
     history: &dyn History,
     module: Bytes,
-    until: LogIndex,
+    entries: RangeInclusive<LogIndex>,
     progress: Progress<'_>,
     began: &mut dyn FnMut(),
 ) -> Result<ModuleComparison, OfflineError> {
     let mut modules = Modules::with_fallback(history.modules());
     let hash = modules.add(module);
     let modules = Arc::new(modules);
+    let (from, until) = entries.into_inner();
+    let mut replay = begin_replay(history, until, &modules, progress)?;
+    let activation = last_activation_entry(history, replay.next().max(from), until)?;
+    replay.run_to(activation.unwrap_or(from), progress)?;
+    let active_since = replay.machine().modules().last().map(|span| span.from.index);
+    if activation.is_some() && activation != active_since {
+        // That activation was refused, so the comparison can begin earlier.
+        drop(replay);
+        replay = begin_replay(history, until, &modules, progress)?;
+        replay.run_to(from.max(active_since.unwrap_or(from)), progress)?;
+    }
+    let mut new = NewMachine::of(replay.machine(), hash, &modules)?;
+    began();
+    replay.run(until, progress, |_, position, applied| new.apply(position, applied))?;
+    let notes = replay.notes().to_vec();
+    new.finish(replay.machine, hash, &modules, notes)
+}
+
+/// Begins a replay that can reach `until`, with a machine that has a module.
+fn begin_replay<'h>(
+    history: &'h dyn History,
+    until: LogIndex,
+    modules: &Arc<Modules>,
+    progress: Progress<'_>,
+) -> Result<Replay<'h>, OfflineError> {
     let mut replay = Replay::begin(history, until, modules.clone())?;
     if replay.machine().genesis().is_none() {
         let (genesis, _) = first_entry(history, replay.next(), until)?.ok_or(OfflineError::Empty)?;
         replay.run_to(genesis.index, progress)?;
     }
-    // A module that can't replace the active one may be able to replace the next one, so a refusal counts only at the
-    // end.
-    let take_over = |old: &mut Machine| match NewMachine::of(old, hash, &modules) {
-        Err(error) if !matches!(error, OfflineError::ModuleRefused(_) | OfflineError::SameModule(_)) => Err(error),
-        new => Ok(new),
-    };
-    let mut new = take_over(replay.machine())?;
-    began();
-    replay.run::<OfflineError>(until, progress, |old, position, applied| {
-        if let Some((_, AppliedEntry { outcome: Outcome::Activated { .. }, .. })) = applied {
-            // An activation replaced the old module, so the comparison starts again with its successor.
-            new = take_over(old)?;
-            began();
-        } else if let Ok(new) = &mut new {
-            new.apply(position, applied)?;
+    Ok(replay)
+}
+
+/// Finds the last entry of `next..=until` that activates a module, or tries to.
+fn last_activation_entry(
+    history: &dyn History,
+    mut next: LogIndex,
+    until: LogIndex,
+) -> Result<Option<LogIndex>, OfflineError> {
+    let mut found = None;
+    while next <= until {
+        let batch = history.entries(next, until.next(), READ_BYTES_MAX)?;
+        next = batch.last().ok_or(OfflineError::Missing(next))?.position.index.next();
+        for logged in batch {
+            if let Some(Entry { command: Command::Activate { .. }, .. }) = logged.decode()? {
+                found = Some(logged.position.index);
+            }
         }
-        Ok(())
-    })?;
-    let notes = replay.notes().to_vec();
-    new?.finish(replay.machine(), hash, notes)
+    }
+    Ok(found)
 }
 
 /// The new module's machine, and the differences found since it took over the old module's state.
@@ -210,8 +244,10 @@ struct NewMachine {
     machine: Machine,
     from: Position,
     state_bytes: u64,
+    takeover: Duration,
     tally: Tally,
     differences: Differences,
+    dearest_call: Option<DearestCall>,
     /// Number of traps on the old machine before the new module took over.
     traps: u64,
 }
@@ -223,9 +259,19 @@ impl NewMachine {
             return Err(OfflineError::SameModule(hash));
         }
         let mut machine = copy(old, modules)?;
+        let began = Instant::now();
         let state_bytes = machine.replace_module(hash).map_err(OfflineError::at(from))?;
         let (tally, differences, traps) = (Tally::default(), Differences::default(), old.stats().traps);
-        Ok(Self { machine, from, state_bytes, tally, differences, traps })
+        Ok(Self {
+            machine,
+            from,
+            state_bytes,
+            takeover: began.elapsed(),
+            tally,
+            differences,
+            dearest_call: None,
+            traps,
+        })
     }
 
     #[inline]
@@ -241,6 +287,7 @@ impl NewMachine {
                 self.tally.add(entry, old);
                 let new = self.machine.apply(position, entry);
                 let new = new.map_err(|source| OfflineError::Halt { position, source })?;
+                DearestCall::update(&mut self.dearest_call, &self.machine, position, (entry, &new));
                 self.differences.compare(position, entry, old, new);
             }
         }
@@ -248,66 +295,68 @@ impl NewMachine {
     }
 
     fn finish(
-        mut self,
-        old: &mut Machine,
+        self,
+        old: Machine,
         hash: ModuleHash,
+        modules: &Modules,
         notes: Vec<String>,
     ) -> Result<ModuleComparison, OfflineError> {
-        let (to, active) = (old.applied().unwrap_or_default(), old.active_module().unwrap_or_default());
         let (old_stats, new_stats) = (old.stats(), self.machine.stats());
-        let began = Instant::now();
-        let taken_over = old.replace_module(hash).map_err(OfflineError::at(to));
-        let takeover = began.elapsed();
-        let (states, state_differences) = match taken_over {
-            Err(OfflineError::ModuleRefused(refusal)) => (StateComparison::Refused(refusal), None),
-            taken_over => {
-                taken_over?;
-                compare_states(old, &mut self.machine)?
-            }
-        };
-        Ok(ModuleComparison {
+        let mut compared = ModuleComparison {
             from: self.from,
-            to,
-            old: (active, old_stats.module_description),
+            to: old.applied().unwrap_or_default(),
+            old: (old.active_module().unwrap_or_default(), old_stats.module_description),
             new: (hash, new_stats.module_description),
             state_bytes: self.state_bytes,
             tally: self.tally,
             traps: (old_stats.traps - self.traps, new_stats.traps),
             differences: self.differences,
-            states,
-            state_differences,
-            takeover,
+            states: StateComparison::Equal { bytes: 0 },
+            state_differences: None,
+            losses: Losses::default(),
+            dearest_call: self.dearest_call,
+            takeover: self.takeover,
             notes,
-        })
+        };
+        let reached = ModuleState::of(&mut { self.machine }, modules, &mut |_| {})?;
+        compared.states = match compared.compare_states(old, &reached, modules) {
+            Err(OfflineError::ModuleRefused(refusal)) => StateComparison::Refused(refusal),
+            states => states?,
+        };
+        Ok(compared)
+    }
+}
+
+impl ModuleComparison {
+    /// Lets the new module take over the last state of the `old` machine. Compares the result with what the old module
+    /// has written, and with the state that the new module has `reached` by applying the log.
+    fn compare_states(
+        &mut self,
+        mut old: Machine,
+        reached: &ModuleState,
+        modules: &Modules,
+    ) -> Result<StateComparison, OfflineError> {
+        let written = ModuleState::of(&mut old, modules, &mut |_| {})?;
+        let was_nearly_all = self.state_bytes >= LARGE_STATE_BYTES.max(written.bytes() - written.bytes() / 20);
+        if was_nearly_all && written.first_difference(reached).is_none() {
+            return Ok(StateComparison::Equal { bytes: reached.bytes() });
+        }
+        let kept;
+        (kept, self.takeover) = take_over(&mut { old }, self.new.0, modules)?;
+        self.losses = Losses::between(&{ written }, &kept)?;
+        let Some(at) = kept.first_difference(reached) else {
+            return Ok(StateComparison::Equal { bytes: reached.bytes() });
+        };
+        self.state_differences = StateDifferences::between(&kept, reached)?;
+        Ok(StateComparison::Differ { old_bytes: kept.bytes(), new_bytes: reached.bytes(), at })
     }
 }
 
 /// Copies a machine through an image.
 pub(crate) fn copy(machine: &mut Machine, modules: &Arc<Modules>) -> Result<Machine, OfflineError> {
     let position = machine.applied().unwrap_or_default();
-    let unusable = |source| OfflineError::Image { position, source };
-    let mut image = Vec::new();
-    machine.image()?.write_to(&mut image).map_err(|source| unusable(ImageError::Read { offset: 0, source }))?;
-    Machine::from_image(&mut &image[..], modules.clone()).map_err(unusable)
-}
-
-/// Compares the state that the new module took over from the old one at the end of the log with the state that it has
-/// reached by applying the log.
-fn compare_states(
-    old: &mut Machine,
-    new: &mut Machine,
-) -> Result<(StateComparison, Option<StateDifferences>), OfflineError> {
-    let end = old.applied().unwrap_or_default();
-    let (old, new) =
-        (old.logical_state().map_err(OfflineError::at(end))?, new.logical_state().map_err(OfflineError::at(end))?);
-    let Some(at) = first_difference(&old, &new) else {
-        return Ok((StateComparison::Equal { bytes: new.len() as u64 }, None));
-    };
-    let states = StateComparison::Differ { old_bytes: old.len() as u64, new_bytes: new.len() as u64, at };
-    Ok((states, StateDifferences::between(&old, &new)))
-}
-
-pub(crate) fn first_difference(a: &[u8], b: &[u8]) -> Option<u64> {
-    let differing = a.iter().zip(b).position(|(a, b)| a != b);
-    differing.or_else(|| (a.len() != b.len()).then(|| a.len().min(b.len()))).map(|at| at as u64)
+    let mut image = Spool::new();
+    machine.image()?.write_to(&mut image).map_err(OfflineError::Scratch)?;
+    let image = image.finish().map_err(OfflineError::Scratch)?;
+    Machine::from_image(&mut &image[..], modules.clone()).map_err(|source| OfflineError::Image { position, source })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use replicator_machine::{AppliedEntry, Command, Entry, Halt, ImageError, Machine, ModuleSource, engine_fingerprint};
 use replicator_types::{LogIndex, ModuleHash, Position};
 
-use crate::{History, OfflineError, Tally};
+use crate::{History, ModuleState, OfflineError, Tally};
 
 /// About how much of the log is read at a time.
 pub(crate) const READ_BYTES_MAX: usize = 4 << 20;
@@ -109,6 +109,14 @@ impl<'h> Replay<'h> {
 
     pub const fn machine(&mut self) -> &mut Machine {
         &mut self.machine
+    }
+
+    /// Lets the module write its state. `progress` gets the number of bytes written so far.
+    ///
+    /// # Errors
+    /// [`OfflineError::ModuleRefused`] if the module fails, and [`OfflineError::Empty`] before the genesis entry.
+    pub fn module_state(&mut self, progress: &mut dyn FnMut(u64)) -> Result<ModuleState, OfflineError> {
+        ModuleState::of(&mut self.machine, &*self.modules, progress)
     }
 
     /// Counts the entries that were applied so far.

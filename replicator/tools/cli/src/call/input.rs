@@ -39,9 +39,10 @@ pub(crate) struct RequestArgs {
     /// Execute each line of standard input as a request, except blank ones. Results are printed in the same order
     #[arg(long)]
     pub(super) stdin: bool,
-    /// With --stdin: maximum number of requests in flight
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536), requires = "stdin", conflicts_with_all = ["request", "file"])]
-    pub(super) window: u32,
+    /// With --stdin: maximum number of requests in flight. Default: 64; for `call --user` 1, because more than one may be
+    /// executed in another order
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536), requires = "stdin", conflicts_with_all = ["request", "file"])]
+    pub(super) window: Option<u32>,
     /// Requests are hexadecimal digits. White space between them is ignored
     #[arg(long)]
     hex: bool,
@@ -75,6 +76,11 @@ impl Input {
 }
 
 impl RequestArgs {
+    /// Returns how many requests of a session may be in flight.
+    pub(super) fn window(&self) -> usize {
+        self.window.unwrap_or(64) as usize
+    }
+
     /// Returns the name of the file with the request, if there is one.
     pub(super) fn file_name(&self) -> Option<String> {
         self.file.as_ref().filter(|file| *file != Path::new("-")).map(|file| file.display().to_string())

@@ -1,5 +1,6 @@
 //! `replicator call`: executes requests exactly once. `replicator query` is for reads.
 
+mod as_user;
 mod caller;
 pub(super) mod input;
 mod lines;
@@ -13,10 +14,7 @@ use std::{path::PathBuf, time::Duration};
 use bytes::Bytes;
 use clap::Args;
 use replicator_client::{Client, Error};
-use replicator_proto::replicator::v1 as pb;
 use replicator_types::User;
-use serde_json::json;
-use tonic::Request;
 
 use self::{
     caller::Caller,
@@ -27,8 +25,6 @@ use super::{
     ClusterArgs, Failure,
     output::{self, Format},
     replay::parse_user,
-    snapshot::online::choose,
-    status::survey,
 };
 
 #[derive(Debug, Args)]
@@ -49,9 +45,9 @@ pub struct CallArgs {
     /// How long a new session lives without requests, in seconds of log time. Default: the cluster's setting
     #[arg(long, value_name = "SECONDS", value_parser = output::seconds)]
     ttl: Option<Duration>,
-    /// Send the request as this user, such as account:ann or certificate:shop#ann, to correct the user's data. It is sent
-    /// once, without retries. Only for operators, whose names `replicator log changes` lists
-    #[arg(long, value_name = "USER", value_parser = parse_user, conflicts_with_all = ["vote", "stdin", "session", "ttl"])]
+    /// Send the request as this user, such as account:ann or certificate:shop#ann, to correct or import the user's data. It
+    /// is sent once, without retries. Only for operators, whose names `replicator log changes` lists
+    #[arg(long, value_name = "USER", value_parser = parse_user, conflicts_with_all = ["vote", "session", "ttl"])]
     user: Option<User>,
     #[command(flatten)]
     answer: AnswerArgs,
@@ -106,32 +102,17 @@ impl AnswerArgs {
 pub(super) async fn run(args: CallArgs) -> Result<(), Failure> {
     let CallArgs { request, session, ttl, user, answer } = args;
     let (client, input, mut printer) = answer.open(&request).await?;
-    if let (Input::One(request), Some(user)) = (&input, user) {
-        return execute_as(&client, &user, request.clone(), &mut printer).await;
+    if let Some(user) = user {
+        return as_user::execute(&client, &user, input, request.window.unwrap_or(1) as usize, &mut printer).await;
     }
     let mut caller = Caller::open(&client, session.as_deref(), ttl, printer).await?;
     match input {
         Input::One(request) if answer.vote => execute_by_vote(&mut caller, request).await,
         Input::One(request) => execute_and_print(&mut caller, request).await,
         Input::Lines(input) => {
-            lines::execute(&mut caller, input, request.window as usize).await?;
+            lines::execute(&mut caller, input, request.window()).await?;
             caller.close().await;
             caller.printer.check_all_answered()
-        }
-    }
-}
-
-/// Executes one request as another user, and prints its response.
-async fn execute_as(client: &Client, user: &User, request: Bytes, printer: &mut Printer) -> Result<(), Failure> {
-    let nodes = survey(client, &client.endpoints()).await;
-    let mut message = Request::new(pb::ExecuteAsRequest { user: user.to_string(), request });
-    message.set_timeout(client.deadline());
-    let done = client.admin(choose(&nodes, None)?).await?.execute_as(message).await?.into_inner();
-    match printer.find_method_error(&done.response) {
-        Some(refused) => Err(refused),
-        None => {
-            let json = json!({ "log_index": done.log_index, "node_id": done.node_id });
-            Ok(printer.print_answer(None, &done.response, json)?)
         }
     }
 }

@@ -134,7 +134,7 @@ pub(crate) async fn run(args: QueryArgs) -> Result<(), Failure> {
             }
             Ok(printer.print_answer(None, &answer.response, print::answer_json(&answer))?)
         }
-        Input::Lines(input) => query_lines(&target, input, request.window as usize, printer).await,
+        Input::Lines(input) => query_lines(&target, input, request.window(), printer).await,
     }
 }
 

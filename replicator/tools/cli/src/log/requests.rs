@@ -4,14 +4,14 @@ use std::{collections::VecDeque, path::PathBuf};
 
 use clap::Args;
 use replicator_machine::{RequestRefusal, RequestResult};
-use replicator_offline::{CallFilter, LoggedCall, ServiceCall, client_response, list_calls};
+use replicator_offline::{CallFilter, CallKind, LoggedCall, ServiceCall, client_response, list_calls};
 use replicator_types::LogIndex;
 use serde_json::{Value, json};
 
 use crate::{
     ClusterArgs, Failure,
     call::print::with_bytes,
-    module::online,
+    module::online::{Reach, Replica},
     output,
     replay::{
         self,
@@ -40,7 +40,7 @@ pub struct RequestsArgs {
     /// Only requests of this user
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// Only calls of this method
+    /// Only calls of this method. The answers of fetches have the method $fetch
     #[arg(long, value_name = "NAME")]
     method: Option<String>,
     /// Only requests from this time on, such as '2026-12-22 14:05' in UTC
@@ -72,45 +72,81 @@ pub(super) async fn run(args: RequestsArgs) -> Result<(), Failure> {
     let RequestsArgs { user, method, since, until, refused, limit, data_dir, to_end, node, cluster } = args;
     let source = match &data_dir {
         Some(path) => Source::open(path, cluster.output.output)?,
-        None => Source::Log(Box::new(online::download_history_since(&cluster, node.as_deref(), since).await?)),
+        None => {
+            let replica = Replica::choose(&cluster, node.as_deref()).await?;
+            // Calls of that very microsecond must be included.
+            let reach = since.map_or(Reach::Farthest, |since| Reach::Time(since.saturating_sub(1)));
+            Source::Log(Box::new(replica.download(reach).await?))
+        }
     };
     let history = source.history();
     let last = replay::last_entry_to_apply(history, None, to_end)?;
     let filter = CallFilter { user, method, after: None, since_us: since, until_us: until, only_failed: refused };
+    let mut log_begins_us = None;
     let (calls, left_out) = on_machine_thread(|| {
         let bar = output::bar("replaying", last.0 + 1, output::ENTRIES);
         let (mut calls, mut left_out) = (VecDeque::new(), 0_usize);
-        list_calls::<Failure>(history, last, &filter, &mut |at: LogIndex| bar.set_position(at.0), &mut |_, call| {
-            calls.extend(call.filter(|call| !call.request.is_empty()));
-            if calls.len() > limit {
-                calls.pop_front();
-                left_out += 1;
-            }
-            Ok(())
-        })?;
+        list_calls::<Failure>(
+            history,
+            last,
+            &filter,
+            &mut |at: LogIndex| bar.set_position(at.0),
+            &mut |machine, call| {
+                if call.is_none() && machine.applied().map(|at| at.index) == history.earliest_start() {
+                    log_begins_us = machine.time().map(|time| time.now_us).filter(|begin_us| since <= Some(*begin_us));
+                }
+                calls.extend(call.filter(|call| !call.request.is_empty()));
+                if calls.len() > limit {
+                    calls.pop_front();
+                    left_out += 1;
+                }
+                Ok(())
+            },
+        )?;
         Ok((calls, left_out))
     })?;
-    let json = json!({ "requests": calls.iter().map(call_json).collect::<Vec<_>>(), "left_out": left_out });
-    cluster.print(json, || {
-        let mut table = output::table(&["entry", "time", "user", "request", "answer"]);
+    let requests: Vec<_> = calls.iter().map(call_json).collect();
+    cluster.print(json!({ "requests": requests, "left_out": left_out, "log_begins_us": log_begins_us }), || {
+        let mut table = output::table(&["entry", "time", "user", "request", "answer", "fuel"]);
         for call in &calls {
-            let user = caller_text(call);
-            let (index, time) = (call.position.index.to_string(), output::utc(call.time_us));
-            table.add_row([&*index, &time, &user, &request_text(&call.request), &answer_text(call.result.as_ref())]);
-        }
-        let text = output::table_text(&mut table);
-        if left_out == 0 {
-            return text;
+            table.add_row([
+                call.position.index.to_string(),
+                output::utc(call.time_us),
+                caller_text(call),
+                call_text(call),
+                outcome_text(call_outcome(call)),
+                call.fuel.map(|fuel| format!("{} ({:.1} %)", fuel.used, fuel.percent())).unwrap_or_default(),
+            ]);
         }
         let earlier = output::count(left_out, "earlier request");
-        text + &output::remarks([("left out", format!("{earlier}; --limit lists more, --until and --since others"))])
+        let earlier =
+            (left_out > 0).then(|| ("left out", format!("{earlier}; --limit lists more, --until and --since others")));
+        let begin = log_begins_us.map(|begin_us| {
+            let begin = output::utc(begin_us);
+            ("left out", format!("all requests before {begin}, because the log begins only then"))
+        });
+        output::table_text(&mut table) + &output::remarks(earlier.into_iter().chain(begin))
     })
 }
 
 /// Returns the caller's name, or what stands for one that is missing.
 pub(crate) fn caller_text(call: &LoggedCall) -> String {
-    let name = call.caller().unwrap_or(if call.is_timer { "(timer)" } else { "-" });
-    output::escape(name)
+    output::escape(call.caller().unwrap_or(match call.kind {
+        CallKind::Request => "-",
+        CallKind::Timer => "(timer)",
+        CallKind::Fetch => "(fetch)",
+    }))
+}
+
+/// Describes what a call has asked for on one line.
+pub(crate) fn call_text(call: &LoggedCall) -> String {
+    match ServiceCall::read(&call.request).filter(|_| call.kind == CallKind::Fetch) {
+        Some(ServiceCall { arguments, .. }) => {
+            let [method, url] = ["method", "url"].map(|name| arguments[name].as_str().unwrap_or_default());
+            preview(format!("{method} {url}").as_bytes())
+        }
+        None => request_text(call.shown_request()),
+    }
 }
 
 /// Describes a request as `METHOD ARGUMENTS`, or by its bytes.
@@ -145,6 +181,13 @@ fn outcome(result: Result<&RequestResult, &RequestRefusal>) -> (&'static str, An
     }
 }
 
+fn call_outcome(call: &LoggedCall) -> (&'static str, Answer) {
+    match outcome(call.shown_result().as_ref()) {
+        ("refused", answer) if call.kind == CallKind::Fetch => ("failed", answer),
+        outcome => outcome,
+    }
+}
+
 enum Answer {
     /// What a service's method has returned, or a reason.
     Value(Value),
@@ -154,7 +197,10 @@ enum Answer {
 
 /// Describes the answer to a request on one line. Long answers are cut.
 pub(crate) fn answer_text(result: Result<&RequestResult, &RequestRefusal>) -> String {
-    let (word, answer) = outcome(result);
+    outcome_text(outcome(result))
+}
+
+fn outcome_text((word, answer): (&str, Answer)) -> String {
     let answer = match answer {
         Answer::Value(Value::String(text)) => preview(text.as_bytes()),
         Answer::Value(Value::Null) => String::new(),
@@ -169,18 +215,32 @@ pub(crate) fn answer_text(result: Result<&RequestResult, &RequestRefusal>) -> St
 }
 
 fn call_json(call: &LoggedCall) -> Value {
-    let (word, answer) = outcome(call.result.as_ref());
+    let (word, answer) = call_outcome(call);
+    let mut events: Vec<_> = call.events.iter().map(|event| with_bytes(json!({}), "payload", event)).collect();
     let mut json = json!({
         "log_index": call.position.index.0,
         "epoch": call.position.epoch.0,
         "time_us": call.time_us,
         "user": call.user.as_ref().map(ToString::to_string),
         "account": call.account,
-        "timer": call.is_timer,
+        "timer": call.kind == CallKind::Timer,
+        "fetch": call.kind == CallKind::Fetch,
         "outcome": word,
-        "events": call.events.iter().map(|event| with_bytes(json!({}), "payload", event)).collect::<Vec<_>>(),
+        "fuel": call.fuel.map(|fuel| fuel.used),
+        "fuel_limit": call.fuel.map(|fuel| fuel.limit),
     });
-    match ServiceCall::read(&call.request) {
+    if let Some(shown) = &call.shown {
+        // Programs may want the bytes themselves too.
+        json = with_bytes(json, "request", &call.request);
+        if let (_, Answer::Bytes(bytes)) = outcome(call.result.as_ref()) {
+            json["answer_hex"] = output::hex(&bytes).into();
+        }
+        for (event, shown) in events.iter_mut().zip(&shown.events) {
+            *event = with_bytes(event.take(), "payload", shown);
+        }
+    }
+    json["events"] = events.into();
+    match ServiceCall::read(call.shown_request()) {
         Some(ServiceCall { method, arguments }) => {
             json["method"] = method.into();
             json["arguments"] = arguments;
@@ -215,7 +275,9 @@ mod tests {
             time_us: 0,
             user: None,
             account: None,
-            is_timer: false,
+            kind: CallKind::Request,
+            shown: None,
+            fuel: None,
             request: Bytes::from_static(br#"{"book": {"seat": "1-7"}}"#),
             result,
             events: vec![Bytes::from_static(b"{\"booked\":7}")],

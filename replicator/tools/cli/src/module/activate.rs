@@ -1,18 +1,30 @@
 //! `replicator module activate` and `rollback`.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
+use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
+use replicator_offline::OfflineError;
 use replicator_proto::replicator::v1 as pb;
+use replicator_types::LogIndex;
 use serde_json::Value;
 use tonic::Status;
 
 use super::{
+    losses::{LossCheck, confirm, losses_json, losses_text},
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
-    upload,
+    quoted, store, upload,
 };
-use crate::{ClusterArgs, Failure, failure::error_json, init, output};
+use crate::{
+    ClusterArgs, Failure,
+    failure::error_json,
+    init,
+    output::{self, Format},
+};
 
 /// Timeout of one request to switch modules. It is long, because if the switch is refused, a repeated request does all
 /// of its work again.
@@ -23,7 +35,10 @@ const SWITCH_MAX: Duration = Duration::from_secs(60);
     after_help = "The module must be ready on every member of the chain, or on a majority of the voters. At the same log index every replica
 takes a snapshot of the active module and restores it into the new one. If that fails, the active module continues unchanged,
 the reason is printed, and the exit code is 1. Sessions, subscriptions and stored answers are kept. After a lost answer, repeat
-the command with the same --expected: it prints the log index of the activation."
+the command with the same --expected: it prints the log index of the activation.
+
+First the activation is tried on this computer. If it would lose data, the command names that data, asks if you are at a
+terminal, and saves the state from before the activation."
 )]
 pub struct ActivateArgs {
     /// The module: its file, which is uploaded first, or the first digits of its hash
@@ -39,7 +54,8 @@ pub struct ActivateArgs {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Activates the previous module with a snapshot of the current state, never with an old image. If the previous module can't
-read the active one's schema, it is refused, and the active one continues."
+read the active one's schema, it is refused, and the active one continues. Data for which it has no place is named first, as
+for `replicator module activate`."
 )]
 pub struct RollbackArgs {
     /// The module to replace. Default: the active one
@@ -54,13 +70,111 @@ struct SwitchArgs {
     /// How long to retry before giving up
     #[arg(long, value_name = "SECONDS", value_parser = output::seconds, default_value = "60")]
     timeout: Duration,
+    /// Only show which data would be lost, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Don't ask if data is lost
+    #[arg(short, long)]
+    yes: bool,
+    /// Don't look for losses, which takes as much memory on this computer as an activation takes on a node
+    #[arg(long, conflicts_with_all = ["dry_run", "save_dir"])]
+    skip_check: bool,
+    /// If data is lost, save the state from before in this folder. Default: ~/.local/state/replicator
+    #[arg(long, value_name = "DIR")]
+    save_dir: Option<PathBuf>,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
 
+/// The module that is to be activated.
+enum Incoming<'a> {
+    File(&'a Bytes),
+    Stored(&'a Bytes),
+    Previous,
+}
+
 impl SwitchArgs {
+    /// Returns a connection whose timeout begins now.
     fn nodes(&self) -> anyhow::Result<Nodes> {
         Ok(Nodes::new(self.cluster.client()?, self.timeout))
+    }
+
+    /// Tries to replace `expected` on this computer. None if the cluster would do nothing, or answer with an error.
+    async fn rehearse(&self, incoming: Incoming<'_>, expected: &Bytes) -> Result<Option<LossCheck>, Failure> {
+        let nodes = self.nodes()?;
+        let modules = nodes.list().await?;
+        let stored = modules.iter().find(|module| match incoming {
+            Incoming::Stored(hash) => module.sha256 == hash,
+            Incoming::Previous => module.previous,
+            Incoming::File(_) => false,
+        });
+        let module = match (incoming, stored.filter(|stored| stored.bytes > 0)) {
+            (Incoming::File(module), _) => module.clone(),
+            (_, Some(stored)) => store::fetch_from_any(&nodes, &stored.sha256).await?,
+            (_, None) => return Ok(None),
+        };
+        if upload::hash(&module) == expected || !modules.iter().any(|module| module.active && module.sha256 == expected)
+        {
+            return Ok(None);
+        }
+        Ok(Some(LossCheck::run(&self.cluster, module, self.timeout).await?))
+    }
+
+    async fn print_dry_run(&self, incoming: Incoming<'_>, expected: &Bytes) -> Result<(), Failure> {
+        let nothing = "nothing would be activated: the module is missing or active already, or --expected names one that \
+                       isn't active; see `replicator module list`";
+        self.rehearse(incoming, expected).await?.context(nothing)?.print(&self.cluster)
+    }
+
+    /// Shows what would be lost, and fails if the operator doesn't accept that. None if the losses are unknown.
+    async fn accept_losses(&self, incoming: Incoming<'_>, expected: &Bytes) -> Result<Option<LossCheck>, Failure> {
+        if self.skip_check {
+            return Ok(None);
+        }
+        let (warning, check) = match self.rehearse(incoming, expected).await {
+            Ok(Some(check)) if !check.rehearsal.losses.list.is_empty() => {
+                let losses = losses_text(&check.rehearsal.losses);
+                (format!("{} loses this data:\n{}", check.rehearsal.new.1, losses.trim_end()), Some(check))
+            }
+            Ok(check) => return Ok(check),
+            // The cluster refuses the module too, and says why.
+            Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::ModuleRefused(_))) => {
+                return Ok(None);
+            }
+            Err(failure) => (format!("can't find out whether data is lost: {}", failure.message()), None),
+        };
+        let format = self.cluster.format();
+        output::print_remark(format, &warning);
+        if !self.yes && format == Format::Table && !confirm()? {
+            return Err(anyhow!("it was not confirmed; the active module goes on").into());
+        }
+        Ok(check)
+    }
+
+    /// Saves the state from before the activation if data was lost, and prints the result.
+    async fn conclude(&self, done: pb::ActivateModuleResponse, check: Option<LossCheck>) -> Result<(), Failure> {
+        let mut json = serde_json::to_value(&done)?;
+        json["losses"] = check.as_ref().map(|check| losses_json(&check.rehearsal.losses)).into();
+        json["saved_state"] = Value::Null;
+        let mut remark = None;
+        if let Some(check) = check.filter(|check| !check.rehearsal.losses.list.is_empty()) {
+            remark = Some(match check.save(LogIndex(done.log_index), self.save_dir.as_deref()).await {
+                Ok(file) => {
+                    json["saved_state"] = file.display().to_string().into();
+                    format!(
+                        "the state from before stays in {} until you delete it; `replicator export --from` and `replicator snapshot restore` read it",
+                        quoted(&file)
+                    )
+                }
+                Err(failure) => format!(
+                    "can't save the state from before: {}. `replicator export --before-activation` reads it as long as the log reaches back",
+                    failure.message()
+                ),
+            });
+        }
+        print_activation(&self.cluster, &done, json)?;
+        remark.iter().for_each(|remark| output::print_remark(self.cluster.format(), remark));
+        Ok(())
     }
 }
 
@@ -73,25 +187,31 @@ async fn expected_active_module(cluster: &Nodes, said: Option<&str>) -> anyhow::
     }
 }
 
-pub async fn run(args: ActivateArgs) -> Result<(), Failure> {
-    let cluster = args.common.nodes()?;
-    let file = Path::new(&args.module);
-    if whole_hash(&args.module).is_some() || !(file.is_file() || args.module.contains(['/', '.'])) {
-        let module = cluster.find_hash(&args.module).await?;
-        let expected = expected_active_module(&cluster, args.expected.as_deref()).await?;
-        return print_activation(&args.common.cluster, activate_module(&cluster, &module, &expected).await?);
+pub async fn run(ActivateArgs { module, expected: said, common }: ActivateArgs) -> Result<(), Failure> {
+    let (cluster, file) = (common.nodes()?, Path::new(&module));
+    let (hash, bytes) = if whole_hash(&module).is_some() || !(file.is_file() || module.contains(['/', '.'])) {
+        (cluster.find_hash(&module).await?, None)
+    } else {
+        let bytes = Bytes::from(init::read(file)?);
+        (upload::hash(&bytes), Some(bytes))
+    };
+    let incoming = bytes.as_ref().map_or(Incoming::Stored(&hash), Incoming::File);
+    let expected = expected_active_module(&cluster, said.as_deref()).await?;
+    if common.dry_run {
+        return common.print_dry_run(incoming, &expected).await;
     }
-    let module = Bytes::from(init::read(file)?);
-    let hash = upload::hash(&module);
-    let expected = expected_active_module(&cluster, args.expected.as_deref()).await?;
-    // Check --expected before the upload: activating the expected module again changes nothing, but fails if another
-    // one is active.
-    if args.expected.is_some() && activate_module(&cluster, &expected, &expected).await.is_err() {
-        return print_activation(&args.common.cluster, activate_module(&cluster, &hash, &expected).await?);
-    }
-    upload::judge(&upload::upload_to_all(&cluster, module, args.common.timeout).await?)?;
-    let done = activate_module(&cluster, &hash, &expected).await;
-    print_activation(&args.common.cluster, done.map_err(|error| add_upload_hint(error, &hash))?)
+    let check = common.accept_losses(incoming, &expected).await?;
+    let cluster = common.nodes()?;
+    let done = match bytes {
+        // Check --expected before the upload: activating the expected module again changes nothing, but fails if another
+        // one is active.
+        Some(bytes) if said.is_none() || activate_module(&cluster, &expected, &expected).await.is_ok() => {
+            upload::judge(&upload::upload_to_all(&cluster, bytes, common.timeout).await?)?;
+            activate_module(&cluster, &hash, &expected).await.map_err(|error| add_upload_hint(error, &hash))?
+        }
+        _ => activate_module(&cluster, &hash, &expected).await?,
+    };
+    common.conclude(done, check).await
 }
 
 /// Adds to the error of a refused activation that the new module stays uploaded, and how to delete it.
@@ -117,17 +237,18 @@ pub async fn activate_module(
     Ok(cluster.call(switch).await?.into_inner())
 }
 
-pub async fn roll_back(args: RollbackArgs) -> Result<(), Failure> {
-    let cluster = args.common.nodes()?;
-    let order = pb::RollbackModuleRequest {
-        expected_sha256: expected_active_module(&cluster, args.expected.as_deref()).await?,
-    };
+pub async fn roll_back(RollbackArgs { expected, common }: RollbackArgs) -> Result<(), Failure> {
+    let expected = expected_active_module(&common.nodes()?, expected.as_deref()).await?;
+    if common.dry_run {
+        return common.print_dry_run(Incoming::Previous, &expected).await;
+    }
+    let check = common.accept_losses(Incoming::Previous, &expected).await?;
+    let (cluster, order) = (common.nodes()?, pb::RollbackModuleRequest { expected_sha256: expected });
     let roll_back = async |mut admin: Admin| admin.rollback_module(cluster.within(SWITCH_MAX, order.clone())).await;
-    print_activation(&args.common.cluster, cluster.call(roll_back).await?.into_inner())
+    common.conclude(cluster.call(roll_back).await?.into_inner(), check).await
 }
 
-fn print_activation(cluster: &ClusterArgs, done: pb::ActivateModuleResponse) -> Result<(), Failure> {
-    let mut json = serde_json::to_value(&done)?;
+fn print_activation(cluster: &ClusterArgs, done: &pb::ActivateModuleResponse, mut json: Value) -> Result<(), Failure> {
     if done.already {
         // Nothing was switched, so there are no measurements.
         (json["paused_us"], json["state_digest"]) = (Value::Null, Value::Null);

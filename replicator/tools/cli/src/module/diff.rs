@@ -2,25 +2,29 @@
 //! the results.
 
 use std::{
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use clap::Args;
 use replicator_offline::{
-    History,
+    DearestCall, History,
     module_comparison::{DifferenceKind, DifferingEntry, ModuleComparison, StateComparison, compare_modules},
 };
 use replicator_types::LogIndex;
 use serde_json::{Value, json};
 
-use super::online;
+use super::{
+    losses::{losses_json, losses_text},
+    online::{Reach, Replica},
+};
 use crate::{
     ClusterArgs, Failure, init,
     output::{self, Format},
     replay::{
         self,
-        examples::{entry_text, outcome_json, outcome_text},
+        examples::{entry_text, outcome_json, outcome_text, preview},
         source::{Source, on_machine_thread},
         state::{counts, rate, tally_json},
     },
@@ -33,7 +37,8 @@ use crate::{
     )),
     after_help = "The new module takes over the logical state as in an activation, and gets the same entries as the active one. Prints the
 requests with different results: another response, a trap, or other pushes. Requests that only the new version supports are
-among them, and are no errors. Exit code 0 even if there are differences, and 1 if the module would be refused.
+among them, and are no errors. Also names the data that an activation would lose. Exit code 0 even if there are differences or
+losses, and 1 if the module would be refused.
 
 In a running cluster only one replica is read, preferably not the primary. This uses at most a tenth of one of its cores.
 
@@ -54,6 +59,9 @@ pub struct DiffArgs {
     /// Stop after the entry with this index
     #[arg(long, value_name = "N")]
     until: Option<u64>,
+    /// Compare only the last N entries
+    #[arg(long, value_name = "N")]
+    last: Option<u64>,
     /// Include the entries at the end of the log that aren't known to be committed
     #[arg(long, requires = "data_dir")]
     to_end: bool,
@@ -65,23 +73,33 @@ pub(super) async fn run(args: DiffArgs) -> Result<(), Failure> {
     let format = args.cluster.output.output;
     let source = match &args.data_dir {
         Some(path) => Source::open(path, format)?,
-        None => Source::Log(Box::new(online::download_history(&args.cluster, args.node.as_deref()).await?)),
+        None => {
+            let replica = Replica::choose(&args.cluster, args.node.as_deref()).await?;
+            let reach = args.until.map_or(Reach::NewestImage, |until| Reach::Index(LogIndex(until)));
+            Source::Log(Box::new(replica.download(reach).await?))
+        }
     };
     let until = replay::last_entry_to_apply(source.history(), args.until.map(LogIndex), args.to_end)?;
-    compare(source.history(), &args.module, until, format)
+    let from = LogIndex(args.last.map_or(0, |last| until.0.saturating_sub(last)));
+    compare(source.history(), &args.module, from..=until, format)
 }
 
 /// Runs the new module beside the old one, and reports the differences.
-pub(crate) fn compare(history: &dyn History, module: &Path, until: LogIndex, format: Format) -> Result<(), Failure> {
+pub(crate) fn compare(
+    history: &dyn History,
+    module: &Path,
+    entries: RangeInclusive<LogIndex>,
+    format: Format,
+) -> Result<(), Failure> {
     let module = init::read(module)?;
     let (compared, took) = on_machine_thread(|| {
-        let bar = output::bar("comparing", until.0 + 1, output::ENTRIES);
+        let bar = output::bar("comparing", entries.end().0 + 1, output::ENTRIES);
         let (mut began, mut reached) = (Instant::now(), Instant::now());
         let mut progress = |at: LogIndex| {
             reached = Instant::now();
             bar.set_position(at.0);
         };
-        let compared = compare_modules(history, module.into(), until, &mut progress, &mut || began = Instant::now())?;
+        let compared = compare_modules(history, module.into(), entries, &mut progress, &mut || began = Instant::now())?;
         Ok((compared, reached.saturating_duration_since(began)))
     })?;
     compared.notes.iter().for_each(|note| output::print_remark(format, note));
@@ -120,15 +138,21 @@ fn text(compared: &ModuleComparison, took: Duration) -> String {
         ),
     };
     let values = compared.state_differences.as_ref().map(replay::changes::state_text).unwrap_or_default();
+    let fuel = compared.dearest_call.as_ref().map(|dearest| format!("fuel:    {dearest}\n")).unwrap_or_default();
+    let losses = match (states, compared.losses.list.is_empty()) {
+        (StateComparison::Refused(_), _) => String::new(),
+        (_, true) => "data:    an activation would keep all of it\n".to_owned(),
+        (_, false) => format!("data:    an activation would lose:\n{}", losses_text(&compared.losses)),
+    };
     let mut text = format!(
         "active:  {} ({})
 new:     {} ({})
 over:    the state after entry {}, of which the new one took over {}, and the entries up to {}: {}
 traps:   {} in the active one, {} in the new one
 speed:   {:.0} requests/s
-results: {results}
+{fuel}results: {results}
 state:   {state}
-{values}{swap}",
+{values}{losses}{swap}",
         old.1,
         old.0,
         new.1,
@@ -146,6 +170,11 @@ state:   {state}
         text += &format!("  active: {}\n  new:    {}\n", outcome_text(old), outcome_text(new));
     }
     text
+}
+
+pub(super) fn dearest_json(dearest: &DearestCall) -> Value {
+    let (request, fuel) = (dearest.method().unwrap_or_else(|| preview(&dearest.request)), dearest.fuel);
+    json!({ "request": request, "fuel": fuel.used, "fuel_limit": fuel.limit, "text": dearest.to_string() })
 }
 
 fn compared_json(compared: &ModuleComparison, took: Duration) -> Value {
@@ -181,6 +210,9 @@ fn compared_json(compared: &ModuleComparison, took: Duration) -> Value {
             StateComparison::Refused(refusal) => json!({ "equal": false, "refused": refusal.to_string() }),
         },
         "state_differences": compared.state_differences.as_ref().map(replay::changes::state_json),
+        "losses": losses_json(&compared.losses),
+        "migrates": compared.losses.migrates,
+        "dearest_call": compared.dearest_call.as_ref().map(dearest_json),
         "swap_us": (!matches!(states, StateComparison::Refused(_))).then_some(takeover.as_micros() as u64),
         "requests_per_second": rate(tally.requests(), took).round(),
     })

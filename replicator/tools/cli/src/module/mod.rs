@@ -4,6 +4,7 @@ pub mod activate;
 mod check;
 pub mod client;
 pub mod diff;
+pub mod losses;
 mod new;
 pub mod nodes;
 pub(crate) mod online;
@@ -41,7 +42,7 @@ pub enum ModuleCommand {
     Download(store::DownloadArgs),
     /// Activate another module, at the same log index on every replica. If that fails, the active module keeps running
     Activate(activate::ActivateArgs),
-    /// Return to the previous module, and keep everything that was written since
+    /// Return to the previous module, with the current state. Names the data that it has no place for
     Rollback(activate::RollbackArgs),
     /// Delete an unused module from all replicas
     Remove(store::RemoveArgs),

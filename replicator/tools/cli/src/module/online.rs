@@ -1,168 +1,186 @@
-//! Downloads a replica's newest image and the log entries after it, for a comparison on this machine.
+//! Downloads an image of a replica and the log entries after it, for a replay on this machine.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    io::{Seek as _, Write as _},
+    os::fd::AsRawFd as _,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, anyhow};
-use bytes::Bytes;
 use replicator_client::Client;
-use replicator_machine::{Command, Entry, ModuleSource};
-use replicator_offline::{History as _, HistoryEntry, InMemoryHistory, Modules, PointInTime};
+use replicator_machine::{Command, Entry};
+use replicator_offline::{DownloadedHistory, History as _, HistoryEntry, InMemoryHistory, OfflineError, PointInTime};
 use replicator_proto::replicator::v1 as pb;
 use replicator_storage::{SavedSnapshot, restrict_umask};
 use replicator_types::{LogIndex, Position, codec};
-use tempfile::NamedTempFile;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::store;
 use crate::{
     ClusterArgs, Failure,
     output::{self, Format},
-    signals::run_until_signal,
-    snapshot::online::{choose, fetch},
+    snapshot::online::choose,
     status::answers,
 };
 
-/// The most bytes of log entries kept in memory. The comparison ends where this limit is reached.
-const ENTRIES_BYTES_MAX: usize = 2 << 30;
+/// How long a replica may take to apply an entry that another one has applied.
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+const RETRY: Duration = Duration::from_millis(20);
 
-/// Where a downloaded history begins.
+/// How far a downloaded history must reach back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// At the newest image, so that little has to be read.
+    /// To the newest image, so that little has to be read.
     NewestImage,
-    /// As early as possible: at the log's first entry, or at the oldest image after which the node has the whole log.
+    /// To the state after this entry.
+    Index(LogIndex),
+    /// To this time, in microseconds since 1970.
+    Time(i64),
+    /// As far as possible: to the log's first entry, or to the oldest image after which the node has the whole log.
     Farthest,
 }
 
-/// Downloads the latest part of the history of the replica `node`, by default of one that isn't the primary.
-pub(super) async fn download_history(cluster: &ClusterArgs, node: Option<&str>) -> Result<InMemoryHistory, Failure> {
-    let (client, endpoint, latest) = choose_replica(cluster, node).await?;
-    download(&client, &endpoint, latest, cluster.output.output).await
-}
-
-/// Downloads the history of the replica `node` from the time `since_us` on, in microseconds since 1970. Without this
-/// time, or if its history doesn't go back that far, downloads all of it.
-pub(crate) async fn download_history_since(
-    cluster: &ClusterArgs,
-    node: Option<&str>,
-    since_us: Option<i64>,
-) -> Result<InMemoryHistory, Failure> {
-    let (client, endpoint, latest) = choose_replica(cluster, node).await?;
-    let format = cluster.output.output;
-    if let (Some(since_us), Reach::NewestImage) = (since_us, latest) {
-        let history = download(&client, &endpoint, latest, format).await?;
-        if let PointInTime::Within { .. } | PointInTime::TooLate { last_us: Some(_) } =
-            PointInTime::find(&history, since_us)?
-        {
-            return Ok(history);
-        }
-    }
-    download(&client, &endpoint, Reach::Farthest, format).await
-}
-
-/// Returns the address of the replica `node`, and where the latest part of its history begins.
-async fn choose_replica(cluster: &ClusterArgs, node: Option<&str>) -> Result<(Client, String, Reach), Failure> {
-    restrict_umask();
-    let (client, nodes) = cluster.survey().await?;
-    let endpoint = choose(&nodes, node)?.to_owned();
-    let has_image = answers(&nodes).any(|(at, status)| at == endpoint && status.snapshot_log_index > 0);
-    let latest = if has_image { Reach::NewestImage } else { Reach::Farthest };
-    Ok((client, endpoint, latest))
-}
-
-/// Downloads the history of the node at `endpoint`.
-pub(crate) async fn download(
-    client: &Client,
-    endpoint: &str,
-    reach: Reach,
+/// A running replica whose history is read.
+pub(crate) struct Replica {
+    client: Client,
+    endpoint: String,
+    pub(crate) status: pb::StatusResponse,
+    /// The last entry that any node had applied when this one was chosen.
+    applied: LogIndex,
     format: Format,
-) -> Result<InMemoryHistory, Failure> {
-    let read = async |from: LogIndex| read(client, endpoint, from, format).await;
-    let is_farthest = reach == Reach::Farthest;
-    if is_farthest && let Ok(entries) = read(LogIndex(0)).await? {
-        let modules = download_named_modules(client, endpoint, &Modules::default(), &entries).await?;
-        return Ok(InMemoryHistory::default().followed_by(entries, modules)?);
+}
+
+impl Replica {
+    /// Chooses the replica `node`, by default one that isn't the primary.
+    pub(crate) async fn choose(cluster: &ClusterArgs, node: Option<&str>) -> Result<Self, Failure> {
+        restrict_umask();
+        let (client, nodes) = cluster.survey().await?;
+        let endpoint = choose(&nodes, node)?;
+        let status = answers(&nodes).find(|(at, _)| *at == endpoint).expect("the chosen node has answered").1;
+        let peers = answers(&nodes).filter(|(_, peer)| !peer.witness && peer.cluster_id == status.cluster_id);
+        let applied = LogIndex(peers.map(|(_, peer)| peer.applied_log_index).max().unwrap_or_default());
+        Ok(Self { applied, ..Self::at(&client, endpoint, status, cluster.output.output) })
     }
-    let file = NamedTempFile::new().context("can't write into the folder for temporary files")?;
-    // An older program doesn't know `oldest`. It must not take a new image, which would let it purge more of its log.
-    let request = pb::SaveSnapshotRequest { newest: true, oldest: is_farthest };
-    run_until_signal(fetch(client, endpoint, request, file.path())).await??;
-    let saved = SavedSnapshot::open(file.path()).and_then(InMemoryHistory::from_saved_snapshot)?;
-    drop(file); // The open file stays readable after its name is deleted.
-    let next = LogIndex::after(saved.last());
-    match read(next).await? {
-        Ok(entries) => {
-            let modules = download_named_modules(client, endpoint, &*saved.modules(), &entries).await?;
-            Ok(saved.followed_by(entries, modules)?)
+
+    pub(crate) fn at(client: &Client, endpoint: &str, status: &pb::StatusResponse, format: Format) -> Self {
+        let applied = LogIndex(status.applied_log_index);
+        Self { client: client.clone(), endpoint: endpoint.to_owned(), status: status.clone(), applied, format }
+    }
+
+    /// Downloads the history from `reach` on, or from as early as the replica has it.
+    pub(crate) async fn download(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
+        let image = LogIndex(self.status.snapshot_log_index);
+        let is_earlier = reach == Reach::Farthest || matches!(reach, Reach::Index(index) if index < image);
+        if image.0 > 0 && !is_earlier {
+            let history = self.download_from_image(false).await?;
+            let reaches = match reach {
+                Reach::Index(index) => history.earliest_start() <= Some(index),
+                Reach::Time(time_us) => matches!(
+                    PointInTime::find(&history, time_us)?,
+                    PointInTime::Within { .. } | PointInTime::TooLate { last_us: Some(_) }
+                ),
+                Reach::NewestImage | Reach::Farthest => true,
+            };
+            if reaches {
+                return Ok(history);
+            }
         }
-        Err(purged) => Err(anyhow!("{purged}: the node has taken another image meanwhile; try again").into()),
+        let mut history = DownloadedHistory::after(InMemoryHistory::default())?;
+        match self.catch_up(&mut history, self.applied).await {
+            Err(Failure::Failed(error)) if is_purged(&error) => self.download_from_image(true).await,
+            done => done.map(|()| history),
+        }
+    }
+
+    async fn download_from_image(&self, oldest: bool) -> Result<DownloadedHistory, Failure> {
+        // An older program doesn't know `oldest`. It must not take a new image, which would let it purge more of its log.
+        let request = pb::SaveSnapshotRequest { newest: true, oldest };
+        let mut pieces = self.client.admin(&self.endpoint).await?.save_snapshot(request).await?.into_inner();
+        // The file has no name, so no copy of the data is left, however this process ends.
+        let mut file = tempfile::tempfile().map_err(OfflineError::Scratch)?;
+        let bar = output::bar("downloading", 0, output::BYTES);
+        while let Some(pb::SaveSnapshotResponse { total_bytes, piece, .. }) = pieces.message().await? {
+            file.write_all(&piece).map_err(OfflineError::Scratch)?;
+            bar.inc_length(total_bytes);
+            bar.inc(piece.len() as u64);
+        }
+        if bar.length() != Some(bar.position()) {
+            return Err(anyhow!("the node ended the transfer early").into());
+        }
+        drop(bar);
+        file.rewind().map_err(OfflineError::Scratch)?;
+        let saved = SavedSnapshot::open(format!("/dev/fd/{}", file.as_raw_fd()))?;
+        let mut history = DownloadedHistory::after(InMemoryHistory::from_saved_snapshot(saved)?)?;
+        match self.catch_up(&mut history, self.applied).await {
+            Err(Failure::Failed(error)) if is_purged(&error) => {
+                Err(error.context("the node has taken another image meanwhile; try again").into())
+            }
+            done => done.map(|()| history),
+        }
+    }
+
+    /// Appends the replica's later entries to `history`. Waits a moment if the replica hasn't applied `wanted` yet.
+    pub(crate) async fn catch_up(&self, history: &mut DownloadedHistory, wanted: LogIndex) -> Result<(), Failure> {
+        self.read_entries(history).await?;
+        let end = Instant::now() + CATCH_UP_MAX;
+        while history.committed() < Some(wanted) {
+            if Instant::now() > end {
+                let (node, next) = (&self.status.node_id, LogIndex::after(history.last()));
+                output::print_remark(
+                    self.format,
+                    &format!("{node} lags behind: entries {next} to {wanted} are left out"),
+                );
+                break;
+            }
+            tokio::time::sleep(RETRY).await;
+            self.read_entries(history).await?;
+        }
+        Ok(())
+    }
+
+    /// Appends the entries that the replica has applied to `history`, with the modules that they name.
+    async fn read_entries(&self, history: &mut DownloadedHistory) -> Result<(), Failure> {
+        let from = LogIndex::after(history.last()).0;
+        let mut admin = self.client.admin(&self.endpoint).await?;
+        let mut batches = admin.read_log(pb::ReadLogRequest { from_log_index: from }).await?.into_inner();
+        let (bar, mut named) = (output::bar("reading", 1, output::ENTRIES), BTreeSet::new());
+        loop {
+            let batch = batches.message().await?.ok_or_else(|| anyhow!("the node ended the transfer early"))?;
+            if batch.entries.is_empty() {
+                break;
+            }
+            bar.set_length((batch.to_log_index + 1).saturating_sub(from));
+            bar.inc(batch.entries.len() as u64);
+            let entries = batch.entries.into_iter().map(|entry| HistoryEntry {
+                position: Position::new(entry.epoch, entry.log_index),
+                entry: (!entry.own).then_some(entry.entry),
+            });
+            let entries: Vec<_> = entries.collect();
+            for entry in entries.iter().filter_map(|logged| logged.entry.as_deref()) {
+                match codec::decode::<Entry>(entry).context("the node sent an entry that can't be read")?.command {
+                    Command::Activate { module, .. } => named.insert(module),
+                    Command::Genesis(genesis) => named.insert(genesis.module),
+                    _ => false,
+                };
+            }
+            history.append(&entries)?;
+        }
+        named.retain(|hash| history.modules().module(hash).is_none());
+        for hash in named {
+            match store::fetch(&mut admin, &hash.0).await {
+                Ok(module) => history.add_module(module),
+                // A refused activation may name a module that nobody has. If the module is needed after all, the replay
+                // reports that it is missing.
+                Err(status) if status.code() == Code::NotFound => {}
+                Err(status) => return Err(status.into()),
+            }
+        }
+        Ok(())
     }
 }
 
-/// Downloads the modules that log entries name and that aren't known yet.
-async fn download_named_modules(
-    client: &Client,
-    endpoint: &str,
-    known: &dyn ModuleSource,
-    entries: &[HistoryEntry],
-) -> anyhow::Result<Vec<Bytes>> {
-    let mut named = BTreeSet::new();
-    for entry in entries.iter().filter_map(|logged| logged.entry.as_deref()) {
-        match codec::decode::<Entry>(entry).context("the node sent an entry that can't be read")?.command {
-            Command::Activate { module, .. } => named.insert(module),
-            Command::Genesis(genesis) => named.insert(genesis.module),
-            _ => false,
-        };
-    }
-    let mut modules = Vec::new();
-    for hash in named.into_iter().filter(|hash| known.module(hash).is_none()) {
-        match store::fetch(&mut client.admin(endpoint).await?, &hash.0).await {
-            Ok(module) => modules.push(module),
-            // A refused activation may name a module that nobody has. If the module is needed after all, the comparison
-            // reports that it is missing.
-            Err(status) if status.code() == Code::NotFound => {}
-            Err(status) => return Err(status.into()),
-        }
-    }
-    Ok(modules)
-}
-
-/// Downloads the log entries from `from` on. The inner result is an error if the node has purged them.
-async fn read(
-    client: &Client,
-    endpoint: &str,
-    from: LogIndex,
-    format: Format,
-) -> Result<Result<Vec<HistoryEntry>, String>, Failure> {
-    let request = pb::ReadLogRequest { from_log_index: from.0 };
-    let mut batches = match client.admin(endpoint).await?.read_log(request).await {
-        Ok(batches) => batches.into_inner(),
-        Err(status) if status.code() == Code::OutOfRange => return Ok(Err(status.message().to_owned())),
-        Err(status) => return Err(status.into()),
-    };
-    let bar = output::bar("reading", 1, output::ENTRIES);
-    let (mut entries, mut bytes) = (Vec::new(), 0);
-    loop {
-        let batch = batches.message().await?;
-        let batch = batch.ok_or_else(|| anyhow!("the node ended the transfer early"))?;
-        if batch.entries.is_empty() {
-            break;
-        }
-        bar.set_length((batch.to_log_index + 1).saturating_sub(from.0));
-        bytes += batch.entries.iter().map(|entry| entry.entry.len()).sum::<usize>();
-        entries.extend(batch.entries.into_iter().map(|entry| HistoryEntry {
-            position: Position::new(entry.epoch, entry.log_index),
-            entry: (!entry.own).then_some(entry.entry),
-        }));
-        bar.set_position(entries.len() as u64);
-        if bytes > ENTRIES_BYTES_MAX {
-            let held = output::bytes(bytes as u64);
-            output::print_remark(
-                format,
-                &format!("{held} of entries were read, as many as are kept; the others are left out"),
-            );
-            break;
-        }
-    }
-    Ok(Ok(entries))
+/// Whether the node no longer has the requested entries.
+fn is_purged(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::OutOfRange)
 }

@@ -84,12 +84,7 @@ pub(super) async fn download(DownloadArgs { module, file, cluster }: DownloadArg
     let new = NewFile::begin(&file, None)?;
     let nodes = Nodes::new(cluster.client()?, DOWNLOAD_MAX);
     let hash = nodes.find_hash(&module).await?;
-    // If this replica doesn't have the module, the next one may.
-    let elsewhere = |status: Status| match status.code() {
-        Code::NotFound => Status::unavailable(status.message()),
-        _ => status,
-    };
-    let module = nodes.call(async |mut admin| fetch(&mut admin, &hash).await.map_err(elsewhere)).await?;
+    let module = fetch_from_any(&nodes, &hash).await?;
     fs::write(&new.scratch, &module).with_context(|| format!("can't write {}", file.display()))?;
     let (bytes, hash) = (module.len(), output::hex(&hash));
     new.finish_with(
@@ -97,6 +92,15 @@ pub(super) async fn download(DownloadArgs { module, file, cluster }: DownloadArg
         json!({ "sha256": hash, "bytes": bytes, "file": file.display().to_string() }),
         || format!("{}: {hash} ({})", file.display(), output::bytes(bytes as u64)),
     )
+}
+
+/// Downloads a module from the first replica that has it.
+pub(super) async fn fetch_from_any(nodes: &Nodes, hash: &[u8]) -> anyhow::Result<Bytes> {
+    let elsewhere = |status: Status| match status.code() {
+        Code::NotFound => Status::unavailable(status.message()),
+        _ => status,
+    };
+    nodes.call(async |mut admin| fetch(&mut admin, hash).await.map_err(elsewhere)).await
 }
 
 /// Downloads a module from one node. If the bytes don't match the hash, the error is UNAVAILABLE, so that the next node

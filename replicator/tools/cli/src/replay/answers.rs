@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     Failure,
-    log::requests::{caller_text, request_text},
+    log::requests::{call_text, caller_text},
     output,
 };
 
@@ -59,7 +59,7 @@ pub(super) fn run(args: &ReplayArgs, history: &dyn History, until: LogIndex) -> 
                         log_index: call.position.index.0,
                         time_us: call.time_us,
                         caller: caller_text(call),
-                        request: request_text(&call.request),
+                        request: call_text(call),
                         query,
                         answer,
                     });

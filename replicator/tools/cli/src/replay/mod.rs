@@ -20,7 +20,16 @@ use replicator_types::{LogIndex, User};
 
 use self::source::{Source, on_machine_thread};
 use super::{
-    ClusterArgs, Failure, call::input::decode_request, init, interface::Interface, module, new_file::NewFile, output,
+    ClusterArgs, Failure,
+    call::input::decode_request,
+    init,
+    interface::Interface,
+    module::{
+        self,
+        online::{Reach, Replica},
+    },
+    new_file::NewFile,
+    output,
 };
 
 #[derive(Debug, Args)]
@@ -64,7 +73,7 @@ pub struct ReplayArgs {
     /// Queries are hexadecimal digits, also in files
     #[arg(long, requires = "query")]
     hex: bool,
-    /// Also print the state of a service, as JSON
+    /// Also print the module's state, as JSON
     #[arg(long, conflicts_with_all = ["diff", "against", "changes", "test"])]
     state: bool,
     /// Print each change of the queries' answers, with the request that caused it
@@ -100,10 +109,22 @@ pub struct ReplayArgs {
     cluster: ClusterArgs,
 }
 
+impl ReplayArgs {
+    /// Returns how much of a running cluster's history is needed.
+    fn reach(&self) -> Reach {
+        match (&self.diff, self.until) {
+            (Some(between), _) => Reach::Index(LogIndex(between[0])),
+            _ if !self.state || self.export.is_some() => Reach::Farthest,
+            (None, Some(until)) => Reach::Index(LogIndex(until)),
+            (None, None) => Reach::NewestImage,
+        }
+    }
+}
+
 pub(super) async fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let source = match &args.path {
         Some(path) => Source::open(path, args.cluster.output.output)?,
-        None => Source::Log(Box::new(module::online::download_history_since(&args.cluster, None, None).await?)),
+        None => Source::Log(Box::new(Replica::choose(&args.cluster, None).await?.download(args.reach()).await?)),
     };
     let is_fixture = matches!(source, Source::Fixture(_));
     let whole = args.until.is_none()
@@ -130,7 +151,7 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<(), Failure> {
         (Some(between), ..) => changes::run(args, history, (LogIndex(between[0]), LogIndex(between[1]))),
         (None, Some(other), _) => {
             let until = last_entry_to_apply(history, args.until.map(LogIndex), args.to_end)?;
-            module::diff::compare(history, other, until, args.cluster.output.output)
+            module::diff::compare(history, other, LogIndex(0)..=until, args.cluster.output.output)
         }
         (None, None, _) if args.changes || args.test.is_some() => {
             let until = last_entry_to_apply(history, args.until.map(LogIndex), args.to_end)?;
@@ -184,7 +205,7 @@ fn replay(args: &ReplayArgs, history: &dyn History) -> Result<(), Failure> {
         if !new.map_or(Ok(true), NewFile::finish)? {
             return Ok(());
         }
-        state::print(args, &mut replay, timed, &answers)
+        state::print(args, replay, timed, &answers)
     })
 }
 

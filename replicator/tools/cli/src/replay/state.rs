@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use replicator_machine::{AppliedEntry, Entry, Machine, QueryOutcome};
-use replicator_offline::{OfflineError, Replay, Tally, client_response, service_state};
+use replicator_offline::{History, OfflineError, Packed, ReadableState, Replay, Tally, client_response};
 use replicator_types::{LogIndex, Position};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::ReplayArgs;
@@ -50,56 +51,67 @@ pub(crate) fn counts<'a>(counts: impl Iterator<Item = (&'a str, u64)>) -> String
     if counts.is_empty() { "nothing".to_owned() } else { counts.join(", ") }
 }
 
+/// The result of a replay in JSON.
+#[derive(Serialize)]
+struct WithState<'a> {
+    #[serde(flatten)]
+    told: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<Packed<'a>>,
+}
+
 /// Prints the position, the state, and the answers to the queries.
 pub(super) fn print(
     args: &ReplayArgs,
-    replay: &mut Replay<'_>,
+    mut replay: Replay<'_>,
     took: Duration,
     answers: &[QueryOutcome],
 ) -> Result<(), Failure> {
-    let mut told = state_json(replay, took);
+    let mut told = state_json(&mut replay, took);
     if let Some(file) = &args.export {
         told["exported"] = file.display().to_string().into();
     }
-    if args.state {
-        told["state"] = readable_state(replay)?;
-    }
+    let (history, tally) = (replay.history(), replay.tally().clone());
+    let applied = replay.machine().applied().map(|at| at.index);
+    let state = args.state.then(|| readable_state(replay)).transpose()?;
+    let state = state.as_ref().map(ReadableState::value);
     let answers = args.query.iter().zip(answers);
     match args.cluster.output.output {
         Format::Json => {
             told["queries"] = answers.map(|(request, outcome)| answer_json(request, outcome)).collect();
-            output::print_json(&told)?;
+            output::print_large_json(&WithState { told, state })?;
         }
         Format::Table => {
-            let tally = replay.tally();
             told["applied"] = format!("{} entries: {}", tally.entries(), counts(tally.kinds())).into();
             told["outcomes"] = counts(tally.outcomes()).into();
             told["pushes"] = tally.pushes.into();
-            let state = told.as_object_mut().and_then(|told| told.remove("state"));
             output::print_text(crate::snapshot::images::fields(&told))?;
-            if let Some(state) = state {
-                output::print_json(&state)?;
-            }
+            state.as_ref().map(output::print_large_json).transpose()?;
             for (request, outcome) in answers {
                 output::print_text(format_args!("{request}\n  {}", answer_text(outcome).replace('\n', "\n  ")))?;
             }
-            note_uncommitted_entries(replay);
+            note_uncommitted_entries(history, applied);
         }
     }
     Ok(())
 }
 
-fn readable_state(replay: &mut Replay<'_>) -> Result<Value, Failure> {
-    let state = replay.machine().logical_state().map_err(|why| anyhow!("the module can't write its state: {why}"))?;
-    let none = || Failure::Usage("--state is for services: the state of this module can't be read as JSON".into());
-    service_state(&state).ok_or_else(none)
+/// Returns the state that a replay has reached. Frees the machine before the state is read.
+pub(crate) fn readable_state(mut replay: Replay<'_>) -> Result<ReadableState, Failure> {
+    let bar = output::bar("reading the state", 0, "{prefix} {spinner} {bytes}");
+    let state = match replay.module_state(&mut |bytes| bar.set_position(bytes)) {
+        Err(OfflineError::ModuleRefused(why)) => return Err(anyhow!("the module can't write its state: {why}").into()),
+        state => state?,
+    };
+    drop(replay);
+    let own_form = "this module keeps its state in a form of its own, which can't be read as JSON: that is for services, \
+                    and for modules that show their records";
+    state.readable()?.ok_or_else(|| Failure::Usage(own_form.into()))
 }
 
 /// Prints a note about entries that aren't known to be committed.
-fn note_uncommitted_entries(replay: &mut Replay<'_>) {
-    let history = replay.history();
-    let (last, applied) = (history.last().map(|last| last.index), replay.machine().applied().map(|at| at.index));
-    let committed = history.committed();
+fn note_uncommitted_entries(history: &dyn History, applied: Option<LogIndex>) {
+    let (last, committed) = (history.last().map(|last| last.index), history.committed());
     let from = committed.map_or(LogIndex(0), LogIndex::next);
     let what = if applied > committed {
         format!("entries from {from} on were applied, although they aren't known to be committed")

@@ -9,7 +9,6 @@ use replicator_storage::{ImagePiece, SavedSnapshotHead, SavedSnapshotWriter, Sto
 
 use crate::{
     Failure,
-    failure::join_messages,
     output::{self, Format},
     status::{NodeSurvey, answers},
 };
@@ -42,10 +41,7 @@ pub(super) async fn save_from_any<T>(
 }
 
 fn describe((node, failure): &(&str, Failure)) -> String {
-    match failure {
-        Failure::Usage(why) => format!("{node}: {why}"),
-        Failure::Failed(error) | Failure::Damage(error) => format!("{node}: {}", join_messages(error)),
-    }
+    format!("{node}: {}", failure.message())
 }
 
 /// Whether a save has failed on this machine, so that no other node would help.

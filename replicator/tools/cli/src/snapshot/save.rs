@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     ClusterArgs, Failure,
-    module::online::{Reach, download},
+    module::online::{Reach, Replica},
     new_file::NewFile,
     output::{self, Format},
     signals::run_until_signal,
@@ -158,7 +158,7 @@ async fn from_cluster(args: &SaveArgs, file: &Path) -> Result<(SavedSnapshotHead
             Ok((head, Some(up_to_date).filter(|_| !args.newest)))
         }
         Some(until_us) => {
-            let history = download(&client, node.endpoint, Reach::Farthest, format).await?;
+            let history = Replica::at(&client, node.endpoint, node.status, format).download(Reach::Farthest).await?;
             let origin = (node.status.node_id.as_str(), node.status.mode.as_str());
             Ok((until::save(&history, until_us, origin, file, format)?, None))
         }

@@ -48,19 +48,38 @@ fn parse(text: &str) -> Option<i64> {
     i64::try_from(at.assume_offset(offset).unix_timestamp_nanos() / 1_000).ok()
 }
 
-/// Saves the state that `history` had at `time_us` to `file`. `node` and `mode` describe where the history is from.
+/// Saves the state that `history` had at `time_us` to `file`. `origin` is the name and the mode of its node.
 ///
 /// # Errors
 /// [`Failure::Usage`] if the history doesn't reach back to that time, or ends before it.
 pub(super) fn save(
     history: &dyn History,
     time_us: i64,
-    (node, mode): (&str, &str),
+    origin: (&str, &str),
     file: &Path,
     format: Format,
 ) -> Result<SavedSnapshotHead, Failure> {
     let (last, last_us, next_us) = find_last_entry(history, time_us)?;
-    let saved = on_machine_thread(|| {
+    let saved = save_at(history, last, origin, file, format)?;
+    let (last_time, next_time) = (output::utc(last_us), output::utc(next_us));
+    output::print_remark(
+        format,
+        &format!(
+            "entry {last} of {last_time} is the last one in the snapshot. The next one, of {next_time}, is left out"
+        ),
+    );
+    Ok(saved)
+}
+
+/// Saves the state after the entry `last` to `file`.
+pub(crate) fn save_at(
+    history: &dyn History,
+    last: LogIndex,
+    (node, mode): (&str, &str),
+    file: &Path,
+    format: Format,
+) -> Result<SavedSnapshotHead, Failure> {
+    on_machine_thread(|| {
         let mut replay = Replay::begin(history, last, history.modules())?;
         replay.notes().iter().for_each(|note| output::print_remark(format, note));
         state::run(&mut replay, last, "replaying", |_, _, _| Ok(()))?;
@@ -70,16 +89,9 @@ pub(super) fn save(
             program: env!("CARGO_PKG_VERSION").to_owned(),
             saved_us: Environment::real().clock.now_us(),
         };
-        write(replay.machine(), history, last_us, origin, file)
-    })?;
-    let (last_time, next_time) = (output::utc(last_us), output::utc(next_us));
-    output::print_remark(
-        format,
-        &format!(
-            "entry {last} of {last_time} is the last one in the snapshot. The next one, of {next_time}, is left out"
-        ),
-    );
-    Ok(saved)
+        let created_us = replay.machine().time().map_or(0, |time| time.now_us);
+        write(replay.machine(), history, created_us, origin, file)
+    })
 }
 
 /// Finds the last entry that was written by `time_us`. Returns its index and time, and the time of the next entry.

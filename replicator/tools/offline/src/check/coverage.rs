@@ -7,7 +7,7 @@ use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Finding, Report, generated_log::INVALID, join_some};
-use crate::{Replay, client_response, service_call::ServiceCall};
+use crate::{DearestCall, Replay, client_response, service_call::ServiceCall};
 
 /// How many methods are named that have never succeeded.
 const METHODS_SHOWN: usize = 8;
@@ -23,10 +23,9 @@ pub(super) struct Coverage {
     methods: BTreeMap<String, bool>,
     /// How often the module has trapped, by message, including traps in ticks and session events.
     traps: BTreeMap<String, u64>,
-    /// The largest amount of fuel that one call has used.
-    fuel_per_call_max: u64,
-    /// The first machine's total fuel and traps before its last call.
-    before: (u64, u64),
+    pub(super) dearest_call: Option<DearestCall>,
+    /// The first machine's number of traps before its last entry.
+    traps_before: u64,
 }
 
 impl Coverage {
@@ -38,16 +37,14 @@ impl Coverage {
         Self { methods: names.map(|name| (name.to_owned(), false)).collect(), ..Self::default() }
     }
 
-    /// Records the fuel of the module's last call, and whether it trapped.
-    pub(super) fn add_call(&mut self, machine: &Machine) {
-        let now = (machine.fuel(), machine.stats().traps);
-        self.fuel_per_call_max = self.fuel_per_call_max.max(now.0.wrapping_sub(self.before.0));
-        if now.1 > self.before.1
+    /// Records whether the module has trapped in the last entry.
+    pub(super) fn add_traps(&mut self, machine: &Machine) {
+        if machine.traps() > self.traps_before
             && let Some(trap) = machine.last_trap()
         {
             *self.traps.entry(trap.to_string()).or_default() += 1;
         }
-        self.before = now;
+        self.traps_before = machine.traps();
     }
 
     pub(super) fn add_request(&mut self, request: &[u8], result: &RequestResult) {
@@ -68,16 +65,18 @@ impl Coverage {
 
     pub(super) fn judge(&self, first: &mut Replay<'_>, generated: bool, report: &mut Report) {
         let (requests, pushes, answers) = (first.tally().requests(), first.tally().pushes, self.answers.len());
-        let limit = first.machine().genesis().map_or(u64::MAX, |genesis| genesis.limits.apply_fuel);
-        let share = self.fuel_per_call_max as f64 * 100.0 / limit as f64;
         let traps: u64 = self.traps.values().sum();
         let commonest = self.traps.iter().max_by_key(|(_, times)| **times);
         let mut told = format!(
-            "{requests} requests{}: {answers} different answers, {} refused, {pushes} pushes, {traps} traps{}; the dearest call took {share:.1} % of its fuel",
+            "{requests} requests{}: {answers} different answers, {} refused, {pushes} pushes, {traps} traps{}",
             if generated { " that were made up" } else { " of the log" },
             self.refused,
             commonest.map(|(trap, times)| format!(", {times} of them: {trap}")).unwrap_or_default(),
         );
+        if let Some(dearest) = &self.dearest_call {
+            told += &format!("; {dearest}");
+        }
+        report.dearest_call.clone_from(&self.dearest_call);
         let untested: Vec<&String> =
             self.methods.iter().filter(|(_, succeeded)| !**succeeded).map(|(name, _)| name).collect();
         if !untested.is_empty() {

@@ -23,8 +23,9 @@ use replicator_types::{LogIndex, ModuleHash, Position, User};
 
 use super::{Finding, Report, Workload, coverage::Coverage, generated_log, hazards};
 use crate::{
-    History, Modules, OfflineError, Progress, Replay, StateDifferences,
-    module_comparison::{Differences, copy, first_difference},
+    DearestCall, History, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences,
+    module_comparison::{Differences, copy},
+    rehearsal::take_over,
 };
 
 /// How many of the latest requests are also sent as queries, in the middle of the log and at its end.
@@ -151,11 +152,11 @@ impl OtherMachine {
 type RestoreOutcome = Result<(u64, Option<String>), ActivationRefusal>;
 
 /// Describes the first difference between two logical states, if there is one.
-fn describe_difference(before: &[u8], after: &[u8]) -> Option<String> {
-    let place = format!("from byte {} of {} on", first_difference(before, after)?, before.len());
-    let differences = StateDifferences::between(before, after);
-    let field = differences.and_then(|differences| differences.first.into_iter().next());
-    Some(field.map_or_else(|| place.clone(), |field| format!("{place}, in {}", field.path)))
+fn describe_difference(before: &ModuleState, after: &ModuleState) -> Result<Option<String>, OfflineError> {
+    let Some(at) = before.first_difference(after) else { return Ok(None) };
+    let place = format!("from byte {at} of {} on", before.bytes());
+    let field = StateDifferences::between(before, after)?.and_then(|differences| differences.first.into_iter().next());
+    Ok(Some(field.map_or_else(|| place.clone(), |field| format!("{place}, in {}", field.path))))
 }
 
 struct Comparison {
@@ -218,12 +219,13 @@ impl Comparison {
         position: Position,
         result: Option<(&Entry, &AppliedEntry)>,
     ) -> Result<(), OfflineError> {
-        self.coverage.add_call(first);
+        self.coverage.add_traps(first);
         let others = [Some(&mut self.again), self.image.as_mut(), self.restored.as_mut()].into_iter().flatten();
         let Some((entry, applied)) = result else {
             others.chain(&mut self.elsewhere).for_each(|other| other.machine.skip(position));
             return Ok(());
         };
+        DearestCall::update(&mut self.coverage.dearest_call, first, position, (entry, applied));
         for other in others {
             other.apply(position, entry, applied)?;
         }
@@ -277,13 +279,11 @@ impl Comparison {
         if first.genesis().is_none() {
             return Ok(None);
         }
-        let position = first.applied().unwrap_or_default();
         let mut restored = || {
-            let before = first.logical_state().map_err(OfflineError::at(position))?;
+            let before = ModuleState::of(first, &*self.modules, &mut |_| {})?;
             let mut machine = copy(first, &self.modules)?;
-            machine.replace_module(self.hash).map_err(OfflineError::at(position))?;
-            let after = machine.logical_state().map_err(OfflineError::at(position))?;
-            Ok((machine, (before.len() as u64, describe_difference(&before, &after))))
+            let (after, _) = take_over(&mut machine, self.hash, &*self.modules)?;
+            Ok((machine, (before.bytes(), describe_difference(&before, &after)?)))
         };
         match restored() {
             Ok((machine, snapshot)) => {

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use replicator_machine::ModuleInfo;
 use replicator_types::User;
 
-use crate::{History, OfflineError, Progress};
+use crate::{DearestCall, History, OfflineError, Progress};
 
 pub use self::floats::FloatFunction;
 
@@ -64,6 +64,8 @@ pub struct Report {
     pub compile_time: Option<Duration>,
     /// Functions that calculate with floats.
     pub floats: Vec<FloatFunction>,
+    /// The request that has used the most fuel.
+    pub dearest_call: Option<DearestCall>,
 }
 
 impl Report {

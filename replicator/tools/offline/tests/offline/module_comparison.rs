@@ -6,6 +6,7 @@ use replicator_offline::{
     History, Modules, OfflineError,
     module_comparison::{DifferenceKind, ModuleComparison, StateComparison, compare_modules},
 };
+use replicator_types::LogIndex;
 
 use crate::{
     memory::{Client, Memory, limits},
@@ -20,7 +21,7 @@ fn log() -> (Memory, Client) {
 }
 
 fn compare(log: &Memory, new: &Notes) -> Result<ModuleComparison, OfflineError> {
-    compare_modules(log, new.wasm().into(), log.last().unwrap().index, &mut |_| {}, &mut || {})
+    compare_modules(log, new.wasm().into(), LogIndex(0)..=log.last().unwrap().index, &mut |_| {}, &mut || {})
 }
 
 #[test]
@@ -81,6 +82,19 @@ fn comparison_restarts_after_an_activation() {
 }
 
 #[test]
+fn comparison_of_the_last_entries_names_the_dearest_call() {
+    let (mut log, mut client) = log();
+    for request in ["aone", "atwo", "athree"] {
+        log.send(&mut client, request.as_bytes());
+    }
+    let last = log.last().unwrap().index;
+    let compared = compare_modules(&log, V2.wasm().into(), LogIndex(last.0 - 1)..=last, &mut |_| {}, &mut || {});
+    let ModuleComparison { tally, dearest_call: Some(dearest), .. } = compared.unwrap() else { panic!("no call") };
+    assert_eq!((tally.requests(), &dearest.request[..], dearest.fuel.limit), (1, &b"athree"[..], limits().apply_fuel));
+    assert!((1..dearest.fuel.limit).contains(&dearest.fuel.used));
+}
+
+#[test]
 fn refused_module_has_a_reason() {
     let (mut log, mut client) = log();
     log.send(&mut client, b"atext");
@@ -96,7 +110,12 @@ fn refused_module_has_a_reason() {
             other => panic!("{other:?}"),
         }
     }
-    let garbage =
-        compare_modules(&log, Bytes::from_static(b"no wasm"), log.last().unwrap().index, &mut |_| {}, &mut || {});
+    let garbage = compare_modules(
+        &log,
+        Bytes::from_static(b"no wasm"),
+        LogIndex(0)..=log.last().unwrap().index,
+        &mut |_| {},
+        &mut || {},
+    );
     assert!(matches!(garbage, Err(OfflineError::ModuleRefused(_))), "{garbage:?}");
 }

@@ -1,0 +1,214 @@
+//! `replicator export`: writes the data of a module as JSON lines or CSV.
+
+mod csv;
+mod rows;
+mod state;
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, IsTerminal as _},
+    path::{Path, PathBuf},
+};
+
+use anyhow::Context as _;
+use clap::Args;
+use indicatif::ProgressBar;
+use replicator_offline::{Collection, ReadableState};
+use replicator_storage::restrict_umask;
+use serde_json::{Value, json};
+
+pub use self::csv::CsvWriter;
+use self::{
+    rows::{RowFormat, RowWriter},
+    state::StateArgs,
+};
+use crate::{
+    ClusterArgs, Failure,
+    new_file::NewFile,
+    output::{self, EscapingStdout},
+    replay::source::on_machine_thread,
+    run_until_signal,
+};
+
+#[derive(Debug, Args)]
+#[command(
+    mut_arg("endpoints", |arg| arg.required(false).required_unless_present("from")),
+    after_help = "The collections are the lists, sets and maps of the state. Their items are the rows, and the key of a map is the column $key.
+All other values are in the collection _fields. The state is rebuilt on this computer, so the cluster doesn't pause.
+
+Examples:
+  replicator export --list
+  replicator export orders --file orders.csv
+  replicator export --dir all --format csv --from last-night.snapshot
+  replicator export customers --at '2026-12-22 14:00' | jq .email"
+)]
+pub struct ExportArgs {
+    /// The collection. Default: all of them
+    collection: Option<String>,
+    /// Only list the collections, with their columns and numbers of rows
+    #[arg(long, conflicts_with_all = ["file", "dir", "format"])]
+    list: bool,
+    /// Default: csv for a file whose name ends so, and otherwise jsonl
+    #[arg(long, value_enum)]
+    format: Option<RowFormat>,
+    /// Write CSV for Excel in countries with a decimal comma: with semicolons between the cells
+    #[arg(long)]
+    semicolons: bool,
+    /// Write to this file. Default: standard output
+    #[arg(long, value_name = "FILE", conflicts_with = "dir")]
+    file: Option<PathBuf>,
+    /// Write a file for each collection into this folder
+    #[arg(long, value_name = "FOLDER")]
+    dir: Option<PathBuf>,
+    /// Replace existing files
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    state: StateArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+pub(super) async fn run(args: ExportArgs) -> Result<(), Failure> {
+    restrict_umask();
+    // Returning drops the unfinished file, which deletes it.
+    run_until_signal(args.export()).await?
+}
+
+impl ExportArgs {
+    async fn export(&self) -> Result<(), Failure> {
+        let path = self.file.as_deref().filter(|file| *file != Path::new("-"));
+        let file = path.map(|path| NewFile::begin(path, Some(self.force))).transpose()?;
+        if let Some(dir) = &self.dir {
+            fs::create_dir_all(dir).with_context(|| format!("can't make {}", dir.display()))?;
+        }
+        let (state, mut json) = self.state.rebuild(&self.cluster).await?;
+        let wanted = self.collection.clone();
+        let collections = in_background(move || select(&state, wanted.as_deref())).await?;
+        let writer = self.writer(&collections)?;
+        let rows = collections.iter().map(Collection::rows).sum();
+        let bar = output::bar("exporting", rows, "{prefix} {wide_bar} {pos}/{len} rows");
+        let described = match (&self.dir, &file) {
+            _ if self.list => {
+                in_background(move || Ok(collections.iter().map(|one| describe(one, one.table().columns)).collect()))
+                    .await?
+            }
+            (Some(dir), _) => self.write_folder(dir, collections, writer, &bar).await?,
+            (None, Some(file)) => write(collections, writer, File::create(&file.scratch)?, &bar).await?,
+            (None, None) if io::stdout().is_terminal() => {
+                return write(collections, writer, EscapingStdout::default(), &ProgressBar::hidden()).await.map(drop);
+            }
+            (None, None) => return write(collections, writer, io::stdout(), &bar).await.map(drop),
+        };
+        bar.finish_and_clear();
+        let text = summary(&json, &described);
+        json["collections"] = described.into();
+        match file {
+            Some(file) => file.finish_with(self.cluster.format(), json, || text),
+            None => self.cluster.print(json, || text),
+        }
+    }
+
+    fn writer(&self, collections: &[Collection]) -> Result<RowWriter, Failure> {
+        let extension = self.file.as_deref().and_then(Path::extension);
+        let is_csv = self.semicolons || extension.is_some_and(|extension| extension.eq_ignore_ascii_case("csv"));
+        let format = self.format.unwrap_or(if is_csv { RowFormat::Csv } else { RowFormat::Jsonl });
+        let names_collection = self.collection.is_none() && self.dir.is_none() && !self.list;
+        if format == RowFormat::Csv && names_collection && collections.len() > 1 {
+            let names = names(collections);
+            return Err(Failure::Usage(format!("a CSV file holds one collection: name one of {names}, or give --dir")));
+        }
+        Ok(RowWriter { format, has_semicolons: self.semicolons, names_collection })
+    }
+
+    async fn write_folder(
+        &self,
+        dir: &Path,
+        collections: Vec<Collection>,
+        writer: RowWriter,
+        bar: &ProgressBar,
+    ) -> Result<Vec<Value>, Failure> {
+        let (mut taken, mut files, mut described) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for collection in collections {
+            let name = format!("{}.{}", file_stem(&collection.name, &mut taken), writer.extension());
+            let file = NewFile::begin(&dir.join(&name), Some(self.force))?;
+            described.extend(write(vec![collection], writer, File::create(&file.scratch)?, bar).await?);
+            described.last_mut().expect("one collection was written")["file"] = name.into();
+            files.push(file);
+        }
+        files.into_iter().try_for_each(|file| file.finish().map(drop))?;
+        Ok(described)
+    }
+}
+
+/// Returns the collection `wanted`, or else all of them.
+fn select(state: &ReadableState, wanted: Option<&str>) -> Result<Vec<Collection>, Failure> {
+    let Some(wanted) = wanted else { return Ok(state.collections()) };
+    let unknown = || format!("there is no collection {wanted:?}; the state has {}", names(&state.collections()));
+    Ok(vec![state.collection(wanted).ok_or_else(|| Failure::Usage(unknown()))?])
+}
+
+fn names(collections: &[Collection]) -> String {
+    collections.iter().map(|collection| collection.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns a file name without extension that stays within its folder, and that isn't `taken` in any case of letters.
+fn file_stem(collection: &str, taken: &mut BTreeSet<String>) -> String {
+    let plain = collection.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "_");
+    let mut stem = format!("{:.100}", plain.trim_start_matches('.'));
+    while stem.is_empty() || !taken.insert(stem.to_lowercase()) {
+        stem += &format!("_{}", taken.len());
+    }
+    stem
+}
+
+/// Writes the rows of `collections` to `out`, and describes each collection.
+async fn write(
+    collections: Vec<Collection>,
+    writer: RowWriter,
+    mut out: impl io::Write + Send + 'static,
+    bar: &ProgressBar,
+) -> Result<Vec<Value>, Failure> {
+    let bar = bar.clone();
+    in_background(move || {
+        let each = |one| Ok(describe(one, writer.write(one, &mut out, &bar).context("can't write the rows")?));
+        collections.iter().map(each).collect()
+    })
+    .await
+}
+
+fn describe(collection: &Collection, columns: Vec<String>) -> Value {
+    json!({ "name": collection.name, "rows": collection.rows(), "columns": columns })
+}
+
+fn summary(state: &Value, collections: &[Value]) -> String {
+    let mut table = output::table(&["collection", "rows", "columns"]);
+    for collection in collections {
+        let columns: Vec<_> =
+            collection["columns"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        let name = output::escape(collection["name"].as_str().unwrap_or_default());
+        table.add_row([name, collection["rows"].to_string(), columns.join(", ")]);
+    }
+    let time = output::utc(state["time_us"].as_i64().unwrap_or_default());
+    format!("the state after entry {} of {time}\n{}", state["log_index"], output::table_text(&mut table))
+}
+
+/// Runs `work` on a thread with a large stack, so that this thread can notice signals meanwhile.
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    tokio::task::spawn_blocking(|| on_machine_thread(work)).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_stay_in_their_folder_and_apart() {
+        let mut taken = BTreeSet::new();
+        let stems = ["accounts.logins", "../x", "a", "A", ""].map(|name| file_stem(name, &mut taken));
+        assert_eq!(stems, ["accounts.logins", "_x", "a", "A_3", "_4"]);
+    }
+}

@@ -1,0 +1,89 @@
+//! Writes the rows of collections, as JSON lines or CSV.
+
+use std::io::{self, BufWriter, Write};
+
+use clap::ValueEnum;
+use indicatif::ProgressBar;
+use replicator_offline::{Collection, Packed, Table};
+use serde_json::Value;
+
+use super::CsvWriter;
+
+/// Name of the field that says in which collection a row is.
+const COLLECTION: &str = "$collection";
+/// How many rows are written between updates of the progress bar.
+const PROGRESS_ROWS: u64 = 1_024;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum RowFormat {
+    /// One JSON object on each line
+    Jsonl,
+    /// For spreadsheets
+    Csv,
+}
+
+/// How rows are written.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RowWriter {
+    pub(super) format: RowFormat,
+    pub(super) has_semicolons: bool,
+    /// Whether each JSON line names its collection.
+    pub(super) names_collection: bool,
+}
+
+impl RowWriter {
+    pub(super) const fn extension(self) -> &'static str {
+        match self.format {
+            RowFormat::Jsonl => "jsonl",
+            RowFormat::Csv => "csv",
+        }
+    }
+
+    /// Writes all rows of a collection, and returns its columns.
+    pub(super) fn write(self, collection: &Collection, out: impl Write, bar: &ProgressBar) -> io::Result<Vec<String>> {
+        let (table, mut out) = (collection.table(), BufWriter::with_capacity(256 << 10, out));
+        let start = bar.position();
+        let mut rows = (1..).zip(table.rows()).map(|(number, row)| {
+            if number % PROGRESS_ROWS == 0 || number == collection.rows() {
+                bar.set_position(start + number);
+            }
+            row
+        });
+        match self.format {
+            RowFormat::Csv => {
+                let mut csv = CsvWriter::begin(&mut out, &table.columns, self.has_semicolons)?;
+                let cell = |cell: Option<Packed<'_>>| cell.map_or(Value::Null, Packed::to_cell);
+                rows.try_for_each(|row| csv.write_row(row.into_iter().map(cell)))?;
+            }
+            RowFormat::Jsonl => self.write_lines(&collection.name, &table, rows, &mut out)?,
+        }
+        out.flush()?;
+        Ok(table.columns.clone())
+    }
+
+    fn write_lines<'a>(
+        self,
+        name: &str,
+        table: &Table<'_>,
+        rows: impl Iterator<Item = Vec<Option<Packed<'a>>>>,
+        out: &mut impl Write,
+    ) -> io::Result<()> {
+        let keys: Vec<String> = table.columns.iter().map(|name| format!("{}:", Value::from(name.as_str()))).collect();
+        let (begin, first_separator) = match self.names_collection {
+            true => (format!("{{\"{COLLECTION}\":{}", Value::from(name)), ","),
+            false => ("{".to_owned(), ""),
+        };
+        for row in rows {
+            out.write_all(begin.as_bytes())?;
+            let mut separator = first_separator;
+            for (key, cell) in keys.iter().zip(row).filter_map(|(key, cell)| Some((key, cell?))) {
+                out.write_all(separator.as_bytes())?;
+                out.write_all(key.as_bytes())?;
+                serde_json::to_writer(&mut *out, &cell)?;
+                separator = ",";
+            }
+            out.write_all(b"}\n")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! Finds out before an activation what it would lose, asks the operator, and keeps the state from before it.
+
+use std::{
+    env, fs,
+    io::{self, IsTerminal as _, Write as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
+use replicator_offline::{DownloadedHistory, History as _, Loss, Losses, OfflineError, Rehearsal, rehearse};
+use replicator_types::{LogIndex, ModuleHash};
+use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
+use serde_json::{Value, json};
+
+use super::online::{Reach, Replica};
+use crate::{
+    ClusterArgs, Failure,
+    new_file::NewFile,
+    output::{self, Format},
+    replay::source::on_machine_thread,
+    snapshot::until::save_at,
+};
+
+/// An activation that was tried on this computer, with the data of the cluster.
+pub(super) struct LossCheck {
+    replica: Replica,
+    history: DownloadedHistory,
+    pub(super) rehearsal: Rehearsal,
+}
+
+impl LossCheck {
+    /// Lets `module` take over the cluster's state here. The download of the state may take up to `timeout`.
+    pub(super) async fn run(cluster: &ClusterArgs, module: Bytes, timeout: Duration) -> Result<Self, Failure> {
+        let downloaded = tokio::time::timeout(timeout, async {
+            let replica = Replica::choose(cluster, None).await?;
+            Ok::<_, Failure>((replica.download(Reach::NewestImage).await?, replica))
+        });
+        let (history, replica) = downloaded.await.context("the state wasn't downloaded within --timeout")??;
+        let until = history.committed().ok_or(OfflineError::Empty)?;
+        let rehearsal = on_machine_thread(|| {
+            let bar = output::bar("looking for losses", until.0 + 1, output::ENTRIES);
+            Ok(rehearse(&history, module, until, &mut |at| bar.set_position(at.0))?)
+        })?;
+        Ok(Self { replica, history, rehearsal })
+    }
+
+    /// Prints the result of a dry run.
+    pub(super) fn print(&self, cluster: &ClusterArgs) -> Result<(), Failure> {
+        let Rehearsal { position, old, new, losses } = &self.rehearsal;
+        let module =
+            |(hash, module): &(ModuleHash, String)| json!({ "module": module, "module_sha256": hash.to_string() });
+        let json = json!({
+            "log_index": position.index.0,
+            "active": module(old),
+            "new": module(new),
+            "losses": losses_json(losses),
+            "migrates": losses.migrates,
+        });
+        cluster.print(json, || match losses.list.is_empty() {
+            true => format!("{} would keep all data of entry {}", new.1, position.index),
+            false => format!("{} would lose:\n{}", new.1, losses_text(losses)),
+        })
+    }
+
+    /// Saves the state from just before the entry `activation` in `folder`, and returns the file's path.
+    pub(super) async fn save(mut self, activation: LogIndex, folder: Option<&Path>) -> Result<PathBuf, Failure> {
+        let folder = folder.map_or_else(default_folder, |folder| Ok(folder.to_owned()))?;
+        fs::create_dir_all(&folder).with_context(|| format!("can't make {}", folder.display()))?;
+        let before = LogIndex(activation.0.saturating_sub(1));
+        let caught_up = tokio::time::timeout(Duration::from_secs(60), self.replica.catch_up(&mut self.history, before));
+        let _ = caught_up.await; // An older state is better than none.
+        let last = self.history.committed().map_or(before, |last| last.min(before));
+        let status = &self.replica.status;
+        let file = std::path::absolute(folder)?.join(format!("{}-{last}.snapshot", output::hex(&status.cluster_id)));
+        let new = NewFile::begin(&file, Some(true))?;
+        save_at(&self.history, last, (&status.node_id, &status.mode), &new.scratch, Format::Json)?;
+        new.finish()?;
+        Ok(file)
+    }
+}
+
+fn default_folder() -> anyhow::Result<PathBuf> {
+    let folder = |name| env::var_os(name).map(PathBuf::from).filter(|folder| folder.is_absolute());
+    let base = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")));
+    Ok(base.ok_or_else(|| anyhow!("HOME isn't set, and --save-dir names no folder"))?.join("replicator"))
+}
+
+/// Lists losses, one on each indented line.
+pub(super) fn losses_text(losses: &Losses) -> String {
+    let lines: String = losses.list.iter().map(|loss| format!("  {}\n", output::escape(&loss.to_string()))).collect();
+    let doubt = "  The schemas differ, so a conversion may have moved some of this to another place.\n";
+    if losses.migrates { lines + doubt } else { lines }
+}
+
+pub(super) fn losses_json(losses: &Losses) -> Value {
+    let each = |loss: &Loss| json!({ "what": loss.what, "kind": loss.kind.name(), "count": loss.count, "text": loss.to_string() });
+    losses.list.iter().map(each).collect()
+}
+
+/// Asks whether the activation should go on. Where no person is at the terminal, it does.
+pub fn confirm() -> io::Result<bool> {
+    let is_in_foreground = tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
+    if !is_in_foreground || !io::stdout().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(true);
+    }
+    let _ = tcflush(io::stdin(), QueueSelector::IFlush); // What was typed before the question is no answer.
+    write!(io::stderr(), "Activate it anyway? [y/N] ")?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(&*answer.trim().to_lowercase(), "y" | "yes"))
+}

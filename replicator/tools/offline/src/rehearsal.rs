@@ -1,0 +1,64 @@
+//! Tries an activation on this computer, to find what it would lose.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use replicator_machine::{Machine, ModuleSource};
+use replicator_types::{LogIndex, ModuleHash, Position};
+
+use crate::{History, Losses, ModuleState, Modules, OfflineError, Progress, Replay};
+
+/// The result of [`rehearse`].
+#[derive(Debug)]
+pub struct Rehearsal {
+    /// The last entry before the new module took over.
+    pub position: Position,
+    /// Hash and description of the active module.
+    pub old: (ModuleHash, String),
+    /// Hash and description of the new module.
+    pub new: (ModuleHash, String),
+    pub losses: Losses,
+}
+
+/// Lets `module` take over the state that the history has at `until`.
+///
+/// # Errors
+/// If the history can't be replayed, or the cluster would refuse the module.
+pub fn rehearse(
+    history: &dyn History,
+    module: Bytes,
+    until: LogIndex,
+    progress: Progress<'_>,
+) -> Result<Rehearsal, OfflineError> {
+    let mut modules = Modules::with_fallback(history.modules());
+    let hash = modules.add(module);
+    let modules = Arc::new(modules);
+    let mut replay = Replay::begin(history, until, modules.clone())?;
+    replay.run_to(until, progress)?;
+    let mut machine = replay.machine;
+    let position = machine.applied().unwrap_or_default();
+    let old = (machine.active_module().ok_or(OfflineError::Empty)?, machine.stats().module_description);
+    if old.0 == hash {
+        return Err(OfflineError::SameModule(hash));
+    }
+    let written = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
+    let (kept, _) = take_over(&mut machine, hash, &*modules)?;
+    let new = (hash, machine.stats().module_description);
+    drop(machine);
+    Ok(Rehearsal { position, old, new, losses: Losses::between(&written, &kept)? })
+}
+
+/// Replaces the machine's module. Returns the state that the new module writes, and how long the replacement took.
+pub(crate) fn take_over(
+    machine: &mut Machine,
+    module: ModuleHash,
+    modules: &dyn ModuleSource,
+) -> Result<(ModuleState, Duration), OfflineError> {
+    let (position, began) = (machine.applied().unwrap_or_default(), Instant::now());
+    machine.replace_module(module).map_err(OfflineError::at(position))?;
+    let took = began.elapsed();
+    Ok((ModuleState::of(machine, modules, &mut |_| {})?, took))
+}

@@ -1,0 +1,272 @@
+//! Finds the data that one version of a module has written, and that the next version doesn't keep.
+
+use std::{collections::BTreeMap, fmt};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    ModuleState, Packed,
+    packed::{FIELDS_MAX, Field, Token, join_by_key},
+    records,
+};
+use crate::OfflineError;
+
+/// How many losses are named. The others are counted together.
+const NAMED_MAX: usize = 100;
+const OTHERS: &str = "(others)";
+
+/// What a [`Loss`] counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LossKind {
+    /// Values of a field that the new version doesn't have.
+    Field,
+    /// Entries of a collection.
+    Entries,
+    /// Values that the new version has replaced.
+    Values,
+    /// Records of a module that is no service.
+    Records,
+    /// Bytes by which a state without records has shrunk.
+    Bytes,
+}
+
+impl LossKind {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Field => "field",
+            Self::Entries => "entries",
+            Self::Values => "values",
+            Self::Records => "records",
+            Self::Bytes => "bytes",
+        }
+    }
+}
+
+/// Data of one kind that the new version doesn't keep.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    /// A path such as `orders[].note`, or a kind of records.
+    pub what: String,
+    pub kind: LossKind,
+    pub count: u64,
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [one, many] = match self.kind {
+            LossKind::Field => ["value of this field", "values of this field"],
+            LossKind::Entries => ["entry", "entries"],
+            LossKind::Values => ["value, which is replaced", "values, which are replaced"],
+            LossKind::Records => ["record", "records"],
+            LossKind::Bytes => ["byte", "bytes"],
+        };
+        write!(f, "{}: {} {}", self.what, self.count, if self.count == 1 { one } else { many })
+    }
+}
+
+/// All data that a swap of modules loses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Losses {
+    /// Whether the schemas differ. Then values may change on purpose, and a conversion may have moved the listed ones.
+    pub migrates: bool,
+    pub list: Vec<Loss>,
+}
+
+impl Losses {
+    /// Compares the state that the old version has `written` with what the new version has `kept` of it.
+    pub(crate) fn between(written: &ModuleState, kept: &ModuleState) -> Result<Self, OfflineError> {
+        let mut search = Search::new(written.schema() != kept.schema());
+        let (old, new) = (&written.stream, &kept.stream);
+        if old == new {
+            return Ok(search.finish());
+        }
+        if let Some((old, new)) = old.service_state().zip(new.service_state()) {
+            search.compare(old, new, true);
+        } else if old.has_records() && new.has_records() {
+            for (kind, count) in records::count_lost(written, kept, search.migrates)? {
+                search.within(&kind, |search| search.add(LossKind::Records, count));
+            }
+        } else {
+            search.add(LossKind::Bytes, old.bytes().saturating_sub(new.bytes()) as usize);
+        }
+        Ok(search.finish())
+    }
+}
+
+struct Search {
+    migrates: bool,
+    /// Path of the values that are being compared, with `[]` for any item of a collection.
+    path: String,
+    found: BTreeMap<String, BTreeMap<LossKind, u64>>,
+}
+
+impl Search {
+    const fn new(migrates: bool) -> Self {
+        Self { migrates, path: String::new(), found: BTreeMap::new() }
+    }
+
+    /// Without `is_same_item`, the values may belong to different items of a collection, so only missing fields count.
+    fn compare(&mut self, old: Packed<'_>, new: Packed<'_>, is_same_item: bool) {
+        match (old.token(), new.token()) {
+            _ if old == new || old.is_blank() => {}
+            // A map with one entry may be another variant of an enum.
+            (Token::Map(1), Token::Map(1)) if !is_same_item => {}
+            (Token::Map(_), Token::Map(_)) => self.compare_maps(old, new, is_same_item),
+            (Token::Array(_) | Token::Map(_), Token::Array(_) | Token::Map(_)) => {
+                self.compare_items(old, new, is_same_item);
+            }
+            _ if !is_same_item => {}
+            _ if new.is_blank() => self.add(LossKind::Values, 1),
+            (old, new) if !self.migrates && !is_same_number(old, new) => self.add(LossKind::Values, 1),
+            _ => {}
+        }
+    }
+
+    fn compare_maps(&mut self, old: Packed<'_>, new: Packed<'_>, is_same_item: bool) {
+        let is_struct = old.is_struct() || self.path.is_empty() && old.has_names();
+        let (missing, added) = join_by_key(old, new, |key, old, new| {
+            let step = key.name().filter(|_| is_struct).unwrap_or("[]");
+            self.within(step, |search| search.compare(old, new, is_same_item));
+        });
+        // A struct whose fields all have one type looks like a map. An empty struct is rare, and an emptied map isn't.
+        let may_be_struct = is_struct || old.has_names() && !new.is_blank();
+        if may_be_struct {
+            for (key, value) in missing.into_iter().filter(|(_, value)| !value.is_blank()) {
+                self.within(&key.to_text(), |search| search.follow_field(value, &added, is_same_item));
+            }
+        } else if is_same_item {
+            // A conversion may have changed the keys.
+            self.add(LossKind::Entries, missing.len().saturating_sub(if self.migrates { added.len() } else { 0 }));
+        }
+    }
+
+    /// Looks for the value of a missing field among the `added` fields, to which an alias or a conversion may have moved
+    /// it. Otherwise the value is lost.
+    fn follow_field(&mut self, value: Packed<'_>, added: &[Field<'_>], is_same_item: bool) {
+        let mut candidates = added.iter().take(FIELDS_MAX).map(|(_, value)| *value);
+        if candidates.clone().any(|other| other == value || other.is_struct() && other.values().any(|of| of == value)) {
+            return;
+        }
+        match value.count() {
+            Some(count) => match candidates.find(|other| other.count() == Some(count)) {
+                Some(successor) => self.compare(value, successor, is_same_item),
+                None if value.is_struct() => self.add(LossKind::Field, 1),
+                None => self.add(LossKind::Entries, count),
+            },
+            None => self.add(LossKind::Field, 1),
+        }
+    }
+
+    /// Compares two arrays, or an array and a map, item by item.
+    fn compare_items(&mut self, old: Packed<'_>, new: Packed<'_>, is_same_item: bool) {
+        // A set may have another order in the new version.
+        let sum = |items: Packed<'_>| items.values().map(|item| xxh3_64(item.encoded())).fold(0, u64::wrapping_add);
+        if sum(old) == sum(new) {
+            return;
+        }
+        if is_same_item {
+            self.add(LossKind::Entries, old.count().unwrap_or(0).saturating_sub(new.count().unwrap_or(0)));
+        }
+        let are_aligned = is_same_item && old.token() == new.token();
+        self.within("[]", |search| old.values().zip(new.values()).for_each(|(a, b)| search.compare(a, b, are_aligned)));
+    }
+
+    /// Runs `work` with a path that is one `step` longer.
+    fn within(&mut self, step: &str, work: impl FnOnce(&mut Self)) {
+        let length = self.path.len();
+        if length > 0 && step != "[]" {
+            self.path.push('.');
+        }
+        self.path += step;
+        work(self);
+        self.path.truncate(length);
+    }
+
+    fn add(&mut self, kind: LossKind, count: usize) {
+        if count == 0 {
+            return;
+        }
+        let path = if self.path.is_empty() { "state" } else { &self.path };
+        let path = if self.found.len() < NAMED_MAX || self.found.contains_key(path) { path } else { OTHERS };
+        *self.found.entry(path.to_owned()).or_default().entry(kind).or_default() += count as u64;
+    }
+
+    fn finish(self) -> Losses {
+        let list = self.found.into_iter().flat_map(|(what, counts)| {
+            counts.into_iter().map(move |(kind, count)| Loss { what: what.clone(), kind, count })
+        });
+        Losses { migrates: self.migrates, list: list.collect() }
+    }
+}
+
+/// Whether a number has only become a wider type.
+fn is_same_number(old: Token<'_>, new: Token<'_>) -> bool {
+    match (old, new) {
+        (Token::Integer(old), Token::Single(new)) => old == new as i128,
+        (Token::Integer(old), Token::Double(new)) => old == new as i128,
+        (Token::Single(old), Token::Double(new)) => f64::from(old) == new,
+        // A 128-bit integer is written as its bytes.
+        (Token::Integer(old), Token::Bytes(new)) => old.to_be_bytes() == new,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::state::encode;
+
+    fn lost(old: &Value, new: &Value, migrates: bool) -> String {
+        let mut search = Search::new(migrates);
+        search.compare(encode(old).value(), encode(new).value(), true);
+        search.finish().list.iter().map(Loss::to_string).collect::<Vec<_>>().join("; ")
+    }
+
+    #[test]
+    fn lost_fields_entries_and_values_are_counted() {
+        let orders = |name: &str, notes: [Option<&str>; 3]| {
+            let order = |note| json!({ "cents": 5, name: note });
+            json!({ "orders": { "1": order(notes[0]), "2": order(notes[1]), "3": order(notes[2]) } })
+        };
+        let old = orders("note", [Some("a"), None, Some("b")]);
+        for (old, new, expected) in [
+            (old.clone(), orders("remark", [None; 3]), "orders[].note: 2 values of this field"),
+            (old.clone(), orders("note", [None; 3]), "orders[].note: 2 values, which are replaced"),
+            (old.clone(), json!({ "bookings": {} }), "orders: 3 entries"),
+            (old, json!({ "orders": { "2": { "cents": 5 } } }), "orders: 2 entries"),
+            (json!({ "counts": { "apples": 1, "pears": 2 } }), json!({ "counts": {} }), "counts: 2 entries"),
+            (json!([{ "a": "x", "b": "y" }]), json!([{ "a": "x" }]), "[].b: 1 value of this field"),
+            (
+                json!([{ "a": 1, "b": 2 }, { "a": 3, "b": 4 }]),
+                json!([{ "a": 3 }]),
+                "[].b: 1 value of this field; state: 1 entry",
+            ),
+        ] {
+            assert_eq!([false, true].map(|migrates| lost(&old, &new, migrates)), [expected; 2]);
+        }
+    }
+
+    #[test]
+    fn data_that_is_kept_in_another_form_is_no_loss() {
+        for (old, new) in [
+            (json!({ "a": 1 }), json!({ "a": 1.0, "b": 0 })),
+            (json!({ "a": 1, "gone": null, "none": [] }), json!({ "a": 1 })),
+            (json!({ "note": "x" }), json!({ "remark": "x" })),
+            (json!({ "city": "Ulm" }), json!({ "address": { "city": "Ulm", "zip": 0 } })),
+            (json!({ "old": [{ "a": 1 }] }), json!({ "new": [{ "a": 1, "b": 0 }] })),
+            (json!({ "set": [1, 2, 3] }), json!({ "set": [3, 1, 2] })),
+            (json!({ "rows": ["a", "b"] }), json!({ "rows": { "1": "a", "2": "b" } })),
+        ] {
+            assert_eq!(lost(&old, &new, false), "", "{old}");
+        }
+    }
+
+    #[test]
+    fn only_a_migration_may_change_values() {
+        let (old, new) = (json!({ "price": 3 }), json!({ "price": 300 }));
+        assert_eq!([false, true].map(|migrates| lost(&old, &new, migrates)), ["price: 1 value, which is replaced", ""]);
+    }
+}

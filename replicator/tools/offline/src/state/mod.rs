@@ -1,0 +1,203 @@
+//! Reads the state that a module writes for its next version: for exports, and to find changes and losses.
+//!
+//! A service writes its state as MessagePack with the names of its fields (`statemachine/service/src/saved.rs`). Other
+//! modules write records, which they may be able to show as JSON. A large state is kept in a temporary file, and read
+//! in place, so time and memory grow no faster than the state.
+
+mod collections;
+mod differences;
+mod losses;
+mod packed;
+mod records;
+
+use std::io::{self, Read};
+
+use bytes::Bytes;
+use replicator_machine::{Machine, ModuleSource, SharedModule, SwapError, description::word, precompile};
+
+pub use self::{
+    collections::{Collection, Table},
+    differences::{StateDifference, StateDifferences},
+    losses::{Loss, LossKind, Losses},
+    packed::Packed,
+};
+use crate::{OfflineError, spool::Spool};
+
+/// The first bytes of a service's state: the header of a MessagePack array with two items, the timers and the stored
+/// answers.
+const BEGIN: [u8; 3] = [0xdc, 0, 2];
+/// The length that ends the records of a snapshot (`docs/reference/guest-abi.md`). Their number follows.
+const END: [u8; 4] = [0xff; 4];
+const END_BYTES: usize = 12;
+
+/// The state that a module has written.
+pub struct ModuleState {
+    stream: Stream,
+    module: SharedModule,
+}
+
+impl ModuleState {
+    /// Lets the machine's active module write its state. `progress` gets the number of bytes written so far.
+    pub(crate) fn of(
+        machine: &mut Machine,
+        modules: &dyn ModuleSource,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Self, OfflineError> {
+        let failed = OfflineError::at(machine.applied().unwrap_or_default());
+        let module = active_module(machine, modules)?;
+        let stream = Stream::read(machine.state_reader().map_err(&failed)?, progress);
+        let stream =
+            stream.map_err(|error| error.downcast::<SwapError>().map_or_else(OfflineError::Scratch, failed))?;
+        Ok(Self { stream, module })
+    }
+
+    /// Returns the size of the state.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.stream.bytes()
+    }
+
+    /// Returns the offset of the first byte in which two states differ. None if they are equal.
+    pub(crate) fn first_difference(&self, other: &Self) -> Option<u64> {
+        self.stream.first_difference(&other.stream)
+    }
+
+    /// Decodes the state for people. None if the module is no service, and doesn't show its records.
+    ///
+    /// # Errors
+    /// If the module can't be run, or a temporary file can't be written.
+    pub fn readable(&self) -> Result<Option<ReadableState>, OfflineError> {
+        match self.stream.service_state() {
+            Some(state) => Ok(Some(ReadableState(self.stream.content.slice_ref(state.encoded())))),
+            None if self.stream.has_records() => Ok(records::readable(self)?.map(ReadableState)),
+            None => Ok(None),
+        }
+    }
+
+    fn schema(&self) -> Option<&str> {
+        word(&self.module.info().description, "schema")
+    }
+}
+
+/// Returns the compiled module that the machine runs.
+pub(crate) fn active_module(machine: &Machine, modules: &dyn ModuleSource) -> Result<SharedModule, OfflineError> {
+    let hash = machine.active_module().ok_or(OfflineError::Empty)?;
+    precompile(&modules.module(&hash).ok_or(OfflineError::NoModule(hash))?).map_err(OfflineError::Query)
+}
+
+/// A state as one valid MessagePack value.
+#[derive(Debug, Clone)]
+pub struct ReadableState(Bytes);
+
+impl ReadableState {
+    /// Returns the whole state, which can be serialised.
+    #[must_use]
+    pub fn value(&self) -> Packed<'_> {
+        Packed::of_valid(&self.0)
+    }
+}
+
+/// Any bytes, split as if they were records `{u32 len; len bytes}`. The SDK writes such records.
+#[derive(Debug, PartialEq, Eq)]
+struct Stream {
+    /// The records, joined without their lengths. The last one may be incomplete.
+    content: Bytes,
+    lengths: Vec<u32>,
+    /// The bytes after the last record.
+    tail: Vec<u8>,
+}
+
+impl Stream {
+    fn read(mut source: impl Read, progress: &mut dyn FnMut(u64)) -> io::Result<Self> {
+        let (mut content, mut lengths, mut tail, mut bytes) = (Spool::new(), Vec::new(), Vec::new(), 0);
+        loop {
+            tail.clear();
+            source.by_ref().take(4).read_to_end(&mut tail)?;
+            let Some(length) = tail.first_chunk().filter(|length| **length != END) else { break };
+            let length = u32::from_le_bytes(*length);
+            lengths.push(length);
+            bytes += 4 + io::copy(&mut source.by_ref().take(length.into()), &mut content)?;
+            progress(bytes);
+        }
+        source.read_to_end(&mut tail)?;
+        Ok(Self { content: content.finish()?, lengths, tail })
+    }
+
+    fn bytes(&self) -> u64 {
+        (self.content.len() + 4 * self.lengths.len() + self.tail.len()) as u64
+    }
+
+    /// Whether the bytes really are records.
+    fn has_records(&self) -> bool {
+        self.tail.len() == END_BYTES && self.tail.starts_with(&END)
+    }
+
+    fn records(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.content[..];
+        self.lengths.iter().map(move |length| {
+            let record;
+            (record, rest) = rest.split_at(rest.len().min(*length as usize));
+            record
+        })
+    }
+
+    /// Returns a service's own state, without its timers and stored answers. None for other modules.
+    fn service_state(&self) -> Option<Packed<'_>> {
+        let mut rest = Some(&self.content[..]).filter(|content| self.has_records() && content.starts_with(&BEGIN))?;
+        Packed::validate(&mut rest)?;
+        Packed::validate(&mut rest)
+    }
+
+    fn first_difference(&self, other: &Self) -> Option<u64> {
+        if self == other {
+            return None;
+        }
+        let equal = self.original().zip(other.original()).take_while(|(one, other)| one == other);
+        Some(equal.count() as u64)
+    }
+
+    /// Returns the bytes as the module has written them.
+    fn original(&self) -> impl Iterator<Item = u8> {
+        let records = self.lengths.iter().zip(self.records());
+        let framed =
+            records.flat_map(|(length, record)| length.to_le_bytes().into_iter().chain(record.iter().copied()));
+        framed.chain(self.tail.iter().copied())
+    }
+}
+
+/// Encodes a value as a service encodes its state.
+#[cfg(test)]
+fn encode(value: &impl serde::Serialize) -> ReadableState {
+    ReadableState(rmp_serde::to_vec_named(value).unwrap().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn stream(bytes: &[u8]) -> Stream {
+        Stream::read(bytes, &mut |_| {}).unwrap()
+    }
+
+    #[test]
+    fn state_of_a_service_is_joined_from_its_records() {
+        let content = [&BEGIN[..], b"\x80\x80\x81\xa5rooms\x81\x07\xa3ann"].concat();
+        let (first, second) = content.split_at(7);
+        let record = |bytes: &[u8]| [&(bytes.len() as u32).to_le_bytes()[..], bytes].concat();
+        let written = [record(first), record(second), END.to_vec(), 2_u64.to_le_bytes().to_vec()].concat();
+        assert_eq!(stream(&written).service_state().map(Packed::to_json), Some(json!({ "rooms": { "7": "ann" } })));
+        assert_eq!(stream(&written[..written.len() - 1]).service_state(), None);
+    }
+
+    #[test]
+    fn any_bytes_are_kept_exactly() {
+        for bytes in [&b""[..], b"ab", b"\x01\0\0\0xy", b"\x09\0\0\0short", b"\xff\xff\xff\xffmore"] {
+            let read = stream(bytes);
+            assert_eq!((read.original().collect::<Vec<_>>(), read.bytes()), (bytes.to_vec(), bytes.len() as u64));
+            assert_eq!(read.first_difference(&stream(bytes)), None);
+            assert_eq!(read.first_difference(&stream(&[bytes, b"!"].concat())), Some(bytes.len() as u64));
+        }
+    }
+}

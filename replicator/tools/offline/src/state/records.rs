@@ -1,0 +1,149 @@
+//! Reads the states of modules that are no services, record by record.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+    io::{self, Write as _},
+};
+
+use bytes::Bytes;
+use replicator_machine::{Presenter, Shown};
+use serde::{
+    Deserialize, Deserializer,
+    de::{MapAccess, Visitor},
+};
+use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{ModuleState, Packed};
+use crate::{OfflineError, spool::Spool};
+
+/// Name of the collection of the records that a module doesn't show, although it shows others.
+const UNKNOWN: &str = "_unknown";
+
+/// Converts the records to a MessagePack map with an array of rows for each collection. None if the module shows none
+/// of its records.
+pub(super) fn readable(state: &ModuleState) -> Result<Option<Bytes>, OfflineError> {
+    let mut presenter = Presenter::new(state.module.clone());
+    let mut collections: BTreeMap<String, (u32, Spool)> = BTreeMap::new();
+    for record in state.stream.records() {
+        let mut encoded = Vec::new();
+        let name = match show(&mut presenter, record)? {
+            Some((name, Row(fields))) => {
+                put_map(&mut encoded, fields.len());
+                for (name, value) in fields {
+                    put_text(&mut encoded, &name);
+                    rmp_serde::encode::write(&mut encoded, &value).expect("JSON can be encoded");
+                }
+                name
+            }
+            None => {
+                encoded = [&[0xc6][..], &(record.len() as u32).to_be_bytes(), record].concat();
+                UNKNOWN.to_owned()
+            }
+        };
+        debug_assert!(Packed::validate(&mut &encoded[..]).is_some());
+        let (count, rows) = collections.entry(name).or_insert((0, Spool::new()));
+        *count += 1;
+        rows.write_all(&encoded).map_err(OfflineError::Scratch)?;
+    }
+    if collections.keys().all(|name| name == UNKNOWN) {
+        return Ok(None);
+    }
+    join(collections).map(Some).map_err(OfflineError::Scratch)
+}
+
+fn join(collections: BTreeMap<String, (u32, Spool)>) -> io::Result<Bytes> {
+    let (mut joined, mut head) = (Spool::new(), Vec::new());
+    put_map(&mut head, collections.len());
+    for (name, (count, rows)) in collections {
+        put_text(&mut head, &name);
+        head.push(0xdd);
+        head.extend(count.to_be_bytes());
+        joined.write_all(&std::mem::take(&mut head))?;
+        joined.write_all(&rows.finish()?)?;
+    }
+    joined.finish()
+}
+
+/// Appends the beginning of a MessagePack map.
+pub(super) fn put_map(encoded: &mut Vec<u8>, entries: usize) {
+    encoded.push(0xdf);
+    encoded.extend((entries as u32).to_be_bytes());
+}
+
+pub(super) fn put_text(encoded: &mut Vec<u8>, text: &str) {
+    rmp_serde::encode::write(encoded, text).expect("text can be encoded");
+}
+
+/// The kind of a record: the collection that a module names, or else the record's first byte.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Named(String),
+    Unnamed(Option<u8>),
+}
+
+/// Counts for each kind of records by how many `kept` has fewer than `written`.
+pub(super) fn count_lost(
+    written: &ModuleState,
+    kept: &ModuleState,
+    migrates: bool,
+) -> Result<Vec<(String, usize)>, OfflineError> {
+    // Most records are kept unchanged, and need no name.
+    let mut surplus: HashMap<u64, i64> = HashMap::new();
+    for (state, step) in [(written, 1), (kept, -1)] {
+        state.stream.records().for_each(|record| *surplus.entry(xxh3_64(record)).or_default() += step);
+    }
+    let mut lost: BTreeMap<Kind, i64> = BTreeMap::new();
+    for (state, other, step) in [(written, kept, 1), (kept, written, -1)] {
+        // If only one version shows records, it names those of both, so that the names match.
+        let mut presenters = [state, other].map(|state| Presenter::new(state.module.clone()));
+        for record in state.stream.records() {
+            let Some(left) = surplus.get_mut(&xxh3_64(record)).filter(|left| left.signum() == step) else { continue };
+            *left -= step;
+            let shown = presenters.iter_mut().find_map(|presenter| show(presenter, record).transpose()).transpose()?;
+            let kind = shown.map_or(Kind::Unnamed(record.first().copied()), |(name, _)| Kind::Named(name));
+            *lost.entry(kind).or_default() += step;
+        }
+    }
+    // Another schema may begin its records with other bytes, so there only their total number tells of a loss.
+    let unnamed: i64 = lost.iter().filter(|(kind, _)| matches!(kind, Kind::Unnamed(_))).map(|(_, count)| count).sum();
+    let named = lost.into_iter().filter(|(_, count)| *count > 0).filter_map(|(kind, count)| match kind {
+        Kind::Named(name) => Some((name, count as usize)),
+        Kind::Unnamed(_) if migrates && unnamed <= 0 => None,
+        Kind::Unnamed(Some(byte)) => Some((format!("first byte {byte}"), count as usize)),
+        Kind::Unnamed(None) => Some(("empty".to_owned(), count as usize)),
+    });
+    Ok(named.collect())
+}
+
+/// Returns the collection of a record, and its row. None if the module doesn't show the record in that form.
+fn show(presenter: &mut Presenter, record: &[u8]) -> Result<Option<(String, Row)>, OfflineError> {
+    let shown = presenter.show(Shown::Record(record)).map_err(OfflineError::Query)?;
+    let shown = shown.and_then(|shown| serde_json::from_str::<BTreeMap<String, Row>>(&shown).ok());
+    Ok(shown.filter(|shown| shown.len() == 1).and_then(|mut shown| shown.pop_first()))
+}
+
+/// The fields of a JSON object in their order, which a [`Value`] would lose.
+struct Row(Vec<(String, Value)>);
+
+impl<'de> Deserialize<'de> for Row {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Row {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<Self, A::Error> {
+        while let Some(field) = fields.next_entry()? {
+            self.0.push(field);
+        }
+        Ok(self)
+    }
+}
