@@ -45,8 +45,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Whenever you save a file, the crate is built and checked. The new version is compared with the running one over the log so far, and takes over
-its state. If the build, the check or the takeover fails, the running version continues. The module's log messages and traps are printed.
+    after_help = "Whenever you save a file, the crate is built and checked. The new version is compared with the running one over the latest requests, and takes over
+its state. If it would lose data, you are asked first. If the build, the check or the takeover fails, the running version continues. The module's log messages and traps are printed.
 
 Examples:
   replicator dev --data-dir ../my-data            # goes on with this data at the next start
