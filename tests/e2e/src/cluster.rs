@@ -138,7 +138,12 @@ impl Cluster {
     pub async fn replicator(&self, args: &[&str]) -> Result<CommandOutput> {
         let endpoints = self.endpoints().join(",");
         let tls = self.tls().map(|tls| tls.display().to_string());
-        let environment = [("REPLICATOR_ENDPOINTS", Some(&endpoints)), ("REPLICATOR_TLS", tls.as_ref())];
+        let state_home = self.dir().display().to_string();
+        let environment = [
+            ("REPLICATOR_ENDPOINTS", Some(&endpoints)),
+            ("REPLICATOR_TLS", tls.as_ref()),
+            ("XDG_STATE_HOME", Some(&state_home)),
+        ];
         let environment: Vec<_> =
             environment.into_iter().filter_map(|(name, value)| Some((name, value?.as_str()))).collect();
         run(&programs::replicator(), args, &environment).await

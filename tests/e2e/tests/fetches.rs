@@ -157,11 +157,17 @@ fn method_gets_one_answer_however_often_the_primary_dies() {
         cluster.verify().await?;
         let told = cluster.client()?.status(&cluster[0].client_address, true).await?;
         cluster.stop().await;
+        let url = server.url.clone();
         drop(server);
         let (folder, at) = (cluster[0].data_dir.display().to_string(), told.applied_log_index.to_string());
         let replay = ["replay", &folder, "--until", &at, "--to-end", "-o", "json"];
         let replayed = cluster.replicator(&replay).await?.exits(0)?.json()?;
         ensure!(replayed["state_hash"] == format!("{:016x}", told.state_hash), "{replayed}");
+        let list = ["log", "requests", "--data-dir", &folder, "--to-end", "--method", "$fetch", "-o", "json"];
+        let listed = cluster.replicator(&list).await?.exits(0)?.json()?;
+        let (answered, given_up) = (&listed["requests"][0], &listed["requests"][deaths]);
+        ensure!(answered["arguments"]["url"] == url && answered["answer"]["status"] == 200, "{listed}");
+        ensure!(given_up["outcome"] == "failed", "{listed}");
         Ok(())
     });
 }

@@ -13,6 +13,7 @@ mod console;
 mod counter_c;
 mod cuts;
 mod damage;
+mod data;
 mod disks;
 mod exactly_once;
 mod failover;

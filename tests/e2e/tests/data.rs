@@ -1,0 +1,97 @@
+//! Tests the commands that read a module's data: exports, imports, changes, and the losses of a swap.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use replicator_tests::{Cluster, chat, module, replicator, run, run_with, scenario};
+use serde_json::{Value, json};
+
+async fn json(cluster: &Cluster, args: &[&str]) -> Result<Value> {
+    cluster.replicator(&[args, &["-o", "json"]].concat()).await?.exits(0)?.json()
+}
+
+/// Returns the rows that `replicator export` prints.
+async fn rows(cluster: &Cluster, args: &[&str]) -> Result<Vec<Value>> {
+    let printed = cluster.replicator(&[&["export"], args].concat()).await?.exits(0)?.stdout;
+    printed.lines().map(|line| serde_json::from_str(line).with_context(|| line.to_owned())).collect()
+}
+
+#[test]
+fn shop_is_imported_and_exported_live_from_a_backup_and_as_of_a_time() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("shop")).await?;
+        let path = |name: &str| s.dir().join(name).display().to_string();
+        let register = |name| json!({ "register": { "name": name, "email": "", "country": "CH" } });
+        let input = format!("{}\nnonsense\n{}\n", register("Zoë"), register("=1+1"));
+        let import = ["call", "--stdin", "--user", "account:ann", "--endpoints", &cluster.endpoints()[0]];
+        run_with(&replicator(), import, &[], input.as_bytes()).await?.exits(1)?.complains_of(&["line 2"])?;
+        let imported = json(&cluster, &["log", "requests", "--user", "ann", "--method", "register"]).await?;
+        let [first, second] = &imported["requests"].as_array().context("no requests")?[..] else {
+            anyhow::bail!("{imported}")
+        };
+        ensure!(first["fuel"].as_u64() > Some(0) && imported["log_begins_us"].is_null(), "{imported}");
+
+        cluster.replicator(&["export", "customers", "--file", &path("c.csv")]).await?.exits(0)?;
+        let csv = fs::read_to_string(path("c.csv"))?;
+        ensure!(csv == "\u{feff}$key,name,email,country\r\n0,Zoë,,CH\r\n1,'=1+1,,CH\r\n", "{csv:?}");
+        cluster.replicator(&["export", "customers", "--file", &path("c.csv")]).await?.exits(2)?;
+        cluster.replicator(&["export", "--format", "csv"]).await?.exits(2)?.complains_of(&["orders", "--dir"])?;
+        let time = jiff::Timestamp::from_microsecond(second["time_us"].as_i64().context("no time")? - 1)?.to_string();
+        let earlier = rows(&cluster, &["customers", "--at", &time]).await?;
+        ensure!(earlier == [json!({ "$key": 0, "name": "Zoë", "email": "", "country": "CH" })], "{earlier:?}");
+
+        cluster.replicator(&["call", "fill", "100"]).await?.exits(0)?;
+        cluster.replicator(&["snapshot", "save", &path("backup")]).await?.exits(0)?;
+        let place = r#"{"place": {"customer": 0, "address": "Ulm", "lines": []}}"#;
+        let placed = cluster.replicator(&["call", "-o", "json", place]).await?.exits(0)?.json()?;
+        let at = placed["log_index"].as_u64().context("no index")?;
+        let changes = json(&cluster, &["replay", "--diff", &(at - 1).to_string(), &at.to_string()]).await?;
+        ensure!(changes["state"]["total"] == 4, "not an order, two index entries and the next id: {changes}");
+
+        let exported = json(&cluster, &["export", "--dir", &path("all")]).await?;
+        let orders = &exported["collections"][1];
+        ensure!((&orders["name"], &orders["rows"]) == (&json!("orders"), &json!(101)), "{exported}");
+        let file = fs::read_to_string(s.dir().join("all").join(orders["file"].as_str().context("no file")?))?;
+        ensure!(file.lines().count() == 101 && file.lines().last().is_some_and(|last| last.contains("\"Ulm\"")));
+        let saved = rows(&cluster, &["--from", &path("backup")]).await?;
+        ensure!(saved.iter().filter(|row| row["$collection"] == "orders").count() == 100);
+
+        let too_early = cluster.replicator(&["export", "--from", &path("backup"), "--at", &time]).await?;
+        too_early.exits(2)?.complains_of(&["the log begins later"])?;
+        let listed = json(&cluster, &["log", "requests", "--data-dir", &path("backup"), "--until", &time]).await?;
+        ensure!(listed["log_begins_us"].as_i64() >= second["time_us"].as_i64(), "{listed}");
+        Ok(())
+    });
+}
+
+#[test]
+fn rollback_of_the_chat_names_the_lost_group_and_keeps_a_copy() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("chat-v1")).await?;
+        let upgraded = json(&cluster, &["module", "activate", &module("chat").display().to_string()]).await?;
+        ensure!(upgraded["losses"] == json!([]) && upgraded["saved_state"].is_null(), "{upgraded}");
+        let (endpoints, home) = (cluster.endpoints().join(","), s.dir().join("ann").display().to_string());
+        let environment =
+            [("CHAT_ENDPOINTS", &*endpoints), ("CHAT_STATE_DIR", &home), ("CHAT_PASSWORD", "a long password")];
+        for words in ["register ann", "login ann", "group new Team"] {
+            run(&chat(), words.split(' '), &environment).await?.exits(0)?;
+        }
+        let requests = cluster.replicator(&["log", "requests", "--user", "ann"]).await?.exits(0)?.stdout;
+        ensure!(requests.contains("\"Team\""), "{requests}");
+
+        let planned = json(&cluster, &["module", "rollback", "--dry-run"]).await?;
+        let is_group = |loss: &Value| loss["text"] == "groups: 1 record";
+        ensure!(planned["losses"].as_array().is_some_and(|losses| losses.iter().any(is_group)), "{planned}");
+        ensure!(rows(&cluster, &["groups"]).await?.len() == 1, "the dry run has changed something");
+
+        let done = cluster.replicator(&["module", "rollback", "-o", "json"]).await?.exits(0)?;
+        let done = done.complains_of(&["groups: 1 record"])?.json()?;
+        cluster.replicator(&["export", "groups"]).await?.exits(2)?.complains_of(&["no collection"])?;
+        let saved = done["saved_state"].as_str().context("nothing was saved")?;
+        for source in [&["groups", "--from", saved][..], &["groups", "--before-activation"]] {
+            let groups = rows(&cluster, source).await?;
+            ensure!(groups.len() == 1 && groups[0]["name"] == "Team", "{groups:?}");
+        }
+        Ok(())
+    });
+}
