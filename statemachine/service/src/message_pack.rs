@@ -67,6 +67,15 @@ impl<'de> Decoder<'de> {
         matches!(self.source, Source::Slice([]))
     }
 
+    /// Returns the saved state, if the next value comes from there. Its most frequent values are read without a token.
+    #[inline(always)]
+    fn saved(&mut self) -> Option<&mut Saved> {
+        match (&mut self.source, &self.peeked) {
+            (Source::Saved(saved), None) => Some(saved),
+            _ => None,
+        }
+    }
+
     fn next(&mut self) -> Result<Token<'de>, Error> {
         if let Some(token) = self.peeked.take() {
             return Ok(token);
@@ -202,6 +211,9 @@ fn invalid(token: &Token<'_>, expected: &dyn Expected) -> Error {
 macro_rules! numbers {
     ($($method:ident)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+            if let Some(value) = self.saved().and_then(Saved::next_unsigned) {
+                return visitor.visit_u64(value);
+            }
             match self.next()? {
                 Token::Unsigned(value) => visitor.visit_u64(value),
                 Token::Signed(value) => visitor.visit_i64(value),
@@ -345,9 +357,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if let (Source::Saved(saved), None) = (&mut self.source, &self.peeked)
-            && let Some(name) = saved.next_name()
-        {
+        if let Some(name) = self.saved().and_then(Saved::next_name) {
             return visitor.visit_str(name);
         }
         self.deserialize_any(visitor)

@@ -171,13 +171,28 @@ impl Saved {
         Some(bytes)
     }
 
-    /// Reads the next value without copying it, if it is a text of up to 31 bytes within the current record. Nearly all
+    /// Reads the next value without copying it, if it is up to 31 bytes of ASCII within the current record. Nearly all
     /// names of fields are.
     pub(crate) fn next_name(&mut self) -> Option<&str> {
         let [marker @ 0xa0..=0xbf, rest @ ..] = &self.record[self.read..] else { return None };
-        let name = str::from_utf8(rest.get(..usize::from(marker & 0x1f))?).ok()?;
+        let name = rest.get(..usize::from(marker & 0x1f)).filter(|name| name.is_ascii())?;
         self.read += 1 + name.len();
-        Some(name)
+        // SAFETY: ASCII is valid UTF-8.
+        Some(unsafe { str::from_utf8_unchecked(name) })
+    }
+
+    /// Reads the next value, if it is an unsigned number within the current record.
+    pub(crate) fn next_unsigned(&mut self) -> Option<u64> {
+        let (number, length) = match self.record[self.read..] {
+            [number @ ..=0x7f, ..] => (number.into(), 1),
+            [0xcc, number, ..] => (number.into(), 2),
+            [0xcd, ref rest @ ..] => (u16::from_be_bytes(*rest.first_chunk()?).into(), 3),
+            [0xce, ref rest @ ..] => (u32::from_be_bytes(*rest.first_chunk()?).into(), 5),
+            [0xcf, ref rest @ ..] => (u64::from_be_bytes(*rest.first_chunk()?), 9),
+            _ => return None,
+        };
+        self.read += length;
+        Some(number)
     }
 
     /// Returns the unread part of the current record, or else the next record. Empty at the end of the state.
@@ -267,14 +282,16 @@ mod tests {
     }
 
     #[test]
-    fn names_are_decoded_across_records() {
+    fn names_and_numbers_are_decoded_across_records() {
         #[derive(Debug, PartialEq, Serialize, Deserialize)]
         struct Place {
-            straße: u32,
+            straße: u8,
+            numbers: [i64; 6],
         }
-        // Each place has 10 bytes, so with these offsets the first record ends at each byte of one.
-        for offset in 0..10 {
-            let state = ("x".repeat(offset), Vec::from_iter((0..7_000).map(|number| Place { straße: number % 100 })));
+        let place = |_| Place { straße: 1, numbers: [127, 128, 258, 65_539, (1 << 32) + 5, -7] };
+        // Each place has 40 bytes, so with these offsets the first record ends at each byte of one.
+        for offset in 0..42 {
+            let state = ("x".repeat(offset), Vec::from_iter((0..1_700).map(place)));
             let mut saved = saved(|writer| writer.write(&state));
             assert_eq!(saved.next(), Ok((1, 2)));
             assert!(saved.read() == Ok(state), "offset {offset}");
