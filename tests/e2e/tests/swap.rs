@@ -249,7 +249,7 @@ fn shop_that_fills_most_of_its_memory_is_swapped_and_a_refusal_is_not_logged() {
     scenario(async |s| {
         let limits = ["--memory-pages", "160", "--snapshot-fuel", "10000", "--restore-fuel", "10000"];
         let cluster = s.cluster_by("majority", "", &module("shop"), &limits).await?;
-        cluster.replicator(&["call", "fill", "--count", "14000"]).await?.exits(0)?;
+        cluster.replicator(&["call", "fill", "--count", "15000"]).await?.exits(0)?;
         let warns = |status: &pb::StatusResponse| status.detail.contains("`replicator limits --memory-pages`");
         cluster.wait_status(0, "warns of the memory", warns).await?;
         let pages = cluster.status(0).await?.memory_bytes >> 16;
