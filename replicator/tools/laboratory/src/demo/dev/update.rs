@@ -24,8 +24,8 @@ use crate::demo::{Settings, print_line, step};
 const STEP_MAX: Duration = Duration::from_secs(600);
 /// How many of the latest log entries both versions execute.
 const COMPARED_ENTRIES: &str = "10000";
-/// The node whose history the comparison reads.
-const COMPARED_NODE: &str = "n3";
+/// Index and name of the node whose history the comparison reads, unless that node is down.
+const COMPARED_NODE: (usize, &str) = (2, "n3");
 /// If an activation pauses a node longer than this, later comparisons begin with an image, so that they don't repeat it.
 const LONG_PAUSE: Duration = Duration::from_millis(200);
 
@@ -76,9 +76,10 @@ pub(super) async fn update(
     };
     let [app, version] = ["app", "version"].map(|key| word(&uploaded.description, key).unwrap_or_default());
     step(&format!("{app} {version} runs from log index {log_index} on, after {steps}"));
-    if pause > LONG_PAUSE {
-        let _ = cluster.wait_status(2, "the activation", |status| status.applied_log_index >= log_index).await;
-        finish(cluster_command(cluster, &["snapshot", "take", COMPARED_NODE])?).await?;
+    let (index, name) = COMPARED_NODE;
+    if pause > LONG_PAUSE && cluster.status(index).await.is_ok() {
+        let _ = cluster.wait_status(index, "has activated it", |status| status.applied_log_index >= log_index).await;
+        finish(cluster_command(cluster, &["snapshot", "take", name])?).await?;
     }
     Ok(())
 }
@@ -92,9 +93,11 @@ fn cluster_command(cluster: &Cluster, words: &[&str]) -> anyhow::Result<Command>
 /// Compares the new version with the running one over the latest entries, and prints what the author should know.
 /// Returns whether an activation would lose data.
 async fn compare(cluster: &Cluster, build: &Build) -> anyhow::Result<bool> {
-    let mut command =
-        cluster_command(cluster, &["module", "diff", "--last", COMPARED_ENTRIES, "--node", COMPARED_NODE])?;
+    let mut command = cluster_command(cluster, &["module", "diff", "--last", COMPARED_ENTRIES])?;
     command.arg(&build.file);
+    if cluster.status(COMPARED_NODE.0).await.is_ok() {
+        command.args(["--node", COMPARED_NODE.1]);
+    }
     let output = finish(command).await?;
     if !output.status.success() {
         print_line(error_message(&output.stderr));
