@@ -1,6 +1,6 @@
 //! Generates a log for a module.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, iter, sync::Arc};
 
 use bytes::Bytes;
 use replicator_machine::{
@@ -14,10 +14,17 @@ use super::{
     users::{Caller, callers},
     values::words,
 };
-use crate::{HistoryEntry, InMemoryHistory, Modules, OfflineError, accounts::ACCOUNT_QUERY, client_response};
+use crate::{
+    HistoryEntry, InMemoryHistory, Modules, OfflineError, ServiceCall, accounts::ACCOUNT_QUERY, client_response,
+};
 
 /// How many sessions send generated requests.
 const SESSIONS: usize = 6;
+/// A method that has used this much fuel for each wanted request gets no more generated calls. Otherwise made-up sizes
+/// let one method take minutes.
+const METHOD_FUEL_PER_REQUEST: u64 = 500_000;
+/// How many requests are generated to find one whose method has fuel left.
+const DRAWS_MAX: usize = 32;
 /// Limit on the time between two entries, in microseconds.
 const STEP_US: u64 = 20_000;
 /// Additional time before some ticks, in microseconds: a second, a minute, an hour or a day. So timers become due.
@@ -45,19 +52,26 @@ pub(super) fn log(
     let mut made = Requests::for_module(module, &interface, given);
     let callers = generator.begin_users(&mut made)?;
     let (mut examples, mut invalid) = (given.iter(), Vec::new());
+    let method = |request: &[u8]| ServiceCall::read(request).map(|call| call.method);
+    let (mut fuel_used, fuel_max) = (BTreeMap::<String, u64>::new(), METHOD_FUEL_PER_REQUEST * requests.max(400));
     for _ in 0..requests.max(given.len() as u64) {
         generator.write_between_requests()?;
         if let Some(methods) = &mut made.methods {
             methods.values.now_ms = generator.time_us / 1_000;
         }
-        let request = made.next(&mut generator.random);
         let example = examples.next();
+        let has_fuel = |request: &Bytes| method(request).and_then(|name| fuel_used.get(&name)) < Some(&fuel_max);
+        let mut drawn = iter::repeat_with(|| made.next(&mut generator.random)).take(DRAWS_MAX);
+        let Some(request) = drawn.find(|request| example.is_some() || has_fuel(request)) else { break };
         let user = match example {
             Some(example) => example.user.clone().or_else(|| callers.first().map(|caller| caller.user.clone())),
             // The index after the last caller stands for an anonymous one.
             None => callers.get(generator.random.below(callers.len() + 1)).map(|caller| caller.user.clone()),
         };
         let answer = generator.send(user, request.clone())?;
+        if let Some(name) = method(&request) {
+            *fuel_used.entry(name).or_default() += generator.machine.last_call_fuel();
+        }
         made.learn(&request, &answer, &mut generator.random);
         if let Some(example) = example.filter(|_| answer.starts_with(INVALID)) {
             let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap_or_default();
