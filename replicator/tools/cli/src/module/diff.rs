@@ -8,6 +8,7 @@ use std::{
 };
 
 use clap::Args;
+use replicator_machine::keep_memory_once;
 use replicator_offline::{
     DearestCall, History,
     module_comparison::{DifferenceKind, DifferingEntry, ModuleComparison, StateComparison, compare_modules},
@@ -92,6 +93,7 @@ pub(crate) fn compare(
     format: Format,
 ) -> Result<(), Failure> {
     let module = init::read(module)?;
+    keep_memory_once();
     let (compared, took) = on_machine_thread(|| {
         let bar = output::bar("comparing", entries.end().0 + 1, output::ENTRIES);
         let (mut began, mut reached) = (Instant::now(), Instant::now());

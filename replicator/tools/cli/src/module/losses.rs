@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
+use replicator_machine::keep_memory_once;
 use replicator_offline::{DownloadedHistory, History as _, Loss, Losses, OfflineError, Rehearsal, rehearse};
 use replicator_types::{LogIndex, ModuleHash};
 use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
@@ -33,6 +34,7 @@ pub(super) struct LossCheck {
 impl LossCheck {
     /// Lets `module` take over the cluster's state here. The download of the state may take up to `timeout`.
     pub(super) async fn run(cluster: &ClusterArgs, module: Bytes, timeout: Duration) -> Result<Self, Failure> {
+        keep_memory_once();
         let downloaded = tokio::time::timeout(timeout, async {
             let replica = Replica::choose(cluster, None).await?;
             Ok::<_, Failure>((replica.download(Reach::NewestImage).await?, replica))
