@@ -35,6 +35,7 @@ impl Page {
 
     /// Returns the names of the nodes, in the order of the page: the primary is the first, and witnesses are the last.
     async fn names(&mut self) -> Result<Vec<String>> {
+        self.shows("!!document.querySelector('.node')").await?;
         let names = "[...document.querySelectorAll('.node strong')].map((name) => name.textContent)";
         Ok(serde_json::from_value(self.browser.evaluate(&self.tab, names).await?)?)
     }
@@ -162,19 +163,29 @@ async fn break_nodes(page: &mut Page) -> Result<()> {
     page.shows("Math.abs(textOf('.clients strong') - 25) <= 3 && textOf('.advice').endsWith('Nothing.')").await
 }
 
-/// Calls a method, replaces the module, and looks at the way of a request.
+/// Calls a method, finds its data in a table, replaces the module, and looks at the way of a request.
 async fn use_service(page: &mut Page, next_module: &[u8]) -> Result<()> {
     page.shows("location.hash = 'data'; !!document.querySelector('.method')").await?;
     page.shows("type('name', 'apples') && type('amount', '7')").await?;
     page.shows("press('Send')").await?;
     page.shows("textOf('.method .json').trim() === '7'").await?;
+    page.shows("textOf('.record') === 'apples7'").await?;
+    page.shows("fetch(seek('a', 'CSV').href).then((file) => file.text()).then((text) => /apples.7/.test(text))")
+        .await?;
+    page.shows("enter(document.querySelector('[type=search]'), 'pears')").await?;
+    page.shows("textOf('[aria-label=State] [role=status]') === 'No rows'").await?;
 
     page.shows("location.hash = 'operate'; !!document.querySelector('[type=file]')").await?;
     page.shows(&format!("choose('next.wasm', '{}'); true", BASE64_STANDARD.encode(next_module))).await?;
     page.confirm().await?;
+    page.shows("press('Roll back')").await?;
+    page.shows("textOf('dialog').includes('takes over the whole state') && press('Cancel', 'dialog button')").await?;
 
     page.shows("location.hash = 'requests'; press('add', '.requests td')").await?;
-    page.shows("textOf('[aria-selected=true] + tr .changed').includes('apples')").await?;
+    page.shows("textOf('[aria-selected=true] + tr .changed').includes('apples') && textOf('.way').includes('fuel')")
+        .await?;
+    page.shows("type('To', '2020-01-01T00:00')").await?;
+    page.shows("!document.querySelector('.request') && !document.querySelector('[aria-busy=true]')").await?;
     page.shows("location.hash = 'cluster'; textOf('.events').includes('Another module runs')").await
 }
 

@@ -33,8 +33,8 @@ const COMMANDS: [(&str, &str, Operands); 26] = [
     ("module upload", "", Operands::Files),
     ("module diff", "", Operands::Files),
     ("module download", "", Operands::Files),
-    ("module activate", "--expected", Operands::Files),
-    ("module rollback", "--expected", Operands::Plain),
+    ("module activate", "--expected --dry-run", Operands::Files),
+    ("module rollback", "--expected --dry-run", Operands::Plain),
     ("module remove", "", Operands::Plain),
     (
         "limits",
@@ -48,7 +48,7 @@ const COMMANDS: [(&str, &str, Operands); 26] = [
     ("snapshot save", "--node", Operands::Files),
     ("log requests", "--user --method --since --until --refused --limit --node", Operands::Plain),
     ("log changes", "", Operands::Plain),
-    ("replay", "--state --until --diff", Operands::Files),
+    ("replay", "--diff", Operands::Files),
 ];
 
 /// Returns the arguments for `replicator`, or an error if the page may not run this command.
@@ -115,7 +115,8 @@ mod tests {
             "call --file secret {}",
             "log requests --data-dir /var/lib",
             "replay --export run",
-            "replay --state /var/lib/replicator/n1",
+            "replay --diff 1 2 /var/lib/replicator/n1",
+            "module rollback --save-dir /tmp",
             "module upload /etc/passwd",
             "module diff ../secret",
             "snapshot save .profile",

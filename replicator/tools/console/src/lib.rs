@@ -15,6 +15,8 @@
 //!   the page cancels the request, the command ends.
 //! - `PUT api/files/NAME` stores a file for a command such as `module upload NAME`. `GET api/files/NAME` returns a file
 //!   that a command such as `snapshot save NAME` has written.
+//! - `POST api/state` exports the module's state, and returns its collections. `POST api/rows` returns a page of one
+//!   of them, and `GET api/rows?REQUEST` all selected rows as a file. [`tables`] has the requests.
 //! - `GET api/console` returns `{"faults": null}`. In a demo, `faults` are the present [`Faults`].
 //! - `POST api/faults` with a [`FaultOrder`] changes the faults of a demo, and returns the new [`Faults`].
 
@@ -25,6 +27,7 @@ mod faults;
 mod files;
 mod page;
 mod server;
+mod tables;
 
 use std::{
     env,
@@ -56,7 +59,7 @@ use self::{access::Access, server::Served};
 #[command(
     after_help = "The page is served on this machine only, to the browser that opens the printed address first. It uses your certificate, which
 the browser never sees, and can do what these commands can do: status, metrics, member, module, snapshot, limits, call, query, listen,
-logout, fetches, log and replay. Ctrl-C ends it.
+logout, fetches, log, replay and export. Ctrl-C ends it.
 
 To use it from another machine, forward the port: ssh -t -L 7100:127.0.0.1:7100 HOST replicator console --port 7100"
 )]

@@ -14,6 +14,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, process::Command, sync::oneshot, task::JoinSet};
@@ -25,6 +26,7 @@ use crate::{
     faults::{self, FaultOrder},
     files::Files,
     page,
+    tables::Tables,
 };
 
 /// Timeout for the headers of a request.
@@ -42,6 +44,7 @@ pub(crate) struct Served {
     settings: ConsoleSettings,
     access: Arc<Access>,
     files: Files,
+    tables: Tables,
     /// Path of `replicator`, which runs the commands.
     program: PathBuf,
 }
@@ -82,7 +85,7 @@ pub(crate) async fn serve(listener: TcpListener, served: Served, mut stopped: on
 impl Served {
     pub(crate) fn new(settings: ConsoleSettings, access: Arc<Access>) -> anyhow::Result<Self> {
         let program = env::current_exe().context("can't tell where this program is")?;
-        Ok(Self { settings, access, files: Files::new()?, program })
+        Ok(Self { settings, access, files: Files::new()?, tables: Tables::default(), program })
     }
 
     async fn answer(&self, request: Request<Incoming>) -> Answer {
@@ -121,6 +124,15 @@ impl Served {
                     Err(error) => refusal(StatusCode::FORBIDDEN, &error.to_string()),
                 }
             }
+            (&Method::POST, "api/state") => {
+                let request = parse(&body(request).await?)?;
+                json_answer(&self.tables.state(request, self.replicator()?, self.files.folder()).await?)
+            }
+            (&Method::POST, "api/rows") => json_answer(&self.tables.page(parse(&body(request).await?)?).await?),
+            (&Method::GET, "api/rows") => {
+                let query: Vec<u8> = percent_decode_str(request.uri().query().unwrap_or_default()).collect();
+                streamed("application/octet-stream", self.tables.download(parse(&query)?).await?)
+            }
             (&Method::GET, "api/console") => {
                 let faults = self.change_faults(FaultOrder::default()).await.ok();
                 json_answer(&json!({ "faults": faults }))
@@ -146,16 +158,23 @@ impl Served {
         })
     }
 
-    /// Runs `replicator` with these arguments.
-    fn run(&self, arguments: &[String]) -> anyhow::Result<Answer> {
+    /// Prepares a run of `replicator` for this console's cluster.
+    fn replicator(&self) -> io::Result<Command> {
         let mut command = Command::new(&self.program);
         // A command that the page cancels can't delete its temporary files. The console deletes them with its folder.
-        command.args(arguments).current_dir(self.files.folder()).env("TMPDIR", self.files.folder());
+        command.current_dir(self.files.folder()).env("TMPDIR", self.files.folder());
         command.env("REPLICATOR_ENDPOINTS", self.settings.endpoints.join(","));
         match &self.settings.tls {
             Some(path) => command.env("REPLICATOR_TLS", std::path::absolute(path)?),
             None => command.env_remove("REPLICATOR_TLS"),
         };
+        Ok(command)
+    }
+
+    /// Runs `replicator` with these arguments.
+    fn run(&self, arguments: &[String]) -> anyhow::Result<Answer> {
+        let mut command = self.replicator()?;
+        command.args(arguments);
         let again = "can't run `replicator` again; if its file was replaced, start the console again";
         let lines = command_output::start(command).context(again)?;
         Ok(streamed("application/x-ndjson", lines.map(|line| Ok(Bytes::from(line + "\n")))))

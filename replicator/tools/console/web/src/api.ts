@@ -3,11 +3,14 @@
 /** The words after `replicator`, such as `["member", "remove", "n1"]`. */
 export type Command = readonly string[];
 
+/** The exit code for wrong arguments, with which another attempt would fail too. */
+export const USAGE = 2;
+
 /** Why a command has failed. */
 export class CommandError extends Error {
   constructor(
     message: string,
-    /** 2 if the arguments are wrong. Undefined if the command hasn't run. */
+    /** [USAGE] also if the console has refused the request. Undefined if it doesn't answer. */
     readonly exitCode?: number,
   ) {
     super(message);
@@ -50,6 +53,10 @@ export async function ask<T>(command: Command, options?: RunOptions): Promise<T>
   return result as T;
 }
 
+/** Sends a request to another part of the console's interface, and returns the answer. */
+export const post = async <T>(path: string, request: unknown, signal?: AbortSignal) =>
+  parse(await (await send(path, { method: "POST", body: JSON.stringify(request), signal })).text()) as T;
+
 /** Stores a file in the console's folder. Returns the name by which commands find it there. */
 export async function upload(file: File) {
   const name = file.name.replace(/[^A-Za-z0-9._-]+/g, "-").replace(/^[^A-Za-z0-9]+/, "");
@@ -81,8 +88,7 @@ export type FaultChange =
 /** Returns the faults of the demo. Null if the cluster isn't a demo. */
 export const loadFaults = async () => (JSON.parse(await (await send("api/console")).text()) as { faults: Faults | null }).faults;
 
-export const changeFaults = async (change: FaultChange) =>
-  JSON.parse(await (await send("api/faults", { method: "POST", body: JSON.stringify(change) })).text()) as Faults;
+export const changeFaults = (change: FaultChange) => post<Faults>("api/faults", change);
 
 async function send(path: string, init?: RequestInit) {
   const answer = await fetch(path, init).catch((error: unknown) => {
@@ -97,7 +103,7 @@ async function send(path: string, init?: RequestInit) {
   } catch {
     // The text is the message.
   }
-  throw new CommandError(message || `The console answers with status ${answer.status}.`);
+  throw new CommandError(message || `The console answers with status ${answer.status}.`, USAGE);
 }
 
 async function* linesOf(answer: Response) {

@@ -1,10 +1,11 @@
-import { deepEqual, equal, throws } from "node:assert/strict";
+import { deepEqual, equal, match, throws } from "node:assert/strict";
 import { test } from "node:test";
 
 import { answerOf, fieldOf, type Method, requestOf } from "../src/data/methods";
 import { append, Metrics, type NodeMetrics } from "../src/history/metrics";
 import { describeLimit, parseAmount, unitFor } from "../src/operate/limit-units";
-import { answerText, type LoggedRequest, requestText } from "../src/requests/request";
+import { answerText, eventText, type LoggedRequest, requestText } from "../src/requests/request";
+import { inWords } from "../src/view/words";
 
 const types = { Price: { type: "string", enum: ["full", "half"] } };
 const book: Method = {
@@ -64,6 +65,15 @@ test("limits are shown and entered in units that people use", () => {
   deepEqual([shown("memory_pages", 16_384), shown("memory_pages", 3), shown("session_ttl_ms", 90_000), shown("apply_fuel", 2e9)], ["1 GiB", "192 KiB", "90 seconds", "2 billion"]);
   equal(shown("later_bytes", 1_025), "1025 bytes");
   deepEqual(["1.5", " 1,5 ", "1.1", "1,000", "0", "", "-1", "many"].map((text) => parseAmount(text, 1_000)), [1_500, 1_500, 1_100, ...Array<undefined>(5).fill(undefined)]);
+});
+
+test("described requests, events and times are shown in words", () => {
+  equal(requestText({ method: "send", arguments: { to: "bob", text: "Hi", file: null, tags: [1, { a: 2n }] } } as LoggedRequest), "send (to: “bob”, text: “Hi”, tags: [1, {a: 2}])");
+  equal(answerText({ outcome: "ok", answer: { id: 1 }, answer_hex: "0801" } as LoggedRequest), "id: 1");
+  equal(eventText({ payload: '{"message":{"id":9}}' }), "message: {id: 9}");
+  equal(eventText({ payload: "no JSON" }), "no JSON");
+  match(inWords(1_600_000_000_000_000, "sent_us"), /^1[34] Sept? 2020/);
+  deepEqual([inWords(1_500, "took_ms"), inWords(1_600_000_000_000, "id"), inWords(null), inWords([])], ["1500", "1600000000000", "", "[]"]);
 });
 
 test("requests of modules without methods show their readable parts", () => {

@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 
-import { ask, upload } from "../api";
+import { ask, type Command, upload } from "../api";
 import { describeModule } from "../cluster/status";
 import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
@@ -17,7 +17,7 @@ interface Module {
 
 /** The result of `module diff`. */
 interface Comparison {
-  new: { module: string; traps: number };
+  new: { traps: number };
   from_log_index: number;
   to_log_index: number;
   differing: number;
@@ -28,23 +28,47 @@ interface Comparison {
   swap_us: number | null;
 }
 
+/** The result of `module activate --dry-run`, and of the same for `rollback`. */
+interface Rehearsal {
+  active: { module_sha256: string };
+  new: { module: string };
+  /** Whether the new module converts the state, so that it may have moved what seems lost. */
+  migrates: boolean;
+  losses: { text: string }[];
+}
+
 export function Modules() {
   const { value, error, reload } = useAnswer<{ modules: Module[] }>(["module", "list"]);
   const [status, setStatus] = useState("");
   const [failure, setFailure] = useState("");
 
-  /** Compares a module with the active one, and then asks whether to activate it. */
-  const activate = async (hash: string, file?: string) => {
+  /** Finds out what `command` would lose, and then asks whether to run it. `compare` tells more about the new module. */
+  const replace = async (verb: string, command: Command, compare?: () => Promise<string>) => {
     setFailure("");
-    setStatus("Comparing it with the active module, on the log of the last requests…");
     try {
-      const compared = await ask<Comparison>(["module", "diff", file ?? (await download(hash))]);
-      propose({ title: `Activate ${describeModule(compared.new.module)}`, command: ["module", "activate", hash], text: describe(compared), done: reload });
+      setStatus("Trying it on a copy of the state…");
+      const { active, new: next, migrates, losses } = await ask<Rehearsal>([...command, "--dry-run"]);
+      setStatus("Comparing it with the active module, on the log of the last requests…");
+      const kept =
+        losses.length === 0
+          ? "The module takes over the whole state as it is now."
+          : `The module doesn't keep the whole state${migrates ? ", unless its conversion moves this data elsewhere" : ""}. The state from before is saved to a file on the console's machine.`;
+      propose({
+        title: `${verb} ${describeModule(next.module)}`,
+        // The check holds only as long as nobody else replaces the module.
+        command: [...command, "--expected", active.module_sha256.slice(0, 12)],
+        text: `${kept} ${(await compare?.()) ?? ""}`,
+        losses: losses.map(({ text }) => text),
+        describeResult: describeSavedState,
+        done: reload,
+      });
     } catch (error) {
       setFailure((error as Error).message);
     }
     setStatus("");
   };
+  const activate = (hash: string, file?: string) =>
+    replace("Activate", ["module", "activate", hash], async () => describe(await ask<Comparison>(["module", "diff", file ?? (await download(hash))])));
   const take = async (file: File | undefined) => {
     if (!file) return;
     setFailure("");
@@ -80,13 +104,13 @@ export function Modules() {
                   {hash}, {bytes(module.bytes)}, ready on {ready} of {module.nodes.length} nodes
                 </small>
               </span>
-              {!module.active && (
+              {!module.active && !module.previous && (
                 <button type="button" disabled={status !== ""} onClick={() => activate(hash)}>
                   Activate…
                 </button>
               )}
               {module.previous && (
-                <button type="button" onClick={() => propose({ title: "Return to the previous module", command: ["module", "rollback"], text: "Everything that was written since is kept.", done: reload })}>
+                <button type="button" disabled={status !== ""} onClick={() => replace("Roll back to", ["module", "rollback"])}>
                   Roll back…
                 </button>
               )}
@@ -113,6 +137,11 @@ async function download(hash: string) {
   const name = `${hash}-${Date.now()}.wasm`;
   await ask(["module", "download", hash, name]);
   return name;
+}
+
+function describeSavedState(result: unknown) {
+  const { saved_state: file } = result as { saved_state?: string | null };
+  return file ? `The state from before is in ${file}.` : "";
 }
 
 function describe({ from_log_index, to_log_index, differing, state, state_differences: values, swap_us, new: next }: Comparison) {

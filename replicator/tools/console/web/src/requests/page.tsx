@@ -11,33 +11,47 @@ const SHOWN_MAX = "200";
 /** How many characters of a text a row shows. */
 const CELL_MAX = 140;
 
+/** Converts the value of a field for the local date and time. */
+const inUtc = (local: string, laterMs = 0) => new Date(new Date(local).getTime() + laterMs).toISOString();
+
 /** The latest requests of the log, and the way of one of them through the nodes. */
 export function RequestsPage() {
-  const [filter, setFilter] = useState({ user: "", method: "", refused: false });
+  const [filter, setFilter] = useState({ user: "", method: "", since: "", until: "", refused: false });
   const [chosen, choose] = useState<number>();
   const command = [
     ...["log", "requests", "--limit", SHOWN_MAX],
     ...(filter.user ? ["--user", filter.user] : []),
     ...(filter.method ? ["--method", filter.method] : []),
+    ...(filter.since ? ["--since", inUtc(filter.since)] : []),
+    // The last minute belongs to the period.
+    ...(filter.until ? ["--until", inUtc(filter.until, 59_999)] : []),
     ...(filter.refused ? ["--refused"] : []),
   ];
-  const { value, error, isLoading, reload } = useAnswer<{ requests: LoggedRequest[]; left_out: number }>(command);
+  const { value, error, isLoading, reload } = useAnswer<{ requests: LoggedRequest[]; left_out: number; log_begins_us: number | null }>(command);
   const requests = value?.requests.toReversed() ?? [];
   const set = (change: Partial<typeof filter>) => setFilter({ ...filter, ...change });
   return (
     <main>
       <section aria-label="Requests" aria-busy={isLoading}>
-        <h2>Requests</h2>
+        <header>
+          <h2>Requests</h2>
+          <button type="button" onClick={reload}>
+            Refresh
+          </button>
+        </header>
         <form class="row" onSubmit={(event) => event.preventDefault()}>
           <input class="grows" value={filter.user} placeholder="User" aria-label="User" onChange={({ currentTarget }) => set({ user: currentTarget.value.trim() })} />
           <input class="grows" value={filter.method} placeholder="Method" aria-label="Method" onChange={({ currentTarget }) => set({ method: currentTarget.value.trim() })} />
+          {(["since", "until"] as const).map((end) => (
+            <label key={end} class="check period">
+              {end === "since" ? "From" : "To"}
+              <input type="datetime-local" max="9999-12-31T23:59" value={filter[end]} onChange={({ currentTarget }) => set({ [end]: currentTarget.value })} />
+            </label>
+          ))}
           <label class="check">
             <input type="checkbox" checked={filter.refused} onChange={({ currentTarget }) => set({ refused: currentTarget.checked })} />
             Only refused
           </label>
-          <button type="button" onClick={reload}>
-            Refresh
-          </button>
         </form>
         {error && <p class="error">{error}</p>}
         {isLoading && <p class="hint">The log is executed again, to find the answers…</p>}
@@ -82,7 +96,8 @@ export function RequestsPage() {
             </tbody>
           </table>
         )}
-        {(value?.left_out ?? 0) > 0 && <p class="hint">{count(value!.left_out)} earlier requests aren't shown.</p>}
+        {(value?.left_out ?? 0) > 0 && <p class="hint">{count(value!.left_out)} earlier requests aren't shown. “To” finds them.</p>}
+        {value?.log_begins_us && value.left_out === 0 && <p class="hint">The log begins at {when(value.log_begins_us / 1_000)}. Earlier requests aren't kept.</p>}
         <CommandText command={command} />
       </section>
     </main>

@@ -1,7 +1,8 @@
 // What the log knows of a request.
 
-import { textOf } from "../view/tree";
+import { parse } from "../api";
 import { bytes } from "../view/units";
+import { inWords } from "../view/words";
 
 export interface LoggedRequest {
   log_index: number;
@@ -10,6 +11,10 @@ export interface LoggedRequest {
   user: string | null;
   account: string | null;
   timer: boolean;
+  /** Whether this is another server's answer to a request of the module. */
+  fetch: boolean;
+  fuel: number;
+  fuel_limit: number;
   outcome: string;
   method?: string;
   arguments?: unknown;
@@ -29,18 +34,25 @@ export interface PushedEvent {
 }
 
 /** The user's name, without the part that names its source. */
-export const callerOf = ({ account, user, timer }: LoggedRequest) => (timer ? "a timer" : account ?? user ?? "anybody").replace(/^account:|^.*#/, "");
+export const callerOf = ({ account, user, timer, fetch }: LoggedRequest) => (timer ? "a timer" : fetch ? "the module" : account ?? user ?? "anybody").replace(/^account:|^.*#/, "");
 
 export const requestText = ({ method, arguments: given, request, request_hex }: LoggedRequest) =>
-  method === undefined ? readable(request, request_hex) : `${method} ${given ? textOf(given) : ""}`;
+  method === undefined ? readable(request, request_hex) : `${method.replace(/^\$/, "")}${inWords(given) && ` (${inWords(given)})`}`;
 
 export const answerText = ({ outcome, answer, answer_hex }: LoggedRequest) => {
-  const isRaw = answer_hex !== undefined || typeof answer === "string";
-  const text = isRaw ? readable(answer as string | undefined, answer_hex) : answer == null ? "" : textOf(answer);
+  // An answer that the module has described comes with its bytes too.
+  const isRaw = answer === undefined || typeof answer === "string";
+  const text = isRaw ? readable(answer, answer_hex) : inWords(answer);
   return outcome === "ok" ? text || "ok" : `${outcome}: ${text}`;
 };
 
-export const eventText = ({ payload, payload_hex }: PushedEvent) => readable(payload, payload_hex);
+export function eventText({ payload, payload_hex }: PushedEvent) {
+  try {
+    return inWords(parse(payload ?? ""));
+  } catch {
+    return readable(payload, payload_hex);
+  }
+}
 
 /** Binary data of more bytes has a picture or the like, in which letters are mere chance. */
 const WORDS_BYTES_MAX = 512;

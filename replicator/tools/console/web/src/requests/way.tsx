@@ -2,8 +2,8 @@ import type { ComponentChildren } from "preact";
 
 import { cluster } from "../cluster/live";
 import { useAnswer } from "../view/answer";
-import { Leaf } from "../view/tree";
-import { count, cut, when } from "../view/units";
+import { count, cut, percent, when } from "../view/units";
+import { inWords } from "../view/words";
 import { answerText, callerOf, eventText, type LoggedRequest, requestText } from "./request";
 
 /** How many characters of a request, an answer or the events are shown. */
@@ -30,8 +30,10 @@ export function Way({ request }: { request: LoggedRequest }) {
           <time>{time}</time> asked for <b>{cut(requestText(request), TEXT_MAX)}</b>
         </Step>
         <Step who={primary ?? `the primary of epoch ${epoch}`}>gave the request its place in the log: entry {count(index)}</Step>
-        <Step who={has("durable_log_index").join(", ")}>have the entry on their disks</Step>
-        <Step who={has("applied_log_index").join(", ")}>have executed it, with the same result</Step>
+        <Step who={has("durable_log_index").join(", ")}>stored the entry on disk</Step>
+        <Step who={has("applied_log_index").join(", ")}>
+          executed it{request.fuel > 0 && `, with ${count(request.fuel)} units of fuel: ${percent(request.fuel / request.fuel_limit)} of the limit`}
+        </Step>
         <Step who={callerOf(request)}>
           got the answer <b>{cut(answerText(request), TEXT_MAX)}</b>
         </Step>
@@ -54,7 +56,7 @@ interface Comparison {
   state: { total: number; first: { path: string; before: unknown; after: unknown }[] } | null;
 }
 
-/** What the request has changed in the state of a service. */
+/** What the request has changed in the state. */
 function Changed({ index }: { index: number }) {
   const { value, error } = useAnswer<Comparison>(["replay", "--diff", String(index - 1), String(index)]);
   if (error) return <p class="hint">{error}</p>;
@@ -69,16 +71,9 @@ function Changed({ index }: { index: number }) {
           <div key={path}>
             <dt>{path}</dt>
             <dd>
-              {before !== null && (
-                <del>
-                  <Leaf value={before} />
-                </del>
-              )}{" "}
-              {after !== null && (
-                <ins>
-                  <Leaf value={after} />
-                </ins>
-              )}
+              {before !== null && <del>{cut(inWords(before, path), TEXT_MAX)}</del>}
+              {before !== null && after !== null && " → "}
+              {after !== null && <ins>{cut(inWords(after, path), TEXT_MAX)}</ins>}
             </dd>
           </div>
         ))}

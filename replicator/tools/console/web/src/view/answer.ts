@@ -1,6 +1,6 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 
-import { ask, type Command, type CommandError, run } from "../api";
+import { ask, type Command, type CommandError, run, USAGE } from "../api";
 
 export interface Answer<T> {
   value?: T;
@@ -12,11 +12,14 @@ export interface Answer<T> {
 /** Milliseconds until a command that has failed is repeated. */
 const RETRY_MS = 5_000;
 
+/** Runs a command, again when it changes, and returns its result. */
+export const useAnswer = <T>(command: Command) => useLoaded(JSON.stringify(command), (signal) => ask<T>(command, { signal }));
+
 /**
- * Runs a command, again when it or `version` changes, and returns its result. While it runs, the last result stays. A
- * command that fails is repeated, unless its arguments are wrong.
+ * Calls `fetchValue`, again when `key` changes, and returns its result. While it runs, the last result stays. A call that
+ * fails is repeated, unless its arguments are wrong.
  */
-export function useAnswer<T>(command: Command, version = 0): Answer<T> {
+export function useLoaded<T>(key: string, fetchValue: (signal: AbortSignal) => Promise<T>): Answer<T> {
   const [state, setState] = useState<{ value?: T; error?: string; isLoading: boolean }>({ isLoading: true });
   const [round, setRound] = useState(0);
   useEffect(() => {
@@ -24,20 +27,20 @@ export function useAnswer<T>(command: Command, version = 0): Answer<T> {
     const { signal } = ending;
     const load = async () => {
       try {
-        const value = await ask<T>(command, { signal });
+        const value = await fetchValue(signal);
         if (!signal.aborted) setState({ value, isLoading: false });
       } catch (error) {
         if (signal.aborted) return;
         const { message, exitCode } = error as CommandError;
         setState({ error: message, isLoading: false });
-        const retry = exitCode === 2 ? undefined : setTimeout(load, RETRY_MS);
+        const retry = exitCode === USAGE ? undefined : setTimeout(load, RETRY_MS);
         signal.addEventListener("abort", () => clearTimeout(retry));
       }
     };
     setState(({ value }) => ({ value, isLoading: true }));
     void load();
     return () => ending.abort();
-  }, [JSON.stringify(command), version, round]);
+  }, [key, round]);
   return { ...state, reload: () => setRound(round + 1) };
 }
 

@@ -12,7 +12,11 @@ export interface Action {
   command: Command;
   /** What the command does. */
   text: string;
+  /** The data that the command destroys. */
+  losses?: string[];
   isDangerous?: boolean;
+  /** Says what the operator must know of the command's result. */
+  describeResult?: (result: unknown) => string;
   /** Called with the command's result after it has succeeded. */
   done?: (result: unknown) => void;
 }
@@ -39,10 +43,12 @@ export const CommandDialog = () => open.value && <Confirmation key={open.value.t
 
 function Confirmation({ action }: { action: Action }) {
   const [state, setState] = useState<{ isRunning?: boolean; result?: unknown; error?: string }>({});
+  const hasLosses = (action.losses?.length ?? 0) > 0;
   const start = useRef<HTMLButtonElement>(null);
   const ending = useRef(new AbortController());
   useEffect(() => {
-    start.current?.focus();
+    // Enter must not destroy anything by accident.
+    if (!action.isDangerous && !hasLosses) start.current?.focus();
     return () => ending.current.abort();
   }, []);
   const execute = async () => {
@@ -57,7 +63,13 @@ function Confirmation({ action }: { action: Action }) {
   };
   return (
     <Dialog title={action.title} close={() => (open.value = undefined)}>
-      <p>{action.text}</p>
+      {state.result === undefined && <p>{action.text}</p>}
+      {hasLosses && state.result === undefined && (
+        <div class="error losses" role="alert">
+          <b>This data would be lost:</b>
+          <ul>{action.losses!.map((loss) => <li key={loss}>{loss}</li>)}</ul>
+        </div>
+      )}
       <CommandText command={action.command} />
       {state.error && (
         <p class="error" role="alert">
@@ -67,15 +79,15 @@ function Confirmation({ action }: { action: Action }) {
       {state.result !== undefined && (
         <>
           <p class="success" role="status">
-            Done.
+            Done. {action.describeResult?.(state.result)}
           </p>
           {state.result !== null && <Tree name="result" value={state.result} />}
         </>
       )}
       <div class="row">
         {state.result === undefined && (
-          <button ref={start} type="button" class={action.isDangerous ? "danger" : "primary"} disabled={state.isRunning} onClick={execute}>
-            {state.isRunning ? "Running…" : "Run"}
+          <button ref={start} type="button" class={action.isDangerous || hasLosses ? "danger" : "primary"} disabled={state.isRunning} onClick={execute}>
+            {state.isRunning ? "Running…" : hasLosses ? "Run, and lose it" : "Run"}
           </button>
         )}
         <button type="button" onClick={() => (open.value = undefined)}>

@@ -1,4 +1,4 @@
-// A JSON value as a tree that people can open and search.
+// A JSON value as a tree that people can open.
 
 import { useState } from "preact/hooks";
 
@@ -8,7 +8,6 @@ import { count, cut } from "./units";
 const LEAF_MAX = 300;
 /** How many children are shown before a button shows more. */
 const CHILDREN_MAX = 100;
-const FOUND_MAX = 200;
 /** Values with at most so many children are open at the beginning, if they are near the root. */
 const OPEN_MAX = 20;
 
@@ -48,7 +47,7 @@ export function Tree({ value, name, levels = name === undefined ? 2 : 0 }: Props
 }
 
 /** A value. A long one is cut, and a button shows the rest. */
-export function Leaf({ value }: { value: unknown }) {
+function Leaf({ value }: { value: unknown }) {
   const [isWhole, setWhole] = useState(false);
   const text = textOf(value);
   return (
@@ -66,32 +65,3 @@ export function Leaf({ value }: { value: unknown }) {
 /** A value on one line. */
 export const textOf = (value: unknown): string =>
   JSON.stringify(value, (_, inner: unknown) => (typeof inner === "bigint" ? String(inner) : inner)) ?? "";
-
-/** All values below `value`, with their paths. */
-export function* valuesOf(value: unknown, path = ""): Generator<[path: string, value: unknown]> {
-  if (typeof value !== "object" || value === null || Object.keys(value).length === 0) return yield [path, value];
-  for (const [key, child] of Object.entries(value)) {
-    yield* valuesOf(child, Array.isArray(value) ? `${path}[${key}]` : path ? `${path}.${key}` : key);
-  }
-}
-
-/** The values whose path or text contains a text. */
-export function Found({ value, sought }: { value: unknown; sought: string }) {
-  const wanted = sought.toLowerCase();
-  const found: [string, unknown][] = [];
-  for (const [path, leaf] of valuesOf(value)) {
-    if (found.length > FOUND_MAX) break;
-    if (`${path} ${textOf(leaf)}`.toLowerCase().includes(wanted)) found.push([path, leaf]);
-  }
-  if (found.length === 0) return <p class="hint">Nothing here contains “{sought}”.</p>;
-  return (
-    <>
-      {found.slice(0, FOUND_MAX).map(([path, leaf]) => (
-        <div key={path} class="leaf">
-          <span class="key">{path}</span> <Leaf value={leaf} />
-        </div>
-      ))}
-      {found.length > FOUND_MAX && <p class="hint">There are more. Search for a longer text.</p>}
-    </>
-  );
-}

@@ -22,7 +22,7 @@ export const listed = (names: string[]) => list.format(names);
 /** Shortens a text to `max` characters. */
 export const cut = (text: string, max: number) => (text.length > max ? `${text.slice(0, max - 1).toWellFormed()}…` : text);
 
-export const percent = (share: number) => `${(share * 100).toFixed(share < 0.1 ? 1 : 0)} %`;
+export const percent = (share: number) => (share > 0 && share < 0.001 ? "under 0.1 %" : `${(share * 100).toFixed(share < 0.1 ? 1 : 0)} %`);
 
 export const seconds = (value: number) => (value < 1 ? `${rounded(value * 1_000)} ms` : `${rounded(value)} s`);
 
@@ -36,8 +36,12 @@ export function span(ms: number) {
 
 const time = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const dateTime = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit" });
+const yearTime = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 
 export const clock = (ms: number) => time.format(ms);
 
 /** The time alone for today, with the date for other days. */
-export const when = (ms: number) => (new Date(ms).toDateString() === new Date().toDateString() ? time : dateTime).format(ms);
+export function when(ms: number) {
+  const [date, today] = [new Date(ms), new Date()];
+  return (date.toDateString() === today.toDateString() ? time : date.getFullYear() === today.getFullYear() ? dateTime : yearTime).format(ms);
+}
