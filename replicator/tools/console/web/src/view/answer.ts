@@ -41,7 +41,7 @@ export function useLoaded<T>(key: string, fetchValue: (signal: AbortSignal) => P
     void load();
     return () => ending.abort();
   }, [key, round]);
-  return { ...state, reload: () => setRound(round + 1) };
+  return { ...state, reload: () => setRound((round) => round + 1) };
 }
 
 /** Runs commands that go on until they are stopped, such as a live query. A new one ends the one before. */
