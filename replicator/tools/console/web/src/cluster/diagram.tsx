@@ -28,8 +28,10 @@ export function Diagram({ now }: { now: Agreement }) {
   const frame = useRef<HTMLDivElement>(null);
   const [width, setWidth] = useState(0);
   useLayoutEffect(() => {
-    const observer = new ResizeObserver(([entry]) => setWidth(Math.floor(entry!.contentRect.width)));
+    const observer = new ResizeObserver(([entry]) => setWidth(entry!.target.clientWidth));
     observer.observe(frame.current!);
+    // A tab in the background draws nothing, so its observer stays silent.
+    setWidth(frame.current!.clientWidth);
     return () => observer.disconnect();
   }, []);
   const layout = layOut(now, width, faults.value ? CARD_HEIGHT_WITH_BUTTONS : CARD_HEIGHT);
