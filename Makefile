@@ -95,8 +95,10 @@ demo: ## Run a replicated chat, kill its primary and swap its module
 	@# Without a terminal, nobody could stop the nodes, so the demo ends by itself.
 	@if [ -t 0 ]; then stay=--stay; else stay=; fi; $(TARGET_DIR)/debug/replicator demo --script $$stay
 
-test: modules ## Run the tests that need only Rust: unit, property and golden tests, simulations, and real processes
-	$(call timed,programs and tests,$(DEV) --bins; $(CARGO) test --locked --workspace --no-run --quiet)
+test: ## Run the tests that need only Rust: unit, property and golden tests, simulations, and real processes
+	@# The modules are built one after the other, mostly on one core, so the programs are built beside them.
+	$(call timed,all builds,$(MAKE) --no-print-directory modules & modules=$$!; trap wait EXIT; \
+	  $(DEV) --bins; $(CARGO) test --locked --workspace --no-run --quiet; wait $$modules)
 	@CARGO="$(CARGO)" tests/run.sh
 
 # The two halves of `make test`.
