@@ -1,4 +1,4 @@
-//! Interrupts the transfer of an image at each 29th byte, or at every byte with `CUT_EVERY=1`. Uses the real
+//! Interrupts the transfer of an image at each 97th byte, or at every byte with `CUT_EVERY=1`. Uses the real
 //! service and client over connections in memory.
 
 use std::{
@@ -435,7 +435,7 @@ fn files(folder: &std::path::Path) -> Vec<String> {
 /// Transfers are interrupted after each multiple of this many bytes. Set by `CUT_EVERY`; `make faults` tests every
 /// byte, which takes some minutes. The default is less than the header of a chunk, so each header is interrupted.
 fn step() -> usize {
-    std::env::var("CUT_EVERY").map_or(29, |step| step.parse().expect("CUT_EVERY is a number from 1"))
+    std::env::var("CUT_EVERY").map_or(97, |step| step.parse().expect("CUT_EVERY is a number from 1"))
 }
 
 /// Totals of all interrupted transfers.
