@@ -109,8 +109,9 @@ impl<S: Service> StateMachine for Hosted<S> {
         match requests::call(Target::Request(&mut self.state), &mut cx, request) {
             Ok(()) => {
                 cx.output.reply(&cx.answer);
-                if let (Some(keyed), answer) = (cx.keyed, cx.answer) {
-                    self.framework.once.end(keyed, &answer, entry.time_us);
+                match (cx.keyed, cx.answer) {
+                    (Some(keyed), answer) => self.framework.once.end(keyed, &answer, entry.time_us),
+                    (None, _) => self.framework.once.expire(entry.time_us),
                 }
             }
             Err(why) if cx.answer.is_empty() => cx.output.reply(json(&One("invalid", &why)).as_bytes()),

@@ -97,13 +97,23 @@ impl StoredAnswers {
     fn keep(&mut self, Keyed { key, request, .. }: Keyed, answer: &[u8], now_us: i64) {
         let kept = Kept { request, answer: String::from_utf8_lossy(answer).into_owned(), has_owner: true };
         self.bytes += kept.bytes(&key);
+        self.drop_old(now_us, true);
+        self.keys.push_back((now_us, key.clone()));
+        self.answers.insert(key, kept);
+    }
+
+    /// Drops answers that are older than a day. They may contain data that the service has deleted since.
+    pub(crate) fn expire(&mut self, now_us: i64) {
+        self.drop_old(now_us, false);
+        self.vouched.iter_mut().for_each(|vouched| vouched.expire(now_us));
+    }
+
+    fn drop_old(&mut self, now_us: i64, needs_room: bool) {
         for _ in 0..GONE_MAX {
-            let full = self.keys.len() >= ANSWERS_MAX || self.bytes > BYTES_MAX;
+            let full = needs_room && (self.keys.len() >= ANSWERS_MAX || self.bytes > BYTES_MAX);
             let Some((_, old)) = self.keys.pop_front_if(|(since, _)| full || now_us - *since > KEPT_US) else { break };
             self.bytes -= self.answers.remove(&old).map_or(0, |kept| kept.bytes(&old));
         }
-        self.keys.push_back((now_us, key.clone()));
-        self.answers.insert(key, kept);
     }
 
     /// Computes the size of all answers after the state was restored, because `bytes` isn't serialised.
@@ -168,6 +178,18 @@ mod tests {
         assert_eq!((once.answers.len(), once.keys.len()), (ANSWERS_MAX, ANSWERS_MAX));
         answer(&mut once, "b", b"", 3 * KEPT_US).unwrap();
         assert_eq!(once.keys.len(), ANSWERS_MAX - GONE_MAX + 1, "no request pays for all that are old");
+    }
+
+    #[test]
+    fn old_answers_expire_without_new_keys() {
+        let mut once = StoredAnswers::default();
+        answer(&mut once, "a", b"x", 1).unwrap();
+        answer_to(&mut once, Some("certificate:shop#ann"), "a", b"x", 2).unwrap();
+        let left = [1, 2, 3].map(|after_us| {
+            once.expire(KEPT_US + after_us);
+            (once.answers.len(), once.vouched.as_ref().unwrap().answers.len())
+        });
+        assert_eq!(left, [(1, 1), (0, 1), (0, 0)]);
     }
 
     #[test]
