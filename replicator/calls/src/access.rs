@@ -39,7 +39,7 @@ impl AccessLevel {
 }
 
 /// The access levels of gRPC methods. Nobody may use other methods.
-pub const METHODS: [(&str, AccessLevel); 41] = [
+pub const METHODS: [(&str, AccessLevel); 42] = [
     ("/replicator.v1.ReplicatorService/OpenSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/CloseSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/KeepAlive", AccessLevel::Public),
@@ -64,6 +64,7 @@ pub const METHODS: [(&str, AccessLevel); 41] = [
     ("/replicator.v1.AdminService/HoldUpgrade", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ListLimits", AccessLevel::Operators),
     ("/replicator.v1.AdminService/SetLimits", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/Erase", AccessLevel::Operators),
     ("/replicator.v1.AdminService/EndLogins", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ListFetches", AccessLevel::Operators),
     ("/replicator.v1.AdminService/GiveUpFetch", AccessLevel::Operators),

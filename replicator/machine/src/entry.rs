@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use replicator_types::{
-    ClusterId, FetchId, Lineage, LoginHash, ModuleHash, Seed, Sequence, SessionId, User,
+    ClusterId, FetchId, Lineage, LogIndex, LoginHash, ModuleHash, Seed, Sequence, SessionId, User,
     codec::{self, CodecError, Format},
 };
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ pub struct Entry {
 impl Format for Entry {
     const WHAT: &'static str = "log entry";
     const VERSION: u8 = 2;
-    const VERSION_MAX: u8 = 4;
+    const VERSION_MAX: u8 = 5;
 
     fn version(&self) -> u8 {
         match self.command {
@@ -34,6 +34,7 @@ impl Format for Entry {
             | Command::LogOut { .. }
             | Command::OpenSharedSession
             | Command::AnswerFetch { .. } => 4,
+            Command::Erase { .. } => 5,
             _ => Self::VERSION,
         }
     }
@@ -211,6 +212,12 @@ pub enum Command {
         /// The answer, or the reason why there is none, in the format of `docs/reference/guest-abi.md`.
         #[serde(with = "codec::part")]
         answer: Bytes,
+    },
+    /// Erases the traces of data that the module has deleted. A new instance of the module takes over its logical state.
+    /// From feature level 5 on.
+    Erase {
+        /// The stored replies and retained pushes of entries before this index are dropped.
+        before: LogIndex,
     },
 }
 

@@ -1,6 +1,6 @@
 //! The replicated metadata of a cluster: its genesis entry, log time, past and active modules, and wasm engine.
 
-use replicator_types::{FEATURE_LEVEL, Lineage, ModuleHash, Position, Seed, is_planted};
+use replicator_types::{FEATURE_LEVEL, Lineage, LogIndex, ModuleHash, Position, Seed, is_planted};
 use serde::{Deserialize, Serialize};
 
 use crate::{activation::ActivationRefusal, entry::Genesis, halt::Halt, limits::Limit};
@@ -25,6 +25,14 @@ pub struct ModuleSpan {
     pub module: ModuleHash,
 }
 
+/// When the traces of deleted data were erased ([`Command::Erase`](crate::Command::Erase)).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Erasure {
+    pub index: LogIndex,
+    /// Log time, in microseconds since 1970.
+    pub time_us: i64,
+}
+
 /// All replicated state except for the module's state, the sessions and the pushes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct HistoryMetadata {
@@ -47,6 +55,9 @@ pub(crate) struct HistoryMetadata {
     /// level 2 on.
     #[serde(skip)]
     pub(crate) kept_reply_bytes: u64,
+    /// The last erasure. Images contain it from level 5 on.
+    #[serde(skip)]
+    pub(crate) erasure: Erasure,
 }
 
 /// The feature level at the start of every history.
@@ -70,6 +81,7 @@ impl HistoryMetadata {
             ticked_at_us: time_us,
             level: first_level(),
             kept_reply_bytes: 0,
+            erasure: Erasure::default(),
         }
     }
 
@@ -118,7 +130,7 @@ impl HistoryMetadata {
 pub(crate) struct History {
     modules: Vec<ModuleSpan>,
     engine: String,
-    /// Seeds of the latest activations and limit changes, including refused ones, to recognise repeated copies of these
+    /// Seeds of the latest activations, erasures and limit changes, including refused ones, to recognise repeated copies of these
     /// entries.
     applied_seeds: Vec<Seed>,
 }

@@ -165,7 +165,7 @@ impl Format for Head {
 }
 
 /// The additional fields from version 3 on: the feature level, and the limit `kept_reply_bytes`. From version 4 on, the
-/// numbers of logins and of pending fetches follow.
+/// numbers of logins and of pending fetches follow, and from version 6 on the last erasure.
 type HeadExtension = (u8, u64);
 
 impl Head {
@@ -185,12 +185,21 @@ impl Head {
         if self.version() >= 4 {
             codec::encode_body(&(self.logins, self.fetches), &mut bytes);
         }
+        if self.version() >= 6 {
+            codec::encode_body(&self.metadata.erasure, &mut bytes);
+        }
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let (mut head, extension, logins, fetches): (Self, HeadExtension, u64, u64) = match bytes.split_first() {
-            Some((4..=IMAGE_VERSION, body)) => codec::decode_body(Self::WHAT, body)?,
+            Some((6..=IMAGE_VERSION, body)) => {
+                let (mut head, extension, logins, fetches, erasure): (Self, _, _, _, _) =
+                    codec::decode_body(Self::WHAT, body)?;
+                head.metadata.erasure = erasure;
+                (head, extension, logins, fetches)
+            }
+            Some((4 | 5, body)) => codec::decode_body(Self::WHAT, body)?,
             Some((3, body)) => {
                 let (head, extension) = codec::decode_body(Self::WHAT, body)?;
                 (head, extension, 0, 0)

@@ -65,14 +65,14 @@ pub use engine::{
 pub use entry::{Command, Entry, Genesis};
 pub use fetches::{PendingFetch, PendingFetches};
 pub use halt::Halt;
-pub use history::ModuleSpan;
+pub use history::{Erasure, ModuleSpan};
 pub use image::{IMAGE_VERSION, Image, ImageChecker, ImageError, ImageSummary, ImageUnavailable};
 pub use limits::Limits;
 pub use load::{LoadError, ModuleInfo};
 pub use logins::{LOGINS_MAX, LogOut, Login, LoginTable, USER_LOGINS_MAX};
 pub use machine::{
-    CHECKPOINT_ENTRIES, LogTime, Machine, ModuleSource, SURVEY_PAGE_BYTES, StateHashes, StatePartHashes, Stats,
-    is_checkpoint,
+    CHECKPOINT_ENTRIES, ERASURE_LEVEL, LogTime, Machine, ModuleSource, SURVEY_PAGE_BYTES, StateHashes, StatePartHashes,
+    Stats, is_checkpoint,
 };
 pub use outcome::{AppliedEntry, Outcome, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
 pub use presenter::{Presenter, Shown};

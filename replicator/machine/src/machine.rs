@@ -41,10 +41,13 @@ use crate::{
 
 mod checkpoint;
 mod commands;
+mod erasure;
 mod limits;
 mod survey;
 mod swaps;
 mod timers;
+
+pub use erasure::ERASURE_LEVEL;
 
 pub use checkpoint::{CHECKPOINT_ENTRIES, is_checkpoint};
 use commands::load_active_module;

@@ -123,6 +123,8 @@ pub enum Outcome {
         /// Whether the fetch was still pending. Otherwise, the answer had no effect.
         was_pending: bool,
     },
+    /// The traces of deleted data are gone. A refused erasure has the outcome [`Outcome::ActivationRefused`].
+    Erased,
 }
 
 impl Format for Outcome {

@@ -102,6 +102,13 @@ impl RetainedPushes {
         }
     }
 
+    /// Drops the pushes of entries before `index`.
+    pub(crate) fn drop_before(&mut self, index: LogIndex) {
+        while self.iter().next().is_some_and(|oldest| oldest.cursor.index < index) {
+            self.drop_oldest();
+        }
+    }
+
     /// Returns the total size of the retained pushes, as it counts towards the limit.
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes

@@ -24,7 +24,8 @@ use std::{
     sync::Arc,
 };
 
-use replicator_types::{Digest, Position, Sequence, SessionId, is_planted};
+use bytes::Bytes;
+use replicator_types::{Digest, LogIndex, Position, Sequence, SessionId, is_planted};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_128};
 
 use crate::{
@@ -38,6 +39,9 @@ mod encoding;
 /// Overhead that each stored outcome counts in addition to its reply: its place in the session's queue, the queue's
 /// spare capacity, and the allocations of the reply.
 const OUTCOME_OVERHEAD_BYTES: u64 = 256;
+
+/// Stands for the hash of a request whose result was erased.
+const ERASED: u128 = 0;
 
 /// How much one session stores, or several together.
 #[derive(Debug, Clone, Copy, Default)]
@@ -140,6 +144,11 @@ impl Session {
         let hash = xxh3_128(request);
         if sequence.0 <= last && !is_planted("repeated-request") {
             let stored = &self.outcomes[(sequence.0 - self.floor) as usize];
+            // The request was executed, and its result is lost. Clients know that case from expired sessions. After any
+            // other refusal they could send the request again under a new number.
+            if stored.request_hash == ERASED {
+                return Err(Outcome::Refused(RequestRefusal::SessionExpired));
+            }
             if stored.request_hash != hash {
                 return Err(Outcome::Refused(RequestRefusal::Reused { last: Sequence(last) }));
             }
@@ -276,6 +285,18 @@ impl Sessions {
         for session in self.parts.iter_mut().flat_map(|part| Arc::make_mut(part).values_mut()) {
             session.ttl_us = session.ttl_us.max(ttl_us);
             session.deadline_us = session.deadline_us.max(deadline_us);
+        }
+    }
+
+    /// Erases the stored results of entries before `index`. Their sequence numbers stay used.
+    pub(crate) fn erase_results(&mut self, index: LogIndex) {
+        for session in self.parts.iter_mut().flat_map(|part| Arc::make_mut(part).values_mut()) {
+            for stored in session.outcomes.iter_mut().take_while(|stored| stored.position.index < index) {
+                let bytes = std::mem::replace(&mut stored.result, RequestResult::Reply(Bytes::new())).bytes() as u64;
+                stored.request_hash = ERASED;
+                session.result_bytes -= bytes;
+                self.stored.result_bytes -= bytes;
+            }
         }
     }
 

@@ -68,7 +68,8 @@ pub use self::{
         ImageHistory, ImageTransfer, LogReading, NodeImages, OutgoingImage, ReadLogError, TakeImageError, TakenImage,
     },
     modules::{
-        ActivateError, ActivationResult, ListedModule, Modules, RemoveModuleError, SetLimitsError, StoreModuleError,
+        ActivateError, ActivationResult, EraseError, ListedModule, Modules, RemoveModuleError, SetLimitsError,
+        StoreModuleError,
     },
     quarantine::{DIVERGENCE_MESSAGE, Divergence, DivergentRequest},
     recovery::{

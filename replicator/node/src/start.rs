@@ -137,6 +137,10 @@ pub(crate) async fn start(
     };
     tokio::spawn(requests.clone().watch_health(identity.config.timing.round_trip_max()));
     tokio::spawn(modules.clone().spread_uploads(uploaded));
+    let erase_every = identity.config.images.erase_every;
+    if !erase_every.is_zero() {
+        tokio::spawn(modules.clone().erase_periodically(erase_every, environment.clone()));
+    }
     tokio::spawn(forward_pushes(replica, addresses, pushed));
     let (foundings, founded) = mpsc::channel(1);
     let changes = Changes::new(&folder, identity.config.name.as_str(), environment.clock.clone());

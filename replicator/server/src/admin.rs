@@ -14,7 +14,7 @@ use futures::{StreamExt as _, stream};
 use replicator_environment::{ConnectionSlots, SlotHolder};
 use replicator_machine::{Limits, LogOut};
 use replicator_node::{
-    ActivateError, ActivationResult, ClusterSettings, Node, ReadLogError, SetLimitsError, UpgradeError,
+    ActivateError, ActivationResult, ClusterSettings, EraseError, Node, ReadLogError, SetLimitsError, UpgradeError,
 };
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
 use replicator_replication::{ChangeError, Member, ReplicaRole};
@@ -290,6 +290,15 @@ impl AdminService for AdminApi {
         Ok(Response::new(pb::SetLimitsResponse { log_index: change.end(index).await?.0 }))
     }
 
+    async fn erase(&self, request: Request<pb::EraseRequest>) -> Result<Response<pb::EraseResponse>, Status> {
+        let change = self.change(&request, "erase deleted data");
+        let index = self.node.modules.erase(deadline(&request)).await.map_err(|error| match error {
+            EraseError::Node(error) => errors::error_with_details(&self.node, error).into(),
+            error => refused(error),
+        });
+        Ok(Response::new(pb::EraseResponse { log_index: change.end(index).await?.0 }))
+    }
+
     async fn end_logins(
         &self,
         request: Request<pb::EndLoginsRequest>,
@@ -381,9 +390,11 @@ impl AdminService for AdminApi {
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         let Node { images, requests, .. } = &*self.node;
         let change = self.change(&request, "save a snapshot");
-        let pb::SaveSnapshotRequest { newest, oldest } = request.into_inner();
+        let pb::SaveSnapshotRequest { newest, oldest, latest_log_index, latest_time_us } = request.into_inner();
+        let is_old_enough =
+            |index: LogIndex, time_us| Some(index.0) <= latest_log_index || Some(time_us) <= latest_time_us;
         let saved = match oldest {
-            true => images.save_oldest(requests, self.node.config().mode).await,
+            true => images.save_older(requests, self.node.config().mode, is_old_enough).await,
             false => images.save(requests, self.node.config().mode, newest).await,
         };
         let (saving, up_to_date) = change.end(saved.map_err(refused)).await?;

@@ -15,6 +15,7 @@ mod cuts;
 mod damage;
 mod data;
 mod disks;
+mod erasure;
 mod exactly_once;
 mod failover;
 mod fetches;

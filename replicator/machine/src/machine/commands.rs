@@ -93,6 +93,7 @@ impl State {
                 Outcome::LoggedOut { ended: self.logins.log_out(which, self.metadata.time_us) }.into()
             }
             Command::AnswerFetch { fetch, answer } => self.answer_fetch(context, fetch, answer)?,
+            Command::Erase { before } => self.erase(position, entry.seed, *before)?.into(),
             Command::Activate { .. } => unreachable!("the machine calls `activate` for that"),
         };
         self.pushes.keep(position.index, &applied.pushes);

@@ -1,10 +1,11 @@
-//! Tests feature levels, and changes of limits on a running machine.
+//! Tests feature levels, changes of limits and erasures on a running machine.
 
 use replicator_machine::{
-    Command, Halt, ImageError, Machine, Outcome, RequestRefusal, RequestResult, TrapKind,
+    ActivationRefusal, Command, Halt, ImageError, Machine, Outcome, PushCursor, RequestRefusal, RequestResult,
+    TrapKind,
     limits::{Limit, LimitUse, LimitsRefusal},
 };
-use replicator_types::{FEATURE_LEVEL, Seed, codec};
+use replicator_types::{FEATURE_LEVEL, LogIndex, Seed, codec};
 
 use crate::{harness::*, notes::*};
 
@@ -41,6 +42,7 @@ impl Node {
             assert_eq!(machine.checkpoint().expect("it goes on"), self.machine.checkpoint().expect("it goes on"));
             assert_eq!(machine.genesis(), self.machine.genesis());
             assert_eq!(machine.level(), self.machine.level());
+            assert_eq!(machine.last_erasure(), self.machine.last_erasure());
         }
     }
 }
@@ -238,4 +240,48 @@ fn requests_fail_and_queries_work_while_the_fuel_limit_is_too_low_to_start_the_m
     node.assert_lasts();
     assert_eq!(node.set(Limit::ApplyFuel, 1_000_000), Outcome::LimitsSet);
     assert_eq!(number(&node.reply(&mut client, b"c")), 4, "another session was opened");
+}
+
+#[test]
+fn erasure_drops_earlier_replies_and_pushes_and_executes_nothing_twice() {
+    let mut node = Node::new().raised();
+    let mut client = node.open();
+    node.send_as(&client, 1, 1, b"Pearlier push");
+    node.send_as(&client, 2, 1, b"eearlier reply");
+    let before = LogIndex::after(node.machine.applied());
+    node.send_as(&client, 3, 1, b"Plater push");
+    let later = node.send_as(&client, 4, 1, b"elater reply").outcome;
+    let texts = ["earlier push", "earlier reply", "later push", "later reply"];
+    let in_image = |node: &mut Node| {
+        let mut image = Vec::new();
+        node.machine.image().expect("no other one").write_to(&mut image).expect("a vector takes it");
+        texts.map(|text| image.windows(text.len()).any(|window| window == text.as_bytes()))
+    };
+    assert_eq!(in_image(&mut node), [true; 4]);
+
+    let (position, entry) = node.entry(Command::Erase { before });
+    assert_eq!(node.apply(entry.command.clone()).outcome, Outcome::Erased);
+    assert_eq!(in_image(&mut node), [false, false, true, true]);
+    assert_eq!(node.machine.last_erasure().index, position.index);
+    assert!(node.machine.pushes_after(PushCursor::default(), 9).is_err(), "subscribers must learn of the gap");
+    assert_eq!(refusal_of(node.send_as(&client, 2, 1, b"eearlier reply").outcome), RequestRefusal::SessionExpired);
+    assert_eq!(node.send_as(&client, 4, 1, b"elater reply").outcome, later);
+    client.sequence = 4;
+    assert_eq!(node.reply(&mut client, b"enext"), "next");
+    node.assert_lasts();
+
+    let (position, _) = node.entry(Command::Tick);
+    let repeated = node.machine.apply(position, &entry).expect("it goes on").outcome;
+    assert_eq!(repeated, Outcome::ActivationRefused(ActivationRefusal::Repeated));
+}
+
+#[test]
+fn erasure_changes_nothing_if_the_module_cannot_read_its_own_state() {
+    let mut node = Node::with(&Notes { restore: REFUSE, ..V1 }.wasm(), limits()).raised();
+    let client = node.open();
+    let first = node.send_as(&client, 1, 1, b"a note").outcome;
+    let refused = node.apply(Command::Erase { before: LogIndex(u64::MAX) }).outcome;
+    assert!(matches!(refused, Outcome::ActivationRefused(ActivationRefusal::RestoreRefused { .. })), "{refused:?}");
+    assert_eq!(node.send_as(&client, 1, 1, b"a note").outcome, first);
+    assert_eq!(node.machine.last_erasure().index, LogIndex(0));
 }

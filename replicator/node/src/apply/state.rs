@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use replicator_machine::{
-    CopyDuration, Genesis, LogTime, LoginTable, ModuleSpan, Outcome, PendingFetches, RequestResult, TrapKind,
+    CopyDuration, Erasure, Genesis, LogTime, LoginTable, ModuleSpan, Outcome, PendingFetches, RequestResult, TrapKind,
     host_memory_limit,
     limits::{Fullness, Limits},
 };
@@ -46,6 +46,8 @@ pub struct AppliedState {
     pub modules: Arc<[ModuleSpan]>,
     /// The last successful activation by this machine, and how long it paused the machine.
     pub last_switch: Option<(LogIndex, Duration)>,
+    /// When the traces of deleted data were last erased.
+    pub last_erasure: Erasure,
     /// The module that must be fetched from a peer before the machine can continue.
     pub awaited_module: Option<ModuleHash>,
     /// The wasm engine to which the cluster was upgraded, if this program has another one. The machine then applies
@@ -71,6 +73,7 @@ pub(crate) struct SlowState {
     /// The bytes of entries applied since the last image was started, rounded down so that the value rarely changes.
     pub(crate) bytes_since_image: u64,
     pub(crate) fetches: PendingFetches,
+    pub(crate) last_erasure: Erasure,
 }
 
 impl SlowState {
@@ -83,6 +86,7 @@ impl SlowState {
             awaited_engine: state.awaited_engine.clone(),
             bytes_since_image: bytes >> beyond << beyond,
             fetches: state.fetches.clone(),
+            last_erasure: state.last_erasure,
         }
     }
 }
@@ -117,7 +121,9 @@ impl AppliedState {
                 self.memory_refusals = self.memory_refusals.saturating_add(1);
             }
             // Another module or limit may have enough memory.
-            Outcome::Executed { .. } | Outcome::Activated { .. } | Outcome::LimitsSet => self.memory_refusals = 0,
+            Outcome::Executed { .. } | Outcome::Activated { .. } | Outcome::LimitsSet | Outcome::Erased => {
+                self.memory_refusals = 0
+            }
             _ => {}
         }
     }
@@ -180,6 +186,7 @@ impl ApplyLoop {
         state.sessions = stats.sessions;
         state.logins = machine.logins();
         state.fetches = machine.pending_fetches();
+        state.last_erasure = machine.last_erasure();
         state.memory_bytes = stats.memory_bytes;
         state.traps = traps;
         state.fuel = machine.fuel();

@@ -367,6 +367,7 @@ fn is_transient(outcome: &Outcome) -> bool {
         | Outcome::SetBack { .. }
         | Outcome::LevelRaised { .. }
         | Outcome::LimitsSet
+        | Outcome::Erased
         | Outcome::LoggedIn
         | Outcome::LoggedOut { .. }
         | Outcome::FetchAnswered { .. } => false,

@@ -47,6 +47,15 @@ pub struct ImageConfig {
     /// files then exceed this size. Default: 2 GiB.
     #[serde(deserialize_with = "bytes")]
     pub reserved_log_bytes: u64,
+    /// How far back the log and the older images should reach. With zero, only two images are kept.
+    #[serde(deserialize_with = "seconds")]
+    pub history: Duration,
+    /// How much of the disk the log and the images may take for `history`.
+    #[serde(deserialize_with = "bytes")]
+    pub history_bytes: u64,
+    /// How often the primary erases the traces of deleted data from the state. With zero, only operators do.
+    #[serde(deserialize_with = "seconds")]
+    pub erase_every: Duration,
     /// The most bytes of an image in one message. Small, because the replication thread encodes the message, and must
     /// not be blocked. Not a key of the configuration file.
     #[serde(skip)]
@@ -56,7 +65,15 @@ pub struct ImageConfig {
 impl Default for ImageConfig {
     fn default() -> Self {
         let transfer_bytes_per_sec = NonZeroU64::new(200_000_000).expect("it isn't 0");
-        Self { log_bytes: 256 << 20, transfer_bytes_per_sec, reserved_log_bytes: 2 << 30, piece_bytes: 128 << 10 }
+        Self {
+            log_bytes: 256 << 20,
+            transfer_bytes_per_sec,
+            reserved_log_bytes: 2 << 30,
+            history: Duration::ZERO,
+            history_bytes: 4 << 30,
+            erase_every: Duration::ZERO,
+            piece_bytes: 128 << 10,
+        }
     }
 }
 

@@ -5,13 +5,16 @@
 //! contains only applied entries. If openraft were told of a fetched image that isn't loaded yet, it would never
 //! install an image of that position, and would purge beyond the end of its log.
 
-use std::{mem, sync::PoisonError};
+use std::{mem, sync::PoisonError, time::Duration};
 
 use replicator_replication::{Image, Images as _};
-use replicator_storage::{ImageListing, ImageManifest, Repair, StorageError};
+use replicator_storage::{ImageListing, ImageManifest, Log as _, Repair, StorageError};
 use replicator_types::{LogIndex, Position};
 
-use super::{KEPT, NodeImages};
+use super::{
+    KEPT, NodeImages,
+    history::{Start, count_needed},
+};
 use crate::folder::IMAGES;
 
 impl NodeImages {
@@ -91,6 +94,33 @@ impl NodeImages {
         *self.newest.write().unwrap_or_else(PoisonError::into_inner) = left;
         self.purgeable.send_replace(None);
         self.applier.quarantine.cleaned()
+    }
+
+    /// Returns how many of the newest images the setting `history` needs. One more than there are stands for the whole
+    /// log since the cluster's start.
+    pub(super) fn count_for_history(&self) -> Result<usize, StorageError> {
+        if self.config.history.is_zero() {
+            return Ok(0);
+        }
+        let (now_us, purged) = (self.environment.clock.now_us(), self.log.ends().purged);
+        let start = |image: &ImageManifest| Start {
+            age: Duration::from_micros(now_us.saturating_sub(image.info.created_us).try_into().unwrap_or(0)),
+            image_bytes: image.data_bytes,
+            log_bytes: self.log.bytes_from(image.position().index.next()),
+        };
+        let mut starts: Vec<Start> = self.list_replayable_images()?.iter().rev().map(start).collect();
+        if purged.is_none() {
+            starts.push(Start { age: Duration::MAX, image_bytes: 0, log_bytes: self.log.bytes_from(LogIndex(0)) });
+        }
+        Ok(count_needed(&starts, self.config.history, self.config.history_bytes))
+    }
+
+    /// Lists the images that the machine has taken or loaded, and after which the log is complete, oldest first.
+    pub(super) fn list_replayable_images(&self) -> Result<Vec<ImageManifest>, StorageError> {
+        let replayable = self.log.ends().purged..=self.newest().map(|image| image.position);
+        let mut images = self.list_readable_images()?;
+        images.retain(|image| replayable.contains(&Some(image.position())));
+        Ok(images)
     }
 
     /// Keeps the `count` newest images that the machine has taken or loaded. They replace the log up to the oldest of

@@ -161,9 +161,11 @@ async fn oldest_image_and_the_log_after_it_stay_while_a_tool_copies_them() {
     let dir = tempfile::tempdir().expect("a folder");
     let (node, running, mut writes) = alone(dir.path()).await;
     let (first, _) = take_next(&node, &running, &mut writes).await;
-    take_next(&node, &running, &mut writes).await;
+    let (second, _) = take_next(&node, &running, &mut writes).await;
     purged_through(&node, first).await;
-    let saved = node.images.save_oldest(&node.requests, Mode::Majority).await;
+    let saved = node.images.save_older(&node.requests, Mode::Majority, |index, _| index <= second).await;
+    assert_eq!(saved.expect("there is an image").0.manifest.position().index, second);
+    let saved = node.images.save_older(&node.requests, Mode::Majority, |_, _| false).await;
     let (mut saving, up_to_date) = saved.expect("there is an image");
     assert_eq!((saving.manifest.position().index, up_to_date), (first, false));
     for _ in 0..3 {

@@ -5,10 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use replicator_machine::{ImageUnavailable, ModuleSource as _};
+use replicator_machine::ModuleSource as _;
 use replicator_replication::Images as _;
-use replicator_storage::{Log as _, SavedOrigin, SavedSnapshotSource, StorageError};
-use replicator_types::Position;
+use replicator_storage::{SavedOrigin, SavedSnapshotSource, StorageError};
+use replicator_types::{LogIndex, Position};
 
 use super::{NodeImages, keeping_log::reserve_for_tool, outgoing::OutgoingImage, taking::TakeImageError};
 use crate::{
@@ -47,7 +47,7 @@ impl NodeImages {
         let position = loop {
             match self.take_image_and_purge(&running).await {
                 Ok(taken) => break taken.position,
-                Err(error) if is_in_the_way(&error) && Instant::now() < given_up => tokio::time::sleep(RETRY).await,
+                Err(error) if error.is_busy() && Instant::now() < given_up => tokio::time::sleep(RETRY).await,
                 Err(error) => return Err(error),
             }
         };
@@ -56,25 +56,25 @@ impl NodeImages {
         Ok((file.when_sent(move || images.record_backup(saved_us)), up_to_date))
     }
 
-    /// Creates a saved snapshot from the oldest image after which this node still has the whole log. Takes no new one,
-    /// because that would let the node purge more of its log.
+    /// Creates a saved snapshot from an image after which this node still has the whole log: the newest one that
+    /// `is_old_enough`, given its log index and when it was taken, or else the oldest one. Takes no new image, because
+    /// that would let the node purge more of its log.
     ///
     /// # Errors
     /// If this node isn't a running member or is a witness, or has no image.
-    pub async fn save_oldest(
+    pub async fn save_older(
         self: &Arc<Self>,
         requests: &Requests,
         mode: Mode,
+        is_old_enough: impl Fn(LogIndex, i64) -> bool,
     ) -> Result<(OutgoingImage, bool), TakeImageError> {
         let running = requests.running_replica()?;
-        let newest = self.newest().ok_or(TakeImageError::NoImage)?.position;
         let images = self.clone();
-        let listed = self.runtime.spawn_blocking(move || images.list_readable_images()).await;
-        let purged = self.log.ends().purged;
-        let mut positions = listed.unwrap_or(Ok(Vec::new()))?.into_iter().map(|image| image.position());
-        let oldest = positions.find(|position| Some(*position) >= purged && *position <= newest);
-        let oldest = oldest.ok_or(TakeImageError::NoImage)?;
-        Ok((self.send_existing(&running, oldest, mode).await?, false))
+        let listed = self.runtime.spawn_blocking(move || images.list_replayable_images()).await;
+        let listed = listed.unwrap_or(Ok(Vec::new()))?;
+        let old_enough = listed.iter().rfind(|image| is_old_enough(image.position().index, image.info.created_us));
+        let position = old_enough.or(listed.first()).ok_or(TakeImageError::NoImage)?.position();
+        Ok((self.send_existing(&running, position, mode).await?, false))
     }
 
     /// Sends an existing image. Keeps the log after it meanwhile, because the receiver may need that next.
@@ -137,13 +137,4 @@ impl NodeImages {
         });
         opened.await.unwrap_or(Err(TakeImageError::Halted)) // Fails only when the node ends.
     }
-}
-
-/// Whether taking an image failed only because another one is being taken.
-fn is_in_the_way(error: &TakeImageError) -> bool {
-    matches!(
-        error,
-        TakeImageError::Unavailable(ImageUnavailable::AnotherLives)
-            | TakeImageError::Storage(StorageError::Busy { .. })
-    )
 }

@@ -8,7 +8,7 @@ use std::{
 use replicator_machine::{Halt, ImageChecker, ImageError, ImageUnavailable};
 use replicator_replication::{Image, Images as _};
 use replicator_storage::{ImageInfo, ImageReader, StorageError};
-use replicator_types::{Position, is_planted};
+use replicator_types::{LogIndex, Position, is_planted};
 
 use super::{KEPT, NodeImages};
 use crate::{
@@ -83,6 +83,13 @@ pub enum TakeImageError {
     Quarantined,
 }
 
+impl TakeImageError {
+    /// Whether taking an image failed only because another one is being taken.
+    pub(super) const fn is_busy(&self) -> bool {
+        matches!(self, Self::Unavailable(ImageUnavailable::AnotherLives) | Self::Storage(StorageError::Busy { .. }))
+    }
+}
+
 impl NodeImages {
     /// Takes an image whenever one is due, and purges the log that images replace. If no image can be taken, for
     /// example because the disk is full, the log grows, and the next attempt follows after a quarter of `log_bytes`.
@@ -92,15 +99,21 @@ impl NodeImages {
         let mut slow_state = self.applier.slow_state.clone();
         self.due_at.store(self.first_due(self.config.log_bytes), Ordering::Relaxed);
         let mut not_before = tokio::time::Instant::now();
+        // The last erasure after which an image was attempted. The newest image shouldn't have erased data.
+        let mut erased = LogIndex(0);
         loop {
-            if slow_state.wait_for(|now| self.is_due(now.bytes_since_image)).await.is_err() {
-                return;
-            }
+            let lacks_image = |index| index > erased && self.newest().is_none_or(|image| image.position.index < index);
+            let due =
+                slow_state.wait_for(|now| self.is_due(now.bytes_since_image) || lacks_image(now.last_erasure.index));
+            let Ok(last_erasure) = due.await.map(|now| now.last_erasure) else { return };
+            erased = last_erasure.index;
             tokio::time::sleep_until(not_before).await;
             not_before = tokio::time::Instant::now() + BETWEEN;
             match self.take_image_and_purge(&running).await {
                 Ok(_) => {}
                 Err(TakeImageError::Halted) => return,
+                // Another image is being written, which may be from before the erasure.
+                Err(error) if error.is_busy() => erased = LogIndex(0),
                 Err(error) => tracing::warn!(%error, "failed to take an image; the log isn't purged, and grows"),
             }
         }
@@ -182,7 +195,7 @@ impl NodeImages {
                 images.discard(position)?;
                 return Ok(None);
             }
-            images.retain(KEPT, &reserved)?;
+            images.retain(images.count_for_history()?.max(KEPT), &reserved)?;
             Ok::<_, StorageError>(Some((summary, manifest)))
         });
         let written = written.map_err(|error| self.write_error(error))?;

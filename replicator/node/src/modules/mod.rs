@@ -6,9 +6,11 @@
 //! are ready ([`activation`], safety rule 21), and after a [`rehearsal`]. A replica without the module stops at this
 //! entry until it has fetched the module.
 //!
-//! Log entries also change the limits for modules ([`limits`]) and the cluster's feature level ([`level`]).
+//! Log entries also change the limits for modules ([`limits`]) and the cluster's feature level ([`level`]), and erase
+//! deleted data ([`erasure`]).
 
 mod activation;
+mod erasure;
 mod level;
 mod limits;
 mod rehearsal;
@@ -28,6 +30,7 @@ use tokio::sync::mpsc;
 pub(crate) use self::limits::LIMITS_LEVEL;
 pub use self::{
     activation::{ActivateError, ActivationResult},
+    erasure::EraseError,
     limits::SetLimitsError,
     removal::RemoveModuleError,
     spreading::ListedModule,

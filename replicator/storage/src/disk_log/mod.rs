@@ -165,6 +165,12 @@ impl DiskLog {
         Ok(files.iter().filter_map(|(_, path)| Some(fs::metadata(path).ok()?.len())).sum())
     }
 
+    /// Returns how many bytes the records take from the first entry at or after `index` on.
+    #[must_use]
+    pub fn bytes_from(&self, index: LogIndex) -> u64 {
+        self.shared.lock().bytes_from(index)
+    }
+
     /// Reads the entries of `plan`. None if they were purged in the meantime.
     fn read_planned(&self, plan: ReadPlan, tag: LogTag) -> Result<Option<Vec<LogRecord>>, StorageError> {
         let Some(first) = plan.segments.first() else { return Ok(Some(plan.in_memory)) };

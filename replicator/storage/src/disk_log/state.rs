@@ -177,6 +177,11 @@ impl State {
         Ok(true)
     }
 
+    /// Returns how many bytes the records take from the first entry at or after `index` on.
+    pub(crate) fn bytes_from(&self, index: LogIndex) -> u64 {
+        self.index.range(index, LogIndex(u64::MAX)).next().map_or(0, |(_, slot, _)| self.end - slot.offset)
+    }
+
     fn write(&mut self, change: Change, payload: &[u8]) {
         let taken = record::encode(&mut self.pending, self.tag, self.end, self.durable_end, change, payload);
         self.end += taken as u64;

@@ -7,6 +7,7 @@ mod certificates;
 pub mod chain;
 pub mod code_cache;
 mod connections;
+mod erase;
 pub mod export;
 pub mod failure;
 mod fetches;
@@ -78,6 +79,8 @@ pub enum Command {
     Module(module::ModuleCommand),
     /// Show or change the limits of the module and of sessions
     Limits(limits::LimitsArgs),
+    /// Remove the traces of deleted data from the state, so that new backups lack them, and give unused memory back
+    Erase(erase::EraseArgs),
     /// Log a user out in all browsers
     Logout(logout::LogoutArgs),
     /// List the module's requests to other servers that have no answer yet, or give one up
@@ -203,6 +206,7 @@ impl Command {
                 Self::Member(command) => member::run(command).await,
                 Self::Module(command) => module::run(command).await,
                 Self::Limits(args) => limits::run(args).await,
+                Self::Erase(args) => erase::run(args).await,
                 Self::Logout(args) => logout::run(args).await,
                 Self::Fetches(args) => fetches::run(args).await,
                 Self::Upgrade(args) => upgrade::run(args).await,

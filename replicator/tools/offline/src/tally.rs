@@ -13,8 +13,8 @@ const OWN: usize = 14;
 /// The numbers of entries, outcomes and pushes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
-    kinds: [Count; 16],
-    outcomes: [Count; 21],
+    kinds: [Count; 17],
+    outcomes: [Count; 22],
     /// The number of events pushed by the module.
     pub pushes: u64,
     /// The total size of the pushed events.
@@ -95,6 +95,7 @@ const fn kind(command: &Command) -> (usize, &'static str) {
         Command::LogIn { .. } => (12, "login"),
         Command::LogOut { .. } => (13, "log-out"),
         Command::AnswerFetch { .. } => (15, "fetch answered"),
+        Command::Erase { .. } => (16, "erasure"),
     }
 }
 
@@ -123,5 +124,6 @@ fn outcome(outcome: &Outcome) -> (usize, &'static str) {
         Outcome::LoggedIn => (17, "logged in"),
         Outcome::LoggedOut { .. } => (18, "logged out"),
         Outcome::FetchAnswered { .. } => (20, "fetch answered"),
+        Outcome::Erased => (21, "erased"),
     }
 }

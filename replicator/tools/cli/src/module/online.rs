@@ -70,10 +70,8 @@ impl Replica {
 
     /// Downloads the history from `reach` on, or from as early as the replica has it.
     pub(crate) async fn download(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
-        let image = LogIndex(self.status.snapshot_log_index);
-        let is_earlier = reach == Reach::Farthest || matches!(reach, Reach::Index(index) if index < image);
-        if image.0 > 0 && !is_earlier {
-            let history = self.download_from_image(false).await?;
+        if self.status.snapshot_log_index > 0 && reach != Reach::Farthest {
+            let history = self.download_from_image(reach).await?;
             let reaches = match reach {
                 Reach::Index(index) => history.earliest_start() <= Some(index),
                 Reach::Time(time_us) => matches!(
@@ -88,14 +86,19 @@ impl Replica {
         }
         let mut history = DownloadedHistory::after(InMemoryHistory::default())?;
         match self.catch_up(&mut history, self.applied).await {
-            Err(Failure::Failed(error)) if is_purged(&error) => self.download_from_image(true).await,
+            Err(Failure::Failed(error)) if is_purged(&error) => self.download_from_image(Reach::Farthest).await,
             done => done.map(|()| history),
         }
     }
 
-    async fn download_from_image(&self, oldest: bool) -> Result<DownloadedHistory, Failure> {
+    async fn download_from_image(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
         // An older program doesn't know `oldest`. It must not take a new image, which would let it purge more of its log.
-        let request = pb::SaveSnapshotRequest { newest: true, oldest };
+        let request = pb::SaveSnapshotRequest {
+            newest: true,
+            oldest: reach != Reach::NewestImage,
+            latest_log_index: if let Reach::Index(index) = reach { Some(index.0) } else { None },
+            latest_time_us: if let Reach::Time(time_us) = reach { Some(time_us) } else { None },
+        };
         let mut pieces = self.client.admin(&self.endpoint).await?.save_snapshot(request).await?.into_inner();
         // The file has no name, so no copy of the data is left, however this process ends.
         let mut file = tempfile::tempfile().map_err(OfflineError::Scratch)?;

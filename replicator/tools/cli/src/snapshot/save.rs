@@ -153,7 +153,7 @@ async fn from_cluster(args: &SaveArgs, file: &Path) -> Result<(SavedSnapshotHead
     let candidates = candidates(&nodes, args.node.as_deref())?;
     let saved = save_from_any(&candidates, format, async |node| match args.until {
         None => {
-            let request = pb::SaveSnapshotRequest { newest: args.newest, oldest: false };
+            let request = pb::SaveSnapshotRequest { newest: args.newest, ..Default::default() };
             let (head, up_to_date) = fetch(&client, node.endpoint, request, file).await?;
             Ok((head, Some(up_to_date).filter(|_| !args.newest)))
         }

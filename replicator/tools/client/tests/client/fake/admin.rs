@@ -102,6 +102,10 @@ impl server::AdminService for Node {
         Err(Status::unimplemented("the fake has no limits"))
     }
 
+    async fn erase(&self, _: Request<pb::EraseRequest>) -> Result<Response<pb::EraseResponse>, Status> {
+        Err(Status::unimplemented("the fake has no state"))
+    }
+
     async fn bootstrap(&self, _: Request<pb::BootstrapRequest>) -> Result<Response<pb::BootstrapResponse>, Status> {
         Err(Status::unimplemented("the fake needs no bootstrap"))
     }

@@ -1,0 +1,45 @@
+//! Erases the traces of data that the module has deleted: in its freed memory and its buffers, in stored replies, and in
+//! retained pushes.
+
+use replicator_types::{LogIndex, Position, Seed};
+
+use super::{Machine, State};
+use crate::{
+    activation::ActivationRefusal,
+    halt::Halt,
+    history::Erasure,
+    outcome::Outcome,
+    swap::{Swap, SwapError},
+};
+
+/// The feature level from which on a cluster can erase.
+pub const ERASURE_LEVEL: u8 = 5;
+
+impl State {
+    /// Lets a new instance of the module take over its logical state, and drops the replies and pushes of entries
+    /// `before` this index. If the module fails to take over its own state, nothing changes.
+    pub(super) fn erase(&mut self, at: Position, seed: Seed, before: LogIndex) -> Result<Outcome, Halt> {
+        if self.metadata.history.was_applied(seed) {
+            return Ok(Outcome::ActivationRefused(ActivationRefusal::Repeated));
+        }
+        self.metadata.history.record_applied(seed);
+        let swap = Swap::new(self.application.compiled_module(), &self.metadata.genesis, self.metadata.level);
+        match self.application.activate(swap) {
+            Ok(_) => {}
+            Err(SwapError::Refused(refusal)) => return Ok(Outcome::ActivationRefused(refusal)),
+            Err(SwapError::Halt(halt)) => return Err(halt),
+        }
+        self.sessions.erase_results(before);
+        self.pushes.drop_before(before);
+        self.metadata.erasure = Erasure { index: at.index, time_us: self.metadata.time_us };
+        Ok(Outcome::Erased)
+    }
+}
+
+impl Machine {
+    /// Returns the last erasure. Its index and time are 0 if there was none.
+    #[must_use]
+    pub fn last_erasure(&self) -> Erasure {
+        self.metadata().map(|metadata| metadata.erasure).unwrap_or_default()
+    }
+}

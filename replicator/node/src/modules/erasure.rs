@@ -1,0 +1,93 @@
+//! Erases what the module has deleted from the machines of all replicas, by a log entry: when an operator asks for it,
+//! and at the interval `erase_every`. Each replica then takes an image ([`crate::images`]).
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use replicator_environment::Environment;
+use replicator_machine::{ActivationRefusal, Command, ERASURE_LEVEL, Outcome};
+use replicator_types::LogIndex;
+
+use super::{
+    Modules,
+    rehearsal::{Change, RehearsalError},
+};
+use crate::error::NodeError;
+
+/// How often the primary checks whether an erasure is due. A periodic erasure also spares the replies and pushes of this
+/// last span of time, because clients may still be waiting for them.
+const PERIOD: Duration = Duration::from_secs(60);
+/// How long a periodic erasure may take, and the longest pause after one that has failed.
+const ATTEMPT_MAX: Duration = Duration::from_secs(600);
+
+/// Why nothing was erased.
+#[derive(Debug, thiserror::Error)]
+pub enum EraseError {
+    /// This node can't propose the erasure, or doesn't know its outcome.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    /// The text names the members whose programs are too old. It begins with a comma, or is empty.
+    #[error("data can be erased once every member runs a program that knows how{0}. Nothing was done")]
+    Unsupported(String),
+    #[error("a new instance of the module can't take over its state: {0}. Nothing was done")]
+    Refused(ActivationRefusal),
+    /// A replica lacks the memory for a second instance.
+    #[error("{0}")]
+    Unable(String),
+}
+
+impl Modules {
+    /// Erases what was deleted by the writes that were acknowledged before the call. Returns the log index of the erasure.
+    ///
+    /// # Errors
+    /// After [`NodeError::OutcomeUnknown`] the call can be repeated. After any other error nothing has changed.
+    pub async fn erase(&self, deadline: Instant) -> Result<LogIndex, EraseError> {
+        let before = LogIndex::after(self.caught_up(deadline).await?.position);
+        self.erase_before(before, deadline).await
+    }
+
+    async fn erase_before(&self, before: LogIndex, deadline: Instant) -> Result<LogIndex, EraseError> {
+        let (level, active) = {
+            let applied = self.applier.state.borrow();
+            (applied.level, applied.active_module())
+        };
+        let Some(active) = active.filter(|_| level >= ERASURE_LEVEL) else {
+            let running = self.replica.running()?;
+            return Err(EraseError::Unsupported(self.lacking_level(&running, ERASURE_LEVEL).await));
+        };
+        self.rehearse(Change::Module(active), deadline).await.map_err(|error| match error {
+            RehearsalError::Node(error) => error.into(),
+            RehearsalError::Refused(refusal) => EraseError::Refused(refusal),
+            RehearsalError::Unable(why) => EraseError::Unable(why),
+        })?;
+        let done = self.requests.submit(Command::Erase { before }, deadline).await?;
+        match done.outcome {
+            Outcome::Erased => Ok(done.position.index),
+            Outcome::ActivationRefused(refusal) => Err(EraseError::Refused(refusal)),
+            Outcome::Refused(refusal) => Err(NodeError::from(refusal).into()),
+            other => unreachable!("an erasure became {other:?}"),
+        }
+    }
+
+    /// While this node is the primary, erases whenever the last erasure is older than `every`.
+    pub(crate) async fn erase_periodically(self: Arc<Self>, every: Duration, environment: Environment) {
+        loop {
+            let before = LogIndex::after(self.applier.state.borrow().position);
+            tokio::time::sleep(PERIOD.min(every)).await;
+            let erased_us = self.applier.state.borrow().last_erasure.time_us;
+            let is_due = Duration::from_micros(environment.clock.now_us().abs_diff(erased_us)) >= every;
+            if !is_due || !self.replica.running().is_ok_and(|running| running.is_primary()) {
+                continue;
+            }
+            match self.erase_before(before, Instant::now() + ATTEMPT_MAX).await {
+                Ok(index) => tracing::info!(index = index.0, "erased deleted data"),
+                Err(error) => {
+                    tracing::warn!(%error, "deleted data isn't erased yet");
+                    tokio::time::sleep(ATTEMPT_MAX.min(every)).await;
+                }
+            }
+        }
+    }
+}
