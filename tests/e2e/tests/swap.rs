@@ -269,6 +269,11 @@ fn shop_that_fills_most_of_its_memory_is_swapped_and_a_refusal_is_not_logged() {
         modules(&cluster, &["activate", &next.display().to_string()]).await?;
         ensure!(before.contains("sku-") && orders().await?.stdout == before, "{before}");
         cluster.verify().await?;
+
+        let fill = async || cluster.replicator(&["call", "fill", "--count", "14000"]).await?.exits(1);
+        fill().await?.complains_of(&["`replicator limits --memory-pages` raises"])?;
+        cluster.replicator(&["limits", "--apply-fuel", "1000000"]).await?.exits(0)?;
+        fill().await?.complains_of(&["`replicator limits --apply-fuel` raises"])?;
         Ok(())
     });
 }

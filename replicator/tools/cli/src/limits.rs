@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use replicator_client::Error;
 use replicator_machine::limits::{Limit, Limits};
 use replicator_proto::replicator::v1 as pb;
 use replicator_terminal::size;
@@ -100,6 +101,28 @@ fn too_little_memory(status: &pb::StatusResponse, pages: u64) -> Option<String> 
             output::bytes(host)
         )
     })
+}
+
+/// Returns the flag that raises the limit which has caused `error`. Nodes leave that out, as their errors reach the
+/// application's customers too.
+pub(super) fn flag_that_helps(error: &Error) -> Option<&'static str> {
+    const TRAPS: [(&str, &str); 5] = [
+        ("than one request may use", "--apply-fuel"),
+        ("than one query may use", "--query-fuel"),
+        ("the application's memory is full", "--memory-pages"),
+        ("the module's memory is full: it needs more", "--memory-pages"),
+        ("output list too large", "--output-bytes"),
+    ];
+    match error {
+        Error::ModuleTrapped { message, .. } => {
+            TRAPS.iter().find(|(words, _)| message.contains(words)).map(|(_, flag)| *flag)
+        }
+        Error::WindowFull { message } if message.contains("other clients") => Some("--kept-reply-bytes"),
+        Error::WindowFull { .. } => Some("--session-window"),
+        Error::SessionsFull { .. } => Some("--sessions"),
+        Error::RequestTooLarge { .. } => Some("--request-bytes"),
+        _ => None,
+    }
 }
 
 impl ChangeFlags {
