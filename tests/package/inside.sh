@@ -72,8 +72,9 @@ application() { # application NAME DIGIT MODULE: starts one node
 two_applications() {
   check "a first application" application shop 1 tally
   check "a second one" application hall 2 hall
-  { printf '{\n\tlocal_certs\n\tskip_install_trust\n}\n'; from_manual caddyfile; } >/etc/caddy/Caddyfile
-  systemctl restart caddy
+  # This container can't resolve localhost, where Caddy's admin API listens, and can't reach an authority.
+  { printf '{\n\tadmin off\n\tlocal_certs\n\tskip_install_trust\n}\n'; from_manual caddyfile; } >/etc/caddy/Caddyfile
+  systemctl restart caddy || journalctl -u caddy -n 20
   check "one proxy serves the first" within 30 serves shop tally
   check "and the second" within 30 serves hall hall
   systemctl stop replicator@shop
