@@ -162,7 +162,7 @@ async fn transfer(cluster: &mut Cluster, node: usize, found: &mut Comparison) ->
     let took = Duration::from_millis(whole.took_ms.max(1));
     let given = found.figure("an image is given to a new disk, quiet", "MB/s", speed(whole.bytes, took));
     given.add_reference("a copy over loopback TCP, with its fsync", speed(bytes, plainly));
-    cluster.wait_healthy(node).await?;
+    cluster.wait_serves(node).await?;
     Ok(())
 }
 

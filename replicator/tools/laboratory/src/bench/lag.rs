@@ -85,7 +85,7 @@ async fn measure(args: &LagArgs, cluster: &mut Cluster, found: &mut Comparison) 
         found.figure("back by the whole state, under load: until caught up", "s", took.as_secs_f64());
         let fetched = speed(whole.bytes, Duration::from_millis(whole.took_ms.max(1)));
         found.figure("the whole state came with", "MB/s", fetched);
-        cluster.wait_healthy(victim).await?;
+        cluster.wait_serves(victim).await?;
         filled.refresh(cluster).await?;
     }
     Ok(())
