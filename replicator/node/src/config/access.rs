@@ -91,7 +91,7 @@ pub struct IpRange {
 impl IpRange {
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        prefix(self.first, self.bits) == prefix(address, self.bits) && self.first.is_ipv4() == address.is_ipv4()
+        self.first.is_ipv4() == address.is_ipv4() && prefix(self.first, self.bits) == prefix(address, self.bits)
     }
 }
 
@@ -249,6 +249,7 @@ mod tests {
             ("2001:db8::/32", "2001:db8:1::7", true),
             ("2001:db8::/32", "2001:db9::", false),
             ("::/0", "2001:db9::", true),
+            ("::1", "127.0.0.1", false),
         ] {
             let range: IpRange = range.parse().unwrap();
             assert_eq!(range.contains(address.parse().unwrap()), expected, "{range:?} {address}");
