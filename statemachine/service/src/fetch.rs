@@ -1,13 +1,17 @@
 //! HTTP requests to other servers, and their answers.
 
+mod message;
+
 use std::time::Duration;
 
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 
+pub use self::message::Answer;
+pub(crate) use self::message::Message;
 use crate::{
     Context, TimerId,
-    context::{Later, json},
-    placeholders::{PLACEHOLDER, escape_header, escape_url, is_literal},
+    context::Later,
+    placeholders::{Field, Json, PLACEHOLDER, encode_fields, escape_header, escape_url},
 };
 
 /// An HTTP request to another server. [`Context::fetch`] sends it.
@@ -17,15 +21,26 @@ use crate::{
 /// `https://ann:{secret:mail}@mail.example/send`, are sent as basic authentication.
 ///
 /// A text that is computed at run time may come from a user. So its placeholders count only in places for credentials,
-/// such as the header `authorization` or the parameter `api_key`, and are sent as text elsewhere. A string literal may
-/// have them anywhere. [`secrets_in`](Self::secrets_in) allows further places.
+/// such as the header `authorization`, and are sent as text elsewhere. A string literal may have them anywhere, also as
+/// a value in [`query`](Self::query), [`form`](Self::form) and [`json`](Self::json). [`secrets_in`](Self::secrets_in)
+/// allows further places.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    message: Message,
-    /// Indexes of the lines that are string literals with placeholders.
-    literal_lines: Vec<usize>,
-    /// Names of the lines in which the author allows any placeholder.
-    secret_lines: Vec<String>,
+    /// The headers, and the lines whose names begin with a colon.
+    lines: Vec<Field>,
+    query: Vec<Field>,
+    body: Body,
+    /// The type of the body, unless a header names another one.
+    content_type: Option<&'static str>,
+    /// Names of the lines and fields in which the author allows any placeholder.
+    secret_places: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Body {
+    Bytes(Vec<u8>),
+    Form(Vec<Field>),
+    Json(Json),
 }
 
 impl Request {
@@ -36,7 +51,8 @@ impl Request {
     #[must_use]
     #[track_caller]
     pub fn new(method: &str, url: &str) -> Self {
-        let empty = Self { message: Message::default(), literal_lines: Vec::new(), secret_lines: Vec::new() };
+        let body = Body::Bytes(Vec::new());
+        let empty = Self { lines: Vec::new(), query: Vec::new(), body, content_type: None, secret_places: Vec::new() };
         empty.with(":method", method).with(":url", url)
     }
 
@@ -80,7 +96,7 @@ impl Request {
         Self::new("DELETE", url)
     }
 
-    /// Adds a header.
+    /// Sets a header. It replaces an earlier one with this name.
     ///
     /// # Panics
     /// If the name isn't that of a header, or the value contains a control character. So no text of a user can add
@@ -93,157 +109,131 @@ impl Request {
         self.with(name, value)
     }
 
+    /// Encodes parameters, and appends them to those of the URL.
+    #[must_use]
+    pub fn query(mut self, parameters: &[(&str, &str)]) -> Self {
+        self.query.extend(parameters.iter().map(|(name, value)| Field::new(name, value)));
+        self
+    }
+
     /// Sends these bytes.
     #[must_use]
-    pub fn body(mut self, body: impl Into<Vec<u8>>) -> Self {
-        self.message.body = body.into();
-        self
+    pub fn body(self, body: impl Into<Vec<u8>>) -> Self {
+        Self { body: Body::Bytes(body.into()), ..self }
     }
 
     /// Sends a value as JSON.
     #[must_use]
     pub fn json(self, value: &impl Serialize) -> Self {
-        self.header("content-type", "application/json").body(json(value))
+        Self { body: Body::Json(Json::new(value)), content_type: Some("application/json"), ..self }
     }
 
     /// Sends the fields of a form.
     #[must_use]
     pub fn form(self, fields: &[(&str, &str)]) -> Self {
-        let fields: Vec<String> =
-            fields.iter().map(|(name, value)| format!("{}={}", form_encoded(name), form_encoded(value))).collect();
-        self.header("content-type", "application/x-www-form-urlencoded").body(fields.join("&"))
+        let body = Body::Form(fields.iter().map(|(name, value)| Field::new(name, value)).collect());
+        Self { body, content_type: Some("application/x-www-form-urlencoded"), ..self }
     }
 
-    /// Sets how long the cluster tries to get an answer, if it gets none or the server has a problem. Default: ten
-    /// minutes.
+    /// Sets how long the cluster tries to get an answer, if it gets none or the server has a problem. Waiting behind
+    /// other requests doesn't count. Default: ten minutes.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with(":timeout-ms", &timeout.as_millis().to_string())
     }
 
-    /// Also fills in secrets in the body. Never do this with a text that a user has written: the user could write
-    /// `{secret:NAME}`.
+    /// Never repeats the request once it may have arrived, even if the primary changes. This is for servers that ignore
+    /// `Idempotency-Key`. [`Answer::may_have_arrived`] tells after a failure whether it is safe to try again.
+    #[must_use]
+    pub fn at_most_once(self) -> Self {
+        self.with(":attempts", "at-most-once")
+    }
+
+    /// Fills in all secrets in a body of bytes or JSON. Never do this with a text that a user has written: the user
+    /// could write `{secret:NAME}`.
     #[must_use]
     pub fn secrets_in_body(self) -> Self {
         self.with(":secrets", "body")
     }
 
-    /// Fills in all secrets in the header with this name, or in the URL if `place` is `":url"`. Never do this with a
-    /// text that a user has written.
+    /// Fills in all secrets in the header, the parameter of [`query`](Self::query) or the field of the body with this
+    /// name, or in the URL if `place` is `":url"`. Never do this with a text that a user has written.
     #[must_use]
     pub fn secrets_in(mut self, place: &str) -> Self {
-        self.secret_lines.push(place.to_owned());
+        self.secret_places.push(place.to_owned());
         self
     }
 
+    /// Sets a line, and removes an earlier one with this name.
     #[track_caller]
     fn with(mut self, name: &str, value: &str) -> Self {
-        if value.contains(PLACEHOLDER) && is_literal(value) {
-            self.literal_lines.push(self.message.lines.len());
-        }
-        Self { message: self.message.with(name, value), ..self }
+        message::check_value(name, value);
+        self.lines.retain(|line| !line.name.eq_ignore_ascii_case(name));
+        self.lines.push(Field::new(name, value));
+        self
     }
 
     /// Returns the message for the node, in which placeholders that a user may have written are escaped. Also returns
-    /// the name of a line that had one.
+    /// the name of a line or field that had one.
     fn escape(self) -> (Message, Option<String>) {
-        let Self { mut message, literal_lines, secret_lines } = self;
-        let count: usize = message.lines.iter().map(|(_, value)| value.matches(PLACEHOLDER).count()).sum();
-        let has_one_placeholder = count == 1 && message.get(":secrets").is_none();
+        let Self { mut lines, query, body, content_type, secret_places } = self;
+        let is_trusted =
+            |field: &Field| field.is_literal || secret_places.iter().any(|name| name.eq_ignore_ascii_case(&field.name));
         let mut changed = None;
-        for (index, (name, value)) in message.lines.iter_mut().enumerate() {
-            let is_allowed = secret_lines.iter().any(|allowed| allowed.eq_ignore_ascii_case(name));
-            if is_allowed || literal_lines.contains(&index) || !value.contains(PLACEHOLDER) {
-                continue;
+        let mut keeps = |field: &Field| {
+            if !is_trusted(field) {
+                changed = Some(field.name.clone());
             }
-            let escaped =
-                if name == ":url" { escape_url(value, has_one_placeholder) } else { escape_header(name, value) };
-            if escaped != *value {
-                (*value, changed) = (escaped, Some(name.clone()));
+            is_trusted(field)
+        };
+        let has_line = |name: &str| lines.iter().any(|line| line.name.eq_ignore_ascii_case(name));
+        let (fills_whole_body, has_type) = (has_line(":secrets"), has_line("content-type"));
+        // Only forms agree that `+` is a space.
+        let query = encode_fields(&query, &mut keeps).replace('+', "%20");
+        let (fills_fields, body) = match body {
+            Body::Bytes(bytes) => (false, bytes),
+            Body::Form(fields) => {
+                let form = encode_fields(&fields, &mut keeps);
+                (form.contains(PLACEHOLDER), form.into())
+            }
+            Body::Json(json) if fills_whole_body => (false, json.plain().into()),
+            Body::Json(json) => match json.escaped(&mut keeps) {
+                Some(escaped) => (true, escaped.into()),
+                None => (false, json.plain().into()),
+            },
+        };
+        lines.extend(content_type.filter(|_| !has_type).map(|kind| Field::new("content-type", kind)));
+        lines.extend((fills_fields && !fills_whole_body).then(|| Field::new(":secrets", "body")));
+
+        let count: usize = lines.iter().map(|line| line.value.matches(PLACEHOLDER).count()).sum();
+        let has_one_placeholder = count == 1 && !fills_fields && !fills_whole_body && !query.contains(PLACEHOLDER);
+        for line in &mut lines {
+            if !is_trusted(line) && line.value.contains(PLACEHOLDER) {
+                let escaped = match line.name.as_str() {
+                    ":url" => escape_url(&line.value, has_one_placeholder),
+                    name => escape_header(name, &line.value),
+                };
+                if escaped != line.value {
+                    (line.value, changed) = (escaped, Some(line.name.clone()));
+                }
+            }
+            if line.name == ":url" && !query.is_empty() {
+                let url = line.value.split('#').next().unwrap_or_default().trim_end_matches('&');
+                let separator = url.split_once('?').map_or("?", |(_, own)| if own.is_empty() { "" } else { "&" });
+                line.value = format!("{url}{separator}{query}");
             }
         }
-        (message, changed)
-    }
-}
-
-/// The answer to a [`Request`]. The timer that [`Context::fetch`] has named gets it as the argument after the context:
-/// `answer: &Answer`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer(Message);
-
-impl Answer {
-    /// Reads the answer that the host has given to the module.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn read(answer: &[u8]) -> Self {
-        Self(Message::parse(answer))
-    }
-
-    /// Creates an answer with a status and a body, for tests.
-    #[must_use]
-    pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
-        Self(Message { body: body.into(), ..Message::default().with(":status", &status.to_string()) })
-    }
-
-    /// Creates the answer that a service gets if no server has answered, for tests.
-    #[must_use]
-    pub fn failed(why: &str) -> Self {
-        Self(Message::default().with(":error", why))
-    }
-
-    #[cfg(not(target_arch = "wasm32"))]
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        self.0.encode()
-    }
-
-    /// Returns the HTTP status. None if no server has answered.
-    #[must_use]
-    pub fn status(&self) -> Option<u16> {
-        self.0.get(":status")?.parse().ok()
-    }
-
-    /// Returns the value of a header. The name is in lower case.
-    #[must_use]
-    pub fn header(&self, name: &str) -> Option<&str> {
-        self.0.get(name)
-    }
-
-    /// Returns the body, which is empty if no server has answered.
-    #[must_use]
-    pub fn body(&self) -> &[u8] {
-        &self.0.body
-    }
-
-    /// Returns the body if the request was successful, with a status from 200 to 299.
-    ///
-    /// # Errors
-    /// Why there is no answer, or the status and the beginning of the body.
-    pub fn success(&self) -> Result<&[u8], String> {
-        match self.status() {
-            Some(200..=299) => Ok(&self.0.body),
-            Some(status) => {
-                let body = &self.0.body[..self.0.body.len().min(200)];
-                Err(format!("the server answered {status}: {}", String::from_utf8_lossy(body)))
-            }
-            None => Err(self.0.get(":error").unwrap_or("the answer can't be read").to_owned()),
-        }
-    }
-
-    /// Decodes the body of a successful answer from JSON.
-    ///
-    /// # Errors
-    /// As [`success`](Self::success), and if the body has another form.
-    pub fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
-        serde_json::from_slice(self.success()?).map_err(|error| format!("the server's answer is unexpected: {error}"))
+        (Message { lines: lines.into_iter().map(|line| (line.name, line.value)).collect(), body }, changed)
     }
 }
 
 impl Context<'_> {
     /// Sends an HTTP request to another server, and calls a timer with the [`Answer`].
     ///
-    /// The request is sent after this call has succeeded: if the call is undone, nothing is sent. The cluster repeats the
-    /// request until there is an answer. So a server may get it several times, with the same `Idempotency-Key`, but the
-    /// timer is called once. The node's configuration must allow the host.
+    /// The request is sent after this call has succeeded: if the call is undone, nothing is sent. The cluster repeats
+    /// the request until there is an answer. So a server may get it several times, with the same `Idempotency-Key`,
+    /// unless it is sent [at most once](Request::at_most_once). The timer is called once. The node's configuration must
+    /// allow the host.
     ///
     /// # Panics
     /// In a query, which can't change anything.
@@ -259,51 +249,6 @@ impl Context<'_> {
     }
 }
 
-/// The format of both requests and answers: lines `name: value`, an empty line, and the body.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Message {
-    lines: Vec<(String, String)>,
-    pub(crate) body: Vec<u8>,
-}
-
-impl Message {
-    #[track_caller]
-    fn with(mut self, name: &str, value: &str) -> Self {
-        assert!(!value.contains(char::is_control), "the value of {name} contains a control character: {value:?}");
-        self.lines.push((name.to_owned(), value.to_owned()));
-        self
-    }
-
-    pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.lines.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        let lines: String = self.lines.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
-        [lines.as_bytes(), b"\n", &self.body].concat()
-    }
-
-    pub(crate) fn parse(message: &[u8]) -> Self {
-        let end = message.windows(2).position(|bytes| bytes == b"\n\n").unwrap_or(message.len());
-        let head = String::from_utf8_lossy(&message[..end]);
-        let lines = head.lines().filter_map(|line| line.split_once(": "));
-        Self {
-            lines: lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-            body: message.get(end + 2..).unwrap_or_default().to_vec(),
-        }
-    }
-}
-
-fn form_encoded(text: &str) -> String {
-    text.bytes().fold(String::with_capacity(text.len()), |encoded, byte| match byte {
-        b' ' => encoded + "+",
-        _ if byte.is_ascii_alphanumeric() || b"-._*".contains(&byte) => {
-            encoded + char::from(byte).encode_utf8(&mut [0; 4])
-        }
-        _ => encoded + &format!("%{byte:02X}"),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -316,8 +261,23 @@ mod tests {
             .form(&[("to", "+49 30"), ("text", "ä&b")]);
         let expected = ":method: POST\n:url: https://sms.example/send\nauthorization: Bearer {secret:sms}\n\
                         :timeout-ms: 5000\ncontent-type: application/x-www-form-urlencoded\n\nto=%2B49+30&text=%C3%A4%26b";
-        assert_eq!(String::from_utf8(request.message.encode()).unwrap(), expected);
-        assert_eq!(Message::parse(&request.message.encode()), request.message);
+        let (message, _) = request.escape();
+        assert_eq!(String::from_utf8(message.encode()).unwrap(), expected);
+        assert_eq!(Message::parse(&message.encode()), message);
+    }
+
+    #[test]
+    fn parameters_are_encoded_and_appended() {
+        for (url, expected) in [("/a", "/a?"), ("/a?", "/a?"), ("/a?b=1#top", "/a?b=1&")] {
+            let (message, _) = Request::get(url).query(&[("q", "Köln & 1+1")]).query(&[("k", "{secret:k}")]).escape();
+            assert_eq!(message.get(":url").unwrap(), format!("{expected}q=K%C3%B6ln%20%26%201%2B1&k={{secret:k}}"));
+        }
+    }
+
+    #[test]
+    fn header_that_is_set_twice_is_sent_once() {
+        let request = Request::post("/").header("Content-Type", "a/b").json(&1).header("x-a", "1").header("X-A", "2");
+        assert_eq!(request.escape().0.encode(), b":method: POST\n:url: /\nContent-Type: a/b\nX-A: 2\n\n1");
     }
 
     #[test]
@@ -327,19 +287,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_successful_answer_has_a_result() {
-        let answer = |text: &str| Answer::read(text.as_bytes());
-        assert_eq!(answer(":status: 200\nx-id: 7\n\n[1]").json(), Ok([1]));
-        assert_eq!(answer(":status: 200\nx-id: 7\n\n[1]").header("x-id"), Some("7"));
-        assert_eq!(answer(":status: 404\n\nno").success().unwrap_err(), "the server answered 404: no");
-        assert_eq!(answer(":error: too late\n\n").success().unwrap_err(), "too late");
-        assert!(answer("").success().is_err());
-    }
-
-    #[test]
     fn only_placeholders_of_the_author_reach_the_node() {
         // In native tests all texts count as literals.
-        let computed = |request| Request { literal_lines: Vec::new(), ..request };
+        let computed = |mut request: Request| {
+            request.lines.iter_mut().for_each(|line| line.is_literal = false);
+            request
+        };
         let sent = |request: Request, name| request.escape().0.get(name).unwrap().to_owned();
         let titled = || Request::get("https://a.example").header("Title", "{secret:k}");
         assert_eq!(sent(titled(), "Title"), "{secret:k}");
@@ -349,7 +302,9 @@ mod tests {
 
         let hook = || computed(Request::post("https://a.example/{secret:k}"));
         assert_eq!(sent(hook(), ":url"), "https://a.example/{secret:k}");
-        for other in [hook().header("authorization", "{secret:k}"), hook().secrets_in_body()] {
+        let form = hook().form(&[("key", "{secret:k}")]);
+        assert_eq!(sent(form.clone(), ":secrets"), "body");
+        for other in [hook().header("authorization", "{secret:k}"), hook().secrets_in_body(), form] {
             assert_eq!(sent(other.clone(), ":url"), "https://a.example/%7Bsecret:k}");
             assert_eq!(sent(other.secrets_in(":url"), ":url"), "https://a.example/{secret:k}");
         }

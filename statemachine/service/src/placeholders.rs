@@ -3,6 +3,10 @@
 //! A request is made of plain strings, so the origin of a placeholder follows from where it is. docs/guide/fetch.md has
 //! the rules.
 
+mod fields;
+
+pub(crate) use self::fields::{Field, Json, encode_fields};
+
 /// The beginning of a placeholder such as `{secret:mail}`.
 pub(crate) const PLACEHOLDER: &str = "{secret:";
 /// Stands for the text `{secret:` in a header.
@@ -16,7 +20,7 @@ const CREDENTIALS: [&str; 9] =
 /// Whether a text is a string literal of the module, which no user can have written. The state and the requests are on
 /// the heap or the stack.
 #[cfg(target_arch = "wasm32")]
-pub(crate) fn is_literal(text: &str) -> bool {
+fn is_literal(text: &str) -> bool {
     // The linker puts these symbols at the beginning and the end of the module's static data.
     unsafe extern "C" {
         static __global_base: u8;
@@ -27,7 +31,7 @@ pub(crate) fn is_literal(text: &str) -> bool {
 
 /// Native tests send no requests, and see them as the service has written them.
 #[cfg(not(target_arch = "wasm32"))]
-pub(crate) fn is_literal(_: &str) -> bool {
+fn is_literal(_: &str) -> bool {
     true
 }
 

@@ -31,6 +31,12 @@ impl Fetch {
         self.request.get(name)
     }
 
+    /// Whether the request is sent [at most once](crate::Request::at_most_once).
+    #[must_use]
+    pub fn is_at_most_once(&self) -> bool {
+        self.request.get(":attempts").is_some()
+    }
+
     /// Returns the body.
     #[must_use]
     pub fn body(&self) -> &[u8] {

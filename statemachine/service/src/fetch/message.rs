@@ -1,0 +1,158 @@
+//! The answers to requests, and the format in which the module and the node exchange both.
+
+use serde::de::DeserializeOwned;
+
+/// The error by which nodes before release 0.5 refuse a request that is to be sent at most once.
+const UNKNOWN_ATTEMPTS: &str = "\":attempts\" is no name of a header";
+
+/// The answer to a [`Request`](super::Request). The timer that [`Context::fetch`](crate::Context::fetch) has named gets
+/// it as the argument after the context: `answer: &Answer`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answer(Message);
+
+impl Answer {
+    /// Reads the answer that the host has given to the module.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read(answer: &[u8]) -> Self {
+        let message = Message::parse(answer);
+        match message.get(":error") {
+            Some(UNKNOWN_ATTEMPTS) => Self::unsent("at_most_once needs release 0.5: upgrade all nodes"),
+            _ => Self(message),
+        }
+    }
+
+    /// Creates an answer with a status and a body, for tests.
+    #[must_use]
+    pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
+        Self(Message { body: body.into(), ..Message::default().with(":status", &status.to_string()) })
+    }
+
+    /// Creates the answer that a service gets if the request may have arrived but has no response, for tests.
+    #[must_use]
+    pub fn failed(why: &str) -> Self {
+        Self(Message::default().with(":error", why))
+    }
+
+    /// Creates the answer that a service gets if the request certainly hasn't arrived, for tests.
+    #[must_use]
+    pub fn unsent(why: &str) -> Self {
+        Self(Self::failed(why).0.with(":arrived", "no"))
+    }
+
+    #[cfg(not(target_arch = "wasm32"))]
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    /// Returns the HTTP status. None if no server has answered.
+    #[must_use]
+    pub fn status(&self) -> Option<u16> {
+        self.0.get(":status")?.parse().ok()
+    }
+
+    /// Whether the server may have got the request. If not, a new request can't have its effect a second time.
+    #[must_use]
+    pub fn may_have_arrived(&self) -> bool {
+        self.0.get(":arrived") != Some("no")
+    }
+
+    /// Returns the value of a header. The name is in lower case.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.0.get(name)
+    }
+
+    /// Returns the body, which is empty if no server has answered.
+    #[must_use]
+    pub fn body(&self) -> &[u8] {
+        &self.0.body
+    }
+
+    /// Returns the body if the request was successful, with a status from 200 to 299.
+    ///
+    /// # Errors
+    /// Why there is no answer, or the status and the beginning of the body.
+    pub fn success(&self) -> Result<&[u8], String> {
+        match self.status() {
+            Some(200..=299) => Ok(&self.0.body),
+            Some(status) => {
+                let body = &self.0.body[..self.0.body.len().min(200)];
+                Err(format!("the server answered {status}: {}", String::from_utf8_lossy(body)))
+            }
+            None => Err(self.0.get(":error").unwrap_or("the answer can't be read").to_owned()),
+        }
+    }
+
+    /// Decodes the body of a successful answer from JSON.
+    ///
+    /// # Errors
+    /// As [`success`](Self::success), and if the body has another form.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
+        serde_json::from_slice(self.success()?).map_err(|error| format!("the server's answer is unexpected: {error}"))
+    }
+}
+
+/// The format of both requests and answers: lines `name: value`, an empty line, and the body.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(super) lines: Vec<(String, String)>,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Message {
+    #[track_caller]
+    fn with(mut self, name: &str, value: &str) -> Self {
+        check_value(name, value);
+        self.lines.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.lines.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let lines: String = self.lines.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
+        [lines.as_bytes(), b"\n", &self.body].concat()
+    }
+
+    pub(crate) fn parse(message: &[u8]) -> Self {
+        let end = message.windows(2).position(|bytes| bytes == b"\n\n").unwrap_or(message.len());
+        let head = String::from_utf8_lossy(&message[..end]);
+        let lines = head.lines().filter_map(|line| line.split_once(": "));
+        Self {
+            lines: lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            body: message.get(end + 2..).unwrap_or_default().to_vec(),
+        }
+    }
+}
+
+/// Panics if a value could end its line.
+#[track_caller]
+pub(super) fn check_value(name: &str, value: &str) {
+    assert!(!value.contains(char::is_control), "the value of {name} contains a control character: {value:?}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_successful_answer_has_a_result() {
+        let answer = |text: &str| Answer::read(text.as_bytes());
+        assert_eq!(answer(":status: 200\nx-id: 7\n\n[1]").json(), Ok([1]));
+        assert_eq!(answer(":status: 200\nx-id: 7\n\n[1]").header("x-id"), Some("7"));
+        assert_eq!(answer(":status: 404\n\nno").success().unwrap_err(), "the server answered 404: no");
+        assert_eq!(answer(":error: too late\n\n").success().unwrap_err(), "too late");
+        assert!(answer("").success().is_err());
+    }
+
+    #[test]
+    fn failure_says_whether_the_request_may_have_arrived() {
+        assert!(Answer::failed("late").may_have_arrived() && Answer::new(500, "").may_have_arrived());
+        assert!(!Answer::read(b":error: refused\n:arrived: no\n\n").may_have_arrived());
+        let of_older_node = Answer::read(b":error: \":attempts\" is no name of a header\n\n");
+        assert!(!of_older_node.may_have_arrived() && of_older_node.success().unwrap_err().contains("upgrade"));
+    }
+}
