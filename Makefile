@@ -10,7 +10,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 WASM := wasm32-unknown-unknown
 # The package NAME-module builds the module NAME. chat-v1 and journal-v2 are other versions of chat and journal, to test
 # swaps of modules.
-MODULES := chat chat-v1 echo counter hall tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb workload
+MODULES := chat chat-v1 echo counter hall tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb workload mailer
 WASM_DIR := $(TARGET_DIR)/$(WASM)/release
 MODULES_DIR := $(TARGET_DIR)/modules
 # Panic messages contain paths of source files, but a module must have the same hash wherever it is built. If the

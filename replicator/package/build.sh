@@ -57,7 +57,7 @@ Architecture: $machine
 Maintainer: The replicator developers <replicator@localhost>
 Section: database
 Priority: optional
-Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1
+Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1, ca-certificates
 Installed-Size: $(du -sk "$deb/usr" | cut -f1)
 Description: Keeps a wasm state machine identical on several machines
  Nodes replicate a log by majority or as a chain, and apply it to a module

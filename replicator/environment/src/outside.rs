@@ -2,6 +2,7 @@
 
 use std::{io, net::IpAddr, time::Duration};
 
+use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
 use tokio::{
     net::{TcpStream, lookup_host},
     time::timeout,
@@ -11,6 +12,9 @@ use crate::Io;
 
 /// How long to try one of a host's addresses. In some networks, those of IPv6 lead nowhere.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// Interval of TCP keepalive probes. During a slow answer they keep NAT gateways from forgetting the connection, and
+/// notice a server that is gone.
+const SILENT_MAX: Duration = Duration::from_secs(15);
 
 /// Why there is no connection to a server.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +24,14 @@ pub enum ConnectError {
     ForbiddenAddress { host: String, address: IpAddr },
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+fn keep_alive(stream: TcpStream) -> io::Result<TcpStream> {
+    stream.set_nodelay(true)?;
+    set_socket_keepalive(&stream, true)?;
+    set_tcp_keepidle(&stream, SILENT_MAX)?;
+    set_tcp_keepintvl(&stream, SILENT_MAX)?;
+    Ok(stream)
 }
 
 /// Connects to the first of a host's addresses that answers.
@@ -35,7 +47,7 @@ pub(crate) async fn connect(
             continue;
         }
         match timeout(CONNECT_MAX, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => return Ok(Box::new(stream)),
+            Ok(Ok(stream)) => return Ok(Box::new(keep_alive(stream)?)),
             Ok(Err(error)) => failure = Some(error),
             Err(_) => failure = Some(io::ErrorKind::TimedOut.into()),
         }

@@ -8,6 +8,7 @@ use replicator_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    fetches::FetchMark,
     limits::{Limit, Limits},
     logins::LogOut,
 };
@@ -34,7 +35,7 @@ impl Format for Entry {
             | Command::LogOut { .. }
             | Command::OpenSharedSession
             | Command::AnswerFetch { .. } => 4,
-            Command::Erase { .. } => 5,
+            Command::Erase { .. } | Command::MarkFetch { .. } => 5,
             _ => Self::VERSION,
         }
     }
@@ -218,6 +219,14 @@ pub enum Command {
     Erase {
         /// The stored replies and retained pushes of entries before this index are dropped.
         before: LogIndex,
+    },
+    /// Records whether a pending fetch may have been sent, so that no other primary sends it again. From feature level 5
+    /// on.
+    MarkFetch {
+        fetch: FetchId,
+        /// The mark that the fetch must have. Otherwise the command has no effect.
+        from: FetchMark,
+        to: FetchMark,
     },
 }
 

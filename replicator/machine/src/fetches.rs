@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use replicator_types::{FetchId, LogIndex, Seed};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,6 +21,28 @@ mod encoding;
 
 /// Overhead that each fetch counts in addition to its request, so that their number is limited too.
 const FETCH_OVERHEAD_BYTES: u64 = 1 << 10;
+
+/// The feature level from which on fetches have a [`FetchMark`].
+pub const FETCH_MARKS_LEVEL: u8 = 5;
+
+/// Says whether a fetch may have been sent. The primary logs it only for fetches that must not be sent twice.
+///
+/// The lowest bit is the answer. The others are random, so that a late copy of a
+/// [`Command::MarkFetch`](crate::Command) never finds the mark that it was meant to replace.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FetchMark(u64);
+
+impl FetchMark {
+    #[must_use]
+    pub const fn new(is_sent: bool, random: u64) -> Self {
+        Self((random << 1) | is_sent as u64)
+    }
+
+    #[must_use]
+    pub const fn is_sent(self) -> bool {
+        self.0 & 1 == 1
+    }
+}
 
 /// A fetch that a call of the module begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +63,7 @@ pub struct PendingFetch {
     pub began_us: i64,
     /// The HTTP request, in the format of `docs/reference/guest-abi.md`. The machine hasn't checked it.
     pub request: Bytes,
+    pub mark: FetchMark,
     pub(crate) token: [u8; 16],
 }
 
@@ -109,7 +133,8 @@ impl PendingFetches {
         let (index, ordinal) = (context.position.index, u32::try_from(ordinal).expect("an output has fewer records"));
         let id = fetch_id(context.seed, index, ordinal);
         let NewFetch { token, request } = fetch;
-        self.insert(id, PendingFetch { index, ordinal, began_us: context.time_us, request, token });
+        let (began_us, mark) = (context.time_us, FetchMark::default());
+        self.insert(id, PendingFetch { index, ordinal, began_us, request, mark, token });
         id
     }
 
@@ -130,7 +155,22 @@ impl PendingFetches {
         assert!(before.is_none(), "fetch {id} was added twice");
     }
 
-    /// Moves the beginning of each fetch back by as much as log time was set back, so that no deadline moves.
+    /// Changes the mark of a fetch if it is `from`. Returns whether the fetch has the mark `to` now.
+    pub(crate) fn mark(&mut self, id: &FetchId, from: FetchMark, to: FetchMark) -> bool {
+        let Some(fetch) = self.end(id) else { return false };
+        let mark = if fetch.mark == from { to } else { fetch.mark };
+        self.insert(*id, PendingFetch { mark, ..fetch });
+        mark == to
+    }
+
+    /// Marks all fetches as sent, after a recovery: their marks may be in the part of the log that was lost.
+    pub(crate) fn mark_all_sent(&mut self) {
+        for (id, fetch) in std::mem::take(self).iter() {
+            self.insert(*id, PendingFetch { mark: FetchMark::new(true, 0), ..fetch.clone() });
+        }
+    }
+
+    /// Moves the beginning of each fetch back by as much as log time was set back, so that its age stays the same.
     pub(crate) fn set_back(&mut self, by_us: u64) {
         for (id, fetch) in std::mem::take(self).iter() {
             self.insert(*id, PendingFetch { began_us: fetch.began_us.saturating_sub_unsigned(by_us), ..fetch.clone() });

@@ -63,7 +63,7 @@ pub use engine::{
     APPLY_STACK_BYTES_MIN, CompiledModule, SharedModule, engine_fingerprint, precompile, with_apply_stack,
 };
 pub use entry::{Command, Entry, Genesis};
-pub use fetches::{PendingFetch, PendingFetches};
+pub use fetches::{FETCH_MARKS_LEVEL, FetchMark, PendingFetch, PendingFetches};
 pub use halt::Halt;
 pub use history::{Erasure, ModuleSpan};
 pub use image::{IMAGE_VERSION, Image, ImageChecker, ImageError, ImageSummary, ImageUnavailable};

@@ -125,6 +125,11 @@ pub enum Outcome {
     },
     /// The traces of deleted data are gone. A refused erasure has the outcome [`Outcome::ActivationRefused`].
     Erased,
+    /// The mark of a fetch was to be changed.
+    FetchMarked {
+        /// Whether the fetch is pending, and has the new mark.
+        has_mark: bool,
+    },
 }
 
 impl Format for Outcome {

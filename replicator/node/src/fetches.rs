@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use replicator_machine::{Command, Outcome, PendingFetches};
+use replicator_machine::{Command, FETCH_MARKS_LEVEL, FetchMark, Outcome, PendingFetches};
 use replicator_replication::ReplicaRole;
 use replicator_types::FetchId;
 use tokio::sync::watch;
@@ -69,6 +69,22 @@ impl FetchQueue {
     /// Returns how much log time has passed since `began_us`.
     pub fn age(&self, began_us: i64) -> Duration {
         Duration::from_micros(u64::try_from(self.clocks.stamp().saturating_sub(began_us)).unwrap_or(0))
+    }
+
+    /// Whether the cluster has the feature level for [`Self::mark`].
+    #[must_use]
+    pub fn can_mark(&self) -> bool {
+        self.applier.state.borrow().level >= FETCH_MARKS_LEVEL
+    }
+
+    /// Changes the mark of a request if it is `from`. Returns whether the request has the mark `to` now, so the call
+    /// can be repeated after an error.
+    pub async fn mark(&self, fetch: FetchId, from: FetchMark, to: FetchMark) -> Result<bool, NodeError> {
+        match self.requests.submit(Command::MarkFetch { fetch, from, to }, Instant::now() + LOG_MAX).await?.outcome {
+            Outcome::FetchMarked { has_mark } => Ok(has_mark),
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            other => unreachable!("the mark of a request became {other:?}"),
+        }
     }
 
     /// Logs the answer to a request. Returns false if the request had one already.

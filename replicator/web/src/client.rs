@@ -1,142 +1,155 @@
 //! Sends HTTP requests to servers outside the cluster, such as identity providers and payment services.
+//!
+//! hyper-util's client speaks HTTP/1.1, and keeps connections open. No error contains a URL or a header, because these
+//! may have secrets.
 
-use std::{error::Error, net::IpAddr};
+mod connector;
+
+use std::{error::Error, io::Read as _, iter, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use flate2::read::MultiGzDecoder;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::{
-    Request, Response, Uri,
-    client::conn::http1,
-    header::{HOST, HeaderValue, USER_AGENT},
+    Method, Request, Response,
+    header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, HeaderValue, RANGE, USER_AGENT},
 };
-use hyper_util::rt::TokioIo;
-use replicator_environment::{ConnectError, Io, Network};
+use hyper_util::{
+    client::legacy::{Client, connect::capture_connection},
+    rt::{TokioExecutor, TokioTimer},
+};
+use replicator_environment::{ConnectError, Network};
+use replicator_node::config::Proxy;
+use tokio::time::timeout;
+use url::Url;
+
+use self::connector::Connector;
+
+/// How long an unused connection stays open. Apache and Node.js close theirs after five seconds, and a request that is
+/// sent just then is lost.
+const IDLE_MAX: Duration = Duration::from_secs(4);
 
 /// Why a request to a web server has no answer.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WebError {
-    #[error("a URL begins with http:// or https://, and names a host")]
-    NotWeb,
-    #[error(transparent)]
-    Connection(#[from] ConnectError),
-    #[error("{}", describe(.0))]
-    Http(#[from] hyper::Error),
-    #[error("the answer has more than {0} bytes")]
-    TooLarge(usize),
-    #[error("can't read the answer: {0}")]
-    Body(Box<dyn Error + Send + Sync>),
+#[error("{why}")]
+pub(crate) struct WebError {
+    pub(crate) why: String,
+    /// Whether another attempt would fail too.
+    pub(crate) is_final: bool,
+    /// False if no byte of the request has left this node.
+    pub(crate) may_have_arrived: bool,
 }
 
-/// Returns the error's text with its cause, which hyper leaves out.
-fn describe(error: &hyper::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
-}
-
-/// Sends a request by HTTP/1.1 on a new connection, and returns the answer. Redirects aren't followed. Only addresses
-/// for which `may_connect` is true are tried.
-///
-/// # Errors
-/// If there is no complete answer, or its body has more than `body_bytes_max` bytes.
-pub(crate) async fn send_to_web(
-    network: &dyn Network,
-    request: Request<Bytes>,
-    body_bytes_max: usize,
-    may_connect: impl Fn(IpAddr) -> bool + Sync,
-) -> Result<Response<Bytes>, WebError> {
-    let (mut parts, body) = request.into_parts();
-    let is_https = match parts.uri.scheme_str() {
-        Some("https") => true,
-        Some("http") => false,
-        _ => return Err(WebError::NotWeb),
-    };
-    let authority = parts.uri.authority().ok_or(WebError::NotWeb)?;
-    let port = authority.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-    let host = authority.host().trim_matches(['[', ']']);
-    let stream = network.connect_to_web(host, port, &may_connect).await?;
-    let stream: Box<dyn Io> = match is_https {
-        true => Box::new(replicator_tls::connect_to_web(host, stream).await.map_err(ConnectError::Io)?),
-        false => stream,
-    };
-    let (mut sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await?;
-
-    let without_user = authority.as_str().rsplit('@').next().unwrap_or_default();
-    let host = HeaderValue::from_str(without_user).map_err(|_| WebError::NotWeb)?;
-    parts.headers.insert(HOST, host);
-    // Firewalls in front of some servers refuse requests without `User-Agent`.
-    parts.headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("replicator"));
-    parts.uri = parts.uri.path_and_query().cloned().map_or_else(|| Uri::from_static("/"), Uri::from);
-    let answered = async {
-        let (head, body) = sender.send_request(Request::from_parts(parts, Full::from(body))).await?.into_parts();
-        let body = Limited::new(body, body_bytes_max).collect().await.map_err(|error| {
-            if error.is::<LengthLimitError>() { WebError::TooLarge(body_bytes_max) } else { WebError::Body(error) }
-        })?;
-        Ok::<_, WebError>(Response::from_parts(head, body.to_bytes()))
-    };
-    tokio::pin!(answered);
-    tokio::select! {
-        answer = &mut answered => answer,
-        // The server may close the connection before its answer has been read here.
-        _ = connection => answered.await,
+impl WebError {
+    /// Creates the error for a request that can never be sent.
+    pub(crate) fn invalid(why: impl Into<String>) -> Self {
+        Self { why: why.into(), is_final: true, may_have_arrived: false }
     }
+
+    /// Describes `error` with its causes, which hyper leaves out of its texts.
+    fn caused_by(error: &(dyn Error + 'static), may_have_arrived: bool) -> Self {
+        let causes: Vec<_> =
+            iter::successors(Some(error), |error| (*error).source()).map(ToString::to_string).collect();
+        let is_final = matches!(error.downcast_ref(), Some(ConnectError::ForbiddenAddress { .. }));
+        Self { why: causes.join(": "), is_final, may_have_arrived }
+    }
+
+    fn too_large(bytes_max: usize) -> Self {
+        Self { why: format!("the answer has more than {bytes_max} bytes"), is_final: true, may_have_arrived: true }
+    }
+}
+
+/// A pool of connections to web servers. All of them have passed the same check of addresses, so callers with different
+/// rules need different clients.
+pub(crate) struct WebClient(Client<Connector, Full<Bytes>>);
+
+impl WebClient {
+    /// Creates a client that connects only to addresses for which `may_connect` is true.
+    pub(crate) fn new(
+        network: Arc<dyn Network>,
+        proxy: Proxy,
+        may_connect: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
+        Self(builder.build(Connector { network, proxy, may_connect: Arc::new(may_connect) }))
+    }
+
+    /// Sends a request, and returns the answer, whatever its status is. Redirects aren't followed. The answer is
+    /// decompressed, unless the request has its own `Accept-Encoding`.
+    ///
+    /// # Errors
+    /// If there is no complete answer within `time_max`, or its body has more than `body_bytes_max` bytes.
+    pub(crate) async fn send(
+        &self,
+        mut request: Request<Bytes>,
+        time_max: Duration,
+        body_bytes_max: usize,
+    ) -> Result<Response<Bytes>, WebError> {
+        let needs_length = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
+        if needs_length && request.body().is_empty() {
+            request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
+        let headers = request.headers_mut();
+        // Firewalls in front of some servers refuse requests without `User-Agent`.
+        headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("replicator"));
+        // A range of a compressed body can't be decompressed.
+        let asks_for_gzip = !headers.contains_key(ACCEPT_ENCODING) && !headers.contains_key(RANGE);
+        if asks_for_gzip {
+            headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        }
+        let connection = capture_connection(&mut request);
+        let Ok(response) = timeout(time_max, self.exchange(request, body_bytes_max)).await else {
+            let may_have_arrived = connection.connection_metadata().is_some();
+            let missing = if may_have_arrived { "answer" } else { "connection" };
+            return Err(WebError { why: format!("there was no {missing} in time"), is_final: false, may_have_arrived });
+        };
+        if asks_for_gzip { decompress(response?, body_bytes_max) } else { response }
+    }
+
+    async fn exchange(&self, request: Request<Bytes>, body_bytes_max: usize) -> Result<Response<Bytes>, WebError> {
+        let response = self.0.request(request.map(Full::from)).await;
+        let failed = |error: hyper_util::client::legacy::Error| {
+            WebError::caused_by(error.source().unwrap_or(&error), !error.is_connect())
+        };
+        let (head, body) = response.map_err(failed)?.into_parts();
+        match Limited::new(body, body_bytes_max).collect().await {
+            Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
+            Err(error) if error.is::<LengthLimitError>() => Err(WebError::too_large(body_bytes_max)),
+            Err(error) => Err(WebError::caused_by(&*error, true)),
+        }
+    }
+}
+
+/// Decompresses a response if it is in gzip.
+fn decompress(response: Response<Bytes>, bytes_max: usize) -> Result<Response<Bytes>, WebError> {
+    let encoding = response.headers().get(CONTENT_ENCODING).map(|value| value.as_bytes().to_ascii_lowercase());
+    if response.body().is_empty() || !matches!(encoding.as_deref(), Some(b"gzip" | b"x-gzip")) {
+        return Ok(response);
+    }
+    let ((mut head, compressed), mut body) = (response.into_parts(), Vec::new());
+    let mut decoder = MultiGzDecoder::new(&compressed[..]).take((bytes_max as u64).saturating_add(1));
+    if decoder.read_to_end(&mut body).map_err(|error| WebError::caused_by(&error, true))? > bytes_max {
+        return Err(WebError::too_large(bytes_max));
+    }
+    head.headers.remove(CONTENT_ENCODING);
+    head.headers.insert(CONTENT_LENGTH, body.len().into());
+    Ok(Response::from_parts(head, body.into()))
+}
+
+/// Parses the URL of a web server, which may be relative to `base`. Encodes what HTTP doesn't allow in it, and drops
+/// what isn't sent: the user, the password and the fragment.
+pub(crate) fn parse_url(text: &str, base: Option<&Url>) -> Result<Url, WebError> {
+    let not_web = || WebError::invalid("a URL begins with http:// or https://, and names a host");
+    let mut url = Url::options().base_url(base).parse(text).map_err(|error| match error {
+        url::ParseError::RelativeUrlWithoutBase => not_web(),
+        error => WebError::invalid(format!("the URL isn't valid: {error}")),
+    })?;
+    url.set_fragment(None);
+    let has_host = url.set_username("").and(url.set_password(None)).is_ok();
+    if has_host && matches!(url.scheme(), "http" | "https") { Ok(url) } else { Err(not_web()) }
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::{
-        io::{AsyncReadExt as _, AsyncWriteExt as _},
-        net::TcpListener,
-    };
-
-    use super::*;
-    use replicator_environment::TcpNetwork;
-
-    /// Starts a server that answers one request with these bytes. Returns its port, and the request that it gets.
-    async fn serve(answer: &'static str) -> (u16, tokio::task::JoinHandle<String>) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let served = tokio::spawn(async move {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            let mut request = vec![0; 4_096];
-            let length = stream.read(&mut request).await.unwrap();
-            stream.write_all(answer.as_bytes()).await.unwrap();
-            String::from_utf8(request[..length].to_vec()).unwrap()
-        });
-        (port, served)
-    }
-
-    fn get(url: String) -> Request<Bytes> {
-        Request::get(url).body(Bytes::new()).unwrap()
-    }
-
-    #[tokio::test]
-    async fn request_names_the_host_without_its_user() {
-        let (port, served) = serve("HTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nok").await;
-        let answer =
-            send_to_web(&TcpNetwork::default(), get(format!("http://ann:pw@127.0.0.1:{port}?x=1")), 2, |_| true)
-                .await
-                .unwrap();
-        assert_eq!((answer.status().as_u16(), &answer.body()[..]), (201, &b"ok"[..]));
-        let request = served.await.unwrap();
-        assert!(request.starts_with("GET /?x=1 HTTP/1.1\r\n"), "{request}");
-        assert!(request.contains(&format!("host: 127.0.0.1:{port}\r\n")), "{request}");
-    }
-
-    #[tokio::test]
-    async fn forbidden_address_gets_no_connection() {
-        let (port, served) = serve("").await;
-        let error = send_to_web(&TcpNetwork::default(), get(format!("http://localhost:{port}")), 2, |_| false)
-            .await
-            .unwrap_err();
-        assert!(matches!(error, WebError::Connection(ConnectError::ForbiddenAddress { .. })), "{error}");
-        assert!(!served.is_finished());
-    }
-
-    #[tokio::test]
-    async fn too_large_answer_is_refused() {
-        let (port, _) = serve("HTTP/1.1 200 OK\r\n\r\nlong").await;
-        let error = send_to_web(&TcpNetwork::default(), get(format!("http://127.0.0.1:{port}")), 3, |_| true)
-            .await
-            .unwrap_err();
-        assert!(matches!(error, WebError::TooLarge(3)), "{error}");
-    }
-}
+#[path = "client_tests.rs"]
+pub(crate) mod tests;

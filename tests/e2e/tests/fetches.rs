@@ -1,5 +1,8 @@
 //! Requests of a module to another server, while the nodes that send them die.
 
+#[path = "fetches/mails.rs"]
+mod mails;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
@@ -82,7 +85,7 @@ async fn answer(
     state().keys.entry(seat).or_default().insert(key);
     let phase = *phases.borrow();
     if phase == Phase::After {
-        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await?;
+        stream.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}").await?;
     }
     state().requests += 1;
     if phase == Phase::During {

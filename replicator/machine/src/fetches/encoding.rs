@@ -5,11 +5,15 @@ use std::io;
 use bytes::Bytes;
 use replicator_types::{FetchId, LogIndex};
 
-use super::{PendingFetch, PendingFetches};
+use super::{FetchMark, PendingFetch, PendingFetches};
 use crate::image::{
     ImageError,
     frames::{FrameKind, FrameWriter, Records},
 };
+
+/// Set in a record's ordinal if a mark follows the request. So a fetch without a mark has the same record and the same
+/// fingerprint at all feature levels.
+const HAS_MARK: u32 = 1 << 31;
 
 impl PendingFetches {
     /// Reads `count` fetches, and passes each to `keep`.
@@ -24,7 +28,8 @@ impl PendingFetches {
             let began_us = records.array().map(i64::from_le_bytes)?;
             let token = records.array()?;
             let request = Bytes::copy_from_slice(records.bytes()?);
-            Ok((id, PendingFetch { index, ordinal, began_us, request, token }))
+            let mark = FetchMark(if ordinal & HAS_MARK == 0 { 0 } else { records.u64()? });
+            Ok((id, PendingFetch { index, ordinal: ordinal & !HAS_MARK, began_us, request, mark, token }))
         };
         records.read_ordered("fetches", count, None, read, keep)
     }
@@ -36,7 +41,9 @@ impl PendingFetches {
 
 impl PendingFetch {
     pub(super) fn encode(&self, id: &FetchId, bytes: &mut Vec<u8>) {
-        let Self { index, ordinal, began_us, request, token } = self;
+        let Self { index, ordinal, began_us, request, mark, token } = self;
+        let has_mark = *mark != FetchMark::default();
+        let ordinal = if has_mark { ordinal | HAS_MARK } else { *ordinal };
         bytes.extend_from_slice(&id.0);
         bytes.extend_from_slice(&index.0.to_le_bytes());
         bytes.extend_from_slice(&ordinal.to_le_bytes());
@@ -44,5 +51,8 @@ impl PendingFetch {
         bytes.extend_from_slice(token);
         bytes.extend_from_slice(&u32::try_from(request.len()).expect("at most 256 MiB").to_le_bytes());
         bytes.extend_from_slice(request);
+        if has_mark {
+            bytes.extend_from_slice(&mark.0.to_le_bytes());
+        }
     }
 }

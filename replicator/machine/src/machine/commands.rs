@@ -13,7 +13,7 @@ use crate::{
     digest::RunningDigest,
     engine::{self, CompiledModule},
     entry::{Command, Entry, Genesis},
-    fetches::PendingFetches,
+    fetches::{FETCH_MARKS_LEVEL, PendingFetches},
     halt::Halt,
     history::{HistoryMetadata, OVERHEAD_LEVEL},
     logins::Logins,
@@ -93,6 +93,10 @@ impl State {
                 Outcome::LoggedOut { ended: self.logins.log_out(which, self.metadata.time_us) }.into()
             }
             Command::AnswerFetch { fetch, answer } => self.answer_fetch(context, fetch, answer)?,
+            Command::MarkFetch { fetch, from, to } => {
+                let has_mark = self.metadata.level >= FETCH_MARKS_LEVEL && self.fetches.mark(fetch, *from, *to);
+                Outcome::FetchMarked { has_mark }.into()
+            }
             Command::Erase { before } => self.erase(position, entry.seed, *before)?.into(),
             Command::Activate { .. } => unreachable!("the machine calls `activate` for that"),
         };
@@ -297,6 +301,9 @@ impl State {
         }
         self.metadata.lineages.push(lineage);
         self.logins = Logins::default();
+        if self.metadata.level >= FETCH_MARKS_LEVEL {
+            self.fetches.mark_all_sent();
+        }
         let open = self.sessions.ids();
         let outcome = Outcome::Recovered { closed: count_of(&open) };
         self.end_sessions(open, context, outcome)

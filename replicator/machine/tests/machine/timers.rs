@@ -1,7 +1,7 @@
 //! Tests timers and fetches with the whole machine. The table of fetches has its own tests.
 
 use bytes::Bytes;
-use replicator_machine::{AppliedEntry, Command, Machine, Outcome, RequestRefusal, RequestResult};
+use replicator_machine::{AppliedEntry, Command, FetchMark, Machine, Outcome, RequestRefusal, RequestResult};
 use replicator_types::{FEATURE_LEVEL, FetchId, Lineage};
 
 use crate::harness::*;
@@ -183,6 +183,34 @@ fn pending_fetches_outlast_images_replays_and_recoveries() {
         assert_eq!(machine.state_parts(), node.machine.state_parts());
         assert_eq!(machine.checkpoint().expect("it goes on"), node.machine.checkpoint().expect("it goes on"));
     }
+}
+
+#[test]
+fn only_one_primary_marks_a_fetch_as_sent() {
+    let mut node = raised();
+    let mut client = node.open();
+    let fetch = node.fetch(&mut client, b"POST");
+    let (unsent, sent, taken_back) = (FetchMark::default(), FetchMark::new(true, 1), FetchMark::new(false, 2));
+    let other = FetchMark::new(true, 3);
+    for (from, to, has_mark) in [
+        (unsent, sent, true),
+        (unsent, sent, true), // The same primary repeats its entry.
+        (unsent, other, false),
+        (sent, taken_back, true),
+        (taken_back, other, true),
+        (sent, taken_back, false), // A late copy.
+    ] {
+        assert_eq!(node.apply(Command::MarkFetch { fetch, from, to }).outcome, Outcome::FetchMarked { has_mark });
+    }
+    let mut image = Vec::new();
+    node.machine.image().expect("no other one").write_to(&mut image).expect("a vector takes it");
+    let restored = Machine::from_image(&mut &image[..], node.modules.clone()).expect("it is whole").pending_fetches();
+    assert_eq!(restored.get(&fetch).map(|fetch| (fetch.ordinal, fetch.mark)), Some((0, other)));
+
+    let waiting = node.fetch(&mut client, b"POST");
+    let replaces = node.machine.lineages()[0];
+    node.apply(Command::Recover { replaces, lineage: Lineage(5) });
+    assert!(node.machine.pending_fetches().get(&waiting).is_some_and(|fetch| fetch.mark.is_sent()));
 }
 
 #[test]

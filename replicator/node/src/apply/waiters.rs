@@ -370,6 +370,7 @@ fn is_transient(outcome: &Outcome) -> bool {
         | Outcome::Erased
         | Outcome::LoggedIn
         | Outcome::LoggedOut { .. }
+        | Outcome::FetchMarked { .. }
         | Outcome::FetchAnswered { .. } => false,
     }
 }

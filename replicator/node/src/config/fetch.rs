@@ -1,10 +1,18 @@
 //! The servers to which the application may send requests, and the secrets for them.
 
-use std::{collections::BTreeMap, env, fmt, fs, io, net::IpAddr, path::PathBuf};
+mod proxy;
+
+use std::{
+    collections::BTreeMap,
+    env, fmt, fs, io,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use http::HeaderName;
 use serde::Deserialize;
 
+pub use self::proxy::Proxy;
 use super::{ConfigError, IpRange};
 
 /// A host to which the application may send requests.
@@ -23,6 +31,8 @@ pub struct FetchHost {
     pub secret_variables: BTreeMap<String, String>,
     /// The only places of a request in which secrets are filled in. None allows all.
     pub secret_places: Option<Vec<SecretPlace>>,
+    #[serde(default)]
+    pub proxy: Proxy,
 }
 
 /// A part of a request that may contain secrets.
@@ -85,15 +95,31 @@ impl FetchHost {
     /// If the configuration doesn't name the secret for this host, or the file can't be read as text.
     pub fn read_secret(&self, name: &str) -> Result<String, SecretError> {
         let read = match (self.secret_files.get(name), self.secret_variables.get(name)) {
-            (Some(path), _) => fs::read_to_string(path),
-            (None, Some(variable)) => env::var(variable).map_err(io::Error::other),
+            (Some(path), _) => read_secret_file(path),
+            (None, Some(variable)) => read_secret_variable(variable),
             (None, None) => {
                 return Err(SecretError::Unknown { name: name.to_owned(), host: self.host.to_string() });
             }
         };
-        let read = read.map_err(|source| SecretError::Unreadable { name: name.to_owned(), source })?;
-        Ok(read.trim().to_owned())
+        read.map_err(|source| SecretError::Unreadable { name: name.to_owned(), source })
     }
+}
+
+/// Reads a secret from a text file in any encoding. Whitespace around it doesn't count.
+///
+/// # Errors
+/// If the file can't be read as text. The error shows nothing of the content.
+pub fn read_secret_file(path: &Path) -> io::Result<String> {
+    Ok(replicator_input::decode(&fs::read(path)?).map_err(io::Error::other)?.trim().to_owned())
+}
+
+/// Reads a secret from an environment variable. Whitespace around it doesn't count.
+///
+/// # Errors
+/// If the variable isn't set, or isn't UTF-8. Unlike that of [`env::var`], the error doesn't show the value.
+pub fn read_secret_variable(name: &str) -> io::Result<String> {
+    let secret = env::var(name).map_err(|_| io::Error::other(format!("{name} isn't set, or isn't UTF-8")))?;
+    Ok(secret.trim().to_owned())
 }
 
 /// Which hosts an entry allows: one host, as in `sms.example:8443`, the hosts below a domain, as in `*.example.org`, or
@@ -269,6 +295,17 @@ mod tests {
         assert_eq!(sms.read_secret("sms").unwrap(), "s3cret");
         assert!(matches!(sms.read_secret("gone"), Err(SecretError::Unreadable { .. })));
         assert!(matches!(host("\"mail.example\"").read_secret("sms"), Err(SecretError::Unknown { .. })));
+    }
+
+    #[test]
+    fn secret_may_be_saved_on_windows() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for saved in [&b"key\r\n"[..], b"\xef\xbb\xbfkey\r\n", b"\xff\xfek\0e\0y\0\r\0\n\0"] {
+            fs::write(file.path(), saved).unwrap();
+            assert_eq!(read_secret_file(file.path()).unwrap(), "key");
+        }
+        fs::write(file.path(), b"\xef\xbb\xbfs3cret\xff").unwrap();
+        assert!(!read_secret_file(file.path()).unwrap_err().to_string().contains("s3cret"));
     }
 
     #[test]

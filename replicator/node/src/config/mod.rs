@@ -21,7 +21,7 @@ use replicator_storage::NodeKind;
 use self::file::File;
 pub use self::{
     access::{AccessConfig, IpRange, LoginConfig, PublicUrl, is_plain_path},
-    fetch::{FetchHost, HostPattern, SecretError, SecretPlace},
+    fetch::{FetchHost, HostPattern, Proxy, SecretError, SecretPlace, read_secret_file, read_secret_variable},
     file::{ChainConfig, ImageConfig},
     values::{ConfiguredPeer, HostPort, LogFormat, Mode, NodeName, PersistOrder},
 };

@@ -249,6 +249,8 @@ pub(super) fn command_text(command: &Command) -> String {
         Command::LogOut { which: LogOut::Login(_) } => "log out".into(),
         Command::LogOut { which: LogOut::AllOf(user) } => format!("{user} logs out everywhere"),
         Command::AnswerFetch { fetch, answer } => format!("answer to fetch {fetch}, {} bytes", answer.len()),
+        Command::MarkFetch { fetch, to, .. } if to.is_sent() => format!("fetch {fetch} is about to be sent"),
+        Command::MarkFetch { fetch, .. } => format!("fetch {fetch} may be sent again"),
     }
 }
 

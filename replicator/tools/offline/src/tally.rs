@@ -13,8 +13,8 @@ const OWN: usize = 14;
 /// The numbers of entries, outcomes and pushes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
-    kinds: [Count; 17],
-    outcomes: [Count; 22],
+    kinds: [Count; 18],
+    outcomes: [Count; 23],
     /// The number of events pushed by the module.
     pub pushes: u64,
     /// The total size of the pushed events.
@@ -96,6 +96,7 @@ const fn kind(command: &Command) -> (usize, &'static str) {
         Command::LogOut { .. } => (13, "log-out"),
         Command::AnswerFetch { .. } => (15, "fetch answered"),
         Command::Erase { .. } => (16, "erasure"),
+        Command::MarkFetch { .. } => (17, "fetch marked"),
     }
 }
 
@@ -125,5 +126,6 @@ fn outcome(outcome: &Outcome) -> (usize, &'static str) {
         Outcome::LoggedOut { .. } => (18, "logged out"),
         Outcome::FetchAnswered { .. } => (20, "fetch answered"),
         Outcome::Erased => (21, "erased"),
+        Outcome::FetchMarked { .. } => (22, "fetch marked"),
     }
 }

@@ -7,38 +7,32 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use hyper::{
     Method, Request,
-    header::{AUTHORIZATION, CONTENT_TYPE},
+    header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue},
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use replicator_node::config::{FetchHost, SecretError, SecretPlace};
+use url::Url;
 
 use super::message::FetchRequest;
+use crate::client::{WebError, parse_url};
 
 /// The header by which a server recognises the repetition of a request.
-const KEY_HEADER: &str = "idempotency-key";
+const KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 /// The beginning of a placeholder such as `{secret:sms}`.
 const PLACEHOLDER: &str = "{secret:";
 /// The characters of a secret that must be encoded in a URL or a form.
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@');
 
-/// Why a request can't be made from what the module has written.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum FillError {
-    #[error(transparent)]
-    Secret(#[from] SecretError),
-    /// The message doesn't quote the request, because that contains secrets by now.
-    #[error("the URL or a header isn't valid HTTP")]
-    Invalid(#[from] hyper::http::Error),
-}
-
-/// Whether a text has a placeholder for a secret.
-pub(super) fn has_secret(text: &str) -> bool {
-    text.contains(PLACEHOLDER)
+impl From<SecretError> for WebError {
+    fn from(error: SecretError) -> Self {
+        // A file that can't be read may be about to be replaced.
+        Self { is_final: !matches!(error, SecretError::Unreadable { .. }), ..Self::invalid(error.to_string()) }
+    }
 }
 
 /// Takes the user and the password out of a URL: `https://ann:pw@a.example/` becomes `https://a.example/` and `ann:pw`.
-pub(super) fn take_user(url: &str) -> (Cow<'_, str>, Option<&str>) {
+fn take_user(url: &str) -> (Cow<'_, str>, Option<&str>) {
     let start = url.find("://").map_or(0, |at| at + 3);
     let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |length| start + length);
     match url[start..end].rfind('@') {
@@ -51,36 +45,56 @@ pub(super) fn take_user(url: &str) -> (Cow<'_, str>, Option<&str>) {
 }
 
 impl FetchRequest {
-    /// Fills in the secrets of `host`. `key` tells the server that repetitions are the same request. Reads files.
-    pub(super) fn fill_in(&self, host: &FetchHost, key: &str) -> Result<Request<Bytes>, FillError> {
+    /// Returns the URL without secrets, which says where the request goes.
+    pub(super) fn server(&self) -> Result<Url, WebError> {
+        parse_url(&take_user(&self.url).0, None)
+    }
+
+    /// Fills in the secrets of `host`, and marks the headers that have one as sensitive. `key` tells the server that
+    /// repetitions are the same request. Reads files.
+    pub(super) fn fill_in(&self, host: &FetchHost, key: &str) -> Result<Request<Bytes>, WebError> {
+        // The message doesn't quote the request, because that contains secrets by now.
+        let invalid = || WebError::invalid("the URL or a header isn't valid HTTP");
+        let header = |name| self.headers.iter().find(|(own, _)| *own == name).map(|(_, value)| value.as_str());
         let (url, user) = take_user(&self.url);
-        let mut request = Request::builder().method(&self.method).uri(fill_url(&url, host)?);
-        for (name, value) in &self.headers {
-            request = request.header(name, fill(value, host, &SecretPlace::Header(name.clone()), str::to_owned)?);
+        let url = parse_url(&fill_url(&url, host)?, None)?;
+        if url.origin() != self.server()?.origin() {
+            return Err(invalid());
         }
-        if let Some(user) = user {
-            let user = fill(
-                &percent_decode_str(user).decode_utf8_lossy(),
-                host,
-                &SecretPlace::Header(AUTHORIZATION),
-                str::to_owned,
-            )?;
+        let mut request = Request::builder().method(&self.method).uri(url.as_str());
+        for (name, text) in &self.headers {
+            let value = fill(text, host, &SecretPlace::Header(name.clone()), str::to_owned)?;
+            let mut value = HeaderValue::try_from(value).map_err(|_| invalid())?;
+            value.set_sensitive(text.contains(PLACEHOLDER));
+            request = request.header(name, value);
+        }
+        if let Some(user) = user.filter(|_| header(AUTHORIZATION).is_none()) {
+            let user = percent_decode_str(user).decode_utf8_lossy();
+            let user = fill(&user, host, &SecretPlace::Header(AUTHORIZATION), str::to_owned)?;
             request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(user)));
         }
-        let is_read = matches!(self.method, Method::GET | Method::HEAD);
-        if !is_read && self.headers.iter().all(|(name, _)| name != KEY_HEADER) {
+        if !matches!(self.method, Method::GET | Method::HEAD) && header(KEY_HEADER).is_none() {
             request = request.header(KEY_HEADER, key);
         }
         let body = match std::str::from_utf8(&self.body) {
-            Ok(text) if self.has_secrets_in_body && has_secret(text) => {
-                let is_form = self.headers.iter().any(|(name, value)| {
-                    name == CONTENT_TYPE && value.starts_with("application/x-www-form-urlencoded")
-                });
-                fill(text, host, &SecretPlace::Body, if is_form { encode } else { str::to_owned })?.into()
+            Ok(text) if self.has_secrets_in_body => {
+                fill(text, host, &SecretPlace::Body, escaping_for(header(CONTENT_TYPE).unwrap_or_default()))?.into()
             }
             _ => self.body.clone(),
         };
-        Ok(request.body(body)?)
+        request.body(body).map_err(|_| invalid())
+    }
+}
+
+/// Returns the function that escapes a secret in a body of this type.
+fn escaping_for(content_type: &str) -> fn(&str) -> String {
+    match content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+        "application/x-www-form-urlencoded" => encode,
+        json if json.contains("json") => |secret| {
+            let quoted = serde_json::Value::from(secret).to_string();
+            quoted[1..quoted.len() - 1].to_owned()
+        },
+        _ => str::to_owned,
     }
 }
 
@@ -121,12 +135,12 @@ fn fill(text: &str, host: &FetchHost, place: &SecretPlace, encode: fn(&str) -> S
 mod tests {
     use super::*;
 
-    fn filled(request: &str) -> Result<Request<Bytes>, FillError> {
+    fn filled(request: &str) -> Result<Request<Bytes>, WebError> {
         filled_with("", request)
     }
 
     /// Fills in a request for a host that also has these settings.
-    fn filled_with(settings: &str, request: &str) -> Result<Request<Bytes>, FillError> {
+    fn filled_with(settings: &str, request: &str) -> Result<Request<Bytes>, WebError> {
         let secret = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(secret.path(), "a+b/c\n").unwrap();
         let host = format!("host = \"sms.example\"\nsecret_files = {{ sms = {:?} }}\n{settings}", secret.path());
@@ -153,6 +167,22 @@ mod tests {
         };
         assert_eq!(body("application/x-www-form-urlencoded"), "k=a%2Bb%2Fc&t={x}");
         assert_eq!(body("text/plain"), "k=a+b/c&t={x}");
+    }
+
+    #[test]
+    fn secret_is_escaped_for_the_type_of_the_body() {
+        let secret = "a\"b\\c\n&ä";
+        for kind in ["application/json", "Application/vnd.api+JSON; charset=utf-8"] {
+            let quoted = format!("\"{}\"", escaping_for(kind)(secret));
+            assert_eq!(serde_json::from_str::<String>(&quoted).unwrap(), secret);
+        }
+        assert_eq!(escaping_for("Application/X-WWW-Form-Urlencoded ; a=b")(secret), "a%22b%5Cc%0A%26%C3%A4");
+    }
+
+    #[test]
+    fn authorization_is_sent_once() {
+        let request = filled(":url: https://u:p@sms.example\nauthorization: a\nAuthorization: b\n\n").unwrap();
+        assert_eq!(request.headers().get_all(AUTHORIZATION).iter().collect::<Vec<_>>(), ["b"]);
     }
 
     #[test]
@@ -187,6 +217,7 @@ mod tests {
             let body = std::str::from_utf8(sent.body()).unwrap();
             let texts = [&*user, sent.uri().path(), key, q, header("x-key"), header("title"), body];
             for (place, text) in places.into_iter().zip(texts) {
+                let text = percent_decode_str(text).decode_utf8_lossy();
                 assert_eq!(text.ends_with("{secret:sms}"), place != allowed, "{allowed} is listed; {place} is {text}");
             }
         }

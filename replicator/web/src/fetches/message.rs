@@ -22,11 +22,13 @@ pub(super) struct FetchRequest {
     pub(super) url: String,
     pub(super) headers: Vec<(HeaderName, String)>,
     pub(super) body: Bytes,
-    /// The time from the log entry that began the request until its answer must be there.
+    /// How long the attempts and the pauses between them may take. Waiting for a turn doesn't count.
     pub(super) timeout: Duration,
     /// Whether the body has placeholders for secrets too. If users could write into such a body, they could get the
     /// secrets.
     pub(super) has_secrets_in_body: bool,
+    /// Whether the request must not be repeated once it may have arrived.
+    pub(super) is_at_most_once: bool,
 }
 
 impl FetchRequest {
@@ -41,6 +43,7 @@ impl FetchRequest {
             body: request.slice(end + 2..),
             timeout: TIMEOUT,
             has_secrets_in_body: false,
+            is_at_most_once: false,
         };
         for line in head.split('\n') {
             // The names that begin with a colon are the format's own.
@@ -52,11 +55,13 @@ impl FetchRequest {
                 ":url" => value.clone_into(&mut parsed.url),
                 ":timeout-ms" => parsed.timeout = Duration::from_millis(value.parse().map_err(|_| wrong())?),
                 ":secrets" if value == "body" => parsed.has_secrets_in_body = true,
+                ":attempts" if value == "at-most-once" => parsed.is_at_most_once = true,
                 _ => {
                     let header: HeaderName = name.parse().map_err(|_| format!("{name:?} is no name of a header"))?;
                     if OWN_HEADERS.contains(&header) {
                         return Err(format!("the node itself sets the header {header}"));
                     }
+                    parsed.headers.retain(|(earlier, _)| *earlier != header);
                     parsed.headers.push((header, value.to_owned()));
                 }
             }
@@ -78,8 +83,9 @@ pub(super) fn encode_response(response: &Response<Bytes>) -> Bytes {
 }
 
 /// Writes the answer for the module if there is no response.
-pub(super) fn encode_error(why: &str) -> Bytes {
-    format!(":error: {}\n\n", why.replace(char::is_control, " ")).into()
+pub(super) fn encode_error(why: &str, may_have_arrived: bool) -> Bytes {
+    let fate = if may_have_arrived { "may have arrived" } else { "wasn't delivered\n:arrived: no" };
+    format!(":error: {}; the request {fate}\n\n", why.replace(char::is_control, " ")).into()
 }
 
 #[cfg(test)]
@@ -93,7 +99,7 @@ mod tests {
     #[test]
     fn request_has_a_method_headers_and_any_body() {
         let request = parse(
-            ":method: POST\n:url: https://sms.example/send\n:timeout-ms: 5000\n:secrets: body\nx-to: a: b\n\nhi\n\n:x: y",
+            ":method: POST\n:url: https://sms.example/send\n:timeout-ms: 5000\n:secrets: body\nX-To: c\nx-to: a: b\n\nhi\n\n:x: y",
         )
         .unwrap();
         let expected = FetchRequest {
@@ -103,6 +109,7 @@ mod tests {
             body: Bytes::from_static(b"hi\n\n:x: y"),
             timeout: Duration::from_secs(5),
             has_secrets_in_body: true,
+            is_at_most_once: false,
         };
         assert_eq!(request, expected);
         let plain = parse(":url: https://a.example\n\n").unwrap();
@@ -128,6 +135,7 @@ mod tests {
     fn answer_is_written_in_the_same_format() {
         let response = Response::builder().status(201).header("x-id", "7").body(Bytes::from_static(b"{}")).unwrap();
         assert_eq!(encode_response(&response), ":status: 201\nx-id: 7\n\n{}");
-        assert_eq!(encode_error("no\n:status: 200"), ":error: no :status: 200\n\n");
+        assert_eq!(encode_error("no\n:status: 200", true), ":error: no :status: 200; the request may have arrived\n\n");
+        assert_eq!(encode_error("no", false), ":error: no; the request wasn't delivered\n:arrived: no\n\n");
     }
 }

@@ -4,24 +4,28 @@
 //! primary sends them, and proposes each answer as a log entry. If the primary changes, the next one sends all pending
 //! requests again, with the same idempotency keys. So a server may get a request several times, but the module gets one
 //! answer.
+//!
+//! A request that is to be sent at most once is marked in the log before each attempt, and the mark is taken back if
+//! the attempt has certainly had no effect. A new primary answers a marked request with an error, and sends the others.
 
 mod attempt;
 mod filling;
 mod message;
+mod queue;
 mod retry;
 mod sending;
 
 use std::{
     collections::HashMap,
     panic::AssertUnwindSafe,
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
-use replicator_environment::contain_panics;
-use replicator_machine::PendingFetch;
+use replicator_environment::{Environment, contain_panics};
+use replicator_machine::{FetchMark, PendingFetch};
 use replicator_node::{FetchQueue, Node, NodeError, Requests};
 use replicator_types::{FetchId, LogIndex};
 use tokio::task::{AbortHandle, JoinSet};
@@ -29,7 +33,8 @@ use tokio::task::{AbortHandle, JoinSet};
 pub use self::sending::FetchHostMetrics;
 use self::{
     message::{FetchRequest, encode_error},
-    sending::{Sender, Slot},
+    queue::Turn,
+    sending::Sender,
 };
 
 /// Pause before the next attempt to log an answer.
@@ -40,6 +45,7 @@ const SLOW: Duration = Duration::from_mins(1);
 /// Sends the requests of the module while this node is the primary.
 pub struct Fetches {
     sender: Sender,
+    environment: Environment,
     requests: Arc<Requests>,
     queue: Arc<FetchQueue>,
 }
@@ -61,11 +67,16 @@ pub struct ListedFetch {
     pub failure: String,
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl Fetches {
     /// Sends all pending requests whenever the node is the primary, until the process ends.
     pub fn start(node: &Node) -> Arc<Self> {
         let sender = Sender::new(node.config().fetch_hosts.clone(), node.environment.clone());
-        let fetches = Arc::new(Self { sender, requests: node.requests.clone(), queue: node.fetches.clone() });
+        let (requests, queue) = (node.requests.clone(), node.fetches.clone());
+        let fetches = Arc::new(Self { sender, environment: node.environment.clone(), requests, queue });
         tokio::spawn(fetches.clone().run());
         fetches
     }
@@ -89,7 +100,7 @@ impl Fetches {
         }
         let mut changes = self.queue.watch();
         let (mut tasks, mut handles) = (JoinSet::new(), HashMap::<FetchId, AbortHandle>::new());
-        let mut is_taken_over = true;
+        let last_taken_over = self.queue.pending().iter().map(|(_, fetch)| fetch.index).max();
         while let Some(pending) = changes.next().await {
             let began = Instant::now();
             handles.retain(|id, task| {
@@ -103,10 +114,10 @@ impl Fetches {
             let mut new: Vec<_> = pending.iter().filter(|(id, _)| !handles.contains_key(id)).collect();
             new.sort_by_key(|(_, fetch)| (fetch.index, fetch.ordinal));
             for (id, fetch) in new {
+                let is_taken_over = Some(fetch.index) <= last_taken_over;
                 let task = tasks.spawn(self.clone().carry_out(*id, fetch.clone(), is_taken_over));
                 handles.insert(*id, task);
             }
-            is_taken_over = false;
             // With very many pending requests, don't go through all of them for each batch of entries.
             tokio::time::sleep(10 * began.elapsed()).await;
         }
@@ -116,20 +127,40 @@ impl Fetches {
     async fn carry_out(self: Arc<Self>, id: FetchId, fetch: PendingFetch, is_taken_over: bool) {
         // Otherwise a request that causes a panic would end one primary after the other.
         let sending = AssertUnwindSafe(self.send(id, &fetch, is_taken_over)).catch_unwind();
-        let panicked = |_| (encode_error("the node's program panicked, which is a bug; its log says where"), None);
-        let (answer, _slot) = contain_panics(sending).await.unwrap_or_else(panicked);
+        let panicked =
+            |_| (encode_error("the node's program panicked, which is a bug; its log says where", true), None);
+        let (answer, _turn) = contain_panics(sending).await.unwrap_or_else(panicked);
         self.log_answer(id, answer).await;
     }
 
     /// Returns the answer to a request for the module, like [`Sender::send`].
-    async fn send(&self, id: FetchId, fetch: &PendingFetch, is_taken_over: bool) -> (Bytes, Option<Slot<'_>>) {
+    async fn send(&self, id: FetchId, fetch: &PendingFetch, is_taken_over: bool) -> (Bytes, Option<Turn<'_>>) {
         let request = match FetchRequest::parse(&fetch.request) {
             Ok(request) => request,
-            Err(why) => return (encode_error(&why), None),
+            Err(why) => return (encode_error(&why, false), None),
         };
-        let deadline = tokio::time::Instant::now() + request.timeout.saturating_sub(self.queue.age(fetch.began_us));
+        if request.is_at_most_once && !self.queue.can_mark() {
+            let why = "at_most_once needs feature level 5: finish the upgrade of all nodes";
+            return (encode_error(why, false), None);
+        }
+        let may_have_arrived = if request.is_at_most_once { fetch.mark.is_sent() } else { is_taken_over };
+        let mark = Mutex::new(fetch.mark);
+        let mark_sent = |is_sent| self.log_mark(id, &mark, is_sent).boxed();
         let body_bytes_max = usize::try_from(self.requests.request_bytes_max()).unwrap_or(usize::MAX);
-        self.sender.send(id, &request, deadline, is_taken_over, body_bytes_max).await
+        self.sender.send(id, &request, may_have_arrived, &mark_sent, body_bytes_max).await
+    }
+
+    /// Replaces the `mark` of a request, here and in the log. Returns false if the log has another one.
+    async fn log_mark(&self, fetch: FetchId, mark: &Mutex<FetchMark>, is_sent: bool) -> bool {
+        let to = FetchMark::new(is_sent, u64::from_le_bytes(self.environment.random()));
+        let from = std::mem::replace(&mut *lock(mark), to);
+        loop {
+            match self.queue.mark(fetch, from, to).await {
+                Ok(has_mark) => return has_mark,
+                Err(error) => tracing::debug!(%error, "the mark of a request of the module isn't logged yet"),
+            }
+            tokio::time::sleep(LOG_AGAIN).await;
+        }
     }
 
     async fn log_answer(&self, fetch: FetchId, mut answer: Bytes) {
@@ -137,7 +168,7 @@ impl Fetches {
             match self.queue.answer(fetch, answer.clone()).await {
                 Ok(_) => return,
                 Err(NodeError::Refused(refusal)) => {
-                    answer = encode_error(&format!("the answer can't be logged: {refusal}"));
+                    answer = encode_error(&format!("the answer can't be logged: {refusal}"), true);
                 }
                 Err(error) => tracing::debug!(%error, "the answer to a request of the module isn't logged yet"),
             }
@@ -154,7 +185,7 @@ impl Fetches {
         if self.queue.pending().get(&fetch).is_none() {
             return Ok(false);
         }
-        self.queue.answer(fetch, encode_error("an operator has given the request up")).await
+        self.queue.answer(fetch, encode_error("an operator has given the request up", true)).await
     }
 
     /// Lists all requests without an answer, the oldest first.
@@ -185,7 +216,7 @@ impl Fetches {
 
     /// Returns what became of the attempts to reach each configured host since the start.
     pub fn host_metrics(&self) -> impl Iterator<Item = (String, FetchHostMetrics)> {
-        self.sender.hosts.iter().map(|host| host.host.to_string()).zip(self.sender.metrics())
+        self.sender.hosts.0.iter().map(|(host, _)| host.host.to_string()).zip(self.sender.metrics())
     }
 
     /// Returns the age of the oldest request without an answer.
@@ -198,8 +229,9 @@ impl Fetches {
     /// Describes the requests that fail for long. None if there are none.
     pub fn describe_problem(&self) -> Option<String> {
         let pending = self.queue.pending();
-        let failing =
-            self.sender.progress().into_keys().filter_map(|id| Some(self.queue.age(pending.get(&id)?.began_us)));
+        // In a long queue, an old request may have been refused just once.
+        let failing = self.sender.progress().into_iter().filter(|(_, progress)| progress.attempts > 1);
+        let failing = failing.filter_map(|(id, _)| Some(self.queue.age(pending.get(&id)?.began_us)));
         let slow: Vec<Duration> = failing.filter(|age| *age > SLOW).collect();
         slow.iter().max().map(|oldest| {
             format!(

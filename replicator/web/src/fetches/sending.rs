@@ -2,36 +2,30 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
-    time::Duration,
+    sync::Mutex,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
-use hyper::Response;
+use futures::future::BoxFuture;
+use hyper::{Response, StatusCode};
 use replicator_environment::Environment;
 use replicator_node::config::FetchHost;
 use replicator_storage::LatencyHistogram;
 use replicator_types::FetchId;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
-    time::{Instant, sleep, timeout, timeout_at},
-};
+use tokio::time::{Instant, sleep};
 
 use super::{
-    attempt::{AttemptError, attempt, host_of},
+    attempt::{Hosts, host_of},
+    lock,
     message::{FetchRequest, encode_error, encode_response},
-    retry::Attempts,
+    queue::{Queues, Turn},
+    retry::{Attempts, asked_pause},
 };
+use crate::client::WebError;
 
-/// How long one attempt may take.
-const ATTEMPT_MAX: Duration = Duration::from_mins(1);
-/// How many requests are sent at once.
-const PARALLEL_MAX: usize = 128;
-/// How many requests are sent to one host at once, so that slow hosts don't delay requests to others.
-const HOST_PARALLEL_MAX: usize = 16;
-/// How much is kept of the body of a response after which the request is repeated. Many requests may wait for that.
-const FAILED_BODY_BYTES_MAX: usize = 4 << 10;
-
+/// How much of a request's time must be left for another attempt.
+const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 /// How often the log reports failures of the hosts of one `[[fetch_host]]`, or hosts without one. The module chooses the
 /// hosts, so without a limit it could fill the log.
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
@@ -57,11 +51,18 @@ pub(super) struct FetchProgress {
     pub(super) failure: String,
 }
 
+/// Logs that a request is about to be sent (`true`), or that it hasn't arrived after all (`false`). Returns false if
+/// the log refuses, because another primary may have sent the request.
+pub(super) type MarkSent<'a> = &'a (dyn Fn(bool) -> BoxFuture<'a, bool> + Sync);
+
+/// The result of one attempt.
+type Attempted = Result<Response<Bytes>, WebError>;
+
 /// Sends requests to the configured hosts.
 pub(super) struct Sender {
-    pub(super) hosts: Arc<Vec<FetchHost>>,
+    pub(super) hosts: Hosts,
     environment: Environment,
-    slots: Slots,
+    queues: Queues,
     /// The requests that have failed at least once, and are sent again.
     progress: Mutex<HashMap<FetchId, FetchProgress>>,
     /// Metrics of each configured host, in the order of `hosts`.
@@ -70,19 +71,14 @@ pub(super) struct Sender {
     unlisted_at: Mutex<Option<Instant>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Sender {
     pub(super) fn new(hosts: Vec<FetchHost>, environment: Environment) -> Self {
-        let metrics = Mutex::new(vec![FetchHostMetrics::default(); hosts.len()]);
         Self {
-            hosts: Arc::new(hosts),
+            metrics: Mutex::new(vec![FetchHostMetrics::default(); hosts.len()]),
+            hosts: Hosts::new(hosts, &environment.network),
             environment,
-            slots: Slots::default(),
+            queues: Queues::new(),
             progress: Mutex::default(),
-            metrics,
             unlisted_at: Mutex::default(),
         }
     }
@@ -95,88 +91,78 @@ impl Sender {
         lock(&self.metrics).clone()
     }
 
-    /// Returns the answer for the module: the server's response, or an error if there is none before `deadline`.
-    /// `is_taken_over` says that another node may have sent the request before.
+    /// Returns the answer for the module: the result of the last attempt. `may_have_arrived` says that another node may
+    /// have sent the request before. `mark_sent` is called only for a request that is sent at most once.
     ///
-    /// A response comes with the request's slot. Keep the slot until the answer is logged, so that no more responses
+    /// The answer comes with the request's turn. Keep the turn until the answer is logged, so that no more responses
     /// gather while the log takes no entries.
     pub(super) async fn send(
         &self,
         id: FetchId,
         request: &FetchRequest,
-        deadline: Instant,
-        is_taken_over: bool,
+        may_have_arrived: bool,
+        mark_sent: MarkSent<'_>,
         body_bytes_max: usize,
-    ) -> (Bytes, Option<Slot<'_>>) {
-        let key = id.to_string();
-        let mut attempts = Attempts { has_lost_copy: is_taken_over, ..Attempts::default() };
-        let (mut last, mut progress) = (None, ProgressGuard { id, sender: self, failure: String::new() });
-        while let Ok((attempted, slot)) = timeout_at(deadline, self.attempt(request, &key, body_bytes_max)).await {
-            attempts.count += 1;
-            let failure = match attempted {
-                Ok(response) if !attempts.must_repeat(&response) => return (encode_response(&response), slot),
-                Err(AttemptError::Final(why)) => return (encode_error(&why), None),
-                Ok(response) => {
-                    let begin = |body: Bytes| Bytes::copy_from_slice(&body[..body.len().min(FAILED_BODY_BYTES_MAX)]);
-                    last.insert(response.map(begin)).status().to_string()
+    ) -> (Bytes, Option<Turn<'_>>) {
+        let (index, url) = match request.server().and_then(|url| Ok((self.hosts.find(&url)?, url))) {
+            Ok(found) => found,
+            Err(error) => {
+                if is_report_due(&mut lock(&self.unlisted_at), Instant::now()) {
+                    tracing::warn!("a request of the module can't be sent: {error}");
                 }
-                Err(AttemptError::Passing(why)) => {
-                    (attempts.has_lost_copy, last) = (true, None);
-                    why
-                }
-            };
-            drop(slot);
-            progress.record(attempts.count, failure);
-            let pause = attempts.pause(last.as_ref(), u32::from_le_bytes(self.environment.random()));
-            // A server can ask for any pause, even one after which there is no time.
-            if Instant::now().checked_add(pause).is_none_or(|next| next >= deadline) {
+                return (encode_error(&error.why, may_have_arrived), None);
+            }
+        };
+        let (mut attempts, mut left) = (Attempts { may_have_arrived, ..Attempts::default() }, request.timeout);
+        let _progress = ProgressGuard { id, sender: self };
+        while !request.is_at_most_once || !attempts.may_have_arrived {
+            let turn = self.queues.wait_for_turn(host_of(&url)).await;
+            if request.is_at_most_once && !mark_sent(true).await {
                 break;
             }
+            let began = Instant::now();
+            let pause = {
+                // Many requests may wait for their turn. So only those that are sent have memory for it.
+                let attempted = Box::pin(self.hosts.attempt(request, id.to_string(), left, body_bytes_max)).await;
+                self.record_attempt(index, host_of(&url).0, began.elapsed(), &attempted);
+                let is_passing = attempts.record(&attempted);
+                let pause = self.choose_pause(&attempts, &attempted, &turn);
+                // A server can ask for any pause, even one after which there is no time.
+                left = left.saturating_sub(began.elapsed()).saturating_sub(pause);
+                let is_last = !is_passing || left < ATTEMPT_MIN || request.is_at_most_once && attempts.may_have_arrived;
+                let failure = match attempted {
+                    Ok(response) if is_last => return (encode_response(&response), Some(turn)),
+                    Err(error) if is_last => return (encode_error(&error.why, attempts.may_have_arrived), Some(turn)),
+                    Ok(response) => response.status().to_string(),
+                    Err(error) => error.why,
+                };
+                lock(&self.progress).insert(id, FetchProgress { attempts: attempts.count, failure });
+                pause
+            };
+            if request.is_at_most_once && !mark_sent(false).await {
+                break;
+            }
+            drop(turn);
             sleep(pause).await;
         }
-        let answer = match &last {
-            Some(response) => encode_response(response),
-            None => encode_error(format!("there was no answer in time. {}", progress.failure).trim()),
-        };
-        (answer, None)
+        (encode_error("the primary has changed, or the cluster was recovered, before there was an answer", true), None)
     }
 
-    /// Sends the request once, when it is its turn. Also returns its slot.
-    async fn attempt(
-        &self,
-        request: &FetchRequest,
-        key: &str,
-        body_bytes_max: usize,
-    ) -> (Result<Response<Bytes>, AttemptError>, Option<Slot<'_>>) {
-        let (host, port) = match host_of(&request.url) {
-            Ok(host) => host,
-            Err(why) => return (Err(AttemptError::Final(why)), None),
-        };
-        let slot = self.slots.acquire(&host).await;
-        let began = Instant::now();
-        // Many requests may wait for their turn. So only those that are sent have memory for it.
-        let attempted = Box::pin(attempt(&*self.environment.network, &self.hosts, request, key, body_bytes_max));
-        let attempted = timeout(ATTEMPT_MAX, attempted).await;
-        let late = || AttemptError::Passing(format!("{host} didn't answer within {} s", ATTEMPT_MAX.as_secs()));
-        let attempted = attempted.unwrap_or_else(|_| Err(late()));
-        let failure = match &attempted {
-            Ok(response) if response.status().is_server_error() => Some(response.status().to_string()),
-            Ok(_) => None,
+    /// Returns the pause before a request's next attempt. After a 429, also slows the other requests to the host.
+    fn choose_pause(&self, attempts: &Attempts, attempted: &Attempted, turn: &Turn<'_>) -> Duration {
+        let now = UNIX_EPOCH + Duration::from_micros(self.environment.clock.now_us().try_into().unwrap_or(0));
+        let asked = attempted.as_ref().ok().and_then(|response| asked_pause(response, now));
+        if attempted.as_ref().is_ok_and(|response| response.status() == StatusCode::TOO_MANY_REQUESTS) {
+            turn.slow_down(asked);
+        }
+        attempts.pause(asked, u32::from_le_bytes(self.environment.random()))
+    }
+
+    /// Counts an attempt for the configured host with this `index`, and logs when it begins or ends to fail.
+    fn record_attempt(&self, index: usize, host: &str, took: Duration, attempted: &Attempted) {
+        let failure = match attempted {
+            Ok(response) => response.status().is_server_error().then(|| response.status().to_string()),
             Err(error) => Some(error.to_string()),
-        };
-        self.record_attempt((&host, port), began.elapsed(), failure);
-        (attempted, Some(slot))
-    }
-
-    /// Counts an attempt, and logs when a host begins or ends to fail.
-    fn record_attempt(&self, (host, port): (&str, u16), took: Duration, failure: Option<String>) {
-        let Some(index) = self.hosts.iter().position(|entry| entry.host.includes(host, port)) else {
-            if is_report_due(&mut lock(&self.unlisted_at), Instant::now()) {
-                tracing::warn!(
-                    "the module may not send requests to {host}:{port}: add a [[fetch_host]] to the configuration"
-                );
-            }
-            return;
         };
         let mut metrics = lock(&self.metrics);
         let metrics = &mut metrics[index];
@@ -204,55 +190,15 @@ fn is_report_due(last: &mut Option<Instant>, now: Instant) -> bool {
     is_due
 }
 
-/// Records the failed attempts of a request until it has an answer.
+/// Forgets the failed attempts of a request when it is no longer sent.
 struct ProgressGuard<'a> {
     id: FetchId,
     sender: &'a Sender,
-    failure: String,
-}
-
-impl ProgressGuard<'_> {
-    fn record(&mut self, attempts: u32, failure: String) {
-        self.failure.clone_from(&failure);
-        lock(&self.sender.progress).insert(self.id, FetchProgress { attempts, failure });
-    }
 }
 
 impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
         lock(&self.sender.progress).remove(&self.id);
-    }
-}
-
-/// Permits a request to a host to be sent.
-pub(super) type Slot<'a> = (OwnedSemaphorePermit, SemaphorePermit<'a>);
-
-/// Limits how many requests are sent at once.
-struct Slots {
-    all: Semaphore,
-    hosts: Mutex<HashMap<String, Weak<Semaphore>>>,
-}
-
-impl Default for Slots {
-    fn default() -> Self {
-        Self { all: Semaphore::new(PARALLEL_MAX), hosts: Mutex::default() }
-    }
-}
-
-impl Slots {
-    async fn acquire(&self, host: &str) -> Slot<'_> {
-        let host = {
-            let mut hosts = lock(&self.hosts);
-            let known = hosts.get(host).and_then(Weak::upgrade);
-            known.unwrap_or_else(|| {
-                hosts.retain(|_, slots| slots.strong_count() > 0);
-                let slots = Arc::new(Semaphore::new(HOST_PARALLEL_MAX));
-                hosts.insert(host.to_owned(), Arc::downgrade(&slots));
-                slots
-            })
-        };
-        let open = "it is never closed";
-        (host.acquire_owned().await.expect(open), self.all.acquire().await.expect(open))
     }
 }
 

@@ -1,6 +1,10 @@
 //! Reads the documents of OpenID Connect providers: from a file, or by HTTP.
 
-use std::{io, time::Duration};
+use std::{
+    io,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use hyper::{
     Request, StatusCode,
@@ -8,12 +12,16 @@ use hyper::{
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE},
 };
 use replicator_environment::TcpNetwork;
-use tokio::time::timeout;
+use replicator_node::config::{Proxy, read_secret_file};
 
-use crate::client::send_to_web;
+use crate::client::{WebClient, parse_url};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_MAX: usize = 1 << 20;
+
+/// The operator has chosen the providers, so they may be at any address.
+static CLIENT: LazyLock<WebClient> =
+    LazyLock::new(|| WebClient::new(Arc::new(TcpNetwork::default()), Proxy::FromEnvironment, |_| true));
 
 /// A form that is sent to a provider.
 pub(super) struct Form {
@@ -35,13 +43,13 @@ impl Response {
     }
 }
 
-/// Returns the content of `source`, a path or a URL. Redirects aren't followed.
+/// Returns the content of `source`, a URL or the path of a text file in any encoding. Redirects aren't followed.
 pub(super) async fn read(source: &str) -> Result<Vec<u8>, String> {
     let named = |error: String| format!("{source}: {error}");
     if !source.starts_with("http://") && !source.starts_with("https://") {
         let path = source.to_owned();
-        let read = tokio::task::spawn_blocking(move || std::fs::read(path)).await.map_err(io::Error::other);
-        return read.and_then(|read| read).map_err(|error| named(error.to_string()));
+        let read = tokio::task::spawn_blocking(move || read_secret_file(path.as_ref())).await.map_err(io::Error::other);
+        return read.and_then(|read| read).map(String::into_bytes).map_err(|error| named(error.to_string()));
     }
     let response = send(source, None).await?;
     if response.status.is_success() { Ok(response.body) } else { Err(named(response.failure())) }
@@ -54,17 +62,16 @@ pub(super) async fn post(url: &str, form: Form) -> Result<Response, String> {
 
 async fn send(source: &str, form: Option<Form>) -> Result<Response, String> {
     let named = |error: String| format!("{source}: {error}");
+    let url = parse_url(source, None).map_err(|error| named(error.why))?;
     let mut request = match &form {
-        Some(_) => Request::post(source).header(CONTENT_TYPE, "application/x-www-form-urlencoded"),
-        None => Request::get(source),
+        Some(_) => Request::post(url.as_str()).header(CONTENT_TYPE, "application/x-www-form-urlencoded"),
+        None => Request::get(url.as_str()),
     };
     if let Some(authorization) = form.as_ref().and_then(|form| form.authorization.as_ref()) {
         request = request.header(AUTHORIZATION, authorization);
     }
     let fields = Bytes::from(form.map(|form| form.fields).unwrap_or_default());
     let request = request.header(ACCEPT, "application/json").body(fields).map_err(|error| named(error.to_string()))?;
-    let answered = timeout(TIMEOUT, send_to_web(&TcpNetwork::default(), request, BYTES_MAX, |_| true)).await;
-    let response = answered.map_err(|_| named("no answer in time".to_owned()))?;
-    let response = response.map_err(|error| named(error.to_string()))?;
+    let response = CLIENT.send(request, TIMEOUT, BYTES_MAX).await.map_err(|error| named(error.why))?;
     Ok(Response { status: response.status(), body: response.into_body().to_vec() })
 }

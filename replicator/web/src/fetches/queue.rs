@@ -1,0 +1,199 @@
+//! Decides when it is a request's turn: limits how many are sent at once, and paces those to a host that answers 429.
+//!
+//! After a 429, no request to that host starts until `Retry-After` is over. Then they start evenly, a little slower
+//! than the host has taken them in the second before. As in TCP's CUBIC, the rate stays there for a while, and then
+//! rises faster and faster, until the host refuses again or the limit is forgotten.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
+    time::{Instant, sleep_until},
+};
+
+use super::lock;
+
+/// How many requests are sent at once.
+const PARALLEL_MAX: usize = 128;
+/// How many requests are sent to one host at once, so that slow hosts don't delay requests to others.
+const HOST_PARALLEL_MAX: usize = 16;
+/// How long a 429 stops the other requests to its host at most. The limit may apply to one recipient only.
+const PAUSE_MAX: Duration = Duration::from_mins(1);
+/// The time over which the rate of a host is measured, and the shortest pause.
+const SECOND: Duration = Duration::from_secs(1);
+/// The share of the measured rate at which requests start after a pause.
+const RATE_SHARE: f64 = 0.8;
+/// After how many seconds without a 429 that rate has doubled.
+const DOUBLING_S: f64 = 20.0;
+/// From how many requests a second on a host counts as unlimited again.
+const RATE_MAX: f64 = 10_000.0;
+
+/// The queues of all hosts.
+pub(super) struct Queues {
+    slots: Semaphore,
+    hosts: Mutex<HashMap<(String, u16), Arc<HostQueue>>>,
+}
+
+struct HostQueue {
+    slots: Arc<Semaphore>,
+    /// Held by the request that starts next. The others wait for it, in their order.
+    front: tokio::sync::Mutex<()>,
+    pace: Mutex<Pace>,
+}
+
+/// Permits one request to be sent.
+pub(super) struct Turn<'a> {
+    host: Arc<HostQueue>,
+    _slots: (OwnedSemaphorePermit, SemaphorePermit<'a>),
+}
+
+impl Queues {
+    pub(super) fn new() -> Self {
+        Self { slots: Semaphore::new(PARALLEL_MAX), hosts: Mutex::default() }
+    }
+
+    pub(super) async fn wait_for_turn(&self, (name, port): (&str, u16)) -> Turn<'_> {
+        let (host, open) = (self.host((name.to_owned(), port)), "it is never closed");
+        let host_slot = host.slots.clone().acquire_owned().await.expect(open);
+        let _front = host.front.lock().await;
+        // Another 429 may arrive during the sleep.
+        let next_start = || lock(&host.pace).next_start(Instant::now());
+        while let Some(start) = next_start() {
+            sleep_until(start).await;
+        }
+        let slot = self.slots.acquire().await.expect(open);
+        lock(&host.pace).record_start(Instant::now());
+        Turn { host: host.clone(), _slots: (host_slot, slot) }
+    }
+
+    /// Returns the queue of a host. Forgets hosts that have neither requests nor a limit.
+    fn host(&self, key: (String, u16)) -> Arc<HostQueue> {
+        let mut hosts = lock(&self.hosts);
+        if !hosts.contains_key(&key) {
+            hosts.retain(|_, host| Arc::strong_count(host) > 1 || lock(&host.pace).rate(Instant::now()).is_some());
+        }
+        let slots = || Arc::new(Semaphore::new(HOST_PARALLEL_MAX));
+        let new = || Arc::new(HostQueue { slots: slots(), front: tokio::sync::Mutex::new(()), pace: Mutex::default() });
+        hosts.entry(key).or_insert_with(new).clone()
+    }
+}
+
+impl Turn<'_> {
+    /// Slows all requests to the host, which has answered this one with 429, and perhaps asked for a `pause`.
+    pub(super) fn slow_down(&self, pause: Option<Duration>) {
+        lock(&self.host.pace).slow_down(Instant::now(), pause.unwrap_or_default().clamp(SECOND, PAUSE_MAX));
+    }
+}
+
+/// How fast requests to one host may start.
+#[derive(Default)]
+struct Pace {
+    /// When the requests of the last second started, without as many as the host has refused.
+    starts: VecDeque<Instant>,
+    limit: Option<RateLimit>,
+}
+
+#[derive(Clone, Copy)]
+struct RateLimit {
+    paused_until: Instant,
+    /// Requests a second after the pause, at least 1.
+    rate: f64,
+    /// Whether `rate` was measured without pacing. It may be far too low, as when another node has just used up the
+    /// host's quota, so it doubles every second.
+    is_guess: bool,
+}
+
+impl Pace {
+    /// Returns how many requests may start in a second. None if there is no limit.
+    fn rate(&self, now: Instant) -> Option<f64> {
+        let RateLimit { paused_until, rate, is_guess } = self.limit?;
+        let seconds = now.saturating_duration_since(paused_until).as_secs_f64();
+        let doublings = if is_guess { seconds } else { (seconds / DOUBLING_S).powi(3) };
+        Some(rate * doublings.exp2()).filter(|rate| *rate < RATE_MAX || now < paused_until)
+    }
+
+    /// Returns when the next request may start. None if it may start `now`.
+    fn next_start(&self, now: Instant) -> Option<Instant> {
+        let interval = SECOND.div_f64(self.rate(now)?);
+        let paced = self.starts.back().map_or(now, |last| *last + interval);
+        Some(paced.max(self.limit?.paused_until)).filter(|start| *start > now)
+    }
+
+    fn record_start(&mut self, now: Instant) {
+        while self.starts.front().is_some_and(|start| *start + SECOND <= now) {
+            self.starts.pop_front();
+        }
+        self.starts.push_back(now);
+    }
+
+    fn slow_down(&mut self, now: Instant, pause: Duration) {
+        self.starts.pop_front();
+        let (paused_until, is_guess) = match self.limit {
+            // This request was on its way when the pause began.
+            Some(limit) if now < limit.paused_until => (limit.paused_until.max(now + pause), limit.is_guess),
+            _ => (now + pause, self.rate(now).is_none()),
+        };
+        let rate = (self.starts.len() as f64 * RATE_SHARE).max(1.0);
+        self.limit = Some(RateLimit { paused_until, rate, is_guess });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::RefCell, pin::pin};
+
+    use futures::{future::join_all, poll};
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const HOST: (&str, u16) = ("mail.example", 443);
+
+    #[tokio::test]
+    async fn slow_host_does_not_delay_others() {
+        let queues = Queues::new();
+        let taken = join_all((0..HOST_PARALLEL_MAX).map(|_| queues.wait_for_turn(HOST))).await;
+        assert!(poll!(pin!(queues.wait_for_turn(HOST))).is_pending());
+        assert!(poll!(pin!(queues.wait_for_turn(("other.example", 443)))).is_ready());
+        drop(taken);
+        drop(queues.wait_for_turn(("third.example", 443)).await);
+        assert_eq!(lock(&queues.hosts).len(), 1, "unused hosts are forgotten");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusal_pauses_its_host_for_a_limited_time() {
+        let (queues, began) = (Queues::new(), Instant::now());
+        queues.wait_for_turn(HOST).await.slow_down(Some(Duration::MAX));
+        drop(queues.wait_for_turn(("other.example", 443)).await);
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        drop(queues.wait_for_turn(HOST).await);
+        assert_eq!(began.elapsed().as_secs(), PAUSE_MAX.as_secs());
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(lock(&queues.host((HOST.0.to_owned(), HOST.1)).pace).rate(Instant::now()), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn host_that_takes_fifty_a_second_refuses_under_one_percent() {
+        let (queues, began) = (Queues::new(), Instant::now());
+        let (taken, refused) = (RefCell::new(Vec::<Instant>::new()), RefCell::new(0));
+        let send = async || {
+            while taken.borrow().len() < 5_000 {
+                let turn = queues.wait_for_turn(HOST).await;
+                let is_full = taken.borrow().iter().nth_back(49).is_some_and(|time| time.elapsed() < SECOND);
+                taken.borrow_mut().extend((!is_full).then(Instant::now));
+                sleep(Duration::from_millis(30)).await;
+                if is_full {
+                    *refused.borrow_mut() += 1;
+                    turn.slow_down(None);
+                }
+            }
+        };
+        join_all((0..HOST_PARALLEL_MAX).map(|_| send())).await;
+        let (refused, seconds) = (refused.into_inner(), began.elapsed().as_secs());
+        assert!(refused < 50 && seconds < 140, "{refused} were refused in {seconds} s");
+    }
+}
