@@ -106,6 +106,10 @@ impl NodeImages {
             let due =
                 slow_state.wait_for(|now| self.is_due(now.bytes_since_image) || lacks_image(now.last_erasure.index));
             let Ok(last_erasure) = due.await.map(|now| now.last_erasure) else { return };
+            if lacks_image(last_erasure.index) {
+                // In a quiet log, the file with the erased requests would stay in use for years.
+                self.log.end_segment();
+            }
             erased = last_erasure.index;
             tokio::time::sleep_until(not_before).await;
             not_before = tokio::time::Instant::now() + BETWEEN;

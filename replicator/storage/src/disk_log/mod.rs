@@ -155,6 +155,12 @@ impl DiskLog {
         self.shared.flushes.latency()
     }
 
+    /// Continues the log in a new segment as soon as one is preallocated, so that a purge can delete the file with the
+    /// entries so far. No append waits for this.
+    pub fn end_segment(&self) {
+        self.shared.end_segment();
+    }
+
     /// Returns the size of the log's segment files, with the free space in them.
     ///
     /// # Errors

@@ -26,7 +26,7 @@ use super::{
 use crate::{StorageError, atomic_file, disk_room, spare::SPARE_BYTES};
 
 /// Size of a log's first segment. It is small, so that a small log needs little space.
-const FIRST_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const FIRST_BYTES_MAX: u64 = 1 << 20;
 
 /// Delay before the next attempt to create a segment, after the disk was full.
 pub(crate) const RETRY: Duration = Duration::from_secs(1);
@@ -168,6 +168,11 @@ impl PreallocatedSegment {
     /// full.
     pub(crate) fn is_unsettled(&self) -> bool {
         matches!(self.state, State::Creating { .. } | State::DiskFull { .. })
+    }
+
+    /// Whether the segment was complete at the last call of [`Self::begin`].
+    pub(crate) fn is_ready(&self) -> bool {
+        matches!(self.state, State::Ready { .. })
     }
 
     /// Starts to create the segment that follows one of `before` bytes. Does nothing if that segment is ready or being

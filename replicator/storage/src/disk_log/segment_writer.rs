@@ -4,7 +4,7 @@ use std::{fs::File, mem, os::unix::fs::FileExt, sync::Arc};
 
 use super::{
     block_file::{BLOCK_BYTES, BlockBuffer, BlockFile, Durability},
-    preparation::{PreallocatedSegment, SegmentCreator},
+    preparation::{FIRST_BYTES_MAX, PreallocatedSegment, SegmentCreator},
     record,
     replay::Ends,
     segment::{self, Header, SEGMENT_HEADER_BYTES, Segment},
@@ -47,6 +47,8 @@ pub(crate) struct Progress {
 struct CurrentSegment {
     segment: Arc<Segment>,
     file: BlockFile,
+    /// Whether the segment takes records only until the next one is preallocated.
+    is_ending: bool,
 }
 
 impl SegmentWriter {
@@ -71,7 +73,7 @@ impl SegmentWriter {
                 .and_then(|file| file.read_exact_at(&mut writer.buffer[..writer.filled], writer.at))
                 .map_err(StorageError::io("read", &segment.path))?;
             let file = BlockFile::open(&segment.path, writer.preallocated.creator.direct, Durability::EachWrite)?;
-            writer.current = Some(CurrentSegment { segment: segment.clone(), file });
+            writer.current = Some(CurrentSegment { segment: segment.clone(), file, is_ending: false });
         } else {
             // Allocate the first segment now, so that a full disk is reported when the log is opened.
             let capacity = writer.preallocated.obtain_segment(0, None, 0)?;
@@ -108,16 +110,26 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Starts to preallocate the next segment if the current one is half full, or if the disk was full at the last
-    /// attempt.
+    /// Lets the current segment end before it is full. Call [`Self::prepare`] afterwards.
+    pub(crate) fn end_segment(&mut self) {
+        if let Some(current) = &mut self.current {
+            current.is_ending = true;
+        }
+    }
+
+    /// Starts to preallocate the next segment if the current one is half full or ending, or if the disk was full at the
+    /// last attempt.
     ///
     /// # Errors
     /// If the previous attempt to create a segment failed for another reason than a full disk.
     pub(crate) fn prepare(&mut self) -> Result<(), StorageError> {
-        if let Some(Segment { sequence, capacity, .. }) = self.current.as_ref().map(|current| &*current.segment)
-            && (self.byte() > capacity / 2 || self.preallocated.is_unsettled())
-        {
-            return self.preallocated.begin(sequence + 1, *capacity);
+        let Some(CurrentSegment { segment, is_ending, .. }) = &self.current else { return Ok(()) };
+        if *is_ending {
+            // Count only the used part, so that the segments of a quiet log stay small.
+            return self.preallocated.begin(segment.sequence + 1, self.byte().max(FIRST_BYTES_MAX / 2));
+        }
+        if self.byte() > segment.capacity / 2 || self.preallocated.is_unsettled() {
+            return self.preallocated.begin(segment.sequence + 1, segment.capacity);
         }
         Ok(())
     }
@@ -140,7 +152,8 @@ impl SegmentWriter {
 
     /// Returns the size of the leading records that fit into the current segment.
     fn fitting(&self, records: &[u8]) -> usize {
-        let room = self.current.as_ref().map_or(0, |current| current.segment.capacity - self.byte());
+        let open = self.current.as_ref().filter(|current| !(current.is_ending && self.preallocated.is_ready()));
+        let room = open.map_or(0, |current| current.segment.capacity - self.byte());
         if records.len() as u64 <= room {
             return records.len();
         }
@@ -167,7 +180,7 @@ impl SegmentWriter {
         self.buffer[..BLOCK_BYTES].copy_from_slice(&header.encode());
         (self.at, self.filled) = (0, SEGMENT_HEADER_BYTES as usize);
         let segment = Arc::new(Segment { path, sequence, start: self.end, capacity });
-        self.current = Some(CurrentSegment { segment: segment.clone(), file });
+        self.current = Some(CurrentSegment { segment: segment.clone(), file, is_ending: false });
         Ok(segment)
     }
 

@@ -41,6 +41,8 @@ pub(crate) struct State {
     pub(crate) failed: Option<FirstFailure>,
     /// Whether the writer thread should write the pending records and run the callbacks.
     pub(crate) write_requested: bool,
+    /// Whether the writer thread should end the current segment early.
+    pub(crate) segment_end_requested: bool,
     /// Whether the batch in flight waits for free space on the disk.
     pub(crate) stalled: bool,
     /// Whether the writer thread sleeps.

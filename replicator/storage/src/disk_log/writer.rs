@@ -5,7 +5,7 @@
 //! during callbacks nor during writes.
 
 use std::{
-    io,
+    io, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -96,6 +96,12 @@ impl Shared {
         }
     }
 
+    /// Asks the writer thread to end the current segment early.
+    pub(crate) fn end_segment(&self) {
+        self.lock().segment_end_requested = true;
+        self.work.notify_one();
+    }
+
     /// Asks the writer thread to write the remaining records and end.
     pub(crate) fn close(&self) {
         self.lock().closing = true;
@@ -115,6 +121,8 @@ impl Shared {
                     state = self.lock();
                     continue;
                 }
+            } else if mem::take(&mut state.segment_end_requested) {
+                return Some(Work::EndSegment);
             } else if (state.write_requested || state.closing)
                 && !(state.pending.is_empty() && state.callbacks.is_empty())
             {
@@ -233,6 +241,8 @@ enum Work {
     Batch(Batch),
     /// Creates the next segment if that is due, and measures the disk again if it was slow.
     Maintenance,
+    /// Ends the current segment early, and then does the maintenance.
+    EndSegment,
 }
 
 fn fail_callbacks(callbacks: impl IntoIterator<Item = OnDurable>, what: &FirstFailure) {
@@ -256,6 +266,9 @@ fn catch_panic<T>(work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, F
 /// Runs the writer thread until the log is closed.
 pub(crate) fn run(shared: &Shared, mut segments: SegmentWriter, mut watermark: WatermarkFile) {
     while let Some(work) = shared.next_work(segments.is_unsettled() || shared.flushes.is_slow()) {
+        if matches!(work, Work::EndSegment) {
+            segments.end_segment();
+        }
         let Work::Batch(batch) = work else {
             let maintain = || {
                 segments.prepare()?;

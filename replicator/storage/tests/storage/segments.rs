@@ -49,6 +49,26 @@ fn records_move_to_a_new_segment_at_any_remaining_space() {
 }
 
 #[test]
+fn segment_that_is_ended_early_can_be_purged_and_the_next_one_stays_small() {
+    let scratch = folder();
+    let dir = NodeDir::open(scratch.path(), NODE).unwrap();
+    let (log, _) = DiskLog::open(&dir, LOG, DiskLogOptions::default()).unwrap();
+    let file = |sequence: u64| scratch.path().join(LOG).join(format!("{sequence:010}.seg"));
+    append(&log, vec![sized(0, 100)]);
+    log.end_segment();
+    // These records and their purges fill less than half of the first segment.
+    let last = (1..5_000).find(|index| {
+        append(&log, vec![sized(*index, 1)]);
+        log.purge_through(Position::new(1, index - 1)).unwrap();
+        !file(0).exists()
+    });
+    drop(log);
+    assert_eq!(fs::metadata(file(1)).unwrap().len(), 1 << 20);
+    let (log, _) = DiskLog::open(&dir, LOG, DiskLogOptions::default()).unwrap();
+    assert_eq!(read_all(&log), [sized(last.unwrap(), 1)]);
+}
+
+#[test]
 fn oversized_record_gets_a_segment_of_its_size() {
     let scratch = folder();
     let dir = NodeDir::open(scratch.path(), NODE).unwrap();
