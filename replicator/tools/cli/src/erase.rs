@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::Args;
 use replicator_proto::replicator::v1 as pb;
 use serde_json::json;
-use tonic::{Code, Request};
+use tonic::Request;
 
-use super::{ClusterArgs, Failure, status::answers};
+use super::{ClusterArgs, Failure};
 
 /// How long the rehearsal and the erasure may take together.
 const ERASURE_MAX: Duration = Duration::from_secs(600);
@@ -26,20 +25,12 @@ pub struct EraseArgs {
 }
 
 pub(super) async fn run(EraseArgs { cluster }: EraseArgs) -> Result<(), Failure> {
-    let (client, nodes) = cluster.survey().await?;
-    let mut refused = None;
-    for (endpoint, _) in answers(&nodes).filter(|(_, status)| !status.witness) {
+    let erased = cluster.call_any_replica(async |mut admin| {
         let mut request = Request::new(pb::EraseRequest {});
         request.set_timeout(ERASURE_MAX);
-        match client.admin(endpoint).await?.erase(request).await {
-            // Another node may have a primary, or a newer program.
-            Err(status) if matches!(status.code(), Code::Unavailable | Code::Unimplemented) => refused = Some(status),
-            erased => {
-                let index = erased?.into_inner().log_index;
-                let text = || format!("erased at log index {index}: new images and backups have no deleted data");
-                return cluster.print(json!({ "log_index": index }), text);
-            }
-        }
-    }
-    Err(refused.context("no replica answers")?.into())
+        admin.erase(request).await
+    });
+    let index = erased.await?.log_index;
+    let text = || format!("erased at log index {index}: new images and backups have no deleted data");
+    cluster.print(json!({ "log_index": index }), text)
 }

@@ -159,6 +159,24 @@ impl ClusterArgs {
         Ok((client, nodes))
     }
 
+    /// Calls one replica after the other, until one can answer. Another replica may have a primary, or a newer program.
+    async fn call_any_replica<T>(
+        &self,
+        call: impl AsyncFn(module::nodes::Admin) -> Result<tonic::Response<T>, tonic::Status>,
+    ) -> Result<T, Failure> {
+        let (client, nodes) = self.survey().await?;
+        let mut refused = None;
+        for (endpoint, _) in status::answers(&nodes).filter(|(_, status)| !status.witness) {
+            match call(client.admin(endpoint).await?).await {
+                Err(status) if matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unimplemented) => {
+                    refused = Some(status);
+                }
+                answer => return Ok(answer?.into_inner()),
+            }
+        }
+        Err(refused.map_or_else(|| anyhow::anyhow!("no replica answers").into(), Failure::from))
+    }
+
     /// Returns the output format.
     pub const fn format(&self) -> Format {
         self.output.output
