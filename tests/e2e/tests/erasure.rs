@@ -1,9 +1,9 @@
 //! Tests what stays of deleted data, and how far back the log reaches.
 
-use std::fs;
+use std::{fs, path::Path};
 
-use anyhow::{Result, ensure};
-use replicator_tests::{Cluster, Scenario, module, scenario, wait_until};
+use anyhow::{Context as _, Result, ensure};
+use replicator_tests::{Cluster, Scenario, module, replicator, run, run_with, scenario, wait_until};
 
 /// A name that can't be compressed, so that it appears as it is in a backup.
 const NAME: &str = "Zq8vK2xWm5Rb7Tn4Yc1Hd9Fg6Js3Lp0A";
@@ -54,22 +54,77 @@ fn erased_customer_is_in_no_new_image_or_backup() {
 }
 
 #[test]
-fn periodic_erasure_cleans_backups_while_the_history_keeps_the_requests() {
+fn erasure_after_a_large_deletion_shrinks_the_backup_of_a_replica_that_was_down() {
     scenario(async |s| {
-        let cluster =
-            shop_without_its_customer(s, "majority", "[images]\nerase_every = 2\nhistory = \"30d\"\n").await?;
+        let mut cluster = s.cluster(3, &module("shop")).await?;
+        cluster.replicator(&["call", "fill", "--count", "5000"]).await?.exits(0)?;
+        let deletions: String = (0..990).map(|id| format!("{{\"erase\": [{id}]}}\n")).collect();
+        let call = ["call", "--stdin", "--window", "64", "--endpoints", &cluster.endpoints()[0]];
+        run_with(&replicator(), call, &[], deletions.as_bytes()).await?.exits(0)?;
+        let memory_and_file_bytes = async |cluster: &Cluster, name: &str| {
+            let file = s.dir().join(name).display().to_string();
+            cluster.replicator(&["snapshot", "save", &file, "--node", "n3"]).await?.exits(0)?;
+            let replayed = cluster.replicator(&["replay", &file, "-o", "json"]).await?.exits(0)?.json()?;
+            anyhow::Ok((replayed["memory_bytes"].as_u64().context("no size")?, fs::metadata(&file)?.len()))
+        };
+        let before = memory_and_file_bytes(&cluster, "before").await?;
+
+        cluster.kill(&[2])?;
+        wait_until("two replicas erase", async || cluster.replicator(&["erase"]).await?.exits(0)).await?;
+        cluster.start(2).await?;
+        cluster.wait_serves(2).await?;
+        cluster.verify().await?;
+        let after = wait_until("no other image is written", async || memory_and_file_bytes(&cluster, "after").await);
+        let after = after.await?;
+        // 5,000 orders take 2 MB of memory. Much of a backup is the module.
+        ensure!(after.0 + 1_000_000 < before.0 && after.1 + 200_000 < before.1, "from {before:?} to {after:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn erased_customer_leaves_the_folder_of_a_quiet_node() {
+    scenario(async |s| {
+        let cluster = shop_without_its_customer(s, "majority", "[images]\nerase_every = 1\n").await?;
+        let folder = cluster[0].data_dir.display().to_string();
+        let search = async || run(Path::new("grep"), ["-rlF", &NAME[12..], &folder], &[]).await;
+        wait_until("no file has the name", async || search().await?.exits(1)).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn periodic_erasure_cleans_backups() {
+    scenario(async |s| {
+        let cluster = shop_without_its_customer(s, "majority", "[images]\nerase_every = 2\n").await?;
         wait_until("a backup lacks the name", async || {
             ensure!(!backup_has_name(s, &cluster, &[]).await?);
             Ok(())
         })
-        .await?;
-        for _ in 0..3 {
-            cluster.replicator(&["call", "fill", "--count", "1"]).await?.exits(0)?;
-            backup_has_name(s, &cluster, &["--node", "n1"]).await?;
+        .await
+    });
+}
+
+#[test]
+fn history_keeps_the_requests_before_the_images_as_far_as_its_budget_allows() {
+    scenario(async |s| {
+        for (budget, is_kept) in [(100_000_000, true), (1_000, false)] {
+            let settings = format!("[images]\nhistory = \"30d\"\nhistory_bytes = {budget}\n");
+            let mut cluster = s.prepare_with(1, 0, &settings).await?;
+            cluster.start_all().await?;
+            cluster.init(&module("shop"), &[]).await?;
+            // Nothing reads the log meanwhile, because the node would then keep it for a minute.
+            for _ in 0..4 {
+                cluster.replicator(&["call", "fill", "--count", "1"]).await?.exits(0)?;
+                cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
+            }
+            cluster
+                .wait_status(0, "has purged what it may", |status| (status.purged_log_index == 0) == is_kept)
+                .await?;
+            let listed = cluster.replicator(&["log", "requests", "-o", "json"]).await?.exits(0)?.json()?;
+            let has_all = listed["requests"].as_array().context("no requests")?.len() == 4;
+            ensure!(has_all == is_kept && listed["log_begins_us"].is_null() == is_kept, "{listed}");
         }
-        let listed = cluster.replicator(&["log", "requests", "--node", "n1", "--method", "register", "-o", "json"]);
-        let listed = listed.await?.exits(0)?.json()?;
-        ensure!(listed["requests"][0]["arguments"]["name"] == NAME, "{listed}");
         Ok(())
     });
 }

@@ -19,6 +19,7 @@ mod erasure;
 mod exactly_once;
 mod failover;
 mod fetches;
+mod growth;
 mod guide;
 mod hostile_modules;
 mod identity;
