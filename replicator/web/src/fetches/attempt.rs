@@ -46,6 +46,8 @@ impl Hosts {
         body_bytes_max: usize,
     ) -> Result<Response<Bytes>, WebError> {
         let (began, mut index) = (Instant::now(), self.find(&request.server()?)?);
+        // The server may have acted on a request that it redirects, whatever the next server answers.
+        let follows_redirects = matches!(request.method, Method::GET | Method::HEAD) && !request.is_at_most_once;
         let (own, host) = (request.clone(), self.0[index].0.clone());
         let filled = tokio::task::spawn_blocking(move || catch_panic(|| own.fill_in(&host, &key))).await;
         // Panics are caught above, so the task fails only if the node's shutdown cancels it.
@@ -56,8 +58,7 @@ impl Hosts {
             let sending =
                 self.0[index].1.send(request.clone(), time_max.saturating_sub(began.elapsed()), body_bytes_max);
             let response = sending.await.map_err(|error| if redirects > 0 { arrived(error) } else { error })?;
-            let is_redirect = matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308)
-                && matches!(*request.method(), Method::GET | Method::HEAD);
+            let is_redirect = follows_redirects && matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308);
             let Some(location) = response.headers().get(LOCATION).filter(|_| is_redirect) else { return Ok(response) };
             let url = redirect(&mut request, &String::from_utf8_lossy(location.as_bytes()));
             index = url.and_then(|url| self.find(&url)).map_err(arrived)?;

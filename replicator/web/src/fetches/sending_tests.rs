@@ -105,6 +105,13 @@ async fn at_most_once_is_not_sent_if_another_primary_may_have_sent_it() {
 }
 
 #[tokio::test]
+async fn at_most_once_follows_no_redirect() {
+    let server = Server::start(&["HTTP/1.1 302 Found\r\nlocation: /x\r\ncontent-length: 0\r\n\r\n", OK]).await;
+    let request = format!(":url: http://127.0.0.1:{}/\n{ONCE}\n", server.port);
+    assert!(answer(&allow("127.0.0.1", server.port), request).await.starts_with(":status: 302\n"));
+}
+
+#[tokio::test]
 async fn failure_without_a_connection_says_that_nothing_has_arrived() {
     // A socket that doesn't listen refuses connections, and keeps others from taking its port.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
