@@ -284,11 +284,4 @@ fn main() {
             rollbacks(512, 1_000);
         });
     }
-    if wanted("image: copies") {
-        println!("where written pages can't be told:");
-        ImitatedHost::WithoutPageMap.runs(|| {
-            rollbacks(64, 100);
-            images(64, 1);
-        });
-    }
 }

@@ -15,12 +15,13 @@ use crate::{
     image::{Head, ImageError},
     limits::{Limits, PAGE_BYTES},
     load::ModuleInfo,
+    memory::Pin,
     outcome::{QueryOutcome, RequestResult, Trap, TrapKind},
-    query::QueryInstance,
+    query::{self, DetachedQuery, QueryInstance},
     rollback::{CopyDuration, Journal},
     room,
     shadow::FrozenMemory,
-    swap::{DetachedCopy, Swap, SwapError},
+    swap::{Swap, SwapError},
 };
 
 /// Why the module is called.
@@ -224,11 +225,8 @@ impl Application {
         reply_bytes_max: usize,
         fetch_bytes_max: u64,
     ) -> Result<Option<Result<Output, Trap>>, Halt> {
-        if let Some(view) = &mut self.view {
-            view.live_has_changed();
-        }
         if self.journal.is_torn {
-            self.journal.take_copy(&mut self.live)?;
+            self.take_copy(room::wait_for)?;
         }
         let called = self.live.apply(call);
         self.last_call_fuel = self.live.fuel_used()?;
@@ -242,7 +240,7 @@ impl Application {
                 }
                 self.fuel = self.fuel.wrapping_add(self.last_call_fuel);
                 if self.journal.record_call(call, called.fingerprint, self.last_call_fuel) {
-                    self.journal.take_copy(&mut self.live)?;
+                    self.take_copy(room::wait_for)?;
                 }
                 Ok(Some(Ok(called.output)))
             }
@@ -268,15 +266,10 @@ impl Application {
 
     #[cold]
     fn roll_back(&mut self) -> Result<(), Halt> {
-        self.journal.restore_copy(&mut self.live)?;
-        let (size, grown) = (self.journal.memory_bytes, self.live.memory().len());
-        if grown > size {
-            self.view = None;
-            self.live = self.live.successor(size)?;
-            self.live.file().clear(size..grown)?;
-            self.journal.on_memory_moved(self.live.file())?;
+        if self.live.memory().len() > self.journal.memory_bytes {
+            self.view = None; // The live memory is about to be replaced.
         }
-        self.live.set_globals(self.journal.globals.iter().copied())?;
+        self.journal.restore_copy(&mut self.live)?;
         for (call, fingerprint) in &self.journal.calls {
             match self.live.apply(&call.input()) {
                 Ok(called) if called.fingerprint == *fingerprint => {}
@@ -285,9 +278,24 @@ impl Application {
             }
         }
         if self.journal.is_slow_to_replay() {
-            self.journal.take_copy(&mut self.live)?;
+            self.take_copy(room::wait_for)?;
         }
         Ok(())
+    }
+
+    /// Takes a new rollback copy, which the instance for queries follows.
+    fn take_copy(&mut self, reserve: room::Reserve) -> Result<(), Halt> {
+        let written = self.journal.take_copy(&mut self.live, reserve).inspect_err(|_| self.view = None)?;
+        if let Some(view) = &mut self.view {
+            view.follow(self.live.memory(), &written);
+        }
+        Ok(())
+    }
+
+    /// Makes the rollback copy, and so the memory's file, equal to the live state.
+    #[inline]
+    fn update_copy(&mut self, reserve: room::Reserve) -> Result<(), Halt> {
+        if self.journal.calls.is_empty() { Ok(()) } else { self.take_copy(reserve) }
     }
 
     /// Continues with other limits. `request_bytes` must be unchanged.
@@ -296,7 +304,7 @@ impl Application {
         self.live.set_limits(limits);
         // A rollback replays the calls since the last copy. With other limits they could have other results, so take a
         // new copy.
-        self.journal.take_copy(&mut self.live)
+        self.take_copy(room::wait_for)
     }
 
     /// Replaces the module by the one of `swap`, which takes over the logical state. Returns the size of that state.
@@ -311,45 +319,36 @@ impl Application {
     }
 
     /// Returns a copy of the live instance that another thread can use while this one goes on.
-    pub(crate) fn detached_copy(&mut self) -> Result<DetachedCopy, Halt> {
-        let bytes = self.live.memory().len();
-        self.view = None;
-        let Some(chunks) = self.journal.share_copy(&mut self.live)? else {
-            let fork = self.fork()?;
-            fork.file().pin_view(bytes)?;
-            return Ok(DetachedCopy::View(fork));
-        };
-        let mut guest = Guest::for_state(self.compiled_module(), &self.live.limits)?;
-        guest.file().clear(0..guest.memory().len())?; // clear the module's data segments
-        guest.set_globals(self.live.globals())?;
-        Ok(DetachedCopy::Chunks { guest, bytes, chunks })
+    pub(crate) fn detached_copy(&mut self) -> Result<Guest, Halt> {
+        self.journal.make_room_for_rehearsal();
+        self.take_copy(room::reserve)?;
+        let fork = self.fork()?;
+        fork.file().pin_view(fork.memory().len(), Pin::Always)?;
+        self.journal.shorten_copy_interval();
+        Ok(fork)
     }
 
-    /// Returns a copy of the live instance. Calls to it have no effect on the state.
+    /// Returns a copy of the live instance, for use until the next call. Calls to it have no effect on the state.
     pub(crate) fn fork(&mut self) -> Result<Guest, Halt> {
-        self.view = None; // the file supports only one view at a time
-        self.journal.update_file(&mut self.live, room::wait_for)?;
+        self.view = None; // A swap may need its memory, and a successor needs another one.
+        self.update_copy(room::wait_for)?;
         QueryInstance::new(&self.live)?.into_fork(&mut self.live)
     }
 
     /// Returns the module's part of an image: its memory, readable from another thread, its globals and its input
     /// address.
     pub(crate) fn freeze(&mut self) -> Result<(FrozenMemory, Vec<GlobalBits>, u64), Halt> {
-        let memory = self.journal.freeze(&mut self.live)?;
-        Ok((memory, self.journal.globals.clone(), self.live.input as u64))
+        self.journal.longest_copy = CopyDuration::default();
+        self.take_copy(room::wait_for)?;
+        Ok((self.journal.freeze(), self.journal.globals.clone(), self.live.input as u64))
     }
 
-    /// Returns numbers that identify the content of memory and globals, without reading all of it. None if the system
-    /// can't tell which pages were written.
-    pub(crate) fn fingerprint(&mut self) -> Result<Option<Vec<u64>>, Halt> {
-        if self.journal.page_sum().is_some() && !self.journal.calls.is_empty() {
-            self.journal.take_copy(&mut self.live)?;
-        }
-        // The rollback copy equals the live state now, so its page sums describe that state.
-        let Some(sum) = self.journal.page_sum() else { return Ok(None) };
-        let mut numbers = vec![self.journal.memory_bytes as u64, sum];
+    /// Returns numbers that identify the content of memory and globals, without reading all of it.
+    pub(crate) fn fingerprint(&mut self) -> Result<Vec<u64>, Halt> {
+        self.update_copy(room::wait_for)?;
+        let mut numbers = vec![self.journal.memory_bytes as u64, self.journal.page_sum()];
         numbers.extend_from_slice(&self.journal.globals);
-        Ok(Some(numbers))
+        Ok(numbers)
     }
 
     /// Encodes the part of the header that names the user. Empty without a user, or if the module doesn't ask for
@@ -359,19 +358,33 @@ impl Application {
         user.filter(|_| self.live.wants_users).map_or_else(Bytes::new, user_field)
     }
 
-    /// Answers a query without changing the state. If this host can't, only the query fails: the state is intact, and
-    /// the next log entry may need less.
-    pub(crate) fn query(&mut self, context: &Context, user: Option<&User>, request: &[u8]) -> QueryOutcome {
-        self.try_query(context, user, request).unwrap_or_else(|halt| {
+    /// Answers a query without changing the state. Returns None if it needs more than `fuel_max`, and the limit allows
+    /// more.
+    pub(crate) fn query(
+        &mut self,
+        context: &Context,
+        user: Option<&User>,
+        request: &[u8],
+        fuel_max: u64,
+    ) -> Option<QueryOutcome> {
+        let user = self.user_field(user);
+        let input = Input { header: &context.header(&user), user: &user, payload: request };
+        self.try_query(&input, fuel_max.min(self.live.limits.query_fuel)).unwrap_or_else(|halt| {
             self.drop_query_instance();
-            let kind = match halt {
-                Halt::HostMemory(_) => TrapKind::OutOfMemory,
-                Halt::NativeStack => TrapKind::StackOverflow,
-                _ => TrapKind::Unreachable,
-            };
-            let result = RequestResult::Trap(Trap::with_message(kind, format!("this node can't answer it: {halt}")));
-            QueryOutcome::Answered { result, is_for_all: false, pushes: Vec::new(), logs: Vec::new() }
+            Some(query::failure(&halt))
         })
+    }
+
+    /// Prepares a query that another thread can answer from the present state.
+    pub(crate) fn detach_query(&mut self, context: &Context, user: Option<&User>, request: &[u8]) -> DetachedQuery {
+        let user = self.user_field(user);
+        let input = Input { header: &context.header(&user), user: &user, payload: request };
+        let mut detach = || {
+            self.update_copy(room::reserve)?;
+            self.journal.shorten_copy_interval();
+            DetachedQuery::new(QueryInstance::new(&self.live)?.into_fork(&mut self.live)?, &input)
+        };
+        detach().unwrap_or_else(|halt| DetachedQuery::failed(query::failure(&halt)))
     }
 
     /// Drops the instance for queries. The next query gets a new one.
@@ -379,26 +392,22 @@ impl Application {
         self.view = None;
     }
 
-    fn try_query(&mut self, context: &Context, user: Option<&User>, request: &[u8]) -> Result<QueryOutcome, Halt> {
-        let user = self.user_field(user);
-        let input = Input { header: &context.header(&user), user: &user, payload: request };
-        self.journal.update_file(&mut self.live, room::reserve)?;
+    fn try_query(&mut self, input: &Input<'_>, fuel: u64) -> Result<Option<QueryOutcome>, Halt> {
+        self.update_copy(room::reserve)?;
         let view = match &mut self.view {
             Some(view) => view,
             empty => empty.insert(QueryInstance::new(&self.live)?),
         };
-        let (called, reusable) = view.query(&mut self.live, &input);
-        self.last_call_fuel = view.guest.query_fuel_used()?;
-        if !reusable {
+        let (called, is_reusable) = view.query(&mut self.live, input, fuel)?;
+        self.last_call_fuel = fuel.saturating_sub(view.guest.fuel_left()?);
+        if !is_reusable {
             self.view = None;
         }
-        let (result, output) = match called {
-            Ok(called) => (RequestResult::Reply(called.output.reply.clone()), called.output),
-            Err(Failure::Trap(trap)) => (RequestResult::Trap(trap), Output::default()),
-            Err(Failure::Halt(halt)) => return Err(halt),
-        };
-        let is_for_all = output.is_for_all || !self.live.wants_users;
-        Ok(QueryOutcome::Answered { result, is_for_all, pushes: output.pushes, logs: output.logs })
+        let lacks_fuel = matches!(&called, Err(Failure::Trap(trap)) if trap.kind == TrapKind::OutOfFuel);
+        if lacks_fuel && fuel < self.live.limits.query_fuel {
+            return Ok(None);
+        }
+        query::outcome(called, self.live.wants_users).map(Some)
     }
 
     pub(crate) fn info(&self) -> &ModuleInfo {
@@ -474,7 +483,7 @@ mod tests {
     }
 
     fn query(application: &mut Application, request: &[u8]) -> RequestResult {
-        match application.query(&CONTEXT, None, request) {
+        match application.query(&CONTEXT, None, request, u64::MAX).unwrap() {
             QueryOutcome::Answered { result, .. } => result,
             refused @ QueryOutcome::Refused(_) => panic!("{refused:?}"),
         }
@@ -531,6 +540,27 @@ mod tests {
         assert_eq!(room::REFUSALS.get(), 0);
     }
 
+    fn marked(application: &mut Application) -> Vec<std::ops::Range<usize>> {
+        let size = application.memory().len();
+        application.live.marks().ranges(size)
+    }
+
+    #[test]
+    fn detached_query_fails_alone_if_the_host_has_no_room_for_its_pages() {
+        let mut application = begun(8);
+        let [lost, kept] = [(); 2].map(|()| application.detach_query(&CONTEXT, None, b"c"));
+        let before = query(&mut application, b"c");
+        assert!(call(&mut application, b"c").unwrap().is_ok());
+        room::REFUSALS.set(1);
+        assert_ne!(query(&mut application, b"c"), before, "the state goes on");
+        let QueryOutcome::Answered { result: RequestResult::Trap(trap), .. } = lost.run() else {
+            panic!("it has a reply")
+        };
+        assert!(trap.kind == TrapKind::OutOfMemory && trap.message.contains("no room"), "{trap}");
+        assert!(matches!(kept.run(), QueryOutcome::Answered { result, .. } if result == before));
+        assert_eq!(application.live.file().pinned_views(), 0);
+    }
+
     fn pages(application: &Application) -> usize {
         let file = application.live.file();
         let ranges = file.pages(0..file.capacity).unwrap();
@@ -568,8 +598,7 @@ mod tests {
             assert!(call(&mut application, b"u").unwrap().is_err());
         }
         application.journal.restore_copy(&mut application.live).unwrap();
-        let written = application.journal.written_bytes();
-        assert!(written.is_none_or(|bytes| bytes == 0), "{written:?} bytes are to be copied after a rollback");
+        assert_eq!(marked(&mut application), [], "pages are to be copied after a rollback");
     }
 
     #[test]
@@ -579,17 +608,16 @@ mod tests {
             for request in [b"c", b"m", b"u", b"g", b"c"] {
                 call(&mut application, request).unwrap().ok();
             }
-            application.journal.take_copy(&mut application.live).unwrap();
+            application.take_copy(room::wait_for).unwrap();
             application
         };
-        let (twice, once) = (run(), crate::imitation::ImitatedHost::SecondCopyUpTo(0).runs(run));
+        let (twice, mut once) = (run(), crate::imitation::ImitatedHost::SecondCopyUpTo(0).runs(run));
         assert!(once.memory() == twice.memory());
         assert_eq!(once.journal.page_sum(), twice.journal.page_sum());
         assert_eq!(once.journal.second_copy_bytes(), 0);
         // Otherwise each further copy would take these pages again.
-        let written = once.journal.written_bytes();
-        assert!(written.is_none_or(|bytes| bytes == 0), "{written:?} bytes are to be copied after a copy");
-        assert!(twice.journal.second_copy_bytes() > 0 || twice.journal.written_bytes().is_none());
+        assert_eq!(marked(&mut once), [], "pages are to be copied after a copy");
+        assert!(twice.journal.second_copy_bytes() > 0);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use crate::{
     instrument,
     limits::PAGE_BYTES,
     load::{self, LoadError, ModuleInfo},
+    marks::overhang,
     outcome::{Push, Trap, TrapKind},
 };
 
@@ -94,6 +95,9 @@ impl BareModule {
     ///
     /// # Errors
     /// If it can't be instantiated, or a call fails otherwise than by a trap.
+    ///
+    /// # Panics
+    /// If a call changes bytes without marking them.
     pub fn run(
         &self,
         is_counted: bool,
@@ -110,10 +114,12 @@ impl BareModule {
         let globals = instance.mutable_globals(module);
         let step = |(name, arguments): &(&str, Vec<u32>)| {
             instance.store.set_fuel(fuel).map_err(|error| error.to_string())?;
+            let before = instance.memory.data(&instance.store).to_vec();
             let result = match call(&mut instance, name, arguments) {
                 Err(Halt::NativeStack) if !is_counted => Err(TrapKind::StackOverflow),
                 result => result.map_err(|halt| halt.to_string())?,
             };
+            check_marks(&mut instance, before);
             let (memory, store) = (instance.memory, &mut instance.store);
             let fuel_left = result.is_ok().then(|| store.get_fuel().expect("the engine counts it"));
             let globals = globals.iter().map(|global| bits(&global.get(&mut *store))).collect();
@@ -127,6 +133,18 @@ impl BareModule {
         };
         calls.iter().map(step).collect()
     }
+}
+
+/// Asserts that the instance has marked all that it has changed since its memory was `before`. Clears the marks.
+fn check_marks(instance: &mut Instance, mut before: Vec<u8>) {
+    let memory = instance.memory.data(&instance.store);
+    before.resize(memory.len(), 0);
+    let marked = instance.marks.ranges(memory.len());
+    instance.marks.clear(&marked);
+    for range in marked.iter().map(|range| range.start..overhang(range, memory.len()).end) {
+        before[range.clone()].copy_from_slice(&memory[range]);
+    }
+    assert!(before == memory, "a call has changed bytes outside of {marked:?}");
 }
 
 fn call(instance: &mut Instance, name: &str, arguments: &[u32]) -> Result<Result<u64, TrapKind>, Halt> {

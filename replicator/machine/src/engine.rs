@@ -22,6 +22,7 @@ use crate::{
     halt::Halt,
     instrument,
     load::{self, LoadError, ModuleInfo, Shape},
+    marking,
     memory::{HostMemoryCreator, HostMemoryError},
     patience::retry_shortage,
 };
@@ -173,7 +174,8 @@ impl Cache {
 pub(crate) fn instrumented(bytes: &[u8], shape: &Shape) -> Result<Vec<u8>, Halt> {
     // Export every mutable global as `__wizer_global_N`, so that images can include them.
     let (_, exporting) = Wizer::new().instrument(bytes).map_err(|error| failed(&error))?;
-    Ok(instrument::instrument(&exporting, shape).map_err(LoadError::Compile)?)
+    let counting = instrument::instrument(&exporting, shape).map_err(LoadError::Compile)?;
+    Ok(marking::add_marking(&counting).map_err(|error| LoadError::Compile(error.to_string()))?)
 }
 
 /// Loads the code of an instrumented module from the store of this process, or compiles and stores it.
@@ -257,6 +259,7 @@ fn config() -> Config {
     config
         .wasm_features(WasmFeatures::all(), false)
         .wasm_features(load::features(), true)
+        .wasm_features(WasmFeatures::MULTI_MEMORY, true) // for the marks; the load checks refuse it to modules
         .strategy(Strategy::Cranelift)
         .cranelift_opt_level(OptLevel::Speed)
         // A node compiles only on the caller's thread. Threads of a pool would keep the priority of whoever compiled
@@ -265,6 +268,7 @@ fn config() -> Config {
         .cranelift_regalloc_algorithm(RegallocAlgorithm::Backtracking)
         .cranelift_nan_canonicalization(true)
         .consume_fuel(true)
+        .operator_cost(marking::operator_costs())
         .epoch_interruption(false)
         .async_stack_size(APPLY_STACK_BYTES_MIN) // unused, but it must not be less than the next value
         .max_wasm_stack(WASM_STACK_BYTES)

@@ -19,6 +19,7 @@ use crate::{
     halt::Halt,
     limits::{Limits, PAGE_BYTES},
     load::{LoadError, ModuleInfo},
+    marks::WriteMarks,
     memory::MemoryFile,
     outcome::{Trap, TrapKind},
     room,
@@ -221,6 +222,7 @@ impl Guest {
     /// Writes bytes to the input buffer.
     pub(crate) fn put(&mut self, piece: &[u8]) {
         let input = self.input;
+        self.marks().mark(input..input + piece.len());
         self.memory_mut()[input..][..piece.len()].copy_from_slice(piece);
     }
 
@@ -303,30 +305,39 @@ impl Guest {
 
     /// Returns how much fuel the last call for a log entry has used. After a trap, see [`TrapKind::has_exact_fuel`].
     pub(crate) fn fuel_used(&self) -> Result<u64, Halt> {
-        Ok(self.limits.apply_fuel - self.instance.store.get_fuel().map_err(engine_failed)?)
+        Ok(self.limits.apply_fuel - self.fuel_left()?)
     }
 
-    /// Like [`Self::fuel_used`], for the last query.
-    pub(crate) fn query_fuel_used(&self) -> Result<u64, Halt> {
-        Ok(self.limits.query_fuel.saturating_sub(self.instance.store.get_fuel().map_err(engine_failed)?))
+    /// Returns how much fuel the last call has left.
+    pub(crate) fn fuel_left(&self) -> Result<u64, Halt> {
+        self.instance.store.get_fuel().map_err(engine_failed)
     }
 
-    /// Calls `rsm_query` with the header and the payload.
+    /// Calls `rsm_query` with the arguments from [`Self::put_input`]. The host doesn't touch the memory meanwhile.
     #[inline(never)]
-    pub(crate) fn query(&mut self, input: &Input<'_>) -> Result<CallResult, Failure> {
-        let arguments = self.put_input(input, self.limits.query_fuel)?;
+    pub(crate) fn call_query(&mut self, arguments: (u32, u32)) -> wasmtime::Result<u64> {
         self.instance.store.data_mut().reserves_growth = true;
         let region = self.query.call(&mut self.instance.store, arguments);
         self.instance.store.data_mut().reserves_growth = false;
-        self.take_output(region, false)
+        region
     }
 
+    /// Reads the output of a query, or its trap. `region` is the result of [`Self::call_query`].
+    pub(crate) fn take_query_output(&mut self, region: wasmtime::Result<u64>) -> Result<CallResult, Failure> {
+        self.take_output(region, false).map_err(|failure| match failure {
+            Failure::Trap(trap) => Failure::Trap(self.name_memory_limit(trap)),
+            halt @ Failure::Halt(_) => halt,
+        })
+    }
+
+    /// Prepares a call with this input and `fuel`, and returns its arguments.
     #[inline]
-    fn put_input(&mut self, given: &Input<'_>, fuel: u64) -> Result<(u32, u32), Failure> {
+    pub(crate) fn put_input(&mut self, given: &Input<'_>, fuel: u64) -> Result<(u32, u32), Halt> {
         let Input { header, user, payload } = given;
         let (len, max) = (HEADER_BYTES + user.len() + payload.len(), self.input_room());
         assert!(len <= max, "an input of {len} bytes, at most {max} fit");
         let input = self.input;
+        self.marks().mark(input..input + len);
         let place = &mut self.memory_mut()[input..][..len];
         place[..HEADER_BYTES].copy_from_slice(*header);
         place[HEADER_BYTES..][..user.len()].copy_from_slice(user);
@@ -445,6 +456,12 @@ impl Guest {
         self.instance.memory.ty(&self.instance.store).maximum().map(|pages| pages * PAGE_BYTES as u64)
     }
 
+    #[inline]
+    pub(crate) const fn marks(&mut self) -> &mut WriteMarks {
+        &mut self.instance.marks
+    }
+
+    /// Returns the memory. What the host writes there isn't marked.
     #[inline]
     pub(crate) fn memory_mut(&mut self) -> &mut [u8] {
         self.instance.memory.data_mut(&mut self.instance.store)

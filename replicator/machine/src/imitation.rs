@@ -1,4 +1,4 @@
-//! Lets tests and benchmarks imitate a computer with little memory, or with a kernel that lacks some features.
+//! Lets tests and benchmarks imitate a computer with little memory, or one on which most queries are long.
 
 use std::cell::Cell;
 
@@ -6,15 +6,13 @@ thread_local! {
     static IMITATED: Cell<Option<ImitatedHost>> = const { Cell::new(None) };
 }
 
-/// A host that keeps the rollback copy, or finds written pages, in another way than usual.
+/// A host that keeps the memory, or answers queries, in another way than usual.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImitatedHost {
-    /// The kernel doesn't track written pages, as in a container that forbids userfaultfd.
-    WithoutUserfaultfd,
-    /// Written pages can't be found at all, as without `/proc`.
-    WithoutPageMap,
     /// There is room for a second copy of the module's memory only up to this many bytes.
     SecondCopyUpTo(u64),
+    /// A query counts as long after this much fuel.
+    BriefQueryFuel(u64),
 }
 
 impl ImitatedHost {

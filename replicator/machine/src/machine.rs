@@ -15,10 +15,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use replicator_types::{Digest, Lineage, ModuleHash, Position, Seed, SessionId, User, is_planted};
+use replicator_types::{Digest, Lineage, ModuleHash, Position, SessionId, is_planted};
 
 use crate::{
-    application::{Application, Context, RecordedCall},
+    application::{Application, RecordedCall},
     digest::RunningDigest,
     engine,
     entry::{Command, Entry, Genesis},
@@ -32,7 +32,7 @@ use crate::{
     limits::Fullness,
     load::ModuleInfo,
     logins::{LoginTable, Logins},
-    outcome::{AppliedEntry, Outcome, QueryOutcome, RequestRefusal, Trap},
+    outcome::{AppliedEntry, Outcome, RequestRefusal, Trap},
     pushes::{CursorExpired, PushCursor, RetainedPush, RetainedPushes},
     rollback::CopyDuration,
     sessions::Sessions,
@@ -43,6 +43,7 @@ mod checkpoint;
 mod commands;
 mod erasure;
 mod limits;
+mod queries;
 mod survey;
 mod swaps;
 mod timers;
@@ -71,6 +72,8 @@ pub struct Machine {
     digest: RunningDigest,
     state: Option<State>,
     halted: Option<String>,
+    /// See [`Machine::lifetime`].
+    lifetime: Arc<()>,
 }
 
 /// The part of a machine that exists only after the genesis entry.
@@ -116,7 +119,14 @@ impl Machine {
     /// Creates a machine that waits for its genesis entry. It gets modules from `modules`.
     #[must_use]
     pub fn new(modules: Arc<dyn ModuleSource>) -> Self {
-        Self { modules, applied: None, digest: RunningDigest::default(), state: None, halted: None }
+        Self {
+            modules,
+            applied: None,
+            digest: RunningDigest::default(),
+            state: None,
+            halted: None,
+            lifetime: Arc::default(),
+        }
     }
 
     /// Applies the entry at `position`. Log indexes must rise, but may have gaps, because entries of the replication
@@ -183,45 +193,6 @@ impl Machine {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Answers a query from the state at [`Machine::applied`], without changing it.
-    ///
-    /// For the module, the request comes from `user` and `session`, or from session 0 if that is None. It has the
-    /// applied index, the log time, sequence number 0 and a seed of zeros. The caller checks whether the session is
-    /// open, with [`Machine::has_session`].
-    ///
-    /// # Errors
-    /// If the machine has halted. No query halts it: if this host fails, the outcome is a trap.
-    pub fn query_as(
-        &mut self,
-        user: Option<&User>,
-        session: Option<SessionId>,
-        request: &[u8],
-    ) -> Result<QueryOutcome, Halt> {
-        self.check_not_halted()?;
-        let (Some(state), Some(applied)) = (&mut self.state, self.applied) else {
-            return Ok(QueryOutcome::Refused(RequestRefusal::NoGenesis));
-        };
-        let (bytes, max) = (request.len() as u64, state.metadata.genesis.limits.request_bytes.into());
-        if bytes > max {
-            return Ok(QueryOutcome::Refused(RequestRefusal::TooLarge { bytes, max }));
-        }
-        let context = Context { client: session.unwrap_or_default(), ..state.context(applied, Seed::default()) };
-        Ok(state.application.query(&context, user, request))
-    }
-
-    /// Drops the module's instance for queries, after a panic has interrupted one. The next query gets a new instance.
-    pub fn drop_query_instance(&mut self) {
-        self.state.iter_mut().for_each(|state| state.application.drop_query_instance());
-    }
-
-    /// Answers a query of an anonymous caller, like [`Machine::query_as`].
-    ///
-    /// # Errors
-    /// If the machine has halted.
-    pub fn query(&mut self, session: Option<SessionId>, request: &[u8]) -> Result<QueryOutcome, Halt> {
-        self.query_as(None, session, request)
     }
 
     /// Returns the last position that was applied or skipped.
@@ -334,8 +305,7 @@ impl Machine {
     /// Takes an image of the state at [`Machine::applied`]. Any thread can write it while the machine continues.
     ///
     /// This takes some milliseconds. It copies the memory pages that were written since the last rollback copy
-    /// (`rollback.rs`), or the whole memory if the system can't tell which pages were written. The rest is shared with
-    /// the machine.
+    /// (`rollback.rs`). The rest is shared with the machine.
     ///
     /// # Errors
     /// If an earlier image of this machine still exists, if there is no state yet, or if this node can't continue.
@@ -389,7 +359,14 @@ impl Machine {
         let state =
             State { metadata, awaits_engine, application, sessions, logins, fetches, pushes, output_bytes: 0, image };
         let digest = RunningDigest::after(digest);
-        Ok(Self { modules, applied: Some(position), digest, state: Some(state), halted: None })
+        Ok(Self {
+            modules,
+            applied: Some(position),
+            digest,
+            state: Some(state),
+            halted: None,
+            lifetime: Arc::default(),
+        })
     }
 
     /// Records the module's calls for log entries from now on, so that [`Machine::take_calls`] returns them. That is

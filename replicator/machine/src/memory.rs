@@ -1,12 +1,9 @@
 //! Linear memories backed by files: the memory of the live instance, and views of it for queries.
 //!
-//! The live memory is a shared mapping of a memory file (memfd). The instance for queries maps the same file privately:
-//! it reads what the live instance has written, and gets a private copy of a page at its first write there. Dropping
-//! these private pages undoes whatever a query has written, so no query can change the state. If the kernel lists the
-//! private pages and they are few, copying the live pages over them is faster than dropping them. If a view grows
-//! beyond the live memory, the additional pages don't belong to the file.
-//!
-//! If the file serves as the rollback copy, the live memory is a private mapping too ([`crate::shadow`]).
+//! A new memory is a shared mapping of a memory file (memfd). Once it has its first state, the file serves as the
+//! rollback copy ([`crate::shadow`]), and the live memory becomes a private mapping: it gets a private copy of a page
+//! at its first write there. A *view* is another private mapping of the same file, so no query can change the state.
+//! If a view grows beyond the live memory, the additional pages don't belong to the file.
 //!
 //! ```text
 //! base                     size                     capacity (4 GiB)         + guard
@@ -17,9 +14,9 @@
 //! *Invariant:* compiled code can address 4 GiB from `base`, plus an offset that is limited by the guard. All of that
 //! is reserved, and only `[base, base + size)` is accessible.
 //!
-//! A page of a view shows later writes of the live instance only as long as the view hasn't written it. So queries run
-//! on the apply thread, between entries, and all private pages are renewed before the first query after an entry.
-//! Only a *pinned* view keeps its content, and may be used on another thread ([`MemoryFile::pin_view`]).
+//! A page of a view shows later changes of the file as long as the view hasn't written it. So it is only used on the
+//! apply thread, between entries, or while that thread waits. Only a *pinned* view keeps its content, and may be used
+//! on another thread while the machine goes on ([`MemoryFile::pin_view`]).
 
 use std::{
     cell::RefCell,
@@ -41,11 +38,7 @@ use rustix::{
 };
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
-use crate::{
-    pagemap::{PageFilter, PageRegion, add_range, check, scan, scan_all},
-    patience::retry_shortage,
-    room,
-};
+use crate::{marks::WriteMarks, patience::retry_shortage, room};
 
 /// The host can't provide memory that the logged limits allow. The message says why. This halts the machine, and never
 /// becomes a result.
@@ -60,21 +53,48 @@ impl From<io::Errno> for HostMemoryError {
 }
 
 thread_local! {
-    /// Passes an argument to `new_memory`, which wasmtime calls on the same thread inside of `Instance::new`: the file
-    /// of which the next memory is a view, or None for a live memory. Afterwards it contains the file of the new
-    /// memory.
-    static FILE: RefCell<Option<Arc<MemoryFile>>> = const { RefCell::new(None) };
+    /// The arguments and results of `new_memory`, which wasmtime calls on the same thread inside of `Instance::new`.
+    static CREATION: RefCell<Creation> = RefCell::default();
+}
+
+/// The memories of an instance that is being created.
+#[derive(Default)]
+struct Creation {
+    /// The file of which the module's memory is a view, or None for a live memory.
+    view_of: Option<Arc<MemoryFile>>,
+    /// The file of the module's memory, which is created first.
+    file: Option<Arc<MemoryFile>>,
+    marks: Option<WriteMarks>,
 }
 
 /// Creates an instance with `make`. Its memory is a view of the live memory `view_of`, or else a new live memory. Also
-/// returns the memory's file.
+/// returns the memory's file and its marks.
 pub(crate) fn with_memory<T>(
     view_of: Option<Arc<MemoryFile>>,
     make: impl FnOnce() -> T,
-) -> (T, Option<Arc<MemoryFile>>) {
-    FILE.set(view_of);
+) -> (T, Option<(Arc<MemoryFile>, WriteMarks)>) {
+    CREATION.set(Creation { view_of, ..Creation::default() });
     let made = make();
-    (made, FILE.take())
+    let Creation { file, marks, .. } = CREATION.take();
+    (made, file.zip(marks))
+}
+
+/// Drops the private pages among `pages`, a part of a private mapping. The file's pages take their place.
+pub(crate) fn discard(pages: &mut [u8]) -> Result<(), HostMemoryError> {
+    assert!(pages.len().is_multiple_of(rustix::param::page_size()), "{} bytes are whole pages", pages.len());
+    // SAFETY: the kernel refuses an address within a page, so only the bytes of the slice change. Any content is valid.
+    unsafe { madvise(pages.as_mut_ptr().cast(), pages.len(), Advice::LinuxDontNeed) }?;
+    Ok(())
+}
+
+/// For how long a pinned view keeps its content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pin {
+    /// Until it is dropped.
+    Always,
+    /// As long as the host has room for the old pages. Then it loses its content, at any moment. So only guest code may
+    /// use the view until [`MemoryFile::keep_pinned`] has returned true.
+    WhileRoom,
 }
 
 /// The file behind a live memory, and its mappings. Except for those about the view, the methods are only for the
@@ -91,7 +111,7 @@ pub(crate) struct MemoryFile {
     /// Base address of the newest copy-on-write view of the file, or 0 if there is none.
     view: AtomicUsize,
     /// The addresses at which pinned views show the file.
-    pinned: Mutex<Vec<Range<usize>>>,
+    pinned: Mutex<Vec<(Range<usize>, Pin)>>,
 }
 
 impl MemoryFile {
@@ -112,65 +132,14 @@ impl MemoryFile {
         self.map(self.live(), bytes, MapFlags::PRIVATE)
     }
 
-    /// Whether the kernel lets this process find its private pages. That needs only the right to read its own page
-    /// table, so it also works in containers that forbid userfaultfd.
-    pub(crate) fn can_find_private_pages() -> bool {
-        check(ALL_PRIVATE_PAGES).is_ok()
-    }
-
-    /// Returns the pages within `bytes` that were written through the live memory, which is a private mapping. Takes 10
-    /// to 20 ms for each mapped GiB.
-    pub(crate) fn private_live_pages(&self, bytes: Range<usize>) -> Result<Vec<Range<usize>>, HostMemoryError> {
-        let mut ranges = Vec::new();
-        scan_all(self.live() + bytes.start, bytes.len(), ALL_PRIVATE_PAGES, |range| {
-            add_range(&mut ranges, bytes.start + range.start..bytes.start + range.end);
-            Ok(())
-        })?;
-        Ok(ranges)
-    }
-
-    /// Undoes whatever was written through the copy-on-write view to its first `bytes` bytes.
-    ///
-    /// The caller holds `&mut` of the store that owns the view's instance, so no guest code runs in it meanwhile.
-    pub(crate) fn discard_view(&self, bytes: usize) -> Result<(), HostMemoryError> {
-        let base = self.view();
-        // SAFETY: `view` is the base of an existing mapping, because dropping that resets the field, and the mapping is
-        // larger than any memory. Only unmodified pages of the file reappear. Wasm memory is plain bytes, so any
-        // content is valid.
-        unsafe { madvise(ptr::with_exposed_provenance_mut(base), bytes, Advice::LinuxDontNeed) }?;
-        Ok(())
-    }
-
-    /// Drops the private pages within `bytes` of the live memory, a private mapping. The file's pages take their place.
-    pub(crate) fn discard_live(&self, bytes: Range<usize>) -> Result<(), HostMemoryError> {
-        assert!(bytes.end <= self.capacity, "{bytes:?} is within the mapping");
-        let start = ptr::with_exposed_provenance_mut(self.live() + bytes.start);
-        // SAFETY: the caller holds the store of the live instance, so the mapping exists, and no guest code runs in it.
-        // Wasm memory is plain bytes, so any content is valid.
-        unsafe { madvise(start, bytes.len(), Advice::LinuxDontNeed) }?;
-        Ok(())
-    }
-
-    /// Returns the pages that were written through the copy-on-write view, within its first `bytes` bytes.
-    ///
-    /// None if the kernel can't tell, or if there are so many that dropping them is faster.
-    pub(crate) fn private_pages(&self, bytes: usize) -> Option<Vec<Range<usize>>> {
-        let base = self.view();
-        let mut regions = [PageRegion::default(); SCAN_REGIONS_MAX];
-        let addresses = base..base + bytes;
-        let (found, walked) = scan(&addresses, PageFilter::Private { pages_max: SCAN_PAGES_MAX }, &mut regions).ok()?;
-        // The scan stops early if it finds more pages or regions than fit.
-        (walked == addresses.end).then(|| regions.into_iter().take(found).map(|region| region.after(base)).collect())
-    }
-
     /// Turns the view into the live memory: makes its first `bytes` bytes accessible, and drops private pages. The
     /// previous live memory still maps the same file until it is dropped, and must not be used any more.
     ///
-    /// As for [`MemoryFile::discard_view`], the caller holds the store that owns the view's instance.
+    /// The caller holds the store that owns the view's instance.
     pub(crate) fn make_view_live(&self, bytes: usize) -> Result<(), HostMemoryError> {
         let base = self.view();
         self.view.store(0, Ordering::Relaxed);
-        self.map(base, bytes, MapFlags::SHARED)?;
+        self.map(base, bytes, MapFlags::PRIVATE)?;
         self.live.store(base, Ordering::Relaxed);
         self.live_bytes.store(bytes, Ordering::Relaxed);
         Ok(())
@@ -180,7 +149,7 @@ impl MemoryFile {
     /// before [`Self::write`] changes it. The live memory must be a private mapping, so that nothing else writes there.
     ///
     /// The caller holds the store that owns the view's instance.
-    pub(crate) fn pin_view(&self, bytes: usize) -> Result<(), HostMemoryError> {
+    pub(crate) fn pin_view(&self, bytes: usize, pin: Pin) -> Result<(), HostMemoryError> {
         let base = self.view();
         let flags = MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE;
         // The live memory may grow, but a view that grows must find zeros.
@@ -188,18 +157,38 @@ impl MemoryFile {
         // SAFETY: the range is within the view's mapping. Nothing refers to these bytes, which aren't accessible.
         unsafe { mmap_anonymous(beyond, self.capacity - bytes, ProtFlags::empty(), flags) }?;
         self.view.store(0, Ordering::Relaxed);
-        self.pinned().push(base..base + bytes);
+        self.pinned().push((base..base + bytes, pin));
         Ok(())
     }
 
-    fn pinned(&self) -> MutexGuard<'_, Vec<Range<usize>>> {
+    /// Makes the pinned view at the address `base` keep its content in any case. Returns false if it has lost it.
+    pub(crate) fn keep_pinned(&self, base: usize) -> bool {
+        self.pinned().iter_mut().find(|(view, _)| view.start == base).map(|(_, pin)| *pin = Pin::Always).is_some()
+    }
+
+    pub(crate) fn pinned_views(&self) -> usize {
+        self.pinned().len()
+    }
+
+    fn pinned(&self) -> MutexGuard<'_, Vec<(Range<usize>, Pin)>> {
         self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives each pinned view a private copy of the pages with these bytes of the file.
+    /// Gives each pinned view a private copy of the pages with these bytes of the file. If the host has no room for
+    /// that, frees the pages of those views that may lose their content.
     fn copy_to_pinned_views(&self, bytes: Range<usize>) {
         let page = rustix::param::page_size();
-        for view in self.pinned().iter() {
+        let mut pinned = self.pinned();
+        pinned.retain(|(view, pin)| {
+            if *pin == Pin::Always || room::reserve_spare(bytes.len()).is_ok() {
+                return true;
+            }
+            // SAFETY: the range is mapped, and stays so while the lock is held. Only guest code uses it, for which any
+            // content is valid at any moment.
+            let _ = unsafe { madvise(ptr::with_exposed_provenance_mut(view.start), view.len(), Advice::LinuxDontNeed) };
+            false
+        });
+        for (view, _) in pinned.iter() {
             let (start, end) = (view.start + bytes.start / page * page, view.end.min(view.start + bytes.end));
             for address in (start..end).step_by(page) {
                 // SAFETY: the address is writable, and stays so while the lock is held. The view's thread may use the
@@ -219,7 +208,7 @@ impl MemoryFile {
         unsafe {
             let flags = sharing | MapFlags::FIXED | MapFlags::NORESERVE;
             mmap(start, self.capacity, ProtFlags::empty(), flags, &self.fd, 0)?;
-            // Written pages are tracked and copied one by one, so they must be small. A kernel without huge pages
+            // Written pages are copied one by one, so they must be small. A kernel without huge pages
             // refuses this call, which is fine.
             let _ = madvise(start, self.capacity, Advice::LinuxNoHugepage);
             mprotect(start, bytes, MprotectFlags::READ | MprotectFlags::WRITE)?;
@@ -227,7 +216,7 @@ impl MemoryFile {
         Ok(())
     }
 
-    pub(crate) fn live(&self) -> usize {
+    fn live(&self) -> usize {
         self.live.load(Ordering::Relaxed)
     }
 
@@ -290,20 +279,10 @@ fn transfer_all(bytes: usize, mut transfer: impl FnMut(usize) -> io::Result<usiz
 /// it ever writes. Copies of written pages are checked separately.
 const GROWTH_RESERVE_BYTES_MAX: usize = 32 << 20;
 
-/// Selects all pages of which a file mapping has a private copy.
-const ALL_PRIVATE_PAGES: PageFilter = PageFilter::Private { pages_max: 0 };
-
-/// Up to this number of pages that queries have written are overwritten with the live ones. If there are more, dropping
-/// them all is faster.
-const SCAN_PAGES_MAX: u64 = 64;
-/// Up to this number of separate ranges that queries have written are overwritten with the live pages. If there are
-/// more, they are all dropped.
-const SCAN_REGIONS_MAX: usize = 32;
-
 pub(crate) struct HostMemoryCreator;
 
 // SAFETY: a `Mapping` is zero at first (a new file, or a view that the caller asked for), reserves the requested size
-// with its guard, and never moves.
+// with its guard, and never moves. The same holds for the marks.
 unsafe impl MemoryCreator for HostMemoryCreator {
     fn new_memory(
         &self,
@@ -314,11 +293,18 @@ unsafe impl MemoryCreator for HostMemoryCreator {
         guard: usize,
     ) -> Result<Box<dyn LinearMemory>, String> {
         let capacity = reserved.ok_or("a reservation is always set")?;
-        let view_of = FILE.take();
-        let mapping = retry_shortage(|| Mapping::new(view_of.clone(), minimum, capacity, guard), |_| true);
-        let mapping = mapping.map_err(|error| error.to_string())?;
-        FILE.set(Some(Arc::clone(&mapping.file)));
-        Ok(Box::new(mapping))
+        CREATION.with_borrow_mut(|creation| -> Result<Box<dyn LinearMemory>, String> {
+            if creation.file.is_some() {
+                let created = retry_shortage(|| WriteMarks::new(capacity + guard), |_| true);
+                let (marks, memory) = created.map_err(|error| HostMemoryError::from(error).to_string())?;
+                creation.marks = Some(marks);
+                return Ok(memory);
+            }
+            let mapping = retry_shortage(|| Mapping::new(creation.view_of.clone(), minimum, capacity, guard), |_| true);
+            let mapping = mapping.map_err(|error| error.to_string())?;
+            creation.file = Some(Arc::clone(&mapping.file));
+            Ok(Box::new(mapping))
+        })
     }
 }
 
@@ -424,7 +410,7 @@ impl Drop for Mapping {
             // Reset the address of the newest view, unless another view has replaced this one.
             let base = self.base.expose_provenance();
             let _ = self.file.view.compare_exchange(base, 0, Ordering::Relaxed, Ordering::Relaxed);
-            self.file.pinned().retain(|view| view.start != base);
+            self.file.pinned().retain(|(view, _)| view.start != base);
         }
         // SAFETY: this value owns the mapping, and nobody can access it any more.
         let unmapped = unsafe { munmap(self.base.cast(), self.capacity + self.guard) };

@@ -22,34 +22,8 @@ fn view_reads_live_memory_and_its_writes_stay_private() {
     bytes(&mut view)[5] = 2;
     bytes(&mut view)[9 * page_size()] = 3;
     assert_eq!((bytes(&mut live)[5], bytes(&mut live)[9 * page_size()]), (1, 0));
-    live.file.discard_view(16 * page_size()).unwrap();
+    discard(bytes(&mut view)).unwrap();
     assert_eq!((bytes(&mut view)[5], bytes(&mut view)[9 * page_size()]), (1, 0));
-}
-
-#[test]
-#[ignore = "needs Linux 6.7 and userfaultfd: make test-all"]
-fn pages_written_by_a_view_are_listed() {
-    let mut live = mapping(None, 256 * page_size());
-    bytes(&mut live).fill(7);
-    let mut view = mapping(Some(&live), 256 * page_size());
-    let file = Arc::clone(&live.file);
-    let pages = || file.private_pages(256 * page_size());
-    let none = pages().unwrap();
-    assert!(none.is_empty(), "{none:?}");
-    assert!(bytes(&mut view).iter().all(|&byte| byte == 7));
-    assert!(pages().unwrap().is_empty(), "reading makes no page private");
-    for page in [0, 1, 7, 255] {
-        bytes(&mut view)[page * page_size() + 77] = 8;
-    }
-    let expected = [0..2 * page_size(), 7 * page_size()..8 * page_size(), 255 * page_size()..256 * page_size()];
-    assert_eq!(pages().unwrap(), expected);
-    file.discard_view(256 * page_size()).unwrap();
-    assert!(pages().unwrap().is_empty());
-    bytes(&mut view).fill(9);
-    assert!(pages().is_none(), "too many");
-    file.discard_view(256 * page_size()).unwrap();
-    (0..SCAN_REGIONS_MAX + 2).for_each(|i| bytes(&mut view)[2 * i * page_size()] = 8);
-    assert!(pages().is_none(), "too scattered");
 }
 
 #[test]
@@ -89,7 +63,7 @@ fn dropped_view_does_not_affect_the_next_one() {
     let mut new = mapping(Some(&live), page_size());
     drop(old);
     bytes(&mut new)[0] = 1;
-    live.file.discard_view(page_size()).unwrap();
+    live.file.make_view_live(page_size()).unwrap();
     assert_eq!(bytes(&mut new)[0], 0);
 }
 
@@ -107,18 +81,12 @@ fn private_memory_is_rolled_back_by_dropping_its_pages() {
     let file = Arc::clone(&live.file);
     bytes(&mut live)[5 * page_size()] = 1;
     file.make_live_private(64 * page_size()).unwrap();
-    let private = |from: usize| {
-        let ranges = file.private_live_pages(from * page_size()..64 * page_size()).unwrap();
-        ranges.into_iter().map(|range| (range.start / page_size(), range.end / page_size())).collect::<Vec<_>>()
-    };
     for page in [6, 5, 40] {
         bytes(&mut live)[page * page_size()] = 2;
     }
-    assert_eq!((private(0), private(6)), (vec![(5, 7), (40, 41)], vec![(6, 7), (40, 41)]));
     let mut view = mapping(Some(&live), 64 * page_size());
     assert_eq!(bytes(&mut view)[5 * page_size()], 1, "the file is unchanged");
 
-    file.discard_live(5 * page_size()..7 * page_size()).unwrap();
+    discard(&mut bytes(&mut live)[5 * page_size()..7 * page_size()]).unwrap();
     assert_eq!([5, 6, 40].map(|page| bytes(&mut live)[page * page_size()]), [1, 0, 2]);
-    assert_eq!(private(0), [(40, 41)]);
 }

@@ -8,45 +8,35 @@
 //!
 //! How often a copy is taken only affects speed, never a result.
 //!
-//! **Cost**, where the kernel tracks written pages ([`crate::written`]): a copy and a rollback each scan the page table
-//! (0.3 ms for each GiB of memory) and copy the written pages (0.5 µs each). The first write to a page after a copy
-//! costs another 1.3 µs, which is the price of frequent copies. A page costs four times as much if the host keeps the
-//! memory only once ([`crate::shadow`]). It always does that on other kernels, where the written pages are found as the
-//! private pages of the live memory. Without `/proc` neither works, and both operations copy the whole memory (100 ms
-//! for each GiB).
+//! **Cost**: a copy and a rollback each read the marks ([`crate::marks`]), and copy the written pages, at about 1 µs
+//! each.
+//!
+//! **The memory is kept twice** while the host has room: a written page stays a private page of the live memory after
+//! it was copied, so the next write to it causes no page fault. Otherwise it is **kept once**: the private pages are
+//! dropped whenever they exceed [`ONCE_PRIVATE_BYTES_MAX`]. That makes a written page about three times as expensive.
 //!
 //! **How long one trap delays other requests**: at most the time to repeat [`CALLS_MAX`] calls, which used at most
-//! [`FUEL_MAX`] plus the fuel of one call, and 2 µs for each page that these calls and the trapped one wrote. Measured
-//! after many requests: 11 ms with 512 MiB where each request wrote one random page, and 25 ms where each was a chat
-//! message.
+//! [`FUEL_MAX`] plus the fuel of one call, and 2 µs for each page that these calls and the trapped one wrote.
 //!
 //! **A burst of traps** costs no more per trap: if a rollback repeats more than a few calls ([`REPLAY_CALLS`],
-//! [`REPLAY_FUEL`]), a new copy is taken after it. So each further trap costs one or two scans of the page table, and
-//! the pages of a few calls: 0.05 ms with 64 MiB, and 0.2 ms with 512 MiB. A trap after `memory.grow` also costs a new
-//! instance and page table: 10 ms for each GiB, and 1 µs at the first access to each page.
+//! [`REPLAY_FUEL`]), a new copy is taken after it. So each further trap costs the pages of a few calls. A trap after
+//! `memory.grow` also costs a new instance and page table: 10 ms for each GiB, and 1 µs at the first access to each page.
 
 use std::{
-    mem,
     ops::Range,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use replicator_types::is_planted;
-use rustix::{
-    io::Errno,
-    time::{ClockId, clock_gettime},
-};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::{
     guest::{CallFingerprint, GlobalBits, Guest, HEADER_BYTES, Input},
     halt::Halt,
-    imitation::ImitatedHost,
-    memory::{HostMemoryError, MemoryFile},
+    page_set::PrivatePages,
     page_sums::PageSums,
     room,
-    shadow::{FrozenMemory, PAGE_BYTES, Shadow, SharedChunk},
-    written::WriteTracker,
+    shadow::{FrozenMemory, PAGE_BYTES, Shadow},
 };
 
 /// A new rollback copy is due when the calls stored since the last one have more bytes than this.
@@ -54,25 +44,19 @@ const BYTES_MAX: usize = 8 << 20;
 /// A new rollback copy is due when the calls since the last one have used this much fuel: 25 to 70 ms of computing.
 const FUEL_MAX: u64 = 1 << 26;
 /// A new rollback copy is due after a number of calls that adapts between `CALLS_MIN` and `CALLS_MAX`: fewer if the
-/// calls write many pages, so that a copy takes only some milliseconds; more if they write few, so that scanning the
-/// page table pays off.
+/// calls write many pages, so that a copy takes only some milliseconds; more if they write few, so that the same pages
+/// aren't copied again and again.
 const CALLS_MIN: usize = 1 << 10;
-/// Replaces `CALLS_MIN` while another thread writes the last rollback copy to an image. A page then costs up to 5 µs,
-/// because its old bytes are first moved to new memory.
+/// Replaces `CALLS_MIN` while another thread reads an earlier copy, for an image, a rehearsal or a query. A page then
+/// costs up to 5 µs for each reader, because its old bytes are first moved to new memory.
 const CALLS_MIN_FROZEN: usize = 1 << 7;
 const CALLS_MAX: usize = 1 << 15;
 /// How many written pages a rollback copy should take, at least and at most.
 const PAGES_AIMED: Range<usize> = 1_536..4_096;
 
-/// If each rollback copy takes the whole memory, a new one is due when the calls stored since the last one have more
-/// bytes than the memory, or than this if the memory is smaller.
-const WHOLE_BYTES_MIN: usize = 8 << 20;
-/// If each rollback copy takes the whole memory, a new one is due after one call for each KiB of memory, but not before
-/// this number of calls.
-const WHOLE_CALLS_MIN: usize = 1 << 16;
-/// If each rollback copy takes the whole memory, a new one is due when the calls since the last one have used this much
-/// fuel, about a second of computing.
-const WHOLE_FUEL_MAX: u64 = 1 << 30;
+/// How much memory the private pages may take between copies if the memory is kept once. It is enough for the pages that
+/// nearly all calls write.
+const ONCE_PRIVATE_BYTES_MAX: u64 = 4 << 20;
 
 /// A rollback that repeated more calls than this takes a new copy, which costs about as much as that many calls.
 const REPLAY_CALLS: usize = 8;
@@ -129,25 +113,18 @@ fn thread_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-/// How the pages are found that the module has written since the last rollback copy.
-#[derive(Debug)]
-enum WriteDetection {
-    /// The kernel tracks written pages.
-    Tracked(WriteTracker),
-    /// The written pages are the private pages of the live memory, once the shadow is in the memory's file.
-    PrivatePages,
-    /// The written pages can't be found, so every page counts as written.
-    Unknown,
+/// How much of the memory a host keeps in private pages of the live memory, besides the shadow.
+#[derive(Debug, Clone, Copy)]
+enum SecondCopy {
+    /// Every page that was written. The host is known to have room for `checked_bytes` of them.
+    Whole { checked_bytes: usize },
+    /// At most `bytes_max`: the memory is kept once.
+    Small { bytes_max: usize },
 }
 
-impl WriteDetection {
-    fn of(file: &MemoryFile) -> Self {
-        match WriteTracker::new(file.live(), file.capacity) {
-            Some(tracker) => Self::Tracked(tracker),
-            None if ImitatedHost::current() == Some(ImitatedHost::WithoutPageMap) => Self::Unknown,
-            None if MemoryFile::can_find_private_pages() => Self::PrivatePages,
-            None => Self::Unknown,
-        }
+impl SecondCopy {
+    fn small() -> Self {
+        Self::Small { bytes_max: room::second_copy_bytes_max().min(ONCE_PRIVATE_BYTES_MAX) as usize }
     }
 }
 
@@ -155,17 +132,16 @@ impl WriteDetection {
 #[derive(Debug)]
 pub(crate) struct Journal {
     shadow: Shadow,
-    /// Whether the shadow may be a second copy of the memory, if the host has room for it.
-    may_keep_twice: bool,
+    /// The pages of the live memory that were written before the last copy or rollback, and not dropped since.
+    private: PrivatePages,
+    second_copy: SecondCopy,
     /// Whether the last copy was interrupted by an error or a panic, which the machine survives in a query. The shadow
     /// then has only some of the pages, and is useless until the next copy.
     pub(crate) is_torn: bool,
     pub(crate) memory_bytes: usize,
     /// The module's globals at the time of the rollback copy.
     pub(crate) globals: Vec<GlobalBits>,
-    written: WriteDetection,
-    /// Page hashes of the rollback copy. Not kept where written pages can't be found, since hashing the whole memory
-    /// would double the cost of a copy.
+    /// Page hashes of the rollback copy.
     sums: PageSums,
     /// The successful calls since the rollback copy.
     pub(crate) calls: Vec<(Call, CallFingerprint)>,
@@ -178,141 +154,114 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
+    /// Makes the memory of `guest`, which is a shared mapping so far, the first rollback copy.
     pub(crate) fn new(guest: &mut Guest) -> Result<Self, Halt> {
-        let mut journal = Self::empty(guest.file());
-        journal.take_copy(guest)?;
-        Ok(journal)
-    }
-
-    /// Starts over with a copy of another module's instance. Frees the old copy first, so that there is room for the
-    /// new one, except for what an unfinished image still needs.
-    pub(crate) fn reset_for_module(&mut self, guest: &mut Guest) -> Result<(), Halt> {
-        self.written = WriteDetection::Unknown;
-        let longest_copy = self.longest_copy;
-        *self = Self::empty(guest.file());
-        self.take_copy(guest)?;
-        self.longest_copy = longest_copy; // This copy is part of the pause for the swap, and not of an image.
-        Ok(())
-    }
-
-    fn empty(file: &MemoryFile) -> Self {
-        Self {
-            shadow: Shadow::default(),
-            may_keep_twice: !room::keeps_memory_once(),
+        let (began, size) = ((Instant::now(), thread_time()), guest.memory().len());
+        let (pages, mut sums) = (guest.file().pages(0..size)?, PageSums::default());
+        sums.update(guest.memory(), &pages);
+        guest.file().make_live_private(size)?;
+        let marked = guest.marks().ranges(size);
+        guest.marks().clear(&marked);
+        let mut journal = Self {
+            shadow: Shadow::new(guest.file(), size, &pages),
+            private: PrivatePages::default(),
+            second_copy: if room::keeps_memory_once() {
+                SecondCopy::small()
+            } else {
+                SecondCopy::Whole { checked_bytes: 0 }
+            },
             is_torn: false,
-            memory_bytes: 0,
-            globals: Vec::new(),
-            written: WriteDetection::of(file),
-            sums: PageSums::default(),
+            memory_bytes: size,
+            globals: guest.globals().collect(),
+            sums,
             calls: Vec::new(),
             bytes: 0,
             fuel: 0,
             calls_max: CALLS_MAX / 8,
-            longest_copy: CopyDuration::default(),
-        }
+            longest_copy: CopyDuration::since(began),
+        };
+        journal.add_private_pages(&[], size);
+        Ok(journal)
     }
 
-    /// Takes a new rollback copy. Waits if the host is short of memory.
-    pub(crate) fn take_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
-        self.take_copy_with(guest, room::wait_for)
+    /// Starts over with another module's instance.
+    pub(crate) fn reset_for_module(&mut self, guest: &mut Guest) -> Result<(), Halt> {
+        // This copy is part of the pause for the swap, and not of an image.
+        *self = Self { longest_copy: self.longest_copy, ..Self::new(guest)? };
+        Ok(())
     }
 
-    fn take_copy_with(&mut self, guest: &mut Guest, reserve: room::Reserve) -> Result<(), Halt> {
-        if mem::replace(&mut self.is_torn, true) && self.shadow.is_in_file() {
-            // The tracker has forgotten the pages of the interrupted copy, but those that weren't moved are still
-            // private.
-            self.written = WriteDetection::PrivatePages;
-        }
+    /// Takes a new rollback copy, and returns the ranges of the file that it has written. `reserve` is asked for the
+    /// memory that the next calls need.
+    pub(crate) fn take_copy(&mut self, guest: &mut Guest, reserve: room::Reserve) -> Result<Vec<Range<usize>>, Halt> {
+        self.is_torn = true;
         let began = (Instant::now(), thread_time());
         let size = guest.memory().len();
-        let written = self.find_written(true, size, guest.file())?;
-        if self.can_find_written() {
-            self.sums.update(guest.memory(), &written);
-        }
+        let marked = guest.marks().ranges(size);
+        let written = self.shadow.find_written(guest.memory(), &marked)?;
+        self.sums.update(guest.memory(), &written);
         #[cfg(test)]
         assert_ne!(PANICS_AFTER.get(), Some("finding pages"));
-        let was_in_file = self.shadow.is_in_file();
-        if was_in_file {
-            self.write_to_file(guest, &written)?;
-        } else if self.keeps_second_copy(&written)? {
-            self.shadow.update(guest.memory(), &written)?;
-        } else {
-            // The live memory has been a shared mapping so far, so the file has the present state.
-            self.shadow = Shadow::in_file(guest.file(), size)?;
-            self.detect_writes_anew(size, guest.file())?;
-        }
+        self.shadow.update(guest.memory(), &written)?;
         #[cfg(test)]
         assert_ne!(PANICS_AFTER.get(), Some("moving pages"));
-        self.track(size);
+        guest.marks().clear(&marked);
+        if self.add_private_pages(&marked, size) {
+            // A page that can't be dropped equals that of the file, so it only takes up memory.
+            let _ = self.private.discard(guest.memory_mut());
+        }
         self.memory_bytes = size;
         self.globals = guest.globals().collect();
         let written_bytes: usize = written.iter().map(Range::len).sum();
-        self.adapt_copy_interval(written_bytes / PAGE_BYTES);
+        self.adapt_copy_interval(written_bytes / PAGE_BYTES, guest);
         self.calls.clear();
         (self.bytes, self.fuel, self.is_torn) = (0, 0, false);
         self.longest_copy = self.longest_copy.max(CopyDuration::since(began));
-        if was_in_file {
+        if let SecondCopy::Small { .. } = self.second_copy {
             // The next calls may write as many pages again, and each takes memory until the next copy.
             reserve(written_bytes)?;
         }
-        Ok(())
+        Ok(written)
     }
 
-    /// Makes the memory's file equal to the live memory, so that a view of the file can read the present state.
-    #[inline]
-    pub(crate) fn update_file(&mut self, guest: &mut Guest, reserve: room::Reserve) -> Result<(), Halt> {
-        if !self.calls.is_empty() && self.shadow.is_in_file() { self.take_copy_with(guest, reserve) } else { Ok(()) }
-    }
-
-    /// Takes a new copy for the rehearsal of a swap. Returns its chunks, or None if it is in the memory's file.
-    ///
-    /// Drops a second copy if the host couldn't also hold what the rehearsal builds from it: an instance of each
-    /// module, and perhaps the serialised state.
-    pub(crate) fn share_copy(&mut self, guest: &mut Guest) -> Result<Option<Vec<SharedChunk>>, Halt> {
-        self.may_keep_twice &= room::free_host_memory() >= 3 * guest.memory().len() as u64;
-        self.take_copy_with(guest, room::reserve)?;
-        Ok((!self.shadow.is_in_file()).then(|| self.shadow.share_chunks()))
-    }
-
-    /// Decides whether the shadow stays a second copy of the memory, and reserves the room for these ranges if it does.
-    fn keeps_second_copy(&self, written: &[Range<usize>]) -> Result<bool, HostMemoryError> {
-        let missing = self.shadow.missing_bytes(written);
-        match self.written {
-            WriteDetection::PrivatePages => Ok(false),
-            WriteDetection::Unknown => room::wait_for(missing).map(|()| true),
-            WriteDetection::Tracked(_) if !self.may_keep_twice => Ok(false),
-            WriteDetection::Tracked(_) if missing == 0 => Ok(true),
-            WriteDetection::Tracked(_) => {
-                let bytes = (self.shadow.own_bytes() + missing) as u64;
-                let fits = bytes <= room::second_copy_bytes_max() && room::reserve(missing).is_ok();
-                if !fits {
-                    tracing::info!(
-                        mib = bytes >> 20,
-                        "this node has too little memory to keep the module's memory twice, so it keeps it once, which makes writes slower"
-                    );
-                }
-                Ok(fits)
-            }
+    /// Keeps the memory once from now on if the host couldn't otherwise hold what the rehearsal of a swap builds: an
+    /// instance of each module, and perhaps the serialised state. The next copy frees the memory.
+    pub(crate) fn make_room_for_rehearsal(&mut self) {
+        if room::free_host_memory() < 3 * self.memory_bytes as u64 {
+            self.second_copy = SecondCopy::small();
         }
     }
 
-    /// Moves the written pages, which are private pages of the live memory, to the shadow in the memory's file.
-    fn write_to_file(&self, guest: &Guest, written: &[Range<usize>]) -> Result<(), HostMemoryError> {
-        self.shadow.update(guest.memory(), written)?;
-        // A page that can't be dropped equals that of the file, so it only takes up memory.
-        written.iter().for_each(|range| drop(guest.file().discard_live(range.clone())));
-        Ok(())
+    /// Records that the `marked` pages of a memory of `size` are private. Returns whether all private pages must be
+    /// dropped.
+    fn add_private_pages(&mut self, marked: &[Range<usize>], size: usize) -> bool {
+        let added = self.private.add(marked, size);
+        if let SecondCopy::Whole { checked_bytes } = self.second_copy {
+            let bytes = self.shadow.bytes.max(self.private.bytes).max(checked_bytes);
+            let is_allowed = bytes == checked_bytes || bytes as u64 <= room::second_copy_bytes_max();
+            self.second_copy = if is_allowed && (added == 0 || room::reserve(added).is_ok()) {
+                SecondCopy::Whole { checked_bytes: bytes }
+            } else {
+                tracing::info!(
+                    mib = bytes >> 20,
+                    "this node has too little memory to keep the module's memory twice, so it keeps it once, which makes writes slower"
+                );
+                SecondCopy::small()
+            };
+        }
+        matches!(self.second_copy, SecondCopy::Small { bytes_max } if self.private.bytes > bytes_max)
     }
 
     /// Adapts the number of calls before the next copy to the number of pages that this one took. Does nothing after
     /// only a few calls, which say little.
-    fn adapt_copy_interval(&mut self, pages: usize) {
+    fn adapt_copy_interval(&mut self, pages: usize, guest: &Guest) {
         if self.calls.len() < CALLS_MIN_FROZEN / 2 {
             return;
         }
         let expected = pages * self.calls_max / self.calls.len();
-        // While another thread reads the copy, each page is copied twice, first to new memory.
-        let (weight, least) = if self.shadow.is_frozen() { (6, CALLS_MIN_FROZEN) } else { (1, CALLS_MIN) };
+        // For each thread that reads an earlier copy, a page is first copied to new memory.
+        let readers = usize::from(self.shadow.is_frozen()) + guest.file().pinned_views();
+        let (weight, least) = (1 + 5 * readers, if readers > 0 { CALLS_MIN_FROZEN } else { CALLS_MIN });
         if expected * weight >= PAGES_AIMED.end {
             self.calls_max = (self.calls_max / 2).max(least);
         } else if expected * weight < PAGES_AIMED.start {
@@ -320,50 +269,10 @@ impl Journal {
         }
     }
 
-    /// Finds the ranges in which the live memory, with its current `size`, may differ from the rollback copy.
-    fn find_written(&mut self, protect: bool, size: usize, file: &MemoryFile) -> Result<Vec<Range<usize>>, Halt> {
-        let (mut ranges, mut tracked) = (Vec::new(), 0);
-        if let WriteDetection::Tracked(tracker) = &self.written {
-            match tracker.written(protect) {
-                Ok(written) => (ranges, tracked) = (written, tracker.bytes.min(size)),
-                Err(error) => self.stop_tracking(error),
-            }
-        }
-        let rest = tracked..size;
-        ranges.extend(if self.shadow.is_in_file() { file.private_live_pages(rest) } else { file.pages(rest) }?);
-        Ok(ranges)
-    }
-
-    /// Extends the tracking of written pages to a memory of `size` bytes.
-    fn track(&mut self, size: usize) {
-        if let WriteDetection::Tracked(tracker) = &mut self.written
-            && let Err(error) = tracker.extend_to(size)
-        {
-            self.stop_tracking(error);
-        }
-    }
-
-    /// Starts to detect writes to the live memory, which is a shared mapping and equals the rollback copy.
-    fn detect_writes_anew(&mut self, size: usize, file: &MemoryFile) -> Result<(), HostMemoryError> {
-        if self.shadow.is_in_file() {
-            file.make_live_private(size)?;
-            let tracker = WriteTracker::new(file.live(), file.capacity);
-            self.written = tracker.map_or(WriteDetection::PrivatePages, WriteDetection::Tracked);
-        } else if self.can_find_written() {
-            self.written = WriteDetection::of(file);
-        }
-        Ok(())
-    }
-
-    /// Whether written pages can be found. Once that fails, it is never tried again.
-    const fn can_find_written(&self) -> bool {
-        !matches!(self.written, WriteDetection::Unknown)
-    }
-
-    /// Finds written pages in a slower way from now on, or treats every page as written.
-    fn stop_tracking(&mut self, error: Errno) {
-        tracing::warn!(%error, "the kernel no longer reports which pages the module wrote, so its calls are slower");
-        self.written = if self.shadow.is_in_file() { WriteDetection::PrivatePages } else { WriteDetection::Unknown };
+    /// Takes the next copy after fewer calls, because another thread begins to read this one, which makes each written
+    /// page cost more.
+    pub(crate) fn shorten_copy_interval(&mut self) {
+        self.calls_max = (self.calls_max / 8).max(CALLS_MIN_FROZEN);
     }
 
     /// Stores a successful call that used `fuel`. Returns whether a new rollback copy is due.
@@ -374,43 +283,28 @@ impl Journal {
         self.fuel += fuel;
         self.bytes += size_of::<(Call, CallFingerprint)>() + call.body.len();
         self.calls.push((call, fingerprint));
-        let memory = self.memory_bytes;
-        if self.can_find_written() {
-            self.calls.len() > self.calls_max || self.bytes > BYTES_MAX || self.fuel > FUEL_MAX
-        } else {
-            self.calls.len() > (memory >> 10).max(WHOLE_CALLS_MIN)
-                || self.bytes > memory.max(WHOLE_BYTES_MIN)
-                || self.fuel > WHOLE_FUEL_MAX
-        }
+        self.calls.len() > self.calls_max || self.bytes > BYTES_MAX || self.fuel > FUEL_MAX
     }
 
-    /// Makes the memory of `guest` equal to the rollback copy again, up to the copy's size.
+    /// Makes the memory and the globals of `guest` equal to the rollback copy again. If its memory has grown since,
+    /// `guest` is replaced by another instance.
     pub(crate) fn restore_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
         assert!(!self.is_torn, "an interrupted copy is repeated before the next call");
-        let (size, file) = (self.memory_bytes, &Arc::clone(guest.file()));
-        if self.shadow.is_in_file() && is_planted("skipped-rollback") {
-            return Ok(());
+        let (size, grown) = (self.memory_bytes, guest.memory().len());
+        if grown > size {
+            *guest = guest.successor(size)?;
+            guest.file().clear(size..grown)?;
+            self.private = PrivatePages::default();
+        } else if !(matches!(self.second_copy, SecondCopy::Small { .. }) && is_planted("skipped-rollback")) {
+            let marked = guest.marks().ranges(size);
+            guest.marks().clear(&marked);
+            if self.add_private_pages(&marked, size) {
+                self.private.discard(guest.memory_mut())?;
+            } else {
+                self.shadow.put_back(guest.memory_mut(), &marked)?;
+            }
         }
-        if self.shadow.is_in_file() && matches!(self.written, WriteDetection::PrivatePages) {
-            // Dropping all pages costs no more than finding the private ones, and makes further rollbacks cheap.
-            return Ok(file.discard_live(0..size)?);
-        }
-        let written = self.find_written(false, size, file)?;
-        self.shadow.put_back(guest.memory_mut(), &written)?;
-        // The restored pages equal the copy again, so the next rollback can skip them.
-        if let WriteDetection::Tracked(tracker) = &mut self.written
-            && let Err(error) = tracker.protect_again(&written)
-        {
-            self.stop_tracking(error);
-        }
-        Ok(())
-    }
-
-    /// Continues with a new mapping of the live memory, which equals the rollback copy and has its size.
-    pub(crate) fn on_memory_moved(&mut self, file: &MemoryFile) -> Result<(), Halt> {
-        self.detect_writes_anew(self.memory_bytes, file)?;
-        self.track(self.memory_bytes);
-        Ok(())
+        guest.set_globals(self.globals.iter().copied())
     }
 
     /// Whether repeating the stored calls after another trap would cost more than a new rollback copy.
@@ -418,33 +312,21 @@ impl Journal {
         self.calls.len() > REPLAY_CALLS || self.fuel > REPLAY_FUEL
     }
 
-    /// The sum of the rollback copy's page hashes. None where written pages can't be found.
-    pub(crate) fn page_sum(&self) -> Option<u64> {
-        self.can_find_written().then_some(self.sums.sum)
+    /// The sum of the rollback copy's page hashes.
+    pub(crate) const fn page_sum(&self) -> u64 {
+        self.sums.sum
     }
 
-    /// Takes a new copy for an image, and returns its memory, to be read by another thread. Only one image may exist at
-    /// a time.
-    pub(crate) fn freeze(&mut self, guest: &mut Guest) -> Result<FrozenMemory, Halt> {
-        self.longest_copy = CopyDuration::default();
-        self.take_copy(guest)?;
-        // While another thread writes the image, each written page costs more, so take the next copy after fewer calls
-        // (see `adapt_copy_interval`).
-        self.calls_max = (self.calls_max / 8).max(CALLS_MIN_FROZEN);
-        Ok(self.shadow.freeze())
+    /// Returns the memory of the rollback copy, to be read by another thread. Only one image may exist at a time.
+    pub(crate) fn freeze(&mut self) -> FrozenMemory {
+        self.shorten_copy_interval();
+        self.shadow.freeze()
     }
 
-    /// How many bytes a new rollback copy would have to copy now. None where written pages can't be found.
-    #[cfg(test)]
-    pub(crate) fn written_bytes(&self) -> Option<usize> {
-        let WriteDetection::Tracked(tracker) = &self.written else { return None };
-        Some(tracker.written(false).ok()?.iter().map(Range::len).sum())
-    }
-
-    /// How much memory the shadow takes besides the memory's file.
+    /// How much memory the live instance may take besides the memory's file, for pages that are in the rollback copy.
     #[cfg(test)]
     pub(crate) fn second_copy_bytes(&self) -> usize {
-        self.shadow.own_bytes()
+        self.private.bytes
     }
 
     /// Changes the first stored call, to simulate broken memory of the host.

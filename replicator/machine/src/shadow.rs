@@ -1,12 +1,7 @@
 //! The shadow: a copy of the module's memory from some calls ago, for rollbacks and images.
 //!
-//! It consists of chunks of 64 KiB, which are kept in one of two ways:
-//!
-//! - **As a second copy**, while the host has room for it. Chunks that are all zeros aren't stored.
-//! - **In the memory's file** ([`crate::memory`]), so that the host has the memory only once. The live memory is then a
-//!   private mapping of the file: the kernel copies a page at the first write to it, and the file keeps the old content.
-//!   An update moves the written pages to the file, and a rollback drops them. This makes a written page four times as
-//!   expensive, and a query needs an update first, because it reads the file.
+//! It is the memory's file ([`crate::memory`]), of which the live memory is a private mapping. An update copies the
+//! written pages to the file, and a rollback copies them back. Queries read the file, so they need an update first.
 //!
 //! **Freezing** gives another thread a snapshot of the shadow to read, chunk by chunk, while the shadow changes. Before
 //! a page changes that the reader hasn't reached yet, its old bytes are saved for the reader. So a reader costs at most
@@ -18,66 +13,48 @@
 //! meanwhile. A waiting writer gets the lock before the reader.
 
 use std::{
+    mem,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use rustix::io;
 
-use crate::memory::{HostMemoryError, MemoryFile};
+use crate::{
+    marks::{OVERHANG_BYTES, add_range, overhang},
+    memory::{HostMemoryError, MemoryFile},
+};
 
 /// The size of a chunk: a wasm page, so that each memory is a whole number of chunks.
 pub(crate) const CHUNK_BYTES: usize = crate::limits::PAGE_BYTES;
-/// The size of the pages in which a module's memory is hashed and saved. Images leave out pages of zeros. It is equal
-/// on all hosts: a host with larger pages reports a write as several of these.
+/// The size of the pages in which a module's memory is marked, hashed and saved. Images leave out pages of zeros. It
+/// is equal on all hosts, also on those with larger pages.
 pub(crate) const PAGE_BYTES: usize = 4 << 10;
 
 type Bytes = Box<[u8]>;
 
-/// The address and the content of a chunk.
-pub(crate) type SharedChunk = (usize, Arc<[u8]>);
-
 /// A copy of the module's memory from some calls ago, for rollbacks and images. The apply thread owns it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Shadow {
+    /// The size of the chunks that aren't known to be all zeros.
+    pub(crate) bytes: usize,
     shared: Arc<Shared>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Shared {
-    /// The file that backs the module's memory, if the chunks are stored in it. None if they are stored on the heap.
-    file: Option<Arc<MemoryFile>>,
+    file: Arc<MemoryFile>,
     /// Gives the apply thread priority over the thread that reads a frozen copy. The apply thread holds this mutex
     /// while it waits for `chunks`, and the reader locks and releases this mutex before it locks `chunks`.
     turnstile: Mutex<()>,
     chunks: Mutex<Chunks>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Chunks {
-    /// The copied memory. None stands for zeros.
-    chunks: Vec<Option<Chunk>>,
+    /// For each chunk of the memory, whether it was ever stored. The others are zeros.
+    present: Vec<bool>,
     frozen: Option<FrozenState>,
-}
-
-/// Where 64 KiB of the shadow are.
-#[derive(Debug, Clone)]
-enum Chunk {
-    /// A second copy. The thread that reads a frozen shadow may hold another reference to it.
-    Own(Arc<[u8]>),
-    /// The memory's file has the chunk at its usual place.
-    InFile(Arc<MemoryFile>),
-}
-
-impl Chunk {
-    /// Reads the bytes of this chunk that belong at the address `at`.
-    fn read(&self, at: usize, bytes: &mut [u8]) -> io::Result<()> {
-        match self {
-            Self::Own(own) => bytes.copy_from_slice(&own[at % CHUNK_BYTES..][..bytes.len()]),
-            Self::InFile(file) => file.read(at, bytes)?,
-        }
-        Ok(())
-    }
 }
 
 /// The progress of the thread that reads a frozen copy, and the old pages that it still needs.
@@ -96,73 +73,58 @@ struct FrozenState {
 type SavedPages = [Option<Bytes>; PAGES];
 
 impl Shadow {
-    /// Returns a shadow that is the first `bytes` bytes of `file`. From now on, only the shadow may write to them.
-    pub(crate) fn in_file(file: &Arc<MemoryFile>, bytes: usize) -> Result<Self, HostMemoryError> {
-        let mut chunks = vec![None; bytes / CHUNK_BYTES];
-        pieces(&file.pages(0..bytes)?).for_each(|(number, _)| chunks[number] = Some(Chunk::InFile(Arc::clone(file))));
-        let chunks = Mutex::new(Chunks { chunks, frozen: None });
-        Ok(Self { shared: Arc::new(Shared { file: Some(Arc::clone(file)), turnstile: Mutex::default(), chunks }) })
+    /// Returns a shadow that is the first `bytes` bytes of `file`, which has these `pages`. From now on, only the shadow
+    /// may write to the file.
+    pub(crate) fn new(file: &Arc<MemoryFile>, bytes: usize, pages: &[Range<usize>]) -> Self {
+        let mut present = vec![false; bytes / CHUNK_BYTES];
+        pieces(pages).for_each(|(number, _)| present[number] = true);
+        let bytes = present.iter().filter(|present| **present).count() * CHUNK_BYTES;
+        let chunks = Mutex::new(Chunks { present, frozen: None });
+        Self { bytes, shared: Arc::new(Shared { file: Arc::clone(file), turnstile: Mutex::default(), chunks }) }
     }
 
-    pub(crate) fn is_in_file(&self) -> bool {
-        self.shared.file.is_some()
+    /// Returns the pages in which `memory` may differ from the shadow: the `marked` ones, and those whose beginning was
+    /// changed as an overhang.
+    pub(crate) fn find_written(
+        &self,
+        memory: &[u8],
+        marked: &[Range<usize>],
+    ) -> Result<Vec<Range<usize>>, HostMemoryError> {
+        let (mut written, mut buffer) = (Vec::with_capacity(marked.len()), [0; OVERHANG_BYTES]);
+        for range in marked {
+            let overhang = overhang(range, memory.len());
+            let old = &mut buffer[..overhang.len()];
+            self.shared.file.read(overhang.start, old)?;
+            let end = if *old == memory[overhang] { range.end } else { range.end + PAGE_BYTES };
+            add_range(&mut written, range.start..end);
+        }
+        Ok(written)
     }
 
     /// Copies `ranges` from `memory`, which may have grown since the last copy.
     ///
     /// # Errors
     /// If the file can't be written. Some of the ranges may have been copied then.
-    pub(crate) fn update(&self, memory: &[u8], ranges: &[Range<usize>]) -> Result<(), HostMemoryError> {
-        let (_turnstile, mut chunks) = self.shared.lock_first();
-        let Chunks { chunks, frozen } = &mut *chunks;
-        chunks.resize(memory.len() / CHUNK_BYTES, None);
+    pub(crate) fn update(&mut self, memory: &[u8], ranges: &[Range<usize>]) -> Result<(), HostMemoryError> {
+        let (file, (_turnstile, mut chunks)) = (&self.shared.file, self.shared.lock_first());
+        chunks.present.resize(memory.len() / CHUNK_BYTES, false);
         for (number, piece) in pieces(ranges) {
-            let chunk = &mut chunks[number];
-            if let (Some(frozen), Some(chunk)) = (frozen.as_mut(), &chunk) {
-                frozen.save_pages(&piece, |at, page| chunk.read(at, page))?;
+            if let Some(frozen) = &mut chunks.frozen {
+                frozen.save_pages(&piece, file)?;
             }
-            self.shared.write(chunk, piece.start, &memory[piece])?;
+            if !mem::replace(&mut chunks.present[number], true) {
+                self.bytes += CHUNK_BYTES;
+            }
+            file.write(piece.start, &memory[piece])?;
         }
         Ok(())
     }
 
-    /// Returns the chunks of a second copy, each with its address. They keep their content when the shadow changes.
-    pub(crate) fn share_chunks(&self) -> Vec<SharedChunk> {
-        let own = |(number, chunk): (usize, &Option<Chunk>)| match chunk {
-            Some(Chunk::Own(own)) => Some((number * CHUNK_BYTES, Arc::clone(own))),
-            _ => None,
-        };
-        self.shared.lock().chunks.iter().enumerate().filter_map(own).collect()
-    }
-
-    /// Returns the size of the second copy.
-    pub(crate) fn own_bytes(&self) -> usize {
-        self.shared.lock().chunks.iter().filter(|chunk| matches!(chunk, Some(Chunk::Own(_)))).count() * CHUNK_BYTES
-    }
-
-    /// Returns by how much a second copy grows at most in an update of these ranges.
-    pub(crate) fn missing_bytes(&self, ranges: &[Range<usize>]) -> usize {
-        let (chunks, mut lacking, mut last) = (self.shared.lock(), 0, None);
-        for (number, _) in pieces(ranges) {
-            if last != Some(number) && !chunks.chunks.get(number).is_some_and(Option::is_some) {
-                lacking += CHUNK_BYTES;
-            }
-            last = Some(number);
-        }
-        lacking
-    }
-
-    /// Makes `ranges` of the live `memory` equal to the shadow.
-    pub(crate) fn put_back(&self, memory: &mut [u8], ranges: &[Range<usize>]) -> Result<(), HostMemoryError> {
-        if let Some(file) = &self.shared.file {
-            return ranges.iter().try_for_each(|range| file.discard_live(range.clone()));
-        }
-        let chunks = self.shared.lock();
-        for (number, piece) in pieces(ranges) {
-            match &chunks.chunks[number] {
-                Some(chunk) => chunk.read(piece.start, &mut memory[piece])?,
-                None => memory[piece].fill(0),
-            }
+    /// Makes the `marked` ranges of the live `memory`, and their overhangs, equal to the shadow.
+    pub(crate) fn put_back(&self, memory: &mut [u8], marked: &[Range<usize>]) -> Result<(), HostMemoryError> {
+        for range in marked {
+            let end = overhang(range, memory.len()).end;
+            self.shared.file.read(range.start, &mut memory[range.start..end])?;
         }
         Ok(())
     }
@@ -174,10 +136,10 @@ impl Shadow {
     pub(crate) fn freeze(&self) -> FrozenMemory {
         let (_turnstile, mut chunks) = self.shared.lock_first();
         assert!(chunks.frozen.is_none(), "there is one reader at a time");
-        let present: Vec<bool> = chunks.chunks.iter().map(Option::is_some).collect();
+        let present = chunks.present.clone();
         let saved_pages = present.iter().map(|_| None).collect();
         chunks.frozen = Some(FrozenState { present, next: 0, saved_pages });
-        FrozenMemory { shared: Arc::clone(&self.shared), bytes: chunks.chunks.len() * CHUNK_BYTES }
+        FrozenMemory { shared: Arc::clone(&self.shared), bytes: chunks.present.len() * CHUNK_BYTES }
     }
 
     pub(crate) fn is_frozen(&self) -> bool {
@@ -201,36 +163,11 @@ impl Shared {
         drop(self.turnstile.lock().unwrap_or_else(PoisonError::into_inner));
         self.lock()
     }
-
-    /// Writes the bytes of `chunk` that belong at the address `at`.
-    fn write(&self, chunk: &mut Option<Chunk>, at: usize, bytes: &[u8]) -> io::Result<()> {
-        let start = at % CHUNK_BYTES;
-        match (&self.file, chunk) {
-            (Some(file), chunk) => {
-                chunk.get_or_insert_with(|| Chunk::InFile(Arc::clone(file)));
-                file.write(at, bytes)?;
-            }
-            (None, Some(Chunk::Own(own))) => Arc::make_mut(own)[start..][..bytes.len()].copy_from_slice(bytes),
-            (None, _) if is_zero(bytes) => {}
-            (None, missing) if bytes.len() == CHUNK_BYTES => *missing = Some(Chunk::Own(bytes.into())),
-            (None, missing) => {
-                let mut own = vec![0; CHUNK_BYTES];
-                own[start..][..bytes.len()].copy_from_slice(bytes);
-                *missing = Some(Chunk::Own(own.into()));
-            }
-        }
-        Ok(())
-    }
 }
 
 impl FrozenState {
-    /// Saves the old bytes of a range within one chunk, if the reader still needs them. `read` reads the page at an
-    /// address.
-    fn save_pages(
-        &mut self,
-        bytes: &Range<usize>,
-        read: impl Fn(usize, &mut [u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
+    /// Saves the old bytes of a range within one chunk, if the reader still needs them.
+    fn save_pages(&mut self, bytes: &Range<usize>, file: &MemoryFile) -> io::Result<()> {
         let number = bytes.start / CHUNK_BYTES;
         if number < self.next || !self.present.get(number).is_some_and(|present| *present) {
             return Ok(());
@@ -239,7 +176,7 @@ impl FrozenState {
         for page in bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES) {
             if saved[page % PAGES].is_none() {
                 let mut old = Bytes::from(vec![0; PAGE_BYTES]);
-                read(page * PAGE_BYTES, &mut old)?;
+                file.read(page * PAGE_BYTES, &mut old)?;
                 saved[page % PAGES] = Some(old);
             }
         }
@@ -260,18 +197,17 @@ pub(crate) struct FrozenMemory {
 impl FrozenMemory {
     /// Copies the next chunk that isn't known to be all zeros into `buffer`, and returns its number.
     pub(crate) fn next(&mut self, buffer: &mut [u8; CHUNK_BYTES]) -> io::Result<Option<usize>> {
-        let Some((number, chunk)) = self.find_next() else { return Ok(None) };
-        chunk.read(number * CHUNK_BYTES, buffer)?;
+        let Some(number) = self.find_next() else { return Ok(None) };
+        self.shared.file.read(number * CHUNK_BYTES, buffer)?;
         self.finish(number, buffer);
         Ok(Some(number))
     }
 
-    /// Returns the next chunk that isn't known to be all zeros, with its number.
-    fn find_next(&self) -> Option<(usize, Chunk)> {
+    /// Returns the number of the next chunk that isn't known to be all zeros.
+    fn find_next(&self) -> Option<usize> {
         let chunks = self.shared.lock_second();
         let held = chunks.frozen.as_ref().expect(STAYS_FROZEN);
-        let number = (held.next..held.present.len()).find(|&number| held.present[number])?;
-        Some((number, chunks.chunks[number].clone().expect("chunks never go away")))
+        (held.next..held.present.len()).find(|&number| held.present[number])
     }
 
     /// Puts the old content of changed pages into `buffer`, into which the chunk `number` has been read. After that, no

@@ -18,10 +18,8 @@ fn read(mut frozen: FrozenMemory) -> Vec<u8> {
     memory
 }
 
-/// Returns a shadow of zeros: a second copy, or one in a file.
-fn empty_shadow(is_in_file: bool) -> Shadow {
-    let file = Arc::new(MemoryFile::new(CHUNKS * CHUNK_BYTES).unwrap());
-    if is_in_file { Shadow::in_file(&file, 0).unwrap() } else { Shadow::default() }
+fn empty_shadow() -> Shadow {
+    Shadow::new(&Arc::new(MemoryFile::new(CHUNKS * CHUNK_BYTES).unwrap()), 0, &[])
 }
 
 fn page(number: usize) -> Range<usize> {
@@ -54,8 +52,8 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn reader_sees_memory_as_it_was_when_frozen(steps in prop::collection::vec(step(), 1..60), is_in_file: bool) {
-        let (shadow, mut memory) = (empty_shadow(is_in_file), vec![0; CHUNK_BYTES]);
+    fn reader_sees_memory_as_it_was_when_frozen(steps in prop::collection::vec(step(), 1..60)) {
+        let (mut shadow, mut memory) = (empty_shadow(), vec![0; CHUNK_BYTES]);
         shadow.update(&memory, &[]).unwrap();
         let mut frozen: Option<(FrozenMemory, Vec<u8>, Vec<u8>)> = None;
         let mut buffer = [0; CHUNK_BYTES];
@@ -95,17 +93,15 @@ proptest! {
             prop_assert!(seen == expected);
         }
         prop_assert!(read(shadow.freeze()) == memory, "the shadow has the last update");
-        if !is_in_file {
-            let (mut back, whole) = (vec![9; memory.len()], 0..memory.len());
-            shadow.put_back(&mut back, from_ref(&whole)).unwrap();
-            prop_assert!(back == memory);
-        }
+        let (mut back, whole) = (vec![9; memory.len()], 0..memory.len());
+        shadow.put_back(&mut back, from_ref(&whole)).unwrap();
+        prop_assert!(back == memory);
     }
 }
 
 #[test]
 fn only_chunks_not_yet_read_are_copied() {
-    let (shadow, mut memory) = (Shadow::default(), vec![1; 4 * CHUNK_BYTES]);
+    let (mut shadow, mut memory) = (empty_shadow(), vec![1; 4 * CHUNK_BYTES]);
     let whole = 0..memory.len();
     shadow.update(&memory, from_ref(&whole)).unwrap();
     let mut frozen = shadow.freeze();
@@ -132,13 +128,13 @@ fn only_chunks_not_yet_read_are_copied() {
 }
 
 #[test]
-fn zero_pages_use_no_chunk() {
-    let shadow = Shadow::default();
+fn unwritten_pages_use_no_chunk() {
+    let mut shadow = empty_shadow();
     let mut memory = vec![0; 4 * CHUNK_BYTES];
     memory[2 * CHUNK_BYTES + 70] = 1;
-    shadow.update(&memory, &[0..CHUNK_BYTES, 2 * CHUNK_BYTES..3 * CHUNK_BYTES - PAGE_BYTES]).unwrap();
-    let there: Vec<bool> = shadow.shared.lock().chunks.iter().map(Option::is_some).collect();
-    assert_eq!(there, [false, false, true, false]);
+    shadow.update(&memory, from_ref(&(2 * CHUNK_BYTES..3 * CHUNK_BYTES - PAGE_BYTES))).unwrap();
+    assert_eq!(shadow.shared.lock().present, [false, false, true, false]);
+    assert_eq!(shadow.bytes, CHUNK_BYTES);
     assert!(read(shadow.freeze()) == memory);
 }
 
@@ -155,32 +151,30 @@ fn zero_pages_are_recognised() {
 
 #[test]
 fn chunk_changed_during_a_read_is_read_as_it_was() {
-    for is_in_file in [false, true] {
-        let (shadow, mut memory) = (empty_shadow(is_in_file), vec![1; 2 * CHUNK_BYTES]);
-        let whole = 0..memory.len();
-        shadow.update(&memory, from_ref(&whole)).unwrap();
-        let (mut frozen, mut buffer) = (shadow.freeze(), [0; CHUNK_BYTES]);
-        // These are the steps of `next`, with an update between them.
-        let (number, chunk) = frozen.find_next().unwrap();
-        memory.fill(2);
-        shadow.update(&memory, from_ref(&whole)).unwrap();
-        chunk.read(0, &mut buffer).unwrap();
-        frozen.finish(number, &mut buffer);
-        assert!(number == 0 && buffer.iter().all(|byte| *byte == 1));
-        assert_eq!(frozen.next(&mut buffer).unwrap(), Some(1));
-        assert!(buffer.iter().all(|byte| *byte == 1), "it was set aside");
-        drop(frozen);
-        assert!(read(shadow.freeze()) == memory);
-    }
+    let (mut shadow, mut memory) = (empty_shadow(), vec![1; 2 * CHUNK_BYTES]);
+    let whole = 0..memory.len();
+    shadow.update(&memory, from_ref(&whole)).unwrap();
+    let (mut frozen, mut buffer) = (shadow.freeze(), [0; CHUNK_BYTES]);
+    // These are the steps of `next`, with an update between them.
+    let number = frozen.find_next().unwrap();
+    memory.fill(2);
+    shadow.update(&memory, from_ref(&whole)).unwrap();
+    shadow.shared.file.read(0, &mut buffer).unwrap();
+    frozen.finish(number, &mut buffer);
+    assert!(number == 0 && buffer.iter().all(|byte| *byte == 1));
+    assert_eq!(frozen.next(&mut buffer).unwrap(), Some(1));
+    assert!(buffer.iter().all(|byte| *byte == 1), "it was set aside");
+    drop(frozen);
+    assert!(read(shadow.freeze()) == memory);
 }
 
 #[test]
-fn shadow_in_a_file_begins_with_the_pages_of_the_file() {
+fn shadow_begins_with_the_pages_of_the_file() {
     let file = Arc::new(MemoryFile::new(CHUNKS * CHUNK_BYTES).unwrap());
     let mut memory = vec![0; 4 * CHUNK_BYTES];
     memory[2 * CHUNK_BYTES + 70] = 1;
     file.write(2 * CHUNK_BYTES + 70, &[1]).unwrap();
-    let shadow = Shadow::in_file(&file, memory.len()).unwrap();
+    let shadow = Shadow::new(&file, memory.len(), &file.pages(0..memory.len()).unwrap());
     assert!(read(shadow.freeze()) == memory);
-    assert_eq!(shadow.own_bytes(), 0);
+    assert_eq!(shadow.bytes, CHUNK_BYTES);
 }

@@ -30,7 +30,6 @@ mod restore;
 
 use export::Export;
 pub use export::StateReader;
-pub(crate) use rehearsal::DetachedCopy;
 pub use rehearsal::Rehearsal;
 
 /// The feature level from which on modules may use a pipe, and the limits of a swap grow with the module's memory.

@@ -165,7 +165,7 @@ fn replaying_a_trap_gives_the_same_digest() {
 }
 
 #[test]
-fn node_in_a_container_keeps_the_memory_once_and_stays_equal_to_the_others() {
+fn node_in_a_container_stays_equal_to_the_others() {
     scenario(async |s| {
         let mut cluster = hostile_cluster(s).await?;
         let primary = cluster.wait_primary().await?;
@@ -188,7 +188,7 @@ fn node_in_a_container_keeps_the_memory_once_and_stays_equal_to_the_others() {
             cluster.verify().await?;
             cluster.replicator(&["snapshot", "take", &cluster[contained].name]).await?.exits(0)?;
         }
-        // With two copies, the live memory is a shared mapping of its file. With one, it is a private mapping.
+        // A shared mapping would let the module write to the rollback copy.
         let maps = std::fs::read_to_string(format!("/proc/{}/maps", cluster[contained].pid().context("it runs")?))?;
         let mappings: Vec<&str> = maps.lines().filter(|line| line.contains("replicator-memory")).collect();
         ensure!(!mappings.is_empty() && !mappings.iter().any(|line| line.contains(" rw-s ")), "{mappings:#?}");
@@ -218,6 +218,34 @@ fn query_that_traps_or_writes_has_no_effect() {
             (&before["log_index"], &before["state_hash"]) == (&after["log_index"], &after["state_hash"]),
             "{after}"
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn requests_and_queries_are_answered_while_endless_queries_run() {
+    scenario(async |s| {
+        let module = s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?;
+        let mut limits = LIMITS;
+        limits[3] = "1000000000000"; // An endless query takes many minutes.
+        let cluster = s.cluster_with(1, &module, &[&limits[..], &NO_TICKS[..]].concat()).await?;
+        let mut node = cluster.node(0).await?;
+        let (session, mut endless) = (node.session(0).await?, JoinSet::new());
+        for mut node in [node.clone(), node.clone()] {
+            endless.spawn(async move { node.query(QueryRequest { request: "l".into(), ..Default::default() }).await });
+        }
+        let threads = format!("/proc/{}/task", cluster[0].pid().context("it runs")?);
+        wait_until("both queries have a thread", async || {
+            let names = std::fs::read_dir(&threads)?.flatten().map(|task| std::fs::read(task.path().join("comm")));
+            let running = names.flatten().filter(|name| name == b"long-query\n").count();
+            ensure!(running == 2, "{running} are running");
+            Ok(())
+        })
+        .await?;
+        for sequence in 1..=3 {
+            let count = node.execute(request(&session, sequence, "c")).await?.into_inner().response;
+            ensure!(call_counts(&cluster).await? == [count], "a query sees the request");
+        }
         Ok(())
     });
 }

@@ -10,6 +10,7 @@ use crate::{
     halt::Halt,
     instrument,
     load::LoadError,
+    marks::WriteMarks,
     memory::{MemoryFile, with_memory},
     outcome::TrapKind,
     room,
@@ -22,6 +23,7 @@ pub(crate) struct Instance {
     pub(crate) memory: Memory,
     /// File of the memory. For a view, the file of the live memory.
     pub(super) file: Arc<MemoryFile>,
+    pub(crate) marks: WriteMarks,
     /// A global that is set to 1 if a call has exhausted the stack budget.
     exhausted: Global,
 }
@@ -36,6 +38,7 @@ impl Instance {
         view_of: Option<Arc<MemoryFile>>,
     ) -> Result<Self, Halt> {
         let host = Host {
+            memories: 0,
             memory_bytes_max,
             limit_reached: false,
             is_full: false,
@@ -45,17 +48,17 @@ impl Instance {
         let mut store = Store::new(engine::engine(), host);
         store.limiter(|host| host);
         store.set_fuel(fuel).map_err(engine_failed)?;
-        let (exports, file) = with_memory(view_of, || wasmtime::Instance::new(&mut store, module, &[]));
+        let (exports, created) = with_memory(view_of, || wasmtime::Instance::new(&mut store, module, &[]));
         let exports = exports.map_err(|error| match kind_of(&error) {
             // An active segment doesn't fit into the memory, which is the module's fault.
             Ok(kind) => Halt::ModuleRefused(LoadError::Call { call: "instantiation", reason: kind.to_string() }),
             Err(_) => Halt::HostMemory(format!("{error:#}")),
         })?;
         let memory = exports.get_memory(&mut store, "memory");
-        let (memory, file) = memory.zip(file).ok_or_else(|| unchecked("memory"))?;
+        let (memory, (file, marks)) = memory.zip(created).ok_or_else(|| unchecked("memory"))?;
         let exhausted = exports.get_global(&mut store, instrument::EXHAUSTED);
         let exhausted = exhausted.ok_or_else(|| unchecked(instrument::EXHAUSTED))?;
-        Ok(Self { store, exports, memory, file, exhausted })
+        Ok(Self { store, exports, memory, file, marks, exhausted })
     }
 
     /// Returns an export that the load checks guarantee.
@@ -106,6 +109,8 @@ impl Instance {
 
 /// The host data of a store: its memory limit.
 pub(crate) struct Host {
+    /// How many memories instantiation has created: first the module's, then the one with the marks.
+    memories: u8,
     pub(crate) memory_bytes_max: usize,
     /// Whether the memory tried to grow beyond the limit.
     pub(crate) limit_reached: bool,
@@ -119,6 +124,12 @@ pub(crate) struct Host {
 
 impl ResourceLimiter for Host {
     fn memory_growing(&mut self, size: usize, desired: usize, own_max: Option<usize>) -> wasmtime::Result<bool> {
+        if self.memories < 2 {
+            self.memories += 1;
+            if self.memories == 2 {
+                return Ok(true); // The limit doesn't apply to the marks.
+            }
+        }
         let granted = desired <= self.memory_bytes_max;
         // The memory of a query comes on top of what this host needs for the state. If there isn't enough, the query
         // must fail: the system would kill the process, and then those of the nodes that get the same query next.

@@ -39,8 +39,7 @@ pub fn is_checkpoint(index: LogIndex, entry: Option<&Entry>) -> bool {
 
 impl Machine {
     /// Returns a hash of the state that covers what is cheap to read: the pages written since the last checkpoint
-    /// instead of the whole memory. None before the genesis entry, and where the kernel can't tell which pages were
-    /// written.
+    /// instead of the whole memory. None before the genesis entry.
     ///
     /// Equal states have equal hashes, however they came about. Call it only where [`is_checkpoint`] is true.
     ///
@@ -49,8 +48,7 @@ impl Machine {
     pub fn checkpoint(&mut self) -> Result<Option<Digest>, Halt> {
         self.check_not_halted()?;
         let (Some(state), Some(Position { epoch, index })) = (&mut self.state, self.applied) else { return Ok(None) };
-        let application = record_halt(&mut self.halted, state.application.fingerprint())?;
-        let Some(mut numbers) = application else { return Ok(None) };
+        let mut numbers = record_halt(&mut self.halted, state.application.fingerprint())?;
         numbers.extend([epoch.0, index.0, self.digest.get().0]);
         numbers.extend(state.metadata.clock());
         numbers.push(state.metadata.history.hash());

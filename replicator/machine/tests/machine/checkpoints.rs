@@ -8,7 +8,7 @@ use replicator_types::{Digest, LogIndex};
 use crate::harness::*;
 
 fn checkpoint(machine: &mut Machine) -> Digest {
-    machine.checkpoint().expect("it goes on").expect("Linux tells which pages were written")
+    machine.checkpoint().expect("it goes on").expect("the history has begun")
 }
 
 #[test]

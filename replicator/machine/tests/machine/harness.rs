@@ -16,13 +16,8 @@ use sha2::Digest as _;
 pub(crate) const TICK_US: i64 = 1_000_000;
 
 /// The last two hosts drop their second copy when the memory of a test's module grows beyond one or two wasm pages.
-pub(crate) const UNUSUAL_HOSTS: &[ImitatedHost] = &[
-    ImitatedHost::WithoutUserfaultfd,
-    ImitatedHost::WithoutPageMap,
-    ImitatedHost::SecondCopyUpTo(0),
-    ImitatedHost::SecondCopyUpTo(1 << 16),
-    ImitatedHost::SecondCopyUpTo(2 << 16),
-];
+pub(crate) const UNUSUAL_HOSTS: &[ImitatedHost] =
+    &[ImitatedHost::SecondCopyUpTo(0), ImitatedHost::SecondCopyUpTo(1 << 16), ImitatedHost::SecondCopyUpTo(2 << 16)];
 
 #[derive(Default)]
 pub(crate) struct Modules(Mutex<HashMap<ModuleHash, Bytes>>);

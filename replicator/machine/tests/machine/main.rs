@@ -14,6 +14,7 @@ mod limits;
 mod load;
 mod logins;
 mod notes;
+mod pages;
 mod pipe;
 mod presenter;
 mod pushes;

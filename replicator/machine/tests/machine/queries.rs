@@ -157,8 +157,7 @@ proptest! {
         for host in UNUSUAL_HOSTS {
             let other = host.runs(run);
             prop_assert_eq!((&other.0, &other.1), (&answers, &state), "{:?}", host);
-            // A host that can't find written pages has no checkpoints.
-            prop_assert!(other.2.is_none() || other.2 == checkpoint, "{:?}", host);
+            prop_assert_eq!(other.2, checkpoint, "{:?}", host);
         }
     }
 }

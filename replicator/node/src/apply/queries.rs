@@ -1,14 +1,15 @@
-//! Answers queries on the apply thread, between batches of log entries.
+//! Answers brief queries on the apply thread, between batches of log entries. A long one is given up, and later detached
+//! for another thread. Its outcome comes back here, and is delivered like any other.
 
-use std::time::Duration;
+use std::{sync::Weak, time::Duration};
 
 use bytes::Bytes;
-use replicator_environment::catch_panic;
-use replicator_machine::{Halt, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
+use replicator_environment::{Panicked, catch_panic};
+use replicator_machine::{DetachedQuery, Halt, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
 use replicator_types::{LogIndex, SessionId, User};
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{ApplyLoop, Halted, LongExecution};
+use super::{ApplyHandle, ApplyLoop, Halted, LongExecution};
 use crate::error::NodeError;
 
 /// A query for the module.
@@ -34,35 +35,107 @@ pub(crate) struct EvaluatedQuery {
     pub(crate) took: Duration,
 }
 
-/// Queries that arrived together, and the channel for their answers. If the time is short, only the first ones are
-/// answered.
-pub(crate) struct QueryGroup {
-    pub(crate) reads: Vec<QueryRequest>,
-    pub(crate) answers: oneshot::Sender<Vec<EvaluatedQuery>>,
+impl EvaluatedQuery {
+    pub(crate) fn failed(error: NodeError, took: Duration) -> Self {
+        Self { result: Err(error), is_for_all: true, took }
+    }
+}
+
+/// The state that a detached query reads.
+pub(crate) struct QueryOrigin {
+    index: LogIndex,
+    /// Invalid once the machine was replaced.
+    machine: Weak<()>,
+}
+
+type Detached = Result<(DetachedQuery, QueryOrigin), NodeError>;
+
+/// What the apply loop does for queries in one step, with the channel for the reply.
+pub(crate) enum QueryGroup {
+    /// Answers queries that arrived together, or only the first ones if the time is short. None stands for a long one.
+    Answer(Vec<QueryRequest>, oneshot::Sender<Vec<Option<EvaluatedQuery>>>),
+    /// Prepares a long query for another thread.
+    Detach(QueryRequest, oneshot::Sender<Detached>),
+    /// Delivers the outcome of a detached query, which took so long.
+    Finish(QueryOrigin, Result<QueryOutcome, Panicked>, Duration, oneshot::Sender<EvaluatedQuery>),
+}
+
+/// Each of these returns None if the machine has halted, or its state isn't trusted.
+impl ApplyHandle {
+    pub(crate) async fn answer_brief_queries(&self, reads: Vec<QueryRequest>) -> Option<Vec<Option<EvaluatedQuery>>> {
+        self.ask_for_queries(|reply| QueryGroup::Answer(reads, reply)).await
+    }
+
+    pub(crate) async fn detach_query(&self, read: QueryRequest) -> Option<Detached> {
+        self.ask_for_queries(|reply| QueryGroup::Detach(read, reply)).await
+    }
+
+    pub(crate) async fn finish_query(
+        &self,
+        origin: QueryOrigin,
+        outcome: Result<QueryOutcome, Panicked>,
+        took: Duration,
+    ) -> Option<EvaluatedQuery> {
+        self.ask_for_queries(|reply| QueryGroup::Finish(origin, outcome, took, reply)).await
+    }
+
+    async fn ask_for_queries<T>(&self, work: impl FnOnce(oneshot::Sender<T>) -> QueryGroup) -> Option<T> {
+        let (reply, replied) = oneshot::channel();
+        self.queries.send(work(reply)).await.ok()?;
+        replied.await.ok()
+    }
 }
 
 impl ApplyLoop {
+    /// Does a step for queries, whose turn lasts until `end`. A reply can only fail if its caller no longer waits.
+    pub(super) fn query(&mut self, work: QueryGroup, end: Instant) -> Result<(), Halted> {
+        // While the state isn't trusted, queries are dropped. Their callers find the reason in the node's state.
+        if self.quarantine.is_silent() {
+            return Ok(());
+        }
+        match work {
+            QueryGroup::Answer(reads, reply) => self.answer_group(reads, reply, end)?,
+            QueryGroup::Detach(read, reply) => {
+                let detached = self.detach(&read).map_err(|halt| self.publish_halt(halt.to_string()))?;
+                let _ = reply.send(detached);
+            }
+            QueryGroup::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
+            QueryGroup::Finish(origin, outcome, took, reply) => {
+                self.times.queried.add(took);
+                self.waiters.set_execution_times(self.times);
+                let _ = reply.send(EvaluatedQuery { took, ..self.deliver(outcome, origin.index) });
+            }
+        }
+        Ok(())
+    }
+
     /// Answers queries in order until `end`, but at least one. Stops if no client waits any more.
-    pub(super) fn query(&mut self, QueryGroup { reads, answers }: QueryGroup, end: Instant) -> Result<(), Halted> {
+    fn answer_group(
+        &mut self,
+        reads: Vec<QueryRequest>,
+        answers: oneshot::Sender<Vec<Option<EvaluatedQuery>>>,
+        end: Instant,
+    ) -> Result<(), Halted> {
         let mut answered = Vec::with_capacity(reads.len());
         let mut began = Instant::now();
         for read in reads {
-            // While the state isn't trusted, queries are dropped. Their callers find the reason in the node's state.
             if answers.is_closed() || self.quarantine.is_silent() {
                 return Ok(());
             }
-            let (result, is_for_all) = self.answer(&read).map_err(|halt| self.publish_halt(halt.to_string()))?;
+            let evaluated = self.answer(&read).map_err(|halt| self.publish_halt(halt.to_string()))?;
             let now = Instant::now();
             let took = now - began;
-            self.times.queried.add(took);
+            if evaluated.is_some() {
+                self.times.queried.add(took);
+            }
             self.long_executions.report(took, || LongExecution {
                 is_query: true,
                 request: Some(read.request),
                 user: read.user,
-                index: self.machine.applied().unwrap_or_default().index,
+                index: self.applied_index(),
                 took,
             });
-            answered.push(EvaluatedQuery { result, is_for_all, took });
+            answered.push(evaluated.map(|evaluated| EvaluatedQuery { took, ..evaluated }));
             if now > end {
                 break;
             }
@@ -73,25 +146,56 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Answers one query. Also returns whether the answer is equal for all users. If the query has a session, that must
-    /// be open. A panic ends only the query: otherwise its client could end one node after the other.
-    fn answer(&mut self, query: &QueryRequest) -> Result<(QueryAnswer, bool), Halt> {
+    /// Answers one query, unless it is long. A panic ends only the query: otherwise its client could end one node after
+    /// the other.
+    fn answer(&mut self, query: &QueryRequest) -> Result<Option<EvaluatedQuery>, Halt> {
         let QueryRequest { session, user, request } = query;
-        if session.is_some_and(|session| !self.machine.has_session(&session)) {
-            return Ok((Err(RequestRefusal::SessionExpired.into()), true));
+        if let Err(error) = self.check_session(*session) {
+            return Ok(Some(EvaluatedQuery::failed(error, Duration::ZERO)));
         }
-        let index = self.machine.applied().map_or(LogIndex(0), |at| at.index);
-        let outcome = match catch_panic(|| self.machine.query_as(user.as_ref(), *session, request)) {
-            Ok(outcome) => outcome?,
+        let outcome = match catch_panic(|| self.machine.query_briefly(user.as_ref(), *session, request)) {
+            Ok(outcome) => outcome?.map(Ok),
             Err(panicked) => {
                 self.machine.drop_query_instance();
-                let trap = Trap { kind: TrapKind::Unreachable, message: panicked.to_string() };
-                return Ok((Err(NodeError::QueryTrapped(trap)), true));
+                Some(Err(panicked))
             }
         };
+        Ok(outcome.map(|outcome| self.deliver(outcome, self.applied_index())))
+    }
+
+    fn detach(&mut self, query: &QueryRequest) -> Result<Detached, Halt> {
+        let QueryRequest { session, user, request } = query;
+        if let Err(error) = self.check_session(*session) {
+            return Ok(Err(error));
+        }
+        let origin = QueryOrigin { index: self.applied_index(), machine: self.machine.lifetime() };
+        match catch_panic(|| self.machine.detach_query(user.as_ref(), *session, request)) {
+            Ok(detached) => Ok(Ok((detached?, origin))),
+            Err(panicked) => {
+                self.machine.drop_query_instance();
+                Ok(Err(panic_error(&panicked)))
+            }
+        }
+    }
+
+    fn applied_index(&self) -> LogIndex {
+        self.machine.applied().unwrap_or_default().index
+    }
+
+    /// If a query has a session, that must be open.
+    fn check_session(&self, session: Option<SessionId>) -> Result<(), NodeError> {
+        let is_open = session.is_none_or(|session| self.machine.has_session(&session));
+        if is_open { Ok(()) } else { Err(RequestRefusal::SessionExpired.into()) }
+    }
+
+    /// Passes on the log lines and pushes of a query that has read the state at `index`, and returns its answer. The
+    /// caller adds how long it took.
+    fn deliver(&mut self, outcome: Result<QueryOutcome, Panicked>, index: LogIndex) -> EvaluatedQuery {
+        let took = Duration::ZERO;
         let (result, is_for_all, pushes, logs) = match outcome {
-            QueryOutcome::Answered { result, is_for_all, pushes, logs } => (result, is_for_all, pushes, logs),
-            QueryOutcome::Refused(refusal) => return Ok((Err(refusal.into()), true)),
+            Ok(QueryOutcome::Answered { result, is_for_all, pushes, logs }) => (result, is_for_all, pushes, logs),
+            Ok(QueryOutcome::Refused(refusal)) => return EvaluatedQuery::failed(refusal.into(), took),
+            Err(panicked) => return EvaluatedQuery::failed(panic_error(&panicked), took),
         };
         for line in logs {
             tracing::info!(target: "module", index = index.0, "query: {line}");
@@ -104,12 +208,16 @@ impl ApplyLoop {
             // If the queue is full, these pushes are lost, which ephemeral pushes may be.
             let _ = self.ephemeral.try_send(pushes);
         }
-        let answer = match result {
+        let result = match result {
             RequestResult::Reply(reply) => {
                 self.client_memory.count(reply).map(|reply| (reply, index)).map_err(Into::into)
             }
             RequestResult::Trap(trap) => Err(NodeError::QueryTrapped(trap)),
         };
-        Ok((answer, is_for_all))
+        EvaluatedQuery { result, is_for_all, took }
     }
+}
+
+fn panic_error(panicked: &Panicked) -> NodeError {
+    NodeError::QueryTrapped(Trap { kind: TrapKind::Unreachable, message: panicked.to_string() })
 }

@@ -140,6 +140,7 @@ pub struct Requests {
     reads: OnceLock<mpsc::Sender<ReadWaiter>>,
     /// Reads that arrived one by one, and wait a moment to be answered together.
     singles: std::sync::Mutex<Vec<SingleRead>>,
+    long_queries: queries::LongQueries,
     live: Arc<LiveQueries>,
     health: watch::Sender<Health>,
 }
@@ -194,6 +195,7 @@ impl Requests {
             proposals: Arc::default(),
             reads: OnceLock::new(),
             singles: std::sync::Mutex::default(),
+            long_queries: queries::LongQueries::default(),
             live,
             health: watch::Sender::new(Health::default()),
         })

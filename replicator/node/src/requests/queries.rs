@@ -1,20 +1,26 @@
 //! Answers queries, alone or in groups, after making sure that this replica's state is recent enough for them.
 
+mod long;
+
 use std::{
     mem,
     sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
 
-use futures::{TryFutureExt as _, future::join_all};
+use futures::{
+    TryFutureExt as _,
+    future::{join, join_all},
+};
 use replicator_environment::contain_panics;
 use replicator_machine::RequestRefusal;
 use replicator_types::LogIndex;
 use tokio::sync::oneshot;
 
+pub(super) use self::long::LongQueries;
 use super::Requests;
 use crate::{
-    apply::{EvaluatedQuery, QueryAnswer, QueryGroup, QueryRequest},
+    apply::{EvaluatedQuery, QueryAnswer, QueryRequest},
     error::NodeError,
 };
 
@@ -69,22 +75,30 @@ impl Requests {
         let answers = match reached {
             Ok(()) if singles.len() == 1 => Vec::new(),
             Ok(()) => self.answer_first(singles.iter().map(|single| single.read.clone()).collect(), deadline).await,
-            Err(error) => vec![Err(error); singles.len()],
+            Err(error) => vec![Some(Err(error)); singles.len()],
         };
+        let mut long = Vec::new();
         for (single, answered) in singles.drain(..answers.len()).zip(answers) {
-            let _ = single.answer.send(answered); // Fails only if the client no longer waits.
+            match answered {
+                Some(answered) => drop(single.answer.send(answered)), // Fails only if the client no longer waits.
+                None => long.push(self.answer_single(single, true)),
+            }
         }
         // The rest is answered one by one: a single read, or reads that take too long for one turn of the machine.
-        join_all(singles.into_iter().map(|single| self.answer_single(single))).await;
+        join(join_all(long), join_all(singles.into_iter().map(|single| self.answer_single(single, false)))).await;
     }
 
     /// Answers a read, unless its client gives up first.
-    async fn answer_single(&self, SingleRead { read, deadline, mut answer }: SingleRead) {
+    async fn answer_single(&self, SingleRead { read, deadline, mut answer }: SingleRead, is_long: bool) {
+        let answered = async {
+            if !is_long && let Some(Some(answered)) = self.answer_first(vec![read.clone()], deadline).await.pop() {
+                return answered;
+            }
+            Box::pin(self.answer_long(read, deadline)).await.result
+        };
         tokio::select! {
             () = answer.closed() => {}
-            mut answered = self.answer_first(vec![read], deadline) => {
-                let _ = answered.pop().map(|answered| answer.send(answered));
-            }
+            answered = answered => drop(answer.send(answered)),
         }
     }
 
@@ -135,39 +149,64 @@ impl Requests {
     }
 
     async fn answer(&self, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
+        let answers = self.answer_brief(reads, deadline).await;
+        self.add_long(answers, reads, deadline, |evaluated| evaluated.result).await
+    }
+
+    /// Completes the `answers` to the first of `reads` with those of the long queries, which run at the same time.
+    async fn add_long<T>(
+        &self,
+        answers: Vec<Option<T>>,
+        reads: &[QueryRequest],
+        deadline: Instant,
+        convert: impl Fn(EvaluatedQuery) -> T,
+    ) -> Vec<T> {
+        let long = reads.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
+        let long: Vec<_> = long.map(|(read, _)| self.answer_long(read.clone(), deadline)).collect();
+        let mut long = join_all(long).await.into_iter().map(convert);
+        answers.into_iter().filter_map(|answer| answer.or_else(|| long.next())).collect()
+    }
+
+    /// Answers each of the reads, except for the long ones.
+    async fn answer_brief(&self, reads: &[QueryRequest], deadline: Instant) -> Vec<Option<QueryAnswer>> {
         let mut answers = self.answer_first(reads.to_vec(), deadline).await;
         if answers.len() < reads.len() {
             // The remaining reads are sent to the machine in groups as large as the one that it has just answered.
             let groups = reads[answers.len()..].chunks(answers.len());
-            let answered = join_all(groups.map(|group| Box::pin(self.answer(group, deadline)))).await;
+            let answered = join_all(groups.map(|group| Box::pin(self.answer_brief(group, deadline)))).await;
             answers.extend(answered.into_iter().flatten());
         }
         answers
     }
 
     /// Answers the first of these reads: at least one, and as many as the machine manages before it returns to the log.
-    /// An error applies to all of them.
-    async fn answer_first(&self, reads: Vec<QueryRequest>, deadline: Instant) -> Vec<QueryAnswer> {
+    /// None stands for a long one. An error applies to all of them.
+    async fn answer_first(&self, reads: Vec<QueryRequest>, deadline: Instant) -> Vec<Option<QueryAnswer>> {
         let count = reads.len();
-        match self.answer_timed(reads, deadline).await {
-            Ok(answered) => answered.into_iter().map(|answered| answered.result).collect(),
-            Err(error) => vec![Err(error); count],
+        match self.send_to_machine(reads, deadline).await {
+            Ok(answered) => answered.into_iter().map(|answered| Some(answered?.result)).collect(),
+            Err(error) => vec![Some(Err(error)); count],
         }
     }
 
-    /// Sends queries to the machine, and returns the results with details, such as how long each took.
+    /// Answers the first of these reads, long ones included, and returns the results with details, such as how long
+    /// each took.
     pub(super) async fn answer_timed(
         &self,
         reads: Vec<QueryRequest>,
         deadline: Instant,
     ) -> Result<Vec<EvaluatedQuery>, NodeError> {
+        let answers = self.send_to_machine(reads.clone(), deadline).await?;
+        Ok(self.add_long(answers, &reads, deadline, |evaluated| evaluated).await)
+    }
+
+    async fn send_to_machine(
+        &self,
+        reads: Vec<QueryRequest>,
+        deadline: Instant,
+    ) -> Result<Vec<Option<EvaluatedQuery>>, NodeError> {
         self.running_replica()?;
-        let (answers, answered) = oneshot::channel();
-        let asked = async {
-            self.applier.queries.send(QueryGroup { reads, answers }).await.ok()?;
-            answered.await.ok()
-        };
-        let answered = tokio::time::timeout_at(deadline.into(), asked).await;
+        let answered = tokio::time::timeout_at(deadline.into(), self.applier.answer_brief_queries(reads)).await;
         answered.ok().flatten().ok_or_else(|| self.why_no_answer())
     }
 

@@ -123,11 +123,12 @@ impl Settings {
 }
 
 /// The ways in which hosts keep the module's memory. Of any three neighbours, at least one keeps it once and one twice.
+/// One kind answers its queries on other threads, as if they were long.
 const MEMORY_KINDS: [Option<ImitatedHost>; 5] = [
     None,
     Some(ImitatedHost::SecondCopyUpTo(0)),
-    Some(ImitatedHost::WithoutPageMap),
-    Some(ImitatedHost::WithoutUserfaultfd),
+    Some(ImitatedHost::BriefQueryFuel(100)),
+    Some(ImitatedHost::SecondCopyUpTo(0)),
     Some(ImitatedHost::SecondCopyUpTo(300 << 10)),
 ];
 

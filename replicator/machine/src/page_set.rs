@@ -1,0 +1,63 @@
+//! Keeps track of the private pages of a mapping of the memory's file ([`crate::memory`]).
+
+use std::{mem, ops::Range};
+
+use rustix::param::page_size;
+
+use crate::{
+    marks::{add_range, overhang},
+    memory::{HostMemoryError, discard},
+};
+
+const WORD_PAGES: usize = u64::BITS as usize;
+
+/// The pages of which a mapping may have a private copy. They are the host's pages, of 4, 16 or 64 KiB.
+#[derive(Debug, Default)]
+pub(crate) struct PrivatePages {
+    /// A bit for each page.
+    words: Vec<u64>,
+    /// The size of the pages in the set.
+    pub(crate) bytes: usize,
+}
+
+impl PrivatePages {
+    /// Adds the marked ranges of a memory of `memory_bytes`, with their overhangs: a store makes a page private even if
+    /// it changes nothing. Returns the size of the pages that are new in the set.
+    pub(crate) fn add(&mut self, marked: &[Range<usize>], memory_bytes: usize) -> usize {
+        let (size, before) = (page_size(), self.bytes);
+        self.words.resize((memory_bytes / size).div_ceil(WORD_PAGES), 0);
+        for range in marked {
+            for page in range.start / size..overhang(range, memory_bytes).end.div_ceil(size) {
+                self.bytes += if self.contains(page) { 0 } else { size };
+                self.words[page / WORD_PAGES] |= 1 << (page % WORD_PAGES);
+            }
+        }
+        self.bytes - before
+    }
+
+    fn contains(&self, page: usize) -> bool {
+        self.words.get(page / WORD_PAGES).is_some_and(|word| word & (1 << (page % WORD_PAGES)) != 0)
+    }
+
+    /// Returns the parts of `range` that are in private pages.
+    pub(crate) fn within(&self, range: &Range<usize>) -> impl Iterator<Item = Range<usize>> {
+        let size = page_size();
+        let private = (range.start / size..range.end.div_ceil(size)).filter(|page| self.contains(*page));
+        private.map(move |page| range.start.max(page * size)..range.end.min((page + 1) * size))
+    }
+
+    /// Drops all private pages of `memory`. The file's pages take their place.
+    pub(crate) fn discard(&mut self, memory: &mut [u8]) -> Result<(), HostMemoryError> {
+        let (size, mut ranges) = (page_size(), Vec::new());
+        for (number, word) in self.words.iter_mut().enumerate().filter(|(_, word)| **word != 0) {
+            let mut word = mem::take(word);
+            while word != 0 {
+                let page = number * WORD_PAGES + word.trailing_zeros() as usize;
+                add_range(&mut ranges, page * size..(page + 1) * size);
+                word &= word - 1;
+            }
+        }
+        self.bytes = 0;
+        ranges.into_iter().try_for_each(|range| discard(&mut memory[range]))
+    }
+}

@@ -1,0 +1,219 @@
+//! Tests that the machine finds whatever a module writes, with any instruction and across the borders of pages:
+//! rollbacks, queries, detached queries, images and checkpoints all depend on that.
+
+use std::{
+    sync::{Arc, LazyLock},
+    thread,
+};
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use replicator_machine::{
+    Command, DetachedQuery, Limits, Machine, Outcome, QueryOutcome, RequestResult, TrapKind, bench::ImitatedHost,
+};
+
+use crate::harness::*;
+
+static MODULE: LazyLock<Vec<u8>> = LazyLock::new(|| wat::parse_str(include_str!("pages.wat")).expect("it is valid"));
+
+/// The part of the memory that the module hashes.
+const START: u32 = 128 << 10;
+const BYTES: usize = 64 << 10;
+/// The operation that changes a byte in every other page.
+const SCATTER: u32 = 15;
+
+/// The input of `pages.wat`.
+#[derive(Debug, Clone, Copy)]
+struct Write {
+    operation: u32,
+    address: u32,
+    length: u32,
+    value: u32,
+    then: u32,
+}
+
+/// Writes nothing new: zeros to a place outside of the hashed part.
+const READ: Write = Write { operation: 0, address: 1_024, length: 0, value: 0, then: 0 };
+
+impl Write {
+    fn encode(self) -> Vec<u8> {
+        [self.operation, self.address, self.length, self.value, self.then].map(u32::to_le_bytes).concat()
+    }
+
+    const fn traps(self) -> bool {
+        matches!(self.then, 1 | 2)
+    }
+
+    /// Does to the hashed part of the memory what the module does.
+    fn apply_to(self, memory: &mut [u8]) {
+        let (at, length) = ((self.address - START) as usize, self.length as usize);
+        let wide = [self.value.to_le_bytes(); 2].concat();
+        let stores = [(0, 4), (1, 1), (505, 2), (504, 8), (506, 8), (9_000, 1), (0, 2), (4_096, 4), (0, 4), (0, 8)];
+        match self.operation {
+            10 => {
+                memory[at..][..length].fill(self.value as u8);
+                memory[at..][..length >> 4].fill(10);
+            }
+            11 => memory.copy_within(..length, at),
+            12 => memory[at..][..512].fill(self.value as u8),
+            13 => memory[at..][..514].fill(self.value as u8),
+            14 => memory[at..][..length & 15].copy_from_slice(&b"0123456789abcdef"[..length & 15]),
+            store => {
+                let (offset, bytes) = stores[store as usize];
+                memory[at + offset..][..bytes].copy_from_slice(&wide[..bytes]);
+            }
+        }
+    }
+}
+
+/// Returns the module's reply for this content of the hashed part.
+fn hashed(memory: &[u8]) -> RequestResult {
+    let words = memory.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
+    let hash = words.fold(0u64, |hash, word| hash.wrapping_mul(31).wrapping_add(word));
+    RequestResult::Reply(Bytes::copy_from_slice(&hash.to_le_bytes()))
+}
+
+fn result_of(outcome: QueryOutcome) -> RequestResult {
+    match outcome {
+        QueryOutcome::Answered { result, .. } => result,
+        QueryOutcome::Refused(refusal) => panic!("refused: {refusal}"),
+    }
+}
+
+fn detach(node: &mut Node, query: Write) -> DetachedQuery {
+    node.machine.detach_query(None, None, &query.encode()).expect("the node goes on")
+}
+
+/// Most addresses are at the end of a page, and some values change nothing.
+fn write() -> impl Strategy<Value = Write> {
+    let before_end = prop_oneof![4 => 1..9u32, 1 => 500..520u32, 1 => 1..=4_096u32];
+    let value = prop_oneof![1 => Just(0), 3 => any::<u32>()];
+    let then = prop_oneof![8 => Just(0), 3 => Just(1), 1 => 2..4u32];
+    (0..SCATTER, 1..8u32, before_end, 0..20_000u32, value, then).prop_map(
+        |(operation, page, before_end, length, value, then)| Write {
+            operation,
+            address: START + page * 4_096 - before_end,
+            length,
+            value,
+            then,
+        },
+    )
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Request(Write),
+    Query(Write),
+    Detach(Write),
+    /// Runs the oldest detached query.
+    Finish,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        5 => write().prop_map(Step::Request),
+        3 => write().prop_map(Step::Query),
+        1 => write().prop_map(Step::Detach),
+        1 => Just(Step::Finish),
+    ]
+}
+
+fn check_result(result: &RequestResult, write: Write, memory: &[u8]) {
+    if write.traps() {
+        assert!(matches!(result, RequestResult::Trap(trap) if trap.kind == TrapKind::Unreachable), "{result:?}");
+    } else {
+        assert_eq!(*result, hashed(memory), "{write:?}");
+    }
+}
+
+fn check_steps(steps: &[Step]) {
+    let mut node = Node::with(&MODULE, limits());
+    let (mut client, mut memory, mut detached) = (node.open(), vec![0; BYTES], Vec::new());
+    let finish = |(query, write, memory): (DetachedQuery, Write, Vec<u8>)| {
+        check_result(&result_of(query.run()), write, &memory);
+    };
+    for step in steps {
+        match *step {
+            Step::Request(write) => {
+                let Outcome::Executed { result, .. } = node.send(&mut client, &write.encode()).outcome else {
+                    panic!("it wasn't executed")
+                };
+                check_result(&result, write, &memory);
+                if !write.traps() {
+                    write.apply_to(&mut memory);
+                }
+            }
+            Step::Query(write) => check_result(&node.query(&write.encode()), write, &memory),
+            Step::Detach(write) => detached.push((detach(&mut node, write), write, memory.clone())),
+            Step::Finish if detached.is_empty() => {}
+            Step::Finish => finish(detached.remove(0)),
+        }
+    }
+    assert_eq!(node.query(&READ.encode()), hashed(&memory));
+
+    // A machine from an image has read and hashed all of its memory.
+    let mut image = Vec::new();
+    node.machine.image().expect("there is no other").write_to(&mut image).expect("a vector takes all");
+    let mut restored = Machine::from_image(&mut &image[..], Arc::clone(&node.modules) as _).expect("it is whole");
+    assert_eq!(restored.state_parts(), node.machine.state_parts());
+    assert_eq!(restored.checkpoint().expect("it goes on"), node.machine.checkpoint().expect("it goes on"));
+    drop(node);
+    detached.into_iter().for_each(finish);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
+    #[test]
+    fn every_reader_sees_exactly_the_successful_writes_before_it(
+        steps in prop::collection::vec(step(), 1..50),
+        second_copy_max in prop::sample::select(&[u64::MAX, 0, 40 << 10, 128 << 10][..]),
+    ) {
+        ImitatedHost::SecondCopyUpTo(second_copy_max).runs(|| check_steps(&steps));
+    }
+}
+
+#[test]
+fn detached_queries_keep_their_states_while_requests_and_a_swap_go_on() {
+    let mut node = Node::with(&MODULE, limits());
+    let mut client = node.open();
+    let fill = |value| Write { operation: 10, address: START, length: BYTES as u32, value, then: 0 };
+    thread::scope(|scope| {
+        for value in 0..50 {
+            node.reply(&mut client, &fill(value).encode());
+            let (expected, query) = (node.query(&READ.encode()), detach(&mut node, fill(99)));
+            scope.spawn(move || assert_eq!(result_of(query.run()), expected));
+        }
+    });
+    let (expected, query) = (node.query(&READ.encode()), detach(&mut node, READ));
+    // The new instance begins with zeros, as the module's logical state is empty.
+    let module = node.modules.add(&[&MODULE[..], &[0, 2, 1, b'x']].concat());
+    node.apply(Command::Activate { module, expected: hash(&MODULE) });
+    assert_eq!(node.query(&READ.encode()), hashed(&vec![0; BYTES]));
+    assert_eq!(result_of(query.run()), expected);
+}
+
+#[test]
+fn query_that_writes_more_pages_than_are_kept_has_no_effect() {
+    let mut node = Node::with(&MODULE, Limits { memory_pages: 1_024, ..limits() });
+    let mut client = node.open();
+    let scatter = |length| Write { operation: SCATTER, address: START, length, value: 0, then: 0 }.encode();
+    node.reply(&mut client, &scatter(600));
+    let expected = node.query(&READ.encode());
+    assert_eq!([node.query(&scatter(0)), node.query(&scatter(0))], [expected.clone(), expected.clone()]);
+    assert_eq!(RequestResult::Reply(node.reply(&mut client, &scatter(0))), expected);
+    assert_eq!(node.query(&READ.encode()), RequestResult::Reply(node.reply(&mut client, &READ.encode())));
+}
+
+#[test]
+fn only_a_query_that_may_use_more_fuel_counts_as_long() {
+    for (query_fuel, is_long) in [(1_000_000, false), (5_000_000, true)] {
+        let mut node = Node::with(&hostile(), Limits { query_fuel, ..limits() });
+        let whole = node.machine.query(None, b"l").unwrap();
+        assert!(matches!(result_of(whole.clone()), RequestResult::Trap(trap) if trap.kind == TrapKind::OutOfFuel));
+        assert_eq!(node.machine.query_briefly(None, None, b"l").unwrap(), (!is_long).then(|| whole.clone()));
+        assert_eq!(node.machine.detach_query(None, None, b"l").unwrap().run(), whole);
+        let brief = node.machine.query_briefly(None, None, b"c").unwrap();
+        assert_eq!(brief.map(result_of), Some(RequestResult::Reply(vec![0; 8].into())), "the attempt has no effect");
+    }
+}
