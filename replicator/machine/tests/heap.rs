@@ -1,7 +1,7 @@
 //! Drives each limit of the machine to ten times its value, and measures the heap.
 //!
-//! This is a program of its own, because it replaces the allocator. The module's memory isn't on the heap, but its
-//! rollback copy is.
+//! This is a program of its own, because it replaces the allocator. The module's memory and its rollback copy aren't on
+//! the heap.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},

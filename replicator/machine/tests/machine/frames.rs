@@ -94,6 +94,14 @@ fn adversaries() -> Vec<(&'static str, String, String)> {
             format!("{} (call $f) {}", "(f64.const 0) ".repeat(128), "drop ".repeat(128)),
         ),
         (
+            "marks of stores that are equal before and after a call",
+            format!(
+                "(func $f (param $p i32) {0} (call $f (local.get $p)) {0})",
+                lines(500, |i| format!("(i32.store offset={} (local.get $p) (local.get $p))", 1_000 + 8 * i))
+            ),
+            "(call $f (i32.const 0))".to_owned(),
+        ),
+        (
             "wide results that all live",
             format!(
                 "(func $f (result {}) {} {})",
