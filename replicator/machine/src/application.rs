@@ -239,7 +239,7 @@ impl Application {
                     return self.undo_trapped_call(trap, reply_bytes_max);
                 }
                 self.fuel = self.fuel.wrapping_add(self.last_call_fuel);
-                if self.journal.record_call(call, called.fingerprint, self.last_call_fuel) {
+                if self.journal.record_call(call, called.fingerprint, self.last_call_fuel, self.live.memory().len()) {
                     self.take_copy(room::wait_for)?;
                 }
                 Ok(Some(Ok(called.output)))
@@ -277,7 +277,7 @@ impl Application {
                 Err(Failure::Halt(halt)) => return Err(halt),
             }
         }
-        if self.journal.is_slow_to_replay() {
+        if self.journal.is_slow_to_replay(self.live.memory().len()) {
             self.take_copy(room::wait_for)?;
         }
         Ok(())
@@ -589,6 +589,17 @@ mod tests {
         }
         assert!(call(&mut application, b"m").unwrap().is_ok(), "and can be had again, all zeros");
         assert!(application.memory()[size..application.memory().len() - 4].iter().all(|&byte| byte == 0));
+    }
+
+    #[test]
+    fn frequent_traps_do_not_undo_the_growth_of_successful_calls() {
+        for requests in [[b"u", b"m"], [b"m", b"u"]] {
+            let mut application = begun(8);
+            for request in requests {
+                call(&mut application, request).unwrap().ok();
+            }
+            assert_eq!(application.journal.memory_bytes, 8 * PAGE_BYTES, "the next trap needs a new instance");
+        }
     }
 
     #[test]

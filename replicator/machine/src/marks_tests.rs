@@ -22,7 +22,7 @@ fn marked(body: &str, arguments: (u32, u32)) -> Vec<(usize, usize)> {
              (func (export "run") (param $at i32) (param $len i32) {body}))"#
     );
     let wasm = wat::parse_str(text).unwrap();
-    let usual = Engine::new(Config::new().consume_fuel(true)).unwrap();
+    let usual = Engine::new(Config::new().consume_fuel(true).memory_init_cow(false)).unwrap();
     let plain = Module::new(&usual, &wasm).unwrap();
     let marking = Module::new(engine::engine(), add_marking(&wasm).unwrap()).unwrap();
     let instantiate = |module: &Module| {

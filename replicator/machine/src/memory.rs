@@ -98,7 +98,7 @@ pub(crate) enum Pin {
 }
 
 /// The file behind a live memory, and its mappings. Except for those about the view, the methods are only for the
-/// thread that owns the live instance. Any thread may [`read`](Self::read).
+/// thread that owns the live instance. Any thread may [`read`](Self::read) and [`keep_pinned`](Self::keep_pinned).
 #[derive(Debug)]
 pub(crate) struct MemoryFile {
     fd: OwnedFd,
@@ -208,8 +208,8 @@ impl MemoryFile {
         unsafe {
             let flags = sharing | MapFlags::FIXED | MapFlags::NORESERVE;
             mmap(start, self.capacity, ProtFlags::empty(), flags, &self.fd, 0)?;
-            // Written pages are copied one by one, so they must be small. A kernel without huge pages
-            // refuses this call, which is fine.
+            // Written pages are copied one by one, so they must be small. A kernel without huge pages refuses this
+            // call, which is fine.
             let _ = madvise(start, self.capacity, Advice::LinuxNoHugepage);
             mprotect(start, bytes, MprotectFlags::READ | MprotectFlags::WRITE)?;
         }

@@ -21,6 +21,7 @@
 //! **A burst of traps** costs no more per trap: if a rollback repeats more than a few calls ([`REPLAY_CALLS`],
 //! [`REPLAY_FUEL`]), a new copy is taken after it. So each further trap costs the pages of a few calls. A trap after
 //! `memory.grow` also costs a new instance and page table: 10 ms for each GiB, and 1 µs at the first access to each page.
+//! So while traps are frequent, a call that grows the memory is followed by a copy.
 
 use std::{
     ops::Range,
@@ -149,6 +150,8 @@ pub(crate) struct Journal {
     fuel: u64,
     /// A new rollback copy is due after this many calls.
     calls_max: usize,
+    /// For this many more calls, the last rollback counts as recent.
+    recent_rollback_calls: usize,
     /// The longest time that a rollback copy took, since (and including) the last one from which an image was made.
     pub(crate) longest_copy: CopyDuration,
 }
@@ -178,6 +181,7 @@ impl Journal {
             bytes: 0,
             fuel: 0,
             calls_max: CALLS_MAX / 8,
+            recent_rollback_calls: 0,
             longest_copy: CopyDuration::since(began),
         };
         journal.add_private_pages(&[], size);
@@ -275,21 +279,31 @@ impl Journal {
         self.calls_max = (self.calls_max / 8).max(CALLS_MIN_FROZEN);
     }
 
-    /// Stores a successful call that used `fuel`. Returns whether a new rollback copy is due.
+    /// Stores a successful call that used `fuel`, and left a memory of `size`. Returns whether a new rollback copy is
+    /// due.
     #[inline]
-    pub(crate) fn record_call(&mut self, input: &Input<'_>, fingerprint: CallFingerprint, fuel: u64) -> bool {
+    pub(crate) fn record_call(
+        &mut self,
+        input: &Input<'_>,
+        fingerprint: CallFingerprint,
+        fuel: u64,
+        size: usize,
+    ) -> bool {
         let body = [input.user, input.payload].concat().into();
         let call = Call { header: *input.header, user_bytes: input.user.len(), body };
         self.fuel += fuel;
         self.bytes += size_of::<(Call, CallFingerprint)>() + call.body.len();
         self.calls.push((call, fingerprint));
-        self.calls.len() > self.calls_max || self.bytes > BYTES_MAX || self.fuel > FUEL_MAX
+        self.recent_rollback_calls = self.recent_rollback_calls.saturating_sub(1);
+        let is_full = self.calls.len() > self.calls_max || self.bytes > BYTES_MAX || self.fuel > FUEL_MAX;
+        is_full || (self.recent_rollback_calls > 0 && size > self.memory_bytes)
     }
 
     /// Makes the memory and the globals of `guest` equal to the rollback copy again. If its memory has grown since,
     /// `guest` is replaced by another instance.
     pub(crate) fn restore_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
         assert!(!self.is_torn, "an interrupted copy is repeated before the next call");
+        self.recent_rollback_calls = CALLS_MAX;
         let (size, grown) = (self.memory_bytes, guest.memory().len());
         if grown > size {
             *guest = guest.successor(size)?;
@@ -307,9 +321,10 @@ impl Journal {
         guest.set_globals(self.globals.iter().copied())
     }
 
-    /// Whether repeating the stored calls after another trap would cost more than a new rollback copy.
-    pub(crate) fn is_slow_to_replay(&self) -> bool {
-        self.calls.len() > REPLAY_CALLS || self.fuel > REPLAY_FUEL
+    /// Whether repeating the stored calls after another trap would cost more than a new rollback copy. They have left a
+    /// memory of `size`.
+    pub(crate) fn is_slow_to_replay(&self, size: usize) -> bool {
+        self.calls.len() > REPLAY_CALLS || self.fuel > REPLAY_FUEL || size > self.memory_bytes
     }
 
     /// The sum of the rollback copy's page hashes.

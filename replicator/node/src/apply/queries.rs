@@ -101,8 +101,7 @@ impl ApplyLoop {
             }
             QueryGroup::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
             QueryGroup::Finish(origin, outcome, took, reply) => {
-                self.times.queried.add(took);
-                self.waiters.set_execution_times(self.times);
+                // The time of other threads isn't added to `self.times`, which tells how busy the machine is.
                 let _ = reply.send(EvaluatedQuery { took, ..self.deliver(outcome, origin.index) });
             }
         }
@@ -125,9 +124,7 @@ impl ApplyLoop {
             let evaluated = self.answer(&read).map_err(|halt| self.publish_halt(halt.to_string()))?;
             let now = Instant::now();
             let took = now - began;
-            if evaluated.is_some() {
-                self.times.queried.add(took);
-            }
+            self.times.queried.add(took);
             self.long_executions.report(took, || LongExecution {
                 is_query: true,
                 request: Some(read.request),
