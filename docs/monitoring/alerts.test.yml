@@ -188,3 +188,18 @@ tests:
         eval_time: 525m
         exp_samples:
           - { labels: 'ALERTS{alertname="ReplicatorDiskFullSoon", alertstate="firing", instance="n1", job="replicator-a", severity="critical"}', value: 1 }
+  - name: an import overloads n1 for ten minutes, and a burst n2 for one
+    interval: 1m
+    input_series:
+      - { series: 'replicator_overloaded{job="replicator-a", instance="n1"}', values: 1+0x9 0+0x9 }
+      - { series: 'replicator_overloaded{job="replicator-a", instance="n2"}', values: 0 0 1 0+0x16 }
+      - { series: 'replicator_method_seconds_total{job="replicator-a", instance="n1", method="import"}', values: 0+54x19 }
+      - { series: 'replicator_method_seconds_total{job="replicator-a", instance="n1", method="book"}', values: 0+6x19 }
+    alert_rule_test:
+      - alertname: ReplicatorApplicationOverloaded
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: replicator-a, instance: n1, severity: warning }
+            exp_annotations:
+              summary: "n1 is overloaded: its clients wait for the application, or are refused. The method import takes 90% of the time"
+      - { alertname: ReplicatorApplicationOverloaded, eval_time: 13m, exp_alerts: [] }

@@ -109,6 +109,15 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.instance }} refuses clients: it has too many connections, requests or subscriptions" }
+      - alert: ReplicatorApplicationOverloaded
+        expr: avg_over_time(replicator_overloaded[2m]) > 0.5
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} is overloaded: its clients wait for the application, or are refused
+            {{- range printf "topk(1, rate(replicator_method_seconds_total{job=%q, instance=%q}[5m]) > 0.05)" $labels.job $labels.instance | query -}}
+            . The method {{ .Labels.method }} takes {{ .Value | humanizePercentage }} of the time{{ end }}
       - alert: ReplicatorLimitNear
         expr: replicator_limit_used_ratio >= 0.8
         for: 5m

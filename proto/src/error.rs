@@ -1,6 +1,6 @@
 //! Errors, in both forms that nodes send: as a status with details, and as a result in a stream.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -9,6 +9,8 @@ use super::replicator::v1::{Error, ErrorReason};
 
 /// The domain in `google.rpc.ErrorInfo`.
 const DOMAIN: &str = "replicator";
+/// The trailer that tells the retry policies of gRPC's libraries how long to wait.
+const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 impl ErrorReason {
     /// The reason's name in gRPC statuses, such as `SEQUENCE_GAP`.
@@ -24,6 +26,7 @@ impl Error {
         let reason = ErrorReason::from_str_name(&format!("ERROR_REASON_{}", info.reason))?;
         let text = |key: &str| info.metadata.get(key).map_or("", String::as_str);
         let number = |key: &str| text(key).parse().unwrap_or(0);
+        let retry_after = status.get_details_retry_info().and_then(|info| info.retry_delay).unwrap_or_default();
         Some(Self {
             reason: reason.into(),
             code: status.code().into(),
@@ -32,6 +35,7 @@ impl Error {
             state_digest: u64::from_str_radix(text("state_digest"), 16).unwrap_or(0),
             last_sequence: number("last_sequence"),
             primary_address: text("primary_address").to_owned(),
+            retry_after_ms: retry_after.as_millis().try_into().unwrap_or(u64::MAX),
         })
     }
 }
@@ -51,7 +55,13 @@ impl From<Error> for Status {
         ];
         let applicable = metadata.into_iter().filter(|(.., applies)| *applies);
         let metadata: HashMap<_, _> = applicable.map(|(key, value, _)| (key.to_owned(), value)).collect();
-        let details = ErrorDetails::with_error_info(reason.name(), DOMAIN, metadata);
-        Self::with_error_details(code, error.message, details)
+        let mut details = ErrorDetails::with_error_info(reason.name(), DOMAIN, metadata);
+        if error.retry_after_ms == 0 {
+            return Self::with_error_details(code, error.message, details);
+        }
+        details.set_retry_info(Some(Duration::from_millis(error.retry_after_ms)));
+        let mut status = Self::with_error_details(code, error.message, details);
+        status.metadata_mut().insert(PUSHBACK, error.retry_after_ms.into());
+        status
     }
 }

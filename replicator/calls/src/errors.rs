@@ -7,7 +7,7 @@ use replicator_proto::replicator::v1::{self as pb, ErrorReason as Reason};
 use replicator_storage::StorageError;
 use tonic::Code;
 
-use super::refusals;
+use super::{millis, refusals};
 
 /// Creates an error without details. Calls with a single response return it as a [`tonic::Status`], and streams as a
 /// result.
@@ -23,7 +23,8 @@ pub fn invalid_argument(message: impl Into<String>) -> pb::Error {
 pub fn error_without_details(error: &NodeError) -> pb::Error {
     let (code, reason) = code_and_reason(error);
     refusals::count(error, reason);
-    new(code, reason, message(error))
+    let retry_after_ms = if let NodeError::Busy { retry_after } = error { millis(*retry_after) } else { 0 };
+    pb::Error { retry_after_ms, ..new(code, reason, message(error)) }
 }
 
 /// Converts an error of `node` for clients, with details: the session's last sequence number, or the primary's address.
@@ -90,7 +91,7 @@ fn code_and_reason(error: &NodeError) -> (Code, Reason) {
         NodeError::NotReady(_) => (Code::Unavailable, Reason::NotReady),
         NodeError::OutcomeUnknown => (Code::Unavailable, Reason::OutcomeUnknown),
         NodeError::Halted(_) | NodeError::Quarantined(_) => (Code::Unavailable, Reason::NodeHalted),
-        NodeError::Overloaded => (Code::ResourceExhausted, Reason::Overloaded),
+        NodeError::Overloaded | NodeError::Busy { .. } => (Code::ResourceExhausted, Reason::Overloaded),
         NodeError::DiskFull { .. } => (Code::ResourceExhausted, Reason::DiskFull),
         NodeError::QueryTrapped(_) => (Code::Aborted, Reason::ModuleTrapped),
         NodeError::CursorExpired(_) => (Code::OutOfRange, Reason::CursorExpired),
@@ -167,6 +168,15 @@ pub fn response(node: &Node, executed: Result<ExecutedRequest, NodeError>) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn busy_machine_says_when_to_come_back() {
+        let error = error_without_details(&NodeError::Busy { retry_after: std::time::Duration::from_millis(750) });
+        let status = tonic::Status::from(error.clone());
+        assert_eq!((error.reason(), error.retry_after_ms), (Reason::Overloaded, 750));
+        assert_eq!(status.metadata().get("grpc-retry-pushback-ms").expect("a trailer"), "750");
+        assert_eq!(pb::Error::of(&status), Some(error));
+    }
 
     #[test]
     fn customers_read_no_advice_for_operators() {

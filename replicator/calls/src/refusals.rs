@@ -14,6 +14,7 @@ use replicator_proto::replicator::v1::ErrorReason;
 use tonic::{Code, Status};
 
 /// Reasons without an [`ErrorReason`] of their own.
+const APPLICATION_BUSY: &str = "APPLICATION_BUSY";
 const MEMORY_FULL: &str = "MEMORY_FULL";
 const REPLIES_FULL: &str = "REPLIES_FULL";
 const OUT_OF_FUEL: &str = "OUT_OF_FUEL";
@@ -29,7 +30,7 @@ fn zeros() -> BTreeMap<&'static str, u64> {
     let reasons = (1..).map_while(|number| ErrorReason::try_from(number).ok()).map(ErrorReason::name);
     // The other reasons that begin like this are for operators.
     let reasons = reasons.filter(|name| !name.starts_with("MODULE_") || *name == ErrorReason::ModuleTrapped.name());
-    let others = [MEMORY_FULL, REPLIES_FULL, OUT_OF_FUEL, TOO_MANY_CALLS];
+    let others = [APPLICATION_BUSY, MEMORY_FULL, REPLIES_FULL, OUT_OF_FUEL, TOO_MANY_CALLS];
     let denied = [CERTIFICATE_EXPIRED, UNAUTHENTICATED, PERMISSION_DENIED];
     reasons.chain(others).chain(denied).map(|reason| (reason, 0)).collect()
 }
@@ -48,6 +49,7 @@ pub fn count(error: &NodeError, reason: ErrorReason) {
     match error {
         NodeError::QueryTrapped(trap) => count_trap(trap.kind),
         NodeError::Refused(RequestRefusal::RepliesFull { .. }) => add(REPLIES_FULL),
+        NodeError::Busy { .. } => add(APPLICATION_BUSY),
         _ => add(reason.name()),
     }
 }

@@ -6,7 +6,7 @@ use std::{collections::VecDeque, sync::Arc, time::Instant};
 use bytes::Bytes;
 use futures::Stream;
 use replicator_environment::{COUNTED_BYTES_MIN, contain_panics};
-use replicator_node::{Node, PipelineResult, Request as ExecuteRequest};
+use replicator_node::{CallerId, Node, PipelineResult, Request as ExecuteRequest};
 use replicator_proto::replicator::v1::{self as pb, execute_result};
 use replicator_types::{Sequence, User};
 use tonic::{Status, Streaming};
@@ -32,13 +32,18 @@ const RESULT_BYTES_MAX: usize = 1 << 20;
 type Tag = (Bytes, u64);
 
 /// Parses a request and checks its fields.
-pub fn parse(node: &Node, user: Option<User>, request: pb::ExecuteRequest) -> Result<ExecuteRequest, pb::Error> {
+pub fn parse(
+    node: &Node,
+    user: Option<User>,
+    caller: CallerId,
+    request: pb::ExecuteRequest,
+) -> Result<ExecuteRequest, pb::Error> {
     let session = session(&request.session_id).map_err(|error| errors::error_with_details(node, error))?;
     if request.sequence == 0 {
         return Err(errors::invalid_argument("sequence is 0; a session's requests are numbered from 1"));
     }
     let (sequence, acked_below) = (Sequence(request.sequence), Sequence(request.acked_below));
-    Ok(ExecuteRequest { session, user, sequence, acked_below, request: request.request })
+    Ok(ExecuteRequest { session, user, caller, sequence, acked_below, request: request.request })
 }
 
 fn result((session_id, sequence): Tag, told: Result<pb::ExecuteResponse, pb::Error>) -> pb::ExecuteResult {
@@ -68,7 +73,8 @@ pub fn messages<T>(results: Vec<T>, bytes: impl Fn(&T) -> usize) -> impl Iterato
     std::iter::from_fn(move || {
         let first = results.next()?;
         let mut size = bytes(&first);
-        let mut message = vec![first];
+        let mut message = Vec::with_capacity(RESULTS_MAX.min(1 + results.len()));
+        message.push(first);
         while message.len() < RESULTS_MAX
             && let Some(next) = results.next_if(|next| size + bytes(next) <= RESULT_BYTES_MAX)
         {
@@ -83,6 +89,7 @@ pub fn messages<T>(results: Vec<T>, bytes: impl Fn(&T) -> usize) -> impl Iterato
 pub fn execute_all(
     node: Arc<Node>,
     user: Option<User>,
+    caller: CallerId,
     memory: CallMemory,
     mut requests: Streaming<pb::ExecuteStreamRequest>,
     count: impl Fn(usize) + Send + 'static,
@@ -106,7 +113,7 @@ pub fn execute_all(
                     let mut good = Vec::with_capacity(queue.len().min(room));
                     for request in queue.drain(..queue.len().min(room)) {
                         let tag = (request.session_id.clone(), request.sequence);
-                        match parse(&node, user.clone(), request) {
+                        match parse(&node, user.clone(), caller, request) {
                             Ok(request) => good.push((tag, request)),
                             Err(error) => results.push(result(tag, Err(error))),
                         }

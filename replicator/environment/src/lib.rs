@@ -21,7 +21,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll},
     thread,
@@ -222,6 +222,8 @@ pub struct ConnectionOrigin {
     pub address: Option<SocketAddr>,
     /// Counts the calls in progress on this connection.
     pub calls: Option<SlotCalls>,
+    /// Tells the connection apart from all others of this process.
+    pub number: u64,
     refusals: Arc<Refusals>,
 }
 
@@ -239,7 +241,9 @@ const OPEN_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 impl ConnectionOrigin {
     #[must_use]
     pub fn new(caller: Caller, address: Option<SocketAddr>, calls: Option<SlotCalls>) -> Self {
-        Self { caller: Arc::new(caller), tls: None, address, calls, refusals: Arc::default() }
+        static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
+        let number = CONNECTIONS.fetch_add(1, Ordering::Relaxed);
+        Self { caller: Arc::new(caller), tls: None, address, calls, number, refusals: Arc::default() }
     }
 
     /// Whether the connection uses TLS.

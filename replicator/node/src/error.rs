@@ -1,9 +1,15 @@
 //! Errors that answer the calls of clients and peers.
 
+use std::time::Duration;
+
 use replicator_environment::MemoryFull;
 use replicator_machine::{CursorExpired, RequestRefusal, Trap};
 use replicator_storage::StorageError;
 use replicator_types::Lineage;
+
+/// Bounds of the time after which a client may repeat a request that a busy machine has refused.
+const RETRY_AFTER_MIN: Duration = Duration::from_millis(250);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
 /// Why a client's call failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -28,6 +34,15 @@ pub enum NodeError {
         "this node has reached its limit on connections, requests or subscriptions, or on their memory; try again later, or another node"
     )]
     Overloaded,
+    /// The machine has too much work to execute the request in time. Nothing was executed.
+    #[error(
+        "the application is overloaded: requests arrive faster than it executes them. This one had no effect; try again in {} ms",
+        retry_after.as_millis()
+    )]
+    Busy {
+        /// When the machine may have time for the request.
+        retry_after: Duration,
+    },
     /// The primary's disk is full, so it accepts no new entries.
     #[error(
         "the disk of {node}, the primary, is full: nothing was done. Free some space there, or add some; writes then go on by themselves, and \
@@ -57,6 +72,13 @@ pub enum NodeError {
         /// The cluster's current lineage.
         ours: Lineage,
     },
+}
+
+impl NodeError {
+    /// Returns the refusal of a machine that is busy for about this long.
+    pub(crate) fn busy(time: Duration) -> Self {
+        Self::Busy { retry_after: time.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX) }
+    }
 }
 
 impl From<MemoryFull> for NodeError {

@@ -79,8 +79,8 @@ pub use self::{
     repair::{DamagedLogs, NodeLogs},
     replica::RunningReplica,
     requests::{
-        ExecutedRequest, Health, LiveQuery, LiveResult, Pipeline, PipelineResult, ReadConsistency, Request, Requests,
-        ResultTag, UpgradeError,
+        CallerId, ExecutedRequest, FindMethod, Health, LiveQuery, LiveResult, MachineLoad, MethodLabels, MethodTime,
+        Pipeline, PipelineResult, ReadConsistency, Request, Requests, ResultTag, UpgradeError,
     },
     restart::StartReport,
     shelf::MODULE_BYTES_MAX,

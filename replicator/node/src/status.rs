@@ -13,6 +13,7 @@ use crate::{
     apply::AppliedState,
     quarantine::Divergence,
     replica::{QUORUM_SILENCE, ReplicaState, explain_unheard_peers},
+    requests::MachineLoad,
 };
 
 /// So many requests in a row must fail for lack of memory until writes count as refused. A single one may just have
@@ -85,6 +86,7 @@ pub struct NodeStatus {
     pub build: &'static str,
     /// How far this machine's clock is ahead of the other voters' clocks, in microseconds.
     pub clock_ahead_us: i64,
+    pub load: MachineLoad,
 }
 
 impl Node {
@@ -158,6 +160,7 @@ impl Node {
             upgrade_held: self.modules.holds_upgrade(),
             build: self.environment.build,
             clock_ahead_us: self.clocks.ahead_us(),
+            load: self.requests.machine_load(),
         };
         let stage = self.identity.replica.stage();
         match stage {
@@ -192,6 +195,9 @@ impl Node {
             let host = memory.and_then(|memory| short_of_memory(memory.used, free_host_memory));
             let warnings = fullness.iter().filter_map(|fullness| fullness.warning()).chain(host);
             status.detail = warnings.fold(status.detail, |detail, warning| joined([&detail, &warning]));
+        }
+        if let Some(overload) = status.load.describe_overload() {
+            status.detail = joined([&overload, &status.detail]);
         }
         if let Some(full) = disk_full(&status).filter(|_| !self.config().witness) {
             status.detail = joined([&full, &status.detail]);

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use replicator_environment::ConnectionOrigin;
 use replicator_machine::Command;
-use replicator_node::{Node, NodeError};
+use replicator_node::{CallerId, Node, NodeError};
 use replicator_proto::replicator::v1::{self as pb, replicator_service_server::ReplicatorService};
 use replicator_types::{SessionId, User};
 use tonic::{Request, Response, Status, Streaming, codegen::http::HeaderMap};
@@ -18,7 +18,7 @@ use super::{
     Answers,
     anonymous::{self, AnonymousSessions},
     deadline, deadline_in, errors,
-    http::Application,
+    http::{Application, caller_id},
     live,
     memory::memory_of,
     micros,
@@ -40,6 +40,7 @@ pub(super) struct ClientApi {
 pub(super) struct CallContext {
     deadline: Instant,
     user: Option<User>,
+    caller: CallerId,
     /// The network of an anonymous caller. None for all others.
     network: Option<IpAddr>,
 }
@@ -76,7 +77,14 @@ impl ClientApi {
         headers: &HeaderMap,
     ) -> CallContext {
         let network = self.network_if_anonymous(&caller, origin, headers);
-        CallContext { deadline: deadline_in(headers), user: caller.user, network }
+        let id = caller_id(&self.users, &caller, origin, headers);
+        CallContext { deadline: deadline_in(headers), user: caller.user, caller: id, network }
+    }
+
+    /// Describes a call that has taken the general way.
+    fn context_of_request<T>(&self, request: &Request<T>) -> CallContext {
+        let caller = request.extensions().get::<AdmittedCaller>().cloned().unwrap_or_default();
+        self.context_of(caller, request.extensions().get(), request.metadata().as_ref())
     }
 
     /// Implements the method `Execute`.
@@ -85,7 +93,7 @@ impl ClientApi {
         call: CallContext,
         request: pb::ExecuteRequest,
     ) -> Result<pb::ExecuteResponse, Status> {
-        let mut request = parse(&self.node, call.user, request)?;
+        let mut request = parse(&self.node, call.user, call.caller, request)?;
         if let Some(network) = call.network {
             self.admit_anonymous_use(request.session, network)?;
             // Anonymous sessions keep a single answer, so that they leave room for the answers of others.
@@ -192,10 +200,7 @@ impl ReplicatorService for ClientApi {
     }
 
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteResponse>, Status> {
-        let (metadata, extensions, request) = request.into_parts();
-        let caller = extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
-        let call = self.context_of(caller, extensions.get(), metadata.as_ref());
-        self.execute_one(call, request).await.map(Response::new)
+        self.execute_one(self.context_of_request(&request), request.into_inner()).await.map(Response::new)
     }
 
     type ExecuteStreamStream = Answers<pb::ExecuteStreamResponse>;
@@ -204,14 +209,13 @@ impl ReplicatorService for ClientApi {
         &self,
         request: Request<Streaming<pb::ExecuteStreamRequest>>,
     ) -> Result<Response<Self::ExecuteStreamStream>, Status> {
-        let (count, user) = (counting(&request), user_of(request.extensions()));
-        let memory = memory_of(request.extensions());
-        Ok(Response::new(Box::pin(stream::execute_all(self.node.clone(), user, memory, request.into_inner(), count))))
+        let (count, CallContext { user, caller, .. }) = (counting(&request), self.context_of_request(&request));
+        let (node, memory) = (self.node.clone(), memory_of(request.extensions()));
+        Ok(Response::new(Box::pin(stream::execute_all(node, user, caller, memory, request.into_inner(), count))))
     }
 
     async fn query(&self, request: Request<pb::QueryRequest>) -> Result<Response<pb::QueryResponse>, Status> {
-        let call = CallContext { deadline: deadline(&request), user: user_of(request.extensions()), network: None };
-        self.query_one(call, request.into_inner()).await.map(Response::new)
+        self.query_one(self.context_of_request(&request), request.into_inner()).await.map(Response::new)
     }
 
     type QueryStreamStream = Answers<pb::QueryStreamResponse>;

@@ -29,7 +29,7 @@ use super::{
     counted_body::CountedBody,
     frequent_calls::{FrequentCalls, FrequentMethod, ResponseBody},
     grpc_timeout,
-    http::HttpError,
+    http::{HttpError, is_plain_call},
     memory::{self, CallMemory},
     stream::STREAM_WINDOW_BYTES,
 };
@@ -97,6 +97,11 @@ impl Dispatcher {
             && let Some(method) = FrequentMethod::of(&request)
         {
             return frequent_calls.answer(method, origin, memory, request);
+        }
+        if let Some(frequent_calls) = &self.frequent_calls
+            && is_plain_call(&frequent_calls.origins, &request)
+        {
+            return frequent_calls.answer_http(origin, memory, request);
         }
         let timeout = grpc_timeout(request.headers());
         request.extensions_mut().insert(memory);

@@ -8,6 +8,7 @@ mod client;
 mod connections;
 mod counted_body;
 mod frequent_calls;
+mod methods;
 mod metrics;
 mod modules;
 mod peer;
@@ -119,6 +120,7 @@ fn client_services(
     metrics: MetricsHistory,
 ) -> io::Result<(Services, HealthReporter)> {
     let application = Application::default();
+    tokio::spawn(methods::label_methods(node.clone(), application.clone()));
     let members = client_addresses(node);
     let origins = Origins::new(node.config(), members.clone());
     let pages = Pages::new(node.clone(), members);
@@ -143,7 +145,7 @@ fn client_services(
     let services = Services::new(users)
         .limit_memory(node.requests.client_memory().clone())
         .add_for_pages(clients, origins.clone())
-        .add_frequent_calls(api)
+        .add_frequent_calls(api, http.clone(), origins.clone())
         .add(admin)
         .add(health)
         .add(reflect().build_v1().map_err(io::Error::other)?)

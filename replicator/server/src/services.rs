@@ -21,7 +21,7 @@ use super::{
     client::ClientApi,
     connections::{self, Dispatcher},
     frequent_calls::FrequentCalls,
-    http::Fallback,
+    http::{Fallback, HttpApi},
     origins::Origins,
     users::Users,
 };
@@ -77,9 +77,10 @@ impl Services {
         self.map_routes(|routes| routes.add_service(service))
     }
 
-    /// Answers the frequent calls of `api` without the general layers.
-    pub(super) fn add_frequent_calls(mut self, api: Arc<ClientApi>) -> Self {
-        self.dispatcher.frequent_calls = Some(FrequentCalls { api, users: self.users.clone() });
+    /// Answers the frequent calls of `api` and `http` without the general layers.
+    pub(super) fn add_frequent_calls(mut self, api: Arc<ClientApi>, http: HttpApi, origins: Origins) -> Self {
+        let (http, users) = (Arc::new(http), self.users.clone());
+        self.dispatcher.frequent_calls = Some(FrequentCalls { api, http, origins, users });
         self
     }
 

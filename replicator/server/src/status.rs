@@ -48,6 +48,7 @@ pub(super) async fn status(node: &Node, state_hash_wanted: bool) -> Result<pb::S
         .into(),
         starting: status.starting,
         excluded: status.excluded,
+        overloaded: status.load.is_overloaded,
         unready: Some(node.why_not_ready().unwrap_or_default()),
         detail: status.detail,
         epoch: status.epoch.0,

@@ -85,6 +85,22 @@ fn claims_about_time_hold_in_a_chain() {
 }
 
 #[test]
+fn overload_is_refused_quickly_and_the_rest_is_served() {
+    check_claims("majority", &["overload"]);
+}
+
+#[test]
+#[ignore = "takes long: make test-all"]
+fn overload_of_a_chain_is_refused_quickly_and_the_rest_is_served() {
+    check_claims("chain", &["overload"]);
+}
+
+#[test]
+fn writes_that_an_overloaded_chain_refuses_have_no_effect() {
+    assert_counted(&run_real_nodes("chain", "Overload"), "overload_refusals imported_writes");
+}
+
+#[test]
 fn planted_fault_is_found_and_fails_in_the_same_way_each_time() {
     let found = simulate(&["--seeds", "1..21", "--bug", "skipped-flush"]);
     assert_eq!(found.status.code(), Some(1));

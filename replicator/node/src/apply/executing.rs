@@ -14,6 +14,8 @@ use crate::folder::StartError;
 
 /// How many bytes a log record has at most besides the entry: its header, the strategy's data, and padding.
 const LOGGED_BYTES: u64 = 64;
+/// How long results may wait for the rest of their batch.
+const RESULTS_DELAY_MAX: Duration = Duration::from_millis(5);
 
 impl ApplyLoop {
     /// Applies entries one by one and adds their results to `results`. Returns false at an engine barrier, after which
@@ -24,7 +26,13 @@ impl ApplyLoop {
         results: &mut BatchResult,
     ) -> Result<bool, ApplyError> {
         self.entry_began = Instant::now();
+        let mut publish_at = self.entry_began + RESULTS_DELAY_MAX;
         for (position, encoded) in batch {
+            if self.entry_began >= publish_at && results.is_live && !self.quarantine.is_silent() {
+                self.publish_results(results);
+                self.end_entry();
+                publish_at = self.entry_began + RESULTS_DELAY_MAX;
+            }
             if self.image_position.is_some_and(|image_position| position.index <= image_position.index) {
                 continue;
             }
@@ -87,7 +95,7 @@ impl ApplyLoop {
         if results.has_waiters {
             let digest = self.machine.digest();
             match self.count_reply(applied.outcome) {
-                Ok(outcome) => results.finished.push((entry.seed, EntryOutcome { position, outcome, digest })),
+                Ok(outcome) => results.finished.push((entry.seed, EntryOutcome { position, outcome, digest, took })),
                 Err(MemoryFull) => self.waiters.lose_outcome(entry.seed),
             }
         }

@@ -29,8 +29,8 @@ pub struct RequestMetrics {
 
 /// The two histograms of [`RequestMetrics`] that the apply loop fills.
 #[derive(Clone, Copy, Default)]
-pub(super) struct ExecutionTimes {
-    pub(super) executed: LatencyHistogram,
+pub(crate) struct ExecutionTimes {
+    pub(crate) executed: LatencyHistogram,
     pub(super) queried: LatencyHistogram,
 }
 

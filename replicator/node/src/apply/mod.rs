@@ -3,6 +3,7 @@
 //! It applies committed entries in order, sends outcomes to waiting clients and pushes to subscribers, and runs queries
 //! in short turns between batches. A module that uses all its fuel delays only this thread.
 
+mod backlog;
 mod executing;
 mod handle;
 mod latency;
@@ -26,14 +27,15 @@ use tokio::{
 };
 
 pub(crate) use self::{
+    backlog::MethodId,
     handle::{ApplyHandle, Work},
+    latency::ExecutionTimes,
     long::{LongExecutions, ReportedEntries},
     queries::{EvaluatedQuery, QueryGroup},
     renewal::CommittedLog,
     subscriptions::SubscriptionHub,
-    waiters::{BySeed, EntryOutcome, EntryResult, ReplyTo, Waiters},
+    waiters::{Admissions, EntryKind, EntryOutcome, EntryResult, OutcomesSender, ReplyTo, Waiters},
 };
-use self::{latency::ExecutionTimes, state::SlowState, waiters::OwnOutcome};
 pub use self::{
     latency::{LATENCY_BOUNDS_US, LatencyHistogram, RequestMetrics},
     long::{LONG_EXECUTION, LongExecution},
@@ -41,6 +43,7 @@ pub use self::{
     state::AppliedState,
     subscriptions::{PushTarget, Subscription, SubscriptionEvent},
 };
+use self::{state::SlowState, waiters::OwnOutcome};
 use crate::{quarantine::Quarantine, shelf::ModuleCache};
 
 /// How many queries may have pushes that wait to be forwarded to the other nodes.
@@ -112,6 +115,8 @@ struct Halted;
 /// The results of a batch of entries.
 #[derive(Default)]
 struct BatchResult {
+    /// Whether the results may be published before the batch ends. Not so while a new machine replays the log.
+    is_live: bool,
     /// Whether clients of this node waited for any entry when the batch began. Otherwise nobody waits for the entries
     /// of this batch, because a node starts to wait for an entry before it proposes it.
     has_waiters: bool,
@@ -223,6 +228,7 @@ impl ApplyLoop {
         }
         let (entries, has_waiters) = (batch.len(), self.waiters.has_any());
         let mut results = BatchResult {
+            is_live: true,
             has_waiters,
             finished: Vec::with_capacity(if has_waiters { entries } else { 0 }),
             digests: Vec::with_capacity(entries),
@@ -243,7 +249,7 @@ impl ApplyLoop {
         if self.quarantine.is_silent() {
             return self.drop_clients();
         }
-        let answers = self.waiters.complete(finished.into_iter());
+        let answers = self.waiters.complete(finished.into_iter(), std::time::Instant::now());
         if !answers.is_empty() {
             let _ = self.answers.send(answers); // Fails only when the node ends.
         }

@@ -4,18 +4,25 @@
 //! Until an entry has an index, its seed identifies it. Every node applies every entry; the node whose client waits
 //! finds the seed here, and answers with its own outcome.
 
+mod admissions;
+
 use std::{
     collections::HashMap,
     hash::{BuildHasherDefault, Hasher},
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Instant,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 use replicator_machine::{Outcome, RequestRefusal};
-use replicator_types::{Digest, DiskId, Epoch, Position, Seed, is_planted};
-use tokio::sync::{mpsc, oneshot};
+use replicator_types::{Digest, DiskId, Epoch, Position, Seed, SessionId, is_planted};
+use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::latency::{ExecutionTimes, RequestMetrics};
+use self::admissions::{AbandonedEntry, Admission};
+pub(crate) use self::admissions::{Added, Admissions, EntryKind};
+use super::{
+    backlog::Backlog,
+    latency::{ExecutionTimes, RequestMetrics},
+};
 use crate::error::NodeError;
 
 /// The outcome of an entry on this replica.
@@ -25,25 +32,30 @@ pub(crate) struct EntryOutcome {
     pub(crate) outcome: Outcome,
     /// The running digest after the entry, which covers all outcomes so far and is equal on all replicas.
     pub(crate) digest: Digest,
+    /// How long the machine took for the entry.
+    pub(crate) took: Duration,
 }
 
 /// An entry's outcome, or the reason why this node can't report one.
 pub(crate) type EntryResult = Result<EntryOutcome, NodeError>;
 
+/// Sends outcomes to a caller that waits for several entries. Each has the number that the caller gave its entry.
+pub(crate) type OutcomesSender = Arc<mpsc::UnboundedSender<Vec<(u64, EntryResult)>>>;
+
 /// Where to send an entry's outcome.
 pub(crate) enum ReplyTo {
     /// Sends the outcome to a caller that waits for this entry only.
     One(oneshot::Sender<EntryResult>),
-    /// Sends the outcome to a caller that waits for several entries, with the seed to tell them apart.
-    Many(mpsc::UnboundedSender<(Seed, EntryResult)>),
+    /// Sends the outcome to a caller that waits for several entries, with this number.
+    Many(OutcomesSender, u64),
 }
 
 impl ReplyTo {
     /// Sends the outcome. Fails only if the caller no longer waits.
-    fn send(self, seed: Seed, result: EntryResult) {
+    fn send(self, result: EntryResult) {
         match self {
             Self::One(reply) => drop(reply.send(result)),
-            Self::Many(reply) => drop(reply.send((seed, result))),
+            Self::Many(reply, number) => drop(reply.send(vec![(number, result)])),
         }
     }
 }
@@ -55,6 +67,7 @@ pub(crate) type OwnOutcome = (oneshot::Sender<EntryResult>, EntryOutcome);
 struct EntryWaiter {
     reply: ReplyTo,
     bytes: usize,
+    admission: Admission,
     /// How often the entry was sent to any primary. If it was sent, it may be executed although no outcome arrives
     /// (safety rule 14).
     proposed: u32,
@@ -107,9 +120,9 @@ impl EntryWaiter {
 
 /// Uses the last 8 bytes of a seed as its hash, since seeds are random.
 #[derive(Default)]
-pub(crate) struct SeedHasher(u64);
+struct SeedHasher(u64);
 
-pub(crate) type BySeed<T> = HashMap<Seed, T, BuildHasherDefault<SeedHasher>>;
+type BySeed<T> = HashMap<Seed, T, BuildHasherDefault<SeedHasher>>;
 
 impl Hasher for SeedHasher {
     fn write(&mut self, bytes: &[u8]) {
@@ -131,12 +144,22 @@ struct Waitlist {
     entries: BySeed<EntryWaiter>,
     bytes: usize,
     answers: RequestMetrics,
+    backlog: Backlog,
+    /// How many of the `entries` wait for room in the log.
+    held: usize,
+    /// Proposed entries whose clients have given up. They may still be applied.
+    abandoned: BySeed<AbandonedEntry>,
+    /// When `abandoned` is next searched for entries that are lost.
+    search_abandoned_at: Option<Instant>,
+    /// Open sessions that nobody will use or close.
+    orphans: Vec<SessionId>,
 }
 
 impl Waitlist {
     fn remove(&mut self, seed: Seed) -> Option<EntryWaiter> {
         let waiter = self.entries.remove(&seed)?;
         self.bytes -= waiter.bytes;
+        self.release(waiter.admission);
         Some(waiter)
     }
 }
@@ -146,35 +169,49 @@ pub(crate) struct Waiters {
     waiting: Mutex<Waitlist>,
     entries_max: usize,
     bytes_max: usize,
+    /// Tells the proposer that held requests may fit into the log now.
+    room: Notify,
+    has_orphans: Notify,
 }
 
 impl Waiters {
     pub(crate) fn new(entries_max: usize, bytes_max: usize) -> Self {
-        Self { waiting: Mutex::default(), entries_max, bytes_max }
+        Self { waiting: Mutex::default(), entries_max, bytes_max, room: Notify::new(), has_orphans: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Waitlist> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts waiting for an entry of `bytes` bytes. Returns None if the limits are reached.
+    /// Starts waiting for a session's command of `bytes` bytes. Returns None if the limits are reached.
+    #[cfg(test)]
     pub(crate) fn add(&self, seed: Seed, bytes: usize) -> Option<oneshot::Receiver<EntryResult>> {
         let (done, receiver) = oneshot::channel();
-        (self.add_all([(seed, bytes, ReplyTo::One(done))].into_iter()) == 1).then_some(receiver)
+        let entry = (seed, bytes, EntryKind::Session, ReplyTo::One(done));
+        (self.add_all([entry].into_iter(), Instant::now()).count == 1).then_some(receiver)
     }
 
-    /// Starts waiting for as many of the first entries as the limits allow. Returns their number.
-    pub(crate) fn add_all(&self, entries: impl Iterator<Item = (Seed, usize, ReplyTo)>) -> usize {
-        let arrived_at = Instant::now();
+    /// Starts waiting for as many of the first entries as the limits allow. Each has its size in bytes, and all are
+    /// requests if there are several.
+    pub(crate) fn add_all(
+        &self,
+        entries: impl Iterator<Item = (Seed, usize, EntryKind, ReplyTo)>,
+        arrived_at: Instant,
+    ) -> Added {
         let mut waiting = self.lock();
-        let mut added = 0;
-        for (seed, bytes, reply) in entries {
-            if waiting.entries.len() >= self.entries_max || waiting.bytes + bytes > self.bytes_max {
+        waiting.advance(arrived_at);
+        let mut added = Added { count: 0, admitted: 0 };
+        for (seed, bytes, kind, reply) in entries {
+            let is_full = waiting.entries.len() >= self.entries_max || waiting.bytes + bytes > self.bytes_max;
+            if is_full && kind != EntryKind::Node {
                 break;
             }
+            let admission = waiting.admit_or_hold(kind, arrived_at);
+            added.admitted += usize::from(!matches!(admission, Admission::Held(_)));
             let waiter = EntryWaiter {
                 reply,
                 bytes,
+                admission,
                 proposed: 0,
                 primary: None,
                 since: Epoch(0),
@@ -186,7 +223,7 @@ impl Waiters {
             };
             waiting.entries.insert(seed, waiter);
             waiting.bytes += bytes;
-            added += 1;
+            added.count += 1;
         }
         added
     }
@@ -195,19 +232,26 @@ impl Waiters {
     /// already.
     pub(crate) fn give_up(&self, seed: Seed) -> Option<bool> {
         let mut waiting = self.lock();
-        let waiter = waiting.remove(seed)?;
+        let waiter = waiting.abandon(seed)?;
         waiting.answers.late += 1;
         Some(waiter.proposed > 0)
     }
 
     pub(crate) fn give_up_all(&self, seeds: impl Iterator<Item = Seed>) {
         let mut waiting = self.lock();
-        seeds.for_each(|seed| drop(waiting.remove(seed)));
+        seeds.for_each(|seed| drop(waiting.abandon(seed)));
     }
 
-    /// Whether a client waits for any entry.
+    /// Whether this node needs the outcome of any entry.
     pub(crate) fn has_any(&self) -> bool {
-        !self.lock().entries.is_empty()
+        let waiting = self.lock();
+        !waiting.entries.is_empty() || !waiting.abandoned.is_empty()
+    }
+
+    /// Returns how many of the first entries no client waits for any more.
+    pub(crate) fn count_finished(&self, seeds: impl Iterator<Item = Seed>) -> usize {
+        let waiting = self.lock();
+        seeds.take_while(|seed| !waiting.entries.contains_key(seed)).count()
     }
 
     /// Whether a client still waits for the entry.
@@ -259,21 +303,26 @@ impl Waiters {
                 continue; // An earlier copy may still be executed.
             }
             if let Some(waiter) = waiting.remove(seed) {
-                waiter.reply.send(seed, Err(why.clone()));
+                waiter.reply.send(Err(why.clone()));
             }
         }
     }
 
     /// Takes a batch of applied entries and finds those that clients wait for. Sends the outcomes to callers that wait
-    /// for several entries; returns the others, to be sent.
+    /// for several entries, together; returns the others, to be sent.
     ///
     /// If an entry was refused, but a later copy of it might be accepted and may still come, its client goes on
     /// waiting. If that copy is most likely lost, the client is told that the outcome is unknown.
     #[must_use]
-    pub(crate) fn complete(&self, applied: impl Iterator<Item = (Seed, EntryOutcome)>) -> Vec<OwnOutcome> {
-        let now = Instant::now();
+    pub(crate) fn complete(
+        &self,
+        applied: impl Iterator<Item = (Seed, EntryOutcome)>,
+        now: Instant,
+    ) -> Vec<OwnOutcome> {
         let mut waiting = self.lock();
+        waiting.advance(now);
         let mut answers = Vec::new();
+        let mut pipelined: Vec<(OutcomesSender, Vec<_>)> = Vec::new();
         for (seed, done) in applied {
             let is_transient = is_transient(&done.outcome);
             if is_transient
@@ -282,16 +331,36 @@ impl Waiters {
             {
                 continue; // The client goes on waiting for another copy of the entry.
             }
-            let Some(waiter) = waiting.remove(seed) else { continue };
+            let Some(waiter) = waiting.remove(seed) else {
+                waiting.on_abandoned_applied(seed, &done);
+                continue;
+            };
+            waiting.learn(waiter.admission, &done);
             if is_transient && waiter.proposed > 1 && waiter.may_have_strays {
-                waiter.reply.send(seed, Err(NodeError::OutcomeUnknown));
+                waiter.reply.send(Err(NodeError::OutcomeUnknown));
                 continue;
             }
             waiting.answers.count(&done.outcome, waiter.arrived_at, waiter.sent_at.unwrap_or(now), now);
             match waiter.reply {
                 ReplyTo::One(reply) => answers.push((reply, done)),
-                many => many.send(seed, Ok(done)),
+                ReplyTo::Many(sender, number) => match pipelined.last_mut() {
+                    Some((last, outcomes)) if Arc::ptr_eq(last, &sender) => outcomes.push((number, Ok(done))),
+                    _ => pipelined.push((sender, vec![(number, Ok(done))])),
+                },
             }
+        }
+        let (executed, queried) = (waiting.answers.executed.sum, waiting.answers.queried.sum);
+        waiting.backlog.on_results(now, executed, queried);
+        let (has_held, has_orphans) = (waiting.held > 0, !waiting.orphans.is_empty());
+        drop(waiting);
+        if has_held {
+            self.room.notify_one();
+        }
+        if has_orphans {
+            self.has_orphans.notify_one();
+        }
+        for (sender, outcomes) in pipelined {
+            let _ = sender.send(outcomes); // Fails only if the caller no longer waits.
         }
         answers
     }
@@ -300,11 +369,11 @@ impl Waiters {
     /// asks again.
     pub(super) fn lose_outcome(&self, seed: Seed) {
         if let Some(waiter) = self.lock().remove(seed) {
-            waiter.reply.send(seed, Err(NodeError::OutcomeUnknown));
+            waiter.reply.send(Err(NodeError::OutcomeUnknown));
         }
     }
 
-    pub(super) fn set_execution_times(&self, ExecutionTimes { executed, queried }: ExecutionTimes) {
+    pub(crate) fn set_execution_times(&self, ExecutionTimes { executed, queried }: ExecutionTimes) {
         let answers = &mut self.lock().answers;
         (answers.executed, answers.queried) = (executed, queried);
     }
@@ -320,10 +389,12 @@ impl Waiters {
         let entries = {
             let mut waiting = self.lock();
             waiting.bytes = 0;
-            std::mem::take(&mut waiting.entries)
+            let entries = std::mem::take(&mut waiting.entries);
+            entries.values().for_each(|waiter| waiting.release(waiter.admission));
+            entries
         };
-        for (seed, waiter) in entries {
-            waiter.reply.send(seed, Err(NodeError::OutcomeUnknown));
+        for waiter in entries.into_values() {
+            waiter.reply.send(Err(NodeError::OutcomeUnknown));
         }
     }
 }
@@ -376,157 +447,5 @@ fn is_transient(outcome: &Outcome) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SEED: Seed = Seed([7; 16]);
-
-    fn done(outcome: Outcome) -> EntryOutcome {
-        EntryOutcome { position: Position::new(1, 2), outcome, digest: Digest(3) }
-    }
-
-    fn answer(waiters: &Waiters, done: EntryOutcome) {
-        for (reply, done) in waiters.complete([(SEED, done)].into_iter()) {
-            reply.send(Ok(done)).unwrap();
-        }
-    }
-
-    /// Marks the entry as sent to the primary of this epoch. Each epoch has another primary.
-    fn propose(waiters: &Waiters, epoch: u64) -> Vec<bool> {
-        waiters.mark_proposed(DiskId(epoch), false, Epoch(epoch), [SEED].into_iter())
-    }
-
-    #[test]
-    fn entry_that_was_never_proposed_had_no_effect() {
-        let waiters = Waiters::new(10, 1_000);
-        let _done = waiters.add(SEED, 10).unwrap();
-        assert_eq!(waiters.give_up(SEED), Some(false));
-        let _done = waiters.add(SEED, 10).unwrap();
-        assert_eq!(propose(&waiters, 1), [true]);
-        waiters.unmark_proposed([SEED].into_iter());
-        assert_eq!(waiters.give_up(SEED), Some(false));
-        let _done = waiters.add(SEED, 10).unwrap();
-        assert_eq!(propose(&waiters, 1), [true]);
-        assert_eq!(waiters.give_up(SEED), Some(true));
-        assert_eq!(propose(&waiters, 1), [false]);
-    }
-
-    #[test]
-    fn outcome_is_not_lost_when_the_caller_gives_up_concurrently() {
-        let waiters = Waiters::new(10, 1_000);
-        let mut receiver = waiters.add(SEED, 10).unwrap();
-        propose(&waiters, 1);
-        answer(&waiters, done(Outcome::Genesis));
-        assert_eq!(waiters.give_up(SEED), None);
-        assert_eq!(receiver.try_recv().unwrap().unwrap().outcome, Outcome::Genesis);
-        waiters.clear();
-        assert_eq!(waiters.answers().done, 1, "it is counted for as long as the node runs");
-    }
-
-    #[test]
-    fn refusal_that_can_pass_is_not_final_while_another_copy_is_pending() {
-        let last = replicator_types::Sequence(1);
-        for refusal in [
-            RequestRefusal::Gap { last },
-            RequestRefusal::WindowFull { last },
-            RequestRefusal::RepliesFull { max: 1 },
-            RequestRefusal::SessionsFull { max: 1 },
-            RequestRefusal::TooLarge { bytes: 2, max: 1 },
-            RequestRefusal::NoGenesis,
-            RequestRefusal::SessionIdTaken,
-        ] {
-            let waiters = Waiters::new(10, 1_000);
-            let mut receiver = waiters.add(SEED, 10).unwrap();
-            propose(&waiters, 1);
-            propose(&waiters, 1);
-            answer(&waiters, done(Outcome::Refused(refusal.clone())));
-            assert!(receiver.try_recv().is_err(), "{refusal:?}");
-            answer(&waiters, done(Outcome::Genesis));
-            assert_eq!(receiver.try_recv().unwrap().unwrap().outcome, Outcome::Genesis);
-        }
-    }
-
-    #[test]
-    fn refusal_is_an_unknown_outcome_if_a_copy_for_an_earlier_primary_is_missing() {
-        for (refused_in, is_unknown) in [(&[2][..], true), (&[1, 2], false)] {
-            let waiters = Waiters::new(10, 1_000);
-            let mut receiver = waiters.add(SEED, 10).unwrap();
-            propose(&waiters, 1);
-            propose(&waiters, 2);
-            for epoch in refused_in {
-                let full = done(Outcome::Refused(RequestRefusal::RepliesFull { max: 8 }));
-                answer(&waiters, EntryOutcome { position: Position::new(*epoch, 9), ..full });
-            }
-            assert_eq!(matches!(receiver.try_recv().unwrap(), Err(NodeError::OutcomeUnknown)), is_unknown);
-        }
-    }
-
-    #[test]
-    fn entry_is_refused_once_all_its_copies_are() {
-        let waiters = Waiters::new(10, 1_000);
-        let mut receiver = waiters.add(SEED, 10).unwrap();
-        propose(&waiters, 1);
-        propose(&waiters, 1);
-        let full = || done(Outcome::Refused(RequestRefusal::SessionsFull { max: 8 }));
-        assert!(waiters.complete([(SEED, full())].into_iter()).is_empty());
-        answer(&waiters, full());
-        assert_eq!(receiver.try_recv().unwrap().unwrap(), full());
-    }
-
-    #[test]
-    fn copies_lost_with_an_old_primary_do_not_delay_a_refusal() {
-        let waiters = Waiters::new(10, 1_000);
-        let mut receiver = waiters.add(SEED, 10).unwrap();
-        let mut refused = |epoch| {
-            let full = Outcome::Refused(RequestRefusal::SessionsFull { max: 8 });
-            let done = EntryOutcome { position: Position::new(epoch, 9), ..done(full) };
-            answer(&waiters, done);
-            receiver.try_recv().is_ok()
-        };
-        for epoch in [1, 1, 1, 1, 2, 2] {
-            propose(&waiters, epoch);
-        }
-        assert!(!refused(1), "the next primary has it too");
-        assert!(!refused(2), "and has it twice");
-        assert!(refused(2));
-    }
-
-    #[test]
-    fn copies_lost_between_own_terms_do_not_delay_a_refusal() {
-        for is_own in [true, false] {
-            let waiters = Waiters::new(10, 1_000);
-            let _receiver = waiters.add(SEED, 10).unwrap();
-            for epoch in [1, 2] {
-                waiters.mark_proposed(DiskId(1), is_own, Epoch(epoch), [SEED].into_iter());
-            }
-            let full = done(Outcome::Refused(RequestRefusal::SessionsFull { max: 8 }));
-            let refused = EntryOutcome { position: Position::new(2, 9), ..full };
-            let answers = waiters.complete([(SEED, refused)].into_iter());
-            assert_eq!(answers.len(), usize::from(is_own), "an old call may yet come to another node");
-        }
-    }
-
-    #[test]
-    fn entry_that_may_be_in_the_log_is_not_refused() {
-        let waiters = Waiters::new(10, 1_000);
-        let full = NodeError::DiskFull { node: "n1".into() };
-        let mut receiver = waiters.add(SEED, 10).unwrap();
-        propose(&waiters, 1);
-        propose(&waiters, 1);
-        waiters.refuse([SEED].into_iter(), &full);
-        assert!(receiver.try_recv().is_err() && waiters.contains(SEED));
-        waiters.refuse([SEED].into_iter(), &full);
-        assert!(matches!(receiver.try_recv(), Ok(Err(NodeError::DiskFull { node })) if node == "n1"));
-        assert!(!waiters.contains(SEED));
-    }
-
-    #[test]
-    fn waiting_entries_and_bytes_are_limited() {
-        let waiters = Waiters::new(2, 100);
-        let one = waiters.add(SEED, 90);
-        assert!(one.is_some() && waiters.add(Seed([8; 16]), 20).is_none());
-        waiters.give_up(SEED);
-        assert!(waiters.add(Seed([8; 16]), 20).is_some() && waiters.add(Seed([9; 16]), 20).is_some());
-        assert!(waiters.add(SEED, 1).is_none());
-    }
-}
+#[path = "waiters_tests.rs"]
+mod tests;

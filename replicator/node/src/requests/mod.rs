@@ -1,13 +1,16 @@
 //! Serves clients: executes requests, answers reads, and manages subscriptions.
 //!
-//! A request becomes a log entry with a random seed, for which the client's call waits ([`crate::apply`]). The entry is
-//! sent to the current primary ([`proposer`]), and the client gets the result of this replica's own machine. A read
-//! first waits for its log index ([`reads`]), and is answered between batches of entries ([`queries`]).
+//! A request becomes a log entry with a random seed, for which the client's call waits ([`crate::apply`]). Once the
+//! machine has time for it ([`gate`]), the entry is sent to the current primary ([`proposer`]), and the client gets the
+//! result of this replica's own machine. A read first waits for its log index ([`reads`]), and is answered between
+//! batches of entries ([`queries`]).
 
 mod ephemerals;
+mod gate;
 mod given;
 mod live;
 mod logins;
+mod methods;
 mod pacer;
 mod pipeline;
 mod proposals;
@@ -15,11 +18,12 @@ mod proposer;
 mod queries;
 mod reads;
 mod sessions;
+mod turns;
 mod upgrading;
 
 use std::{
     collections::HashSet,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard},
     time::{Duration, Instant},
 };
 
@@ -35,6 +39,7 @@ use tokio::{
 };
 
 use self::{
+    gate::Ticket,
     live::LiveQueries,
     proposals::{Closed, Proposal, Proposals},
     proposer::Proposer,
@@ -43,15 +48,17 @@ use self::{
 };
 pub use self::{
     live::{LiveQuery, LiveResult, ResultTag},
+    methods::{FindMethod, MachineLoad, MethodLabels, MethodTime},
     pipeline::{Pipeline, PipelineResult},
     queries::ReadConsistency,
+    turns::CallerId,
     upgrading::UpgradeError,
 };
 use crate::{
     addresses::Addresses,
     apply::{
-        AppliedState, ApplyHandle, EntryOutcome, EntryResult, LongExecution, PushTarget, RequestMetrics, Subscription,
-        SubscriptionHub, Waiters, Work,
+        AppliedState, ApplyHandle, EntryKind, EntryOutcome, EntryResult, LongExecution, PushTarget, ReplyTo,
+        RequestMetrics, Subscription, SubscriptionHub, Waiters, Work,
     },
     clocks::Clocks,
     error::NodeError,
@@ -82,6 +89,7 @@ pub struct Request {
     pub session: SessionId,
     /// The user who sent the request. None for an anonymous caller.
     pub user: Option<User>,
+    pub caller: CallerId,
     /// The request's number in its session.
     pub sequence: Sequence,
     /// The client has received the outcomes of all its requests with numbers below this one, so they needn't be stored.
@@ -113,6 +121,16 @@ impl Drop for PendingCommand<'_> {
     }
 }
 
+/// What the entries for requests that arrive together have in common.
+struct RequestBatch<'a> {
+    time_us: i64,
+    deadline: Instant,
+    /// The limit on the size of a request. 0 if it isn't known yet.
+    request_bytes_max: u64,
+    wants_users: bool,
+    labels: RwLockReadGuard<'a, MethodLabels>,
+}
+
 /// Converts an entry's outcome to the result for its client.
 fn outcome_of(done: EntryOutcome) -> Result<ExecutedRequest, NodeError> {
     match done.outcome {
@@ -136,6 +154,7 @@ pub struct Requests {
     /// When a new session was last refused, because all that the limit allows are in use.
     refused_session_at: std::sync::Mutex<Option<Instant>>,
     proposals: Arc<Proposals>,
+    labels: RwLock<MethodLabels>,
     /// Sends reads to the task that requests their log index. Set when this node becomes a member.
     reads: OnceLock<mpsc::Sender<ReadWaiter>>,
     /// Reads that arrived one by one, and wait a moment to be answered together.
@@ -193,6 +212,7 @@ impl Requests {
             making_room: Mutex::default(),
             refused_session_at: std::sync::Mutex::default(),
             proposals: Arc::default(),
+            labels: RwLock::default(),
             reads: OnceLock::new(),
             singles: std::sync::Mutex::default(),
             long_queries: queries::LongQueries::default(),
@@ -202,7 +222,12 @@ impl Requests {
     }
 
     /// Starts the tasks that send entries and reads to the primary, on the replication runtime.
-    pub(crate) fn start_proposer(&self, group: &Handle, running: &Arc<RunningReplica>, addresses: &Addresses) {
+    pub(crate) fn start_proposer(
+        self: &Arc<Self>,
+        group: &Handle,
+        running: &Arc<RunningReplica>,
+        addresses: &Addresses,
+    ) {
         let proposer = Proposer {
             proposals: self.proposals.clone(),
             waiters: self.applier.waiters.clone(),
@@ -212,6 +237,7 @@ impl Requests {
             clock: self.environment.clock.clone(),
         };
         group.spawn(proposer.run());
+        group.spawn(self.clone().close_orphans());
         let (reads, readers) = mpsc::channel(READERS_MAX);
         let _ = self.reads.set(reads); // This happens only once per node.
         let (replica, waiters) = (self.replica.clone(), self.applier.waiters.clone());
@@ -325,22 +351,31 @@ impl Requests {
     /// A refusal by the machine is final. Other errors say whether the request may have been executed.
     pub async fn execute(&self, request: Request, deadline: Instant) -> Result<ExecutedRequest, NodeError> {
         self.running_replica()?;
-        outcome_of(self.propose_and_wait(self.entry_of(request)?, deadline).await?)
+        let proposal = self.entry_of(request, &self.begin_batch(deadline))?;
+        outcome_of(self.propose_and_wait(proposal.kind(), proposal, deadline).await?)
     }
 
-    /// Creates the log entry for a request, unless that is too long.
-    fn entry_of(&self, request: Request) -> Result<Proposal, NodeError> {
-        let Request { session, user, sequence, acked_below, request } = request;
-        let (bytes, max) = (request.len() as u64, self.request_bytes_max());
+    fn begin_batch(&self, deadline: Instant) -> RequestBatch<'_> {
+        let (time_us, request_bytes_max) = (self.clocks.stamp(), self.request_bytes_max());
+        let wants_users = self.applier.state.borrow().wants_users;
+        let labels = self.labels.read().unwrap_or_else(PoisonError::into_inner);
+        RequestBatch { time_us, deadline, request_bytes_max, wants_users, labels }
+    }
+
+    /// Creates the log entry for a request, with a ticket, unless the request is too long.
+    fn entry_of(&self, request: Request, batch: &RequestBatch<'_>) -> Result<Proposal, NodeError> {
+        let Request { session, user, caller, sequence, acked_below, request } = request;
+        let (bytes, max) = (request.len() as u64, batch.request_bytes_max);
         if bytes > max && max > 0 {
             return Err(RequestRefusal::TooLarge { bytes, max }.into());
         }
-        let command = match user.filter(|_| self.applier.state.borrow().wants_users) {
+        let ticket = Some(Ticket { caller, session, method: batch.labels.label(&request), deadline: batch.deadline });
+        let command = match user.filter(|_| batch.wants_users) {
             Some(user) => Command::UserRequest { user, session, sequence, acked_below, request },
             None => Command::Request { session, sequence, acked_below, request },
         };
-        let Proposal { seed, encoded, .. } = self.encode(self.clocks.stamp(), command)?;
-        let proposal = Proposal { _held: self.client_memory().hold(encoded.len())?, seed, encoded };
+        let Proposal { seed, encoded, .. } = self.encode(batch.time_us, command)?;
+        let proposal = Proposal { _held: self.client_memory().hold(encoded.len())?, seed, encoded, ticket };
         tracing::debug!(id = %proposal.seed, sequence = sequence.0, "accepted a client's request");
         Ok(proposal)
     }
@@ -352,7 +387,16 @@ impl Requests {
 
     async fn submit_at(&self, time_us: i64, command: Command, deadline: Instant) -> Result<EntryOutcome, NodeError> {
         self.running_replica()?;
-        self.propose_and_wait(self.encode(time_us, command)?, deadline).await
+        let kind = match command {
+            Command::OpenSession { .. }
+            | Command::OpenSharedSession
+            | Command::KeepAlive { .. }
+            | Command::CloseSession { .. }
+            | Command::LogIn { .. }
+            | Command::LogOut { .. } => EntryKind::Session,
+            _ => EntryKind::Node,
+        };
+        self.propose_and_wait(kind, self.encode(time_us, command)?, deadline).await
     }
 
     fn encode(&self, time_us: i64, command: Command) -> Result<Proposal, NodeError> {
@@ -363,13 +407,24 @@ impl Requests {
             let (bytes, max) = (encoded.len() as u64, ENTRY_BYTES_MAX as u64);
             return Err(RequestRefusal::TooLarge { bytes, max }.into());
         }
-        Ok(Proposal { seed, encoded, _held: HeldMemory::default() })
+        Ok(Proposal { seed, encoded, ticket: None, _held: HeldMemory::default() })
     }
 
-    async fn propose_and_wait(&self, proposal: Proposal, deadline: Instant) -> Result<EntryOutcome, NodeError> {
+    async fn propose_and_wait(
+        &self,
+        kind: EntryKind,
+        mut proposal: Proposal,
+        deadline: Instant,
+    ) -> Result<EntryOutcome, NodeError> {
         self.replica.check_primary()?;
         let (seed, waiters) = (proposal.seed, &self.applier.waiters);
-        let done = waiters.add(seed, proposal.encoded.len()).ok_or(NodeError::Overloaded)?;
+        let (reply, done) = oneshot::channel();
+        let entry = (seed, proposal.encoded.len(), kind, ReplyTo::One(reply));
+        let added = waiters.add_all([entry].into_iter(), Instant::now());
+        if added.count == 0 {
+            return Err(NodeError::Overloaded);
+        }
+        proposal.ticket = proposal.ticket.filter(|_| added.admitted == 0);
         let mut pending = PendingCommand { seed, done, waiters };
         self.queue_proposals(vec![proposal], deadline).await?;
         let done = match tokio::time::timeout_at(deadline.into(), &mut pending.done).await {
@@ -387,16 +442,25 @@ impl Requests {
     async fn queue_proposals(&self, proposals: Vec<Proposal>, deadline: Instant) -> Result<(), NodeError> {
         match tokio::time::timeout_at(deadline.into(), self.proposals.push(proposals)).await {
             Ok(pushed) => pushed.map_err(|Closed| NodeError::NotReady("this node is stopping".into())),
-            Err(_) => Err(NodeError::NotReady(self.replica.why_no_primary())),
+            Err(_) => Err(self.why_not_proposed()),
         }
     }
 
     /// Stops waiting for an entry whose deadline has passed. None if it was answered or dropped already.
     fn stop_waiting(&self, seed: Seed) -> Option<NodeError> {
         self.applier.waiters.give_up(seed).map(|proposed| match proposed {
-            false => NodeError::NotReady(self.replica.why_no_primary()),
+            false => self.why_not_proposed(),
             true => NodeError::OutcomeUnknown,
         })
+    }
+
+    /// Explains why an entry wasn't proposed before its deadline: the machine is busy, or replication stands still.
+    fn why_not_proposed(&self) -> NodeError {
+        let committed = self.replica.running().ok().and_then(|running| running.strategy.progress().committed);
+        let is_behind = committed > self.applier.state.borrow().index();
+        let serves = self.health.borrow().serves() && self.replica.check_primary().is_ok();
+        let busy = serves.then(|| self.applier.waiters.blame_machine(is_behind)).flatten();
+        busy.unwrap_or_else(|| NodeError::NotReady(self.replica.why_no_primary()))
     }
 
     /// Checks that this node is a running member with a machine that may answer.

@@ -1,31 +1,46 @@
 //! Executes many requests of one client concurrently.
 //!
-//! This works like [`Requests::execute`], but with one lock of the waiters, one message to the proposer and one timer
-//! for a whole batch.
+//! This works like [`Requests::execute`], but with one lock of the waiters, one message to the proposer, one timer and
+//! one message with the outcomes for a whole batch.
 
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use replicator_types::Seed;
 use tokio::sync::mpsc;
 
 use super::{ASK_MAX, ExecutedRequest, Request, Requests, outcome_of};
 use crate::{
-    apply::{BySeed, EntryResult, ReplyTo},
+    apply::{EntryResult, OutcomesSender, ReplyTo},
     error::NodeError,
 };
 
-/// How many outcomes are received at once.
-const OUTCOMES_MAX: usize = 1_024;
+/// How many messages with outcomes are received at once.
+const MESSAGES_MAX: usize = 1_024;
+/// How long to wait for an outcome that was sent at the moment of its deadline, before looking again.
+const ARRIVAL_TIME: Duration = Duration::from_millis(10);
+
+/// A request in flight.
+struct PendingRequest<T> {
+    seed: Seed,
+    deadline: Instant,
+    /// The caller's tag.
+    tag: T,
+}
 
 /// One client's requests in flight. Dropping the pipeline abandons them, but they may still be executed.
 pub struct Pipeline<T> {
     requests: Arc<Requests>,
-    finished: mpsc::UnboundedSender<(Seed, EntryResult)>,
-    outcomes: mpsc::UnboundedReceiver<(Seed, EntryResult)>,
-    /// The caller's tag for each request in flight, by the seed of its log entry.
-    under_way: BySeed<T>,
-    /// The deadlines of the requests in order, including some that have already finished.
-    deadlines: VecDeque<(Instant, Seed)>,
+    finished: OutcomesSender,
+    outcomes: mpsc::UnboundedReceiver<Vec<(u64, EntryResult)>>,
+    /// The requests in order, from the oldest one in flight on. None stands for a request that has finished.
+    pending: VecDeque<Option<PendingRequest<T>>>,
+    /// The number of the first request in `pending`. The others follow it.
+    first: u64,
+    len: usize,
 }
 
 /// The result of a request, with the tag that its caller gave it.
@@ -35,8 +50,8 @@ impl Requests {
     #[must_use]
     pub fn pipeline<T>(self: &Arc<Self>) -> Pipeline<T> {
         let (finished, outcomes) = mpsc::unbounded_channel(); // The queue never holds more than the requests in flight.
-        let (under_way, deadlines) = (BySeed::default(), VecDeque::new());
-        Pipeline { requests: self.clone(), finished, outcomes, under_way, deadlines }
+        let (finished, pending) = (Arc::new(finished), VecDeque::new());
+        Pipeline { requests: self.clone(), finished, outcomes, pending, first: 0, len: 0 }
     }
 }
 
@@ -44,12 +59,12 @@ impl<T> Pipeline<T> {
     /// The number of requests in flight.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.under_way.len()
+        self.len
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.under_way.is_empty()
+        self.len == 0
     }
 
     /// Starts requests in order. On return, they are queued for the proposer. Returns those that couldn't be started.
@@ -63,28 +78,35 @@ impl<T> Pipeline<T> {
         if let Err(error) = self.requests.running_replica().and_then(|_| self.requests.replica.check_primary()) {
             return requests.map(|(tag, _)| (tag, Err(error.clone()))).collect();
         }
-        let (mut failed, mut proposals) = (Vec::new(), Vec::new());
-        for (tag, request) in requests {
-            match self.requests.entry_of(request) {
-                Ok(proposal) => {
-                    self.under_way.insert(proposal.seed, tag);
-                    self.deadlines.push_back((deadline, proposal.seed));
-                    proposals.push(proposal);
+        let (mut failed, mut proposals) = (Vec::new(), Vec::with_capacity(requests.size_hint().0));
+        let from = self.first + self.pending.len() as u64;
+        {
+            let batch = self.requests.begin_batch(deadline);
+            for (tag, request) in requests {
+                match self.requests.entry_of(request, &batch) {
+                    Ok(proposal) => {
+                        self.pending.push_back(Some(PendingRequest { seed: proposal.seed, deadline, tag }));
+                        proposals.push(proposal);
+                    }
+                    Err(error) => failed.push((tag, Err(error))),
                 }
-                Err(error) => failed.push((tag, Err(error))),
             }
         }
-        let waiters = &self.requests.applier.waiters;
-        let reply = || ReplyTo::Many(self.finished.clone());
-        let added = waiters.add_all(proposals.iter().map(|proposal| (proposal.seed, proposal.encoded.len(), reply())));
-        for proposal in proposals.drain(added..) {
-            failed.extend(self.under_way.remove(&proposal.seed).map(|tag| (tag, Err(NodeError::Overloaded))));
-        }
-        let seeds: Vec<Seed> = proposals.iter().map(|proposal| proposal.seed).collect();
+        self.len += proposals.len();
+        let entries = proposals.iter().zip(from..).map(|(proposal, number)| {
+            (proposal.seed, proposal.encoded.len(), proposal.kind(), ReplyTo::Many(self.finished.clone(), number))
+        });
+        let added = self.requests.applier.waiters.add_all(entries, Instant::now());
+        let (added_end, end) = (from + added.count as u64, from + proposals.len() as u64);
+        failed
+            .extend((added_end..end).filter_map(|number| Some((self.remove(number)?.tag, Err(NodeError::Overloaded)))));
+        proposals.truncate(added.count);
+        proposals[..added.admitted].iter_mut().for_each(|proposal| proposal.ticket = None);
         if let Err(error) = self.requests.queue_proposals(proposals, deadline).await {
-            for seed in seeds {
-                waiters.give_up(seed);
-                failed.extend(self.under_way.remove(&seed).map(|tag| (tag, Err(error.clone()))));
+            for number in from..added_end {
+                let Some(PendingRequest { seed, tag, .. }) = self.remove(number) else { continue };
+                self.requests.applier.waiters.give_up(seed);
+                failed.push((tag, Err(error.clone())));
             }
         }
         failed
@@ -92,13 +114,13 @@ impl<T> Pipeline<T> {
 
     /// Waits until some requests finish or exceed their deadlines. Never completes if there are none.
     pub async fn next_results(&mut self) -> Vec<PipelineResult<T>> {
-        let mut outcomes = Vec::new();
+        let mut messages = Vec::new();
         loop {
-            while self.deadlines.pop_front_if(|(_, seed)| !self.under_way.contains_key(seed)).is_some() {}
-            let deadline = self.deadlines.front().map_or_else(|| Instant::now() + ASK_MAX, |(deadline, _)| *deadline);
-            let taken = self.outcomes.recv_many(&mut outcomes, OUTCOMES_MAX);
+            let oldest = self.pending.front().and_then(Option::as_ref);
+            let deadline = oldest.map_or_else(|| Instant::now() + ASK_MAX, |oldest| oldest.deadline);
+            let taken = self.outcomes.recv_many(&mut messages, MESSAGES_MAX);
             let finished = match tokio::time::timeout_at(deadline.into(), taken).await {
-                Ok(_) => self.take(outcomes.drain(..)),
+                Ok(_) => self.take(std::mem::take(&mut messages)),
                 Err(_) => self.expire(),
             };
             if !finished.is_empty() {
@@ -107,24 +129,41 @@ impl<T> Pipeline<T> {
         }
     }
 
-    fn take(&mut self, outcomes: impl Iterator<Item = (Seed, EntryResult)>) -> Vec<PipelineResult<T>> {
-        outcomes.filter_map(|(seed, done)| Some((self.under_way.remove(&seed)?, done.and_then(outcome_of)))).collect()
+    fn take(&mut self, messages: Vec<Vec<(u64, EntryResult)>>) -> Vec<PipelineResult<T>> {
+        let mut finished = Vec::with_capacity(messages.iter().map(Vec::len).sum());
+        for (number, done) in messages.into_iter().flatten() {
+            finished.extend(self.remove(number).map(|request| (request.tag, done.and_then(outcome_of))));
+        }
+        finished
     }
 
     fn expire(&mut self) -> Vec<PipelineResult<T>> {
         let now = Instant::now();
         let mut expired = Vec::new();
-        while let Some((_, seed)) = self.deadlines.pop_front_if(|(deadline, _)| *deadline <= now) {
-            // None means that the outcome is already in the queue.
-            let Some(error) = self.requests.stop_waiting(seed) else { continue };
-            expired.extend(self.under_way.remove(&seed).map(|tag| (tag, Err(error))));
+        while let Some(Some(oldest)) = self.pending.front_mut()
+            && oldest.deadline <= now
+        {
+            match self.requests.stop_waiting(oldest.seed) {
+                Some(error) => expired.extend(self.remove(self.first).map(|request| (request.tag, Err(error)))),
+                None => oldest.deadline = now + ARRIVAL_TIME,
+            }
         }
         expired
+    }
+
+    /// Removes the request with this number. None if it has finished.
+    fn remove(&mut self, number: u64) -> Option<PendingRequest<T>> {
+        let request = self.pending.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)?.take()?;
+        self.len -= 1;
+        while self.pending.pop_front_if(|request| request.is_none()).is_some() {
+            self.first += 1;
+        }
+        Some(request)
     }
 }
 
 impl<T> Drop for Pipeline<T> {
     fn drop(&mut self) {
-        self.requests.applier.waiters.give_up_all(self.under_way.keys().copied());
+        self.requests.applier.waiters.give_up_all(self.pending.iter().flatten().map(|request| request.seed));
     }
 }

@@ -13,14 +13,26 @@ use replicator_environment::HeldMemory;
 use replicator_types::Seed;
 use tokio::sync::Notify;
 
+use super::gate::Ticket;
+use crate::apply::EntryKind;
+
 /// The approximate size of the queue: a batch is accepted while there are fewer entries.
 const ENTRIES_MAX: usize = 16_384;
 
 pub(super) struct Proposal {
     pub(super) seed: Seed,
     pub(super) encoded: Bytes,
+    /// Set for a request, unless it was admitted to the log on its arrival.
+    pub(super) ticket: Option<Ticket>,
     /// Counts a client's entry while it is queued, which may be longer than its client waits.
     pub(super) _held: HeldMemory,
+}
+
+impl Proposal {
+    /// Returns the kind of a client's entry, before it is admitted.
+    pub(super) fn kind(&self) -> EntryKind {
+        self.ticket.map_or(EntryKind::Session, |ticket| EntryKind::Request(ticket.method))
+    }
 }
 
 /// The queue of encoded entries. Only the proposer takes entries from it.
@@ -121,7 +133,12 @@ mod tests {
 
     fn batch(entries: usize) -> Vec<Proposal> {
         (0..entries)
-            .map(|_| Proposal { seed: Seed([0; 16]), encoded: Bytes::new(), _held: HeldMemory::default() })
+            .map(|_| Proposal {
+                seed: Seed([0; 16]),
+                encoded: Bytes::new(),
+                ticket: None,
+                _held: HeldMemory::default(),
+            })
             .collect()
     }
 

@@ -5,7 +5,7 @@
 //! repeats harmless, and the order avoids gaps in a session's sequence numbers. After a refusal, only the refused batch
 //! and everything behind it are proposed again, because the log has the earlier ones.
 //!
-//! [`Pacer`] decides when a batch is sent.
+//! [`Gate`] holds back requests for which the machine has no time yet, and [`Pacer`] decides when a batch is sent.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -21,6 +21,7 @@ use replicator_types::{Seed, crossing_time};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
+    gate::Gate,
     pacer::Pacer,
     proposals::{Proposal, Proposals},
 };
@@ -29,7 +30,7 @@ use crate::{addresses::Addresses, apply::Waiters, error::NodeError, replica::Run
 /// The most entries in a batch.
 const BATCH_ENTRIES_MAX: usize = 1_024;
 /// A batch with this many entries is sent immediately.
-const BATCH_ENTRIES_FULL: usize = 256;
+const BATCH_ENTRIES_FULL: usize = 512;
 /// A batch with fewer entries waits until no other one is in flight.
 const BATCH_ENTRIES_FEW: usize = 8;
 /// The most bytes in a batch, unless a single entry is larger.
@@ -41,6 +42,8 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// The longest wait before entries are proposed again, and how long a batch may take to reach another node. The
 /// [`crossing_time`] of the entries is added to both.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
+/// How often held requests are looked at while the machine reports no results, so that refusals aren't late.
+const GATE_PERIOD: Duration = Duration::from_millis(25);
 
 pub(super) struct Proposer {
     pub(super) proposals: Arc<Proposals>,
@@ -71,11 +74,10 @@ struct Batch {
 impl Unapplied {
     /// Removes the entries at the front of the queue that no client waits for any more.
     fn prune(&mut self, waiters: &Waiters) {
-        while self.queue.front().is_some_and(|proposal| !waiters.contains(proposal.seed)) {
-            self.queue.pop_front();
-            self.given = self.given.saturating_sub(1);
-            self.dropped += 1;
-        }
+        let finished = waiters.count_finished(self.queue.iter().map(|proposal| proposal.seed));
+        self.queue.drain(..finished);
+        self.given = self.given.saturating_sub(finished);
+        self.dropped += finished;
     }
 
     /// Whether all entries sent before the batch at `place` are finished.
@@ -109,8 +111,9 @@ impl Unapplied {
     }
 
     /// Returns how many more entries are needed before the next batch may be sent. 0 if it may be sent now.
-    fn missing_entries(&self, under_way: &BatchesUnderWay, pacer: &Pacer, primary: bool) -> usize {
+    fn missing_entries(&self, under_way: &BatchesUnderWay, pacer: &Pacer, gate: &Gate, primary: bool) -> usize {
         let enough = match (under_way.len(), primary) {
+            (0, _) | (_, true) if !gate.is_empty() => 1, // The batch can't grow before earlier entries are applied.
             (0, _) => pacer.entries_needed().min(BATCH_ENTRIES_FULL),
             (1, true) => self.given.clamp(BATCH_ENTRIES_FEW, BATCH_ENTRIES_FULL),
             (_, true) => BATCH_ENTRIES_FULL,
@@ -142,6 +145,7 @@ impl Proposer {
     async fn propose(&self) {
         let mut view: watch::Receiver<GroupView> = self.running.strategy.view();
         let mut pending = Unapplied::default();
+        let mut gate = Gate::default();
         let mut under_way = BatchesUnderWay::new();
         let mut pacer = Pacer::new(self.clock.clone());
         let (mut silence, mut silence_min) = (SILENCE, SILENCE);
@@ -155,7 +159,7 @@ impl Proposer {
             // a slow link, it would have to start from the beginning. What this node proposes as the primary stays in
             // its log until it is applied, or another epoch begins.
             let may_repeat = BatchesUnderWay::is_empty;
-            let missing = pending.missing_entries(&under_way, &pacer, primary);
+            let missing = pending.missing_entries(&under_way, &pacer, &gate, primary);
             let idle = pending.queue.is_empty();
             let room = pending.queue.len() < 16 * BATCH_ENTRIES_MAX;
             let mut answered = None;
@@ -194,18 +198,21 @@ impl Proposer {
                     }
                 }
                 () = pacer.wait_for_release() => {}
+                () = self.waiters.wait_for_room() => {}
+                () = async { tokio::time::sleep(GATE_PERIOD).await }, if !gate.is_empty() => {}
                 () = self.proposals.wait_for_entries(missing.max(1)), if room => {}
                 () = tokio::time::sleep_until(give_at), if missing == 0 => {}
                 () = tokio::time::sleep_until(repeat_at), if !idle && may_repeat(&under_way) => {}
             }
+            let (now, new) = (Instant::now(), pending.queue.len());
             if room {
                 self.proposals.take(&mut pending.queue);
             }
+            gate.pass(&mut pending.queue, new, &self.waiters, now.into_std());
             if let Some(answered) = answered {
                 pacer.on_batch_applied(answered, pending.waiting());
             }
             pending.prune(&self.waiters);
-            let now = Instant::now();
             // The time without an answer is measured for the first entry, because progress of later ones doesn't show
             // what happened to it.
             let first = pending.queue.front().map(|proposal| proposal.seed);
@@ -218,7 +225,7 @@ impl Proposer {
                 silence = (2 * silence).min(SILENCE_MAX);
                 repeat_at = now + silence + pending.crossing_time();
             }
-            if pending.missing_entries(&under_way, &pacer, primary) == 0 && now >= give_at {
+            if pending.missing_entries(&under_way, &pacer, &gate, primary) == 0 && now >= give_at {
                 given_at = now;
                 let view = view.borrow().clone();
                 pacer.on_batch_sent();
@@ -312,6 +319,7 @@ mod tests {
         pending.queue.extend(seeds.iter().map(|seed| Proposal {
             seed: *seed,
             encoded: Bytes::from_static(b"x"),
+            ticket: None,
             _held: Default::default(),
         }));
         let mut give = |entries| {

@@ -5,7 +5,7 @@
 //! twice.
 
 use std::{
-    sync::PoisonError,
+    sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -21,6 +21,11 @@ use crate::error::NodeError;
 const CLOSED_AT_ONCE: usize = 64;
 /// How long to wait before searching again after no abandoned session was found.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// How many sessions that nobody uses are closed together, how long that may take, and the pause after a failure.
+const ORPHANS_AT_ONCE: usize = 256;
+const CLOSE_MAX: Duration = Duration::from_secs(10);
+const CLOSE_AGAIN: Duration = Duration::from_secs(1);
 
 /// For how long `status` reports that a new session was refused. After that, sessions may have been abandoned, which
 /// the next attempt would close.
@@ -107,6 +112,27 @@ impl Requests {
                 Outcome::Refused(RequestRefusal::SessionIdTaken) => {}
                 Outcome::Refused(refusal) => return Err(refusal.into()),
                 other => unreachable!("an open session became {other:?}"),
+            }
+        }
+    }
+
+    /// Closes a session in the background, as soon as the cluster takes writes.
+    pub fn close_later(&self, session: SessionId) {
+        self.applier.waiters.add_orphan(session);
+    }
+
+    /// Closes the sessions of [`Self::close_later`], and those that were opened after their callers had given up.
+    pub(super) async fn close_orphans(self: Arc<Self>) {
+        loop {
+            let mut sessions = self.applier.waiters.take_orphans(ORPHANS_AT_ONCE).await;
+            while !sessions.is_empty() {
+                let deadline = Instant::now() + CLOSE_MAX;
+                let closing = sessions.iter().map(|&session| self.submit(Command::CloseSession { session }, deadline));
+                let mut closed = join_all(closing).await.into_iter();
+                sessions.retain(|_| closed.next().is_some_and(|closed| closed.is_err()));
+                if !sessions.is_empty() {
+                    tokio::time::sleep(CLOSE_AGAIN).await;
+                }
             }
         }
     }

@@ -41,8 +41,14 @@ async fn only_module_that_accepts_calls_without_a_session_gets_them() {
     let node = founding_tests::alone(dir.path(), Limits::default(), Environment::real()).await;
     let session_seen_in = async |session| {
         // The module answers with the header of its input.
-        let request =
-            Request { session, user: None, sequence: Sequence(1), acked_below: Sequence(1), request: "h".into() };
+        let request = Request {
+            session,
+            user: None,
+            caller: Default::default(),
+            sequence: Sequence(1),
+            acked_below: Sequence(1),
+            request: "h".into(),
+        };
         let executed = node.requests.execute(request, soon()).await.expect("it serves");
         let RequestResult::Reply(header) = executed.result else { panic!("{executed:?}") };
         SessionId(header[16..32].try_into().expect("16 bytes"))
@@ -60,4 +66,24 @@ async fn only_module_that_accepts_calls_without_a_session_gets_them() {
     assert_eq!(session_seen_in(open_shared().await).await, SessionId::default());
     let own = node.requests.open_session(0, soon()).await.expect("room").0;
     assert_eq!(session_seen_in(own).await, own);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_is_closed_if_its_caller_has_given_up_before_it_was_opened() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let node = founding_tests::alone(dir.path(), Limits::default(), Environment::real()).await;
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    let (stopped, has_stopped) = tokio::sync::oneshot::channel();
+    let question = Box::new(move |_: &mut _, _: &mut _| _ = (stopped.send(()), resumed.recv()));
+    node.applier.send_work(crate::apply::Work::Ask { question, anyway: true }).await;
+    has_stopped.await.expect("the machine stands still");
+    // An attempt may time out before its entry is proposed.
+    let open = async || node.requests.open_session(0, Instant::now() + Duration::from_millis(50)).await;
+    while !matches!(open().await, Err(NodeError::OutcomeUnknown)) {}
+    drop(resume);
+    let own = node.requests.open_session(0, soon()).await.expect("room").0;
+    node.requests.close_later(own);
+    let mut applied = node.requests.applied();
+    let is_empty = applied.wait_for(|state| state.sessions == 0);
+    tokio::time::timeout_at(soon().into(), is_empty).await.expect("both are closed").expect("the node runs");
 }

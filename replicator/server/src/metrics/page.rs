@@ -4,7 +4,7 @@
 //! state machine stands still.
 
 use replicator_environment::{CertificateUse, ConnectionSlots};
-use replicator_node::{Node, NodeCondition, NodeStatus};
+use replicator_node::{MachineLoad, Node, NodeCondition, NodeStatus};
 use replicator_replication::{Images as _, ReplicaRole};
 
 use super::text::MetricsText;
@@ -27,6 +27,7 @@ pub(super) fn page(node: &Node, fetches: &Fetches, clients: &ConnectionSlots, st
     write_images(&mut page, node);
     write_module(&mut page, &status);
     write_requests(&mut page, node);
+    write_load(&mut page, &status.load);
     write_fetches(&mut page, fetches, &status);
     write_connections(&mut page, clients);
     write_certificates(&mut page, node);
@@ -137,6 +138,16 @@ fn write_requests(page: &mut MetricsText, node: &Node) {
         "Errors that clients of this node got, by reason: docs/operations/trouble.md says what to do about each.";
     let refusals = refusals::counts().into_iter().map(|(reason, count)| (reason, count as f64));
     page.by_label(("refused_requests_total", "counter"), help, "reason", refusals);
+}
+
+fn write_load(page: &mut MetricsText, load: &MachineLoad) {
+    let help =
+        "Whether requests were refused, or have waited for long, in the last seconds because the module is busy.";
+    page.flag("overloaded", help, load.is_overloaded);
+    page.gauge("requests_held", "Requests that wait outside of the log until the module has time.", load.held as f64);
+    let times = load.methods.iter().map(|method| (method.name.as_deref().unwrap_or("(other)"), method.total_seconds));
+    let help = "How long the module took for the requests of this node's clients, since it became active.";
+    page.by_label(("method_seconds_total", "counter"), help, "method", times);
 }
 
 fn write_fetches(page: &mut MetricsText, fetches: &Fetches, status: &NodeStatus) {

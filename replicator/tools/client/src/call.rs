@@ -6,6 +6,7 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
+use replicator_proto::replicator::v1 as pb;
 use replicator_types::{Sequence, crossing_time};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Response, Status, transport::Channel};
@@ -24,6 +25,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(10);
 /// The longest pause between two attempts. An election takes 450 to 600 ms, so a longer pause would only delay the
 /// recovery.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+/// The longest pause that a node can ask for.
+const LONGEST_ASKED_PAUSE: Duration = Duration::from_secs(60);
 /// The limit of an attempt's timeout, which doubles whenever an attempt times out.
 const LONGEST_ATTEMPT: Duration = Duration::from_secs(30);
 /// The longest wait: 30 years. An `Instant` may overflow if much more is added.
@@ -39,6 +42,8 @@ pub(crate) struct Attempts<'a> {
     pool: &'a Pool,
     route: Route,
     pause: Duration,
+    /// How long an overloaded node has asked to wait before the next attempt. Zero if none has.
+    asked_pause: Duration,
     began: Instant,
     /// The timeout of the next attempt. It doubles after each attempt that timed out, so that a slow cluster doesn't
     /// get more repeats than it can answer.
@@ -60,6 +65,7 @@ impl<'a> Attempts<'a> {
             pool,
             route: Route::new(pool),
             pause: FIRST_PAUSE,
+            asked_pause: Duration::ZERO,
             began: Instant::now(),
             limit: pool.attempt_timeout,
             attempt_count: 0,
@@ -142,8 +148,10 @@ impl<'a> Attempts<'a> {
     pub(crate) fn handle_failure(&mut self, node: NodeRef, judged: Result<Retry>) -> Result<()> {
         match judged {
             Ok(Retry { unknown, primary, cause }) => {
-                let broken = retry::reason_of(&cause).is_none();
-                self.record_failure(node, unknown, broken, *cause);
+                let error = pb::Error::of(&cause);
+                let asked_ms = error.as_ref().map_or(0, |error| error.retry_after_ms);
+                self.asked_pause = self.asked_pause.max(Duration::from_millis(asked_ms).min(LONGEST_ASKED_PAUSE));
+                self.record_failure(node, unknown, error.is_none(), *cause);
                 if let Some(address) = primary {
                     self.route.hint(self.pool, node, &address);
                 }
@@ -195,9 +203,9 @@ impl<'a> Attempts<'a> {
 
     /// Returns the next pause, with jitter, so that the clients of a failed node don't all return at the same moment.
     fn next_pause(&mut self) -> Duration {
-        let half = self.pause / 2;
+        let (half, asked) = (self.pause / 2, std::mem::take(&mut self.asked_pause));
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
-        half + Duration::from_micros(random() % (half.as_micros() as u64 + 1))
+        half.max(asked) + Duration::from_micros(random() % (half.max(asked / 2).as_micros() as u64 + 1))
     }
 
     /// Resets the pauses, timeouts and counts, because `node` has answered.
@@ -324,8 +332,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use replicator_proto::replicator::v1 as pb;
-
     use super::*;
     use crate::{error::ErrorReason, session::tests::unreachable};
 
@@ -352,6 +358,18 @@ mod tests {
             let error = attempts.handle_call_failure(node, CallFailure::Refused(Box::new(full)), 1).unwrap_err();
             assert_eq!(error.is_outcome_unknown(), sent, "{error}");
         }
+    }
+
+    #[test]
+    fn overloaded_node_decides_the_next_pause() {
+        let session = unreachable();
+        let pool = session.client().pool();
+        let (mut attempts, node) = (Attempts::new(pool), Route::new(pool).next(pool));
+        let busy =
+            pb::Error { reason: ErrorReason::Overloaded.into(), code: 8, retry_after_ms: 800, ..Default::default() };
+        attempts.handle_call_failure(node, CallFailure::Refused(Box::new(busy)), 1).unwrap();
+        assert!((800..=1_200).contains(&attempts.next_pause().as_millis()));
+        assert!(attempts.next_pause() <= LONGEST_PAUSE && !attempts.unknown);
     }
 
     #[tokio::test]

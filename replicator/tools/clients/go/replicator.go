@@ -17,9 +17,11 @@ import (
 	"fmt"
 	"html"
 	"io"
+	mathrand "math/rand"
 	"net/http"
 	"net/url"
 	"regexp"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,6 +34,7 @@ const (
 	slowestLine   = 16_000          // bytes per second of the slowest line that isn't taken for a silent node
 	pause         = 50 * time.Millisecond
 	longest       = 10 * time.Second // maximum delay between attempts to open a stream
+	longestAsked  = time.Minute      // the longest pause that a node or proxy can ask for
 )
 
 // RefusedError contains the error that a method has returned. The call has changed nothing.
@@ -125,7 +128,11 @@ func (cluster *Cluster) ask(ctx context.Context, path, key string, arguments, re
 		// After spaces, a member of the answer replaces the status of the response.
 		var status int
 		if json.Unmarshal(answer["status"], &status) == nil && isTemporary(status) {
-			return false, errors.New(strings.TrimSpace(string(text)))
+			err = errors.New(strings.TrimSpace(string(text)))
+			if status == http.StatusTooManyRequests { // such an answer has no header Retry-After
+				err = &busyError{err, time.Second}
+			}
+			return false, err
 		}
 		return true, nil
 	})
@@ -215,8 +222,35 @@ func (cluster *Cluster) untilAnswered(
 			return &UnansweredError{key, err.Error()}
 		}
 		cluster.leave(at)
-		time.Sleep(pause)
+		select {
+		case <-time.After(pauseAfter(err, end)):
+		case <-ctx.Done():
+			return &UnansweredError{key, err.Error()}
+		}
 	}
+}
+
+// busyError is a refusal that says how long to wait before the next attempt at any node.
+type busyError struct {
+	error
+	retryAfter time.Duration
+}
+
+// pauseAfter returns how long to wait after a failed attempt of a call that is repeated until `end`.
+func pauseAfter(err error, end time.Time) time.Duration {
+	var busy *busyError
+	if !errors.As(err, &busy) {
+		return pause
+	}
+	// The random part keeps refused clients from returning all at once.
+	asked := time.Duration(float64(busy.retryAfter) * (1 + mathrand.Float64()/2))
+	if left := time.Until(end); left < asked {
+		asked = left
+	}
+	if asked < pause {
+		return pause
+	}
+	return asked
 }
 
 // send sends a request to one node, and waits for the beginning of its response. After an error, another node or a
@@ -249,7 +283,15 @@ func (cluster *Cluster) send(
 	}
 	response.Body = &livelyBody{response.Body, cancel, timer, silent}
 	if isTemporary(response.StatusCode) {
-		return nil, readError(response)
+		err = readError(response)
+		if seconds, invalid := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 31); invalid == nil {
+			busy := &busyError{err, time.Duration(seconds) * time.Second}
+			if busy.retryAfter > longestAsked {
+				busy.retryAfter = longestAsked
+			}
+			err = busy
+		}
+		return nil, err
 	}
 	return response, nil
 }

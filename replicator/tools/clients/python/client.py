@@ -109,6 +109,9 @@ class Cluster:
             except grpc.RpcError as error:
                 if error.code() not in NO_ANSWER or time.monotonic() > give_up:
                     raise CallError(error, repeated) from error
+                # An overloaded node says how long to wait.
+                trailers = dict(error.trailing_metadata() or ())
+                time.sleep(int(trailers.get("grpc-retry-pushback-ms", 0)) / 1000)
             repeated = True
             self.move(endpoint)
 

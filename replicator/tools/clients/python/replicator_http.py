@@ -20,6 +20,7 @@ import json
 import math
 import os
 import pathlib
+import random
 import re
 import secrets
 import ssl
@@ -39,6 +40,7 @@ SLOWEST_LINE = 16_000  # bytes per second of the slowest line that isn't taken f
 IDLE_SECONDS = 50  # how long an unused connection is kept: many proxies close it after 60 seconds
 PAUSE_SECONDS = 0.05  # between two attempts
 PAUSE_SECONDS_MAX = 10  # maximum delay between attempts to continue a stream
+RETRY_AFTER_SECONDS_MAX = 60  # the longest pause that a node or proxy can ask for
 NO_ANSWER = (429, 502, 503, 504)  # HTTP statuses after which another node or a later attempt may succeed
 
 
@@ -63,6 +65,10 @@ class UnansweredError(Exception):
 
 class _NoAnswerError(Exception):
     """A node, or a proxy before it, can't serve the request now."""
+
+    def __init__(self, why: str, retry_after: float = 0) -> None:
+        super().__init__(why)
+        self.retry_after = retry_after  # seconds to wait before the next attempt at any node
 
 
 class Cluster:
@@ -141,8 +147,10 @@ class Cluster:
             except (OSError, EOFError, zlib.error, http.client.HTTPException, _NoAnswerError) as error:
                 if time.monotonic() > end:
                     raise UnansweredError(key, f"{endpoint}: {error or type(error).__name__}") from error
+                asked = error.retry_after if isinstance(error, _NoAnswerError) else 0
             self._leave(at)
-            time.sleep(pause)
+            # The random part keeps refused clients from returning all at once.
+            time.sleep(max(pause, min(asked * random.SystemRandom().uniform(1, 1.5), end - time.monotonic())))
             if end == math.inf:
                 pause = min(pause * 2, PAUSE_SECONDS_MAX)
 
@@ -264,10 +272,19 @@ def _answer_of(response: http.client.HTTPResponse, text: str) -> dict[str, Any]:
         if status == http.client.OK and text.lstrip()[:1] in ("", "{"):
             raise _NoAnswerError("the response is incomplete") from None
     if status in NO_ANSWER:
-        raise _NoAnswerError(json.dumps(answer) if answer else _describe(response, text))
+        why = json.dumps(answer) if answer else _describe(response, text)
+        raise _NoAnswerError(why, _retry_after(response, status))
     if not answer:
         raise ValueError(_describe(response, text))
     return cast("dict[str, Any]", answer)
+
+
+def _retry_after(response: http.client.HTTPResponse, status: int) -> float:
+    """Returns the seconds that a refusal asks to wait. A refusal after spaces has no header for that."""
+    if status == http.client.TOO_MANY_REQUESTS and response.status == http.client.OK:
+        return 1
+    seconds = (response.getheader("Retry-After") or "").strip()
+    return min(float(seconds), RETRY_AFTER_SECONDS_MAX) if seconds.isdecimal() else 0
 
 
 def _text_of(response: http.client.HTTPResponse, end: float = math.inf) -> str:

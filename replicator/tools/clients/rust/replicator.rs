@@ -34,6 +34,8 @@ const SLOWEST_LINE: f64 = 16_000.0;
 const PAUSE: Duration = Duration::from_millis(50);
 /// The longest pause between attempts of a subscription to reach a node.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The longest pause that a node or proxy can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// Why a call has no result.
 #[derive(Debug)]
@@ -95,7 +97,17 @@ pub struct Cluster {
 }
 
 /// Why a node has given no answer.
-type NoAnswer = String;
+struct NoAnswer {
+    why: String,
+    /// How long the node has asked to wait before the next attempt at any node.
+    retry_after: Duration,
+}
+
+impl From<String> for NoAnswer {
+    fn from(why: String) -> Self {
+        Self { why, retry_after: Duration::ZERO }
+    }
+}
 
 /// The members of an answer, as JSON text, so that integers of any length stay exact.
 type Answer = BTreeMap<String, Box<RawValue>>;
@@ -210,11 +222,13 @@ impl Cluster {
                 let why = describe(&response, &text);
                 // If a node dies, proxies that speak HTTP/1.0 to the node end its response as if it were complete.
                 let is_cut = response.status() == 200 && text.trim_start().chars().next().is_none_or(|first| first == '{');
-                return if is_cut { Err(why) } else { Ok(Err(why)) };
+                return if is_cut { Err(why.into()) } else { Ok(Err(why)) };
             };
             // After spaces, a member of the answer replaces the status of the response.
             match answer.get("status").and_then(|status| status.get().parse().ok()) {
-                Some(status) if is_temporary(status) => Err(text.trim().to_owned()),
+                // Such an answer has no header `Retry-After`.
+                Some(429) => Err(NoAnswer { why: text.trim().to_owned(), retry_after: Duration::from_secs(1) }),
+                Some(status) if is_temporary(status) => Err(text.trim().to_owned().into()),
                 _ => Ok(Ok(answer)),
             }
         });
@@ -240,19 +254,22 @@ impl Cluster {
         &self,
         end: Option<Instant>,
         once: impl Fn(usize, &str) -> Result<T, NoAnswer>,
-    ) -> Result<T, NoAnswer> {
+    ) -> Result<T, String> {
         let mut pause = PAUSE;
         loop {
             let at = self.at.load(Ordering::Relaxed);
             match once(at, &self.endpoints[at % self.endpoints.len()]) {
-                Err(_) if end.is_none_or(|end| Instant::now() < end) => {
+                Err(NoAnswer { retry_after, .. }) if end.is_none_or(|end| Instant::now() < end) => {
                     self.leave(at);
-                    thread::sleep(pause);
+                    // The random part keeps refused clients from returning all at once.
+                    let asked = retry_after.mul_f64(1.0 + rand::random::<f64>() / 2.0);
+                    let left = end.map_or(asked, |end| end.saturating_duration_since(Instant::now()));
+                    thread::sleep(pause.max(asked.min(left)));
                     if end.is_none() {
                         pause = (pause * 2).min(PAUSE_MAX);
                     }
                 }
-                answered => return answered,
+                answered => return answered.map_err(|failed| failed.why),
             }
         }
     }
@@ -312,7 +329,7 @@ fn percent_encode(text: &str) -> String {
 }
 
 /// Reads the whole body of a response. Fails if it still has nothing but spaces at the time `end`.
-fn read_body(response: &mut Response<Body>, end: Option<Instant>) -> Result<String, NoAnswer> {
+fn read_body(response: &mut Response<Body>, end: Option<Instant>) -> Result<String, String> {
     let mut body = response.body_mut().with_config().limit(u64::MAX).reader();
     let mut text = vec![b' '];
     while text == b" " && body.read(&mut text).map_err(|error| error.to_string())? > 0 {
@@ -336,7 +353,9 @@ fn check_status(response: Result<Response<Body>, ureq::Error>) -> Result<Respons
         return Ok(response);
     }
     let text = read_body(&mut response, None)?;
-    Err(describe(&response, &text))
+    let seconds = response.headers().get("retry-after").and_then(|seconds| seconds.to_str().ok()?.parse().ok());
+    let retry_after = Duration::from_secs(seconds.unwrap_or(0)).min(RETRY_AFTER_MAX);
+    Err(NoAnswer { why: describe(&response, &text), retry_after })
 }
 
 /// Describes a response by its status, and the address or the first line of text in it.
@@ -472,7 +491,7 @@ impl<'a> Messages<'a> {
             if response.status() == 200 && !kind.starts_with("text/event-stream") {
                 // It is the page of a proxy, for example to ask for a login to the network.
                 let text = read_body(&mut response, None)?;
-                return Err(describe(&response, &text));
+                return Err(describe(&response, &text).into());
             }
             Ok((node, response))
         });

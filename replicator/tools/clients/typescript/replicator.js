@@ -44,8 +44,14 @@ const PAUSE_MS = 50;
 /** HTTP statuses after which another node or a later attempt may succeed. */
 const NO_ANSWER = new Set([429, 502, 503, 504]);
 
-/** @param {number} ms @returns {Promise<void>} */
-const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+/** Waits, unless the signal is aborted before. @param {number} ms @param {AbortSignal} [signal] @returns {Promise<void>} */
+function pause(ms, signal) {
+  return new Promise((resolve) => {
+    const end = () => (clearTimeout(timer), signal?.removeEventListener("abort", end), resolve());
+    const timer = setTimeout(end, signal?.aborted ? 0 : ms);
+    signal?.addEventListener("abort", end);
+  });
+}
 
 /** Creates a key for a call. Store it to repeat the call after the page was reloaded. */
 export function newKey() {
@@ -182,7 +188,7 @@ export class Cluster {
         // These two errors mean that no complete response has arrived. Others are bugs.
         if (signal?.aborted || !(error instanceof TypeError || error instanceof DOMException)) throw error;
         if (error.name === "TimeoutError") silenceMs *= 1.5; // The line may be slow.
-        return { why: error.message, status: 503, position: "", answer: undefined };
+        return { why: error.message, status: 503, position: "", answer: undefined, retryAfterMs: 0 };
       });
       if (!NO_ANSWER.has(response.status)) {
         if (!response.answer) throw new Error(response.why); // from a proxy
@@ -191,7 +197,9 @@ export class Cluster {
       }
       if (Date.now() > end) throw new Unanswered(key, response.why);
       this.#endpoints.leave(endpoint);
-      await pause(PAUSE_MS);
+      // The random part keeps refused clients from returning all at once.
+      const askedMs = Math.min(response.retryAfterMs * (1 + Math.random() / 2), end - Date.now());
+      await pause(Math.max(PAUSE_MS, askedMs), signal);
     }
   }
 }

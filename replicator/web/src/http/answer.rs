@@ -9,7 +9,9 @@ use tonic::{
     body::Body,
     codegen::http::{
         self, StatusCode,
-        header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS},
+        header::{
+            ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+        },
     },
 };
 
@@ -25,12 +27,14 @@ pub struct HttpError {
     why: Value,
     /// The HTTP methods that the path supports, for status 405.
     allow: Option<&'static str>,
+    /// How many seconds the caller should wait before its next attempt. 0 if the node doesn't say.
+    retry_after_s: u64,
 }
 
 impl HttpError {
     /// Creates an error whose JSON object is `{"invalid": why}`.
     pub(crate) fn invalid(status: StatusCode, why: impl Into<String>) -> Self {
-        Self { status, why: json!({ "invalid": why.into() }), allow: None }
+        Self { status, why: json!({ "invalid": why.into() }), allow: None, retry_after_s: 0 }
     }
 
     pub(super) fn method_not_allowed(allow: &'static str) -> Self {
@@ -57,7 +61,12 @@ impl From<Status> for HttpError {
             }
             _ => status.message().to_owned(),
         };
-        Self { status: status_of(status.code()), why: json!({ "failed": { "message": why } }), allow: None }
+        Self {
+            status: status_of(status.code()),
+            why: json!({ "failed": { "message": why } }),
+            allow: None,
+            retry_after_s: 0,
+        }
     }
 }
 
@@ -68,15 +77,18 @@ impl From<pb::Error> for HttpError {
             _ => status_of(Code::from(error.code)),
         };
         let why = json!({ "failed": { "message": error.message, "reason": error.reason().name() } });
-        Self { status, why, allow: None }
+        Self { status, why, allow: None, retry_after_s: error.retry_after_ms.div_ceil(1_000) }
     }
 }
 
 impl From<HttpError> for Answer {
-    fn from(HttpError { status, why, allow }: HttpError) -> Self {
+    fn from(HttpError { status, why, allow, retry_after_s }: HttpError) -> Self {
         let mut answer = json_answer(status, why.to_string());
         let headers = answer.headers_mut();
         headers.extend(allow.map(|allow| (ALLOW, HeaderValue::from_static(allow))));
+        if retry_after_s > 0 {
+            headers.insert(RETRY_AFTER, retry_after_s.into());
+        }
         if status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
@@ -159,6 +171,9 @@ mod tests {
         assert_eq!((answer.status().as_u16(), &answer.headers()[ALLOW]), (405, &HeaderValue::from_static("POST")));
         let answer = Answer::from(HttpError::from(Status::unauthenticated("no certificate was shown")));
         assert_eq!(answer.headers()[WWW_AUTHENTICATE], "Bearer");
+        let busy = pb::Error { code: Code::ResourceExhausted.into(), retry_after_ms: 1_250, ..pb::Error::default() };
+        let answer = Answer::from(HttpError::from(busy));
+        assert_eq!((answer.status().as_u16(), &answer.headers()[RETRY_AFTER]), (429, &HeaderValue::from(2)));
         let too_large = pb::Error { reason: Reason::RequestTooLarge.into(), ..pb::Error::default() };
         assert_eq!(HttpError::from(too_large).status, StatusCode::PAYLOAD_TOO_LARGE);
     }

@@ -20,7 +20,9 @@ type DescribedModule = (ModuleHash, Arc<ModuleDescription>);
 pub struct ModuleDescription {
     pub text: String,
     /// The parsed description. None if the module doesn't describe its methods.
-    pub(super) interface: Option<Interface>,
+    pub interface: Option<Interface>,
+    /// Whether the module has integers of more than 64 bits.
+    pub(super) has_int128: bool,
 }
 
 impl ModuleDescription {
@@ -48,7 +50,9 @@ impl Application {
         let described = node.modules.interface(active).await.map_err(|error| Status::internal(error.to_string()))?;
         let text = described.unwrap_or_default();
         let interface = Interface::read(&text).map_err(|error| Status::internal(format!("{error:#}")))?;
-        let known = (active, Arc::new(ModuleDescription { text, interface }));
+        // In JSON schemas, schemars gives 128-bit integers the format `int128` or `uint128`.
+        let has_int128 = text.contains("int128\"");
+        let known = (active, Arc::new(ModuleDescription { text, interface, has_int128 }));
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(known.clone());
         Ok(known)
     }

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Largest size of a body that is read before the request is handled.
-const SMALL_BODY_BYTES: u64 = 64 << 10;
+pub(super) const SMALL_BODY_BYTES: u64 = 64 << 10;
 /// What an element of a parsed JSON array or object needs, and what an object itself needs.
 const JSON_VALUE_BYTES: usize = 128;
 const JSON_OBJECT_BYTES: usize = 640;
@@ -69,8 +69,12 @@ pub(super) async fn from_body(
     has_int128: bool,
     memory: &HeldMemory,
 ) -> Result<String, HttpError> {
-    let bytes = read(body, silence_max, memory).await?;
-    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
+    arguments_in(&read(body, silence_max, memory).await?, has_int128, memory)
+}
+
+/// [`from_body`] for a body that has been read.
+pub(super) fn arguments_in(bytes: &[u8], has_int128: bool, memory: &HeldMemory) -> Result<String, HttpError> {
+    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     if text.trim_ascii().is_empty() {
         return Ok("{}".to_owned());
     }

@@ -3,6 +3,7 @@
 mod answer;
 mod application;
 mod arguments;
+mod calls;
 mod compression;
 mod encryption;
 mod events;
@@ -41,11 +42,17 @@ use tonic::{
     },
 };
 
-pub use self::{answer::HttpError, application::Application, pages::Pages, sessions::Sessions};
+pub use self::{
+    answer::HttpError,
+    application::Application,
+    calls::{HttpCaller, caller_id, is_plain_call},
+    pages::Pages,
+    sessions::Sessions,
+};
 use self::{
     answer::{Answer, json_answer, module_answer},
     application::ModuleDescription,
-    arguments::{buffer_small_body, decoded, from_body, from_query, read, text_of},
+    arguments::{buffer_small_body, decoded, from_body, from_query, read},
     compression::{MessageCompressor, compress},
     events::{cursor_after, events, reconnect_answer, topics_in},
     heartbeats::{HEARTBEATS, INTERVAL, answer_with_heartbeats},
@@ -54,12 +61,12 @@ use self::{
 };
 pub(crate) use self::{compression::accepts_gzip, compression::compress_response, live::is_live};
 use super::{
-    DEADLINE, DEADLINE_MAX,
+    DEADLINE_MAX,
     access::{ApiPath, PlainHttp},
     interface::Interface,
     memory::{is_grpc, memory_of},
     query,
-    users::{AdmittedCaller, Subscriber, Users, user_of},
+    users::{Subscriber, Users, user_of},
 };
 
 /// The response header with the position of the last log entry that an answer reflects.
@@ -268,23 +275,16 @@ impl HttpApi {
             Err(status) => return Err(status.into()),
         };
         let interface = require_interface(&described)?;
-        // A client that gets heartbeats waits for as long as a call executes.
-        let time_max = if parts.headers.contains_key(HEARTBEATS) { DEADLINE_MAX } else { DEADLINE };
-        // In JSON schemas, schemars gives 128-bit integers the format `int128` or `uint128`.
-        let has_int128 = described.text.contains("int128\"");
+        let (time_max, has_int128) = (calls::time_max(&parts.headers), described.has_int128);
         match route {
             Route::Call(method) => {
-                let once = idempotency_field(parts.headers.get("idempotency-key").map(text_of))?;
-                let arguments = from_body(body, DEADLINE_MAX, has_int128, &memory).await?;
-                let call = format!("{{{once}{}:{arguments}}}", Value::from(method));
-                let caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
-                let executed = self.sessions.execute(caller, call.into(), time_max).await?;
-                Ok(self.with_position(module_answer(executed.response), executed.log_index))
+                let body = read(body, DEADLINE_MAX, &memory).await?;
+                self.call_method(self.caller_of(&parts), &method, &parts.headers, body, &memory).await
             }
             Route::Webhook(method) => {
                 let body = read(body, DEADLINE_MAX, &memory).await?;
                 let call = from_webhook(interface, &method, query, &parts.headers, &body)?;
-                let caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
+                let caller = self.caller_of(&parts);
                 let executed = self.sessions.execute(caller, call.into(), time_max).await?;
                 Ok(self.with_position(module_answer(executed.response), executed.log_index))
             }

@@ -2,21 +2,28 @@
 //! used for later ones.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    collections::VecDeque,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
 use replicator_environment::contain_panics;
-use replicator_machine::{Command, RequestRefusal};
-use replicator_node::{Node, NodeError, Request};
+use replicator_machine::RequestRefusal;
+use replicator_node::{CallerId, Node, NodeError, Request};
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::{Sequence, SessionId, User};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore},
+};
 use tonic::Status;
 
-use super::answer::HttpError;
-use crate::{DEADLINE, errors, memory::overloaded, users::AdmittedCaller};
+use super::{HttpCaller, answer::HttpError};
+use crate::{errors, memory::overloaded};
 
 /// How long an idle session is kept for later calls. The cluster keeps sessions for longer than this, unless their time
 /// to live is very short.
@@ -34,33 +41,63 @@ struct IdleSession {
     is_hidden: bool,
 }
 
-/// The sessions of the HTTP API.
+/// The sessions of the HTTP API. Clones share them.
 #[derive(Clone)]
-pub struct Sessions {
+pub struct Sessions(Arc<SessionPool>);
+
+struct SessionPool {
     node: Arc<Node>,
-    idle: Arc<Mutex<Vec<IdleSession>>>,
+    /// The session that was used last is at the back.
+    idle: Mutex<VecDeque<IdleSession>>,
     anonymous: Arc<Semaphore>,
+}
+
+/// A request that is executed to its end: by its caller's task, or by a new one if the caller disconnects. Otherwise its
+/// session could not be used again.
+struct Execution(Option<BoxFuture<'static, Result<pb::ExecuteResponse, pb::Error>>>);
+
+impl Future for Execution {
+    type Output = Result<pb::ExecuteResponse, pb::Error>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        // The future is taken out, so that it doesn't continue after a panic.
+        let mut executing = self.0.take().expect("a future isn't polled after its end");
+        let polled = executing.poll_unpin(cx);
+        self.0 = polled.is_pending().then_some(executing);
+        polled
+    }
+}
+
+impl Drop for Execution {
+    fn drop(&mut self) {
+        if let Some(executing) = self.0.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            drop(runtime.spawn(contain_panics(executing)));
+        }
+    }
 }
 
 impl Sessions {
     pub fn new(node: Arc<Node>) -> Self {
-        Self { node, idle: Arc::default(), anonymous: Arc::new(Semaphore::new(ANONYMOUS_MAX)) }
+        let anonymous = Arc::new(Semaphore::new(ANONYMOUS_MAX));
+        Self(Arc::new(SessionPool { node, idle: Mutex::default(), anonymous }))
     }
 
     /// Executes a request of the HTTP API, which takes `time_max` at most.
     pub(super) async fn execute(
         &self,
-        caller: AdmittedCaller,
+        caller: HttpCaller,
         request: Bytes,
         time_max: Duration,
     ) -> Result<pb::ExecuteResponse, HttpError> {
-        let permit = match caller.is_anonymous {
+        let permit = match caller.admitted.is_anonymous {
             false => None,
-            true => Some(self.anonymous.clone().try_acquire_owned().map_err(|_| {
+            true => Some(self.0.anonymous.clone().try_acquire_owned().map_err(|_| {
                 Status::resource_exhausted("too many calls of anonymous callers are under way: try again, or log in")
             })?),
         };
-        Ok(self.execute_to_end(permit, caller.user, request, time_max).await??)
+        Ok(self.begin(permit, caller.admitted.user, caller.id, request, time_max)?.await?)
     }
 
     /// Executes a request as if `user` had sent it.
@@ -70,31 +107,37 @@ impl Sessions {
         request: Bytes,
         time_max: Duration,
     ) -> Result<pb::ExecuteResponse, Status> {
-        Ok(self.execute_to_end(None, Some(user), request, time_max).await??)
+        let caller = CallerId::new(user.as_str(), ());
+        Ok(self.begin(None, Some(user), caller, request, time_max)?.await?)
     }
 
-    /// Executes a request to its end, even if its caller disconnects. Otherwise the session could not be used again, and
-    /// would count against the cluster's limit on sessions until it expires.
-    async fn execute_to_end(
+    fn begin(
         &self,
         permit: Option<OwnedSemaphorePermit>,
         user: Option<User>,
+        caller: CallerId,
         request: Bytes,
         time_max: Duration,
-    ) -> Result<Result<pb::ExecuteResponse, pb::Error>, Status> {
+    ) -> Result<Execution, Status> {
         // The request may outlast the call, whose memory includes it.
-        let (sessions, request) =
-            (self.clone(), self.node.requests.client_memory().count(request).map_err(overloaded)?);
-        let executed = tokio::spawn(contain_panics(async move {
+        let (pool, request) =
+            (self.0.clone(), self.0.node.requests.client_memory().count(request).map_err(overloaded)?);
+        Ok(Execution(Some(Box::pin(async move {
             let _permit = permit;
-            sessions.execute_in_session(user, request, Instant::now() + time_max).await
-        }));
-        executed.await.map_err(|error| Status::internal(error.to_string()))
+            pool.execute(user, caller, request, Instant::now() + time_max).await
+        }))))
+    }
+}
+
+impl SessionPool {
+    fn idle(&self) -> MutexGuard<'_, VecDeque<IdleSession>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn execute_in_session(
+    async fn execute(
         &self,
         user: Option<User>,
+        caller: CallerId,
         request: Bytes,
         deadline: Instant,
     ) -> Result<pb::ExecuteResponse, pb::Error> {
@@ -106,38 +149,45 @@ impl Sessions {
                 Some(idle) => idle,
                 None => {
                     let is_hidden = self.node.requests.hides_shared_sessions();
-                    let id = self.node.requests.open_shared_session(deadline).await.map_err(failed)?;
+                    // Boxed because it is rare and large, so that not every call has to reserve its size.
+                    let id = Box::pin(self.node.requests.open_shared_session(deadline)).await.map_err(failed)?;
                     IdleSession { id, next: Sequence(1), since: Instant::now(), is_hidden }
                 }
             };
-            let call =
-                Request { session, user: user.clone(), sequence, acked_below: sequence, request: request.clone() };
+            let call = Request {
+                session,
+                user: user.clone(),
+                caller,
+                sequence,
+                acked_below: sequence,
+                request: request.clone(),
+            };
             let executed = self.node.requests.execute(call, deadline).await;
             if !is_new && matches!(executed, Err(NodeError::Refused(RequestRefusal::SessionExpired))) {
                 continue; // The session had expired before this request, so nothing was executed.
             }
-            if let Some(next) = next(sequence, &executed) {
-                let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-                idle.push(IdleSession { id: session, next, since: Instant::now(), is_hidden });
+            match next(sequence, &executed) {
+                Some(next) => {
+                    self.idle().push_back(IdleSession { id: session, next, since: Instant::now(), is_hidden })
+                }
+                None => self.node.requests.close_later(session),
             }
             return errors::response(&self.node, executed);
         }
     }
 
+    /// Takes the session that was used last, and closes those that were idle for too long or don't fit the module.
     fn take_idle(&self) -> Option<IdleSession> {
-        let hides_sessions = self.node.requests.hides_shared_sessions();
-        let is_over =
-            |session: &mut IdleSession| session.since.elapsed() >= IDLE_MAX || session.is_hidden != hides_sessions;
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        for IdleSession { id: session, .. } in idle.extract_if(.., is_over) {
-            let node = self.node.clone();
-            // Closes the idle session in the background. If this fails, the session expires later.
-            tokio::spawn(contain_panics(async move {
-                let closed = Command::CloseSession { session };
-                drop(node.requests.end_or_keep(closed, Instant::now() + DEADLINE).await);
-            }));
+        let (requests, now) = (&self.node.requests, Instant::now());
+        let hides_sessions = requests.hides_shared_sessions();
+        let mut idle = self.idle();
+        while let Some(oldest) = idle.pop_front_if(|oldest| now.saturating_duration_since(oldest.since) >= IDLE_MAX) {
+            requests.close_later(oldest.id);
         }
-        idle.pop()
+        while let Some(unfit) = idle.pop_back_if(|last| last.is_hidden != hides_sessions) {
+            requests.close_later(unfit.id);
+        }
+        idle.pop_back()
     }
 }
 
@@ -150,6 +200,7 @@ fn next<T>(sequence: Sequence, executed: &Result<T, NodeError>) -> Option<Sequen
             NodeError::Refused(RequestRefusal::TooLarge { .. })
             | NodeError::NotReady(_)
             | NodeError::Overloaded
+            | NodeError::Busy { .. }
             | NodeError::DiskFull { .. },
         ) => Some(sequence),
         Err(_) => None,
@@ -164,8 +215,9 @@ mod tests {
     fn session_is_kept_after_a_request_that_was_not_executed() {
         let failed = |error| next::<()>(Sequence(7), &Err(error));
         let full = NodeError::DiskFull { node: String::new() };
+        let busy = NodeError::Busy { retry_after: Duration::ZERO };
         let too_large = RequestRefusal::TooLarge { bytes: 2, max: 1 }.into();
-        for error in [too_large, NodeError::NotReady(String::new()), NodeError::Overloaded, full] {
+        for error in [too_large, NodeError::NotReady(String::new()), NodeError::Overloaded, busy, full] {
             assert_eq!(failed(error), Some(Sequence(7)));
         }
         assert_eq!(failed(RequestRefusal::SessionExpired.into()), None);

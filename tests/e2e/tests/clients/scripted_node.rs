@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result};
@@ -19,8 +19,21 @@ const BOOKED: &str = r#"{"ok":{"code":"1","name":"ann"}}"#;
 const COMPRESSED: &[u8] =
     b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x02\x03\xabV\xca\xcfV\xb2\xaaVJ\xceOIU\xb2R2T\xd2Q\xcaK\xcc\x051\x13\xf3\xf2\x94jk\x01\xcaC\x84\xbe \x00\x00\x00";
 
-/// The number of calls for each seat.
-type Calls = Arc<Mutex<BTreeMap<String, usize>>>;
+type Calls = Arc<CallRecords>;
+
+#[derive(Default)]
+struct CallRecords {
+    /// The number of calls for each seat.
+    counts: Mutex<BTreeMap<String, usize>>,
+    /// When a client was asked to wait for a second.
+    refused_at: Mutex<Option<Instant>>,
+}
+
+impl CallRecords {
+    fn is_too_early(&self) -> bool {
+        self.refused_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed().as_secs() < 1)
+    }
+}
 
 pub(super) struct ScriptedNode {
     pub(super) address: String,
@@ -43,7 +56,7 @@ impl ScriptedNode {
 
     /// Returns how often each seat was called for.
     pub(super) fn calls(&self) -> BTreeMap<String, usize> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.calls.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -51,7 +64,7 @@ async fn serve(stream: TcpStream, calls: Calls) -> Result<()> {
     let mut stream = BufReader::new(stream);
     while let Some(seat) = read_seat(&mut stream).await? {
         let is_first = {
-            let mut calls = calls.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut calls = calls.counts.lock().unwrap_or_else(PoisonError::into_inner);
             let count = calls.entry(seat.clone()).or_default();
             *count += 1;
             *count == 1
@@ -63,6 +76,12 @@ async fn serve(stream: TcpStream, calls: Calls) -> Result<()> {
             "slowly unavailable" if is_first => {
                 answer_slowly(&mut stream, 1, r#"{"status":503,"failed":{"message":"no primary"}}"#).await?;
             }
+            "busy" if is_first => {
+                let refusal = br#"{"failed":{"message":"overloaded"}}"#;
+                *calls.refused_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+                answer(&mut stream, "429 Too Many Requests", "Retry-After: 1\r\n", refusal).await?;
+            }
+            "busy" if calls.is_too_early() => answer(&mut stream, "400 Bad Request", "", b"too early").await?,
             // As from a proxy that speaks HTTP/1.0 to a node, when that node dies.
             "cut" if is_first => {
                 stream.write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n  ").await?;

@@ -126,6 +126,10 @@ impl World for Cluster {
 
     fn inject_fault(&mut self) {
         self.inject(Fault::draw());
+        // An overload comes on top of another fault, because it is most dangerous together with one.
+        if one_in(40) {
+            self.inject(Fault::Overload);
+        }
     }
 }
 
@@ -158,6 +162,7 @@ impl Cluster {
             }
             Fault::SlowMachine => host::occupy_machine(replica),
             Fault::CrowdedMachine => operator::give(Order::Crowd(replica), settings),
+            Fault::Overload => operator::give(Order::Flood(replica), settings),
             Fault::Crash => {
                 let (time, is_power_failure) = (random_ms(10..=8_000), one_in(2));
                 let what = if is_power_failure { "loses its power" } else { "crashes" };

@@ -13,7 +13,7 @@ use super::{
     ledger, limits,
     operator::{Result, within_time},
 };
-use crate::events::random_ms;
+use crate::events::{count, random_ms};
 
 /// How many writes wait.
 const WRITES: usize = 3;
@@ -45,17 +45,22 @@ pub(super) async fn crowd(client: &Client, settings: Settings, at: usize) -> Res
         sleep(random_ms(0..=1_000)).await;
         filler.close().await
     };
-    let (closed, _) = tokio::join!(make_room, join_all(writers.into_iter().flatten().map(|writer| write(writer, at))));
+    let write_padded = async |writer| write(writer, at, limits::draw_padding()).await;
+    let (closed, _) = tokio::join!(make_room, join_all(writers.into_iter().flatten().map(write_padded)));
     closed
 }
 
-async fn write(session: RawSession<'_>, at: usize) {
-    let write = ledger::begin_write(None, limits::draw_padding());
+/// Sends a single write, whose answer has `padding` more bytes, and closes its session.
+pub(super) async fn write(session: RawSession<'_>, at: usize, padding: u64) {
+    let write = ledger::begin_write(None, padding);
     match session.execute(at, 1, write.request()).await {
         Ok(reply) => write.on_reply(&reply),
         Err(error) => match error.downcast_ref().and_then(pb::Error::of) {
             Some(error) if error.reason() == ErrorReason::ModuleTrapped => write.on_trap(&error.message),
-            Some(error) if limits::promises_no_effect(error.reason()) => write.on_refusal(&error.message),
+            Some(error) if limits::promises_no_effect(error.reason()) => {
+                count("overload_refusals", u64::from(error.retry_after_ms > 0));
+                write.on_refusal(&error.message);
+            }
             _ => {}
         },
     }

@@ -25,7 +25,7 @@ use rustix::{
 };
 use tokio::{runtime::Builder, sync::Notify};
 
-use super::{clients, disk, provider, shortage, threads, unsynced, upgrade};
+use super::{clients, disk, overload::SlowModule, provider, shortage, threads, unsynced, upgrade};
 use crate::{
     events::{self, fail, pick, random, random_ms, tell},
     network::{self, SimulatedNetwork},
@@ -223,6 +223,7 @@ async fn run_node(config: NodeConfig, host: usize, rejoins: bool, stop: &Notify)
     let environment = Environment {
         clock: Arc::new(VirtualClock(host)),
         network: Arc::new(SimulatedNetwork(host)),
+        faults: Some(Arc::new(SlowModule)),
         ..Environment::real()
     };
     if rejoins {

@@ -12,6 +12,7 @@ mod ledger;
 mod limits;
 mod module;
 mod operator;
+mod overload;
 mod provider;
 mod scenario;
 mod shortage;

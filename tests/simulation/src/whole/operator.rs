@@ -42,6 +42,8 @@ pub(super) enum Order {
     ReplaceDisk(usize),
     /// Lets writes wait at the busy machine of this host.
     Crowd(usize),
+    /// Sends more writes to this host than the machines can execute.
+    Flood(usize),
     TightenLimits,
     FinishUpgrade,
 }
@@ -148,6 +150,7 @@ impl Order {
                 *lock(&REPLACED) = Some(at);
             }
             Self::Crowd(at) => crowd::crowd(client, settings, at).await?,
+            Self::Flood(at) => super::overload::flood(client, at).await?,
             Self::TightenLimits => limits::tighten(client, settings).await?,
             Self::FinishUpgrade => upgrade::finish(client, settings).await,
         }

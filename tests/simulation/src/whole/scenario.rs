@@ -37,6 +37,7 @@ pub(super) enum Fault {
     Pause,
     SlowMachine,
     CrowdedMachine,
+    Overload,
     Crash,
     FlippedBit,
     PowerLossOfAll,
@@ -52,7 +53,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// All kinds. A kind that is listed twice is twice as likely.
+    /// The kinds that are drawn. A kind that is listed twice is twice as likely.
     #[rustfmt::skip]
     const ALL: [Self; 24] = {
         use Fault::*;
@@ -103,7 +104,8 @@ impl Scenario {
         } else if flag == "--claim" {
             self.claim = Some(CLAIMS.into_iter().find(|(name, _)| *name == value)?);
         } else {
-            let find = |name| Fault::ALL.into_iter().find(|fault| format!("{fault:?}") == name);
+            let find =
+                |name| Fault::ALL.into_iter().chain([Fault::Overload]).find(|fault| format!("{fault:?}") == name);
             self.script = Some(value.split(',').map(find).collect::<Option<_>>()?);
         }
         Some(())

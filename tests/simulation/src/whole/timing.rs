@@ -22,6 +22,7 @@ use super::{
     cluster::Cluster,
     host::{Settings, client_address},
     operator::{self, Result},
+    overload,
 };
 use crate::{events::fail, node::name, run::World as _, system::lock};
 
@@ -29,13 +30,14 @@ use crate::{events::fail, node::name, run::World as _, system::lock};
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 6] = [
+pub(super) const CLAIMS: [(&str, Claim); 7] = [
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
     ("removal", removal_refuses_no_call_at_other_nodes),
     ("idle-session", only_idle_sessions_expire),
     ("downtime", downtime_expires_no_session),
     ("no-majority", calls_without_a_majority_fail_by_their_deadline),
+    ("overload", overload_is_refused_and_the_rest_is_served),
 ];
 
 /// How long a step of a claim may take.
@@ -166,6 +168,15 @@ fn calls_without_a_majority_fail_by_their_deadline(stage: &mut Stage) {
         Ok(client.node(&client_address(0)).await?.query(get(pb::Consistency::Linearizable)).await?)
     });
     assert_eq!(read.into_inner().response, "4", "each repeated write is executed once");
+}
+
+/// First the requests enter at one node, and then at three.
+fn overload_is_refused_and_the_rest_is_served(stage: &mut Stage) {
+    let settings = stage.settings;
+    stage.call(async |client| overload::check_late_call(&client).await);
+    for hosts in [1, 3] {
+        stage.call(async move |client| overload::check_service(&client, settings, hosts).await);
+    }
 }
 
 impl Stage {

@@ -59,6 +59,25 @@ test("silent node is left after 3 seconds, and one with a large request later", 
   }
 });
 
+test("refused call waits as long as the node asks, unless it is cancelled", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
+  const busy = () => new Response('{"failed":{"message":"overloaded"}}', { status: 429, headers: { "retry-after": "2" } });
+  const answers = [busy(), new Response('{"ok":1}'), busy()];
+  const requests = answerWith(t, () => answers.shift());
+  const answer = cluster.call("pay", {});
+  await settle();
+  t.mock.timers.tick(1_990);
+  await settle();
+  assert.equal(requests.length, 1);
+  t.mock.timers.tick(1_010);
+  assert.equal(await answer, 1);
+  const abort = new AbortController();
+  const cancelled = cluster.call("pay", {}, { signal: abort.signal });
+  await settle();
+  abort.abort(new Error("enough"));
+  await assert.rejects(cancelled, new Error("enough"));
+});
+
 test("answer of a proxy shows its status and its first line", async (t) => {
   const page = "<html>\r\n<head><style>\nb {}\n</style><title>413 Request Entity Too Large</title></head>\r\n<body>…";
   answerWith(t, () => new Response(page, { status: 413 }));

@@ -106,6 +106,8 @@ test("nodes of two clusters aren't shown as one", () => {
 test("a report that has no advice is shown in the node's words", () => {
   const reporting = (detail: string) => follow(repeat(8, sample([node("n1", "n1", 2, 10), node("n2", "n1", 2, 10, { detail }), node("n3", "n1", 2, 10)])));
   deepEqual(titles(reporting("its disk is full (3 MiB free)")), ["Full disk: n2"]);
+  const overload = "it is overloaded: requests arrive faster than the application executes them, and its time goes to work (97 %)";
+  deepEqual(advise(reporting(overload).at(-1)!).map(({ title, reports }) => [title, reports]), [["Overloaded: n2", [overload]]]);
   deepEqual(advise(reporting("something new").at(-1)!)[0]!.reports, ["something new"]);
   deepEqual(titles(reporting("")), []);
 });

@@ -13,14 +13,16 @@ export const SILENCE_MS = 3_000;
 export const UPLOAD_BYTES_PER_MS = 20;
 /** Size from which a browser reports the progress of an upload. Smaller requests leave the browser at once. */
 const REPORTED_UPLOAD_MIN = 16_384;
+/** The longest pause that a node or proxy can ask for. */
+const RETRY_AFTER_MAX_MS = 60_000;
 
 /** Total size of the requests that are being sent, and whose response hasn't begun. They share the line. */
 let uploadingBytes = 0;
 
 /**
  * A response. `answer` is its JSON object, or undefined if it isn't one. `position` is the log position that it
- * reflects. `why` describes a response without an answer.
- * @typedef {{ status: number, position: string, answer: any, why: string }} Response
+ * reflects. `why` describes a response without an answer. `retryAfterMs` is how long a refusal asks to wait, or 0.
+ * @typedef {{ status: number, position: string, answer: any, why: string, retryAfterMs: number }} Response
  */
 
 /**
@@ -50,8 +52,11 @@ export async function exchange(url, request, { silenceMs, end, signal }) {
   waitOn(canReport ? 0 : request.body.length);
   try {
     const send = canReport ? sendWithProgress : sendByFetch;
-    const { text, ...response } = await send(url, { method: "POST", ...request, signal: abort.signal }, onReceived, onSent);
-    return { ...response, ...read(text, response.status) };
+    const { text, retryAfter, ...head } = await send(url, { method: "POST", ...request, signal: abort.signal }, onReceived, onSent);
+    const response = { ...head, ...read(text, head.status) };
+    // A refusal after spaces has no header for the pause.
+    const seconds = head.status === 200 && response.status === 429 ? 1 : Number(retryAfter) || 0;
+    return { ...response, retryAfterMs: Math.min(seconds * 1_000, RETRY_AFTER_MAX_MS) };
   } finally {
     clearTimeout(timer);
     uploadingBytes -= ownBytes;
@@ -106,13 +111,14 @@ async function sendByFetch(url, request, onReceived) {
     text += part;
     onReceived(part);
   }
-  return { status: response.status, position: response.headers.get("log-position") ?? "", text };
+  const { status, headers } = response;
+  return { status, position: headers.get("log-position") ?? "", retryAfter: headers.get("retry-after"), text };
 }
 
 /**
  * Sends a request by `XMLHttpRequest`, because `fetch` doesn't report the progress of uploads.
  * @param {string} url @param {any} request @param {(text: string) => void} onReceived @param {() => void} onSent
- * @returns {Promise<{ status: number, position: string, text: string }>}
+ * @returns {Promise<{ status: number, position: string, retryAfter: string | null, text: string }>}
  */
 function sendWithProgress(url, { method, headers, body, credentials, signal }, onReceived, onSent) {
   return new Promise((resolve, reject) => {
@@ -126,7 +132,11 @@ function sendWithProgress(url, { method, headers, body, credentials, signal }, o
       hasAnswer ||= xhr.responseText.trim() !== "";
       onReceived(hasAnswer ? "{" : " ");
     };
-    xhr.onload = () => resolve({ status: xhr.status, position: xhr.getResponseHeader("log-position") ?? "", text: xhr.responseText });
+    xhr.onload = () => {
+      // Browsers log an error for each header that a page may not read, so only refusals are asked for this one.
+      const retryAfter = xhr.status >= 429 ? xhr.getResponseHeader("retry-after") : null;
+      resolve({ status: xhr.status, position: xhr.getResponseHeader("log-position") ?? "", retryAfter, text: xhr.responseText });
+    };
     xhr.onerror = () => reject(new TypeError("no connection"));
     signal.addEventListener("abort", () => (xhr.abort(), reject(signal.reason)));
     xhr.send(body);

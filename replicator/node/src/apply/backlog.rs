@@ -1,0 +1,248 @@
+//! Estimates how long the machine needs for the requests that this node has admitted to the log, and limits that time.
+//!
+//! An entry in the log must be executed, even if its client has gone, and all later entries wait for it. So a request
+//! enters the log only while the backlog is within a budget. Its cost is the time that earlier requests of its method
+//! took. That estimate may be wrong, so each method also has a window, as in TCP's slow start: it may have twice as many
+//! requests in the log as it recently had. Times are in seconds.
+
+use std::time::{Duration, Instant};
+
+/// The work that one node may have in the log. Three busy nodes have about 100 ms together.
+const BUDGET: f64 = 0.04;
+/// If replication is slow, the machine runs out of entries while requests wait. The budget then grows by the idle time:
+/// by at most this much for each pause, so that an election has little effect, and by at most this much in all.
+const EXTRA_STEP_MAX: f64 = 0.025;
+const EXTRA_MAX: f64 = 1.0;
+/// How fast the extra budget shrinks. It is stable if the machine is idle for this part of its busy time.
+const EXTRA_DECAY: f64 = 1.0 / 8.0;
+/// The smallest window of a method that was never executed, and that of other methods.
+const WINDOW_UNKNOWN: u32 = 8;
+const WINDOW_MIN: u32 = 64;
+/// Windows follow the last two periods of this length, and the reported shares of time halve with each.
+const PERIOD: Duration = Duration::from_secs(2);
+/// The time over which the machine's utilisation is averaged.
+const UTILISATION_TIME: f64 = 0.1;
+/// From this utilisation on, the machine counts as the reason why requests wait.
+const SATURATED: f64 = 0.5;
+/// The smallest part of the machine's time that this node's requests are assumed to get.
+const OWN_SHARE_MIN: f64 = 0.25;
+/// How long a node counts as overloaded after the last sign of it.
+const OVERLOADED_LATELY: Duration = Duration::from_secs(3);
+
+/// Numbers the methods of the active module from 1. 0 stands for requests whose method is unknown.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MethodId(pub(crate) usize);
+
+/// A request's part of the backlog.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Charge {
+    method: MethodId,
+    /// How many requests of the method were in the log with this one.
+    depth: u32,
+}
+
+/// Estimates the cost of a method. A single long execution, as when the process was suspended, changes it little.
+#[derive(Debug, Clone, Default)]
+struct CostEstimate {
+    /// The sum and number of recent durations. Their mean includes rare long executions.
+    time: f64,
+    count: f64,
+    /// A moving average that ignores outliers. It follows a method that has become expensive within a few executions.
+    latest: f64,
+}
+
+impl CostEstimate {
+    fn add(&mut self, took: f64) {
+        if self.count >= 2_048.0 || self.time >= 2.0 {
+            (self.time, self.count) = (self.time / 2.0, self.count / 2.0);
+        }
+        (self.time, self.count) = (self.time + took, self.count + 1.0);
+        self.latest += (took.min(16.0 * self.latest + 0.001) - self.latest) / 16.0;
+    }
+
+    fn is_known(&self) -> bool {
+        self.count > 0.0
+    }
+
+    fn cost(&self) -> f64 {
+        if self.is_known() { self.latest.max(self.time / self.count) } else { 0.0 }
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+struct MethodLoad {
+    estimate: CostEstimate,
+    /// How many requests of the method are admitted and not applied yet.
+    in_log: u32,
+    /// The highest [`Charge::depth`] of an applied request, in this period and in the one before.
+    depths: [u32; 2],
+    /// The time that the method has taken: in all, and recently.
+    total: f64,
+    recent: f64,
+}
+
+impl MethodLoad {
+    fn window(&self) -> u32 {
+        let min = if self.estimate.is_known() { WINDOW_MIN } else { WINDOW_UNKNOWN };
+        min.max(2 * self.depths[0].max(self.depths[1]))
+    }
+}
+
+/// How the machine's time is used.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TimeUse {
+    pub(crate) is_overloaded: bool,
+    /// For each [`MethodId`]: the seconds that this node's requests have taken, and their part of the recent busy time.
+    pub(crate) methods: Vec<(f64, f64)>,
+    /// The part of the recent busy time that queries have taken.
+    pub(crate) query_share: f64,
+}
+
+/// The admitted requests that aren't applied yet, and the load of the machine.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    methods: Vec<MethodLoad>,
+    /// The estimated time for all admitted requests.
+    work: f64,
+    /// What the budget has beyond [`BUDGET`].
+    extra: f64,
+    /// Since when the budget holds requests back, if it did so after the last results.
+    limited_since: Option<Instant>,
+    /// When the machine last reported results, and its total times for entries and for queries then.
+    reported: Option<(Instant, f64, f64)>,
+    /// The time for this node's requests since the last results.
+    own_time: f64,
+    /// The part of the time in which the machine works: in all, and for this node's requests.
+    utilisation: f64,
+    own_utilisation: f64,
+    /// The machine's recent busy time: in all, and for queries.
+    recent_busy: f64,
+    recent_queries: f64,
+    period_began: Option<Instant>,
+    overloaded_at: Option<Instant>,
+}
+
+impl Backlog {
+    fn method(&mut self, MethodId(index): MethodId) -> &mut MethodLoad {
+        if self.methods.len() <= index {
+            self.methods.resize_with(index + 1, MethodLoad::default);
+        }
+        &mut self.methods[index]
+    }
+
+    /// Adds a request to the backlog. None if it must wait.
+    pub(super) fn admit(&mut self, method: MethodId, now: Instant) -> Option<Charge> {
+        if self.work >= BUDGET + self.extra {
+            self.limited_since.get_or_insert(now);
+            return None;
+        }
+        let load = self.method(method);
+        if load.in_log >= load.window() {
+            return None;
+        }
+        load.in_log += 1;
+        let (depth, cost) = (load.in_log, load.estimate.cost());
+        self.work += cost;
+        Some(Charge { method, depth })
+    }
+
+    /// Removes a request from the backlog, whether it was applied or not.
+    pub(super) fn release(&mut self, charge: Charge) {
+        let load = self.method(charge.method);
+        load.in_log -= 1;
+        let cost = load.estimate.cost();
+        self.work = (self.work - cost).max(0.0);
+    }
+
+    /// Learns from an applied request. `took` is None if the module didn't execute it, for example a repeated one.
+    pub(super) fn on_applied(&mut self, charge: Charge, took: Option<Duration>) {
+        let load = self.method(charge.method);
+        load.depths[0] = load.depths[0].max(charge.depth);
+        if let Some(took) = took.map(|took| took.as_secs_f64()) {
+            load.estimate.add(took);
+            (load.total, load.recent) = (load.total + took, load.recent + took);
+            self.own_time += took;
+        }
+    }
+
+    /// Updates the estimates after some entries were applied. `executed` and `queried` are the machine's total times
+    /// for entries and for queries.
+    pub(super) fn on_results(&mut self, now: Instant, executed: Duration, queried: Duration) {
+        self.work = self.methods.iter().map(|load| f64::from(load.in_log) * load.estimate.cost()).sum();
+        let (executed, queried) = (executed.as_secs_f64(), queried.as_secs_f64());
+        let (own_time, limited_since) = (std::mem::take(&mut self.own_time), self.limited_since.take());
+        let Some((before, executed_before, queried_before)) = self.reported.replace((now, executed, queried)) else {
+            return;
+        };
+        let seconds_since = |then| now.saturating_duration_since(then).as_secs_f64();
+        let (passed, queries) = (seconds_since(before), queried - queried_before);
+        let busy = executed - executed_before + queries;
+        let weight = (passed / UTILISATION_TIME).min(1.0);
+        let average = |old: f64, time: f64| (old * (1.0 - weight) + time / passed.max(UTILISATION_TIME)).min(1.0);
+        self.utilisation = average(self.utilisation, busy);
+        self.own_utilisation = average(self.own_utilisation, own_time);
+        (self.recent_busy, self.recent_queries) = (self.recent_busy + busy, self.recent_queries + queries);
+        let change = match limited_since {
+            Some(since) => (seconds_since(since) - busy).clamp(0.0, EXTRA_STEP_MAX) - busy * EXTRA_DECAY,
+            None => -passed * EXTRA_DECAY,
+        };
+        self.extra = (self.extra + change).clamp(0.0, EXTRA_MAX);
+    }
+
+    /// Begins another period if the current one is over.
+    pub(super) fn advance(&mut self, now: Instant) {
+        let passed = now.saturating_duration_since(*self.period_began.get_or_insert(now));
+        if passed < PERIOD {
+            return;
+        }
+        self.period_began = Some(now);
+        for load in &mut self.methods {
+            load.depths = [0, if passed < 2 * PERIOD { load.depths[0] } else { 0 }];
+            load.recent /= 2.0;
+        }
+        (self.recent_busy, self.recent_queries) = (self.recent_busy / 2.0, self.recent_queries / 2.0);
+    }
+
+    /// Forgets what was learned about the methods, because another module is active.
+    pub(super) fn forget_methods(&mut self) {
+        for load in &mut self.methods {
+            *load = MethodLoad { in_log: load.in_log, ..MethodLoad::default() };
+        }
+        self.work = 0.0;
+    }
+
+    /// The estimated time for one request of a method. 0 if none was executed yet.
+    pub(crate) fn cost(&self, MethodId(index): MethodId) -> f64 {
+        self.methods.get(index).map_or(0.0, |load| load.estimate.cost())
+    }
+
+    /// Whether the machine is the reason why requests wait, and not the disks or the network.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.utilisation >= SATURATED
+    }
+
+    /// Estimates how long a request waits for its execution behind the backlog and `ahead` seconds of other requests
+    /// of this node. The machine also works for other nodes, and answers queries.
+    pub(crate) fn wait_behind(&self, ahead: f64) -> Duration {
+        let share = (self.own_utilisation / self.utilisation.max(SATURATED)).clamp(OWN_SHARE_MIN, 1.0);
+        Duration::from_secs_f64((self.work + ahead.max(0.0)) / share)
+    }
+
+    /// Records that a request was refused, or has waited for long, because the machine is busy.
+    pub(super) fn note_overload(&mut self, now: Instant) {
+        self.overloaded_at = Some(now);
+    }
+
+    pub(super) fn time_use(&self, now: Instant) -> TimeUse {
+        let share = |time: f64| if self.recent_busy > 0.0 { (time / self.recent_busy).min(1.0) } else { 0.0 };
+        TimeUse {
+            is_overloaded: self.overloaded_at.is_some_and(|at| now.saturating_duration_since(at) < OVERLOADED_LATELY),
+            methods: self.methods.iter().map(|load| (load.total, share(load.recent))).collect(),
+            query_share: share(self.recent_queries),
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "backlog_tests.rs"]
+mod tests;

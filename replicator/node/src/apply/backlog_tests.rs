@@ -1,0 +1,98 @@
+use std::collections::VecDeque;
+
+use super::*;
+
+const METHOD: MethodId = MethodId(1);
+const CHEAP: Duration = Duration::from_micros(2);
+const EXPENSIVE: Duration = Duration::from_millis(10);
+
+/// A machine in virtual time, whose clients always have more requests.
+struct Model {
+    backlog: Backlog,
+    now: Instant,
+    executed: Duration,
+    /// The admitted requests, and when each is committed.
+    log: VecDeque<(Instant, Charge)>,
+    replication: Duration,
+    clients: usize,
+}
+
+impl Model {
+    fn new(replication: Duration, clients: usize) -> Self {
+        let (backlog, log) = (Backlog::default(), VecDeque::new());
+        Self { backlog, now: Instant::now(), executed: Duration::ZERO, log, replication, clients }
+    }
+
+    /// Executes `count` requests that take `cost` each. Returns the most requests that were in the log.
+    fn run(&mut self, count: usize, cost: Duration) -> usize {
+        let mut most = 0;
+        for _ in 0..count {
+            self.backlog.advance(self.now);
+            while self.log.len() < self.clients
+                && let Some(charge) = self.backlog.admit(METHOD, self.now)
+            {
+                self.log.push_back((self.now + self.replication, charge));
+            }
+            most = most.max(self.log.len());
+            let (committed, charge) = self.log.pop_front().expect("an empty backlog admits a request");
+            self.now = self.now.max(committed) + cost;
+            self.executed += cost;
+            self.backlog.on_applied(charge, Some(cost));
+            self.backlog.release(charge);
+            self.backlog.on_results(self.now, self.executed, Duration::ZERO);
+        }
+        most
+    }
+}
+
+#[test]
+fn log_holds_few_expensive_requests() {
+    let mut model = Model::new(Duration::from_millis(2), 4_096);
+    assert_eq!(model.run(1, EXPENSIVE), WINDOW_UNKNOWN as usize);
+    assert!(model.run(500, EXPENSIVE) < 8);
+    assert!(model.backlog.is_saturated());
+    let TimeUse { methods, .. } = model.backlog.time_use(model.now);
+    assert!(methods[1].0 > 5.0 && methods[1].1 > 0.95, "{methods:?}");
+}
+
+#[test]
+fn cheap_requests_are_not_held_back_for_long() {
+    let mut model = Model::new(Duration::from_millis(2), 4_096);
+    assert_eq!(model.run(5_000, CHEAP), 4_096);
+}
+
+#[test]
+fn one_long_pause_does_not_make_a_method_expensive() {
+    let mut model = Model::new(Duration::from_millis(2), 1_024);
+    model.run(5_000, CHEAP);
+    model.run(1, Duration::from_millis(50));
+    assert!(model.backlog.cost(METHOD) < 0.000_1, "{}", model.backlog.cost(METHOD));
+}
+
+#[test]
+fn method_that_becomes_expensive_is_limited_by_its_window() {
+    let mut model = Model::new(Duration::from_millis(2), 10);
+    model.run(5_000, CHEAP);
+    model.clients = 4_096;
+    assert_eq!(model.run(100, EXPENSIVE), WINDOW_MIN as usize);
+    assert!(model.run(100, EXPENSIVE) < WINDOW_MIN as usize);
+}
+
+#[test]
+fn machine_stays_busy_if_replication_is_slow() {
+    let mut model = Model::new(Duration::from_millis(200), 4_096);
+    model.run(1_000, EXPENSIVE);
+    let began = model.now;
+    assert!(model.run(1_000, EXPENSIVE) < 40);
+    assert!(model.now - began < 1_000 * EXPENSIVE * 5 / 4, "{:?}", model.now - began);
+}
+
+#[test]
+fn idle_machine_is_not_blamed_and_overload_ends() {
+    let mut model = Model::new(Duration::from_secs(1), 4_096);
+    model.run(100, CHEAP);
+    assert!(!model.backlog.is_saturated());
+    model.backlog.note_overload(model.now);
+    let is_overloaded = |after| model.backlog.time_use(model.now + after).is_overloaded;
+    assert_eq!([Duration::ZERO, OVERLOADED_LATELY].map(is_overloaded), [true, false]);
+}

@@ -1,0 +1,212 @@
+//! Orders the requests that wait outside of the log, so that callers get equal parts of the machine's time.
+//!
+//! This is weighted fair queueing. The requests of a session form a *lane*, which keeps their order. The first request
+//! of each lane has the virtual time at which it would end if all callers shared the machine, and the earliest one is
+//! next. A caller's part is divided among its connections, and a connection's part among its sessions, so more of these
+//! bring no advantage.
+
+use std::{
+    collections::{BTreeMap, VecDeque, btree_map::Entry},
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+use replicator_types::SessionId;
+
+use crate::apply::MethodId;
+
+/// Tells apart the callers that take turns while the machine is busy.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CallerId {
+    caller: u64,
+    connection: u64,
+}
+
+impl CallerId {
+    /// Identifies a `caller`, such as a user or an address, and one of its connections.
+    pub fn new(caller: impl Hash, connection: impl Hash) -> Self {
+        fn hash_of(value: impl Hash) -> u64 {
+            let mut hasher = DefaultHasher::new();
+            value.hash(&mut hasher);
+            hasher.finish()
+        }
+        Self { caller: hash_of(caller), connection: hash_of(connection) }
+    }
+}
+
+/// Estimates the seconds that the machine takes for a request of a method.
+pub(super) trait Costs: Fn(MethodId) -> f64 + Copy {}
+
+impl<F: Fn(MethodId) -> f64 + Copy> Costs for F {}
+
+/// The waiting requests of a session.
+struct Lane<T> {
+    caller: CallerId,
+    /// Never empty.
+    requests: VecDeque<(MethodId, T)>,
+}
+
+/// The waiting requests, each represented by a `T`.
+pub(super) struct Turns<T> {
+    lanes: BTreeMap<SessionId, Lane<T>>,
+    /// The lanes, by the virtual time of their first request and by the order of arrival.
+    order: BTreeMap<(u64, u64), SessionId>,
+    /// The number of lanes of each connection, and the number of connections of each caller.
+    lane_counts: BTreeMap<CallerId, u64>,
+    connection_counts: BTreeMap<u64, u64>,
+    /// How many lanes begin with a request of each method.
+    first_methods: BTreeMap<MethodId, u64>,
+    virtual_ns: u64,
+    arrivals: u64,
+    len: usize,
+}
+
+impl<T> Default for Turns<T> {
+    fn default() -> Self {
+        Self {
+            lanes: BTreeMap::new(),
+            order: BTreeMap::new(),
+            lane_counts: BTreeMap::new(),
+            connection_counts: BTreeMap::new(),
+            first_methods: BTreeMap::new(),
+            virtual_ns: 0,
+            arrivals: 0,
+            len: 0,
+        }
+    }
+}
+
+impl<T> Turns<T> {
+    /// The number of requests.
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The number of sessions with requests.
+    pub(super) fn lanes(&self) -> usize {
+        self.lanes.len()
+    }
+
+    pub(super) fn push(&mut self, caller: CallerId, session: SessionId, request: (MethodId, T), costs: impl Costs) {
+        self.len += 1;
+        if let Some(lane) = self.lanes.get_mut(&session) {
+            return lane.requests.push_back(request);
+        }
+        if increment(&mut self.lane_counts, caller) {
+            increment(&mut self.connection_counts, caller.caller);
+        }
+        self.schedule(session, caller, request.0, self.virtual_ns, costs);
+        self.lanes.insert(session, Lane { caller, requests: VecDeque::from([request]) });
+    }
+
+    /// Gives a lane its next turn, which begins at the virtual time `from_ns`.
+    fn schedule(&mut self, session: SessionId, caller: CallerId, method: MethodId, from_ns: u64, costs: impl Costs) {
+        let parts = self.lane_counts[&caller] * self.connection_counts[&caller.caller];
+        self.arrivals += 1;
+        let end_ns = from_ns.saturating_add(nanoseconds(costs(method)).saturating_mul(parts));
+        self.order.insert((end_ns, self.arrivals), session);
+        increment(&mut self.first_methods, method);
+    }
+
+    /// Returns the request whose turn is next.
+    pub(super) fn first(&self) -> Option<&(MethodId, T)> {
+        self.lanes[self.order.first_key_value()?.1].requests.front()
+    }
+
+    /// Returns the first request of the lane whose turn is last.
+    pub(super) fn last(&self) -> Option<&(MethodId, T)> {
+        self.lanes[self.order.last_key_value()?.1].requests.front()
+    }
+
+    /// Estimates the time for one turn of each lane.
+    pub(super) fn round_cost(&self, costs: impl Costs) -> f64 {
+        self.first_methods.iter().map(|(method, count)| *count as f64 * costs(*method)).sum()
+    }
+
+    /// Removes the request whose turn is next.
+    pub(super) fn pop(&mut self, costs: impl Costs) -> Option<T> {
+        let ((end_ns, _), session) = self.order.pop_first()?;
+        let lane = self.lanes.get_mut(&session).expect("a turn has a lane");
+        let (method, request) = lane.requests.pop_front().expect("a lane has requests");
+        let (caller, next) = (lane.caller, lane.requests.front().map(|(method, _)| *method));
+        self.len -= 1;
+        decrement(&mut self.first_methods, method);
+        let passed_ns = nanoseconds(costs(method)) / self.connection_counts.len() as u64;
+        self.virtual_ns = self.virtual_ns.saturating_add(passed_ns).min(end_ns).max(self.virtual_ns);
+        match next {
+            Some(next) => self.schedule(session, caller, next, end_ns, costs),
+            None => drop(self.remove_lane(session)),
+        }
+        Some(request)
+    }
+
+    /// Removes all requests of the lane whose turn is next.
+    pub(super) fn remove_first_lane(&mut self) -> VecDeque<(MethodId, T)> {
+        self.order.pop_first().map(|(_, session)| self.remove_lane(session)).unwrap_or_default()
+    }
+
+    /// Removes all requests of the lane whose turn is last.
+    pub(super) fn remove_last_lane(&mut self) -> VecDeque<(MethodId, T)> {
+        self.order.pop_last().map(|(_, session)| self.remove_lane(session)).unwrap_or_default()
+    }
+
+    /// Removes the requests for which `keep` returns false. The lanes keep their turns.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
+        for (turn, session) in std::mem::take(&mut self.order) {
+            let requests = &mut self.lanes.get_mut(&session).expect("a turn has a lane").requests;
+            decrement(&mut self.first_methods, requests[0].0);
+            self.len -= requests.len();
+            requests.retain(|(_, request)| keep(request));
+            self.len += requests.len();
+            match requests.front().map(|(method, _)| *method) {
+                Some(method) => {
+                    increment(&mut self.first_methods, method);
+                    self.order.insert(turn, session);
+                }
+                None => drop(self.remove_lane(session)),
+            }
+        }
+    }
+
+    /// Removes a lane that has no turn any more, and returns its requests.
+    fn remove_lane(&mut self, session: SessionId) -> VecDeque<(MethodId, T)> {
+        let Lane { caller, requests } = self.lanes.remove(&session).expect("a turn has a lane");
+        if let Some((method, _)) = requests.front() {
+            decrement(&mut self.first_methods, *method);
+        }
+        if decrement(&mut self.lane_counts, caller) {
+            decrement(&mut self.connection_counts, caller.caller);
+        }
+        self.len -= requests.len();
+        if self.lanes.is_empty() {
+            self.virtual_ns = 0;
+        }
+        requests
+    }
+}
+
+/// Converts a cost. Even a request whose cost is unknown counts a little, so that lanes take turns.
+fn nanoseconds(cost: f64) -> u64 {
+    ((cost * 1e9) as u64).max(1_000)
+}
+
+/// Adds 1 to a count. Returns whether the key is new.
+fn increment<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K) -> bool {
+    let count = counts.entry(key).or_default();
+    *count += 1;
+    *count == 1
+}
+
+/// Subtracts 1 from a count. Returns whether the key was removed.
+fn decrement<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K) -> bool {
+    let Entry::Occupied(mut count) = counts.entry(key) else { unreachable!("the key was counted") };
+    *count.get_mut() -= 1;
+    let is_gone = *count.get() == 0;
+    if is_gone {
+        count.remove();
+    }
+    is_gone
+}
+
+#[cfg(test)]
+#[path = "turns_tests.rs"]
+mod tests;

@@ -1,0 +1,103 @@
+//! Tells the node which method each request calls, so that it can estimate the request's cost and report which methods
+//! take the time.
+
+use std::sync::Arc;
+
+use replicator_node::{MethodLabels, Node};
+
+use crate::{http::Application, interface::Kind};
+
+/// Gives the node the methods of each module that becomes active.
+pub(super) async fn label_methods(node: Arc<Node>, application: Application) {
+    let mut known = None;
+    while let Some(module) = node.requests.next_module(known).await {
+        known = Some(module);
+        // Without a description, all requests count as one method.
+        let described = application.active_description(&node).await.ok();
+        let methods = described.iter().filter_map(|(_, described)| described.interface.as_ref());
+        let requests = methods.flat_map(|interface| &interface.methods).filter(|method| method.kind != Kind::Query);
+        node.requests.label_methods(labels_of(requests.map(|method| method.name.clone()).collect()));
+    }
+}
+
+fn labels_of(mut names: Vec<String>) -> MethodLabels {
+    names.sort();
+    names.dedup();
+    let sorted = names.clone();
+    MethodLabels { names, find: Box::new(move |request| find_method(&sorted, request)) }
+}
+
+/// Finds a request's method among sorted names. A request is the method's name, or an object with the name as a key
+/// (docs/reference/guest-abi.md). Only members with strings, such as `$once`, are skipped, so the arguments aren't read.
+fn find_method(names: &[String], request: &[u8]) -> Option<usize> {
+    if names.is_empty() {
+        return None;
+    }
+    let (is_packed, mut rest) = match request.split_first()? {
+        (0x80..=0x8f, members) => (true, members), // A short map of MessagePack.
+        (first, _) => (!first.is_ascii(), after(b'{', request).unwrap_or(request)),
+    };
+    loop {
+        let (key, after_key) = if is_packed { split_packed_string(rest) } else { split_string(rest) }?;
+        if let Ok(index) = names.binary_search_by(|name| name.as_bytes().cmp(key)) {
+            return Some(index);
+        }
+        rest = match is_packed {
+            true => split_packed_string(after_key)?.1,
+            false => after(b',', split_string(after(b':', after_key)?)?.1)?,
+        };
+    }
+}
+
+/// Splits MessagePack that begins with a string into the string's content and the rest.
+fn split_packed_string(packed: &[u8]) -> Option<(&[u8], &[u8])> {
+    match packed {
+        [head @ 0xa0..=0xbf, rest @ ..] => rest.split_at_checked((head - 0xa0).into()),
+        [0xd9, bytes, rest @ ..] => rest.split_at_checked((*bytes).into()),
+        [0xda, high, low, rest @ ..] => rest.split_at_checked(u16::from_be_bytes([*high, *low]).into()),
+        _ => None,
+    }
+}
+
+/// Returns the JSON text after `sign`, if it begins with that.
+fn after(sign: u8, text: &[u8]) -> Option<&[u8]> {
+    text.trim_ascii_start().strip_prefix(&[sign])
+}
+
+/// Splits JSON text that begins with a string into the string's content, with its escapes, and the rest.
+fn split_string(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let text = after(b'"', text)?;
+    let mut end = 0;
+    loop {
+        match text.get(end)? {
+            b'"' => return Some((&text[..end], &text[end + 1..])),
+            b'\\' => end += 2,
+            _ => end += 1,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_is_labelled_only_with_a_method_of_the_module() {
+        let MethodLabels { names, find } = labels_of(vec!["free".to_owned(), "book".to_owned()]);
+        for (request, expected) in [
+            (&br#"{"book":{"seat":"A1"}}"#[..], Some("book")),
+            (br#" { "$once" : "a\",\"book\":\\" , "free": {} }"#, Some("free")),
+            (br#""free""#, Some("free")),
+            (br#"{"secret":{"book":1}}"#, None),
+            (br#"{"$once":"book"}"#, None),
+            (br#"{"$once":"a\"#, None),
+            (b"\x82\xa5$once\xd9\x04book\xa4free\x80", Some("free")),
+            (b"\xa4book", Some("book")),
+            (b"\x81\xa9book", None),
+            (b"\xff", None),
+            (b"", None),
+        ] {
+            assert_eq!(find(request).map(|index| names[index].as_str()), expected, "{}", request.escape_ascii());
+        }
+    }
+}
