@@ -32,7 +32,8 @@ use super::{
 };
 
 /// The response headers that a page may read.
-const EXPOSED: &str = "grpc-status, grpc-message, grpc-status-details-bin, log-position, content-security-policy, server-timing, retry-after";
+const EXPOSED: &str = "grpc-status, grpc-message, grpc-status-details-bin, log-position, content-security-policy, \
+     server-timing, retry-after";
 
 /// Long-lasting calls, which end when the client wants and are mostly idle.
 const LONG_LASTING_METHODS: [&str; 5] = [

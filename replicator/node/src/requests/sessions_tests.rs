@@ -72,15 +72,18 @@ async fn only_module_that_accepts_calls_without_a_session_gets_them() {
 async fn session_is_closed_if_its_caller_has_given_up_before_it_was_opened() {
     let dir = tempfile::tempdir().expect("a folder");
     let node = founding_tests::alone(dir.path(), Limits::default(), Environment::real()).await;
-    let (resume, resumed) = std::sync::mpsc::channel::<()>();
-    let (stopped, has_stopped) = tokio::sync::oneshot::channel();
-    let question = Box::new(move |_: &mut _, _: &mut _| _ = (stopped.send(()), resumed.recv()));
-    node.applier.send_work(crate::apply::Work::Ask { question, anyway: true }).await;
-    has_stopped.await.expect("the machine stands still");
     // An attempt may time out before its entry is proposed.
-    let open = async || node.requests.open_session(0, Instant::now() + Duration::from_millis(50)).await;
-    while !matches!(open().await, Err(NodeError::OutcomeUnknown)) {}
-    drop(resume);
+    loop {
+        let (_resume, resumed) = std::sync::mpsc::channel::<()>();
+        let (stopped, has_stopped) = tokio::sync::oneshot::channel();
+        let question = Box::new(move |_: &mut _, _: &mut _| _ = (stopped.send(()), resumed.recv()));
+        node.applier.send_work(crate::apply::Work::Ask { question, anyway: true }).await;
+        has_stopped.await.expect("the machine stands still");
+        let opened = node.requests.open_session(0, Instant::now() + Duration::from_millis(50)).await;
+        if matches!(opened, Err(NodeError::OutcomeUnknown)) {
+            break;
+        }
+    }
     let own = node.requests.open_session(0, soon()).await.expect("room").0;
     node.requests.close_later(own);
     let mut applied = node.requests.applied();

@@ -162,7 +162,7 @@ pub(super) async fn check_late_call(client: &Client) -> Result<()> {
     let address = client_address(0);
     let sessions = async || client.status(&address, false).await.map(|status| status.sessions);
     let execute = async |timeout| -> Result<()> {
-        let message = pb::ExecuteAsRequest { user: "cert:test/ann".to_owned(), request: "add y 1".into() };
+        let message = pb::ExecuteAsRequest { user: "certificate:test#ann".to_owned(), request: "add y 1".into() };
         let mut request = tonic::Request::new(message);
         request.set_timeout(timeout);
         Ok(client.admin(&address).await?.execute_as(request).await.map(drop)?)
