@@ -43,7 +43,6 @@ impl FrameworkState {
 
     fn restore(&mut self, saved: &mut Saved) -> Result<(), String> {
         (self.timers, self.once) = saved.next()?;
-        self.once.restored();
         self.timers.restored();
         Ok(())
     }
@@ -109,10 +108,8 @@ impl<S: Service> StateMachine for Hosted<S> {
         match requests::call(Target::Request(&mut self.state), &mut cx, request) {
             Ok(()) => {
                 cx.output.reply(&cx.answer);
-                match (cx.keyed, cx.answer) {
-                    (Some(keyed), answer) => self.framework.once.end(keyed, &answer, entry.time_us),
-                    (None, _) => self.framework.once.expire(entry.time_us),
-                }
+                let (keyed, answer) = (cx.keyed, cx.answer);
+                self.framework.once.end(keyed, &answer, entry.time_us, entry.seed);
             }
             Err(why) if cx.answer.is_empty() => cx.output.reply(json(&One("invalid", &why)).as_bytes()),
             // The error was found after the call, for example surplus bytes. `invalid` undoes the call.

@@ -93,7 +93,7 @@ impl<'de, S: Service> Visitor<'de> for Call<'_, '_, '_, '_, S> {
                 None => {}
                 Some(Err(why)) => return Err(A::Error::custom(why)),
                 Some(Ok(Ok(answer))) => {
-                    self.cx.answer.extend_from_slice(answer.as_bytes());
+                    self.cx.answer.extend_from_slice(&answer);
                     while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
                     return Ok(());
                 }

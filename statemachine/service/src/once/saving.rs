@@ -1,0 +1,122 @@
+//! The saved form of stored answers. Modules of all releases take it over from each other, so it must not change:
+//!
+//! ```text
+//! { answers: { KEY: { request, answer, has_owner } }, keys: [[TIME, KEY]], vouched: the same again, if any }
+//! ```
+//!
+//! `keys` is in order of arrival. So is `answers`, except that earlier releases have sorted it.
+
+use std::{borrow::Cow, fmt};
+
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{MapAccess, Visitor},
+    ser::SerializeStruct as _,
+};
+
+use super::{
+    StoredAnswers,
+    ring::{Record, Ring},
+};
+
+#[derive(Serialize, Deserialize)]
+struct SavedAnswer<'a> {
+    request: [u8; 16],
+    answer: Cow<'a, str>,
+    #[serde(default)]
+    has_owner: bool,
+}
+
+impl Serialize for StoredAnswers {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_struct("StoredAnswers", 2 + usize::from(self.vouched.is_some()))?;
+        fields.serialize_field("answers", &Answers(&self.ring))?;
+        fields.serialize_field("keys", &Keys(&self.ring))?;
+        if let Some(vouched) = &self.vouched {
+            fields.serialize_field("vouched", vouched)?;
+        }
+        fields.end()
+    }
+}
+
+struct Answers<'a>(&'a Ring);
+
+impl Serialize for Answers<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.records().map(|Record { key, request, answer, has_owner, .. }| {
+            (text(key), SavedAnswer { request, answer: text(answer), has_owner })
+        }))
+    }
+}
+
+struct Keys<'a>(&'a Ring);
+
+impl Serialize for Keys<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.records().map(|record| (record.since_us, text(record.key))))
+    }
+}
+
+fn text(bytes: Cow<'_, [u8]>) -> Cow<'_, str> {
+    match bytes {
+        Cow::Borrowed(bytes) => String::from_utf8_lossy(bytes),
+        Cow::Owned(bytes) => String::from_utf8_lossy(&bytes).into_owned().into(),
+    }
+}
+
+/// The stored answers as they are read.
+#[derive(Deserialize)]
+pub(super) struct SavedAnswers {
+    /// The answers in their saved order, without times and without an index.
+    #[serde(deserialize_with = "read_answers")]
+    answers: Ring,
+    keys: Vec<(i64, String)>,
+    #[serde(default)]
+    vouched: Option<Box<StoredAnswers>>,
+}
+
+fn read_answers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ring, D::Error> {
+    struct AnswersVisitor;
+
+    impl<'de> Visitor<'de> for AnswersVisitor {
+        type Value = Ring;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("answers by their keys")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Ring, A::Error> {
+            let mut ring = Ring::default();
+            while let Some((key, SavedAnswer { request, answer, has_owner })) = map.next_entry::<String, _>()? {
+                let (key, answer) = (key.as_bytes().into(), answer.as_bytes().into());
+                ring.append(&Record { since_us: 0, key, request, answer, has_owner });
+            }
+            Ok(ring)
+        }
+    }
+
+    deserializer.deserialize_map(AnswersVisitor)
+}
+
+impl From<SavedAnswers> for StoredAnswers {
+    fn from(SavedAnswers { mut answers, keys, vouched }: SavedAnswers) -> Self {
+        let mut ring = Ring::default();
+        for (since_us, key) in keys {
+            // Answers in order of arrival need no index, and each block that they leave is used again at once.
+            let next = answers.records().next().filter(|next| next.key == key.as_bytes());
+            if let Some(next) = next {
+                ring.append(&Record { since_us, ..next });
+                answers.remove_oldest();
+                continue;
+            }
+            if !answers.is_indexed() {
+                answers.index();
+            }
+            if let Some(found) = answers.find(key.as_bytes()) {
+                ring.append(&Record { since_us, ..found });
+            }
+        }
+        ring.index();
+        Self { ring, vouched }
+    }
+}

@@ -1,0 +1,171 @@
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::*;
+use crate::{Saved, saved::StateWriter};
+
+const SEED: [u8; 16] = [7; 16];
+
+fn answer(once: &mut StoredAnswers, key: &str, request: &[u8], now_us: i64) -> Result<String, String> {
+    answer_to(once, None, key, request, now_us)
+}
+
+fn answer_to(
+    once: &mut StoredAnswers,
+    user: Option<&str>,
+    key: &str,
+    request: &[u8],
+    now_us: i64,
+) -> Result<String, String> {
+    match once.begin(key, user.map(User::from).as_ref(), request)? {
+        Ok(answer) => Ok(String::from_utf8_lossy(&answer).into_owned()),
+        Err(keyed) => {
+            once.end(Some(keyed), format!("{now_us}").as_bytes(), now_us, SEED);
+            Ok(now_us.to_string())
+        }
+    }
+}
+
+#[test]
+fn an_answer_is_kept_for_a_day() {
+    let mut once = StoredAnswers::default();
+    for (now_us, expected) in [(1, "1"), (KEPT_US, "1"), (KEPT_US + 2, "1")] {
+        assert_eq!(answer(&mut once, "a", b"x", now_us).as_deref(), Ok(expected));
+    }
+    answer(&mut once, "b", b"x", KEPT_US + 2).unwrap();
+    assert_eq!(answer(&mut once, "a", b"x", KEPT_US + 3).as_deref(), Ok("86400000003"), "others have come since");
+    assert!(answer(&mut once, "a", b"y", 5).unwrap_err().contains("another request"));
+    assert!(answer(&mut once, &"k".repeat(256), b"x", 5).is_err());
+    for key in 0..=ANSWERS_MAX {
+        answer(&mut once, &key.to_string(), b"", KEPT_US + 4).unwrap();
+    }
+    assert_eq!(once.ring.len(), ANSWERS_MAX);
+    answer(&mut once, "b", b"", 3 * KEPT_US).unwrap();
+    assert_eq!(once.ring.len(), ANSWERS_MAX - GONE_MAX + 1, "no request pays for all that are old");
+}
+
+#[test]
+fn old_answers_expire_without_new_keys() {
+    let mut once = StoredAnswers::default();
+    answer(&mut once, "a", b"x", 1).unwrap();
+    answer_to(&mut once, Some("certificate:shop#ann"), "a", b"x", 2).unwrap();
+    let left = [1, 2, 3].map(|after_us| {
+        once.end(None, b"", KEPT_US + after_us, SEED);
+        (once.ring.len(), once.vouched.as_ref().unwrap().ring.len())
+    });
+    assert_eq!(left, [(1, 1), (0, 1), (0, 0)]);
+}
+
+#[test]
+fn a_key_belongs_to_its_user() {
+    let mut once = StoredAnswers::default();
+    let users = [None, Some("certificate:shop#ann"), Some("certificate:shop#bob"), Some("login:7a")];
+    for (now_us, user) in (1..).zip(users) {
+        assert_eq!(answer_to(&mut once, user, "order-1", b"x", now_us), Ok(now_us.to_string()), "{user:?}");
+        assert_eq!(answer_to(&mut once, user, "order-1", b"x", 9), Ok(now_us.to_string()), "{user:?}");
+    }
+    assert!(answer(&mut once, "certificate:shop#ann\0order-1", b"x", 9).is_err());
+    for key in 0..=ANSWERS_MAX {
+        answer(&mut once, &key.to_string(), b"", 9).unwrap();
+    }
+    assert_eq!(answer_to(&mut once, users[1], "order-1", b"x", 10).as_deref(), Ok("2"), "others can't push it out");
+    assert_eq!(answer(&mut once, "order-1", b"x", 10).as_deref(), Ok("10"));
+}
+
+#[test]
+fn keys_stored_by_earlier_versions_match_every_user() {
+    let kept = r#"{"answers": {"k": {"request": [1], "answer": "a"}}, "keys": [[5, "k"]]}"#;
+    let request = hash(b"x").map(|byte| byte.to_string()).join(",");
+    let mut once: StoredAnswers = serde_json::from_str(&kept.replace("[1]", &format!("[{request}]"))).unwrap();
+    for user in [None, Some("certificate:shop#ann")] {
+        assert_eq!(answer_to(&mut once, user, "k", b"x", 6).as_deref(), Ok("a"));
+    }
+}
+
+#[test]
+fn oldest_answers_are_evicted_at_the_size_limit() {
+    let mut once = StoredAnswers::default();
+    let long = vec![b'x'; 1 << 20];
+    for key in 0..100 {
+        let Ok(Err(keyed)) = once.begin(&key.to_string(), None, b"") else { panic!("{key} is new") };
+        once.end(Some(keyed), &long, 1, SEED);
+    }
+    assert_eq!(once.ring.len(), 63);
+    assert!(once.ring.find(b"99").is_some() && once.ring.find(b"36").is_none());
+    assert_eq!(taken_over::<StoredAnswers>(&once).ring.bytes(), once.ring.bytes());
+}
+
+#[test]
+fn long_requests_are_distinguished_without_sha_256() {
+    let mut request = vec![b'x'; SHA_BYTES_MAX + 3];
+    let hashes = [0, 1, 9, SHA_BYTES_MAX - 1, SHA_BYTES_MAX + 2].map(|at| {
+        request[at] += 1;
+        assert_ne!(hash(&request), TopicId::of_bytes(&request).0);
+        hash(&request)
+    });
+    assert_eq!(std::collections::BTreeSet::from(hashes).len(), hashes.len());
+    assert_eq!(hash(b"x"), TopicId::of_bytes(b"x").0, "stored ones stay valid");
+}
+
+#[test]
+fn request_with_a_key_expires_the_answers_of_all_users() {
+    for (first, second) in [(None, Some("certificate:shop#ann")), (Some("certificate:shop#ann"), None)] {
+        let mut once = StoredAnswers::default();
+        answer_to(&mut once, first, "a", b"x", 1).unwrap();
+        answer_to(&mut once, second, "b", b"x", KEPT_US + 2).unwrap();
+        assert_eq!(once.ring.len() + once.vouched.unwrap().ring.len(), 1);
+    }
+}
+
+/// The stored answers as release 0.4 reads and writes them.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Released {
+    answers: BTreeMap<String, ReleasedAnswer>,
+    keys: VecDeque<(i64, String)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    vouched: Option<Box<Released>>,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct ReleasedAnswer {
+    request: [u8; 16],
+    answer: String,
+    has_owner: bool,
+}
+
+/// Writes and reads a value as a swap of modules does.
+fn taken_over<T: DeserializeOwned>(value: &impl Serialize) -> T {
+    let mut saved = Saved::default();
+    let mut pass_on = |record: &[u8]| saved.push(record);
+    let mut writer = StateWriter::begin(&mut pass_on);
+    writer.write(&0);
+    writer.write(value);
+    writer.finish();
+    saved.next::<(u8, T)>().unwrap().1
+}
+
+#[test]
+fn answers_survive_swaps_from_and_to_released_modules() {
+    let ann = "certificate:shop#ann";
+    // The order of arrival isn't that of the keys.
+    let calls =
+        (0..2_000).map(|time| (time, format!("schlüssel {}", time * 7 % 2_000), (time % 3 == 0).then_some(ann)));
+    let (mut once, mut released) = (StoredAnswers::default(), Released::default());
+    for (time, key, user) in calls.clone() {
+        answer_to(&mut once, user, &key, key.as_bytes(), time).unwrap();
+        let kept = ReleasedAnswer { request: hash(key.as_bytes()), answer: time.to_string(), has_owner: true };
+        let (own, key) = match user {
+            Some(user) => (&mut **released.vouched.get_or_insert_default(), format!("{user}\0{key}")),
+            None => (&mut released, key),
+        };
+        own.keys.push_back((time, key.clone()));
+        own.answers.insert(key, kept);
+    }
+    for mut next in [taken_over::<StoredAnswers>(&released), taken_over(&once)] {
+        for (time, key, user) in calls.clone() {
+            assert_eq!(answer_to(&mut next, user, &key, key.as_bytes(), 9_999), Ok(time.to_string()));
+        }
+        assert!(taken_over::<Released>(&next) == released);
+    }
+}
