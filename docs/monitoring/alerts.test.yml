@@ -154,6 +154,19 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="ReplicatorFetchesFail", job="replicator-a"}', value: 1 }
+  - name: a timer fails for two minutes and succeeds; later it keeps failing
+    interval: 1m
+    input_series:
+      - { series: 'replicator_ready{job="replicator-a", instance="n1"}', values: 1+0x20 }
+      - { series: 'replicator_timers_failing{job="replicator-a", instance="n1"}', values: 1 1 1 0+0x6 1+0x10 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="ReplicatorTimerFails", job="replicator-a"}', value: 1 }
   - name: a module uses 81 % of its memory limit
     interval: 1m
     input_series:

@@ -123,6 +123,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the limit {{ $labels.limit }}" }
+      - alert: ReplicatorTimerFails
+        expr: max by (job) (replicator_timers_failing) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "timers of {{ $labels.job }} keep failing ({{ $value }}); `replicator timers` says why" }
       - alert: ReplicatorClockWrong
         expr: abs(replicator_clock_ahead_seconds) > 2
         for: 2m

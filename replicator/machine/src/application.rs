@@ -426,6 +426,10 @@ impl Application {
         self.live.compiled_module()
     }
 
+    pub(crate) fn failing_timers(&self) -> u64 {
+        self.live.failing_timers().unwrap_or_default()
+    }
+
     /// Returns how many bytes of memory the module uses: the allocated bytes if the module counts them, otherwise the
     /// size of its memory.
     pub(crate) fn memory_used(&self) -> u64 {

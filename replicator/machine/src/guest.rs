@@ -85,6 +85,8 @@ pub(crate) struct Guest {
     panic_buf: Option<TypedFunc<(), u32>>,
     /// Address of the u64 in which the module counts its allocated bytes, if it does.
     allocated: Option<usize>,
+    /// Address of the u64 in which the module counts its timers that keep failing, if it does.
+    failing_timers: Option<usize>,
     /// Address of the input buffer. Invariant: [`Guest::input_room`] bytes from there are within the memory.
     pub(crate) input: usize,
     /// Whether the module's input contains a user field.
@@ -153,6 +155,7 @@ impl Guest {
             query: instance.function("rsm_query")?,
             panic_buf: instance.optional("rsm_panic_buf")?,
             allocated: instance.address("rsm_allocated"),
+            failing_timers: instance.address("rsm_failing_timers"),
             instance,
             input: 0,
             wants_users: prepared.info.wants_users(),
@@ -273,6 +276,11 @@ impl Guest {
             None => format!("it needs more than the {limit} pages that the limit memory_pages allows"),
         };
         Trap::with_message(TrapKind::OutOfMemory, message)
+    }
+
+    /// Returns how many of the module's timers keep failing, if it counts them.
+    pub(crate) fn failing_timers(&self) -> Option<u64> {
+        self.memory().get(self.failing_timers?..)?.first_chunk().copied().map(u64::from_le_bytes)
     }
 
     /// Returns how many bytes the module has allocated, if it counts them.

@@ -109,6 +109,8 @@ pub struct Stats {
     /// Number of the module's traps in calls for log entries, since this machine was created. Requests that the module
     /// refused on purpose aren't counted.
     pub traps: u64,
+    /// Number of the module's timers that keep failing. 0 if the module doesn't count them.
+    pub failing_timers: u64,
     /// The module's description of itself, as `key=value` words.
     pub module_description: String,
     /// The limits that application data can exhaust, with their current use.
@@ -290,6 +292,7 @@ impl Machine {
             sessions: state.sessions.len() as u64,
             memory_bytes: state.application.memory().len() as u64,
             traps: self.traps(),
+            failing_timers: state.application.failing_timers(),
             module_description: state.application.info().description.clone(),
             fullness: state.fullness().into(),
         })

@@ -194,6 +194,7 @@ impl Node {
             let memory = fullness.iter().find(|fullness| fullness.limit == Limit::MemoryPages);
             let host = memory.and_then(|memory| short_of_memory(memory.used, free_host_memory));
             let warnings = fullness.iter().filter_map(|fullness| fullness.warning()).chain(host);
+            let warnings = warnings.chain(failing_timers(status.applied.failing_timers));
             status.detail = warnings.fold(status.detail, |detail, warning| joined([&detail, &warning]));
         }
         if let Some(overload) = status.load.describe_overload() {
@@ -328,6 +329,15 @@ fn short_of_memory(used: u64, free: impl FnOnce() -> u64) -> Option<String> {
         free >> 20,
         used >> 20
     ))
+}
+
+/// Warns of the module's timers that keep failing. None if there are none.
+fn failing_timers(count: u64) -> Option<String> {
+    match count {
+        0 => None,
+        1 => Some("a timer of the module keeps failing, and `replicator timers` says why".to_owned()),
+        _ => Some(format!("{count} timers of the module keep failing, and `replicator timers` says why")),
+    }
 }
 
 /// Joins two texts with a semicolon, unless one of them is empty.

@@ -209,7 +209,8 @@ impl<'a> Context<'a> {
     /// Calls a timer in every `period`, for the first time after one period. If the same call is repeated already, only
     /// its period changes. So a method can set a timer that must always run, whenever it is called.
     ///
-    /// Times that pass while the cluster is down are left out.
+    /// Times that pass while the cluster is down are left out. If another version of the module has set the timer, only
+    /// the arguments that both versions have must be the same. The timer ends when its method is gone.
     ///
     /// # Panics
     /// In a query, which can't change anything.
@@ -218,6 +219,30 @@ impl<'a> Context<'a> {
         let every_us = i64::try_from(period.as_micros()).unwrap_or(i64::MAX).max(1);
         let now_us = self.entry.time_us;
         self.timers().repeat(now_us, every_us, json(&call))
+    }
+
+    /// Calls a timer by the calendar of a time zone. Needs the feature `calendar`.
+    ///
+    /// | `schedule` | |
+    /// |---|---|
+    /// | `02:00 Europe/Berlin` | each day |
+    /// | `Mon-Fri 09:00 America/New_York`, `Sat,Sun 10:30 UTC` | on these weekdays |
+    /// | `1,15 00:00 Asia/Tokyo`, `last 18:00 UTC` | on these days of each month that has them |
+    /// | `2027-03-28 09:00 Europe/Berlin` | once, like [`Context::after`] |
+    ///
+    /// A timer that is repeated behaves as with [`Context::every`]. If the clocks skip its time, it runs that much later:
+    /// at 03:30 instead of 02:30. If they repeat its time, it runs only the first time.
+    ///
+    /// # Errors
+    /// If the schedule can't be read, or names an unknown zone. The text says which part is wrong.
+    ///
+    /// # Panics
+    /// In a query, which can't change anything.
+    #[cfg(feature = "calendar")]
+    #[track_caller]
+    pub fn at(&mut self, schedule: &str, call: impl Later) -> Result<TimerId, String> {
+        let now_us = self.entry.time_us;
+        self.timers().schedule(now_us, schedule, json(&call))
     }
 
     /// Asks the cluster to make an HTTP request, in the format of `docs/reference/guest-abi.md`, and to call a timer with the

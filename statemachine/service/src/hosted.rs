@@ -7,7 +7,7 @@ use crate::{
     context::{FrameworkState, One, invalid, json},
     requests::{self, Target},
     saved::StateWriter,
-    timers::TimerId,
+    timers::{OPERATOR, TimerId, TimerMethods},
 };
 
 /// Maximum number of timers that a tick runs while the host can't run each of them in a call of its own.
@@ -41,9 +41,9 @@ impl FrameworkState {
         writer.write(&self.once);
     }
 
-    fn restore(&mut self, saved: &mut Saved) -> Result<(), String> {
+    fn restore(&mut self, saved: &mut Saved, methods: Option<TimerMethods>) -> Result<(), String> {
         (self.timers, self.once) = saved.next()?;
-        self.timers.restored();
+        self.timers.restored(methods);
         Ok(())
     }
 }
@@ -59,7 +59,10 @@ impl<S: Service> Hosted<S> {
     }
 
     fn take_over(&mut self, schema: u32, mut saved: Saved) -> Result<(), String> {
-        self.framework.restore(&mut saved)?;
+        self.framework.restore(&mut saved, S::TIMER_METHODS)?;
+        if let (true, Some(methods)) = (S::TIMERS, S::TIMER_METHODS) {
+            self.framework.timers.find_outdated(methods, S::convert_timer);
+        }
         self.state = S::restored(schema, saved)?;
         Ok(())
     }
@@ -68,15 +71,16 @@ impl<S: Service> Hosted<S> {
     /// off.
     fn run_timer(&mut self, timer: TimerId, entry: &Entry, output: &mut Output) -> Option<String> {
         let mut due = self.framework.timers.take(timer, entry.time_us)?;
+        let converted = self.framework.timers.may_be_outdated(&due).then(|| S::convert_timer(&due.call)).flatten();
         let mut cx = Context::new(entry, output, Some(&mut self.framework));
         (cx.timer, cx.fetched) = (due.number, due.answer.take());
-        let call = due.call.clone();
+        let call = converted.unwrap_or_else(|| due.call.clone());
         match requests::call(Target::Timer(&mut self.state), &mut cx, call.as_bytes()) {
-            Ok(()) => self.framework.timers.succeeded(&call),
+            Ok(()) => self.framework.timers.succeeded(due.number, &call),
             Err(why) => {
                 cx.log(&format!("a timer waits for another version of the module: {}: {why}", describe(&call)));
                 due.answer = cx.fetched.take();
-                self.framework.timers.retry(due, entry.time_us);
+                self.framework.timers.failed(due, &format!("it doesn't fit this version: {why}"), entry.time_us);
             }
         }
         Some(call)
@@ -102,6 +106,9 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn apply(&mut self, entry: &Entry, request: &[u8], output: &mut Output) {
+        if S::TIMERS && entry.user() == Some(OPERATOR) {
+            return output.reply(self.framework.timers.end(request).as_bytes());
+        }
         let user = self.user_of(entry);
         let mut cx = Context::new(entry, output, Some(&mut self.framework));
         cx.user = user;
@@ -118,6 +125,9 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn query(&self, entry: &Entry, request: &[u8], output: &mut Output) {
+        if S::TIMERS && entry.user() == Some(OPERATOR) {
+            return output.reply(self.framework.timers.list(request).as_bytes());
+        }
         let mut cx = Context::new(entry, output, None);
         cx.user = self.user_of(entry);
         match requests::call(Target::Query(&self.state), &mut cx, request) {
@@ -163,10 +173,7 @@ impl<S: Service> StateMachine for Hosted<S> {
         let description = describe(&failed.call);
         output.log(&format!("a timer failed: {description}: {reason}"));
         output.reply(description.as_bytes());
-        // A timer that was refused has returned an error, and is over.
-        if !reason.starts_with("refused: ") {
-            timers.retry(failed, entry.time_us);
-        }
+        timers.failed(failed, reason, entry.time_us);
     }
 
     fn answer(&mut self, entry: &Entry, fetch: [u8; 16], answer: &[u8], _: &mut Output) {

@@ -67,7 +67,7 @@
 //! |---|---|
 //! | `&mut self` | a request: all replicas execute it once, in the same order |
 //! | `&self` | a query: one replica answers it |
-//! | `#[timer]` | a timer, which [`Context::after`] calls once, and [`Context::every`] again and again |
+//! | `#[timer]` | a timer, which [`Context::after`] calls once, [`Context::every`] again and again, and `Context::at` by the calendar |
 //! | `#[connected]`, `#[disconnected]` | called when a client's session is opened or has ended |
 //! | `#[topics]` | a query that decides whether [`Context::user`] may subscribe to a topic; without it, everybody may subscribe to all topics |
 //! | `#[init]` | creates the state from the cluster's configuration, which is JSON; without it, `Default` creates the state |
@@ -133,6 +133,9 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     const MIGRATES_FROM: &'static [u32];
     /// Whether the service has timers.
     const TIMERS: bool;
+    /// The names of the timers' methods, each with the names of its arguments. None if they aren't known.
+    #[doc(hidden)]
+    const TIMER_METHODS: Option<&'static [(&'static str, &'static [&'static str])]> = None;
 
     /// Creates the initial state.
     ///
@@ -173,6 +176,12 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
         arguments: A,
     ) -> Result<(), A::Error>;
 
+    /// Returns a timer's call from any version as this version writes it. None if its arguments don't fit.
+    #[doc(hidden)]
+    fn convert_timer(call: &str) -> Option<String> {
+        Some(call.to_owned())
+    }
+
     /// Returns the application's user for a caller whom the node has identified. None if the application treats the
     /// caller as anonymous.
     fn user_of(&self, caller: User) -> Option<User> {
@@ -202,7 +211,7 @@ pub mod __private {
     pub use statemachine::export;
 
     pub use crate::{
-        requests::{configuration, no_method, no_query, without_configuration},
+        requests::{configuration, convert_timer, no_method, no_query, without_configuration},
         returned::{Plain, Returned},
     };
 }

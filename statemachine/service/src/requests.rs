@@ -8,7 +8,11 @@ use serde::{
 };
 use serde_json::{Map, Value};
 
-use crate::{Context, Service, context::Format, message_pack::Decoder};
+use crate::{
+    Context, Later, Service,
+    context::{Format, json},
+    message_pack::Decoder,
+};
 
 /// The service's state, and the kind of method that may be called on it.
 pub(crate) enum Target<'s, S> {
@@ -120,6 +124,11 @@ pub fn no_method<E: Error>(method: &str, known: &[&str]) -> E {
 /// Returns the error for a query that names a method which changes the state.
 pub fn no_query<E: Error>(method: &str) -> E {
     E::custom(format_args!("{method:?} changes the state, so it is called by a request and not by a query"))
+}
+
+/// Reads a timer's call as the type `T`, and writes it again. None if it doesn't fit.
+pub fn convert_timer<T: Later + DeserializeOwned>(call: &str) -> Option<String> {
+    serde_json::from_slice::<T>(call.as_bytes()).ok().map(|call| json(&call))
 }
 
 /// Parses the configuration for `#[init]`, which is JSON.

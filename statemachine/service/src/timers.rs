@@ -4,12 +4,21 @@
 //! The host runs each timer in a call of its own ([`StateMachine::timer`](statemachine::StateMachine::timer)), and
 //! undoes it if it fails. A timer that returns an error is then over. One that panics, or that this version of the
 //! module has no method for, is tried again later, and by the next version at once. A repeated timer just runs at its
-//! next time.
+//! next time, and ends when a version without its method takes over.
+
+#[cfg(feature = "calendar")]
+mod calendar;
+mod failures;
+mod operator;
+mod outdated;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::operator::OPERATOR;
+use self::{failures::Failures, outdated::OutdatedTimers};
 
 /// Due time of a timer that waits for the answer to a fetch.
 const NEVER_US: i64 = i64::MAX;
@@ -18,6 +27,9 @@ const RETRY_US: i64 = 60_000_000;
 const DOUBLINGS_MAX: u32 = 6;
 /// Maximum number of timers of failing methods among which another one is sought.
 const PASSED_OVER_MAX: usize = 1_000;
+
+/// The names of a service's timer methods, each with the names of its arguments.
+pub(crate) type TimerMethods = &'static [(&'static str, &'static [&'static str])];
 
 /// Identifies a timer. It can be stored in the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -39,6 +51,10 @@ pub(crate) struct Timers {
     /// The numbers of repeated timers, by their calls.
     #[serde(skip)]
     repeated: BTreeMap<String, u64>,
+    #[serde(skip)]
+    outdated: OutdatedTimers,
+    #[serde(skip)]
+    failures: Failures,
     /// Methods whose last timer has failed. A timer that runs out of fuel ends the tick, so the timers of these methods
     /// run after all others.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -57,6 +73,24 @@ struct TimerDetails {
     failures: u32,
     /// The answer to the timer's fetch.
     answer: Option<Vec<u8>>,
+    /// The times of a timer that is repeated by the calendar. Versions without calendars use `every_us` instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    schedule: Option<String>,
+}
+
+impl TimerDetails {
+    /// Returns the next time of a repeated timer. Leaves out the times that have passed while the cluster couldn't run
+    /// timers.
+    fn next_us(&self, now_us: i64) -> i64 {
+        #[cfg(feature = "calendar")]
+        if let Some(due_us) =
+            self.schedule.as_ref().and_then(|text| calendar::Schedule::parse(text).ok()?.next_us(now_us))
+        {
+            return due_us;
+        }
+        let periods = (now_us.saturating_sub(self.due_us) / self.every_us).saturating_add(1);
+        self.due_us.saturating_add(periods.saturating_mul(self.every_us))
+    }
 }
 
 /// A timer that runs now.
@@ -80,24 +114,53 @@ impl Timers {
 
     /// Sets a timer that runs once in each period. If this call is repeated already, only changes its period.
     pub(crate) fn repeat(&mut self, now_us: i64, every_us: i64, call: String) -> TimerId {
-        let number = match self.repeated.get(&call) {
-            Some(&number) => {
-                let TimerDetails { due_us, every_us: before_us, .. } = self.details[&number];
-                let timer = TimerId { due_us, number };
-                if before_us == every_us {
-                    return timer;
-                }
-                self.calls.remove(&timer);
-                number
-            }
-            None => {
-                self.set += 1;
-                self.set
-            }
-        };
         let due_us = now_us.saturating_add(every_us);
-        self.insert(number, call, TimerDetails { due_us, every_us, ..TimerDetails::default() });
-        TimerId { due_us, number }
+        self.set_repeated(call, TimerDetails { due_us, every_us, ..TimerDetails::default() })
+    }
+
+    /// Sets a timer by the calendar. If this call is repeated already, a schedule that repeats only changes its times.
+    #[cfg(feature = "calendar")]
+    pub(crate) fn schedule(&mut self, now_us: i64, text: &str, call: String) -> Result<TimerId, String> {
+        // Methods may set their timer at each call, and reading a zone's rules takes longer than most calls.
+        if let Some(&number) = self.repeated.get(&call)
+            && self.details[&number].schedule.as_deref() == Some(text)
+        {
+            return Ok(self.set_repeated(call, self.details[&number].clone()));
+        }
+        let schedule = calendar::Schedule::parse(text)?;
+        let due_us = schedule.next_us(now_us).ok_or_else(|| format!("{text:?} is too far in the future"))?;
+        let Some(every_us) = schedule.period_us() else { return Ok(self.set(due_us, call)) };
+        let schedule = Some(text.to_owned());
+        Ok(self.set_repeated(call, TimerDetails { due_us, every_us, schedule, ..TimerDetails::default() }))
+    }
+
+    /// Sets the repeated timer with this call. One that exists keeps its number, and also its next time unless `wanted`
+    /// has another period or schedule.
+    fn set_repeated(&mut self, call: String, wanted: TimerDetails) -> TimerId {
+        let mut existing = self.repeated.get(&call).copied();
+        if !self.outdated.is_empty() {
+            for number in self.outdated.claim(&call, existing.is_none(), &|number| self.details.contains_key(&number)) {
+                if *existing.get_or_insert(number) != number {
+                    self.cancel(TimerId { due_us: 0, number });
+                }
+            }
+        }
+        let Some(number) = existing else {
+            self.set += 1;
+            return self.insert(self.set, call, wanted);
+        };
+        let before = &self.details[&number];
+        let timer = TimerId { due_us: before.due_us, number };
+        let keeps_times = before.every_us == wanted.every_us && before.schedule == wanted.schedule;
+        if keeps_times && self.calls[&timer] == call {
+            return timer;
+        }
+        self.cancel(timer);
+        self.insert(
+            number,
+            call,
+            TimerDetails { due_us: if keeps_times { timer.due_us } else { wanted.due_us }, ..wanted },
+        )
     }
 
     /// Sets a timer that runs when [`Timers::answer`] gets the answer to its fetch.
@@ -116,6 +179,7 @@ impl Timers {
     pub(crate) fn cancel(&mut self, timer: TimerId) -> bool {
         let due_us = self.details.remove(&timer.number).map_or(timer.due_us, |details| details.due_us);
         let Some(call) = self.calls.remove(&TimerId { due_us, ..timer }) else { return false };
+        self.failures.remove(timer.number);
         if self.repeated.get(&call) == Some(&timer.number) {
             self.repeated.remove(&call);
         }
@@ -137,60 +201,93 @@ impl Timers {
     /// Removes a timer that runs now. A repeated one is set to its next time.
     pub(crate) fn take(&mut self, timer: TimerId, now_us: i64) -> Option<DueTimer> {
         let (call, number) = (self.calls.remove(&timer)?, timer.number);
-        let TimerDetails { due_us, every_us, failures, answer } = self.details.remove(&number).unwrap_or_default();
-        let is_repeated = every_us > 0;
+        let mut details = self.details.remove(&number).unwrap_or_default();
+        let (answer, failures, is_repeated) = (details.answer.take(), details.failures, details.every_us > 0);
         if is_repeated {
-            // Leave out the times that have passed while the cluster couldn't run timers.
-            let periods = (now_us.saturating_sub(due_us) / every_us).saturating_add(1);
-            let due_us = due_us.saturating_add(periods.saturating_mul(every_us));
-            self.insert(number, call.clone(), TimerDetails { due_us, every_us, ..TimerDetails::default() });
+            self.insert(number, call.clone(), TimerDetails { due_us: details.next_us(now_us), ..details });
         }
         Some(DueTimer { number, call, answer, failures, is_repeated })
     }
 
-    /// Notes that a timer with this call has succeeded.
-    pub(crate) fn succeeded(&mut self, call: &str) {
+    /// Whether a timer may have a call of another version, which must be converted before it runs.
+    pub(crate) fn may_be_outdated(&self, timer: &DueTimer) -> bool {
+        timer.is_repeated && !self.outdated.is_empty()
+    }
+
+    /// Notes that a timer has succeeded.
+    pub(crate) fn succeeded(&mut self, number: u64, call: &str) {
+        self.failures.remove(number);
         if !self.failing.is_empty() {
             self.failing.remove(method_of(call));
         }
     }
 
-    /// Sets a timer again that has failed. A repeated timer just runs at its next time.
-    pub(crate) fn retry(&mut self, timer: DueTimer, now_us: i64) {
+    /// Notes that a timer has failed, and sets it again unless it has returned an error. A repeated timer just runs at
+    /// its next time.
+    pub(crate) fn failed(&mut self, timer: DueTimer, reason: &str, now_us: i64) {
         let DueTimer { number, call, answer, failures, is_repeated } = timer;
-        self.failing.insert(method_of(&call).to_owned());
-        if !is_repeated {
+        let has_returned_error = reason.starts_with("refused: ");
+        if !has_returned_error {
+            self.failing.insert(method_of(&call).to_owned());
+        }
+        if !has_returned_error && !is_repeated {
             let due_us = now_us.saturating_add(RETRY_US << failures.min(DOUBLINGS_MAX));
             let failures = failures.saturating_add(1);
-            self.insert(number, call, TimerDetails { due_us, every_us: 0, failures, answer });
+            self.insert(number, call, TimerDetails { due_us, failures, answer, ..TimerDetails::default() });
+        }
+        match self.details.get(&number) {
+            Some(details) => self.failures.add(number, reason, details.every_us),
+            None => self.failures.remove(number),
         }
     }
 
-    /// Completes the restored timers. Makes all failed ones due, because another version of the module may run them
-    /// without a failure.
-    pub(crate) fn restored(&mut self) {
+    /// Completes the restored timers. Ends the repeated ones that have none of the `methods`, if these are known. Makes
+    /// all failed ones due, because another version of the module may run them without a failure.
+    pub(crate) fn restored(&mut self, methods: Option<TimerMethods>) {
         self.failing.clear();
+        let call_of = |number: u64, details: &TimerDetails| {
+            let call = self.calls.get(&TimerId { due_us: details.due_us, number });
+            call.filter(|call| methods.is_none_or(|methods| arguments_of(call, methods).is_some()))
+        };
         let repeated = self.details.iter().filter(|(_, details)| details.every_us > 0);
-        let calls = repeated.filter_map(|(&number, details)| {
-            let call = self.calls.get(&TimerId { due_us: details.due_us, number })?;
-            Some((call.clone(), number))
+        self.repeated =
+            repeated.filter_map(|(&number, details)| Some((call_of(number, details)?.clone(), number))).collect();
+        let removed = self.details.extract_if(.., |number, details| match details.every_us {
+            0 => details.failures > 0,
+            _ => call_of(*number, details).is_none(),
         });
-        self.repeated = calls.collect();
-        let failed = self.details.extract_if(.., |_, details| details.failures > 0);
-        for (number, details) in failed.collect::<Vec<_>>() {
-            if let Some(call) = self.calls.remove(&TimerId { due_us: details.due_us, number }) {
+        for (number, details) in removed.collect::<Vec<_>>() {
+            let call = self.calls.remove(&TimerId { due_us: details.due_us, number });
+            if let Some(call) = call.filter(|_| details.every_us == 0) {
                 self.insert(number, call, TimerDetails { due_us: 0, ..details });
             }
         }
     }
 
-    fn insert(&mut self, number: u64, call: String, details: TimerDetails) {
+    /// Finds the restored repeated timers whose calls this version writes differently, as `convert` tells.
+    pub(crate) fn find_outdated(&mut self, methods: TimerMethods, convert: fn(&str) -> Option<String>) {
+        for (call, number) in &self.repeated {
+            let converted = convert(call);
+            if converted.as_ref() != Some(call) {
+                self.outdated.add(*number, call, converted.as_deref(), arguments_of(call, methods).unwrap_or_default());
+            }
+        }
+    }
+
+    fn insert(&mut self, number: u64, call: String, details: TimerDetails) -> TimerId {
         if details.every_us > 0 && !self.repeated.contains_key(&call) {
             self.repeated.insert(call.clone(), number);
         }
-        self.calls.insert(TimerId { due_us: details.due_us, number }, call);
+        let timer = TimerId { due_us: details.due_us, number };
+        self.calls.insert(timer, call);
         self.details.insert(number, details);
+        timer
     }
+}
+
+/// Returns the names of the arguments that the method of a call has. None if there is no such method.
+fn arguments_of(call: &str, methods: TimerMethods) -> Option<&'static [&'static str]> {
+    methods.iter().find(|(method, _)| *method == method_of(call)).map(|(_, arguments)| *arguments)
 }
 
 /// Returns the name of the method in a timer's call, such as `{"clean":{"lot":7}}` or `"clean"`.
@@ -199,144 +296,4 @@ fn method_of(call: &str) -> &str {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Runs all due timers, and returns their calls.
-    fn run(timers: &mut Timers, now_us: i64) -> Vec<String> {
-        std::iter::from_fn(|| {
-            let timer = timers.next_due(now_us)?;
-            timers.take(timer, now_us).map(|timer| timer.call)
-        })
-        .collect()
-    }
-
-    /// Lets the next due timer fail.
-    fn fail(timers: &mut Timers, now_us: i64) {
-        let timer = timers.next_due(now_us).expect("one is due");
-        let timer = timers.take(timer, now_us).expect("it is there");
-        timers.retry(timer, now_us);
-    }
-
-    fn restored(timers: &Timers) -> Timers {
-        let mut restored: Timers = rmp_serde::from_slice(&rmp_serde::to_vec_named(timers).unwrap()).unwrap();
-        restored.restored();
-        restored
-    }
-
-    #[test]
-    fn due_calls_run_in_order_and_once() {
-        let mut timers = Timers::default();
-        let [late, early, never] =
-            [("late", 9), ("early", 5), ("never", 5)].map(|(call, at)| timers.set(at, call.to_owned()));
-        assert!(timers.cancel(never));
-        assert_eq!(run(&mut timers, 4), [""; 0]);
-        assert_eq!(run(&mut timers, 9), ["early", "late"]);
-        assert_eq!(run(&mut timers, 10), [""; 0]);
-        assert!(!timers.cancel(late) && !timers.cancel(early));
-    }
-
-    #[test]
-    fn repeated_call_keeps_its_times_and_skips_those_of_a_pause() {
-        let mut timers = Timers::default();
-        let timer = timers.repeat(0, 10, "clean".to_owned());
-        assert_eq!(timers.repeat(5, 10, "clean".to_owned()), timer, "it is repeated already");
-        for (now_us, runs) in [(9, 0), (12, 1), (19, 0), (20, 1), (57, 1), (59, 0), (60, 1)] {
-            assert_eq!(run(&mut timers, now_us).len(), runs, "at {now_us}");
-        }
-        timers.repeat(61, 100, "clean".to_owned());
-        assert_eq!(run(&mut timers, 160), [""; 0], "it has another period now");
-        assert_eq!(run(&mut timers, 161), ["clean"]);
-        let timer = timers.repeat(161, 100, "clean".to_owned());
-        assert!(timers.cancel(timer) && run(&mut timers, 1_000).is_empty());
-    }
-
-    #[test]
-    fn repeated_call_can_be_cancelled_by_its_first_id() {
-        let mut timers = Timers::default();
-        let timer = timers.repeat(0, 10, "clean".to_owned());
-        run(&mut timers, 25);
-        assert!(timers.cancel(timer) && !timers.cancel(timer));
-        assert_eq!(run(&mut timers, 100), [""; 0]);
-    }
-
-    #[test]
-    fn failed_call_is_retried_more_and_more_rarely() {
-        let mut timers = Timers::default();
-        let timer = timers.set(1, "panic".to_owned());
-        timers.set(1, "other".to_owned());
-        let mut now_us = 1;
-        for minutes in [1, 2, 4, 8, 16, 32, 64, 64] {
-            fail(&mut timers, now_us);
-            now_us += minutes * RETRY_US;
-            assert_eq!(timers.due(now_us - 1).count(), usize::from(minutes == 1), "only the other one");
-            if minutes == 1 {
-                assert_eq!(run(&mut timers, now_us - 1), ["other"]);
-            }
-        }
-        assert_eq!(run(&mut timers.clone(), now_us), ["panic"]);
-        assert!(timers.cancel(timer));
-    }
-
-    #[test]
-    fn timers_of_a_failing_method_run_after_all_others() {
-        let mut timers = Timers::default();
-        let calls = [r#"{"count":{"lot":1}}"#, r#"{"count":{"lot":2}}"#, r#""clean""#];
-        for call in calls {
-            timers.set(1, call.to_owned());
-        }
-        fail(&mut timers, 1);
-        assert_eq!(run(&mut timers, 1), [calls[2], calls[1]]);
-        timers.succeeded(calls[1]);
-        timers.set(2, calls[1].to_owned());
-        timers.set(2, calls[2].to_owned());
-        assert_eq!(run(&mut timers, 2), calls[1..]);
-    }
-
-    #[test]
-    fn next_version_runs_failed_calls_at_once() {
-        let mut timers = Timers::default();
-        timers.set(1, "panic".to_owned());
-        timers.set(50, "later".to_owned());
-        fail(&mut timers, 5);
-        let mut next = restored(&timers);
-        assert_eq!(run(&mut next, 6), ["panic"]);
-        assert_eq!(run(&mut next, 50), ["later"]);
-    }
-
-    #[test]
-    fn answer_makes_the_call_of_its_fetch_due() {
-        let mut timers = Timers::default();
-        let [sent, cancelled] = ["sent", "cancelled"].map(|call| timers.await_answer(call.to_owned()));
-        assert!(timers.cancel(cancelled));
-        let mut timers = restored(&timers);
-        assert_eq!(run(&mut timers, i64::MAX - 1), [""; 0]);
-        for number in [cancelled.number, sent.number, sent.number] {
-            timers.answer(number, b"200", 7);
-        }
-        fail(&mut timers, 7);
-        let timer = timers.due(7 + RETRY_US).next().expect("it is retried");
-        let timer = timers.take(timer, 7 + RETRY_US).expect("it is there");
-        assert_eq!((timer.call.as_str(), timer.answer.as_deref()), ("sent", Some(&b"200"[..])));
-        assert_eq!(timers.due(i64::MAX).count(), 0);
-    }
-
-    #[test]
-    fn timers_of_released_modules_go_on() {
-        #[derive(Serialize, Deserialize)]
-        struct Released {
-            set: u64,
-            calls: BTreeMap<TimerId, String>,
-            ticked_us: i64,
-            #[serde(default)]
-            ticked_index: u64,
-        }
-        let calls = [(TimerId { due_us: 5, number: 2 }, "open".to_owned())].into();
-        let released = Released { set: 2, calls, ticked_us: 4, ticked_index: 7 };
-        let mut timers: Timers = rmp_serde::from_slice(&rmp_serde::to_vec_named(&released).unwrap()).unwrap();
-        timers.repeat(0, 10, "clean".to_owned());
-        let back: Released = rmp_serde::from_slice(&rmp_serde::to_vec_named(&timers).unwrap()).unwrap();
-        assert_eq!((back.set, back.calls.len()), (3, 2));
-        assert_eq!(run(&mut timers, 5), ["open"]);
-    }
-}
+mod tests;

@@ -3,6 +3,7 @@
 #[rustfmt::skip]
 #[allow(dead_code, unreachable_pub, unused_imports, reason = "the file is generated, and has more than these tests need")]
 mod hall_client;
+mod timers;
 
 use std::{fs, time::Duration};
 

@@ -32,6 +32,8 @@ pub struct AppliedState {
     pub logins: LoginTable,
     /// The module's HTTP requests that have no answer yet.
     pub fetches: PendingFetches,
+    /// Number of the module's timers that keep failing.
+    pub failing_timers: u64,
     /// The size of the module's memory.
     pub memory_bytes: u64,
     /// Traps since this machine was created, without those in replayed entries.
@@ -187,6 +189,7 @@ impl ApplyLoop {
         state.logins = machine.logins();
         state.fetches = machine.pending_fetches();
         state.last_erasure = machine.last_erasure();
+        state.failing_timers = stats.failing_timers;
         state.memory_bytes = stats.memory_bytes;
         state.traps = traps;
         state.fuel = machine.fuel();

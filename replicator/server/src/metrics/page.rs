@@ -119,6 +119,7 @@ fn write_module(page: &mut MetricsText, status: &NodeStatus) {
     let help = "How much of what grows with the application's data is in use: 1 is all.";
     page.by_label(("limit_used_ratio", "gauge"), help, "limit", used);
     page.counter("traps_total", "Requests that trapped.", status.applied.traps);
+    page.gauge("timers_failing", "The module's timers that keep failing.", status.applied.failing_timers as f64);
     page.counter("fuel_total", "Fuel that the module has burned, by replayed requests too.", status.applied.fuel);
 }
 

@@ -30,6 +30,7 @@ mod signals;
 mod snapshot;
 pub mod status;
 mod stopped;
+mod timers;
 mod upgrade;
 mod watch;
 
@@ -85,6 +86,8 @@ pub enum Command {
     Logout(logout::LogoutArgs),
     /// List the module's requests to other servers that have no answer yet, or give one up
     Fetches(fetches::FetchesArgs),
+    /// List the timers of a service, with their failures, or end one
+    Timers(timers::TimersArgs),
     /// Switch the cluster to the wasm engine of this program. All replicas stop at the same log index, and continue
     /// after a restart
     Upgrade(upgrade::UpgradeArgs),
@@ -227,6 +230,7 @@ impl Command {
                 Self::Erase(args) => erase::run(args).await,
                 Self::Logout(args) => logout::run(args).await,
                 Self::Fetches(args) => fetches::run(args).await,
+                Self::Timers(args) => timers::run(args).await,
                 Self::Upgrade(args) => upgrade::run(args).await,
                 Self::Snapshot(command) => snapshot::run(command).await,
                 Self::Log(command) => log::run(command).await,

@@ -17,7 +17,7 @@ enum Operands {
 }
 
 /// Commands with their flags, and their operands.
-const COMMANDS: [(&str, &str, Operands); 26] = [
+const COMMANDS: [(&str, &str, Operands); 27] = [
     ("status", "--watch --verify --connections", Operands::Plain),
     ("metrics", "--last", Operands::Plain),
     ("call", "--user", Operands::Request),
@@ -44,6 +44,7 @@ const COMMANDS: [(&str, &str, Operands); 26] = [
     ),
     ("logout", "", Operands::Plain),
     ("fetches", "--give-up", Operands::Plain),
+    ("timers", "--end --method --limit", Operands::Plain),
     ("snapshot take", "", Operands::Plain),
     ("snapshot save", "--node", Operands::Files),
     ("log requests", "--user --method --since --until --refused --limit --node", Operands::Plain),

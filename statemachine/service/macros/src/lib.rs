@@ -48,6 +48,17 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     let [connected, disconnected] =
         [Kind::Connected, Kind::Disconnected].map(|kind| of(kind).map(plain_call).collect::<Vec<_>>());
     let (timers, ticks) = (timers(&methods), !timer.is_empty());
+    let timer_methods = of(Kind::Timer).map(|method| {
+        let (text, arguments) = (method.text(), method.arguments.iter().map(|(name, _)| methods::unraw(name)));
+        quote!((#text, &[#(#arguments),*]))
+    });
+    let convert_timer = ticks.then(|| {
+        quote! {
+            fn convert_timer(call: &str) -> ::core::option::Option<::std::string::String> {
+                ::service::__private::convert_timer::<Timer>(call)
+            }
+        }
+    });
     let begin = begin(&methods, state);
     let event_names = events.iter().filter_map(|event| event.segments.last().map(|last| last.ident.to_string()));
     let described = methods.iter().filter_map(described);
@@ -77,6 +88,10 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
             const SCHEMA: u32 = #schema;
             const MIGRATES_FROM: &'static [u32] = &[#(#accepted),*];
             const TIMERS: bool = #ticks;
+            const TIMER_METHODS: ::core::option::Option<&'static [(&'static str, &'static [&'static str])]> =
+                ::core::option::Option::Some(&[#(#timer_methods),*]);
+
+            #convert_timer
 
             fn begin(config: &[u8]) -> ::core::result::Result<Self, ::std::string::String> {
                 #plain
@@ -228,7 +243,7 @@ fn timers(methods: &[Method]) -> Option<Tokens> {
     (!timers.is_empty()).then(|| {
         quote! {
             /// A timer, which [`Context::after`](::service::Context::after) calls later.
-            #[derive(::service::__private::serde::Serialize)]
+            #[derive(::service::__private::serde::Serialize, ::service::__private::serde::Deserialize)]
             #[serde(crate = "::service::__private::serde")]
             #[allow(dead_code)]
             pub enum Timer { #(#variants),* }

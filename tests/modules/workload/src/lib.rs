@@ -118,6 +118,11 @@ impl Workload {
         Ok(Sum { value, padding: " ".repeat(padding) })
     }
 
+    /// Sets a repeated timer.
+    fn repeat(&mut self, cx: &mut Context, every_ms: u32, ending: Ending) {
+        cx.every(Duration::from_millis(every_ms.into()), Timer::Fire { id: 0, due_ms: 0, ending });
+    }
+
     /// Changes nothing, and answers with this many spaces.
     fn pad(&mut self, bytes: usize) -> String {
         " ".repeat(bytes)

@@ -48,6 +48,7 @@ const REPORTS: [RegExp, Topic][] = [
   [/disk .*is full/, { title: "Full disk", text: "Free some space, but delete nothing in the node's folder. No data is lost, and the node goes on by itself." }],
   [/is overloaded/, { title: "Overloaded", text: "Callers take turns, and some are refused for now. Make the named methods faster, or send fewer requests. More nodes don't help." }],
   [/is slow/, { title: "Slow disk", text: "Find out what else uses the disk. Writes that need this node wait for it." }],
+  [/timers? of the module keeps? failing/, { title: "Failing timer", text: "Operate lists the timers, each with its last failure. Remove the cause, or end the timer there." }],
   [/clock is/, { title: "Wrong clock", text: "The cluster ignores a clock that differs from the others. Set it right before another one goes wrong." }],
   [/--[a-z]+-(pages|bytes)|--sessions/, { title: "Near a limit", text: "Raise the limit under Operate, before requests are refused." }],
 ];

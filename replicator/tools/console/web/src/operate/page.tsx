@@ -8,6 +8,7 @@ import { count, when } from "../view/units";
 import { Limits } from "./limits";
 import { Members } from "./members";
 import { Modules } from "./modules";
+import { Timers } from "./timers";
 
 /** Everything that changes the cluster. Each button shows its command before it runs. */
 export const OperatePage = () => (
@@ -16,6 +17,7 @@ export const OperatePage = () => (
     <Members />
     <Snapshots />
     <Limits />
+    <Timers />
     <Users />
     <Changes />
   </main>

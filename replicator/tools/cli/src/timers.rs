@@ -1,0 +1,160 @@
+//! `replicator timers`: lists the timers of a service, and ends some.
+//!
+//! The timers are in the module's state. The module itself lists and ends them, for a user that only operators can act
+//! as (`docs/reference/guest-abi.md`).
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use replicator_machine::description::word;
+use replicator_proto::replicator::v1 as pb;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::json;
+use tonic::Request;
+
+use super::{ClusterArgs, Failure, output, snapshot::online::choose, status::answers};
+
+/// The user to whom a module shows its timers.
+const OPERATOR: &str = "operator:timers";
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Lists the timers whose last run has failed, then the repeated ones, and then the others in the order in which they are due. An ended \
+timer is gone as if the service had cancelled it, so the service can set it again.")]
+pub struct TimersArgs {
+    /// End these timers, by the ids in the list
+    #[arg(long, value_name = "ID,…", value_delimiter = ',', conflicts_with_all = ["method", "limit"])]
+    end: Vec<u64>,
+    /// List only the timers of this method
+    #[arg(long, value_name = "NAME")]
+    method: Option<String>,
+    /// List at most this many timers, up to 1000
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    limit: u16,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct TimerList {
+    /// Number of the matching timers, including those beyond the limit.
+    total: u64,
+    timers: Vec<Timer>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Timer {
+    id: u64,
+    /// The beginning of the call, as JSON.
+    call: String,
+    /// None while the timer waits for the answer to a fetch.
+    due_us: Option<i64>,
+    every_us: Option<u64>,
+    schedule: Option<String>,
+    /// How many runs in a row have failed.
+    failures: u32,
+    failure: Option<String>,
+}
+
+pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) -> Result<(), Failure> {
+    let (client, nodes) = cluster.survey().await?;
+    let endpoint = choose(&nodes, None)?;
+    let has_timers = answers(&nodes).any(|(_, status)| word(&status.module_description, "timers") == Some("1"));
+    let mut admin = client.admin(endpoint).await?;
+    // The list also shows that the module knows these calls. Another module could take a request for one of its own.
+    let mut list = TimerList::default();
+    if has_timers {
+        let request = json!({ "$timers": { "method": method, "limit": limit } }).to_string().into();
+        let mut query = Request::new(pb::QueryAsRequest { user: OPERATOR.to_owned(), request });
+        query.set_timeout(client.deadline());
+        list = read(&admin.query_as(query).await?.into_inner().response)?;
+    }
+    if end.is_empty() {
+        return cluster.print(json!(list), || table(&list));
+    }
+    let mut ended = Vec::new();
+    for id in end {
+        let request = json!({ "$end_timer": { "id": id } }).to_string().into();
+        let mut request = Request::new(pb::ExecuteAsRequest { user: OPERATOR.to_owned(), request });
+        request.set_timeout(client.deadline());
+        let existed = has_timers && {
+            let done =
+                admin.execute_as(request).await.with_context(|| format!("timer {id} may or may not have ended"))?;
+            read(&done.into_inner().response)?
+        };
+        ended.push((id, existed));
+    }
+    let rows: Vec<_> = ended.iter().map(|(id, ended)| json!({ "id": id, "ended": ended })).collect();
+    cluster.print(json!({ "timers": rows }), || {
+        let line = |(id, ended): &(u64, bool)| match ended {
+            true => format!("timer {id} has ended\n"),
+            false => format!("timer {id} was over already, or never existed\n"),
+        };
+        ended.iter().map(line).collect()
+    })
+}
+
+/// Reads the module's answer `{"ok": …}`.
+fn read<T: DeserializeOwned>(answer: &[u8]) -> anyhow::Result<T> {
+    #[derive(Deserialize)]
+    struct Answer<T> {
+        ok: T,
+    }
+    match serde_json::from_slice(answer) {
+        Ok(Answer { ok }) => Ok(ok),
+        Err(_) => {
+            bail!("the module doesn't show its timers; build it with the SDK of release 0.5 or later, and activate it")
+        }
+    }
+}
+
+fn table(TimerList { total, timers }: &TimerList) -> String {
+    if timers.is_empty() {
+        return "no timer is set\n".to_owned();
+    }
+    let mut table = output::table(&["id", "call", "due", "repeated", "failed", "last failure"]);
+    for Timer { id, call, due_us, every_us, schedule, failures, failure } in timers {
+        // A timer that has failed is due at 0 after a swap.
+        let due = |due_us| if due_us == 0 { "now".to_owned() } else { output::utc(due_us) };
+        table.add_row([
+            id.to_string(),
+            output::escape(call),
+            due_us.map_or_else(|| "when its request is answered".to_owned(), due),
+            schedule.as_deref().map(output::escape).or(every_us.map(period)).unwrap_or_default(),
+            failures.to_string(),
+            output::escape(failure.as_deref().unwrap_or_default()),
+        ]);
+    }
+    match total.saturating_sub(timers.len() as u64) {
+        0 => output::table_text(&mut table),
+        more => format!("{}and {more} more; --method and --limit select others\n", output::table_text(&mut table)),
+    }
+}
+
+/// Describes a period in the largest unit of which it is a multiple.
+fn period(every_us: u64) -> String {
+    let units = [("d", 86_400_000_000), ("h", 3_600_000_000), ("min", 60_000_000), ("s", 1_000_000), ("ms", 1_000)];
+    let (unit, unit_us) = units.into_iter().find(|(_, unit_us)| every_us.is_multiple_of(*unit_us)).unwrap_or(("µs", 1));
+    format!("every {} {unit}", every_us / unit_us)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_escapes_texts_and_counts_the_timers_beyond_the_limit() {
+        let timers = json!([
+            { "id": 7, "call": "clean", "due_us": 0, "every_us": 5_400_000_000_u64, "failures": 2, "failure": "\u{1b}[2J" },
+            { "id": 8, "call": "sent", "failures": 0 },
+        ]);
+        let text = table(&read(json!({ "ok": { "total": 5, "timers": timers } }).to_string().as_bytes()).unwrap());
+        assert!(["every 90 min", "is answered", "and 3 more"].iter().all(|part| text.contains(part)), "{text}");
+        assert!(!text.contains("\u{1b}[2J"), "{text}");
+    }
+
+    #[test]
+    fn module_of_an_earlier_sdk_gets_advice() {
+        let error = read::<TimerList>(br#"{"invalid":"there is no method \"$timers\""}"#).unwrap_err();
+        assert!(error.to_string().contains("SDK of release 0.5"), "{error}");
+    }
+}

@@ -1,0 +1,83 @@
+//! Lets operators list timers and end them (`replicator timers`; docs/reference/guest-abi.md has the requests).
+
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{NEVER_US, TimerId, Timers, method_of};
+use crate::context::{One, json};
+
+/// The user whose requests and queries go to the timers, and not to the service. No source of users gives this name, so
+/// only operators can have it: they may act as any user.
+pub(crate) const OPERATOR: &str = "operator:timers";
+
+/// Maximum number of timers in a list.
+const LISTED_MAX: u64 = 1_000;
+/// How much of a timer's call is listed, in bytes.
+const CALL_BYTES_MAX: usize = 500;
+
+#[derive(Serialize)]
+struct List<'a> {
+    /// Number of the matching timers, including those that aren't listed.
+    total: usize,
+    timers: Vec<Listed<'a>>,
+}
+
+#[derive(Serialize)]
+struct Listed<'a> {
+    id: u64,
+    call: &'a str,
+    /// None while the timer waits for the answer to a fetch.
+    due_us: Option<i64>,
+    every_us: Option<i64>,
+    schedule: Option<&'a str>,
+    failures: u32,
+    failure: Option<&'a str>,
+}
+
+impl Timers {
+    /// Answers `{"$timers": {"method": …, "limit": …}}`. Lists failing timers first, then repeated ones, and then the
+    /// others in the order in which they are due.
+    pub(crate) fn list(&self, query: &[u8]) -> String {
+        let query = parse(query);
+        let Some(query) = query.get("$timers") else { return invalid() };
+        let (method, limit) = (query["method"].as_str(), query["limit"].as_u64().unwrap_or(LISTED_MAX).min(LISTED_MAX));
+        let mut list = List { total: 0, timers: Vec::new() };
+        let mut groups: [Vec<Listed<'_>>; 3] = Default::default();
+        for (timer, call) in self.calls.iter().filter(|(_, call)| method.is_none_or(|name| name == method_of(call))) {
+            let details = self.details.get(&timer.number).filter(|details| details.every_us > 0);
+            let failure = self.failures.get(timer.number);
+            let group = &mut groups[if failure.is_some() { 0 } else { 2 - usize::from(details.is_some()) }];
+            list.total += 1;
+            if (group.len() as u64) < limit {
+                let schedule = details.and_then(|details| details.schedule.as_deref());
+                group.push(Listed {
+                    id: timer.number,
+                    call: &call[..call.floor_char_boundary(CALL_BYTES_MAX)],
+                    due_us: Some(timer.due_us).filter(|due_us| *due_us != NEVER_US),
+                    every_us: details.map(|details| details.every_us).filter(|_| schedule.is_none()),
+                    schedule,
+                    failures: failure.map_or(0, |failure| failure.count),
+                    failure: failure.map(|failure| failure.reason.as_str()),
+                });
+            }
+        }
+        groups.iter_mut().for_each(|group| list.timers.append(group));
+        list.timers.truncate(limit as usize);
+        json(&One("ok", &list))
+    }
+
+    /// Answers `{"$end_timer": {"id": …}}`, with whether the timer existed.
+    pub(crate) fn end(&mut self, request: &[u8]) -> String {
+        let Some(number) = parse(request)["$end_timer"]["id"].as_u64() else { return invalid() };
+        let timer: Option<TimerId> = self.calls.keys().copied().find(|timer| timer.number == number);
+        json(&One("ok", &timer.is_some_and(|timer| self.cancel(timer))))
+    }
+}
+
+fn parse(request: &[u8]) -> Value {
+    serde_json::from_slice(request).unwrap_or_default()
+}
+
+fn invalid() -> String {
+    json(&One("invalid", "this user can only list and end timers; use `replicator timers`"))
+}
