@@ -314,6 +314,48 @@ fn dev_reloads_the_module_after_each_saved_change() {
 
 #[test]
 #[ignore = "compiles services: make test-all"]
+fn module_with_the_feature_calendar_runs_a_timer_at_the_time_of_its_zone() {
+    const METHODS: &str = r#"
+    fn plan(&mut self, cx: &mut Context) -> Result<i64, String> {
+        let due_s = cx.now_ms() / 1_000 + 3;
+        let local_s = (due_s + 19_800) % 86_400; // India is five and a half hours ahead.
+        cx.at(&format!("{}:{}:{} Asia/Kolkata", local_s / 3_600, local_s / 60 % 60, local_s % 60), Timer::Ring {})?;
+        Ok(due_s)
+    }
+
+    #[timer]
+    fn ring(&mut self) {
+        self.value += 1;
+    }
+
+    fn value("#;
+    scenario(async |s| {
+        s.may_take(4); // Builds a crate with the rules of all zones.
+        let mut reader = Reader::new(s)?;
+        reader.run("replicator module new mine").await?.exits(0)?;
+        let changes =
+            [("Cargo.toml", r#""allocator""#, r#""allocator", "calendar""#), ("src/lib.rs", "fn value(", METHODS)];
+        for (file, old, new) in changes {
+            let file = reader.folder.join("mine").join(file);
+            fs::write(&file, fs::read_to_string(&file)?.replacen(old, new, 1))?;
+        }
+        reader.start_demo("replicator dev mine").await?;
+        reader.wait_printed(HOW_TO_CALL).await?;
+        let due_s: i64 = reader.run("replicator call plan").await?.exits(0)?.stdout.trim().parse()?;
+        wait_until_within(STEP_MAX, "the timer has run", async || {
+            let value = reader.run("replicator query value").await?.exits(0)?;
+            ensure!(value.stdout == "1\n", "{value:?}");
+            Ok(())
+        })
+        .await?;
+        let list = reader.run("replicator timers -o json").await?.exits(0)?.json()?;
+        ensure!(list["timers"][0]["due_us"] == (due_s + 86_400) * 1_000_000, "it isn't due a day later: {list}");
+        reader.end_demo().await
+    });
+}
+
+#[test]
+#[ignore = "compiles services: make test-all"]
 fn module_new_uses_an_existing_sdk_and_refuses_invalid_names() {
     scenario(async |s| {
         let reader = Reader::new(s)?;
