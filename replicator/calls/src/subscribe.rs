@@ -1,6 +1,8 @@
 //! Implements the gRPC method `Subscribe`: delivers a module's events after a cursor without gaps, and reports progress
 //! while there are none.
 
+mod delivery;
+
 use std::{
     collections::HashMap,
     sync::Arc,
@@ -9,14 +11,14 @@ use std::{
 
 use futures::Stream;
 use replicator_environment::contain_panics;
-use replicator_machine::{Push, PushCursor, RequestRefusal};
+use replicator_machine::{PushCursor, RequestRefusal};
 use replicator_node::{Node, NodeError, PushTarget, ReadConsistency, Subscription, SubscriptionEvent};
-use replicator_proto::replicator::v1::{self as pb, subscribe_response::Item};
+use replicator_proto::replicator::v1 as pb;
 use replicator_types::{Lineage, LogIndex, SessionId};
 use sha2::{Digest as _, Sha256};
-use tokio::sync::mpsc;
 use tonic::Status;
 
+pub use self::delivery::{Delivery, Event, EventBatch, responses};
 use super::{
     errors,
     live::HEARTBEAT_INTERVAL,
@@ -31,6 +33,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
 /// How often to check that a subscriber's session still exists.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How many bytes of events are passed on together, unless the last one is larger.
+const BATCH_BYTES: usize = 32 << 10;
+/// What an event in a batch counts besides its payload.
+const EVENT_BYTES: usize = 64;
 /// The most topics of one subscription.
 pub const TOPICS_MAX: usize = 1_000;
 /// How many copies of a topic's name a stream holds, to label its events and to check its permission.
@@ -48,7 +54,7 @@ pub async fn subscribe(
     memory: CallMemory,
     request: pb::SubscribeRequest,
     deadline: Instant,
-) -> Result<impl Stream<Item = Result<pb::SubscribeResponse, Status>> + Send, NodeError> {
+) -> Result<impl Stream<Item = Result<Delivery, Status>> + Send, NodeError> {
     if request.topics.len() > TOPICS_MAX {
         return Err(NodeError::Malformed(format!(
             "{} topics; at most {TOPICS_MAX} in one subscription",
@@ -89,7 +95,7 @@ pub async fn subscribe(
     };
     let begun = node.requests.subscribe(names.keys().copied().collect(), after).await?;
     let (events, receiver) = Outbox::new(memory);
-    let subscription = SubscriptionStream { node, session: client, names, lineage, events };
+    let subscription = SubscriptionStream { node, session: client, names: Arc::new(names), lineage, events };
     tokio::spawn(contain_panics(subscription.run(begun)));
     Ok(receiver)
 }
@@ -97,6 +103,10 @@ pub async fn subscribe(
 /// Returns the position of a client's cursor. The caller checks the cursor's lineage.
 pub const fn push_cursor(cursor: pb::Cursor) -> PushCursor {
     PushCursor { index: LogIndex(cursor.log_index), ordinal: cursor.ordinal }
+}
+
+const fn client_cursor(lineage: Lineage, at: PushCursor) -> pb::Cursor {
+    pb::Cursor { lineage: lineage.0, log_index: at.index.0, ordinal: at.ordinal }
 }
 
 /// Completes when the node has had no primary or no running machine for [`CUT_OFF_AFTER`], so that its subscribers
@@ -115,16 +125,16 @@ struct SubscriptionStream {
     node: Arc<Node>,
     session: Option<SessionId>,
     /// The topics' names, by the push targets of their events. The name is empty for events to the session itself.
-    names: HashMap<PushTarget, String>,
+    names: Arc<HashMap<PushTarget, String>>,
     lineage: Lineage,
-    events: Outbox<Result<pb::SubscribeResponse, Status>>,
+    events: Outbox<Result<Delivery, Status>>,
 }
 
 impl SubscriptionStream {
     /// Delivers events until the subscriber disconnects, or this node can't serve it any more.
     async fn run(self, mut begun: Subscription) -> Option<()> {
         let mut seen = begun.from;
-        self.send_item(Ok(Item::Progress(self.cursor(seen)))).await?;
+        self.send_progress(seen).await?;
         let mut applied = self.node.requests.applied();
         let cut_off = cut_off(&self.node);
         tokio::pin!(cut_off);
@@ -142,43 +152,41 @@ impl SubscriptionStream {
             // delivered.
             let reached = applied.borrow_and_update().index();
             loop {
-                match begun.events.try_recv() {
-                    Ok(event) => self.deliver(event, &mut seen).await?,
-                    Err(mpsc::error::TryRecvError::Empty) => break,
-                    Err(mpsc::error::TryRecvError::Disconnected) => {
+                match begun.take(BATCH_BYTES) {
+                    Some(events) if events.is_empty() => break,
+                    Some(events) => self.deliver(events, &mut seen).await?,
+                    None => {
                         // The node has ended the subscription, because the subscriber was too slow or the retained
                         // events didn't all fit into the queue. They are still retained, so a new subscription gets the
                         // rest.
                         seen = seen.max(begun.scanned);
                         match self.node.requests.subscribe(self.names.keys().copied().collect(), Some(seen)).await {
                             Ok(again) => begun = again,
-                            Err(error) => return self.send_item(Err(error)).await,
+                            Err(error) => return self.send_error(error).await,
                         }
                     }
                 }
             }
             if expired {
                 // All events that were pushed to the session before it expired have been delivered.
-                return self.send_item(Err(RequestRefusal::SessionExpired.into())).await;
+                return self.send_error(RequestRefusal::SessionExpired.into()).await;
             }
             let caught_up = PushCursor::end_of(reached.unwrap_or_default());
             tokio::select! {
                 () = self.events.closed() => return None,
                 () = &mut cut_off => {
                     let why = "this node has lost its primary, and may miss events; go on at another node";
-                    return self.send_item(Err(NodeError::NotReady(why.to_owned()))).await;
+                    return self.send_error(NodeError::NotReady(why.to_owned())).await;
                 }
-                event = begun.events.recv() => if let Some(event) = event {
-                    self.deliver(event, &mut seen).await?;
-                },
+                () = begun.ready() => {}
                 _ = progress.tick(), if caught_up > seen => {
                     seen = caught_up;
                     heartbeats.reset();
-                    self.send_item(Ok(Item::Progress(self.cursor(seen)))).await?;
+                    self.send_progress(seen).await?;
                 }
                 // Without progress, the last position is repeated.
                 _ = heartbeats.tick(), if caught_up <= seen => {
-                    self.send_item(Ok(Item::Progress(self.cursor(seen)))).await?;
+                    self.send_progress(seen).await?;
                 }
                 _ = applied.changed(), if caught_up <= seen => {}
                 _ = session_checks.tick() => if let Some(session) = self.session {
@@ -188,30 +196,23 @@ impl SubscriptionStream {
         }
     }
 
-    fn cursor(&self, at: PushCursor) -> pb::Cursor {
-        pb::Cursor { lineage: self.lineage.0, log_index: at.index.0, ordinal: at.ordinal }
+    async fn deliver(&self, events: Vec<Arc<SubscriptionEvent>>, seen: &mut PushCursor) -> Option<()> {
+        *seen = events.iter().rev().find_map(|event| event.cursor).unwrap_or(*seen);
+        let bytes = events.iter().map(|event| EVENT_BYTES + event.push.payload.len()).sum();
+        let batch = EventBatch { lineage: self.lineage, names: self.names.clone(), events };
+        self.send(Ok(Delivery::Events(batch)), bytes).await
     }
 
-    async fn deliver(&self, event: SubscriptionEvent, seen: &mut PushCursor) -> Option<()> {
-        let topic = |push: &Push| self.names.get(&push.to).cloned().unwrap_or_default();
-        let item = match event {
-            SubscriptionEvent::Retained(retained) => {
-                *seen = retained.cursor;
-                let cursor = Some(self.cursor(retained.cursor));
-                Item::Push(pb::Push { cursor, topic: topic(&retained.push), payload: retained.push.payload })
-            }
-            SubscriptionEvent::Ephemeral(push) => {
-                Item::Ephemeral(pb::EphemeralPush { topic: topic(&push), payload: push.payload })
-            }
-        };
-        self.send_item(Ok(item)).await
+    async fn send_progress(&self, at: PushCursor) -> Option<()> {
+        self.send(Ok(Delivery::Progress(client_cursor(self.lineage, at))), EVENT_BYTES).await
     }
 
-    /// Sends an item. Returns None if the subscriber has disconnected.
-    async fn send_item(&self, item: Result<Item, NodeError>) -> Option<()> {
-        let bytes = item.as_ref().map_or(0, Item::encoded_len);
-        let told = item.map(|item| pb::SubscribeResponse { item: Some(item) });
-        let told = told.map_err(|error| errors::error_with_details(&self.node, error).into());
-        self.events.send(told, bytes, Subscription::BACKLOG_BYTES_MAX).await
+    async fn send_error(&self, error: NodeError) -> Option<()> {
+        self.send(Err(errors::error_with_details(&self.node, error).into()), 0).await
+    }
+
+    /// Returns None if the subscriber has disconnected.
+    async fn send(&self, message: Result<Delivery, Status>, bytes: usize) -> Option<()> {
+        self.events.send(message, bytes, Subscription::BACKLOG_BYTES_MAX).await
     }
 }

@@ -46,6 +46,7 @@ mod memory;
 mod outcome;
 mod page_set;
 mod page_sums;
+mod parts;
 mod patience;
 mod presenter;
 mod pushes;
@@ -76,6 +77,7 @@ pub use machine::{
     Stats, is_checkpoint,
 };
 pub use outcome::{AppliedEntry, Outcome, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
+pub use parts::StatePart;
 pub use presenter::{Presenter, Shown};
 pub use pushes::{CursorExpired, PushCursor, RetainedPush};
 pub use query::DetachedQuery;

@@ -13,7 +13,10 @@ use replicator_types::LogIndex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::outcome::Push;
+use crate::{
+    outcome::Push,
+    parts::{PARTS_LEVEL, StatePart},
+};
 
 mod encoding;
 
@@ -85,10 +88,12 @@ impl RetainedPushes {
         Self { chunks: VecDeque::new(), newest_bytes: 0, dropped: 0, len: 0, bytes: 0, bytes_max, trimmed: None }
     }
 
-    /// Adds the pushes of the entry at `index`, and drops the oldest ones beyond the limit.
+    /// Adds the pushes of the entry at `index`, and drops the oldest ones beyond the limit. `level` is the cluster's
+    /// feature level.
     #[inline]
-    pub(crate) fn keep(&mut self, index: LogIndex, pushes: &[Push]) {
-        for (ordinal, push) in (0u32..).zip(pushes) {
+    pub(crate) fn keep(&mut self, index: LogIndex, pushes: &[Push], level: u8) {
+        let is_retained = |push| level < PARTS_LEVEL || StatePart::named_by(push).is_none();
+        for (ordinal, push) in (0u32..).zip(pushes).filter(|(_, push)| is_retained(*push)) {
             self.add(RetainedPush { cursor: PushCursor { index, ordinal }, push: push.clone() });
         }
         self.limit_to(self.bytes_max);
@@ -219,8 +224,8 @@ mod tests {
     #[test]
     fn cursor_resumes_within_an_entry() {
         let mut kept = RetainedPushes::new(1 << 20);
-        kept.keep(LogIndex(3), &[push("a"), push("b")]);
-        kept.keep(LogIndex(5), &[push("c")]);
+        kept.keep(LogIndex(3), &[push("a"), push("b")], PARTS_LEVEL);
+        kept.keep(LogIndex(5), &[push("c")], PARTS_LEVEL);
         let texts = |after, max| -> Vec<Bytes> {
             kept.after(after, max).unwrap().into_iter().map(|kept| kept.push.payload).collect()
         };
@@ -232,12 +237,24 @@ mod tests {
     }
 
     #[test]
+    fn names_of_parts_are_retained_only_while_older_programs_retain_them() {
+        let pushes = [Push { to: *b"rsm-part12345678", payload: Bytes::new() }, push("a")];
+        let cursors = |level| -> Vec<PushCursor> {
+            let mut kept = RetainedPushes::new(1 << 20);
+            kept.keep(LogIndex(3), &pushes, level);
+            kept.iter().map(|kept| kept.cursor).collect()
+        };
+        assert_eq!(cursors(PARTS_LEVEL - 1), [cursor(3, 0), cursor(3, 1)]);
+        assert_eq!(cursors(PARTS_LEVEL), [cursor(3, 1)]);
+    }
+
+    #[test]
     fn chunk_size_does_not_affect_results() {
         let (mut kept, mut plain) = (RetainedPushes::new(1_000 * (PUSH_OVERHEAD_BYTES + 133)), VecDeque::new());
         for index in 1..3_000 {
             let payload = vec![index as u8; [500, 0, 30, 0][index as usize % 4]];
             let pushes = vec![Push { to: [7; 16], payload: payload.into() }; 1 + index as usize % 3];
-            kept.keep(LogIndex(index), &pushes);
+            kept.keep(LogIndex(index), &pushes, PARTS_LEVEL);
             plain.extend(
                 (0u32..).zip(pushes).map(|(ordinal, push)| RetainedPush { cursor: cursor(index, ordinal), push }),
             );
@@ -260,10 +277,10 @@ mod tests {
     #[test]
     fn cursor_before_the_trimmed_pushes_has_expired() {
         let mut kept = RetainedPushes::new(2 * (PUSH_OVERHEAD_BYTES + 1));
-        kept.keep(LogIndex(1), &[push("a"), push("b"), push("c")]);
+        kept.keep(LogIndex(1), &[push("a"), push("b"), push("c")], PARTS_LEVEL);
         assert_eq!(kept.after(PushCursor::default(), 9), Err(CursorExpired { trimmed: cursor(1, 0) }));
         assert_eq!(kept.after(cursor(1, 0), 9).unwrap().len(), 2);
-        kept.keep(LogIndex(2), &[push("too long to be kept at all: dropped at once, with all before it, and then some more, so that it is more than two")]);
+        kept.keep(LogIndex(2), &[push("too long to be kept at all: dropped at once, with all before it, and then some more, so that it is more than two")], PARTS_LEVEL);
         assert_eq!(kept.after(cursor(1, 2), 9), Err(CursorExpired { trimmed: cursor(2, 0) }));
         assert!(kept.after(cursor(2, 0), 9).unwrap().is_empty());
     }

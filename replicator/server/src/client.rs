@@ -261,6 +261,6 @@ impl ReplicatorService for ClientApi {
         let subscriber = Subscriber { node, application, user, topics, memory: memory.clone() };
         subscriber.check().await?;
         let events = subscribe::subscribe(self.node.clone(), memory, request.into_inner(), deadline).await;
-        self.respond(events.map(|events| Box::pin(subscriber.watch_permission(events)) as _))
+        self.respond(events.map(|events| Box::pin(subscribe::responses(subscriber.watch_permission(events))) as _))
     }
 }

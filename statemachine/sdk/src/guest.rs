@@ -4,6 +4,7 @@
 use crate::{
     Context, Output, StateMachine,
     context::{Call, USER_FIELD_BYTES_MAX},
+    parts::{self, CallKind},
     slot::Slot,
     stream::RestoreStream,
 };
@@ -58,6 +59,7 @@ impl<M: StateMachine> Guest<M> {
         let (call, mut context, request) = Context::split(&self.input[..len]);
         let (machine, output) = (self.slot.get_mut(), &mut self.output);
         output.begin(matches!(call, Call::Request | Call::Timer | Call::TimerFailed));
+        parts::begin(CallKind::Entry);
         match call {
             Call::Request => machine.apply(&context, request, output),
             Call::Tick => machine.tick(&context, output),
@@ -72,6 +74,7 @@ impl<M: StateMachine> Guest<M> {
                 machine.answer(&context, fetch, request, output)
             }
         }
+        parts::end(output);
         output.list()
     }
 
@@ -81,7 +84,9 @@ impl<M: StateMachine> Guest<M> {
         let (call, context, request) = Context::split(&self.input[..len]);
         assert!(call == Call::Request, "a query has the kind of a request");
         self.output.begin(true);
+        parts::begin(CallKind::Query);
         self.slot.get().query(&context, request, &mut self.output);
+        parts::end(&mut self.output);
         self.output.list()
     }
 

@@ -74,6 +74,7 @@ mod memory;
 #[cfg_attr(not(target_arch = "wasm32"), allow(dead_code))]
 mod message;
 mod output;
+pub mod parts;
 mod piped;
 mod refusing;
 mod sha256;
@@ -93,6 +94,7 @@ pub use context::{Context, HEADER_BYTES, Kind, SessionId, USER_BYTES_MAX};
 #[doc(hidden)]
 pub use describe::{Description, describe};
 pub use output::{Output, TopicId};
+pub use parts::{changed, depends_on};
 pub use piped::{Piped, RecordReader};
 pub use refusing::refuse;
 pub use shown::Shown;

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use crate::{SessionId, sha256::sha256};
+use crate::{SessionId, parts, sha256::sha256};
 
 /// Size of the header that precedes a record's payload, in bytes.
 pub(crate) const RECORD_HEADER_BYTES: usize = 24;
@@ -165,6 +165,14 @@ impl Output {
     /// and only if all nodes know fetches. Otherwise the call is undone like a panic.
     pub fn fetch(&mut self, fetch: [u8; 16], request: &[u8]) {
         self.record(TAG_FETCH, &fetch, |list| list.extend_from_slice(request));
+    }
+
+    /// Names a part of the state that the call has changed or read.
+    pub(crate) fn name_part(&mut self, hash: u64) {
+        let mut to = [0; 16];
+        to[..8].copy_from_slice(&parts::PREFIX);
+        to[8..].copy_from_slice(&hash.to_le_bytes());
+        self.record(TAG_PUSH, &to, |_| {});
     }
 
     /// Appends a record to the output. Returns its location in the list.

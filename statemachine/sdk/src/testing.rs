@@ -1,17 +1,20 @@
 //! Runs a machine natively in unit tests, with the same input bytes as from a host.
 
 mod recorded;
+mod watched;
 
 use std::{
     collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
 };
 
+use self::watched::{Answer, WatchedQuery};
 use crate::{
     Context, SessionId, StateMachine, TopicId,
     context::{Call, UserName},
     guest::Guest,
     output::{TAG_FETCH, TAG_LOG, TAG_PUSH, TAG_REPLY, records as output_records},
+    parts::PREFIX,
     stream::{RestoreStream, SnapshotStream},
 };
 
@@ -30,6 +33,9 @@ pub(crate) struct Refused(pub(crate) String);
 const TIMERS_MAX: u64 = 1_000;
 
 /// A machine with its own log. Every call is a log entry, one millisecond after the previous one.
+///
+/// After a query has [named its parts](crate::depends_on), each later call panics if it changes the query's answer but
+/// none of these parts.
 pub struct Harness<M> {
     guest: Guest<M>,
     /// The machine's initial state: the configuration, and the schema and chunks of a snapshot.
@@ -48,6 +54,8 @@ pub struct Harness<M> {
     opened: u64,
     /// The fetches without an answer so far, oldest first: the machine's ids, and the HTTP requests.
     fetches: Vec<Fetch>,
+    /// The latest queries that have named their parts, oldest first.
+    watched: Vec<WatchedQuery>,
 }
 
 /// A fetch of the machine, whose answer is awaited.
@@ -145,6 +153,7 @@ impl Outcome {
             let payload = payload.to_vec();
             match tag {
                 TAG_REPLY => outcome.reply = Some(payload),
+                TAG_PUSH if to.starts_with(&PREFIX) => {}
                 TAG_PUSH => outcome.pushes.push(Push { to, payload }),
                 TAG_LOG => outcome.logs.push(String::from_utf8(payload).expect("log lines are UTF-8")),
                 TAG_FETCH => fetches.push(Fetch { id: to, request: payload }),
@@ -180,6 +189,7 @@ impl<M: StateMachine> Harness<M> {
             users: BTreeMap::new(),
             opened: 0,
             fetches: Vec::new(),
+            watched: Vec::new(),
         })
     }
 
@@ -315,7 +325,9 @@ impl<M: StateMachine> Harness<M> {
         let context = Context { kind, index, session, time_us, sequence: 0, seed: [0; 16], user };
         let len = self.write_input(Call::Request, &context, request);
         let mut fetches = Vec::new();
-        let outcome = Outcome::read(session, self.guest.query(len), &mut fetches);
+        let list = self.guest.query(len);
+        let (outcome, answer) = (Outcome::read(session, list, &mut fetches), Answer::read(list));
+        self.watch(context, request, answer);
         assert!(fetches.is_empty(), "a query can't fetch: a cluster would refuse its output");
         outcome
     }
@@ -363,6 +375,8 @@ impl<M: StateMachine> Harness<M> {
         match applied.map_err(|panicked| panicked.downcast::<Refused>()) {
             Ok(outcome) => {
                 self.applied.push(input);
+                let changed = Answer::read(self.guest.output.list());
+                self.check_watched(call, context, request, &changed);
                 Ok(outcome)
             }
             Err(Ok(refused)) => {

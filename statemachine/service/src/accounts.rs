@@ -15,6 +15,7 @@ use std::{collections::BTreeMap, time::Duration};
 use ed25519_dalek::{Signature, VerifyingKey};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use statemachine::parts::{also_depends_on, changed};
 
 use self::{
     codes::Code,
@@ -28,6 +29,8 @@ const ACCOUNTS_MAX: usize = 500_000;
 const LOGINS_MAX: usize = 20;
 /// Maximum length of an account's name, of a salt, and of a browser's description.
 const TEXT_BYTES_MAX: usize = 64;
+/// The part of the state that says which accounts exist, for live queries. Each login is a part too, named by its user.
+const ACCOUNTS_PART: &str = "$accounts";
 
 /// The application's own accounts, as a part of its state. `#[service(accounts = FIELD)]` names the field. Then
 /// [`Context::user`] is the [account](User::account) to which the caller has logged in.
@@ -138,6 +141,7 @@ impl Accounts {
     /// Returns the user of the account with this name, whatever the name's case and Unicode form.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<User> {
+        also_depends_on(ACCOUNTS_PART);
         self.accounts.get(&folded(name))?.as_ref().map(Account::user)
     }
 
@@ -147,7 +151,9 @@ impl Accounts {
         let deleted = self.entry(user).and_then(Option::take);
         for login in deleted.iter().flat_map(|account| &account.logins) {
             self.logins.remove(&login.user);
+            changed(login.user.as_str());
         }
+        changed(ACCOUNTS_PART);
         deleted.is_some()
     }
 
@@ -240,6 +246,7 @@ impl Accounts {
                 let namesakes = self.freed.get(&folded).copied().unwrap_or_default();
                 let account = Account { name, password, logins: Vec::new(), ended: 0, namesakes, codes: Vec::new() };
                 self.accounts.insert(folded.clone(), Some(account));
+                changed(ACCOUNTS_PART);
                 self.log_in(folded, login(checked_text(device)?));
             }
             AccountRequest::LogIn { name, signature, device } => {
@@ -281,6 +288,7 @@ impl Accounts {
     }
 
     fn account_of(&self, login: &User) -> Option<&Account> {
+        also_depends_on(login.as_str());
         self.accounts.get(self.logins.get(login)?)?.as_ref()
     }
 
@@ -313,6 +321,7 @@ impl Accounts {
     }
 
     fn log_out(&mut self, login: &User) {
+        changed(login.as_str()); // Each login begins with this call too.
         let name = self.logins.remove(login);
         if let Some(account) = name.and_then(|name| self.accounts.get_mut(&name)?.as_mut()) {
             account.logins.retain(|other| other.user != *login);

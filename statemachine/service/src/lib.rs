@@ -107,7 +107,7 @@ mod timers;
 mod user;
 
 pub use service_macros::service;
-pub use statemachine::SessionId;
+pub use statemachine::{SessionId, changed, depends_on};
 
 #[cfg(feature = "accounts")]
 pub use crate::accounts::Accounts;

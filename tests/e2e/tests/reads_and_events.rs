@@ -101,6 +101,35 @@ fn live_query_never_goes_back_in_time_when_its_watcher_moves() {
 }
 
 #[test]
+fn live_query_with_parts_follows_its_part_its_session_and_the_limits() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("tally")).await?;
+        let client = cluster.client()?;
+        let (writer, session) = (client.open_session(None).await?, client.open_session(None).await?);
+        let long = "x".repeat(10_000); // It takes more than the lowest limit on fuel.
+        let get = format!(r#"{{"get": {{"name": "{long}"}}}}"#);
+        let mut both = [client.watch(get.clone(), None), client.watch(get, Some(&session))];
+        for value in 0..3 {
+            for results in &mut both {
+                let answer = tokio::time::timeout(10 * SECOND, results.next()).await?.context("it has ended")??;
+                ensure!(answer.response == format!(r#"{{"ok":{value}}}"#), "{answer:?} instead of {value}");
+            }
+            for name in ["y", &long].into_iter().filter(|_| value < 2) {
+                writer.execute(format!(r#"{{"add": {{"name": "{name}", "amount": 1}}}}"#)).await?;
+            }
+        }
+        // The module names no part for these changes.
+        session.close().await?;
+        let expired = tokio::time::timeout(10 * SECOND, both[1].next()).await?;
+        ensure!(matches!(expired, Some(Err(Error::SessionExpired { .. }))), "{expired:?}");
+        cluster.replicator(&["limits", "--query-fuel", "10000"]).await?.exits(0)?;
+        let trapped = tokio::time::timeout(10 * SECOND, both[0].next()).await?;
+        ensure!(matches!(trapped, Some(Err(Error::ModuleTrapped { .. }))), "{trapped:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn session_read_waits_for_its_index_and_local_read_does_not() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;

@@ -100,7 +100,7 @@ impl State {
             Command::Erase { before } => self.erase(position, entry.seed, *before)?.into(),
             Command::Activate { .. } => unreachable!("the machine calls `activate` for that"),
         };
-        self.pushes.keep(position.index, &applied.pushes);
+        self.pushes.keep(position.index, &applied.pushes, self.metadata.level);
         Ok(applied)
     }
 

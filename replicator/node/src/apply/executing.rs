@@ -91,6 +91,7 @@ impl ApplyLoop {
             tracing::debug!(id = %entry.seed, index = position.index.0, "applied a request");
         }
         self.hub.publish(position.index, &applied.pushes);
+        self.hub.changes.record(position.index, &applied);
         self.state.count_memory_refusal(&applied.outcome);
         if results.has_waiters {
             let digest = self.machine.digest();

@@ -13,7 +13,7 @@ use tokio::{
 
 use super::{
     AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, LongExecutions, OwnOutcome, QueryGroup,
-    ReportedEntries, SlowState, SubscriptionHub, WORK_MAX, Waiters,
+    ReportedEntries, SlowState, StateChanges, SubscriptionHub, WORK_MAX, Waiters,
 };
 use crate::{quarantine::Quarantine, shelf::ModuleCache};
 
@@ -61,6 +61,7 @@ pub(crate) struct ApplyHandle {
     pub(crate) queries: mpsc::Sender<QueryGroup>,
     pub(crate) state: watch::Receiver<AppliedState>,
     pub(crate) slow_state: watch::Receiver<SlowState>,
+    pub(crate) changes: StateChanges,
     pub(crate) waiters: Arc<Waiters>,
     pub(crate) client_memory: ClientMemory,
     pub(crate) quarantine: Arc<Quarantine>,
@@ -107,10 +108,22 @@ impl ApplyHandle {
             times: ExecutionTimes::default(),
             long_executions: long_executions.clone(),
         };
+        let changes = applying.hub.changes.clone();
         // The guest's stack, and some room for the host's own frames.
         let stack_bytes = replicator_machine::APPLY_STACK_BYTES_MIN + (1 << 20);
         environment.threads.start_apply("apply", stack_bytes, applying.run(queue, asked).boxed())?;
-        Ok(Self { work, queries, state, slow_state, waiters, client_memory, quarantine, reported, long_executions })
+        Ok(Self {
+            work,
+            queries,
+            state,
+            slow_state,
+            changes,
+            waiters,
+            client_memory,
+            quarantine,
+            reported,
+            long_executions,
+        })
     }
 
     /// Whether the loop has ended, so that it answers nobody.

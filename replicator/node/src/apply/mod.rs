@@ -33,7 +33,7 @@ pub(crate) use self::{
     long::{LongExecutions, ReportedEntries},
     queries::{EvaluatedQuery, QueryGroup},
     renewal::CommittedLog,
-    subscriptions::SubscriptionHub,
+    subscriptions::{Dependency, StateChanges, SubscriptionHub, TakenChanges},
     waiters::{Admissions, EntryKind, EntryOutcome, EntryResult, OutcomesSender, ReplyTo, Waiters},
 };
 pub use self::{
@@ -257,7 +257,7 @@ impl ApplyLoop {
 
     /// Drops all waiters and subscribers. Their clients try again, here or at another node.
     fn drop_clients(&mut self) {
-        self.hub = SubscriptionHub::new(&self.client_memory);
+        self.hub.clear();
         self.waiters.clear();
     }
 

@@ -5,7 +5,7 @@ use std::{sync::Weak, time::Duration};
 
 use bytes::Bytes;
 use replicator_environment::{Panicked, catch_panic};
-use replicator_machine::{DetachedQuery, Halt, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
+use replicator_machine::{DetachedQuery, Halt, Push, QueryOutcome, RequestRefusal, RequestResult, StatePart, Trap, TrapKind};
 use replicator_types::{LogIndex, SessionId, User};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -31,13 +31,15 @@ pub(crate) struct EvaluatedQuery {
     pub(crate) result: QueryAnswer,
     /// Whether the result is equal for all users.
     pub(crate) is_for_all: bool,
+    /// The parts of the state that the query has named.
+    pub(crate) parts: Vec<StatePart>,
     /// How long the machine took for the query.
     pub(crate) took: Duration,
 }
 
 impl EvaluatedQuery {
     pub(crate) fn failed(error: NodeError, took: Duration) -> Self {
-        Self { result: Err(error), is_for_all: true, took }
+        Self { result: Err(error), is_for_all: true, parts: Vec::new(), took }
     }
 }
 
@@ -189,7 +191,7 @@ impl ApplyLoop {
     /// caller adds how long it took.
     fn deliver(&mut self, outcome: Result<QueryOutcome, Panicked>, index: LogIndex) -> EvaluatedQuery {
         let took = Duration::ZERO;
-        let (result, is_for_all, pushes, logs) = match outcome {
+        let (result, is_for_all, mut pushes, logs) = match outcome {
             Ok(QueryOutcome::Answered { result, is_for_all, pushes, logs }) => (result, is_for_all, pushes, logs),
             Ok(QueryOutcome::Refused(refusal)) => return EvaluatedQuery::failed(refusal.into(), took),
             Err(panicked) => return EvaluatedQuery::failed(panic_error(&panicked), took),
@@ -197,6 +199,7 @@ impl ApplyLoop {
         for line in logs {
             tracing::info!(target: "module", index = index.0, "query: {line}");
         }
+        let parts = StatePart::take_from(&mut pushes);
         // Pushes that don't fit into the memory for clients are lost.
         let count = |push: Push| Some(Push { to: push.to, payload: self.client_memory.count(push.payload).ok()? });
         let pushes: Vec<Push> = pushes.into_iter().filter_map(count).collect();
@@ -211,7 +214,7 @@ impl ApplyLoop {
             }
             RequestResult::Trap(trap) => Err(NodeError::QueryTrapped(trap)),
         };
-        EvaluatedQuery { result, is_for_all, took }
+        EvaluatedQuery { result, is_for_all, parts, took }
     }
 }
 

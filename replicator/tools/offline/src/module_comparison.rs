@@ -285,7 +285,7 @@ impl NewMachine {
             Some((Entry { command: Command::Activate { .. }, .. }, _)) => self.machine.skip(position),
             Some((entry, old)) => {
                 self.tally.add(entry, old);
-                let new = self.machine.apply(position, entry);
+                let new = self.machine.apply(position, entry).map(AppliedEntry::without_parts);
                 let new = new.map_err(|source| OfflineError::Halt { position, source })?;
                 DearestCall::update(&mut self.dearest_call, &self.machine, position, (entry, &new));
                 self.differences.compare(position, entry, old, new);

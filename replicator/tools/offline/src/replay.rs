@@ -206,10 +206,11 @@ impl<'h> Replay<'h> {
     }
 
     fn apply(&mut self, position: Position, entry: &Entry) -> Result<AppliedEntry, OfflineError> {
-        let applied = self.machine.apply(position, entry).map_err(|source| match source {
-            Halt::ModuleMissing(hash) => self.history.no_module(hash),
-            source => OfflineError::Halt { position, source },
-        })?;
+        let applied =
+            self.machine.apply(position, entry).map(AppliedEntry::without_parts).map_err(|source| match source {
+                Halt::ModuleMissing(hash) => self.history.no_module(hash),
+                source => OfflineError::Halt { position, source },
+            })?;
         self.tally.add(entry, &applied);
         Ok(applied)
     }

@@ -30,7 +30,7 @@ use super::answer::Answer;
 use crate::memory::BodyMemory;
 
 /// Minimum size of an answer or message that is compressed. Shorter ones fit into one packet anyway.
-const BYTES_MIN: usize = 1_024;
+pub(super) const BYTES_MIN: usize = 1_024;
 /// How much is compressed at a time. Between these steps the thread can run other tasks, and the rest of an answer waits
 /// for a slow client.
 const STEP_BYTES: usize = 32 << 10;

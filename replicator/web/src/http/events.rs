@@ -1,6 +1,8 @@
 //! Server-sent events of the HTTP API: `/v1/events/TOPICS`, for `EventSource` and `curl`, and what other streams of
 //! events share with it.
 
+mod parts;
+
 use std::{borrow::Cow, io, time::Instant};
 
 use bytes::Bytes;
@@ -20,11 +22,16 @@ use tonic::{
     },
 };
 
+pub(super) use self::parts::{Form, texts_of};
 use super::{
     answer::{Answer, HttpError},
     arguments::{decoded, text_of},
 };
-use crate::{DEADLINE, errors, subscribe, users::Subscriber};
+use crate::{
+    DEADLINE, errors,
+    subscribe::{self, Delivery},
+    users::Subscriber,
+};
 
 /// Makes an `EventSource` reconnect after a second.
 const RETRY: &str = "retry: 1000\n\n";
@@ -34,13 +41,13 @@ pub(super) const HEARTBEAT: &str = ":\n\n";
 pub(super) type Text = io::Result<String>;
 
 /// A message of a subscription.
-pub(super) type Message = Result<pb::SubscribeResponse, Status>;
+pub(super) type Message = Result<Delivery, Status>;
 
 /// Streams the events of the subscriber's topics: those after the event that the header `Last-Event-ID` names, or only
 /// new ones.
 pub(super) async fn events(subscriber: Subscriber, headers: &HeaderMap) -> Result<Answer, HttpError> {
     let subscribed = subscribe_events(subscriber, last_seen(headers, None)).await;
-    answer(headers, subscribed.map(|messages| messages.map(|message| text_of_message(message, event_text))))
+    answer(headers, subscribed.map(|messages| messages.flat_map(|message| texts_of(message, Form::Event, |_| true))))
 }
 
 /// The topics in the last part of a path, such as `seats,prices`. Commas within a topic's name are written as `%2C`.
@@ -75,11 +82,6 @@ pub(super) async fn subscribe_events(
     Ok(subscriber.watch_permission(events))
 }
 
-/// Formats a message of a subscription with `write`.
-pub(super) fn text_of_message(message: Message, write: impl FnOnce(pb::SubscribeResponse) -> String) -> Text {
-    message.map(write).map_err(|status| io::Error::other(status.message().to_owned()))
-}
-
 /// Answers with a stream.
 ///
 /// A browser's `EventSource` never reconnects after a status other than 200. So while this node can't serve, it answers
@@ -94,7 +96,7 @@ pub(super) fn answer<T: Into<Bytes>>(
         Ok(texts) => {
             let retry = is_event_source.then(|| Ok(Bytes::from(RETRY)));
             let parts = stream::iter(retry).chain(texts.map(|text| text.map(Into::into)));
-            Body::new(StreamBody::new(parts.map(|part| part.map(Frame::data))))
+            Body::new(StreamBody::new(parts::join_ready(parts).map(|part| part.map(Frame::data))))
         }
         Err(failed) if is_event_source && failed.is_temporary() => Body::new(Full::from(RETRY)),
         Err(failed) => return Err(failed),

@@ -3,21 +3,17 @@
 use std::{collections::HashMap, mem, time::Instant};
 
 use bytes::Bytes;
-use futures::{
-    Stream, StreamExt as _,
-    future::{self, Either},
-    stream,
-};
+use futures::{Stream, StreamExt as _, future::Either, stream};
 use replicator_machine::PushCursor;
 use replicator_node::{Node, NodeError};
-use replicator_proto::replicator::v1::{self as pb, subscribe_response::Item};
+use replicator_proto::replicator::v1 as pb;
 use replicator_types::Lineage;
 use tonic::codegen::http::StatusCode;
 
 use super::{
     answer::HttpError,
-    events::{Text, text_of_message},
-    watch::{add_empty_topic, over_limit, refusal_text, watched_text, with_end},
+    events::{Form, Text, texts_of},
+    watch::{add_empty_topic, over_limit, refusal_text, with_end},
 };
 use crate::{
     DEADLINE, errors,
@@ -39,16 +35,10 @@ impl FollowedTopics {
         self.0.extract_if(move |_, after| after.is_some_and(|after| after < trimmed)).map(|(topic, _)| topic)
     }
 
-    /// Whether the page gets this message. It already has the events up to a topic's position, and must not get those
+    /// Whether the page gets an event. It already has the events up to a topic's position, and must not get those
     /// of a topic that was refused.
-    fn wants(&self, message: &pb::SubscribeResponse) -> bool {
-        match &message.item {
-            Some(Item::Push(pb::Push { cursor: Some(at), topic, .. })) => {
-                self.0.get(topic).is_some_and(|after| after.is_none_or(|after| push_cursor(*at) > after))
-            }
-            Some(Item::Ephemeral(push)) => self.0.contains_key(&push.topic),
-            _ => true,
-        }
+    fn wants(&self, topic: &str, cursor: Option<PushCursor>) -> bool {
+        self.0.get(topic).is_some_and(|after| cursor.is_none() || cursor > *after)
     }
 }
 
@@ -101,15 +91,14 @@ pub(super) async fn follow(
     subscriber.topics = followed.0.keys().cloned().collect();
 
     let messages = stream::select(with_end(events).map(Either::Left), subscriber.later_refusals().map(Either::Right));
-    let texts = messages.filter_map(move |message| {
-        future::ready(match message {
-            Either::Left(Ok(message)) if !followed.wants(&message) => None,
-            Either::Left(message) => Some(text_of_message(message, watched_text)),
-            Either::Right((topic, status)) => {
-                followed.0.remove(&topic);
-                Some(Ok(refusal_text("topic", topic.into(), &status.into())))
-            }
-        })
+    let texts = messages.flat_map(move |message| match message {
+        Either::Left(message) => {
+            texts_of(message, Form::Watched, |event| followed.wants(event.topic(), event.cursor()))
+        }
+        Either::Right((topic, status)) => {
+            followed.0.remove(&topic);
+            stream::iter(vec![Ok(refusal_text("topic", topic.into(), &status.into()))])
+        }
     });
     Ok(stream::iter([Ok(refusals)]).chain(texts))
 }
@@ -146,11 +135,8 @@ mod tests {
         assert_eq!(followed.oldest_position(), Some(at(3)));
         assert_eq!(followed.remove_expired(at(5)).collect::<Vec<_>>(), ["old"]);
         assert_eq!(followed.oldest_position(), Some(at(7)));
-        let wants = |topic: &str, log_index| {
-            let cursor = Some(pb::Cursor { lineage: 1, log_index, ordinal: 0 });
-            let push = pb::Push { cursor, topic: topic.to_owned(), payload: Bytes::new() };
-            followed.wants(&pb::SubscribeResponse { item: Some(Item::Push(push)) })
-        };
+        assert!(followed.wants("recent", None) && !followed.wants("old", None), "ephemeral events");
+        let wants = |topic: &str, index| followed.wants(topic, Some(at(index)));
         assert_eq!(
             [("recent", 7), ("recent", 8), ("new", 1), ("old", 9)].map(|(topic, at)| wants(topic, at)),
             [false, true, true, false]

@@ -26,8 +26,8 @@ use super::{
     arguments::{hold_parsed, pairs},
     compression::{GZIP_HEADER, MessageCompressor, accepts_gzip},
     events::{
-        Message, Text, answer, data, event_text, id, json_of, last_seen, reconnect_answer, subscribe_events,
-        text_of_message,
+        Form, Message, Text, answer, data, event_text, id, json_of, last_seen, reconnect_answer, subscribe_events,
+        texts_of,
     },
     live::{self, PageQuery},
     pages::Pages,
@@ -94,7 +94,7 @@ pub(super) async fn watch(
             None => {
                 add_empty_topic(&mut subscriber.topics);
                 let events = subscribe_events(subscriber, last_seen(headers, after)).await?;
-                with_end(events).map(|message| text_of_message(message, watched_text)).boxed()
+                with_end(events).flat_map(|message| texts_of(message, Form::Watched, |_| true)).boxed()
             }
             Some(positions) => {
                 let excess = queries.split_off(queries.len().min(QUERIES_MAX));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service::{Context, service};
+use service::{Context, changed, depends_on, service};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Tally {
@@ -27,12 +27,14 @@ impl Tally {
     fn add(&mut self, cx: &mut Context, name: String, amount: i64) -> Result<i64, String> {
         let value = self.values.entry(name.clone()).or_default();
         *value = value.checked_add(amount).ok_or("it would overflow")?;
+        changed(&name);
         cx.emit("counters", &Changed { name: &name, value: *value });
         Ok(*value)
     }
 
     /// A counter's value.
     fn get(&self, name: String) -> i64 {
+        depends_on(&name);
         self.values.get(&name).copied().unwrap_or_default()
     }
 

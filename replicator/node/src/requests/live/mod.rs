@@ -1,9 +1,9 @@
 //! Live queries: clients watch a query, and get its result now and after each change.
 //!
-//! One task evaluates the queries after the machine has applied entries. Identical queries are evaluated only once for
-//! all clients, or once per user if the result depends on the user. The more time a query takes, the less often it is
-//! evaluated, so that most of the machine's time remains for requests. A slow client may miss intermediate results, but
-//! never the latest one.
+//! One task evaluates a query again when an entry has changed a part of the state that the query has named. If it has
+//! named none, that is after every entry. Identical queries are evaluated only once for all clients, or once per user
+//! if the result depends on the user. The more time a query takes, the less often it is evaluated, so that most of the
+//! machine's time remains for requests. A slow client may miss intermediate results, but never the latest one.
 //!
 //! A new watcher gets its first result immediately, from an evaluation that doesn't wake the other watchers. So they get
 //! results at the same rate, however many clients connect.
@@ -14,6 +14,7 @@
 mod schedule;
 #[cfg(test)]
 mod tests;
+mod watched;
 mod watcher;
 
 use std::{
@@ -23,14 +24,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::OptionFuture};
 use replicator_environment::contain_panics;
 use replicator_types::LogIndex;
 use tokio::sync::{Notify, Semaphore};
 
 pub use self::watcher::{LiveQuery, LiveResult, ResultTag};
 use self::{
-    schedule::{INTERVAL_MIN, Next, Queries},
+    schedule::{Next, Queries, QueryId},
+    watched::INTERVAL_MIN,
     watcher::Results,
 };
 use super::{ReadConsistency, Requests};
@@ -47,14 +49,14 @@ pub(super) struct LiveQueries {
     /// Limits the number of watchers: has a permit for each one that may still be added.
     room: Arc<Semaphore>,
     /// Wakes the task that evaluates the queries.
-    added: Notify,
+    wake: Notify,
 }
 
 impl LiveQueries {
     /// `bytes_max` limits the memory of all queries with their results.
     pub(super) fn new(bytes_max: usize) -> Self {
         let queries = Mutex::new(Queries::new(bytes_max));
-        Self { queries, room: Arc::new(Semaphore::new(WATCHERS_MAX)), added: Notify::new() }
+        Self { queries, room: Arc::new(Semaphore::new(WATCHERS_MAX)), wake: Notify::new() }
     }
 
     /// Runs the task that evaluates the queries. If it panics, the watchers are sent away, and the next one starts a new
@@ -74,18 +76,24 @@ impl LiveQueries {
     fn watch(self: &Arc<Self>, query: QueryRequest, must_see: LogIndex, known: Option<ResultTag>) -> Option<LiveQuery> {
         let permit = self.room.clone().try_acquire_owned().ok()?;
         let results = self.add(QueryRequest { user: None, ..query.clone() }, must_see)?;
-        let own = query.user.is_some().then(|| (self.clone(), query));
-        Some(LiveQuery { results, must_see, known, own, _permit: permit })
+        let own = query.user.is_some().then_some(query);
+        Some(LiveQuery { live: self.clone(), results, must_see, known, own, _permit: permit })
     }
 
     /// Adds a watcher for one query, and wakes the task if the query must be evaluated. None if a limit is reached.
     fn add(&self, query: QueryRequest, must_see: LogIndex) -> Option<Results> {
-        let results = self.queries().add(query, must_see);
-        // Also wake the task if a limit is reached, so that it removes queries whose watchers have left.
-        if results.as_ref().is_none_or(|results| results.first.is_some()) {
-            self.added.notify_one();
+        let results = self.queries().add(query, must_see)?;
+        if results.first.is_some() {
+            self.wake.notify_one();
         }
-        results
+        Some(results)
+    }
+
+    /// Removes a watcher. After the last one, wakes the task so that it ends.
+    fn leave(&self, query: QueryId) {
+        if self.queries().leave(query) {
+            self.wake.notify_one();
+        }
     }
 }
 
@@ -116,23 +124,17 @@ impl Requests {
         loop {
             let index = applied.borrow_and_update().index().unwrap_or_default();
             let began = Instant::now();
+            self.live.queries().outdate(self.applier.changes.take());
             let next = self.live.queries().next(index, began);
             let choosing = began.elapsed();
             match next {
                 Next::End => return,
                 Next::Wait(due) => {
-                    self.live.queries().rest(choosing);
-                    let changed = async {
-                        match due {
-                            Some(due) => tokio::time::sleep_until(due.into()).await,
-                            None => {
-                                let _ = applied.changed().await;
-                            }
-                        }
-                    };
+                    let due = OptionFuture::from(due.map(|due| tokio::time::sleep_until(due.into())));
                     tokio::select! {
-                        () = changed => {}
-                        () = self.live.added.notified() => {}
+                        Some(()) = due => {}
+                        Ok(()) = applied.changed() => {}
+                        () = self.live.wake.notified() => {}
                     }
                 }
                 Next::Evaluate(group) => {

@@ -1,109 +1,45 @@
-//! Decides which live queries are evaluated next, and passes the results to the watchers.
+//! Decides which live queries are evaluated next.
+//!
+//! A query with a result is either *current*, and listed under everything that it depends on, or *outdated*, and queued
+//! for its next evaluation. So a change costs time only for the queries that it outdates.
+//!
+//! No change is missed, because one task takes turns at two steps: it applies all changes so far to the lists, and it
+//! evaluates queries and lists them anew. A change during an evaluation waits for the next step.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     mem,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use replicator_types::LogIndex;
-use sha2::{Digest as _, Sha256};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
-use super::watcher::{LiveResult, ResultTag, Results};
+use super::{
+    watched::{Newcomer, Watched},
+    watcher::Results,
+};
 use crate::{
-    apply::{EvaluatedQuery, QueryRequest},
+    apply::{Dependency, EvaluatedQuery, QueryRequest, TakenChanges},
     error::NodeError,
 };
 
 /// Maximum number of different live queries on a node.
 const QUERIES_MAX: usize = 16_384;
-/// What a query needs besides its request and its result, in bytes.
-const QUERY_BYTES: usize = 1 << 10;
-/// Minimum interval between two evaluations of a query.
-pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Maximum number of queries that are sent to the machine together.
 const GROUP_MAX: usize = 256;
 /// After results were evaluated and sent, live queries pause for this many times as long, to leave the node to others.
-/// Each single query pauses even longer, so that a slow one rarely delays the others.
 const REST: u32 = 9;
-const REST_OF_QUERY: u32 = 20;
 
-/// A watcher that waits for its first result.
-struct Newcomer {
-    /// The log index that the result must include.
-    must_see: LogIndex,
-    result: oneshot::Sender<LiveResult>,
-}
-
-/// A query with at least one watcher.
-struct Watched {
-    /// The latest result for all watchers. None until the first evaluation.
-    result: watch::Sender<Option<LiveResult>>,
-    /// Whether new watchers got a later result that differs from `result`. Then the next update must wake them, even if
-    /// it equals `result`.
-    is_behind: bool,
-    newcomers: Vec<Newcomer>,
-    /// Whether the query is in `Queries::awaited`, the queue of queries with new watchers.
-    is_awaited: bool,
-    /// When the query may be evaluated again because of changes.
-    due: Instant,
-}
-
-impl Watched {
-    fn new() -> Self {
-        let result = watch::Sender::new(None);
-        Self { result, is_behind: false, newcomers: Vec::new(), is_awaited: false, due: Instant::now() }
-    }
-
-    /// The log index of the latest result.
-    fn evaluated(&self) -> Option<LogIndex> {
-        self.result.borrow().as_ref().map(|result| result.index)
-    }
-
-    /// The memory of the latest result, in bytes.
-    fn bytes(&self) -> usize {
-        self.result.borrow().as_ref().map_or(0, LiveResult::bytes)
-    }
-
-    /// Passes a result to the new watchers that wait for one. An update also goes to the other watchers, unless they
-    /// know the reply. The machine had applied at least the entries up to `applied`.
-    fn publish(&mut self, evaluated: EvaluatedQuery, applied: LogIndex, is_update: bool, now: Instant) {
-        let EvaluatedQuery { result, is_for_all, took } = evaluated;
-        let (reply, index) = match result {
-            Ok((reply, index)) => (Ok(reply), index),
-            Err(error) => (Err(error), applied),
-        };
-        let is_update = is_update || self.evaluated().is_none();
-        if is_update {
-            self.due = now + INTERVAL_MIN.max(REST_OF_QUERY * took);
-        }
-        let known = self.result.borrow().clone().filter(|known| known.has_reply(&reply, is_for_all));
-        let is_known = known.is_some() && !self.is_behind;
-        let latest = match known {
-            Some(known) => LiveResult { index, ..known },
-            None => LiveResult { tag: tag_of(&reply), reply, index, is_for_all, text: Arc::default() },
-        };
-        self.is_behind = !is_update && !is_known;
-        if !self.is_behind {
-            self.result.send_if_modified(|result| {
-                *result = Some(latest.clone());
-                !is_known
-            });
-        }
-        for newcomer in self.newcomers.extract_if(.., |newcomer| newcomer.must_see <= index) {
-            let _ = newcomer.result.send(latest.clone()); // Fails only if the client has disconnected.
-        }
-    }
-}
+/// The number of a query. No other query ever gets it.
+pub(super) type QueryId = u64;
 
 /// The next step of the task that evaluates live queries.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
     Evaluate(Group),
-    /// Wait until this time, when an outdated query may be evaluated. None: wait until the machine applies an entry.
+    /// Wait until the machine applies an entry, or until this time, when an outdated query may be evaluated.
     Wait(Option<Instant>),
     /// End the task, because there are no watchers.
     End,
@@ -119,9 +55,20 @@ pub(super) struct Group {
 
 #[derive(Default)]
 pub(super) struct Queries {
-    watched: HashMap<QueryRequest, Watched>,
-    /// The queries with new watchers that wait for their first result, in the order in which they are evaluated.
-    awaited: VecDeque<QueryRequest>,
+    ids: HashMap<QueryRequest, QueryId>,
+    watched: BTreeMap<QueryId, Watched>,
+    next_id: QueryId,
+    /// The current queries, by what they depend on.
+    current: BTreeSet<(Dependency, QueryId)>,
+    /// The outdated queries, by when they may be evaluated.
+    outdated: BTreeSet<(Instant, QueryId)>,
+    /// The index of the last entry that the queries without parts were outdated for.
+    applied: LogIndex,
+    /// The index of the last entry whose changes were taken. A result from before it may have missed them.
+    changed: LogIndex,
+    /// The queries with new watchers that wait for their first result, in the order in which they are evaluated. Some
+    /// may have been removed.
+    awaited: VecDeque<QueryId>,
     /// The memory of all queries with their results, in bytes. Invariant: `bytes <= bytes_max`.
     pub(super) bytes: usize,
     bytes_max: usize,
@@ -131,11 +78,6 @@ pub(super) struct Queries {
     pub(super) is_evaluated: bool,
 }
 
-/// Returns the memory of a query without its result, in bytes.
-pub(super) fn query_bytes(query: &QueryRequest) -> usize {
-    QUERY_BYTES + query.request.len()
-}
-
 impl Queries {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }
@@ -143,101 +85,139 @@ impl Queries {
 
     /// Drops all queries, which sends their watchers away.
     pub(super) fn clear(&mut self) {
-        *self = Self::new(self.bytes_max);
+        *self = Self { next_id: self.next_id, ..Self::new(self.bytes_max) };
     }
 
     /// Drops a query, which sends its watchers away.
-    fn remove(&mut self, query: &QueryRequest) {
-        if let Some(watched) = self.watched.remove(query) {
-            self.bytes -= query_bytes(query) + watched.bytes();
-            if watched.is_awaited {
-                self.awaited.retain(|awaited| awaited != query);
+    fn remove(&mut self, id: QueryId) {
+        self.unlist(id);
+        if let Some(watched) = self.watched.remove(&id) {
+            self.ids.remove(&watched.query);
+            self.bytes -= watched.bytes();
+        }
+    }
+
+    /// Takes a query out of `current` and `outdated`.
+    fn unlist(&mut self, id: QueryId) {
+        let Some(watched) = self.watched.get(&id) else { return };
+        if !self.outdated.remove(&(watched.due, id)) {
+            for dependency in watched.dependencies() {
+                self.current.remove(&(dependency, id));
             }
         }
     }
 
-    /// Drops queries until the rest fits into the limit: first those without watchers, then the largest ones.
+    /// Drops the largest queries until the rest fits into the limit.
     fn shrink(&mut self) {
         while self.bytes > self.bytes_max {
-            let size = |(query, watched): &(&QueryRequest, &Watched)| {
-                (watched.result.receiver_count() == 0, query_bytes(query) + watched.bytes())
-            };
-            let (largest, _) = self.watched.iter().max_by_key(size).expect("only queries take memory");
-            self.remove(&largest.clone());
+            let largest = self.watched.iter().max_by_key(|(_, watched)| watched.bytes());
+            self.remove(*largest.expect("only queries take memory").0);
         }
     }
 
     /// Adds a watcher, whose results must include all entries up to `must_see`. None if a limit is reached.
     pub(super) fn add(&mut self, query: QueryRequest, must_see: LogIndex) -> Option<Results> {
-        let query = match self.watched.get_key_value(&query) {
-            Some((known, _)) => known.clone(),
+        let id = match self.ids.get(&query) {
+            Some(id) => *id,
             None if self.watched.len() >= QUERIES_MAX => return None,
-            None => {
-                self.bytes += query_bytes(&query);
-                // The request may be a small part of a large message, which it would keep in memory.
-                QueryRequest { request: Bytes::copy_from_slice(&query.request), ..query }
-            }
+            None => self.insert(query),
         };
-        let updates = self.watched.entry(query.clone()).or_insert_with(Watched::new).result.subscribe();
-        self.shrink();
-        let watched = self.watched.get_mut(&query)?;
+        let watched = self.watched.get_mut(&id)?;
+        watched.watchers += 1;
+        let updates = watched.result.subscribe();
         if watched.evaluated() >= Some(must_see) {
-            return Some(Results { first: None, updates });
+            return Some(Results { id, first: None, updates });
         }
         let (result, first) = oneshot::channel();
         watched.newcomers.push(Newcomer { must_see, result });
         if !mem::replace(&mut watched.is_awaited, true) {
-            self.awaited.push_back(query);
+            self.awaited.push_back(id);
         }
-        Some(Results { first: Some(first), updates })
+        Some(Results { id, first: Some(first), updates })
+    }
+
+    /// Adds a query without watchers. It is dropped at once if it is the largest one and the memory is full.
+    fn insert(&mut self, query: QueryRequest) -> QueryId {
+        // The request may be a small part of a large message, which it would keep in memory.
+        let watched = Watched::new(QueryRequest { request: Bytes::copy_from_slice(&query.request), ..query });
+        let id = self.next_id;
+        self.next_id += 1;
+        self.bytes += watched.bytes();
+        self.ids.insert(watched.query.clone(), id);
+        self.watched.insert(id, watched);
+        self.shrink();
+        id
+    }
+
+    /// Removes a watcher, and its query if that has no other one. Returns whether no query is left.
+    pub(super) fn leave(&mut self, id: QueryId) -> bool {
+        if let Some(watched) = self.watched.get_mut(&id) {
+            watched.watchers -= 1;
+            if watched.watchers == 0 {
+                self.remove(id);
+            }
+        }
+        self.watched.is_empty()
+    }
+
+    /// Outdates the queries that depend on these changes.
+    pub(super) fn outdate(&mut self, changes: TakenChanges) {
+        self.changed = self.changed.max(changes.last);
+        if changes.is_everything {
+            for (_, id) in mem::take(&mut self.current) {
+                self.outdated.insert((self.watched[&id].due, id));
+            }
+        }
+        for (dependency, index) in changes.named {
+            self.outdate_dependents(dependency, index);
+        }
+    }
+
+    /// Outdates the queries that depend on something, unless their results include its change at `index`.
+    fn outdate_dependents(&mut self, dependency: Dependency, index: LogIndex) {
+        let dependents = self.current.range((dependency, 0)..=(dependency, QueryId::MAX)).map(|(_, id)| *id);
+        let outdated: Vec<QueryId> = dependents.filter(|id| self.watched[id].evaluated() < Some(index)).collect();
+        for id in outdated {
+            self.unlist(id);
+            self.outdated.insert((self.watched[&id].due, id));
+        }
     }
 
     /// Chooses the queries to evaluate. The machine has applied all entries up to `applied`.
     pub(super) fn next(&mut self, applied: LogIndex, now: Instant) -> Next {
-        // Don't look for outdated queries before `rest_until`, because that takes long if there are many.
-        match (self.next_awaited(), self.rest_until.filter(|rest_until| *rest_until > now)) {
-            (queries, _) if !queries.is_empty() => Next::Evaluate(Group { queries, is_update: false }),
-            (_, Some(rest_until)) => Next::Wait(Some(rest_until)),
-            (_, None) => self.next_outdated(applied, now),
+        if self.watched.is_empty() {
+            self.is_evaluated = false;
+            return Next::End;
         }
+        if mem::replace(&mut self.applied, applied) != applied {
+            self.outdate_dependents(Dependency::AnyEntry, applied);
+        }
+        let queries = self.next_awaited();
+        if !queries.is_empty() {
+            return Next::Evaluate(Group { queries, is_update: false });
+        }
+        let due = self.outdated.first().map(|(due, _)| self.rest_until.map_or(*due, |rest| rest.max(*due)));
+        if due.is_none_or(|due| due > now) {
+            return Next::Wait(due);
+        }
+        let due = self.outdated.iter().take(GROUP_MAX).take_while(|(due, _)| *due <= now);
+        Next::Evaluate(Group { queries: due.map(|(_, id)| self.watched[id].query.clone()).collect(), is_update: true })
     }
 
     /// Takes the first queries with new watchers that still wait for a result.
     fn next_awaited(&mut self) -> Vec<QueryRequest> {
         let mut queries = Vec::new();
         while queries.len() < GROUP_MAX
-            && let Some(query) = self.awaited.pop_front()
+            && let Some(id) = self.awaited.pop_front()
         {
-            let Some(watched) = self.watched.get_mut(&query) else { continue };
+            let Some(watched) = self.watched.get_mut(&id) else { continue };
             watched.is_awaited = false;
             watched.newcomers.retain(|newcomer| !newcomer.result.is_closed());
             if !watched.newcomers.is_empty() {
-                queries.push(query);
+                queries.push(watched.query.clone());
             }
         }
         queries
-    }
-
-    /// Chooses the queries whose results are outdated and due. Removes queries without watchers.
-    fn next_outdated(&mut self, applied: LogIndex, now: Instant) -> Next {
-        self.watched.retain(|query, watched| {
-            let is_watched = watched.result.receiver_count() > 0;
-            self.bytes -= if is_watched { 0 } else { query_bytes(query) + watched.bytes() };
-            is_watched
-        });
-        if self.watched.is_empty() {
-            self.is_evaluated = false;
-            return Next::End;
-        }
-        let outdated = self.watched.iter().filter(|(_, watched)| watched.evaluated() < Some(applied));
-        let mut outdated: Vec<_> = outdated.map(|(query, watched)| (watched.due, query)).collect();
-        outdated.sort_unstable_by_key(|(due, _)| *due);
-        let due = outdated.iter().take(GROUP_MAX).take_while(|(due, _)| *due <= now);
-        let queries: Vec<QueryRequest> = due.map(|(_, query)| (*query).clone()).collect();
-        match queries.is_empty() {
-            true => Next::Wait(outdated.first().map(|(due, _)| *due)),
-            false => Next::Evaluate(Group { queries, is_update: true }),
-        }
     }
 
     /// Stores the results of a group, which may be missing for its last queries. Queries with new watchers that still
@@ -246,19 +226,32 @@ impl Queries {
         let mut results = results.into_iter();
         for query in group.queries {
             let result = results.next();
-            if result.as_ref().is_some_and(|result| matches!(result.result, Err(NodeError::Overloaded))) {
-                self.remove(&query); // The node had no memory for the reply.
+            let Some(&id) = self.ids.get(&query) else { continue };
+            match result {
+                // The node had no memory for the reply.
+                Some(EvaluatedQuery { result: Err(NodeError::Overloaded), .. }) => self.remove(id),
+                Some(result) => self.store(id, result, applied, group.is_update, now),
+                None => {}
             }
-            let Some(watched) = self.watched.get_mut(&query) else { continue };
-            if let Some(result) = result {
-                let bytes = watched.bytes();
-                watched.publish(result, applied, group.is_update, now);
-                self.bytes = self.bytes + watched.bytes() - bytes;
-            }
+            let Some(watched) = self.watched.get_mut(&id) else { continue };
             if !watched.newcomers.is_empty() && !mem::replace(&mut watched.is_awaited, true) {
-                self.awaited.push_back(query);
+                self.awaited.push_back(id);
             }
             self.shrink();
+        }
+    }
+
+    /// Passes a result to the watchers of a query, and lists the query anew.
+    fn store(&mut self, id: QueryId, result: EvaluatedQuery, applied: LogIndex, is_update: bool, now: Instant) {
+        self.unlist(id);
+        let watched = self.watched.get_mut(&id).expect("each id has its query");
+        let bytes = watched.bytes();
+        watched.publish(result, applied, is_update, now);
+        self.bytes = self.bytes + watched.bytes() - bytes;
+        if watched.is_behind || watched.evaluated() < Some(self.changed.max(self.applied)) {
+            self.outdated.insert((watched.due, id));
+        } else {
+            self.current.extend(watched.dependencies().map(|dependency| (dependency, id)));
         }
     }
 
@@ -266,12 +259,4 @@ impl Queries {
     pub(super) fn rest(&mut self, took: Duration) {
         self.rest_until = self.rest_until.max(Some(Instant::now() + REST * took));
     }
-}
-
-pub(super) fn tag_of(reply: &Result<Bytes, NodeError>) -> ResultTag {
-    let hash = match reply {
-        Ok(reply) => Sha256::digest(reply),
-        Err(error) => Sha256::digest(format!("error: {error}")),
-    };
-    hash[..16].try_into().expect("a SHA-256 has 32 bytes")
 }

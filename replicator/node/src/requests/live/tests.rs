@@ -1,13 +1,14 @@
 use bytes::Bytes;
 use futures::FutureExt as _;
-use replicator_machine::{Trap, TrapKind};
-use replicator_types::User;
+use replicator_machine::{StatePart, Trap, TrapKind};
+use replicator_types::{SessionId, User};
 
 use super::{
-    schedule::{Group, query_bytes, tag_of},
+    schedule::Group,
+    watched::{PARTS_MAX, query_bytes, tag_of},
     *,
 };
-use crate::apply::EvaluatedQuery;
+use crate::apply::{Dependency, EvaluatedQuery, TakenChanges};
 
 const BYTES_MAX: usize = 100_000;
 
@@ -17,7 +18,7 @@ fn query(request: &'static str) -> QueryRequest {
 
 fn reply(reply: &'static str, index: u64, took_ms: u64) -> EvaluatedQuery {
     let result = Ok((Bytes::from_static(reply.as_bytes()), LogIndex(index)));
-    EvaluatedQuery { result, is_for_all: true, took: Duration::from_millis(took_ms) }
+    EvaluatedQuery { result, is_for_all: true, took: Duration::from_millis(took_ms), parts: Vec::new() }
 }
 
 /// Returns the next result of a watcher, if it is available.
@@ -248,4 +249,89 @@ fn panic_of_the_evaluating_task_sends_the_watchers_away() {
     node.0.clone().contain_panics(async { panic!("planted") }).now_or_never().expect("it has ended");
     assert!(watcher.next().now_or_never().expect("it doesn't wait").is_none());
     assert!(!node.0.queries().is_evaluated, "the next watcher must start a new task");
+}
+
+/// A reply of a query that has named these parts.
+fn reply_of_parts(text: &'static str, index: u64, parts: &[u64]) -> EvaluatedQuery {
+    EvaluatedQuery { parts: parts.iter().copied().map(StatePart).collect(), ..reply(text, index, 0) }
+}
+
+impl Node {
+    /// Takes a change of the entry at `index`, and returns the next step after all pauses.
+    fn after(&self, changed: Dependency, index: u64) -> Next {
+        let named = vec![(changed, LogIndex(index))];
+        self.0.queries().outdate(TakenChanges { is_everything: false, named, last: LogIndex(index) });
+        self.next(index, Instant::now() + INTERVAL_MIN)
+    }
+}
+
+const fn part(id: u64) -> Dependency {
+    Dependency::Part(StatePart(id))
+}
+
+#[test]
+fn query_is_evaluated_only_when_one_of_its_latest_parts_changes() {
+    let (node, now) = node();
+    let both = [query("one"), query("other")];
+    let watchers = both.clone().map(|query| node.watch(query, 1));
+    node.publish(&both, false, vec![reply_of_parts("", 1, &[1, 2]), reply_of_parts("", 1, &[2])], now);
+    assert_eq!(node.after(part(9), 2), Next::Wait(None));
+    assert_eq!(node.after(part(1), 3), update(&both[..1]));
+    node.publish(&both[..1], true, vec![reply_of_parts("", 3, &[2, 3])], now);
+    assert_eq!(node.after(part(1), 4), Next::Wait(None));
+    assert_eq!(node.after(part(2), 5), update(&both));
+    node.publish(&both, true, vec![reply_of_parts("", 5, &[3])], now);
+    assert_eq!(node.after(part(9), 6), update(&both[1..]), "it had no turn");
+    drop(watchers);
+    assert_eq!((node.after(part(3), 7), node.0.queries().bytes), (Next::End, 0));
+}
+
+#[test]
+fn change_around_an_evaluation_counts_unless_the_result_includes_it() {
+    let (node, now) = node();
+    let bids = [query("bids")];
+    let _watcher = node.watch(query("bids"), 1);
+    node.publish(&bids, false, vec![reply_of_parts("", 3, &[1])], now);
+    assert_eq!(node.after(part(1), 3), Next::Wait(None));
+    assert_eq!(node.after(part(1), 4), update(&bids));
+    // Part 2 changes before the query has named it, and the evaluation reads an earlier state.
+    assert_eq!(node.after(part(2), 5), update(&bids));
+    node.publish(&bids, true, vec![reply_of_parts("", 4, &[2])], now);
+    assert_eq!(node.after(part(9), 6), update(&bids));
+}
+
+#[test]
+fn change_that_a_new_watcher_sees_first_still_reaches_the_others() {
+    let (node, now) = node();
+    let bids = [query("bids")];
+    let mut old = node.watch(query("bids"), 1);
+    node.publish(&bids, false, vec![reply_of_parts("1", 1, &[1])], now);
+    assert!(next(&mut old).is_some());
+    let _new = node.watch(query("bids"), 2);
+    node.publish(&bids, false, vec![reply_of_parts("2", 2, &[2])], now);
+    assert_eq!(node.after(part(1), 2), update(&bids));
+    node.publish(&bids, true, vec![reply_of_parts("2", 2, &[2])], now);
+    assert_eq!(next(&mut old), Some(("2".to_owned(), 2)));
+}
+
+#[test]
+fn ended_sessions_and_other_machines_outdate_queries_with_parts() {
+    let (node, now) = node();
+    let both = [QueryRequest { session: Some(SessionId([1; 16])), ..query("own") }, query("bids")];
+    let _watchers = both.clone().map(|query| node.watch(query, 1));
+    node.publish(&both, false, vec![reply_of_parts("", 1, &[1]), reply_of_parts("", 1, &[1])], now);
+    assert_eq!(node.after(Dependency::SessionEnd, 2), update(&both[..1]));
+    node.publish(&both[..1], true, vec![reply_of_parts("", 2, &[1])], now);
+    node.0.queries().outdate(TakenChanges { is_everything: true, ..TakenChanges::default() });
+    assert_eq!(node.next(2, now + INTERVAL_MIN), update(&both), "even at the same index");
+}
+
+#[test]
+fn query_with_too_many_parts_depends_on_every_entry() {
+    let (node, now) = node();
+    let _watcher = node.watch(query("all"), 1);
+    let parts: Vec<u64> = (1..=PARTS_MAX as u64 + 1).collect();
+    node.publish(&[query("all")], false, vec![reply_of_parts("", 1, &parts)], now);
+    assert_eq!(node.0.queries().bytes, query_bytes(&query("all")));
+    assert_eq!(node.after(part(0), 2), update(&[query("all")]));
 }

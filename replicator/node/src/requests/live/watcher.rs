@@ -2,6 +2,7 @@
 
 use std::{
     borrow::Cow,
+    mem,
     sync::{Arc, OnceLock},
 };
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use replicator_types::LogIndex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
-use super::LiveQueries;
+use super::{LiveQueries, schedule::QueryId};
 use crate::{apply::QueryRequest, error::NodeError};
 
 /// A hash of a result, which is equal on every node.
@@ -66,6 +67,7 @@ impl LiveResult {
 
 /// The results of a query for one watcher.
 pub(super) struct Results {
+    pub(super) id: QueryId,
     /// The first result, unless a recent enough one was already known.
     pub(super) first: Option<oneshot::Receiver<LiveResult>>,
     /// The results for all watchers.
@@ -87,6 +89,7 @@ impl Results {
 
 /// A client's view of a live query.
 pub struct LiveQuery {
+    pub(super) live: Arc<LiveQueries>,
     pub(super) results: Results,
     /// The next result must include all entries up to this index: at first all that were acknowledged before the client
     /// began to watch, later all that the last result included.
@@ -95,7 +98,7 @@ pub struct LiveQuery {
     pub(super) known: Option<ResultTag>,
     /// The query with the client's user, in case the reply depends on the user. Until that is known, `results` are
     /// those for anonymous callers. None once `results` are for this user.
-    pub(super) own: Option<(Arc<LiveQueries>, QueryRequest)>,
+    pub(super) own: Option<QueryRequest>,
     /// Counts this watcher until it is dropped.
     pub(super) _permit: OwnedSemaphorePermit,
 }
@@ -113,12 +116,19 @@ impl LiveQuery {
             };
             let result = self.results.next(is_new).await?;
             self.must_see = result.index;
-            if let Some((live, query)) = self.own.take_if(|_| !result.is_for_all) {
-                self.results = live.add(query, result.index)?;
+            if let Some(query) = self.own.take_if(|_| !result.is_for_all) {
+                let anonymous = mem::replace(&mut self.results, self.live.add(query, result.index)?);
+                self.live.leave(anonymous.id);
             } else if self.known != Some(result.tag) {
                 self.known = Some(result.tag);
                 return Some(result);
             }
         }
+    }
+}
+
+impl Drop for LiveQuery {
+    fn drop(&mut self) {
+        self.live.leave(self.results.id);
     }
 }

@@ -129,7 +129,7 @@ impl OtherMachine {
     }
 
     fn apply(&mut self, position: Position, entry: &Entry, first: &AppliedEntry) -> Result<(), OfflineError> {
-        let applied = self.machine.apply(position, entry);
+        let applied = self.machine.apply(position, entry).map(AppliedEntry::without_parts);
         let applied = applied.map_err(|source| OfflineError::Halt { position, source })?;
         // Ignore requests that are too large, because the limit differs on the machine with another input buffer.
         if !matches!(first.outcome, Outcome::Refused(RequestRefusal::TooLarge { .. })) {

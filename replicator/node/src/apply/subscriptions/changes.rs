@@ -1,0 +1,130 @@
+//! Collects what applied entries have changed, until the task of the live queries takes it.
+
+use std::{
+    mem,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use replicator_machine::{AppliedEntry, Outcome, StatePart};
+use replicator_types::LogIndex;
+
+/// The most changes that wait to be taken. Beyond that, everything counts as changed. So a node without live queries
+/// soon stops collecting.
+const CHANGES_MAX: usize = 16_384;
+
+/// Something that the result of a query can depend on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Dependency {
+    /// Every log entry. Queries that name no parts depend on it.
+    AnyEntry,
+    /// The end of any session. Queries in a session depend on it.
+    SessionEnd,
+    Part(StatePart),
+}
+
+/// What has changed since the last [`StateChanges::take`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct TakenChanges {
+    /// Whether any result may have changed. Then `named` is empty.
+    pub(crate) is_everything: bool,
+    /// The changes, each with the index of its entry.
+    pub(crate) named: Vec<(Dependency, LogIndex)>,
+    /// The index of the last entry that has changed something.
+    pub(crate) last: LogIndex,
+}
+
+impl TakenChanges {
+    fn add(&mut self, changed: Dependency, index: LogIndex) {
+        self.last = index;
+        if self.named.len() >= CHANGES_MAX {
+            self.add_everything();
+        } else if !self.is_everything {
+            self.named.push((changed, index));
+        }
+    }
+
+    fn add_everything(&mut self) {
+        (self.is_everything, self.named) = (true, Vec::new());
+    }
+}
+
+/// The changes of the machine's state. Clones share them. An entry's changes are here before its index is published.
+#[derive(Clone, Default)]
+pub(crate) struct StateChanges(Arc<Mutex<TakenChanges>>);
+
+impl StateChanges {
+    #[inline]
+    pub(crate) fn record(&self, index: LogIndex, applied: &AppliedEntry) {
+        match applied.outcome {
+            Outcome::Executed { .. }
+            | Outcome::Refused(_)
+            | Outcome::SessionOpened { .. }
+            | Outcome::Kept { .. }
+            | Outcome::Ticked { expired: 0 }
+            | Outcome::LoggedIn
+            | Outcome::LoggedOut { .. }
+            | Outcome::FetchAnswered { .. } => {}
+            Outcome::SessionClosed { .. } | Outcome::Ticked { .. } => self.lock().add(Dependency::SessionEnd, index),
+            // Swaps, limits, recoveries and so on can change any result, and the module names no parts for them.
+            _ => {
+                let mut changes = self.lock();
+                changes.last = index;
+                changes.add_everything();
+            }
+        }
+        for part in applied.pushes.iter().filter_map(StatePart::named_by) {
+            self.lock().add(Dependency::Part(part), index);
+        }
+    }
+
+    /// Records that the machine is replaced, by one that may have skipped entries or have another state.
+    pub(super) fn record_everything(&self) {
+        self.lock().add_everything();
+    }
+
+    pub(crate) fn take(&self) -> TakenChanges {
+        mem::take(&mut self.lock())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, TakenChanges> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use replicator_machine::Push;
+
+    use super::*;
+
+    fn tick_that_changes_a_part() -> AppliedEntry {
+        let push = |to: &[u8; 16]| Push { to: *to, payload: Bytes::new() };
+        let pushes = vec![push(b"an event's topic"), push(b"rsm-part\x07\0\0\0\0\0\0\0")];
+        AppliedEntry { pushes, ..Outcome::Ticked { expired: 0 }.into() }
+    }
+
+    #[test]
+    fn entries_change_the_parts_that_they_name_and_end_sessions() {
+        let changes = StateChanges::default();
+        changes.record(LogIndex(3), &tick_that_changes_a_part());
+        changes.record(LogIndex(4), &Outcome::Ticked { expired: 1 }.into());
+        changes.record(LogIndex(5), &Outcome::Kept { existed: true }.into());
+        let named = vec![(Dependency::Part(StatePart(7)), LogIndex(3)), (Dependency::SessionEnd, LogIndex(4))];
+        assert_eq!(changes.take(), TakenChanges { is_everything: false, named, last: LogIndex(4) });
+        assert_eq!(changes.take(), TakenChanges::default());
+    }
+
+    #[test]
+    fn commands_of_operators_and_too_many_changes_change_everything() {
+        let changes = StateChanges::default();
+        let everything = |last| TakenChanges { is_everything: true, named: Vec::new(), last: LogIndex(last) };
+        for outcome in [Outcome::LimitsSet, Outcome::Erased, Outcome::Recovered { closed: 0 }] {
+            changes.record(LogIndex(3), &outcome.into());
+            assert_eq!(changes.take(), everything(3));
+        }
+        let (entry, last) = (tick_that_changes_a_part(), CHANGES_MAX as u64 + 2);
+        (1..=last).for_each(|index| changes.record(LogIndex(index), &entry));
+        assert_eq!(changes.take(), everything(last));
+    }
+}

@@ -1,0 +1,134 @@
+//! A live query with its latest result, which it passes to its watchers.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use replicator_machine::StatePart;
+use replicator_types::LogIndex;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::{oneshot, watch};
+
+use super::watcher::{LiveResult, ResultTag};
+use crate::{
+    apply::{Dependency, EvaluatedQuery, QueryRequest},
+    error::NodeError,
+};
+
+/// What a query needs besides its request, its result and its parts, in bytes.
+const QUERY_BYTES: usize = 1 << 10;
+/// What a query needs for each part that it names.
+const PART_BYTES: usize = 64;
+/// A query that names more parts depends on every entry.
+pub(super) const PARTS_MAX: usize = 1_000;
+/// Minimum interval between two evaluations of a query.
+pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// After its evaluation, a query pauses for this many times as long, so that a slow one rarely delays the others.
+const REST_OF_QUERY: u32 = 20;
+
+/// A watcher that waits for its first result.
+pub(super) struct Newcomer {
+    /// The log index that the result must include.
+    pub(super) must_see: LogIndex,
+    pub(super) result: oneshot::Sender<LiveResult>,
+}
+
+/// A query with at least one watcher.
+pub(super) struct Watched {
+    pub(super) query: QueryRequest,
+    pub(super) watchers: usize,
+    /// The latest result for all watchers. None until the first evaluation.
+    pub(super) result: watch::Sender<Option<LiveResult>>,
+    /// Whether new watchers got a later result that differs from `result`. Then the next update must wake them, even if
+    /// it equals `result`.
+    pub(super) is_behind: bool,
+    pub(super) newcomers: Vec<Newcomer>,
+    /// Whether the query is in the queue of queries with new watchers.
+    pub(super) is_awaited: bool,
+    /// When the query may be evaluated again because of changes.
+    pub(super) due: Instant,
+    /// The parts that the latest evaluation has named.
+    parts: Vec<StatePart>,
+}
+
+/// Returns the memory of a query without its result, in bytes.
+pub(super) fn query_bytes(query: &QueryRequest) -> usize {
+    QUERY_BYTES + query.request.len()
+}
+
+impl Watched {
+    pub(super) fn new(query: QueryRequest) -> Self {
+        Self {
+            query,
+            watchers: 0,
+            result: watch::Sender::new(None),
+            is_behind: false,
+            newcomers: Vec::new(),
+            is_awaited: false,
+            due: Instant::now(),
+            parts: Vec::new(),
+        }
+    }
+
+    /// The log index of the latest result.
+    pub(super) fn evaluated(&self) -> Option<LogIndex> {
+        self.result.borrow().as_ref().map(|result| result.index)
+    }
+
+    /// The memory of the query with its latest result, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let result = self.result.borrow().as_ref().map_or(0, LiveResult::bytes);
+        query_bytes(&self.query) + PART_BYTES * self.parts.len() + result
+    }
+
+    /// Returns what can change the latest result.
+    pub(super) fn dependencies(&self) -> impl Iterator<Item = Dependency> {
+        let general = if self.parts.is_empty() {
+            Some(Dependency::AnyEntry)
+        } else {
+            self.query.session.map(|_| Dependency::SessionEnd)
+        };
+        self.parts.iter().copied().map(Dependency::Part).chain(general)
+    }
+
+    /// Passes a result to the new watchers that wait for one. An update also goes to the other watchers, unless they
+    /// know the reply. The machine had applied at least the entries up to `applied`.
+    pub(super) fn publish(&mut self, evaluated: EvaluatedQuery, applied: LogIndex, is_update: bool, now: Instant) {
+        let EvaluatedQuery { result, is_for_all, took, parts, .. } = evaluated;
+        self.parts = if result.is_ok() && parts.len() <= PARTS_MAX { parts } else { Vec::new() };
+        let (reply, index) = match result {
+            Ok((reply, index)) => (Ok(reply), index),
+            Err(error) => (Err(error), applied),
+        };
+        let is_update = is_update || self.evaluated().is_none();
+        if is_update {
+            self.due = now + INTERVAL_MIN.max(REST_OF_QUERY * took);
+        }
+        let known = self.result.borrow().clone().filter(|known| known.has_reply(&reply, is_for_all));
+        let is_known = known.is_some() && !self.is_behind;
+        let latest = match known {
+            Some(known) => LiveResult { index, ..known },
+            None => LiveResult { tag: tag_of(&reply), reply, index, is_for_all, text: Arc::default() },
+        };
+        self.is_behind = !is_update && !is_known;
+        if !self.is_behind {
+            self.result.send_if_modified(|result| {
+                *result = Some(latest.clone());
+                !is_known
+            });
+        }
+        for newcomer in self.newcomers.extract_if(.., |newcomer| newcomer.must_see <= index) {
+            let _ = newcomer.result.send(latest.clone()); // Fails only if the client has disconnected.
+        }
+    }
+}
+
+pub(super) fn tag_of(reply: &Result<Bytes, NodeError>) -> ResultTag {
+    let hash = match reply {
+        Ok(reply) => Sha256::digest(reply),
+        Err(error) => Sha256::digest(format!("error: {error}")),
+    };
+    hash[..16].try_into().expect("a SHA-256 has 32 bytes")
+}
