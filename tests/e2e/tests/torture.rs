@@ -267,6 +267,32 @@ fn bench_experiments_compare_loads_and_report_results() {
 }
 
 #[test]
+#[ignore = "takes a minute: make test-all"]
+fn bench_applications_runs_each_load_and_compares_with_a_baseline() {
+    scenario(async |s| {
+        let small = "bench applications --nodes 1 --seconds 1 --rounds 1 -o json --state-mib 8 --keys 100 --listeners 30 \
+                     --live-queries 100";
+        let small: Vec<&str> = small.split(' ').collect();
+        let program = replicator().display().to_string();
+        for (flags, figures_expected) in [
+            (&["--loads", "overload"][..], 6),
+            (&["--loads", "long-query,memory,calls"], 13),
+            (&["--loads", "events,writes"], 6),
+            (&["--loads", "live", "--baseline", &program], 3),
+        ] {
+            let value = run_in_test_dir(s, &[&small, flags].concat()).await?.exits(0)?.json()?;
+            let (_, figures) = loads_and_figures(&value)?;
+            ensure!(figures.len() == figures_expected, "{value}");
+            for figure in figures {
+                above_zero(figure, &["median"])?;
+                ensure!(figure["ratio"].is_number() == flags.contains(&"--baseline"), "{figure}");
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "depends on speed: make test-all"]
 fn bench_replay_applies_the_whole_log_and_soak_limits_disk_usage() {
     scenario(async |s| {

@@ -28,8 +28,18 @@ const FOUNDING_TRIES: usize = 3;
 
 /// Prepares nodes that run this program. `settings` are appended to their configurations.
 pub(crate) fn prepare(layout: &ClusterLayout, settings: &str, dir: &Path) -> anyhow::Result<Cluster> {
+    prepare_program(&std::env::current_exe()?, layout, settings, dir)
+}
+
+/// Like [`prepare`], for nodes that run `program`.
+pub(crate) fn prepare_program(
+    program: &Path,
+    layout: &ClusterLayout,
+    settings: &str,
+    dir: &Path,
+) -> anyhow::Result<Cluster> {
     let settings = PAGE_SETTINGS.to_owned() + &layout.settings() + settings;
-    let mut cluster = Cluster::prepare(&std::env::current_exe()?, dir, layout.replicas, layout.witnesses, &settings)?;
+    let mut cluster = Cluster::prepare(program, dir, layout.replicas, layout.witnesses, &settings)?;
     if layout.tls {
         cluster.certify()?;
     }
@@ -133,20 +143,28 @@ const BUNDLED_MODULES: [(&str, &[u8]); 2] =
 /// program itself.
 pub(crate) fn bundled_module(name: &str) -> anyhow::Result<Bytes> {
     let here = std::env::current_exe().context("can't tell where this program is")?;
-    let folder = here.parent().unwrap_or(Path::new("."));
-    let places = [folder.join("modules"), folder.join("../modules"), folder.join("../share/replicator/modules")];
-    let found = places.iter().map(|place| place.join(format!("{name}.wasm"))).find(|file| file.is_file());
-    if let Some(file) = found {
-        return Ok(init::read(&file)?.into());
+    if let Some(module) = module_beside(&here, name)? {
+        return Ok(module);
     }
     let carried =
         BUNDLED_MODULES.iter().find(|(carried, _)| *carried == name).map(|(_, module)| Bytes::from_static(module));
     carried.ok_or_else(|| {
         anyhow!(
             "{name}.wasm is not beside this program (looked in {}); run `make`, or give --module",
-            places.iter().map(|place| place.display().to_string()).collect::<Vec<_>>().join(", ")
+            module_folders(&here).map(|place| place.display().to_string()).join(", ")
         )
     })
+}
+
+/// Returns the module called `name`, if it was built or installed next to `program`.
+pub(crate) fn module_beside(program: &Path, name: &str) -> anyhow::Result<Option<Bytes>> {
+    let files = module_folders(program).map(|folder| folder.join(format!("{name}.wasm")));
+    files.iter().find(|file| file.is_file()).map(|file| Ok(init::read(file)?.into())).transpose()
+}
+
+fn module_folders(program: &Path) -> [PathBuf; 3] {
+    let folder = program.parent().unwrap_or(Path::new("."));
+    ["modules", "../modules", "../share/replicator/modules"].map(|place| folder.join(place))
 }
 
 /// Returns the disk space used by the files in a folder. Files that appear or disappear meanwhile may or may not be

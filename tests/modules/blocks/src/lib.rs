@@ -8,6 +8,7 @@
 //! | `write BLOCK TEXT` writes TEXT to the start of a block | how often that block was written |
 //! | `trap BLOCK` writes to a block and then panics, which undoes the write | none |
 //! | `read BLOCK` (a query too) | how often the block was written, a space, and its last text |
+//! | `spin STEPS` (a query too) computes for a while | the result |
 //! | `size` (a query too) | the number of blocks |
 //!
 //! Blocks are numbered from 0. A request that fails is answered with `error: ` and the reason.
@@ -124,7 +125,14 @@ impl Blocks {
                 Ok(format!("{} {}", header_field(block, 0), String::from_utf8_lossy(text)))
             }
             "size" => Ok(self.count().to_string()),
-            _ => Err("try `fill COUNT`, `write BLOCK TEXT`, `read BLOCK`, `size` or `trap BLOCK`".to_owned()),
+            "spin" => {
+                let mut random = Random(1);
+                Ok((0..number(rest)?).fold(0, |sum, _| sum ^ u64::from_le_bytes(random.next())).to_string())
+            }
+            _ => {
+                Err("try `fill COUNT`, `write BLOCK TEXT`, `read BLOCK`, `size`, `spin STEPS` or `trap BLOCK`"
+                    .to_owned())
+            }
         }
     }
 

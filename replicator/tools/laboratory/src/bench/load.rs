@@ -46,6 +46,8 @@ pub(super) enum Work {
     Blocks { len: usize, blocks: u64 },
     /// Requests that write to random blocks and then trap.
     Traps { blocks: u64 },
+    /// Requests for which the module `blocks` computes this many steps.
+    Spin(u64),
     /// Transfers between two random accounts, for the module `transfers`.
     Transfers,
 }
@@ -306,6 +308,7 @@ impl Requests {
                 request.into()
             }
             Work::Traps { blocks } => format!("trap {}", self.random.next() % blocks).into(),
+            Work::Spin(steps) => format!("spin {steps}").into(),
             Work::Transfers => {
                 let [from, to] = [(); 2].map(|()| self.random.below(ACCOUNTS) as u32);
                 let amount = self.random.next() % 100;

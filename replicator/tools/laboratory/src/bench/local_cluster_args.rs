@@ -30,6 +30,15 @@ pub(super) struct LocalClusterArgs {
     pub(super) output: Output,
 }
 
+/// What the nodes of a new cluster run.
+pub(super) struct NodeSetup<'a> {
+    /// None for this program.
+    pub(super) program: Option<PathBuf>,
+    pub(super) settings: &'a str,
+    pub(super) module: Bytes,
+    pub(super) limits: pb::Limits,
+}
+
 impl LocalClusterArgs {
     /// Runs an experiment on a new cluster with this number of replicas, and prints its results.
     pub(super) async fn compare(
@@ -59,10 +68,25 @@ impl LocalClusterArgs {
     ) -> Result<T, Failure> {
         let is_file = module.contains(['/', '.']);
         let module: Bytes = if is_file { init::read(Path::new(module))?.into() } else { bundled_module(module)? };
-        let mut cluster = local_cluster::prepare(layout, settings, &temporary_dir(self.data_dir.as_deref(), "bench"))?;
+        self.run_with(layout, NodeSetup { program: None, settings, module, limits: pb::Limits::default() }, measure)
+            .await
+    }
+
+    /// Like [`Self::run`], with any program and limits.
+    pub(super) async fn run_with<T>(
+        &self,
+        layout: &ClusterLayout,
+        NodeSetup { program, settings, module, limits }: NodeSetup<'_>,
+        measure: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<T>,
+    ) -> Result<T, Failure> {
+        let dir = temporary_dir(self.data_dir.as_deref(), "bench");
+        let mut cluster = match program {
+            Some(program) => local_cluster::prepare_program(&program, layout, settings, &dir)?,
+            None => local_cluster::prepare(layout, settings, &dir)?,
+        };
         let ClusterRunResult { result, is_interrupted, unexpected_exits } =
             local_cluster::run_on_cluster(&mut cluster, async |cluster| {
-                let limits = pb::Limits { sessions: SESSIONS_MAX, ..pb::Limits::default() };
+                let limits = pb::Limits { sessions: SESSIONS_MAX, ..limits };
                 local_cluster::found_with(cluster, &module, Bytes::new(), limits).await?;
                 measure(cluster).await
             })

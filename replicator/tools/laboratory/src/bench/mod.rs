@@ -4,6 +4,7 @@
 //! answer. The clients share a few connections to the primary. Latencies are measured at the clients.
 
 mod against;
+mod applications;
 mod comparison;
 mod failover;
 mod idle;
@@ -107,6 +108,8 @@ pub struct BenchArgs {
 /// Further measurements. Each starts its own cluster.
 #[derive(Debug, Subcommand)]
 enum Experiment {
+    /// Measure the paths that applications use: overload, long queries, HTTP calls, events and live queries
+    Applications(applications::ApplicationsArgs),
     /// Measure what images cost clients and nodes, and how fast they are written and transferred
     Images(images::ImagesArgs),
     /// Measure how fast a restarted node applies its log
@@ -154,6 +157,7 @@ pub(crate) async fn run(mut args: BenchArgs) -> Result<(), Failure> {
     match args.experiment.take() {
         None if !args.against.is_empty() => against::run(&args).await,
         None => throughput(args).await,
+        Some(Experiment::Applications(args)) => applications::run(args).await,
         Some(Experiment::Images(args)) => images::run(args).await,
         Some(Experiment::Replay(args)) => replay::run(args).await,
         Some(Experiment::Lag(args)) => lag::run(args).await,
