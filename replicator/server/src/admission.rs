@@ -99,6 +99,8 @@ fn admit<B>(
     let user = login.map(|login| login.user);
     let caller = origin.caller(request.headers().get(AUTHORIZATION).and_then(|given| given.to_str().ok()));
     let is_forwarded = || FORWARDING_HEADERS.iter().any(|name| request.headers().contains_key(name));
+    // A program that sends a token relies on being known by it. But the sender of a webhook has tokens of its own.
+    let has_unknown_token = user.is_none() && bearer_token(request.headers()).is_some() && method != "/v1/webhook";
     let why = match &*caller {
         Caller::Known(subject) if level.lets_in(subject.role) => {
             let user = user.or_else(|| User::of_certificate(&subject.cluster, &subject.name).ok());
@@ -112,10 +114,7 @@ fn admit<B>(
         }
         Caller::Known(subject) => return Err(denied_error(subject, method, level)),
         Caller::Unknown(why) => why.as_str(),
-        // A program that sends a token relies on being known by it.
-        Caller::Anybody
-            if user.is_none() && bearer_token(request.headers()).is_some() && level != AccessLevel::Everybody =>
-        {
+        Caller::Anybody if has_unknown_token && level != AccessLevel::Everybody => {
             return Err(Status::unauthenticated(TOKEN_WITHOUT_TLS));
         }
         Caller::Anybody if users.is_proxied(origin) => match level {
@@ -137,10 +136,8 @@ fn admit<B>(
         // Logins count towards the rate limit like calls. Files and health checks don't.
         AccessLevel::Everybody if !(users.admits_public() && method.starts_with("/v1/")) => {}
         AccessLevel::Everybody => users.limit(origin, request.headers())?,
-        // A request with an invalid token isn't treated as anonymous, but refused with the reason.
-        AccessLevel::Public if users.admits_public() && bearer_token(request.headers()).is_none() => {
-            users.limit(origin, request.headers())?;
-        }
+        AccessLevel::Public if users.is_signed_webhook(request) => {}
+        AccessLevel::Public if users.admits_public() && !has_unknown_token => users.limit(origin, request.headers())?,
         _ => return Err(Status::unauthenticated(why)),
     }
     Ok(AdmittedCaller { user, is_anonymous: true, is_operator: false })
@@ -466,7 +463,7 @@ mod tests {
         let trusted_proxies = vec!["10.0.0.1".parse().unwrap()];
         let silent = AccessConfig { trusted_proxies, public_calls_per_sec: 9, ..AccessConfig::default() };
         let (issuer, audience) = ("https://id.example".to_owned(), vec!["shop".to_owned()]);
-        let login = LoginConfig { issuer, audience, keys: None, secret_file: None, lasts: Duration::ZERO };
+        let login = LoginConfig { issuer, audience, lasts: Duration::ZERO, ..LoginConfig::default() };
         for (access, by_listed, by_unlisted) in [
             (silent.clone(), true, true),
             (AccessConfig { public: true, is_public_set: true, ..silent.clone() }, true, true),

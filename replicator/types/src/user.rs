@@ -42,6 +42,21 @@ impl User {
         Self(hash.iter().fold("login:".to_owned(), |name, byte| name + &format!("{byte:02x}")))
     }
 
+    /// The sender of a webhook for `method`, whose signature a node has checked.
+    ///
+    /// # Errors
+    /// If the name is too long.
+    pub fn of_webhook(scheme: &str, method: &str) -> Result<Self, UserTooLong> {
+        format!("webhook:{scheme}#{method}").try_into()
+    }
+
+    /// Returns the name under which a node reports what an OpenID Connect provider says about this user. Both prefixes
+    /// have the same length.
+    #[must_use]
+    pub fn as_claims(&self) -> Self {
+        self.0.strip_prefix("openid:").map_or_else(|| self.clone(), |name| Self(format!("claims:{name}")))
+    }
+
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -29,6 +29,7 @@ use super::{
     access::{self, PlainHttp},
     http::{accepts_gzip, compress_response, is_live},
     origins::{Origins, PermittedPage, Refusal},
+    users::webhook_method,
 };
 
 /// The response headers that a page may read.
@@ -102,6 +103,11 @@ where
         // A gRPC request without the header `Origin` doesn't come from a browser, because browsers send it with each
         // gRPC-Web call. Their plain GET requests may lack it.
         if origin.is_none() && request.extensions().get::<PlainHttp>().is_none() {
+            return answered(request);
+        }
+        // Behind a proxy, a webhook has any `Host`. That is no danger: pages send `Origin` with each request but a GET,
+        // and the GET of a webhook is one that any page can cause anyway.
+        if origin.is_none() && webhook_method(&request).is_some() {
             return answered(request);
         }
         let page = match self.origins.check(request.uri(), headers) {

@@ -20,6 +20,12 @@ pub struct Interface {
     /// all topics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topics: Option<String>,
+    /// The methods that take HTTP requests as they are. They aren't among `methods`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub webhooks: Vec<WebhookMethod>,
+    /// The name of the method that gets the profiles of users who log in. It isn't among `methods`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logged_in: Option<String>,
     /// The types that the schemas refer to.
     #[serde(rename = "$defs")]
     pub types: Map<String, Value>,
@@ -37,6 +43,14 @@ pub struct Method {
     /// The JSON schema of the errors, if the method can fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fails: Option<Value>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct WebhookMethod {
+    pub name: String,
+    /// Whether the method also takes requests without a signature.
+    #[serde(default)]
+    pub unsigned: bool,
 }
 
 /// Whether a method changes the state.

@@ -16,6 +16,11 @@ pub struct Interface {
     /// The query that decides whether a user may subscribe to a topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     topics: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    webhooks: Vec<WebhookMethod>,
+    /// The method that gets the profiles of users who log in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    logged_in: Option<&'static str>,
     #[serde(rename = "$defs")]
     types: Map<String, Value>,
     #[serde(skip)]
@@ -31,6 +36,12 @@ struct Method {
     returns: Option<Schema>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fails: Option<Schema>,
+}
+
+#[derive(Serialize)]
+struct WebhookMethod {
+    name: &'static str,
+    unsigned: bool,
 }
 
 #[derive(Serialize)]
@@ -61,6 +72,8 @@ impl Interface {
             methods: Vec::new(),
             events: Vec::new(),
             topics: None,
+            webhooks: Vec::new(),
+            logged_in: None,
             types: Map::new(),
             schemas: SchemaSettings::draft2020_12().into_generator(),
         };
@@ -80,6 +93,18 @@ impl Interface {
     #[doc(hidden)]
     pub fn topics(&mut self, query: &'static str) {
         self.topics = Some(query);
+    }
+
+    /// Adds a method that takes webhooks.
+    #[doc(hidden)]
+    pub fn webhook(&mut self, name: &'static str, unsigned: bool) {
+        self.webhooks.push(WebhookMethod { name, unsigned });
+    }
+
+    /// Sets the method that gets the profiles of users who log in.
+    #[doc(hidden)]
+    pub fn logged_in(&mut self, method: &'static str) {
+        self.logged_in = Some(method);
     }
 
     /// Adds a type of event.

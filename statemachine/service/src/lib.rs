@@ -70,6 +70,8 @@
 //! | `#[timer]` | a timer, which [`Context::after`] calls once, [`Context::every`] again and again, and `Context::at` by the calendar |
 //! | `#[connected]`, `#[disconnected]` | called when a client's session is opened or has ended |
 //! | `#[topics]` | a query that decides whether [`Context::user`] may subscribe to a topic; without it, everybody may subscribe to all topics |
+//! | `#[webhook]` | gets a [`Webhook`] whose signature the node has checked, and returns a [`Response`]; `#[webhook(unsigned)]` also gets others |
+//! | `#[logged_in]` | gets the [`Profile`] of a user who logs in with a provider; an `Err` refuses the login |
 //! | `#[init]` | creates the state from the cluster's configuration, which is JSON; without it, `Default` creates the state |
 //!
 //! `#[service(accounts = FIELD)]` gives the application accounts of its own. The field has the type `Accounts`, which
@@ -105,6 +107,7 @@ mod saved;
 pub mod testing;
 mod timers;
 mod user;
+mod webhook;
 
 pub use service_macros::service;
 pub use statemachine::{SessionId, changed, depends_on};
@@ -118,7 +121,8 @@ pub use crate::{
     interface::Interface,
     saved::Saved,
     timers::TimerId,
-    user::{Source, User},
+    user::{Profile, Source, User},
+    webhook::{Response, Webhook},
 };
 
 /// A service. `#[service]` implements this trait.

@@ -5,6 +5,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::{Context, Service};
+
 /// A user whom the node has identified. The log, the state and clients use the same name for a user:
 ///
 /// | source | name |
@@ -13,6 +15,7 @@ use serde::{Deserialize, Serialize};
 /// | an OpenID Connect provider | `openid:ISSUER#SUBJECT` |
 /// | the login secret of a browser, of which modules see only a hash | `login:HASH` |
 /// | the application's own accounts | `account:NAME` |
+/// | the signature of a webhook | `webhook:SCHEME#METHOD` |
 ///
 /// Serde encodes a user as this name, so users can be the keys of a map.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -31,6 +34,8 @@ pub enum Source<'a> {
     Login,
     /// The application itself, which has accounts of its own.
     Account,
+    /// The signature of a webhook, which the node has checked by this scheme, such as `stripe`.
+    Webhook(&'a str),
     /// Another way to identify users, which this version of the SDK doesn't know.
     Other(&'a str),
 }
@@ -69,6 +74,7 @@ impl User {
             "openid" => (Source::OpenId(authority), subject),
             "login" => (Source::Login, name),
             "account" => (Source::Account, name),
+            "webhook" => (Source::Webhook(authority), subject),
             other => (Source::Other(other), name),
         }
     }
@@ -83,6 +89,52 @@ impl From<&str> for User {
 impl fmt::Display for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+/// What an OpenID Connect provider says about a user. A method marked `#[logged_in]` gets it at each login. The node's
+/// configuration decides what the provider is asked for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Profile {
+    /// The name to show. Most providers let people choose any.
+    pub name: Option<String>,
+    /// The e-mail address.
+    pub email: Option<String>,
+    /// Whether the provider has checked that the address belongs to the user.
+    pub is_email_verified: bool,
+    /// The user's groups at the provider.
+    pub groups: Vec<String>,
+}
+
+impl Context<'_> {
+    /// Returns the profile for the method `#[logged_in]`, and makes its owner the user of the call. If the profile
+    /// doesn't come from a node, answers the call instead.
+    #[doc(hidden)]
+    pub fn admit_profile(&mut self, state: &impl Service, profile: Profile) -> Option<Profile> {
+        let owner = self.login().and_then(|caller| Some(User(format!("openid:{}", caller.0.strip_prefix("claims:")?))));
+        let Some(owner) = owner else {
+            self.fail("only nodes call this method, when a user logs in");
+            return None;
+        };
+        self.user = state.user_of(owner);
+        Some(profile)
+    }
+}
+
+#[cfg(not(target_arch = "wasm32"))]
+impl<S: Service> crate::testing::Harness<S> {
+    /// Calls the method `#[logged_in]` as a node does.
+    #[doc(hidden)]
+    pub fn call_logged_in<T>(&mut self, method: &str, user: &User, profile: &Profile, returns_result: bool) -> T
+    where
+        T: serde::de::DeserializeOwned,
+    {
+        let name =
+            user.0.strip_prefix("openid:").expect("only users such as openid:https://id.example#7 have a profile");
+        let arguments = &[("profile", crate::context::json(profile))];
+        let call = crate::testing::TypedCall { method, is_request: true, arguments, returns_result };
+        self.call_typed((&User(format!("claims:{name}"))).into(), call)
     }
 }
 

@@ -44,3 +44,4 @@ mod torture;
 mod transfer;
 mod users;
 mod votes;
+mod webhooks;

@@ -279,6 +279,20 @@ fn a_proxy_gives_the_public_no_access_to_the_log() {
         let host = [format!("host: {address}")];
         let added = send(connect().await?, "POST /v1/call/add", &host, r#"{"name": "visits", "amount": 1}"#).await?;
         ensure!((added.status, &added.body) == (200, &json!({ "ok": 1 })), "{}", added.body);
+        let secret = "A".repeat(43);
+        for (request, token, status, begin) in [
+            ("GET /v1/user", &*secret, 200, r#"{"ok":"login:"#),
+            ("GET /v1/user", "known-to-both", 401, r#"{"failed""#),
+            ("POST /v1/webhook/add?name=visits&amount=1", "known-to-both", 200, r#"{"ok":2}"#),
+        ] {
+            let headers = [host[0].clone(), format!("authorization: Bearer {token}")];
+            let answer = send(connect().await?, request, &headers, "").await?;
+            ensure!(
+                answer.status == status && answer.body.to_string().starts_with(begin),
+                "{request}: {}",
+                answer.body
+            );
+        }
 
         for kind in ["application/grpc", "application/grpc-web+proto"] {
             let mut stream = connect().await?;
@@ -303,15 +317,15 @@ fn a_proxy_gives_the_public_no_access_to_the_log() {
 }
 
 #[test]
-fn logins_of_a_removed_provider_no_longer_count() {
+fn logins_end_when_their_provider_is_removed_or_gets_stricter_rules() {
     scenario(async |s| {
-        let (kept, removed) = (Provider::start().await?, Provider::start().await?);
+        let (kept, removed, stricter) = (Provider::start().await?, Provider::start().await?, Provider::start().await?);
         let table = |provider: &Provider| format!("[[login]]\nissuer = \"{}\"\naudience = \"shop\"\n", provider.issuer);
-        let mut cluster = s.prepare_with(1, 0, &(table(&kept) + &table(&removed))).await?;
+        let mut cluster = s.prepare_with(1, 0, &[&kept, &removed, &stricter].map(table).concat()).await?;
         cluster.start_all().await?;
         cluster.init(&module("tally"), &[]).await?;
         let mut visitors = Vec::new();
-        for provider in [&kept, &removed] {
+        for provider in [&kept, &removed, &stricter] {
             let token = json!({ "token": provider.token("7", "shop", 600) }).to_string();
             let stored = wait_until("the cluster stores logins", async || {
                 let (visitor, name) = Visitor::log_in(&cluster, 0, &token).await?;
@@ -322,10 +336,11 @@ fn logins_of_a_removed_provider_no_longer_count() {
 
         cluster[0].kill()?;
         let config = std::fs::read_to_string(&cluster[0].config)?;
+        let config = config.replace(&table(&stricter), &(table(&stricter) + "allowed_groups = \"staff\"\n"));
         std::fs::write(&cluster[0].config, config.replace(&table(&removed), ""))?;
         cluster.start_all().await?;
         cluster.wait_all_serve().await?;
-        for ((visitor, name), counts) in visitors.iter().zip([true, false]) {
+        for ((visitor, name), counts) in visitors.iter().zip([true, false, false]) {
             let user = visitor.ask(&cluster, 0, "GET /v1/user", &[], "").await?.body;
             ensure!(user == json!({ "ok": counts.then_some(name) }), "{name} is {user}");
         }

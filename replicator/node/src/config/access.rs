@@ -11,7 +11,7 @@ use std::{
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 
-use super::{ConfigError, file::seconds};
+use super::{ConfigError, WebhookConfig, file::seconds};
 
 /// The default of `public_calls_per_sec`.
 pub(super) const PUBLIC_CALLS_PER_SEC: u32 = 50;
@@ -31,6 +31,8 @@ pub struct AccessConfig {
     pub trusted_proxies: Vec<IpRange>,
     /// The OpenID Connect providers whose users may call.
     pub logins: Vec<LoginConfig>,
+    /// The methods whose webhooks are admitted by their signatures.
+    pub webhooks: Vec<WebhookConfig>,
 }
 
 impl AccessConfig {
@@ -58,7 +60,7 @@ impl AccessConfig {
 }
 
 /// An OpenID Connect provider whose users may call.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoginConfig {
     /// The provider's URL, exactly as in the `iss` field of its tokens.
@@ -77,6 +79,18 @@ pub struct LoginConfig {
     /// How long a browser stays logged in, at most 400 days, because browsers keep no cookie for longer.
     #[serde(rename = "lasts_s", default = "default_login_duration", deserialize_with = "login_duration")]
     pub lasts: Duration,
+    /// What a login asks the provider for, besides the user's id.
+    #[serde(default, deserialize_with = "scopes")]
+    pub scopes: Vec<String>,
+    /// A user needs a verified e-mail address at one of these domains. Empty admits all.
+    #[serde(default, deserialize_with = "domains")]
+    pub allowed_domains: Vec<String>,
+    /// A user must be in one of these groups. Empty admits all.
+    #[serde(default, deserialize_with = "one_or_more")]
+    pub allowed_groups: Vec<String>,
+    /// The claim that lists a user's groups, if it isn't `groups`.
+    #[serde(default)]
+    pub groups_claim: Option<String>,
 }
 
 /// A range of IP addresses, such as `10.0.0.0/8`, or a single address.
@@ -228,9 +242,24 @@ fn one_or_more<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<String>, D::Er
         Given::Many(names) => names,
     };
     if names.is_empty() || names.iter().any(String::is_empty) {
-        return Err(D::Error::custom("no name: then the tokens of every application would be accepted"));
+        return Err(D::Error::custom("no name: give at least one, or everybody would be accepted"));
     }
     Ok(names)
+}
+
+/// Deserializes a list of scopes, or one text with spaces between them, as providers' manuals show them.
+fn scopes<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<String>, D::Error> {
+    Ok(one_or_more(given)?.iter().flat_map(|names| names.split_whitespace()).map(str::to_owned).collect())
+}
+
+fn domains<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<String>, D::Error> {
+    let domains = one_or_more(given)?;
+    match domains.iter().find(|domain| domain.contains(['@', '*', '/', ',', ' '])) {
+        Some(bad) => {
+            Err(D::Error::custom(format!("{bad:?} is no domain: write [\"example.org\", \"mail.example.org\"]")))
+        }
+        None => Ok(domains),
+    }
 }
 
 #[cfg(test)]
@@ -289,6 +318,9 @@ mod tests {
         }
         let lasting = |lasts| read(&format!("issuer = \"https://id.example\"\naudience = \"shop\"\nlasts_s = {lasts}"));
         assert_eq!(lasting("\"8h\"").unwrap().lasts, lasting("28800").unwrap().lasts);
+        let with = |line: &str| read(&format!("issuer = 'https://id.example'\naudience = 'shop'\n{line}"));
+        assert_eq!(with("scopes = 'profile email'").unwrap().scopes, ["profile", "email"]);
+        assert!(with("allowed_domains = '@example.org'").is_err() && with("allowed_groups = []").is_err());
         assert!(lasting("0").is_err() && lasting("\"401 days\"").is_err());
     }
 }

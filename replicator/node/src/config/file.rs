@@ -14,6 +14,7 @@ use super::{
     ConfigError, ConfiguredPeer, HostPort, LogFormat, Mode, NodeName, PersistOrder,
     access::{AccessConfig, IpRange, LoginConfig, PUBLIC_CALLS_PER_SEC, PublicUrl},
     fetch::FetchHost,
+    webhook::WebhookConfig,
 };
 
 /// The settings of a chain. They must be equal on all nodes of a cluster.
@@ -191,6 +192,7 @@ pub(super) struct File {
     #[serde(deserialize_with = "client_memory_bytes")]
     pub(super) client_memory_bytes: Option<usize>,
     pub(super) login: Vec<LoginConfig>,
+    pub(super) webhook: Vec<WebhookConfig>,
     pub(super) fetch_host: Vec<FetchHost>,
     pub(super) mode: Option<Mode>,
     pub(super) log: Option<String>,
@@ -213,6 +215,7 @@ impl File {
             public_url: self.public_url.clone(),
             trusted_proxies: self.trusted_proxies.clone(),
             logins: self.login.clone(),
+            webhooks: self.webhook.clone(),
         }
     }
 
@@ -285,7 +288,9 @@ mod tests {
         assert_eq!(read.timing, RaftTiming::default());
         assert_eq!((read.images, read.chain), (ImageConfig::default(), ChainConfig::default()));
         // For an unknown key, serde's error lists all known ones.
-        for table in ["", "[timing]\n", "[images]\n", "[chain]\n", "[tls]\n", "[[login]]\n", "[[fetch_host]]\n"] {
+        for table in
+            ["", "[timing]\n", "[images]\n", "[chain]\n", "[tls]\n", "[[login]]\n", "[[webhook]]\n", "[[fetch_host]]\n"]
+        {
             let unknown = toml::from_str::<File>(&format!("{table}unknown = 1")).unwrap_err().to_string();
             let expected = unknown.split("expected ").nth(1).unwrap_or_default();
             for key in expected.split('`').skip(1).step_by(2).filter(|key| !page.contains(&format!("[{key}]"))) {

@@ -7,6 +7,7 @@ mod access;
 mod fetch;
 mod file;
 mod values;
+mod webhook;
 
 use std::{
     collections::BTreeSet,
@@ -24,6 +25,7 @@ pub use self::{
     fetch::{FetchHost, HostPattern, Proxy, SecretError, SecretPlace, read_secret_file, read_secret_variable},
     file::{ChainConfig, ImageConfig},
     values::{ConfiguredPeer, HostPort, LogFormat, Mode, NodeName, PersistOrder},
+    webhook::{SignatureScheme, WebhookConfig},
 };
 
 /// The most nodes in a cluster, including witnesses.

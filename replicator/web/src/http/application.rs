@@ -30,6 +30,11 @@ impl ModuleDescription {
     pub(crate) fn topics(&self) -> Option<&str> {
         self.interface.as_ref()?.topics.as_deref()
     }
+
+    /// The name of the method that gets the profiles of users who log in, if the module has one.
+    pub(crate) fn logged_in(&self) -> Option<&str> {
+        self.interface.as_ref()?.logged_in.as_deref()
+    }
 }
 
 /// The active module, or an error if there is none.

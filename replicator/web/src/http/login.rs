@@ -73,10 +73,16 @@ impl HttpApi {
         match redirected {
             Ok(redirect) => Ok(with_cookies(redirect_to(&redirect.to)?, redirect.cookies)),
             // The browser has opened the provider's answer again, for example from its history.
-            Err(failed) if answer.code.is_some() && self.users.is_logged_in(headers, &site).await => {
+            Err(failed)
+                if answer.code.is_some() && !failed.is_refusal() && self.users.is_logged_in(headers, &site).await =>
+            {
                 redirect_to(&site.path_of(failed.then()))
             }
-            Err(failed) if is_opened_by_person(headers) => Ok(failure_page(&failed, answer.error, &site)),
+            Err(failed) if is_opened_by_person(headers) => {
+                // Somebody who isn't admitted can only try another account.
+                let cookies = self.users.ask_next_person(&site).filter(|_| failed.is_refusal());
+                Ok(with_cookies(failure_page(&failed, answer.error, &site), cookies.into_iter().collect()))
+            }
             Err(failed) => Err(failed.reason.into()),
         }
     }

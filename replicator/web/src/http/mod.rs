@@ -57,7 +57,6 @@ use self::{
     events::{cursor_after, events, reconnect_answer, topics_in},
     heartbeats::{HEARTBEATS, INTERVAL, answer_with_heartbeats},
     watch::{WatchedItems, watch},
-    webhook::from_webhook,
 };
 pub(crate) use self::{compression::accepts_gzip, compression::compress_response, live::is_live};
 use super::{
@@ -199,7 +198,7 @@ impl<'a> Route<'a> {
             Some(("/v1/interface", "")) => (Self::Interface, "GET, HEAD"),
             Some(("/v1/call", method)) if !method.is_empty() => (Self::Call(decoded(method)), "POST"),
             Some(("/v1/query", method)) if !method.is_empty() => (Self::Query(decoded(method)), "GET, HEAD, POST"),
-            Some(("/v1/webhook", method)) if !method.is_empty() => (Self::Webhook(decoded(method)), "POST"),
+            Some(("/v1/webhook", method)) if !method.is_empty() => return Ok(Self::Webhook(decoded(method))),
             Some(("/v1/events", topics)) if !topics.is_empty() => (Self::Events(topics), "GET, HEAD"),
             Some(("/v1/watch", "")) => (Self::Watch, "GET, HEAD, POST"),
             Some(("/v1/login", "")) => (Self::Login, "GET, POST"),
@@ -281,13 +280,7 @@ impl HttpApi {
                 let body = read(body, DEADLINE_MAX, &memory).await?;
                 self.call_method(self.caller_of(&parts), &method, &parts.headers, body, &memory).await
             }
-            Route::Webhook(method) => {
-                let body = read(body, DEADLINE_MAX, &memory).await?;
-                let call = from_webhook(interface, &method, query, &parts.headers, &body)?;
-                let caller = self.caller_of(&parts);
-                let executed = self.sessions.execute(caller, call.into(), time_max).await?;
-                Ok(self.with_position(module_answer(executed.response), executed.log_index))
-            }
+            Route::Webhook(method) => self.take_webhook(interface, &method, &parts, body, time_max).await,
             Route::Query(method) => {
                 let request = match parts.uri.query().filter(|_| parts.method == Method::GET) {
                     Some(query) => from_query(interface, &method, query)?,

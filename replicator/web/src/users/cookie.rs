@@ -23,6 +23,8 @@ pub(super) enum Cookie {
     /// Changes with each login. Scripts can read it, so a page notices that somebody has logged in or out in another
     /// tab, or at the provider.
     LoginChange,
+    /// Says that somebody has logged out in this browser, so the provider must ask who comes next.
+    LoggedOut,
 }
 
 /// A cookie that a browser has sent.
@@ -53,6 +55,7 @@ impl Cookie {
             Self::Login => "replicator-login",
             Self::PendingLogin => "replicator-login-begun",
             Self::LoginChange => "replicator-login-changed",
+            Self::LoggedOut => "replicator-logged-out",
         }
     }
 
@@ -64,8 +67,9 @@ impl Cookie {
                 .filter_map(|prefix| name.strip_prefix(prefix)?.strip_prefix(self.name()))
                 .any(|end| end.is_empty() || self == Self::PendingLogin && end.starts_with('-'))
         };
-        let lines = headers.get_all(COOKIE).iter().filter_map(|line| line.to_str().ok());
-        let pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+        // The cookies of other applications share the header, and may have any bytes.
+        let pairs = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        let pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim_ascii().split_once('='));
         let cookies = pairs.map(|(name, value)| SentCookie { name, value });
         cookies.filter(|cookie| is_mine(cookie.name) && !cookie.value.is_empty()).collect()
     }
@@ -136,6 +140,13 @@ mod tests {
             assert_eq!(Cookie::Login.find(&sent(&format!("a=b; {pair};c=d")), &site), Some("s3cret"));
         }
         assert_eq!(Cookie::Login.find(&HeaderMap::new(), &site("http://n1", "", false)), None);
+    }
+
+    #[test]
+    fn other_cookies_may_have_any_bytes() {
+        let line = HeaderValue::from_bytes(b"city=Z\xc3\xbcrich; replicator-login=s3cret; town=K\xf6ln").unwrap();
+        let headers = HeaderMap::from_iter([(COOKIE, line)]);
+        assert_eq!(Cookie::Login.find(&headers, &site("http://n1", "", false)), Some("s3cret"));
     }
 
     #[test]

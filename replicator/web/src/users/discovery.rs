@@ -26,6 +26,7 @@ pub(super) struct Discovery {
     pub(super) jwks_uri: String,
     authorization_endpoint: Option<String>,
     token_endpoint: Option<String>,
+    pub(super) userinfo_endpoint: Option<String>,
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
     code_challenge_methods_supported: Option<Vec<String>>,
     authorization_response_iss_parameter_supported: Option<bool>,
@@ -178,9 +179,7 @@ mod tests {
         let provider = Provider::new(LoginConfig {
             issuer: format!("http://{}", listener.local_addr().unwrap()),
             audience: vec!["shop".to_owned()],
-            keys: None,
-            secret_file: None,
-            lasts: Duration::ZERO,
+            ..LoginConfig::default()
         });
         let asked = Arc::new(AtomicUsize::new(0));
         let count = asked.clone();

@@ -1,5 +1,7 @@
 //! Finds the login of a call, before access control decides about the call.
 
+use percent_encoding::percent_decode_str;
+use replicator_node::config::WebhookConfig;
 use replicator_types::User;
 use tonic::{
     Status,
@@ -12,7 +14,7 @@ use tonic::{
 
 use super::{PresentedLogin, Users, cookie::Cookie};
 use crate::{
-    access::{self, AccessLevel},
+    access::{self, AccessLevel, ApiPath, PlainHttp},
     browsers::FromPage,
 };
 
@@ -39,7 +41,26 @@ pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
+/// Returns the method that a request calls as a webhook. None for all other requests.
+pub fn webhook_method<B>(request: &Request<B>) -> Option<String> {
+    request.extensions().get::<PlainHttp>()?;
+    let path = ApiPath::of(request.uri().path()).filter(|path| path.name == "/v1/webhook")?;
+    Some(percent_decode_str(path.rest).decode_utf8_lossy().replace('-', "_"))
+}
+
 impl Users {
+    /// Returns the tables `[[webhook]]` for a method. There may be several, for example while a secret is replaced.
+    pub(crate) fn webhooks_of<'a>(&'a self, method: &'a str) -> impl Iterator<Item = &'a WebhookConfig> {
+        self.0.config.webhooks.iter().filter(move |webhook| webhook.method == method)
+    }
+
+    /// Whether a request is a webhook with a signature that the node checks. Such a request needs no other admission,
+    /// because the HTTP API refuses it unless the signature is valid.
+    pub fn is_signed_webhook<B>(&self, request: &Request<B>) -> bool {
+        let has_header = |webhook: &WebhookConfig| request.headers().contains_key(&webhook.header);
+        webhook_method(request).is_some_and(|method| self.webhooks_of(&method).any(has_header))
+    }
+
     /// Finds the login of a call. Ignores logins for methods that are open to everybody, so that a user with an invalid
     /// login can log in again. Certificates, and tokens made from them, are verified by
     /// [`ConnectionOrigin::caller`](replicator_environment::ConnectionOrigin::caller).
@@ -58,6 +79,8 @@ impl Users {
             let why = "a login in a cookie counts only with the header `Origin`, which browsers send: use a token";
             return Err(Status::permission_denied(why));
         }
-        Ok(Some(PresentedLogin { users: self.clone(), login: login.to_owned(), is_by_cookie }))
+        // The senders of webhooks have tokens of their own.
+        let is_optional = is_by_cookie || webhook_method(request).is_some();
+        Ok(Some(PresentedLogin { users: self.clone(), login: login.to_owned(), is_by_cookie, is_optional }))
     }
 }

@@ -29,6 +29,7 @@ use super::{
     LoggedIn, SECRET_BYTES, Users,
     cookie::{self, Cookie},
     openid::{self, Provider},
+    profile::{Claims, Profile, rules_suffix},
 };
 use crate::{DEADLINE, errors, site::Site};
 
@@ -44,6 +45,8 @@ pub struct PresentedLogin {
     pub(super) users: Users,
     pub(super) login: String,
     pub(super) is_by_cookie: bool,
+    /// Whether the caller is anonymous if the login isn't valid, instead of being refused.
+    pub(super) is_optional: bool,
 }
 
 impl PresentedLogin {
@@ -53,11 +56,12 @@ impl PresentedLogin {
     /// If a bearer token is invalid, with the reason. A cookie that isn't valid any more is ignored, so that the browser
     /// can still do what everybody may do.
     pub async fn verify(self) -> Result<Option<LoggedIn>, Status> {
-        if !self.is_by_cookie {
-            return self.users.verify(&self.login).await;
-        }
-        match self.users.verify_cookie(&self.login).await {
-            Err(refused) if refused.code() == Code::Unauthenticated => Ok(None),
+        let verified = match self.is_by_cookie {
+            true => self.users.verify_cookie(&self.login).await,
+            false => self.users.verify(&self.login).await,
+        };
+        match verified {
+            Err(refused) if self.is_optional && refused.code() == Code::Unauthenticated => Ok(None),
             verified => verified,
         }
     }
@@ -107,20 +111,19 @@ impl Users {
         let login = hash(secret);
         let user = node.requests.user_of_login(&login).await.map_err(|error| status(node, error))?;
         match user {
-            Some(user) if self.has_provider_of(&user).await => {
+            Some(user) if self.still_admits(&user, secret).await => {
                 Ok(Some(LoggedIn { user, is_vouched: true, stored: Some(login) }))
             }
             _ => Ok(None),
         }
     }
 
-    /// Whether the provider that has identified a user is still in the configuration.
-    async fn has_provider_of(&self, user: &User) -> bool {
+    /// Whether the provider that has identified a user is still in the configuration, and either admits everybody or
+    /// has the same rules as at the login with this secret.
+    async fn still_admits(&self, user: &User, secret: &str) -> bool {
         let name = user.as_str().strip_prefix("openid:").and_then(|name| name.split_once('#'));
-        match name {
-            Some((issuer, _)) => self.provider_named(issuer).await.is_some(),
-            None => false,
-        }
+        let Some((issuer, _)) = name else { return false };
+        self.provider_named(issuer).await.is_some_and(|provider| secret.ends_with(&rules_suffix(&provider.config)))
     }
 
     /// Ends a stream when the user's login ends. The browser then connects again, as a stranger.
@@ -155,8 +158,8 @@ impl Users {
         if let Some(token) = token
             && let Some(provider) = self.provider_of(token).await?
         {
-            let user = provider.verify(token).await.map_err(Status::unauthenticated)?;
-            let cookies = self.start_login(user.clone(), provider, token, site, random).await?;
+            let (user, claims) = provider.verify_for(token, None).await.map_err(Status::unauthenticated)?;
+            let cookies = self.start_login(user.clone(), &claims, provider, token, site, random).await?;
             return Ok((user, cookies));
         }
         let secret = token.map_or_else(|| BASE64_URL_SAFE_NO_PAD.encode(random), str::to_owned);
@@ -165,18 +168,25 @@ impl Users {
     }
 
     /// Starts the login of a user whom a provider has identified by `token`. Returns the cookies to set.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if the configuration or the module doesn't admit a user with these claims.
     pub(super) async fn start_login(
         &self,
         user: User,
+        claims: &Claims,
         provider: &Provider,
         token: &str,
         site: &Site,
         random: [u8; SECRET_BYTES],
     ) -> Result<Vec<HeaderValue>, Status> {
+        let profile = Profile::of_admitted(claims, &provider.config).map_err(Status::permission_denied)?;
+        self.report_login(&user, &profile).await?;
         let Some(node) = self.0.node.as_ref().filter(|_| self.stores_logins()) else {
             return cookies(token, UNSTORED_AGE, site);
         };
-        let (secret, lasts) = (BASE64_URL_SAFE_NO_PAD.encode(random), provider.login_duration());
+        let secret = BASE64_URL_SAFE_NO_PAD.encode(random) + &rules_suffix(&provider.config);
+        let lasts = provider.login_duration();
         let stored = node.requests.log_in(hash(&secret), user, lasts, Instant::now() + DEADLINE).await;
         stored.map_err(|error| status(node, error))?;
         cookies(&format!("{STORED}{secret}"), lasts, site)
@@ -197,7 +207,13 @@ impl Users {
         let mut deleted: Vec<HeaderValue> =
             sent.iter().flat_map(|cookie| Cookie::Login.delete(cookie.name, site)).collect();
         deleted.extend(Cookie::LoginChange.delete(Cookie::LoginChange.name(), site));
+        deleted.extend(self.ask_next_person(site));
         Ok(deleted)
+    }
+
+    /// Returns the cookie that makes the provider ask who logs in next, although it still knows the last person.
+    pub(crate) fn ask_next_person(&self, site: &Site) -> Option<HeaderValue> {
+        Cookie::LoggedOut.set("", "1", UNSTORED_AGE, site).filter(|_| !self.0.providers.is_empty())
     }
 }
 

@@ -10,6 +10,7 @@ mod fetch;
 mod identified;
 mod logins;
 mod openid;
+mod profile;
 mod rate;
 mod redeem;
 mod redirect;
@@ -23,12 +24,18 @@ use replicator_node::{Node, config::AccessConfig};
 use replicator_types::{LoginHash, User};
 use tonic::{Status, codegen::http::HeaderMap};
 
-pub use self::{identified::AdmittedCaller, identified::bearer_token, identified::user_of, topics::Subscriber};
+pub use self::{
+    identified::AdmittedCaller, identified::bearer_token, identified::user_of, identified::webhook_method,
+    topics::Subscriber,
+};
 pub(crate) use self::{
     logins::PresentedLogin, redirect::FailedLogin, redirect::LoginLink, redirect::ProviderAnswer, redirect::form,
 };
 use self::{openid::Provider, rate::RateLimit};
-use crate::site::Site;
+use crate::{
+    http::{Application, Sessions},
+    site::Site,
+};
 
 /// Length of a login secret in bytes.
 pub(super) const SECRET_BYTES: usize = 32;
@@ -44,6 +51,9 @@ struct Rules {
     anonymous: RateLimit,
     /// The node whose cluster stores logins. None if no browser can log in.
     node: Option<Arc<Node>>,
+    /// The sessions in which `node` reports logins to the module.
+    sessions: Option<Sessions>,
+    application: Application,
 }
 
 /// A user identified by a login.
@@ -73,7 +83,8 @@ impl Users {
         signatures::install();
         let providers = config.logins.iter().map(|login| Arc::new(Provider::new(login.clone()))).collect();
         let anonymous = RateLimit::new(config.public_calls_per_sec);
-        Self(Arc::new(Rules { providers, config: config.clone(), has_tls, anonymous, node }))
+        let (sessions, application) = (node.clone().map(Sessions::new), Application::default());
+        Self(Arc::new(Rules { providers, config: config.clone(), has_tls, anonymous, node, sessions, application }))
     }
 
     /// Returns the address at which a browser has opened the application.

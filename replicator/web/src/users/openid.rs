@@ -21,7 +21,11 @@ use replicator_node::config::LoginConfig;
 use replicator_types::User;
 use serde::Deserialize;
 
-use super::{discovery::Discovery, fetch};
+use super::{
+    discovery::Discovery,
+    fetch,
+    profile::{Claims, Profile},
+};
 
 /// The age at which keys are read again, so that revoked keys don't stay valid.
 const KEYS_AGE_MAX: Duration = Duration::from_secs(600);
@@ -34,7 +38,7 @@ type DiscoveryResult = Result<Arc<Discovery>, String>;
 
 /// An OpenID Connect provider whose users may use the application.
 pub(crate) struct Provider {
-    config: LoginConfig,
+    pub(super) config: LoginConfig,
     keys: Mutex<Keys>,
     /// Locked while the keys are read, so that only one call reads them at a time.
     reading: tokio::sync::Mutex<()>,
@@ -58,13 +62,6 @@ struct Keys {
 #[derive(Deserialize)]
 struct IssuerClaim {
     iss: String,
-}
-
-#[derive(Deserialize)]
-struct Claims {
-    /// The user's name. Validation requires this claim.
-    sub: Option<String>,
-    nonce: Option<String>,
 }
 
 /// Returns the issuer that a token names. None if it isn't a token of OpenID Connect.
@@ -116,14 +113,20 @@ impl Provider {
         is_tenant.then(|| iss.to_owned())
     }
 
-    /// Verifies a token, and returns its user. The error tells the caller why the token is invalid.
+    /// Verifies a token, and returns its user. The error tells the caller why the token is invalid, or why the
+    /// configuration doesn't admit its user.
     pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<User, String> {
-        self.verify_for(token, None).await
+        let (user, claims) = self.verify_for(token, None).await?;
+        Profile::of_admitted(&claims, &self.config).map(|_| user)
     }
 
-    /// Verifies a token, and returns its user. With `nonce`, the token must have been issued for the login with this
-    /// nonce.
-    pub(super) async fn verify_for(self: &Arc<Self>, token: &str, nonce: Option<&str>) -> Result<User, String> {
+    /// Verifies a token, and returns its user and its claims. With `nonce`, the token must have been issued for the
+    /// login with this nonce.
+    pub(super) async fn verify_for(
+        self: &Arc<Self>,
+        token: &str,
+        nonce: Option<&str>,
+    ) -> Result<(User, Claims), String> {
         let issuer = self.issuer();
         let header = decode_header(token).map_err(|_| format!("the token of {issuer} can't be read"))?;
         let iss = issuer_of(token).unwrap_or_default();
@@ -149,10 +152,13 @@ impl Provider {
             other => format!("the token of {issuer} isn't valid: {other:?}"),
         };
         let claims = decode::<Claims>(token, &key, &rules).map_err(why)?.claims;
-        if nonce.is_some_and(|nonce| claims.nonce.as_deref() != Some(nonce)) {
+        let text = |name: &str| claims.get(name).and_then(|claim| claim.as_str());
+        if nonce.is_some_and(|nonce| text("nonce") != Some(nonce)) {
             return Err(format!("the token of {issuer} is for another login"));
         }
-        User::of_openid(&users, &claims.sub.unwrap_or_default()).map_err(|error| error.to_string())
+        let subject = text("sub").ok_or_else(|| format!("the token of {issuer} has no `sub`"))?;
+        let user = User::of_openid(&users, subject).map_err(|error| error.to_string())?;
+        Ok((user, claims))
     }
 
     /// Returns the provider's key with this id. If the key isn't known, reads the provider's keys first. If the known

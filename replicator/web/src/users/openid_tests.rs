@@ -19,8 +19,8 @@ fn config(provider: &provider::Provider, keys: Option<String>) -> LoginConfig {
         issuer: provider.issuer.clone(),
         audience: vec!["shop".to_owned()],
         keys,
-        secret_file: None,
         lasts: Duration::from_secs(3_600),
+        ..LoginConfig::default()
     }
 }
 
@@ -105,18 +105,20 @@ struct Browser {
     users: Users,
     site: Site,
     headers: HeaderMap,
+    /// The parameter `prompt` of the login link.
+    prompt: Option<&'static str>,
 }
 
 impl Browser {
     fn new(config: LoginConfig) -> Self {
         let access = AccessConfig { logins: vec![config], ..AccessConfig::default() };
         let site = Site { origin: "https://shop.example".to_owned(), path: "/eu".to_owned(), always_has_tls: true };
-        Self { users: Users::new(&access, true), site, headers: HeaderMap::new() }
+        Self { users: Users::new(&access, true), site, headers: HeaderMap::new(), prompt: Some("login") }
     }
 
     /// Clicks on a login link. Returns the provider's URL.
     async fn begin(&mut self, then: &str, random: u8) -> Result<String, Status> {
-        let link = LoginLink { issuer: None, then, prompt: Some("login") };
+        let link = LoginLink { issuer: None, then, prompt: self.prompt };
         let redirect = self.users.begin_login(link, &self.headers, &self.site, [random; 32]).await?;
         self.store(&redirect.cookies);
         Ok(redirect.to)
@@ -228,4 +230,26 @@ async fn unusable_answers_of_a_provider_say_what_is_wrong() {
     there.behave(provider::Habits { discovery: json!({ "issuer": "https://id.example/" }), ..Default::default() });
     let refused = Browser::new(config(&there, None)).begin("/", 7).await.unwrap_err();
     assert!(refused.message().contains("the provider's name is \"https://id.example/\""), "{refused}");
+}
+
+#[tokio::test]
+async fn provider_asks_who_comes_after_a_logout() {
+    let there = provider::Provider::start().await.unwrap();
+    let mut browser = Browser { prompt: None, ..Browser::new(config(&there, None)) };
+    assert!(!browser.begin("/", 7).await.unwrap().contains("prompt"));
+    let cookies = browser.users.log_out(&browser.headers, &browser.site).await.unwrap();
+    browser.store(&cookies);
+    assert!(browser.begin("/", 7).await.unwrap().ends_with("&prompt=login"));
+}
+
+#[tokio::test]
+async fn token_of_a_program_needs_an_allowed_group_too() {
+    let (there, _) = started().await;
+    let config = LoginConfig { allowed_groups: vec!["staff".to_owned()], ..config(&there, None) };
+    let provider = Arc::new(Provider::new(config));
+    for (group, expected) in [("staff", true), ("guests", false)] {
+        let claims =
+            json!({ "iss": there.issuer, "sub": "7", "aud": "shop", "exp": 9_999_999_999_u64, "groups": [group] });
+        assert_eq!(provider.verify(&there.sign(&claims)).await.is_ok(), expected, "{group}");
+    }
 }

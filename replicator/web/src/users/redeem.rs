@@ -1,4 +1,5 @@
-//! Exchanges the authorization code of a login for the user's token (OpenID Connect Core 1.0, section 3.1.3).
+//! Exchanges the authorization code of a login for the user's token (OpenID Connect Core 1.0, section 3.1.3), and
+//! reads the user's other claims (section 5.3).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -10,6 +11,7 @@ use super::{
     discovery::SecretMethod,
     fetch::{self, Form, Response},
     openid::Provider,
+    profile::{Claims, extra_scopes},
     redirect::{encoded, form},
 };
 
@@ -17,13 +19,45 @@ use super::{
 #[derive(Default, Deserialize)]
 struct Redeemed {
     id_token: Option<String>,
+    access_token: Option<String>,
     error: Option<String>,
     error_description: Option<String>,
 }
 
+/// The tokens for a code.
+pub(super) struct Tokens {
+    /// The token that identifies the user.
+    pub(super) id: String,
+    /// The token for the provider's endpoint `userinfo`.
+    pub(super) access: Option<String>,
+}
+
 impl Provider {
+    /// Adds what the endpoint `userinfo` says to the claims of a user's token, if the configuration asks for more than
+    /// the id. Many providers put the name, the address and the groups only there.
+    pub(super) async fn add_userinfo(&self, claims: &mut Claims, tokens: &Tokens) -> Result<(), String> {
+        let discovery = self.discovery().await?;
+        let (Some(endpoint), Some(token)) = (&discovery.userinfo_endpoint, &tokens.access) else { return Ok(()) };
+        if extra_scopes(&self.config).is_empty() && self.config.allowed_groups.is_empty() {
+            return Ok(());
+        }
+        let request = Form { fields: String::new(), authorization: Some(format!("Bearer {token}")) };
+        let answer = fetch::post(endpoint, request).await?;
+        let more = serde_json::from_slice::<Claims>(&answer.body).ok().filter(|_| answer.status.is_success());
+        let more = more.ok_or_else(|| format!("{endpoint} doesn't describe the user in JSON: {}", answer.status))?;
+        if more.get("sub") != claims.get("sub") {
+            return Err(format!("{endpoint} describes another user"));
+        }
+        // The token's claims stay. So if the addresses differ, the other one's verification doesn't count.
+        let has_other_email = claims.get("email").is_some_and(|email| more.get("email") != Some(email));
+        for (name, value) in more.into_iter().filter(|(name, _)| !(has_other_email && name == "email_verified")) {
+            claims.entry(name).or_insert(value);
+        }
+        Ok(())
+    }
+
     /// Exchanges an authorization code for the user's token. `verifier` proves that the code belongs to this login.
-    pub(super) async fn redeem(&self, code: &str, redirect_uri: &str, verifier: &str) -> Result<String, String> {
+    pub(super) async fn redeem(&self, code: &str, redirect_uri: &str, verifier: &str) -> Result<Tokens, String> {
         let discovery = self.discovery().await?;
         let endpoint = discovery.token_endpoint()?;
         let mut fields = vec![("grant_type", "authorization_code"), ("code", code), ("redirect_uri", redirect_uri)];
@@ -74,9 +108,10 @@ impl Provider {
         }
     }
 
-    fn token_in(&self, answer: &Response) -> Result<String, String> {
+    fn token_in(&self, answer: &Response) -> Result<Tokens, String> {
         let redeemed: Redeemed = serde_json::from_slice(&answer.body).unwrap_or_default();
-        redeemed.id_token.filter(|_| answer.status.is_success()).ok_or_else(|| {
+        let tokens = redeemed.id_token.map(|id| Tokens { id, access: redeemed.access_token });
+        tokens.filter(|_| answer.status.is_success()).ok_or_else(|| {
             let error = redeemed.error.unwrap_or_else(|| answer.status.to_string());
             let detail = redeemed.error_description.map(|detail| format!(" ({detail})")).unwrap_or_default();
             format!("{} gives no token: {error}{detail}", self.issuer())

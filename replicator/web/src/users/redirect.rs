@@ -12,11 +12,16 @@ use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tonic::{
-    Status,
+    Code, Status,
     codegen::http::{HeaderMap, HeaderValue},
 };
 
-use super::{SECRET_BYTES, Users, cookie::Cookie, openid::Provider};
+use super::{
+    SECRET_BYTES, Users,
+    cookie::Cookie,
+    openid::Provider,
+    profile::{extra_scopes, is_google},
+};
 use crate::site::Site;
 
 /// How long a browser remembers an unfinished login.
@@ -79,6 +84,11 @@ pub(crate) struct FailedLogin {
 }
 
 impl FailedLogin {
+    /// Whether the provider has identified the person, but the configuration or the module doesn't admit them.
+    pub(crate) fn is_refusal(&self) -> bool {
+        self.pending.is_some() && self.reason.code() == Code::PermissionDenied
+    }
+
     /// Returns the path that the person wanted to open after the login. It is the start page if this browser hasn't begun
     /// the login.
     pub(crate) fn then(&self) -> &str {
@@ -147,9 +157,10 @@ impl Users {
         let login = PendingLogin { secret, issuer: provider.issuer().to_owned(), then };
         let (redirect_uri, state, nonce, challenge) =
             (redirect_uri(site), login.proof("state"), login.proof("nonce"), login.challenge());
+        let scope = [vec!["openid"], extra_scopes(&provider.config)].concat().join(" ");
         let mut fields = vec![
             ("response_type", "code"),
-            ("scope", "openid"),
+            ("scope", &*scope),
             ("client_id", provider.client_id()),
             ("redirect_uri", &*redirect_uri),
             ("state", &*state),
@@ -158,7 +169,11 @@ impl Users {
         if discovery.permits_pkce() {
             fields.extend([("code_challenge", &*challenge), ("code_challenge_method", "S256")]);
         }
-        fields.extend(link.prompt.map(|prompt| ("prompt", prompt)));
+        // The last person is still logged in at the provider. Google doesn't offer `login`, and few others offer
+        // `select_account`.
+        let other_person = if is_google(&provider.config) { "select_account" } else { "login" };
+        let prompt = link.prompt.or(Cookie::LoggedOut.find(headers, site).map(|_| other_person));
+        fields.extend(prompt.map(|prompt| ("prompt", prompt)));
         let separator = if endpoint.contains('?') { '&' } else { '?' };
         let to = format!("{endpoint}{separator}{}", form(&fields));
         Ok(Redirect { to, cookies: self.remember(&login, headers, site) })
@@ -200,6 +215,8 @@ impl Users {
         match self.complete(&login, answer, site, random).await {
             Ok(mut cookies) => {
                 cookies.extend(Cookie::PendingLogin.delete(cookie, site));
+                let logged_out = Cookie::LoggedOut.find_all(headers, site);
+                cookies.extend(logged_out.iter().flat_map(|cookie| Cookie::LoggedOut.delete(cookie.name, site)));
                 Ok(Redirect { to: site.path_of(&login.then), cookies })
             }
             Err(reason) => {
@@ -229,9 +246,11 @@ impl Users {
         if !provider.discovery().await.map_err(Status::unavailable)?.is_sender(answer.iss) {
             return Err(Status::unauthenticated(format!("the answer doesn't come from {issuer}")));
         }
-        let token = provider.redeem(code, &redirect_uri(site), &login.proof("verifier")).await;
-        let token = token.map_err(Status::unauthenticated)?;
-        let user = provider.verify_for(&token, Some(&login.proof("nonce"))).await.map_err(Status::unauthenticated)?;
-        self.start_login(user, provider, &token, site, random).await
+        let tokens = provider.redeem(code, &redirect_uri(site), &login.proof("verifier")).await;
+        let tokens = tokens.map_err(Status::unauthenticated)?;
+        let verified = provider.verify_for(&tokens.id, Some(&login.proof("nonce"))).await;
+        let (user, mut claims) = verified.map_err(Status::unauthenticated)?;
+        provider.add_userinfo(&mut claims, &tokens).await.map_err(Status::unavailable)?;
+        self.start_login(user, &claims, provider, &tokens.id, site, random).await
     }
 }

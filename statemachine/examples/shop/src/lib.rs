@@ -1,14 +1,21 @@
 //! A web shop: customers, orders with their lines, and two indexes. [`Shop::fill`] adds any number of invented orders,
 //! so tests and benchmarks use this module for large states. `fill.sh` fills a cluster.
+//!
+//! The shop also shows how to work with other services: it takes payments by Stripe, mails receipts by SendGrid, and
+//! answers a command in Slack and text messages by Twilio.
 #![forbid(unsafe_code)]
 
 mod invented;
+mod providers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service::{Context, service};
+use serde_json::json;
+use service::{Answer, Context, Profile, Response, User, Webhook, service};
+
+use crate::providers::{CheckoutPage, Settings, StripeEvent, price};
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Shop {
@@ -20,6 +27,14 @@ pub struct Shop {
     by_date: BTreeSet<(i64, u64)>,
     next_order: u64,
     next_customer: u32,
+    /// The pages at Stripe on which orders can be paid, by order id.
+    #[serde(default)]
+    payment_pages: BTreeMap<u64, String>,
+    /// The people who have logged in with a provider.
+    #[serde(default)]
+    profiles: BTreeMap<User, Profile>,
+    #[serde(default)]
+    settings: Settings,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -71,6 +86,11 @@ pub enum Refusal {
 
 #[service(app = "shop", schema = 1)]
 impl Shop {
+    #[init]
+    fn open(settings: Settings) -> Self {
+        Self { settings, ..Self::default() }
+    }
+
     /// Adds a customer, and returns the customer's id.
     fn register(&mut self, name: String, email: String, country: String) -> u32 {
         self.add_customer(Customer { name, email, country })
@@ -103,6 +123,7 @@ impl Shop {
             let order = self.orders.remove(id).expect("the index has only existing orders");
             self.by_customer.remove(&(customer, order.id));
             self.by_date.remove(&(order.at_ms, order.id));
+            self.payment_pages.remove(id);
         }
         Ok(ids.len() as u64)
     }
@@ -141,9 +162,105 @@ impl Shop {
         let placed = self.by_date.range((from_ms, 0)..(until_ms.max(from_ms), 0));
         placed.fold(0, |sum, (_, id)| sum.saturating_add(self.orders[id].total_cents))
     }
+
+    /// Asks Stripe for a page on which an order can be paid. `payment_page` returns it a moment later.
+    fn check_out(&mut self, cx: &mut Context, order: u64) -> Result<(), Refusal> {
+        let unpaid = self.orders.get(&order).ok_or(Refusal::UnknownOrder)?;
+        if unpaid.status != Status::Placed {
+            return Err(Refusal::WrongStatus);
+        }
+        cx.fetch(self.settings.checkout_request(unpaid), Timer::CheckedOut { order });
+        Ok(())
+    }
+
+    #[timer]
+    fn checked_out(&mut self, cx: &mut Context, answer: &Answer, order: u64) {
+        match answer.json::<CheckoutPage>() {
+            Ok(page) if self.orders.contains_key(&order) => drop(self.payment_pages.insert(order, page.url)),
+            Ok(_) => {}
+            Err(why) => cx.log(&format!("order {order} has no payment page: {why}")),
+        }
+    }
+
+    /// The page on which an order can be paid.
+    fn payment_page(&self, order: u64) -> Option<&String> {
+        self.payment_pages.get(&order)
+    }
+
+    /// Takes Stripe's events. Stripe may send one several times, and repeats those that get an error.
+    #[webhook]
+    fn stripe_event(&mut self, cx: &mut Context, hook: Webhook) -> Result<(), String> {
+        let Some(payment) = hook.json::<StripeEvent>()?.payment() else { return Ok(()) };
+        let (id, reference) = (payment.order, payment.reference);
+        match self.orders.get(&id) {
+            Some(order) if order.payment.as_ref() == Some(&reference) => {}
+            Some(order) if order.status == Status::Placed && order.total_cents == payment.cents => {
+                cx.fetch(
+                    self.settings.receipt_request(order, &self.customers[&order.customer]),
+                    Timer::Mailed { order: id },
+                );
+                self.pay(id, reference).expect("the order is unpaid");
+                self.payment_pages.remove(&id);
+            }
+            _ => cx.log(&format!("the payment {reference} doesn't fit order {id}: refund it")),
+        }
+        Ok(())
+    }
+
+    #[timer]
+    fn mailed(&mut self, cx: &mut Context, answer: &Answer, order: u64) {
+        if let Err(why) = answer.success() {
+            cx.log(&format!("the receipt for order {order} may be missing: {why}"));
+        }
+    }
+
+    /// Answers the command `/order 17` in Slack.
+    #[webhook]
+    fn slack_command(&mut self, hook: Webhook) -> Response {
+        Response::json(&json!({ "response_type": "ephemeral", "text": self.describe_order(hook.field("text")) }))
+    }
+
+    /// Answers a text message with an order's id, which Twilio has received.
+    #[webhook]
+    fn text_message(&mut self, hook: Webhook) -> Response {
+        let text = self.describe_order(hook.field("Body"));
+        Response::new("text/xml; charset=utf-8", format!("<Response><Message>{text}</Message></Response>"))
+    }
+
+    /// Takes the carrier's notice that it has picked up an order. The carrier first verifies the URL by a GET, which it
+    /// doesn't sign.
+    #[webhook(unsigned)]
+    fn picked_up(&mut self, hook: Webhook) -> Result<String, Response> {
+        if hook.verb() == "GET" {
+            return Ok(hook.parameter("hub.challenge").ok_or("there is no challenge")?);
+        }
+        if !hook.is_signed() {
+            return Err(Response::from("the signature is missing").with_status(401));
+        }
+        self.ship(hook.json()?).map_err(|refusal| Response::json(&refusal).with_status(409))?;
+        Ok(String::new())
+    }
+
+    #[logged_in]
+    fn remember_profile(&mut self, cx: &mut Context, profile: Profile) {
+        self.profiles.extend(cx.user().map(|user| (user, profile)));
+    }
+
+    /// The caller's name, address and groups, to fill in forms.
+    fn profile(&self, cx: &Context) -> Option<&Profile> {
+        self.profiles.get(&cx.user()?)
+    }
 }
 
 impl Shop {
+    /// Describes the order whose id somebody has typed. The text has nothing that was typed, so it needs no escaping.
+    fn describe_order(&self, typed: Option<String>) -> String {
+        match typed.and_then(|typed| self.orders.get(&typed.trim().parse().ok()?)) {
+            Some(Order { id, status, total_cents, .. }) => format!("Order {id}, {}: {status:?}", price(*total_cents)),
+            None => "There is no order with this number.".to_owned(),
+        }
+    }
+
     fn add_customer(&mut self, customer: Customer) -> u32 {
         let id = self.next_customer;
         self.customers.insert(id, customer);
@@ -199,6 +316,22 @@ mod tests {
         assert_eq!(shop.ship(None, order), Err(Refusal::WrongStatus));
         assert_eq!((shop.pay(None, order, "pi_1"), shop.ship(None, order)), (Ok(()), Ok(())));
         assert_eq!(shop.revenue(None, 0, i64::MAX), 1_350);
+    }
+
+    #[test]
+    fn order_is_paid_and_mailed_once_for_the_right_amount() {
+        let mut shop = Harness::<Shop>::new();
+        let ann = shop.register(None, "Ann", "ann@example.com", "DE");
+        let order = shop.place(None, ann, "Town", vec![Line { sku: "tea".to_owned(), count: 3, cents: 450 }]).unwrap();
+        for (status, cents, mails) in [("unpaid", 1_350, 0), ("paid", 1, 0), ("paid", 1_350, 1), ("paid", 1_350, 1)] {
+            let session = json!({
+                "client_reference_id": order.to_string(), "payment_intent": "pi_1", "payment_status": status,
+                "currency": "eur", "amount_total": cents,
+            });
+            let event = json!({ "type": "checkout.session.completed", "data": { "object": session } });
+            assert_eq!(shop.stripe_event(Webhook::post(event.to_string())).status, Some(200));
+            assert_eq!((shop.fetches().len(), shop.state().orders[&order].payment.is_some()), (mails, mails == 1));
+        }
     }
 
     #[test]

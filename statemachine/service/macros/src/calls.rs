@@ -4,7 +4,10 @@ use proc_macro2::{Span, TokenStream as Tokens};
 use quote::{format_ident, quote};
 use syn::{Ident, Type, parse_quote, visit_mut::VisitMut};
 
-use crate::methods::{self, Kind, Method};
+use crate::{
+    methods::{self, Kind, Method},
+    node_calls,
+};
 
 /// Generates the trait `HallCalls` for a service `Hall`, and implements it for the test harness. Its functions have the
 /// types of the service's methods.
@@ -29,15 +32,18 @@ pub(crate) fn calls(methods: &[Method], state: &Type) -> Option<Tokens> {
 /// The function needs types that serde can both write and read, but a service may have others. The unused lifetime in
 /// its bounds makes the compiler check them only where the function is called.
 fn function(method: &Method, state: &Type) -> Option<(Tokens, Tokens)> {
-    let is_request = match method.kind {
-        Kind::Request => true,
-        Kind::Query | Kind::Topics => false,
-        Kind::Timer | Kind::Init | Kind::Connected | Kind::Disconnected => return None,
-    };
     let (name, doc, text) = (&method.name, &method.doc, method.text());
     let mut returns = method.returns.clone();
     methods::Named(state).visit_type_mut(&mut returns);
     Owned.visit_type_mut(&mut returns);
+    let is_request = match method.kind {
+        Kind::Request => true,
+        Kind::Query | Kind::Topics => false,
+        _ => {
+            let (signature, body) = node_calls::test_function(method, &returns)?;
+            return Some((quote!(#[doc = #doc] #signature), quote!(#signature { #body })));
+        }
+    };
     let (names, types): (Vec<_>, Vec<_>) = method.arguments.iter().map(|(name, kind)| (name, kind)).unzip();
     let keys = names.iter().map(|name| methods::unraw(name));
     // Tests can pass string literals for strings.

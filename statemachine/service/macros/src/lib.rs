@@ -4,6 +4,7 @@
 mod arguments;
 mod calls;
 mod methods;
+mod node_calls;
 mod pack;
 mod web;
 
@@ -72,6 +73,8 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
             }
         }
     });
+    let [node_call, node_described] =
+        [node_calls::arm, node_calls::described].map(|generate| methods.iter().filter_map(generate));
     let calls = calls::calls(&methods, state);
     let plain = quote!(
         #[allow(unused_imports)]
@@ -104,6 +107,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
                 #plain
                 match method {
                     #(#request)*
+                    #(#node_call)*
                     #change_account
                     _ => ::service::Service::query(self, cx, method, arguments),
                 }
@@ -148,6 +152,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
                 #plain
                 #(#described)*
                 #(#topics)*
+                #(#node_described)*
                 #(interface.event::<#events>();)*
             }
         }
@@ -265,7 +270,7 @@ fn described(method: &Method) -> Option<Tokens> {
     let kind = match method.kind {
         Kind::Request => "request",
         Kind::Query | Kind::Topics => "query",
-        Kind::Timer | Kind::Init | Kind::Connected | Kind::Disconnected => return None,
+        _ => return None,
     };
     let arguments = method.arguments.iter().map(|(name, kind)| {
         let (name, required) = (methods::unraw(name), !methods::is(kind, "Option"));

@@ -20,15 +20,23 @@ pub(crate) enum Kind {
     Init,
     Connected,
     Disconnected,
+    /// `#[webhook]`: takes an HTTP request of another service. `#[webhook(unsigned)]` needs no checked signature.
+    Webhook {
+        unsigned: bool,
+    },
+    /// `#[logged_in]`: gets the profile of a user who logs in with a provider.
+    LoggedIn,
 }
 
 /// The attributes that mark methods with a special purpose.
-const MARKS: [(&str, Kind); 5] = [
+const MARKS: [(&str, Kind); 7] = [
     ("topics", Kind::Topics),
     ("timer", Kind::Timer),
     ("init", Kind::Init),
     ("connected", Kind::Connected),
     ("disconnected", Kind::Disconnected),
+    ("webhook", Kind::Webhook { unsigned: false }),
+    ("logged_in", Kind::LoggedIn),
 ];
 
 pub(crate) struct Method {
@@ -70,17 +78,30 @@ pub(crate) fn methods(item: &mut ItemImpl) -> Result<Vec<Method>> {
         ImplItem::Fn(function) => Some(function),
         _ => None,
     });
-    functions.map(|function| method(&mut function.attrs, &function.sig, state)).collect()
+    let methods: Vec<Method> =
+        functions.map(|function| method(&mut function.attrs, &function.sig, state)).collect::<Result<_>>()?;
+    match methods.iter().filter(|method| method.kind == Kind::LoggedIn).nth(1) {
+        Some(second) => Err(Error::new(second.name.span(), "only one method can be #[logged_in]")),
+        None => Ok(methods),
+    }
 }
 
 fn method(attributes: &mut Vec<Attribute>, signature: &Signature, state: &Type) -> Result<Method> {
     let fault = |what: &str| Err(Error::new(signature.ident.span(), what));
     let mark =
         |attribute: &Attribute| MARKS.iter().find(|(name, _)| attribute.path().is_ident(name)).map(|(_, kind)| *kind);
-    let marked = attributes.iter().find_map(mark);
+    let marked = match attributes.iter().find_map(|attribute| Some((mark(attribute)?, &attribute.meta))) {
+        Some((Kind::Webhook { .. }, Meta::List(list))) if list.tokens.to_string() == "unsigned" => {
+            Ok(Some(Kind::Webhook { unsigned: true }))
+        }
+        Some((Kind::Webhook { .. }, Meta::List(_) | Meta::NameValue(_))) => {
+            Err(Error::new(signature.ident.span(), "write #[webhook] or #[webhook(unsigned)]"))
+        }
+        marked => Ok(marked.map(|(kind, _)| kind)),
+    };
     attributes.retain(|attribute| mark(attribute).is_none());
     let receiver = signature.receiver().map(|receiver| (receiver.reference.is_some(), receiver.mutability.is_some()));
-    let kind = match (marked, receiver) {
+    let kind = match (marked?, receiver) {
         (Some(Kind::Init), None) => Kind::Init,
         (Some(Kind::Init), _) => return fault("#[init] makes the state, so it takes no self"),
         (None, None) => {
@@ -135,6 +156,8 @@ fn method(attributes: &mut Vec<Attribute>, signature: &Signature, state: &Type) 
         Kind::Topics if arguments.len() != 1 => {
             return fault("#[topics] takes the topic, and returns whether cx.user() may follow it");
         }
+        Kind::Webhook { .. } if arguments.len() != 1 => return fault("#[webhook] takes one argument, a Webhook"),
+        Kind::LoggedIn if arguments.len() != 1 => return fault("#[logged_in] takes one argument, a Profile"),
         Kind::Init if takes_context || arguments.len() > 1 => {
             return fault("#[init] takes the configuration and nothing else");
         }

@@ -1,0 +1,144 @@
+//! The webhooks whose signatures the node checks, and their secrets.
+
+use std::{io, path::PathBuf};
+
+use http::HeaderName;
+use serde::Deserialize;
+
+use super::ConfigError;
+
+/// How the sender of a webhook proves that it knows the secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SignatureScheme {
+    Stripe,
+    Slack,
+    Github,
+    Twilio,
+    /// A header has the body's HMAC-SHA256, in hexadecimal digits or base64.
+    Hmac,
+    /// A header has the secret itself.
+    Token,
+}
+
+impl SignatureScheme {
+    /// Returns the scheme's name in the configuration.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Stripe => "stripe",
+            Self::Slack => "slack",
+            Self::Github => "github",
+            Self::Twilio => "twilio",
+            Self::Hmac => "hmac",
+            Self::Token => "token",
+        }
+    }
+
+    /// Returns the header in which senders put the signature. None if each sender has its own.
+    const fn usual_header(self) -> Option<&'static str> {
+        match self {
+            Self::Stripe => Some("stripe-signature"),
+            Self::Slack => Some("x-slack-signature"),
+            Self::Github => Some("x-hub-signature-256"),
+            Self::Twilio => Some("x-twilio-signature"),
+            Self::Hmac => None,
+            Self::Token => Some("authorization"),
+        }
+    }
+}
+
+/// A method whose webhooks are signed.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Table")]
+pub struct WebhookConfig {
+    /// The method's name, with `_` instead of `-`.
+    pub method: String,
+    pub scheme: SignatureScheme,
+    /// The header with the signature.
+    pub header: HeaderName,
+    secret: SecretSource,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum SecretSource {
+    File(PathBuf),
+    Variable(String),
+}
+
+/// A table `[[webhook]]` of the configuration file.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Table {
+    method: String,
+    signature: SignatureScheme,
+    header: Option<String>,
+    secret_file: Option<PathBuf>,
+    secret_variable: Option<String>,
+}
+
+impl TryFrom<Table> for WebhookConfig {
+    type Error = ConfigError;
+
+    fn try_from(table: Table) -> Result<Self, ConfigError> {
+        let refused = |why: &str| ConfigError::Settings(format!("the [[webhook]] for {:?} {why}", table.method));
+        let method = table.method.replace('-', "_");
+        if !(1..=200).contains(&method.len()) || !method.chars().all(|c| c.is_alphanumeric() || c == '_') {
+            return Err(refused("needs the name of a method in `method`, without /v1/webhook/"));
+        }
+        let header = table.header.as_deref().or(table.signature.usual_header()).and_then(|name| name.parse().ok());
+        let header = header.ok_or_else(|| refused("needs the name of the header with the signature in `header`"))?;
+        let secret = match (table.secret_file, table.secret_variable) {
+            (Some(path), None) => SecretSource::File(path),
+            (None, Some(name)) => SecretSource::Variable(name),
+            _ => return Err(refused("needs either `secret_file` or `secret_variable`")),
+        };
+        Ok(Self { method, scheme: table.signature, header, secret })
+    }
+}
+
+impl WebhookConfig {
+    /// Reads the secret from its file or environment variable.
+    ///
+    /// # Errors
+    /// If the secret can't be read, or is empty: anybody could sign with an empty one.
+    pub fn read_secret(&self) -> io::Result<String> {
+        let secret = match &self.secret {
+            SecretSource::File(path) => {
+                replicator_input::decode(&std::fs::read(path)?).map_err(io::Error::other)?.trim().to_owned()
+            }
+            SecretSource::Variable(name) => std::env::var(name).map_err(io::Error::other)?.trim().to_owned(),
+        };
+        if secret.is_empty() { Err(io::Error::other("the secret is empty")) } else { Ok(secret) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incomplete_tables_name_the_missing_key() {
+        for (table, expected) in [
+            ("method = 'paid'\nsignature = 'stripe'", "either `secret_file` or `secret_variable`"),
+            ("method = 'paid'\nsignature = 'hmac'\nsecret_file = 'a'", "in `header`"),
+            ("method = '/v1/webhook/paid'\nsignature = 'slack'\nsecret_file = 'a'", "without /v1/webhook/"),
+            ("method = 'paid'\nsignature = 'paypal'\nsecret_file = 'a'", "`stripe`, `slack`"),
+        ] {
+            let error = toml::from_str::<WebhookConfig>(table).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn secret_may_come_from_windows_but_not_be_empty() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let table = format!("method = 'order-paid'\nsignature = 'stripe'\nsecret_file = {:?}", file.path());
+        let webhook: WebhookConfig = toml::from_str(&table).unwrap();
+        assert_eq!((&*webhook.method, webhook.header.as_str()), ("order_paid", "stripe-signature"));
+        std::fs::write(file.path(), "\u{feff}whsec_1\r\n").unwrap();
+        assert_eq!(webhook.read_secret().unwrap(), "whsec_1");
+        std::fs::write(file.path(), "\n").unwrap();
+        assert!(webhook.read_secret().is_err());
+    }
+}

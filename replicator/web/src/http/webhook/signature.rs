@@ -1,0 +1,137 @@
+//! Checks the signatures of webhooks, as their senders describe them. All comparisons take constant time.
+
+use std::collections::BTreeSet;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use replicator_node::config::SignatureScheme;
+use ring::hmac::{self, HMAC_SHA1_FOR_LEGACY_USE_ONLY, HMAC_SHA256, Key};
+use sha2::{Digest as _, Sha256};
+use tonic::codegen::http::HeaderMap;
+
+use crate::{http::arguments::pairs, site::Site};
+
+/// How far the time in a signature may be from this node's clock. Stripe and Slack recommend five minutes.
+const TIME_DIFFERENCE_MAX_S: u64 = 300;
+/// Maximum number of fields in a form of Twilio. They are sorted before anything is known about the sender.
+const FIELDS_MAX: usize = 1_000;
+
+/// The parts of a request that a signature may cover.
+pub(super) struct Signed<'a> {
+    /// The address at which the sender has reached the application.
+    pub(super) site: &'a Site,
+    /// The path and the query, as the node has received them.
+    pub(super) target: &'a str,
+    pub(super) headers: &'a HeaderMap,
+    pub(super) body: &'a [u8],
+}
+
+impl Signed<'_> {
+    /// Checks `signature`, the value of the scheme's header. `now_s` is the time in seconds since 1970.
+    ///
+    /// # Errors
+    /// Why the signature isn't accepted. The text reveals nothing about the secret.
+    pub(super) fn check(
+        &self,
+        scheme: SignatureScheme,
+        signature: &str,
+        secret: &str,
+        now_s: i64,
+    ) -> Result<(), String> {
+        let key = Key::new(HMAC_SHA256, secret.as_bytes());
+        let signs = |prefix: &str, tag: Option<Vec<u8>>| {
+            tag.is_some_and(|tag| hmac::verify(&key, &[prefix.as_bytes(), self.body].concat(), &tag).is_ok())
+        };
+        let (is_right, time) = match scheme {
+            SignatureScheme::Stripe => {
+                let fields = |name| signature.split(',').filter_map(move |field| field.trim().strip_prefix(name));
+                let time = fields("t=").next().unwrap_or_default();
+                // While Stripe replaces a secret, it signs with both. The limit bounds the work for one request.
+                (fields("v1=").take(4).any(|tag| signs(&format!("{time}."), from_hex(tag))), Some(time))
+            }
+            SignatureScheme::Slack => {
+                let time = self.headers.get("x-slack-request-timestamp").and_then(|time| time.to_str().ok());
+                let time = time.unwrap_or_default();
+                (signs(&format!("v0:{time}:"), signature.strip_prefix("v0=").and_then(from_hex)), Some(time))
+            }
+            SignatureScheme::Github | SignatureScheme::Hmac => {
+                let tag = signature.strip_prefix("sha256=").unwrap_or(signature);
+                (signs("", from_hex(tag).or_else(|| BASE64_STANDARD.decode(tag).ok())), None)
+            }
+            SignatureScheme::Twilio => return self.check_twilio(signature, secret),
+            SignatureScheme::Token => {
+                let is_secret = |given: &str| {
+                    hmac::verify(&key, given.as_bytes(), hmac::sign(&key, secret.as_bytes()).as_ref()).is_ok()
+                };
+                (is_secret(signature) || credentials(signature).is_some_and(|given| is_secret(&given)), None)
+            }
+        };
+        if !is_right {
+            return Err("the signature doesn't fit the request and the node's secret".to_owned());
+        }
+        match time.map(|time| time.parse().map_or(u64::MAX, |time: i64| time.abs_diff(now_s))) {
+            Some(apart_s) if apart_s > TIME_DIFFERENCE_MAX_S => Err(format!(
+                "the signature's time is {apart_s} s from the node's clock; the limit is {TIME_DIFFERENCE_MAX_S} s"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Twilio signs the URL, followed by the sorted fields of a form. For any other body, the URL has its hash.
+    fn check_twilio(&self, signature: &str, secret: &str) -> Result<(), String> {
+        let query = self.target.split_once('?').map_or("", |(_, query)| query);
+        let fields: String = match pairs(query).find(|(name, _)| name == "bodySHA256") {
+            Some((_, hash))
+                if hash.as_deref().and_then(from_hex).is_some_and(|hash| hash[..] == Sha256::digest(self.body)[..]) =>
+            {
+                String::new()
+            }
+            Some(_) => return Err("the body doesn't have the hash in bodySHA256".to_owned()),
+            None if self.body.split(|byte| *byte == b'&').count() > FIELDS_MAX => {
+                return Err(format!("the form has more than {FIELDS_MAX} fields"));
+            }
+            None => {
+                let sorted: BTreeSet<_> = pairs(&String::from_utf8_lossy(self.body)).collect();
+                sorted.into_iter().flat_map(|(name, value)| [name, value.unwrap_or_default()]).collect()
+            }
+        };
+        let key = Key::new(HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes());
+        let tag = BASE64_STANDARD.decode(signature).unwrap_or_default();
+        let Site { origin, path, .. } = self.site;
+        // Some of Twilio's products sign the port and others don't, whatever the URL has.
+        let other_origin = match origin.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()) {
+            Some((without_port, _)) => without_port.to_owned(),
+            None => format!("{origin}:{}", if self.site.has_tls() { 443 } else { 80 }),
+        };
+        let is_signed = |origin: &str| {
+            hmac::verify(&key, format!("{origin}{path}{}{fields}", self.target).as_bytes(), &tag).is_ok()
+        };
+        if is_signed(origin) || is_signed(&other_origin) {
+            return Ok(());
+        }
+        Err(format!(
+            "the signature doesn't fit the request and the node's secret. If Twilio calls another address than \
+             {origin}{path}, set public_url"
+        ))
+    }
+}
+
+/// Returns the token in `Bearer TOKEN`, or `USER:PASSWORD` in `Basic …`.
+fn credentials(header: &str) -> Option<String> {
+    let (scheme, given) = header.split_once(' ')?;
+    match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => Some(given.trim().to_owned()),
+        "basic" => String::from_utf8(BASE64_STANDARD.decode(given.trim()).ok()?).ok(),
+        _ => None,
+    }
+}
+
+/// Decodes hexadecimal digits in either case.
+pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from(digit(pair[0])? * 16 + digit(*pair.get(1)?)?).ok();
+    text.as_bytes().chunks(2).map(byte).collect()
+}
+
+#[cfg(test)]
+#[path = "signature_tests.rs"]
+mod tests;
