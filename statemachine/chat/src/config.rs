@@ -19,7 +19,7 @@ pub(crate) const QUERY_BYTES_MAX: usize = 16 << 10;
 const CONTACT_BYTES_MAX: usize = 256;
 
 /// Names of all settings.
-pub(crate) const KEYS: [&str; 10] = [
+pub(crate) const KEYS: [&str; 11] = [
     "max_account_sessions",
     "max_accounts",
     "max_answer_bytes",
@@ -29,6 +29,7 @@ pub(crate) const KEYS: [&str; 10] = [
     "max_stored_bytes",
     "max_text_bytes",
     "operators",
+    "registration",
     "web_push_contact",
 ];
 
@@ -53,6 +54,8 @@ pub(crate) struct Config {
     pub(crate) answer_bytes_max: u64,
     /// Setting `operators`: names of the accounts that can issue recovery codes for others, separated by commas.
     pub(crate) operators: Vec<String>,
+    /// Setting `registration`: whether it is `invited` and not `open`.
+    pub(crate) needs_invitation: bool,
     /// Setting `web_push_contact`: how the operators of push services reach the operator of this server. Without a
     /// contact, there are no notifications for closed pages.
     pub(crate) web_push_contact: String,
@@ -70,6 +73,7 @@ impl Default for Config {
             file_bytes_max: None,
             answer_bytes_max: 256 << 10,
             operators: Vec::new(),
+            needs_invitation: false,
             web_push_contact: String::new(),
         }
     }
@@ -133,6 +137,11 @@ impl Config {
                 self.operators = names.map(str::to_owned).collect();
                 return Ok(());
             }
+            "registration" if matches!(value, "open" | "invited") => {
+                self.needs_invitation = value == "invited";
+                return Ok(());
+            }
+            "registration" => return Err(format!("registration is {value:?}; use open or invited")),
             "web_push_contact" => {
                 let is_plain = value.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(&byte));
                 let is_address = ["mailto:", "https://"].iter().any(|start| value.starts_with(start));
@@ -161,6 +170,7 @@ impl Config {
     pub(crate) fn value(&self, key: &str) -> String {
         match key {
             "operators" => self.operators.join(","),
+            "registration" => if self.needs_invitation { "invited" } else { "open" }.to_owned(),
             "web_push_contact" => self.web_push_contact.clone(),
             "max_file_bytes" => self.file_bytes_max.map_or_else(String::new, |max| max.to_string()),
             _ => self.clone().field(key).map_or_else(String::new, |(value, _)| value.to_string()),
@@ -210,7 +220,7 @@ mod tests {
     fn every_key_is_parsed() {
         let text = "max_text_bytes=1\nmax_mailbox_messages = 2\nmax_accounts=3\nmax_account_sessions=4\n\
                     max_stored_bytes=65536\nmax_answer_bytes=1024\nmax_conversation_messages=5\nmax_file_bytes=70000\n\
-                    operators=ann, bob\nweb_push_contact=mailto:ops@example.org";
+                    operators=ann, bob\nregistration=invited\nweb_push_contact=mailto:ops@example.org";
         let expected = Config {
             text_bytes_max: 1,
             mailbox_messages_max: 2,
@@ -221,6 +231,7 @@ mod tests {
             file_bytes_max: Some(70_000),
             answer_bytes_max: 1_024,
             operators: vec!["ann".to_owned(), "bob".to_owned()],
+            needs_invitation: true,
             web_push_contact: "mailto:ops@example.org".to_owned(),
         };
         assert_eq!(Config::parse(text.as_bytes()).as_ref(), Ok(&expected));

@@ -55,6 +55,7 @@ impl Chat {
         if !account.key.verifies_login(context.session, &login.account, signature) {
             return Err(Refusal::WRONG_PASSWORD);
         }
+        self.admission.check_unblocked(account.identity.id)?;
         self.enter(context, account.identity.id, None, output);
         Ok(())
     }

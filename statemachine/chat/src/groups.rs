@@ -52,6 +52,12 @@ impl Group {
             mentioning: BTreeSet::new(),
         }
     }
+
+    /// Gives the group `id` a new topic, and tells the subscribers of the old one to ask for it.
+    pub(crate) fn replace_topic(&mut self, context: &Context, id: ConversationId, output: &mut Output) {
+        push_to_topic(output, self.topic.id, Event::ConversationChanged(ConversationChanged { conversation: id }));
+        self.topic = Topic::random(context, id);
+    }
 }
 
 /// The topic to which a group's events are pushed. Only members learn its name, which contains a secret.
@@ -250,9 +256,7 @@ impl Chat {
     ) {
         let group = self.groups.get_mut(&id).expect("a group has its members");
         group.members.remove(&member);
-        let changed = Event::ConversationChanged(ConversationChanged { conversation: id });
-        push_to_topic(output, group.topic.id, changed);
-        group.topic = Topic::random(context, id);
+        group.replace_topic(context, id, output);
         if group.members.is_empty() {
             self.groups.remove(&id);
             self.cleaner.start(self.messages.next_id, None);

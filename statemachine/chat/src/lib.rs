@@ -9,7 +9,7 @@
 //!          queries ──┼▶ posting, changes ─▶ messages     all messages; mailbox, conversations and groups have their ids
 //!                    ├▶ conversations, groups, admins    who is in them, unread counts, mentions, history, search
 //!                    ├▶ files, notices                   pictures; events that queries push
-//!                    └▶ settings                         limits and operators, which the cluster's operators change
+//!                    └▶ settings, admission              limits, invitations and blocks, for the cluster's operators
 //! timer ─┬▶ notifications ─▶ web_push                    for browsers whose page is closed
 //!        └▶ cleaning                                     deletes what nobody has any more
 //! snapshot: the whole state, as records; showing: requests and records as JSON, for people
@@ -22,6 +22,7 @@
 
 mod accounts;
 mod admins;
+mod admission;
 mod changes;
 mod cleaning;
 mod config;
@@ -59,6 +60,7 @@ use statemachine::{Context, Output, Shown, StateMachine, export};
 
 use crate::{
     accounts::Accounts,
+    admission::Admission,
     cleaning::Cleaner,
     config::Config,
     files::Files,
@@ -75,6 +77,7 @@ pub struct Chat {
     /// The settings that were changed since the cluster began, with their values.
     changed_settings: BTreeMap<String, String>,
     accounts: Accounts,
+    admission: Admission,
     logins: Logins,
     messages: Messages,
     groups: BTreeMap<ConversationId, Group>,
@@ -103,6 +106,7 @@ impl StateMachine for Chat {
             config: Config::parse(config)?,
             changed_settings: BTreeMap::new(),
             accounts: Accounts::default(),
+            admission: Admission::default(),
             logins: Logins::default(),
             messages: Messages::default(),
             groups: BTreeMap::new(),

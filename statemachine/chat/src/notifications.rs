@@ -8,6 +8,7 @@ use std::{
     ops::Bound::{Excluded, Unbounded},
 };
 
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use p256::{PublicKey, SecretKey, ecdsa::SigningKey};
 use replicator_proto::chat::v1::{Done, SetWebPush, chat_response};
 use statemachine::{Context, Output, SessionId};
@@ -212,10 +213,12 @@ impl Chat {
         let salt = derive("chat.v1 salt", &random);
         let salt = salt.first_chunk().expect("a hash has 32 bytes");
         let authorization = self.notifications.authorization(recipient.origin(), contact, context.time_us)?;
+        // A waiting notification is replaced by the next one with the same topic. Apple decodes the topic as base64url.
+        let topic = BASE64_URL_SAFE_NO_PAD.encode(next.conversation.to_be_bytes());
         let head = format!(
             ":method: POST\n:url: {}\nauthorization: {authorization}\ncontent-encoding: aes128gcm\n\
-             content-type: application/octet-stream\nttl: {KEPT_S}\nurgency: high\ntopic: {}\n\n",
-            recipient.endpoint, next.conversation
+             content-type: application/octet-stream\nttl: {KEPT_S}\nurgency: high\ntopic: {topic}\n\n",
+            recipient.endpoint
         );
         Some((device, [head.as_bytes(), &recipient.encrypt(&text, &once, salt)].concat()))
     }

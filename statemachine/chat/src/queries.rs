@@ -40,6 +40,7 @@ impl Chat {
             Action::ReadFile(read) => self.read_file(session, &read, output),
             Action::TypingIn(typing) => self.typing_in(session, &typing, output),
             Action::ListSettings(_) => self.list_settings(context, output),
+            Action::ListBlocked(_) => self.list_blocked(context, output),
             Action::ListExpiringFiles(list) => self.list_expiring_files(session, &list, output),
         }
     }

@@ -55,6 +55,17 @@ impl Refusal {
         "the device's login has ended, or was unused for 30 days; log in with the password",
     );
 
+    pub(crate) const INVITATION_NEEDED: Self = Self::new(
+        ChatErrorCode::InvitationNeeded,
+        "a new account needs an invitation; ask the operator of this chat for a code",
+    );
+    pub(crate) const NO_SUCH_INVITATION: Self = Self::new(
+        ChatErrorCode::InvitationNeeded,
+        "the invitation's code is wrong, used up or expired; ask the operator of this chat for another one",
+    );
+    pub(crate) const BLOCKED: Self =
+        Self::new(ChatErrorCode::Blocked, "this account is blocked; ask the operator of this chat");
+
     const fn new(code: ChatErrorCode, message: &'static str) -> Self {
         Self { code, message: Cow::Borrowed(message) }
     }

@@ -36,7 +36,7 @@ impl Chat {
             .map_err(|error| Refusal::invalid(format!("not a chat.v1.ChatRequest: {error}")))?;
         let session = context.session;
         match request.action.ok_or(Refusal::UNKNOWN_ACTION)? {
-            Action::Register(register) => self.register(context, &register, output),
+            Action::Register(register) => self.register_uninvited(context, &register, output),
             Action::Login(login) => self.login(context, &login, output),
             Action::Logout(_) => self.logout(context, output),
             Action::Send(send) => self.send(context, send, output),
@@ -67,10 +67,18 @@ impl Chat {
             Action::Mute(mute) => self.mute(session, &mute, output),
             Action::ChangeSettings(change) => self.change_settings(context, change, output),
             Action::SetWebPush(set) => self.set_web_push(session, &set, output),
+            Action::RegisterInvited(invited) => self.register_invited(context, invited, output),
+            Action::SetInvitation(set) => self.set_invitation(context, &set, output),
+            Action::Block(block) => self.block(context, &block, output),
         }
     }
 
-    fn register(&mut self, context: &Context, register: &Register, output: &mut Output) -> Result<(), Refusal> {
+    pub(crate) fn register(
+        &mut self,
+        context: &Context,
+        register: &Register,
+        output: &mut Output,
+    ) -> Result<(), Refusal> {
         check_name(&register.account)?;
         check_visible(&register.account)?;
         let key = PublicKey::new(&register.public_key)?;

@@ -12,11 +12,11 @@ use crate::{Chat, config::KEYS, encode::reply, refusal::Refusal};
 /// have a prefix, such as `certificate:`.
 const OPERATOR: &str = "operator";
 
-fn check_operator(context: &Context) -> Result<(), Refusal> {
+pub(crate) fn check_operator(context: &Context) -> Result<(), Refusal> {
     if context.user() == Some(OPERATOR) {
         return Ok(());
     }
-    Err(Refusal::invalid("only an operator of the cluster can see and change the server's settings"))
+    Err(Refusal::invalid("only an operator of the cluster can manage the server's settings, invitations and blocks"))
 }
 
 impl Chat {

@@ -67,6 +67,9 @@ fn request(action: Action) -> (&'static str, Value) {
         Action::SetAdmin(it) => ("set_admin", fields!(it: conversation, account, is_admin)),
         Action::ChangeSettings(it) => ("change_settings", settings(it.settings)),
         Action::SetWebPush(it) => ("set_web_push", json!({ "is_on": !it.endpoint.is_empty() })),
+        Action::RegisterInvited(it) => ("register_invited", json!({ "account": it.register.map(|new| new.account) })),
+        Action::SetInvitation(it) => ("set_invitation", fields!(it: uses, valid_s)),
+        Action::Block(it) => ("block", fields!(it: account, is_blocked)),
     }
 }
 
@@ -177,6 +180,8 @@ fn layout(kind: u8) -> Option<(&'static str, &'static [Field])> {
         kind::WEB_PUSH_KEY => ("web_push_keys", &[]),
         kind::SUBSCRIPTION => ("web_push_subscriptions", &[Number("account"), Number("device")]),
         kind::NOTIFICATION => ("notifications", &[Time("due_us"), Number("account"), Number("conversation")]),
+        kind::INVITATION => ("invitations", &[Number("uses"), Time("until_us")]),
+        kind::BLOCKED => ("blocked_accounts", &[Number("account")]),
         _ => return None,
     })
 }

@@ -33,10 +33,13 @@
 //! | key for Web Push | `38; [u8; 32] secret key` |
 //! | subscription | `39; u64 account id; u64 device's login id; u8 failures; [u8; 65] public key; [u8; 16] secret; endpoint to the end` |
 //! | notification | `40; i64 due_us; u64 account id; u64 conversation; u64 login id of the last device that got it`, in the order of the queue |
+//! | invitation | `41; u64 uses left; i64 until_us; code to the end` |
+//! | blocked account | `42; u64 account id` |
 //!
 //! Schema 1 has the first four kinds, schema 2 also 16 and 17, schema 3 those up to 31 except 16, and schema 4 all except
 //! 16 and 28. Kinds from 16 on are **additions**, which an older reader may ignore. Version 1 does so. A change of the
-//! first four kinds needs a new schema.
+//! first four kinds needs a new schema. The module of release 0.4 refuses the kinds 41 and 42, so a rollback to it
+//! can't unblock anybody.
 
 use std::iter;
 
@@ -92,6 +95,8 @@ pub(crate) const SETTING: u8 = 37;
 pub(crate) const WEB_PUSH_KEY: u8 = 38;
 pub(crate) const SUBSCRIPTION: u8 = 39;
 pub(crate) const NOTIFICATION: u8 = 40;
+pub(crate) const INVITATION: u8 = 41;
+pub(crate) const BLOCKED: u8 = 42;
 
 impl Chat {
     pub(crate) fn records(&self) -> impl Iterator<Item = Vec<u8>> {
@@ -168,7 +173,7 @@ impl Chat {
             record(NOTIFICATION, &[&waiting.due_us.to_le_bytes(), ids.as_flattened()])
         });
         let rest = uploads.chain(iter::once(cleaning)).chain(erased).chain(reserved).chain(web_push_key).chain(queue);
-        messages.chain(contents).chain(accounts).chain(logins).chain(rest)
+        messages.chain(contents).chain(accounts).chain(logins).chain(rest).chain(self.admission.records())
     }
 
     /// Encodes the message if no mailbox contains it, and everything about it that version 1 doesn't know.
@@ -224,7 +229,7 @@ impl Chat {
             OWNERS_REACTION if schema == 2 && !IS_V1 => self.restore_owners_reaction(fields),
             EDIT if schema >= 2 && !IS_V1 => self.restore_edit(fields),
             READ if schema == 3 && !IS_V1 => Ok(()),
-            MENTIONS..=NOTIFICATION if schema >= 4 && !IS_V1 => match *kind {
+            MENTIONS..=BLOCKED if schema >= 4 && !IS_V1 => match *kind {
                 MENTIONS => self.restore_mentions(fields),
                 NOTICE => self.restore_notice(fields),
                 MUTED => self.restore_muted(fields),
@@ -233,6 +238,8 @@ impl Chat {
                 WEB_PUSH_KEY => self.restore_web_push_key(fields),
                 SUBSCRIPTION => self.restore_subscription(fields),
                 NOTIFICATION => self.restore_notification(fields),
+                INVITATION => self.admission.restore_invitation(fields),
+                BLOCKED => self.restore_blocked(fields),
                 _ => {
                     self.accounts.reserve_until(PublicKey(fields.array()?), fields.time()?, fields.rest()?);
                     Ok(())

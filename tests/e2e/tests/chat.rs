@@ -53,6 +53,27 @@ impl User {
 }
 
 #[test]
+fn operator_requires_invitations_and_blocks_an_account() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("chat")).await?;
+        let [operator, bob, eve] = ["operator", "bob", "eve"].map(|name| User::new(s, &cluster, name));
+        operator.json(&["settings", "registration=invited"]).await?;
+        bob.refused(&["register", "bob"], &["needs an invitation", "--invitation CODE"]).await?;
+        let code = operator.run(&["invitation"]).await?.exits(0)?.stdout;
+        bob.json(&["register", "bob", "--invitation", &code]).await?;
+        eve.refused(&["register", "eve", "--invitation", &code], &["used up"]).await?;
+
+        bob.json(&["login", "bob"]).await?;
+        operator.json(&["block", "Bob"]).await?;
+        bob.run(&["whoami"]).await?.exits(1)?;
+        bob.refused(&["login", "bob"], &["is blocked"]).await?;
+        ensure!(operator.json(&["block"]).await?["accounts"] == json!(["bob"]));
+        operator.json(&["block", "bob", "--off"]).await?;
+        bob.json(&["login", "bob"]).await.map(drop)
+    });
+}
+
+#[test]
 fn reactions_and_edits_notify_sender_and_recipient() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("chat")).await?;

@@ -1,7 +1,7 @@
 //! The chat's web page, as two people use it in a browser.
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Browser, PATIENCE, Tab, Way, module, scenario};
+use replicator_tests::{Browser, PATIENCE, Tab, Way, chat, module, run, scenario};
 use serde_json::json;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -156,6 +156,37 @@ fn people_need_no_certificate_once_the_chat_is_public() {
         std::fs::write(&cluster[0].config, format!("public = true\n{config}"))?;
         cluster.restart(0).await?;
         enter(&mut browser, &url, "ann").await?;
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
+fn page_asks_for_an_invitation_and_ends_when_its_account_is_blocked() {
+    scenario(async |s| {
+        let mut browser = Browser::start(s).await?;
+        let config = s.file("chat.conf", "registration=invited")?.display().to_string();
+        let cluster = s.cluster_with(1, &module("chat"), &["--app-config", &config]).await?;
+        let (endpoint, home) = (&cluster[0].client_address, s.dir().join("operator").display().to_string());
+        let operate = async |args: &[&str]| {
+            run(&chat(), args, &[("CHAT_ENDPOINTS", endpoint), ("CHAT_STATE_DIR", &home)]).await?.exits(0)
+        };
+        let tab = browser.open(&format!("http://{endpoint}/login")).await?;
+        browser.shows(&tab, "!!document.querySelector('[name=password]')", json!(true)).await?;
+        browser.evaluate(&tab, HANDS).await?;
+        browser.evaluate(&tab, "click('#register')").await?;
+        browser.shows(&tab, "document.querySelector('h1').innerText", json!("Create an account")).await?;
+        browser.evaluate(&tab, "type('name', 'bob'); type('password', 'secret'); click('.primary')").await?;
+        browser.shows(&tab, "!!document.querySelector('[name=invitation]')", json!(true)).await?;
+        let code = operate(&["invitation"]).await?.stdout;
+        browser.evaluate(&tab, &format!("type('invitation', '{}'); click('.primary')", code.trim())).await?;
+        browser.shows(&tab, "document.querySelector('.me bdi')?.innerText", json!("bob")).await?;
+
+        operate(&["block", "bob"]).await?;
+        let alert = "document.querySelector('[role=alert]')?.innerText";
+        browser.shows(&tab, alert, json!("This browser has been logged out.")).await?;
+        browser.evaluate(&tab, "type('name', 'bob'); type('password', 'secret'); click('.primary')").await?;
+        browser.shows(&tab, &format!("{alert}.includes('is blocked')"), json!(true)).await?;
         Ok(())
     });
 }

@@ -124,6 +124,9 @@ pub(crate) enum Command {
     Register {
         /// Name of the account: up to 64 bytes, without spaces, * and ?. Default: --user.
         name: Option<String>,
+        /// The code of your invitation, if this chat needs one.
+        #[arg(long, value_name = "CODE")]
+        invitation: Option<String>,
     },
     /// Log in, and save the login for later commands.
     Login {
@@ -296,6 +299,27 @@ pub(crate) enum Command {
         /// The settings to change, such as operators=ann,bob or max_accounts=500.
         #[arg(value_name = "KEY=VALUE", value_parser = setting)]
         changes: Vec<(String, String)>,
+    },
+    /// Create the code of an invitation, which new accounts need after `chat settings registration=invited`. Only for
+    /// operators of the cluster.
+    Invitation {
+        /// How many accounts can be created with the code.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
+        uses: u32,
+        /// How long the code is valid, such as 12h or 30d.
+        #[arg(long, default_value = "7d", value_parser = duration, value_name = "TIME")]
+        valid: Duration,
+        /// Make this code invalid, instead of creating one.
+        #[arg(long, value_name = "CODE", conflicts_with_all = ["uses", "valid"])]
+        withdraw: Option<String>,
+    },
+    /// Log an account out everywhere, and refuse its logins. Only for operators of the cluster.
+    Block {
+        /// Name of the account. Without one, the blocked accounts are listed.
+        name: Option<String>,
+        /// Let the account log in again.
+        #[arg(long, requires = "name")]
+        off: bool,
     },
 }
 

@@ -89,7 +89,13 @@ pub(crate) fn refused(error: ChatError, account: &str) -> anyhow::Error {
     // The hint is left out if the chat module's message already says what to do.
     let message = error.message.trim_end_matches('.');
     let said = message.contains("chat ") || message.contains(';');
-    let message = if said { message.to_owned() } else { format!("{message}{hint}") };
+    let message = if code == ChatErrorCode::InvitationNeeded {
+        format!("{message}, and run `chat register {account} --invitation CODE`")
+    } else if said {
+        message.to_owned()
+    } else {
+        format!("{message}{hint}")
+    };
     Refused { code, message }.into()
 }
 

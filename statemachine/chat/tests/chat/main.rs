@@ -1,6 +1,7 @@
 //! Tests all requests, queries and refusals of the chat module, as clients see them.
 
 mod accounts;
+mod admission;
 mod changes;
 mod conversations;
 mod devices;

@@ -4,6 +4,7 @@ use aes_gcm::{
     Aes128Gcm,
     aead::{Aead as _, KeyInit as _},
 };
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use chat_module::Chat;
 use hkdf::Hkdf;
 use p256::{PublicKey, SecretKey};
@@ -148,4 +149,13 @@ fn subscription_needs_a_device_and_an_ordinary_address() {
     world.ask(ada, subscription(""));
     world.send(bob, "ada", "hi");
     assert_eq!(world.notified(), []);
+}
+
+#[test]
+fn topic_of_a_notification_is_base64url() {
+    let (mut world, [_ada, bob]) = notifying();
+    world.send(bob, "ada", "hi");
+    let request = String::from_utf8_lossy(&world.notified()[0].request).into_owned();
+    let topic = request.lines().find_map(|line| line.strip_prefix("topic: ")).unwrap();
+    assert_eq!(BASE64_URL_SAFE_NO_PAD.decode(topic).unwrap(), 2_u64.to_be_bytes());
 }

@@ -40,6 +40,9 @@ pub(crate) fn full() -> World {
     world
         .set(&[("operators", "ada"), ("web_push_contact", "mailto:ops@example.org")])
         .expect("these settings are right");
+    world.newcomer("mal");
+    world.operate(crate::admission::block("mal", true));
+    world.operate(crate::admission::invitation(1, 60));
     let _ = world.harness.tick();
     world
 }

@@ -51,8 +51,8 @@ export async function start() {
 }
 
 /** Logs in with a password. If `isNew` is true, creates the account first. */
-export async function enterWith(name: string, password: string, how: { isNew: boolean; staysLoggedIn: boolean }) {
-  const login = await (how.isNew ? register(name, password) : logIn(name, password));
+export async function enterWith(name: string, password: string, how: { isNew: boolean; invitation: string; staysLoggedIn: boolean }) {
+  const login = await (how.isNew ? register(name, password, how.invitation) : logIn(name, password));
   const device = await addDevice(login);
   storeLogin(device, how.staysLoggedIn);
   // Use the device's key for later sessions, so that the password's key needn't stay in memory.

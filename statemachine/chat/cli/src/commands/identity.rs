@@ -29,7 +29,7 @@ pub(super) fn named(global: &Global, name: Option<String>, command: &str) -> Res
         .ok_or_else(|| usage(format!("no account was named; run `chat {command} NAME`")))
 }
 
-pub(super) async fn register(global: &Global, name: Option<String>) -> Result<()> {
+pub(super) async fn register(global: &Global, name: Option<String>, invitation: Option<String>) -> Result<()> {
     let typed = named(global, name, "register")?;
     let name = forms::name(&typed);
     let client = account::client_of_last(global, &Store::open(global.state_dir.as_deref())?)?;
@@ -40,7 +40,11 @@ pub(super) async fn register(global: &Global, name: Option<String>) -> Result<()
     let password = password::new(&name, global.password_file.as_deref())?;
     let public_key = AccountKey::derive(&name, &password)?.public_key().to_vec();
     let session = client.open_session(Some(REGISTER_TTL)).await.map_err(|error| explain(error, &name))?;
-    let action = chat_request::Action::Register(chat::Register { account: name.clone(), public_key });
+    let register = chat::Register { account: name.clone(), public_key };
+    let action = match invitation {
+        Some(code) => chat_request::Action::RegisterInvited(chat::RegisterInvited { register: Some(register), code }),
+        None => chat_request::Action::Register(register),
+    };
     let registered = account::execute(global, &session, action, &name).await;
     let _ = session.close().await; // If this fails, the session expires.
     match registered?.0 {

@@ -16,7 +16,7 @@ use crate::args::{Command, Global};
 
 pub(crate) async fn run(global: &Global, command: Command) -> Result<()> {
     match command {
-        Command::Register { name } => identity::register(global, name).await,
+        Command::Register { name, invitation } => identity::register(global, name, invitation).await,
         Command::Login { name, ttl } => identity::login(global, name, ttl).await,
         Command::Logout => identity::logout(global).await,
         Command::Whoami => identity::whoami(global).await,
@@ -45,6 +45,10 @@ pub(crate) async fn run(global: &Global, command: Command) -> Result<()> {
         Command::DeleteMessages { ids } => mailbox::delete_messages(global, ids).await,
         Command::Send(send) => send::send(global, send).await,
         Command::Settings { changes } => settings::settings(global, changes).await,
+        Command::Invitation { withdraw: Some(code), .. } => settings::withdraw_invitation(global, code).await,
+        Command::Invitation { uses, valid, withdraw: None } => settings::invite(global, uses, valid).await,
+        Command::Block { name: Some(name), off } => settings::block(global, &name, !off).await,
+        Command::Block { name: None, .. } => settings::list_blocked(global).await,
         Command::Listen { count, timeout } => listen::listen(global, count, timeout).await,
     }
 }

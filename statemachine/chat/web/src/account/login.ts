@@ -36,6 +36,9 @@ async function logInWith(account: string, keys: KeyPair, session: Session) {
 export const isWrongPassword = (error: unknown) =>
   error instanceof Refused && error.code === ChatErrorCode.WRONG_PASSWORD;
 
+export const needsInvitation = (error: unknown): boolean =>
+  error instanceof Refused && error.code === ChatErrorCode.INVITATION_NEEDED;
+
 /** Returns the names of accounts that the user may mean, the likeliest first. Phones write "Bob" for bob. */
 export async function accountsFor(session: Session, typedName: string): Promise<string[]> {
   const forms = nameForms(typedName);
@@ -71,12 +74,14 @@ export const logIn = (typedName: string, typedPassword: string): Promise<LoggedI
     throw failure;
   });
 
-export async function register(typedName: string, typedPassword: string): Promise<LoggedIn> {
+/** Creates an account, with the code of an invitation unless that is empty, and logs in. */
+export async function register(typedName: string, typedPassword: string, code: string): Promise<LoggedIn> {
   const [account, password] = [normalizedName(typedName), normalizedPassword(typedPassword)];
   const { public: publicKey } = await derivedKeys(account, password);
   const session = await Session.open();
   try {
-    await execute(session, { case: "register", value: { account, publicKey } }, "registered");
+    const register = { account, publicKey };
+    await execute(session, code ? { case: "registerInvited", value: { register, code } } : { case: "register", value: register }, "registered");
   } finally {
     session.forget();
   }

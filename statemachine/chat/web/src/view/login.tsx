@@ -1,5 +1,6 @@
 import { useEffect, useState } from "preact/hooks";
 
+import { needsInvitation } from "../account/login";
 import { recover } from "../account/password";
 import { readCode } from "../account/recovery";
 import { storedAccounts, useInTab } from "../account/stored";
@@ -17,6 +18,7 @@ export function Login() {
   const [mode, setMode] = useState<Mode>("login");
   const [isBusy, setBusy] = useState(false);
   const [problem, setProblem] = useState("");
+  const [asksForInvitation, setAsksForInvitation] = useState(false);
   // Find out whether the nodes admit this page, before anybody types.
   useEffect(() => void call((node, options) => node.describeApplication({}, options)).catch(() => {}), []);
   const submit = async (event: SubmitEvent) => {
@@ -31,9 +33,10 @@ export function Login() {
         if (!code) throw new Error("A recovery code has 25 letters and digits.");
         name = await recover(name, code, password);
       }
-      await enterWith(name, password, { isNew: mode === "register", staysLoggedIn: form.has("stays") });
+      await enterWith(name, password, { isNew: mode === "register", invitation: field("invitation").trim(), staysLoggedIn: form.has("stays") });
     } catch (error) {
       setProblem((error as Error).message);
+      if (needsInvitation(error)) setAsksForInvitation(true);
       setBusy(false);
     }
   };
@@ -71,6 +74,12 @@ export function Login() {
           {mode === "recover" ? "New password" : "Password"}
           <input name="password" type="password" required autocomplete={mode === "login" ? "current-password" : "new-password"} />
         </label>
+        {mode === "register" && asksForInvitation && (
+          <label class="field">
+            Invitation code
+            <input name="invitation" required autocomplete="off" autocapitalize="characters" spellcheck={false} />
+          </label>
+        )}
         <label class="check">
           <input name="stays" type="checkbox" defaultChecked />
           Stay logged in on this device
