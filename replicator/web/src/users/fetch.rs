@@ -51,26 +51,31 @@ pub(super) async fn read(source: &str) -> Result<Vec<u8>, String> {
         let read = tokio::task::spawn_blocking(move || read_secret_file(path.as_ref())).await.map_err(io::Error::other);
         return read.and_then(|read| read).map(String::into_bytes).map_err(|error| named(error.to_string()));
     }
-    let response = send(source, None).await?;
+    let response = send(source, None, None).await?;
     if response.status.is_success() { Ok(response.body) } else { Err(named(response.failure())) }
 }
 
 /// Sends a form to a URL, and returns the answer, whatever its status is.
 pub(super) async fn post(url: &str, form: Form) -> Result<Response, String> {
-    send(url, Some(form)).await
+    send(url, Some(form.fields), form.authorization).await
 }
 
-async fn send(source: &str, form: Option<Form>) -> Result<Response, String> {
+/// Reads a URL with a user's access token, and returns the answer, whatever its status is.
+pub(super) async fn get_with_token(url: &str, token: &str) -> Result<Response, String> {
+    send(url, None, Some(format!("Bearer {token}"))).await
+}
+
+async fn send(source: &str, form: Option<String>, authorization: Option<String>) -> Result<Response, String> {
     let named = |error: String| format!("{source}: {error}");
     let url = parse_url(source, None).map_err(|error| named(error.why))?;
     let mut request = match &form {
         Some(_) => Request::post(url.as_str()).header(CONTENT_TYPE, "application/x-www-form-urlencoded"),
         None => Request::get(url.as_str()),
     };
-    if let Some(authorization) = form.as_ref().and_then(|form| form.authorization.as_ref()) {
+    if let Some(authorization) = authorization {
         request = request.header(AUTHORIZATION, authorization);
     }
-    let fields = Bytes::from(form.map(|form| form.fields).unwrap_or_default());
+    let fields = Bytes::from(form.unwrap_or_default());
     let request = request.header(ACCEPT, "application/json").body(fields).map_err(|error| named(error.to_string()))?;
     let response = CLIENT.send(request, TIMEOUT, BYTES_MAX).await.map_err(|error| named(error.why))?;
     Ok(Response { status: response.status(), body: response.into_body().to_vec() })
