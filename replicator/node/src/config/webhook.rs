@@ -5,7 +5,7 @@ use std::{io, path::PathBuf};
 use http::HeaderName;
 use serde::Deserialize;
 
-use super::ConfigError;
+use super::{ConfigError, read_secret_file, read_secret_variable};
 
 /// How the sender of a webhook proves that it knows the secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -104,10 +104,8 @@ impl WebhookConfig {
     /// If the secret can't be read, or is empty: anybody could sign with an empty one.
     pub fn read_secret(&self) -> io::Result<String> {
         let secret = match &self.secret {
-            SecretSource::File(path) => {
-                replicator_input::decode(&std::fs::read(path)?).map_err(io::Error::other)?.trim().to_owned()
-            }
-            SecretSource::Variable(name) => std::env::var(name).map_err(io::Error::other)?.trim().to_owned(),
+            SecretSource::File(path) => read_secret_file(path)?,
+            SecretSource::Variable(name) => read_secret_variable(name)?,
         };
         if secret.is_empty() { Err(io::Error::other("the secret is empty")) } else { Ok(secret) }
     }

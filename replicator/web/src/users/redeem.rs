@@ -41,8 +41,7 @@ impl Provider {
         if extra_scopes(&self.config).is_empty() && self.config.allowed_groups.is_empty() {
             return Ok(());
         }
-        let request = Form { fields: String::new(), authorization: Some(format!("Bearer {token}")) };
-        let answer = fetch::post(endpoint, request).await?;
+        let answer = fetch::get_with_token(endpoint, token).await?;
         let more = serde_json::from_slice::<Claims>(&answer.body).ok().filter(|_| answer.status.is_success());
         let more = more.ok_or_else(|| format!("{endpoint} doesn't describe the user in JSON: {}", answer.status))?;
         if more.get("sub") != claims.get("sub") {

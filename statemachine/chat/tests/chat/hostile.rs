@@ -25,7 +25,7 @@ fn malformed_request_is_refused() {
         assert_eq!(refused(read(&world.harness.request(ada, bytes))), Code::Invalid, "{bytes:?}");
         assert_eq!(refused(read(&world.harness.query(ada, bytes))), Code::Invalid, "{bytes:?}");
     }
-    for bytes in [&b""[..], b"\xfa\x01\x00"] {
+    for bytes in [&b""[..], b"\xa2\x06\x00"] {
         assert_eq!(refused(read(&world.harness.request(ada, bytes))), Code::UnknownAction, "{bytes:?}");
         assert_eq!(refused(read(&world.harness.query(ada, bytes))), Code::UnknownAction, "{bytes:?}");
     }

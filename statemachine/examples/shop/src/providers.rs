@@ -56,7 +56,7 @@ impl Settings {
             "content": [{ "type": "text/plain", "value": text }],
         });
         let request = Request::post(&format!("{}/v3/mail/send", self.sendgrid_url));
-        request.header("authorization", "Bearer {secret:sendgrid}").json(&mail)
+        request.header("authorization", "Bearer {secret:sendgrid}").json(&mail).at_most_once()
     }
 }
 
