@@ -13,9 +13,9 @@
 //! memory isn't exported, because the compiler assumes that exported memories overlap.
 //!
 //! **Marking costs no fuel**, so every call uses as much as in releases without it. The engine charges nothing for the
-//! instructions that marking uses, and charges for `nop` instead ([`operator_costs`]). Where the module has one of these
-//! instructions, it gets a `nop` too, and its own `nop`s are removed. Marking adds no branch and no call, so the engine
-//! checks the fuel at the same places.
+//! instructions that marking uses, and charges for `nop` instead ([`operator_costs`]). Where the module has one of
+//! these instructions, it gets a `nop` too, and its own `nop`s are removed. Marking adds no branch and no call, so the
+//! engine checks the fuel at the same places.
 
 use wasm_encoder::{CodeSection, Encode as _, Function, MemArg, MemoryType, Module, RawSection, SectionId, ValType};
 use wasmparser::{BinaryReaderError, FunctionBody, Operator, Parser, Payload};

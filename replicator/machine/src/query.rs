@@ -2,7 +2,8 @@
 //!
 //! Before each query, the view gets the live globals and the live memory size. After the query, the pages that it has
 //! marked are overwritten with the live ones. If the query has grown the memory, the whole view is dropped. So the
-//! result of a query depends only on the state and the request, and a query affects neither the state nor other queries.
+//! result of a query depends only on the state and the request, and a query affects neither the state nor other
+//! queries.
 //!
 //! A query that isn't over after [`BRIEF_FUEL`] can start again as a [`DetachedQuery`], on a view of its own that
 //! doesn't change.

@@ -20,8 +20,8 @@
 //!
 //! **A burst of traps** costs no more per trap: if a rollback repeats more than a few calls ([`REPLAY_CALLS`],
 //! [`REPLAY_FUEL`]), a new copy is taken after it. So each further trap costs the pages of a few calls. A trap after
-//! `memory.grow` also costs a new instance and page table: 10 ms for each GiB, and 1 µs at the first access to each page.
-//! So while traps are frequent, a call that grows the memory is followed by a copy.
+//! `memory.grow` also costs a new instance and page table: 10 ms for each GiB, and 1 µs at the first access to each
+//! page. So while traps are frequent, a call that grows the memory is followed by a copy.
 
 use std::{
     ops::Range,
@@ -55,8 +55,8 @@ const CALLS_MAX: usize = 1 << 15;
 /// How many written pages a rollback copy should take, at least and at most.
 const PAGES_AIMED: Range<usize> = 1_536..4_096;
 
-/// How much memory the private pages may take between copies if the memory is kept once. It is enough for the pages that
-/// nearly all calls write.
+/// How much memory the private pages may take between copies if the memory is kept once. It is enough for the pages
+/// that nearly all calls write.
 const ONCE_PRIVATE_BYTES_MAX: u64 = 4 << 20;
 
 /// A rollback that repeated more calls than this takes a new copy, which costs about as much as that many calls.

@@ -73,8 +73,8 @@ struct FrozenState {
 type SavedPages = [Option<Bytes>; PAGES];
 
 impl Shadow {
-    /// Returns a shadow that is the first `bytes` bytes of `file`, which has these `pages`. From now on, only the shadow
-    /// may write to the file.
+    /// Returns a shadow that is the first `bytes` bytes of `file`, which has these `pages`. From now on, only the
+    /// shadow may write to the file.
     pub(crate) fn new(file: &Arc<MemoryFile>, bytes: usize, pages: &[Range<usize>]) -> Self {
         let mut present = vec![false; bytes / CHUNK_BYTES];
         pieces(pages).for_each(|(number, _)| present[number] = true);

@@ -1,5 +1,5 @@
-//! Answers brief queries on the apply thread, between batches of log entries. A long one is given up, and later detached
-//! for another thread. Its outcome comes back here, and is delivered like any other.
+//! Answers brief queries on the apply thread, between batches of log entries. A long one is given up, and later
+//! detached for another thread. Its outcome comes back here, and is delivered like any other.
 
 use std::{sync::Weak, time::Duration};
 
