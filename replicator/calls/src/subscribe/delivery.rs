@@ -1,6 +1,6 @@
 //! What a subscription delivers: events in batches, which each protocol turns into its own messages.
 
-use std::{borrow::Cow, collections::HashMap, sync::Arc};
+use std::{borrow::Cow, collections::HashMap, mem, sync::Arc};
 
 use futures::{Stream, StreamExt as _, stream};
 use replicator_machine::PushCursor;
@@ -26,8 +26,16 @@ pub struct EventBatch {
 }
 
 impl EventBatch {
-    pub fn events(&self) -> impl Iterator<Item = Event<'_>> {
-        self.events.iter().map(|shared| Event { batch: self, shared })
+    /// Returns the event with this number, from 0.
+    pub fn get(&self, number: usize) -> Option<Event<'_>> {
+        Some(Event { batch: self, shared: self.events.get(number)? })
+    }
+
+    /// Removes the events that aren't `wanted`.
+    pub fn retain(&mut self, wanted: impl Fn(Event<'_>) -> bool) {
+        let mut events = mem::take(&mut self.events);
+        events.retain(|shared| wanted(Event { batch: self, shared }));
+        self.events = events;
     }
 }
 
@@ -75,10 +83,7 @@ pub fn responses(
             Ok(Delivery::Progress(at)) => (Some(Ok(pb::SubscribeResponse { item: Some(Item::Progress(at)) })), None),
             Err(status) => (Some(Err(status)), None),
         };
-        let events = (0..).map_while(move |number: usize| {
-            let batch = batch.as_ref()?;
-            Some(Ok(Event { batch, shared: batch.events.get(number)? }.response()))
-        });
+        let events = (0..).map_while(move |number| Some(Ok(batch.as_ref()?.get(number)?.response())));
         stream::iter(single.into_iter().chain(events))
     })
 }

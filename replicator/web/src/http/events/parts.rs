@@ -3,7 +3,6 @@
 use std::{
     io,
     task::{Poll, ready},
-    vec,
 };
 
 use bytes::Bytes;
@@ -14,7 +13,7 @@ use super::{
     super::{compression::BYTES_MIN, watch::watched_text},
     Message, Text, event_text,
 };
-use crate::subscribe::{Delivery, Event};
+use crate::subscribe::{Delivery, Event, EventBatch};
 
 /// Size at which nothing more is added to a part of the response.
 const PART_BYTES: usize = 32 << 10;
@@ -28,34 +27,61 @@ pub(in crate::http) enum Form {
     Watched,
 }
 
-/// Formats a message of a subscription, with those of its events that are `wanted`.
+impl Form {
+    fn write(self, response: pb::SubscribeResponse) -> String {
+        match self {
+            Self::Event => event_text(response),
+            Self::Watched => watched_text(response),
+        }
+    }
+}
+
+/// Formats a message of a subscription, with those of its events that are `wanted`. Each text is made only when the
+/// client reads on, because nothing counts its memory before.
+pub(in crate::http) fn texts_of(message: Message, form: Form, wanted: impl Fn(Event<'_>) -> bool) -> Texts {
+    let (single, batch) = match message {
+        Ok(Delivery::Events(mut batch)) => {
+            batch.retain(wanted);
+            (None, Some(batch))
+        }
+        Ok(Delivery::Progress(at)) => {
+            (Some(Ok(form.write(pb::SubscribeResponse { item: Some(Item::Progress(at)) }))), None)
+        }
+        Err(status) => (Some(Err(io::Error::other(status.message().to_owned()))), None),
+    };
+    stream::iter(MessageTexts { single, batch, form, next: 0 })
+}
+
+pub(in crate::http) type Texts = stream::Iter<MessageTexts>;
+
+/// The texts of a message: a single one, or those of a batch.
 ///
 /// Short events are joined to texts that are still too short to be compressed. A long event is a text of its own, so
 /// that it is compressed once for all streams, whatever else they get with it.
-pub(in crate::http) fn texts_of(
-    message: Message,
+pub(in crate::http) struct MessageTexts {
+    single: Option<Text>,
+    batch: Option<EventBatch>,
     form: Form,
-    wanted: impl Fn(Event<'_>) -> bool,
-) -> stream::Iter<vec::IntoIter<Text>> {
-    let write = match form {
-        Form::Event => event_text,
-        Form::Watched => watched_text,
-    };
-    let mut texts: Vec<Text> = Vec::new();
-    match message {
-        Ok(Delivery::Events(batch)) => {
-            for event in batch.events().filter(|event| wanted(*event)) {
-                let text = event.text(form as usize, write);
-                match texts.last_mut() {
-                    Some(Ok(last)) if last.len() + text.len() < BYTES_MIN => last.push_str(&text),
-                    _ => texts.push(Ok(text.into_owned())),
-                }
+    /// The number of the batch's first event that isn't in a text yet.
+    next: usize,
+}
+
+impl Iterator for MessageTexts {
+    type Item = Text;
+
+    fn next(&mut self) -> Option<Text> {
+        let Some(batch) = &self.batch else { return self.single.take() };
+        let (form, mut joined) = (self.form, String::new());
+        while let Some(event) = batch.get(self.next) {
+            let text = event.text(form as usize, |response| form.write(response));
+            if !joined.is_empty() && joined.len() + text.len() >= BYTES_MIN {
+                break;
             }
+            joined.push_str(&text);
+            self.next += 1;
         }
-        Ok(Delivery::Progress(at)) => texts.push(Ok(write(pb::SubscribeResponse { item: Some(Item::Progress(at)) }))),
-        Err(status) => texts.push(Err(io::Error::other(status.message().to_owned()))),
+        (!joined.is_empty()).then_some(Ok(joined))
     }
-    stream::iter(texts)
 }
 
 /// Joins the parts that are ready at the same time. No part waits for a later one.
