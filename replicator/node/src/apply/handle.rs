@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::{
-    AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, LongExecutions, OwnOutcome, QueryGroup,
+    AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, LongExecutions, OwnOutcome, QueryWork,
     ReportedEntries, SlowState, StateChanges, SubscriptionHub, WORK_MAX, Waiters,
 };
 use crate::{quarantine::Quarantine, shelf::ModuleCache};
@@ -58,7 +58,7 @@ pub(crate) enum Work {
 #[derive(Clone)]
 pub(crate) struct ApplyHandle {
     work: mpsc::Sender<Work>,
-    pub(crate) queries: mpsc::Sender<QueryGroup>,
+    pub(crate) queries: mpsc::Sender<QueryWork>,
     pub(crate) state: watch::Receiver<AppliedState>,
     pub(crate) slow_state: watch::Receiver<SlowState>,
     pub(crate) changes: StateChanges,

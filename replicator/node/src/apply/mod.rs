@@ -31,7 +31,7 @@ pub(crate) use self::{
     handle::{ApplyHandle, Work},
     latency::ExecutionTimes,
     long::{LongExecutions, ReportedEntries},
-    queries::{EvaluatedQuery, QueryGroup},
+    queries::{EvaluatedQuery, QueryWork},
     renewal::CommittedLog,
     subscriptions::{Dependency, StateChanges, SubscriptionHub, TakenChanges},
     waiters::{Admissions, EntryKind, EntryOutcome, EntryResult, OutcomesSender, ReplyTo, Waiters},
@@ -127,7 +127,7 @@ struct BatchResult {
 }
 
 impl ApplyLoop {
-    async fn run(mut self, mut queue: mpsc::Receiver<Work>, mut queries: mpsc::Receiver<QueryGroup>) {
+    async fn run(mut self, mut queue: mpsc::Receiver<Work>, mut queries: mpsc::Receiver<QueryWork>) {
         let mut batch = Vec::with_capacity(WORK_MAX);
         // The remaining time of the queries' turn. Until it is over, queries come before log entries.
         let mut turn = Duration::ZERO;

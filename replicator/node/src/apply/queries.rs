@@ -53,7 +53,7 @@ pub(crate) struct QueryOrigin {
 type Detached = Result<(DetachedQuery, QueryOrigin), NodeError>;
 
 /// What the apply loop does for queries in one step, with the channel for the reply.
-pub(crate) enum QueryGroup {
+pub(crate) enum QueryWork {
     /// Answers queries that arrived together, or only the first ones if the time is short. None stands for a long one.
     Answer(Vec<QueryRequest>, oneshot::Sender<Vec<Option<EvaluatedQuery>>>),
     /// Prepares a long query for another thread.
@@ -65,11 +65,11 @@ pub(crate) enum QueryGroup {
 /// Each of these returns None if the machine has halted, or its state isn't trusted.
 impl ApplyHandle {
     pub(crate) async fn answer_brief_queries(&self, reads: Vec<QueryRequest>) -> Option<Vec<Option<EvaluatedQuery>>> {
-        self.ask_for_queries(|reply| QueryGroup::Answer(reads, reply)).await
+        self.ask_for_queries(|reply| QueryWork::Answer(reads, reply)).await
     }
 
     pub(crate) async fn detach_query(&self, read: QueryRequest) -> Option<Detached> {
-        self.ask_for_queries(|reply| QueryGroup::Detach(read, reply)).await
+        self.ask_for_queries(|reply| QueryWork::Detach(read, reply)).await
     }
 
     pub(crate) async fn finish_query(
@@ -78,10 +78,10 @@ impl ApplyHandle {
         outcome: Result<QueryOutcome, Panicked>,
         took: Duration,
     ) -> Option<EvaluatedQuery> {
-        self.ask_for_queries(|reply| QueryGroup::Finish(origin, outcome, took, reply)).await
+        self.ask_for_queries(|reply| QueryWork::Finish(origin, outcome, took, reply)).await
     }
 
-    async fn ask_for_queries<T>(&self, work: impl FnOnce(oneshot::Sender<T>) -> QueryGroup) -> Option<T> {
+    async fn ask_for_queries<T>(&self, work: impl FnOnce(oneshot::Sender<T>) -> QueryWork) -> Option<T> {
         let (reply, replied) = oneshot::channel();
         self.queries.send(work(reply)).await.ok()?;
         replied.await.ok()
@@ -90,19 +90,19 @@ impl ApplyHandle {
 
 impl ApplyLoop {
     /// Does a step for queries, whose turn lasts until `end`. A reply can only fail if its caller no longer waits.
-    pub(super) fn query(&mut self, work: QueryGroup, end: Instant) -> Result<(), Halted> {
+    pub(super) fn query(&mut self, work: QueryWork, end: Instant) -> Result<(), Halted> {
         // While the state isn't trusted, queries are dropped. Their callers find the reason in the node's state.
         if self.quarantine.is_silent() {
             return Ok(());
         }
         match work {
-            QueryGroup::Answer(reads, reply) => self.answer_group(reads, reply, end)?,
-            QueryGroup::Detach(read, reply) => {
+            QueryWork::Answer(reads, reply) => self.answer_group(reads, reply, end)?,
+            QueryWork::Detach(read, reply) => {
                 let detached = self.detach(&read).map_err(|halt| self.publish_halt(halt.to_string()))?;
                 let _ = reply.send(detached);
             }
-            QueryGroup::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
-            QueryGroup::Finish(origin, outcome, took, reply) => {
+            QueryWork::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
+            QueryWork::Finish(origin, outcome, took, reply) => {
                 // The time of other threads isn't added to `self.times`, which tells how busy the machine is.
                 let _ = reply.send(EvaluatedQuery { took, ..self.deliver(outcome, origin.index) });
             }

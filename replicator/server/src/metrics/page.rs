@@ -133,7 +133,7 @@ fn write_requests(page: &mut MetricsText, node: &Node) {
     let help = "How long they took: queued until they were given to the primary, then replicated until they were applied here.";
     let parts = [("queued", answers.queued), ("replicated", answers.replicated)];
     page.histogram("request_duration_seconds", help, &parts);
-    let help = "How long the module took for each request of the log, whoever sent it, and for each query.";
+    let help = "How long the module took for each request of the log, whoever sent it, and for each query until it ended or moved to another thread.";
     page.histogram("execution_duration_seconds", help, &[("request", answers.executed), ("query", answers.queried)]);
     let help =
         "Errors that clients of this node got, by reason: docs/operations/trouble.md says what to do about each.";

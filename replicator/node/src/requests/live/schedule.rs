@@ -228,8 +228,10 @@ impl Queries {
             let result = results.next();
             let Some(&id) = self.ids.get(&query) else { continue };
             match result {
-                // The node had no memory for the reply.
-                Some(EvaluatedQuery { result: Err(NodeError::Overloaded), .. }) => self.remove(id),
+                // The node had no memory for the reply, or no thread or time for a long query.
+                Some(EvaluatedQuery { result: Err(NodeError::Overloaded | NodeError::NotReady(_)), .. }) => {
+                    self.remove(id);
+                }
                 Some(result) => self.store(id, result, applied, group.is_update, now),
                 None => {}
             }
