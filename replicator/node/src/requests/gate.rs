@@ -20,7 +20,7 @@ use crate::apply::{Admissions, MethodId, Waiters};
 /// How long a session may have to wait for its turn. After an overload, the queue is gone within this time.
 const WAIT_MAX: Duration = Duration::from_millis(750);
 /// So many sessions may wait for as long as their deadlines allow, so that a few calls of a slow method all succeed.
-const PATIENT_LANES: usize = 16;
+const PATIENT_LANES: usize = 8;
 
 /// What decides when a client's request enters the log.
 #[derive(Debug, Clone, Copy)]

@@ -3,7 +3,7 @@
 //! This is weighted fair queueing. The requests of a session form a *lane*, which keeps their order. The first request
 //! of each lane has the virtual time at which it would end if all callers shared the machine, and the earliest one is
 //! next. A caller's part is divided among its connections, and a connection's part among its sessions, so more of these
-//! bring no advantage.
+//! bring little advantage.
 
 use std::{
     collections::{BTreeMap, VecDeque, btree_map::Entry},
@@ -91,18 +91,28 @@ impl<T> Turns<T> {
         if let Some(lane) = self.lanes.get_mut(&session) {
             return lane.requests.push_back(request);
         }
-        if increment(&mut self.lane_counts, caller) {
+        let is_new_connection = increment(&mut self.lane_counts, caller);
+        if is_new_connection {
             increment(&mut self.connection_counts, caller.caller);
         }
-        self.schedule(session, caller, request.0, self.virtual_ns, costs);
+        let (cost_ns, parts) = (nanoseconds(costs(request.0)), self.parts(caller));
+        // A connection without waiting requests gets an early turn, so that a quiet client hardly notices a busy one.
+        let turn_ns = match is_new_connection {
+            true => cost_ns.saturating_mul((parts - 1).max(1)) / 2,
+            false => cost_ns.saturating_mul(parts),
+        };
+        self.schedule(session, request.0, self.virtual_ns.saturating_add(turn_ns));
         self.lanes.insert(session, Lane { caller, requests: VecDeque::from([request]) });
     }
 
-    /// Gives a lane its next turn, which begins at the virtual time `from_ns`.
-    fn schedule(&mut self, session: SessionId, caller: CallerId, method: MethodId, from_ns: u64, costs: impl Costs) {
-        let parts = self.lane_counts[&caller] * self.connection_counts[&caller.caller];
+    /// Returns by how much a caller's time is divided for one session of this connection.
+    fn parts(&self, caller: CallerId) -> u64 {
+        self.lane_counts[&caller] * self.connection_counts[&caller.caller]
+    }
+
+    /// Gives a lane its next turn, which ends at the virtual time `end_ns`.
+    fn schedule(&mut self, session: SessionId, method: MethodId, end_ns: u64) {
         self.arrivals += 1;
-        let end_ns = from_ns.saturating_add(nanoseconds(costs(method)).saturating_mul(parts));
         self.order.insert((end_ns, self.arrivals), session);
         increment(&mut self.first_methods, method);
     }
@@ -133,7 +143,10 @@ impl<T> Turns<T> {
         let passed_ns = nanoseconds(costs(method)) / self.connection_counts.len() as u64;
         self.virtual_ns = self.virtual_ns.saturating_add(passed_ns).min(end_ns).max(self.virtual_ns);
         match next {
-            Some(next) => self.schedule(session, caller, next, end_ns, costs),
+            Some(next) => {
+                let turn_ns = nanoseconds(costs(next)).saturating_mul(self.parts(caller));
+                self.schedule(session, next, end_ns.saturating_add(turn_ns));
+            }
             None => drop(self.remove_lane(session)),
         }
         Some(request)

@@ -82,10 +82,13 @@ impl<'a> RawSession<'a> {
         Ok(Self { client, home, id: within_time(open).await?.into_inner().session_id })
     }
 
+    pub(super) fn message(&self, sequence: u64, request: String) -> pb::ExecuteRequest {
+        pb::ExecuteRequest { session_id: self.id.clone(), sequence, acked_below: 1, request: request.into() }
+    }
+
     /// Sends a request to the host `at`, and returns the service's answer.
     pub(super) async fn execute(&self, at: usize, sequence: u64, request: String) -> Result<Bytes> {
-        let request =
-            pb::ExecuteRequest { session_id: self.id.clone(), sequence, acked_below: 1, request: request.into() };
+        let request = self.message(sequence, request);
         let execute = async { Ok(self.client.node(&client_address(at)).await?.execute(request).await?) };
         Ok(within_time(execute).await?.into_inner().response)
     }

@@ -7,9 +7,13 @@ use std::{
 };
 
 use futures::future::join_all;
-use replicator_client::{Client, Error, ErrorReason, LogIndex, proto as pb};
+use replicator_client::{
+    Client, Error, ErrorReason, LogIndex,
+    proto::{self as pb, replicator_service_client::ReplicatorServiceClient},
+};
 use replicator_environment::Faults;
 use tokio::time::{Instant, sleep};
+use tonic::transport::Channel;
 
 use super::{
     clients,
@@ -25,7 +29,7 @@ use crate::{
 };
 
 /// How long each request takes during an overload.
-const COST: Duration = Duration::from_millis(25);
+const COST: Duration = Duration::from_millis(22);
 /// How long the machines are slow.
 const DURATION: Duration = Duration::from_secs(4);
 /// How many sessions send a single write, and how many writes an import sends in one session.
@@ -114,6 +118,11 @@ pub(super) async fn check_service(client: &Client, settings: Settings, hosts: us
     let quiet = RawSession::open(&quiet_client, 0).await?;
     let flooders = join_all((0..FLOODING_SESSIONS).map(|number| RawSession::open(client, number % hosts))).await;
     let flooders = flooders.into_iter().collect::<Result<Vec<_>>>()?;
+    // The flooding sessions of a host share one connection.
+    let mut nodes = Vec::new();
+    for host in 0..hosts {
+        nodes.push(client.node(&client_address(host)).await?);
+    }
     let value = async || -> Result<u32> {
         let answer = client.query("get x", replicator_client::Consistency::Linearizable, None).await?;
         Ok(str::from_utf8(&answer.response)?.parse()?)
@@ -121,7 +130,8 @@ pub(super) async fn check_service(client: &Client, settings: Settings, hosts: us
     quiet.execute(0, 1, "add x 1".to_owned()).await?;
     let (value_before, seen, end) = (value().await?, RefCell::<Observations>::default(), Instant::now() + DURATION);
     SLOW_UNTIL_NS.store(u64::MAX, Relaxed);
-    let flooding = flooders.iter().enumerate().map(|(number, session)| call_until(session, number % hosts, end, &seen));
+    let flooding = flooders.iter().zip(nodes.iter().cycle());
+    let flooding = flooding.map(|(session, node)| call_until(session, node.clone(), end, &seen));
     let calling_quietly = async {
         let (mut sequence, mut longest) = (2, Duration::ZERO);
         sleep(Duration::from_secs(1)).await;
@@ -178,19 +188,24 @@ pub(super) async fn check_late_call(client: &Client) -> Result<()> {
 }
 
 /// Sends one request after the other, sooner than the refusals ask for.
-async fn call_until(session: &RawSession<'_>, at: usize, end: Instant, seen: &RefCell<Observations>) -> Result<()> {
+async fn call_until(
+    session: &RawSession<'_>,
+    mut node: ReplicatorServiceClient<Channel>,
+    end: Instant,
+    seen: &RefCell<Observations>,
+) -> Result<()> {
     let mut sequence = 1;
     sleep(random_ms(0..=200)).await;
     while Instant::now() < end {
         let began = Instant::now();
-        let Err(error) = session.execute(at, sequence, "add x 1".to_owned()).await else {
+        let Err(status) = node.execute(session.message(sequence, "add x 1".to_owned())).await else {
             sequence += 1;
             seen.borrow_mut().served += 1;
             continue;
         };
-        let refusal = error.downcast_ref().and_then(pb::Error::of);
+        let refusal = pb::Error::of(&status);
         if !refusal.is_some_and(|refusal| refusal.reason() == ErrorReason::Overloaded && refusal.retry_after_ms > 0) {
-            return Err(error);
+            return Err(status.into());
         }
         seen.borrow_mut().refusals.push(began.elapsed());
         sleep(FLOOD_PAUSE).await;
