@@ -262,7 +262,13 @@ async fn unread_execute_stream(cluster: &Cluster) -> Result<Held> {
     let mut unread = Client::new(unread_channel(cluster).await?);
     let stream = unread.execute_stream(messages).await?;
     let next = request(&session, count + 1, output(REPLY, 8, &[0; 16]));
-    wait_until("the stream's requests are executed", async || Ok(client.execute(next.clone()).await?)).await?;
+    // This request waits behind those of the stream. If the node closes the stream, it drops those that still wait.
+    let is_after_stream = |error: pb::Error| error.reason() == pb::ErrorReason::SequenceGap && error.last_sequence > 0;
+    wait_until("the stream's requests are executed or dropped", async || match client.execute(next.clone()).await {
+        Err(status) if !pb::Error::of(&status).is_some_and(is_after_stream) => Err(status.into()),
+        _ => Ok(()),
+    })
+    .await?;
     Ok(Box::new((open, unread, stream)))
 }
 

@@ -24,6 +24,7 @@ export interface Lot {
  * | an OpenID Connect provider | `openid:ISSUER#SUBJECT` |
  * | the login secret of a browser, of which modules see only a hash | `login:HASH` |
  * | the application's own accounts | `account:NAME` |
+ * | the signature of a webhook | `webhook:SCHEME#METHOD` |
  *
  * Serde encodes a user as this name, so users can be the keys of a map. */
 export type User = string;
