@@ -93,11 +93,11 @@ pub(super) async fn follow(
     let messages = stream::select(with_end(events).map(Either::Left), subscriber.later_refusals().map(Either::Right));
     let texts = messages.flat_map(move |message| match message {
         Either::Left(message) => {
-            texts_of(message, Form::Watched, |event| followed.wants(event.topic(), event.cursor()))
+            texts_of(message, Form::Watched, |event| followed.wants(event.topic(), event.cursor())).left_stream()
         }
         Either::Right((topic, status)) => {
             followed.0.remove(&topic);
-            stream::iter(vec![Ok(refusal_text("topic", topic.into(), &status.into()))])
+            stream::iter([Ok(refusal_text("topic", topic.into(), &status.into()))]).right_stream()
         }
     });
     Ok(stream::iter([Ok(refusals)]).chain(texts))
