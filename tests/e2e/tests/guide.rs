@@ -415,7 +415,7 @@ fn new_service_sends_secrets_only_where_its_author_has_put_them() {
         cluster.init(&reader.folder.join("notifier/target/wasm32-unknown-unknown/release/notifier.wasm"), &[]).await?;
         cluster.replicator(&["call", "notify", &host, "{secret:k}"]).await?.exits(0)?;
         let (head, _) = replicator_tests::read_http_request(&mut server.accept().await?.0).await?;
-        let url = "GET /%7Bsecret:k}?q=%7Bsecret:k}&key=s3cret HTTP/1.1";
+        let url = "GET /%7Bsecret:k%7D?q=%7Bsecret:k}&key=s3cret HTTP/1.1";
         for expected in [url, "x-literal: s3cret", "x-heap: {secret:k}", "x-stack: {secret:k}"] {
             ensure!(head.lines().any(|line| line == expected), "{expected} is missing: {head}");
         }

@@ -5,7 +5,9 @@ use std::{sync::Weak, time::Duration};
 
 use bytes::Bytes;
 use replicator_environment::{Panicked, catch_panic};
-use replicator_machine::{DetachedQuery, Halt, Push, QueryOutcome, RequestRefusal, RequestResult, StatePart, Trap, TrapKind};
+use replicator_machine::{
+    DetachedQuery, Halt, Push, QueryOutcome, RequestRefusal, RequestResult, StatePart, Trap, TrapKind,
+};
 use replicator_types::{LogIndex, SessionId, User};
 use tokio::{sync::oneshot, time::Instant};
 

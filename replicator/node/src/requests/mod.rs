@@ -548,7 +548,8 @@ impl Requests {
     /// Periodically proposes ticks while this node is the primary and there are sessions. They advance the session
     /// clock. Also sets the log's time back if it is far ahead of the clocks.
     pub(crate) async fn tick(self: Arc<Self>, running: Arc<RunningReplica>) {
-        let period_us = || self.applier.state.borrow().genesis.as_ref().map_or(1_000_000, |genesis| genesis.limits.tick_us);
+        let period_us =
+            || self.applier.state.borrow().genesis.as_ref().map_or(1_000_000, |genesis| genesis.limits.tick_us);
         loop {
             let tick_us = period_us();
             let tick = Duration::from_micros(tick_us);
