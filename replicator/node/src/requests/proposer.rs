@@ -30,7 +30,7 @@ use crate::{addresses::Addresses, apply::Waiters, error::NodeError, replica::Run
 /// The most entries in a batch.
 const BATCH_ENTRIES_MAX: usize = 1_024;
 /// A batch with this many entries is sent immediately.
-const BATCH_ENTRIES_FULL: usize = 512;
+const BATCH_ENTRIES_FULL: usize = 256;
 /// A batch with fewer entries waits until no other one is in flight.
 const BATCH_ENTRIES_FEW: usize = 8;
 /// The most bytes in a batch, unless a single entry is larger.
