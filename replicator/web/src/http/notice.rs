@@ -73,13 +73,18 @@ impl Notice<'_> {
     }
 }
 
+/// Marks an answer whose status and body the application has chosen.
+#[derive(Clone, Copy)]
+pub(super) struct ChosenByApplication;
+
 /// Replaces an error for programs by a page for a person. Other answers stay as they are, the errors of the application
 /// among them.
 pub(super) async fn explain(answer: Answer) -> Answer {
     let status = answer.status();
     let is_page = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     let is_error = status.is_client_error() || status.is_server_error();
-    if !is_error || is_page || answer.headers().contains_key(CONTENT_ENCODING) {
+    let is_chosen = answer.extensions().get::<ChosenByApplication>().is_some();
+    if !is_error || is_page || is_chosen || answer.headers().contains_key(CONTENT_ENCODING) {
         return answer;
     }
     let (parts, body) = answer.into_parts();

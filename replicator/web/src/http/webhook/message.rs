@@ -15,6 +15,7 @@ use super::signature::from_hex;
 use crate::http::{
     answer::{Answer, HttpError, json_answer, module_answer},
     arguments::text_of,
+    notice::ChosenByApplication,
 };
 
 /// The headers that belong to the connection, which only the node can get right.
@@ -84,6 +85,7 @@ pub(super) fn answer(answer: Bytes) -> Result<Answer, HttpError> {
     // A method may repeat what its caller has sent. In a browser, that must not run as a script of the application.
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
     headers.extend(chosen);
+    answer.extensions_mut().insert(ChosenByApplication);
     Ok(answer)
 }
 
@@ -110,6 +112,7 @@ mod tests {
     async fn method_chooses_status_headers_and_body() {
         let response = json!({ "status": 418, "headers": [["Content-Type", "image/gif"]], "body_hex": "47ff" });
         let answer = answer(json!({ "error": response }).to_string().into()).unwrap();
+        let answer = crate::http::notice::explain(answer).await; // As for a browser.
         let types: Vec<_> = answer.headers().get_all(CONTENT_TYPE).iter().cloned().collect();
         assert_eq!((answer.status().as_u16(), types), (418, vec![HeaderValue::from_static("image/gif")]));
         assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), b"G\xff"[..]);
