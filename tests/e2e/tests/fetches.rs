@@ -2,6 +2,8 @@
 
 #[path = "fetches/mails.rs"]
 mod mails;
+#[path = "fetches/secure.rs"]
+mod secure;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
