@@ -15,7 +15,7 @@ root=$work/root
 if [ -n "${BASE:-}" ]; then
   cp -a "$BASE" "$root"
 # Use the release of this system, because the programs need the same or a newer glibc.
-elif ! debootstrap --variant=minbase --include=systemd-sysv,dbus,caddy,curl "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$root" >"$work/log" 2>&1; then
+elif ! debootstrap --variant=minbase --include=systemd-sysv,dbus,caddy,curl,ca-certificates "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$root" >"$work/log" 2>&1; then
   tail -n 3 "$work/log"
   echo "package: debootstrap has failed"
   exit 1
