@@ -27,7 +27,9 @@ step_torture() {
     "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[1 - CHOICE % 2]}" --wipe --full-disk
 }
 step_fuzz() { FUZZ_TARGET=loader FUZZ_CASES=300 "${test[@]}" --test fuzz; }
-step_simulation() { "$release/simulation" --seeds 1..201 && "$release/simulation" --seeds 1..9 --nodes real; }
+step_simulation() { # In the single seed, a primary resumes replicating entries that it has purged.
+  "$release/simulation" --seed 312195236 && "$release/simulation" --seeds 1..201 && "$release/simulation" --seeds 1..9 --nodes real
+}
 step_planted_faults() { "$release/simulation" --bugs && "$release/simulation" --bugs --nodes real; }
 step_package() {
   DPKG_DEB_COMPRESSOR_TYPE=none replicator/package/build.sh "$target" "$target/packages" && tests/package.sh "$target"/packages/*.deb

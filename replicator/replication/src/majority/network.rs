@@ -3,6 +3,7 @@
 use std::{
     iter,
     sync::{Mutex, PoisonError},
+    task::{Poll, ready},
     time::Duration,
 };
 
@@ -117,6 +118,23 @@ fn appended(answer: Result<Bytes, TransportError>) -> Rpc<StreamAppendResult<Typ
     answer.and_then(|answer| Ok(transport::decode(&answer)?)).map_err(|error| network(&error))
 }
 
+/// Ends the requests of a replication stream after one that has no entries, although committed ones follow.
+///
+/// After an error, openraft may resume an earlier order to replicate, whose entries were purged meanwhile. It then sends
+/// empty requests for ever, and the follower gets nothing more. It looks for a newer order only when a stream ends.
+fn until_stuck(mut requests: impl Stream<Item = Append> + Unpin) -> impl Stream<Item = Append> + Unpin {
+    let mut is_stuck = false;
+    stream::poll_fn(move |context| {
+        if is_stuck {
+            return Poll::Ready(None);
+        }
+        let request = ready!(requests.poll_next_unpin(context));
+        is_stuck =
+            request.as_ref().is_some_and(|sent| sent.entries.is_empty() && sent.leader_commit > sent.prev_log_id);
+        Poll::Ready(request)
+    })
+}
+
 impl Link {
     fn channel(&self) -> Result<PeerChannel, TransportError> {
         self.links.peers.member(self.links.envelope.to, &self.address.peer)
@@ -204,7 +222,7 @@ impl NetStreamAppend<TypeConfig> for Link {
             }
             let Links { envelope, forwarded, confirmations, .. } = &self.links;
             let (mut sent, mut answered) = confirmations.in_order(envelope.to, first.vote.leader_id.term);
-            let requests = notices::merge_notices(stream::iter([first]).chain(input), forwarded);
+            let requests = notices::merge_notices(until_stuck(stream::iter([first]).chain(input)), forwarded);
             let requests = requests.inspect(move |_| sent()).map(encoding::frame);
             let channel = self.channel().map_err(|error| unreachable(&error))?;
             let answers = channel.append(*envelope, requests, OPEN_MAX).await;
