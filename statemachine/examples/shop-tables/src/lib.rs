@@ -1,0 +1,1 @@
+//! The web shop, with its state in tables.

@@ -1,0 +1,1 @@
+//! Accounts in a table, for benchmarks and tests of SQL.
