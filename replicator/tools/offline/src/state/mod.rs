@@ -26,6 +26,8 @@ use crate::{OfflineError, spool::Spool};
 /// The first bytes of a service's state: the header of a MessagePack array with two items, the timers and the stored
 /// answers.
 const BEGIN: [u8; 3] = [0xdc, 0, 2];
+/// The first bytes of a state that begins with a database. The size of its file follows as a `u64`, and then the file.
+const DATABASE: &[u8] = b"rsm-sql1";
 /// The length that ends the records of a snapshot (`docs/reference/guest-abi.md`). Their number follows.
 const END: [u8; 4] = [0xff; 4];
 const END_BYTES: usize = 12;
@@ -55,6 +57,12 @@ impl ModuleState {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.stream.bytes()
+    }
+
+    /// Returns the SQLite file of a service with tables, without a copy. None for other modules.
+    #[must_use]
+    pub fn database(&self) -> Option<Bytes> {
+        self.stream.split_database().0.map(|file| self.stream.content.slice_ref(file))
     }
 
     /// Returns the offset of the first byte in which two states differ. None if they are equal.
@@ -141,9 +149,19 @@ impl Stream {
         })
     }
 
-    /// Returns a service's own state, without its timers and stored answers. None for other modules.
+    /// Returns the database file with which the content begins, if it has one, and the rest of the content.
+    fn split_database(&self) -> (Option<&[u8]>, &[u8]) {
+        let split = || {
+            let (size, rest) = self.content.strip_prefix(DATABASE)?.split_first_chunk()?;
+            rest.split_at_checked(u64::from_le_bytes(*size).try_into().ok()?).filter(|_| self.has_records())
+        };
+        split().map_or((None, &self.content[..]), |(file, rest)| (Some(file), rest))
+    }
+
+    /// Returns a service's own state, without its tables, timers and stored answers. None for other modules.
     fn service_state(&self) -> Option<Packed<'_>> {
-        let mut rest = Some(&self.content[..]).filter(|content| self.has_records() && content.starts_with(&BEGIN))?;
+        let mut rest =
+            Some(self.split_database().1).filter(|content| self.has_records() && content.starts_with(&BEGIN))?;
         Packed::validate(&mut rest)?;
         Packed::validate(&mut rest)
     }
@@ -189,6 +207,18 @@ mod tests {
         let written = [record(first), record(second), END.to_vec(), 2_u64.to_le_bytes().to_vec()].concat();
         assert_eq!(stream(&written).service_state().map(Packed::to_json), Some(json!({ "rooms": { "7": "ann" } })));
         assert_eq!(stream(&written[..written.len() - 1]).service_state(), None);
+    }
+
+    #[test]
+    fn database_is_split_from_the_fields() {
+        let written = |size: u64| {
+            let records = [&[DATABASE, &size.to_le_bytes()].concat()[..], b"fi", b"le", &BEGIN, b"\x80\x80\x07"];
+            let records = records.map(|bytes| [&(bytes.len() as u32).to_le_bytes()[..], bytes].concat());
+            stream(&[&records.concat()[..], &END, &5_u64.to_le_bytes()].concat())
+        };
+        assert_eq!(written(4).split_database().0, Some(&b"file"[..]));
+        assert_eq!(written(4).service_state().map(Packed::to_json), Some(json!(7)));
+        assert_eq!(written(u64::MAX).split_database().0, None);
     }
 
     #[test]
