@@ -39,6 +39,8 @@ pub enum OfflineError {
     Query(Halt),
     #[error("can't use a temporary file: {0}; TMPDIR names the folder for such files")]
     Scratch(std::io::Error),
+    #[error("can't read the tables of the state: {0}")]
+    Tables(#[from] rusqlite::Error),
     /// The machine can't write an image.
     #[error(transparent)]
     NoImage(#[from] ImageUnavailable),

@@ -347,7 +347,12 @@ impl ModuleComparison {
         let Some(at) = kept.first_difference(reached) else {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         };
-        self.state_differences = StateDifferences::between(&kept, reached)?;
+        let differences = StateDifferences::between(&kept, reached)?;
+        // A migration before the entries puts the same rows on other pages than one after them.
+        if kept.is_equal_beside_tables(reached) && differences.as_ref().is_some_and(|found| found.total == 0) {
+            return Ok(StateComparison::Equal { bytes: reached.bytes() });
+        }
+        self.state_differences = differences;
         Ok(StateComparison::Differ { old_bytes: kept.bytes(), new_bytes: reached.bytes(), at })
     }
 }

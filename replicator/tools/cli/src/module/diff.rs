@@ -126,10 +126,17 @@ fn text(compared: &ModuleComparison, took: Duration) -> String {
                 output::bytes(*bytes)
             )
         }
-        StateComparison::Differ { old_bytes, new_bytes, at } => format!(
-            "the new module's state ({new_bytes} bytes) differs from the one that it would restore from the active module's \
-             ({old_bytes} bytes), from byte {at} on"
-        ),
+        StateComparison::Differ { old_bytes, new_bytes, at } => {
+            let place = match compared.state_differences.as_ref().map(|differences| &differences.tables[..]) {
+                None | Some([]) => format!("from byte {at} on"),
+                Some([table]) => format!("in the table {}", output::escape(table)),
+                Some(tables) => format!("in the tables {}", output::escape(&tables.join(", "))),
+            };
+            format!(
+                "the new module's state ({new_bytes} bytes) differs from the one that it would restore from the active module's \
+                 ({old_bytes} bytes), {place}"
+            )
+        }
         StateComparison::Refused(refusal) => format!("the state at the end can't be taken over: {refusal}"),
     };
     let swap = match states {

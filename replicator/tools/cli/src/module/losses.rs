@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use replicator_machine::keep_memory_once;
-use replicator_offline::{DownloadedHistory, History as _, Loss, Losses, OfflineError, Rehearsal, rehearse};
+use replicator_offline::{DownloadedHistory, History as _, Loss, LossKind, Losses, OfflineError, Rehearsal, rehearse};
 use replicator_types::{LogIndex, ModuleHash};
 use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
 use serde_json::{Value, json};
@@ -93,7 +93,8 @@ fn default_folder() -> anyhow::Result<PathBuf> {
 pub(super) fn losses_text(losses: &Losses) -> String {
     let lines: String = losses.list.iter().map(|loss| format!("  {}\n", output::escape(&loss.to_string()))).collect();
     let doubt = "  The schemas differ, so a conversion may have moved some of this to another place.\n";
-    if losses.migrates { lines + doubt } else { lines }
+    let may_have_moved = |loss: &Loss| !matches!(loss.kind, LossKind::Table | LossKind::Column | LossKind::Rows);
+    if losses.migrates && losses.list.iter().any(may_have_moved) { lines + doubt } else { lines }
 }
 
 pub(super) fn losses_json(losses: &Losses) -> Value {

@@ -95,7 +95,8 @@ pub(crate) fn state_text(differences: &StateDifferences) -> String {
 
 pub(crate) fn state_json(differences: &StateDifferences) -> Value {
     let each = |StateDifference { path, before, after }: &StateDifference| json!({ "path": path, "before": before, "after": after });
-    json!({ "total": differences.total, "first": differences.first.iter().map(each).collect::<Vec<_>>() })
+    let first: Vec<_> = differences.first.iter().map(each).collect();
+    json!({ "total": differences.total, "first": first, "tables": differences.tables })
 }
 
 fn format_session_ids(ids: &[SessionId]) -> String {

@@ -21,7 +21,7 @@ use replicator_machine::{
 };
 use replicator_types::{LogIndex, ModuleHash, Position, User};
 
-use super::{Finding, Report, Workload, coverage::Coverage, generated_log, hazards};
+use super::{Finding, Report, Workload, coverage::Coverage, generated_log, hazards, tables};
 use crate::{
     DearestCall, History, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences,
     module_comparison::{Differences, copy},
@@ -44,7 +44,10 @@ pub(super) fn check(
         Workload::Generated { requests, given, config } => {
             let (history, invalid) = match generated_log::log(module, *requests, given, config) {
                 Err(OfflineError::Halt { source: Halt::ModuleRefused(error), .. }) => {
-                    let told = format!("{error}; if it wants a configuration, give it with --app-config");
+                    let mut told = error.to_string();
+                    if !told.contains(".sql") {
+                        told += "; if it wants a configuration, give it with --app-config";
+                    }
                     report.add("begin", Finding::Refused, told);
                     return Ok(());
                 }
@@ -69,6 +72,7 @@ pub(super) fn check(
         run => {
             let (mut first, others) = run?;
             others.judge(&mut first, matches!(workload, Workload::Generated { .. }), report);
+            tables::check_statements(module, first.machine(), report)?;
         }
     }
     Ok(())

@@ -16,6 +16,7 @@ mod form;
 mod generated_log;
 mod hazards;
 mod requests;
+mod tables;
 mod typed;
 mod users;
 mod values;
@@ -111,6 +112,12 @@ pub fn check(module: &Bytes, workload: &Workload<'_>, progress: Progress<'_>) ->
     form::check(module, &mut report);
     if report.has(Finding::Refused) {
         return Ok(report);
+    }
+    if let Workload::Log(history) = workload {
+        tables::check_migrations(module, *history, progress, &mut report)?;
+        if report.has(Finding::Refused) {
+            return Ok(report);
+        }
     }
     dynamic::check(module, workload, progress, &mut report)?;
     Ok(report)

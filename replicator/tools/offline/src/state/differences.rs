@@ -33,37 +33,59 @@ pub struct StateDifferences {
     pub first: Vec<StateDifference>,
     /// The number of all differences.
     pub total: usize,
+    /// The names of the SQL tables that differ.
+    pub tables: Vec<String>,
 }
 
 impl StateDifferences {
     /// Compares two states. None if one of them isn't [readable](ModuleState::readable).
     pub(crate) fn between(before: &ModuleState, after: &ModuleState) -> Result<Option<Self>, OfflineError> {
-        let states = before.readable()?.zip(after.readable()?);
-        Ok(states.map(|(before, after)| Self::of_values(before.value(), after.value())))
-    }
-
-    fn of_values(before: Packed<'_>, after: Packed<'_>) -> Self {
-        let mut search = Search { groups: vec![Vec::new()], total: 0 };
-        search.compare("", before, after, true);
-        // Take equally many of each group, so that a large index doesn't hide the change that caused it.
-        let mut ranked: Vec<_> = search.groups.into_iter().flat_map(|group| (0..).zip(group)).enumerate().collect();
-        ranked.sort_by_key(|(_, (rank, _))| *rank);
-        ranked.truncate(DIFFERENCES_MAX);
-        ranked.sort_by_key(|(order, _)| *order);
-        Self { first: ranked.into_iter().map(|(_, (_, difference))| difference).collect(), total: search.total }
+        let Some((old, new)) = before.readable()?.zip(after.readable()?) else { return Ok(None) };
+        let mut search = Search::new();
+        search.compare("", old.value(), new.value(), true);
+        let tables = before.open_databases(after)?.map(|databases| databases.compare(&mut search)).transpose()?;
+        Ok(Some(Self { tables: tables.unwrap_or_default(), ..search.finish() }))
     }
 }
 
-struct Search {
-    /// The first differences of each field of the state.
+pub(super) struct Search {
+    /// The first differences of each field and each table of the state.
     groups: Vec<Vec<StateDifference>>,
-    total: usize,
+    pub(super) total: usize,
 }
 
 /// An item of an array, with its index.
 type Item<'a> = (usize, Packed<'a>);
 
 impl Search {
+    pub(super) fn new() -> Self {
+        Self { groups: vec![Vec::new()], total: 0 }
+    }
+
+    pub(super) fn begin_group(&mut self) {
+        if self.groups.len() < DIFFERENCES_MAX && self.groups.last().is_some_and(|group| !group.is_empty()) {
+            self.groups.push(Vec::new());
+        }
+    }
+
+    /// Counts a difference, and keeps it if it is among the first of its group.
+    pub(super) fn add(&mut self, difference: impl FnOnce() -> StateDifference) {
+        self.total += 1;
+        if let Some(group) = self.groups.last_mut().filter(|group| group.len() < DIFFERENCES_MAX) {
+            group.push(difference());
+        }
+    }
+
+    pub(super) fn finish(self) -> StateDifferences {
+        // Take equally many of each group, so that a large index doesn't hide the change that caused it.
+        let mut ranked: Vec<_> = self.groups.into_iter().flat_map(|group| (0..).zip(group)).enumerate().collect();
+        ranked.sort_by_key(|(_, (rank, _))| *rank);
+        ranked.truncate(DIFFERENCES_MAX);
+        ranked.sort_by_key(|(order, _)| *order);
+        let first = ranked.into_iter().map(|(_, (_, difference))| difference).collect();
+        StateDifferences { first, total: self.total, tables: Vec::new() }
+    }
+
     /// `is_field` says that the values are in no collection.
     fn compare(&mut self, path: &str, before: Packed<'_>, after: Packed<'_>, is_field: bool) {
         match (before.token(), after.token()) {
@@ -73,7 +95,7 @@ impl Search {
                 self.compare_maps(path, before, after, has_fields);
             }
             (Token::Array(_), Token::Array(_)) => self.compare_arrays(path, before, after),
-            _ => self.add(|| path.to_owned(), Some(before), Some(after)),
+            _ => self.add_values(|| path.to_owned(), Some(before), Some(after)),
         }
     }
 
@@ -82,13 +104,13 @@ impl Search {
         let (removed, added) = join_by_key(before, after, |key, before, after| {
             if before != after {
                 self.compare(&join(key), before, after, has_fields);
-                if has_fields && self.groups.len() < DIFFERENCES_MAX {
-                    self.groups.push(Vec::new());
+                if has_fields {
+                    self.begin_group();
                 }
             }
         });
-        removed.into_iter().for_each(|(key, value)| self.add(|| join(key), Some(value), None));
-        added.into_iter().for_each(|(key, value)| self.add(|| join(key), None, Some(value)));
+        removed.into_iter().for_each(|(key, value)| self.add_values(|| join(key), Some(value), None));
+        added.into_iter().for_each(|(key, value)| self.add_values(|| join(key), None, Some(value)));
     }
 
     /// Compares two lists or sets. An item that has only moved, because others were inserted or removed, is unchanged.
@@ -121,19 +143,16 @@ impl Search {
                     changed.push(index);
                     self.compare(&at(index), before, after, false);
                 }
-                None => self.add(|| at(index), Some(before), None),
+                None => self.add_values(|| at(index), Some(before), None),
             }
         }
         changed.sort_unstable();
         let added = added.into_iter().filter(|(index, _)| changed.binary_search(index).is_err());
-        added.for_each(|(index, value)| self.add(|| at(index), None, Some(value)));
+        added.for_each(|(index, value)| self.add_values(|| at(index), None, Some(value)));
     }
 
-    fn add(&mut self, path: impl FnOnce() -> String, before: Option<Packed<'_>>, after: Option<Packed<'_>>) {
-        self.total += 1;
-        if let Some(group) = self.groups.last_mut().filter(|group| group.len() < DIFFERENCES_MAX) {
-            group.push(StateDifference { path: path(), before: before.map(shown), after: after.map(shown) });
-        }
+    fn add_values(&mut self, path: impl FnOnce() -> String, before: Option<Packed<'_>>, after: Option<Packed<'_>>) {
+        self.add(|| StateDifference { path: path(), before: before.map(shown), after: after.map(shown) });
     }
 }
 
@@ -160,7 +179,9 @@ mod tests {
     use crate::state::encode;
 
     fn differences(before: Value, after: Value) -> (Vec<String>, usize) {
-        let found = StateDifferences::of_values(encode(&before).value(), encode(&after).value());
+        let mut search = Search::new();
+        search.compare("", encode(&before).value(), encode(&after).value(), true);
+        let found = search.finish();
         let text = |value: &Option<Value>| value.as_ref().map_or_else(|| "-".to_owned(), Value::to_string);
         let line = |one: &StateDifference| format!("{} {} {}", one.path, text(&one.before), text(&one.after));
         (found.first.iter().map(line).collect(), found.total)

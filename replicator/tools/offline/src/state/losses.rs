@@ -14,6 +14,7 @@ use crate::OfflineError;
 /// How many losses are named. The others are counted together.
 const NAMED_MAX: usize = 100;
 const OTHERS: &str = "(others)";
+const EMPTY_MAP: &[u8] = &[0x80];
 
 /// What a [`Loss`] counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +29,12 @@ pub enum LossKind {
     Records,
     /// Bytes by which a state without records has shrunk.
     Bytes,
+    /// Rows of a table that a migration drops.
+    Table,
+    /// Values of a column that a migration drops.
+    Column,
+    /// Rows that a migration deletes.
+    Rows,
 }
 
 impl LossKind {
@@ -39,6 +46,9 @@ impl LossKind {
             Self::Values => "values",
             Self::Records => "records",
             Self::Bytes => "bytes",
+            Self::Table => "table",
+            Self::Column => "column",
+            Self::Rows => "rows",
         }
     }
 }
@@ -46,10 +56,12 @@ impl LossKind {
 /// Data of one kind that the new version doesn't keep.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
-    /// A path such as `orders[].note`, or a kind of records.
+    /// A path such as `orders[].note`, a table, a column such as `orders.note`, or a kind of records.
     pub what: String,
     pub kind: LossKind,
     pub count: u64,
+    /// For the entries of a collection: a table that has gained as many rows, and so may have them now.
+    pub moved_to: Option<String>,
 }
 
 impl fmt::Display for Loss {
@@ -60,8 +72,12 @@ impl fmt::Display for Loss {
             LossKind::Values => ["value, which is replaced", "values, which are replaced"],
             LossKind::Records => ["record", "records"],
             LossKind::Bytes => ["byte", "bytes"],
+            LossKind::Table => ["row of this table, which is dropped", "rows of this table, which is dropped"],
+            LossKind::Column => ["value of this column, which is dropped", "values of this column, which is dropped"],
+            LossKind::Rows => ["row", "rows"],
         };
-        write!(f, "{}: {} {}", self.what, self.count, if self.count == 1 { one } else { many })
+        write!(f, "{}: {} {}", self.what, self.count, if self.count == 1 { one } else { many })?;
+        self.moved_to.iter().try_for_each(|table| write!(f, "; the table {table} has gained as many rows"))
     }
 }
 
@@ -82,7 +98,12 @@ impl Losses {
             return Ok(search.finish());
         }
         if let Some((old, new)) = old.service_state().zip(new.service_state()) {
-            search.compare(old, new, true);
+            // A unit struct, whose data is all in tables, isn't encoded as a map.
+            search.compare(
+                old,
+                if old.has_names() && new.is_blank() { Packed::of_valid(EMPTY_MAP) } else { new },
+                true,
+            );
         } else if old.has_records() && new.has_records() {
             for (kind, count) in records::count_lost(written, kept, search.migrates)? {
                 search.within(&kind, |search| search.add(LossKind::Records, count));
@@ -90,7 +111,22 @@ impl Losses {
         } else {
             search.add(LossKind::Bytes, old.bytes().saturating_sub(new.bytes()) as usize);
         }
-        Ok(search.finish())
+        let mut losses = search.finish();
+        if let Some(databases) = written.open_databases(kept)? {
+            let tables = databases.losses()?;
+            losses.list.iter_mut().for_each(|loss| loss.find_table(&tables.grown));
+            losses.list.extend(tables.list);
+        }
+        Ok(losses)
+    }
+}
+
+impl Loss {
+    /// Looks among the tables that have `grown` for the one to which a collection has moved. It still counts as lost,
+    /// because equal numbers don't prove that every field has moved.
+    fn find_table(&mut self, grown: &[(String, u64)]) {
+        let fitting = grown.iter().filter(|(_, rows)| self.kind == LossKind::Entries && *rows == self.count);
+        self.moved_to = fitting.min_by_key(|(table, _)| *table != self.what).map(|(table, _)| table.clone());
     }
 }
 
@@ -194,7 +230,7 @@ impl Search {
 
     fn finish(self) -> Losses {
         let list = self.found.into_iter().flat_map(|(what, counts)| {
-            counts.into_iter().map(move |(kind, count)| Loss { what: what.clone(), kind, count })
+            counts.into_iter().map(move |(kind, count)| Loss { what: what.clone(), kind, count, moved_to: None })
         });
         Losses { migrates: self.migrates, list: list.collect() }
     }

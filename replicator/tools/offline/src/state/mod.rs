@@ -1,14 +1,15 @@
 //! Reads the state that a module writes for its next version: for exports, and to find changes and losses.
 //!
-//! A service writes its state as MessagePack with the names of its fields (`statemachine/service/src/saved.rs`). Other
-//! modules write records, which they may be able to show as JSON. A large state is kept in a temporary file, and read
-//! in place, so time and memory grow no faster than the state.
+//! A service writes its state as MessagePack with the names of its fields (`statemachine/service/src/saved.rs`), after
+//! the SQLite file of its tables if it has any. Other modules write records, which they may be able to show as JSON. A
+//! large state is kept in a temporary file, and read in place, so time and memory grow no faster than the state.
 
 mod collections;
 mod differences;
 mod losses;
 mod packed;
 mod records;
+mod tables;
 
 use std::io::{self, Read};
 
@@ -70,7 +71,18 @@ impl ModuleState {
         self.stream.first_difference(&other.stream)
     }
 
-    /// Decodes the state for people. None if the module is no service, and doesn't show its records.
+    /// Whether two states have the same bytes after their databases.
+    pub(crate) fn is_equal_beside_tables(&self, other: &Self) -> bool {
+        let ((file, rest), (other_file, other_rest)) = (self.stream.split_database(), other.stream.split_database());
+        file.is_some() && other_file.is_some() && rest == other_rest
+    }
+
+    /// Opens the database of this state together with that of a `later` one. None if they are equal.
+    fn open_databases<'a>(&'a self, later: &'a Self) -> rusqlite::Result<Option<tables::Databases<'a>>> {
+        tables::Databases::open(self.stream.split_database().0, later.stream.split_database().0)
+    }
+
+    /// Decodes the state for people, without its tables. None if the module is no service, and doesn't show its records.
     ///
     /// # Errors
     /// If the module can't be run, or a temporary file can't be written.
