@@ -12,16 +12,18 @@ enum Operands {
     Plain,
     /// Names of files in the console's own folder, hashes, or log indexes.
     Files,
-    /// One request, as text or JSON.
+    /// One request, as text or JSON, or SQL.
     Request,
 }
 
 /// Commands with their flags, and their operands.
-const COMMANDS: [(&str, &str, Operands); 27] = [
+const COMMANDS: [(&str, &str, Operands); 29] = [
     ("status", "--watch --verify --connections", Operands::Plain),
     ("metrics", "--last", Operands::Plain),
     ("call", "--user", Operands::Request),
     ("query", "--user --watch --node", Operands::Request),
+    ("sql --tables", "", Operands::Plain),
+    ("sql", "--write --limit", Operands::Request),
     ("listen", "--after", Operands::Plain),
     ("member list", "", Operands::Plain),
     ("member add", "--timeout", Operands::Plain),
@@ -99,6 +101,8 @@ mod tests {
             ("member transfer n2", "member transfer -o json n2"),
             ("query --user account:ann {\"rooms\":{}}", "query -o json --user account:ann -- {\"rooms\":{}}"),
             ("call --file", "call -o json -- --file"),
+            ("sql --tables", "sql --tables -o json"),
+            ("sql --write --limit 5 --comment", "sql -o json --write --limit 5 -- --comment"),
             ("module upload new.wasm", "module upload -o json new.wasm"),
             ("replay --diff 4000 5000", "replay -o json --diff 4000 5000"),
         ] {
@@ -115,6 +119,8 @@ mod tests {
             "status --endpoints=elsewhere:7101",
             "call --file secret {}",
             "log requests --data-dir /var/lib",
+            "sql --from /var/lib select",
+            "sql --tables --from /var/lib",
             "replay --export run",
             "replay --diff 1 2 /var/lib/replicator/n1",
             "module rollback --save-dir /tmp",

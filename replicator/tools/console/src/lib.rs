@@ -59,7 +59,7 @@ use self::{access::Access, server::Served};
 #[command(
     after_help = "The page is served on this machine only, to the browser that opens the printed address first. It uses your certificate, which
 the browser never sees, and can do what these commands can do: status, metrics, member, module, snapshot, limits, call, query, listen,
-logout, fetches, log, replay and export. Ctrl-C ends it.
+logout, fetches, log, replay, sql and export. Ctrl-C ends it.
 
 To use it from another machine, forward the port: ssh -t -L 7100:127.0.0.1:7100 HOST replicator console --port 7100"
 )]

@@ -6,15 +6,18 @@ import { useAnswer } from "../view/answer";
 import { EventList } from "./events";
 import { MethodForm } from "./form";
 import type { Interface } from "./methods";
+import { SqlTables } from "./sql";
 import { State } from "./state";
 
 export function DataPage() {
   const [calls, setCalls] = useState(0);
+  const called = () => setCalls((calls) => calls + 1);
   return (
     <main>
+      <SqlTables changed={called} />
       <State calls={calls} />
       <div class="pair">
-        <Methods called={() => setCalls((calls) => calls + 1)} />
+        <Methods called={called} />
         <section aria-label="Events">
           <EventList />
         </section>
