@@ -24,6 +24,12 @@ pub(crate) fn set_message(text: fmt::Arguments<'_>) {
     unsafe { (*MESSAGE.0.get()).set(text) }
 }
 
+/// Traps with this message, which unlike that of a panic has no place in Rust's source.
+pub fn trap(message: &str) -> ! {
+    set_message(format_args!("{message}"));
+    core::arch::wasm32::unreachable()
+}
+
 /// Owns the [`Guest`], in a static variable that the module's exports share.
 pub struct Cell<M>(Global<Guest<M>>);
 

@@ -291,6 +291,20 @@ impl<'a> Context<'a> {
         self.output.push_to_topic(topic, json(&One(E::NAME, event)).as_bytes());
     }
 
+    /// Like [`Context::emit`], for an event that is JSON already: `{"TYPE": …}`.
+    #[doc(hidden)]
+    pub fn emit_json(&mut self, topic: &str, event: &str) {
+        let topic = self.framework.as_mut().map_or_else(|| TopicId::of_name(topic), |state| state.topics.id(topic));
+        self.output.push_to_topic(topic, event.as_bytes());
+    }
+
+    /// Returns the time of the log entry. Unlike [`Context::now_ms`], it doesn't make a live query depend on the time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn time_us(&self) -> i64 {
+        self.entry.time_us
+    }
+
     /// Sends an event to one client. Serde can't encode a [`SessionId`], so keep its bytes `session.0` in the state.
     pub fn emit_to<E: Event>(&mut self, session: SessionId, event: &E) {
         self.output.push(session, json(&One(E::NAME, event)).as_bytes());
@@ -342,7 +356,7 @@ pub(crate) fn invalid(why: &str) -> ! {
 
 /// Returns a number that distinguishes the calls of one log entry: a tick can call many timers, and can end many
 /// sessions.
-fn part(kind: Kind, session: SessionId, timer: u64) -> u64 {
+pub(crate) fn part(kind: Kind, session: SessionId, timer: u64) -> u64 {
     if kind == Kind::Disconnect { u128::from_be_bytes(session.0) as u64 } else { timer }
 }
 

@@ -3,7 +3,7 @@
 use statemachine::{Context as Entry, Output, Piped, RecordReader, StateMachine};
 
 use crate::{
-    Context, Interface, Saved, Service, User,
+    Context, Interface, Saved, Service, Tables, User,
     context::{FrameworkState, One, invalid, json},
     requests::{self, Target},
     saved::StateWriter,
@@ -22,6 +22,7 @@ const DESCRIPTION_BYTES_MAX: usize = 10_000;
 pub struct Hosted<S> {
     state: S,
     framework: FrameworkState,
+    tables: Tables,
     /// The snapshot that is being restored.
     coming: Saved,
 }
@@ -31,6 +32,21 @@ impl<S> Hosted<S> {
     #[must_use]
     pub fn state(&self) -> &S {
         &self.state
+    }
+
+    /// Runs `read` like a query at the time of the last request.
+    #[cfg(all(feature = "sql", not(target_arch = "wasm32")))]
+    pub(crate) fn with_tables<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _scope = self.tables.enter_query_at(self.framework.timers.last_call_us);
+        read()
+    }
+
+    /// Runs the service's code for a log entry. If the service has tables, that is one transaction.
+    #[inline(always)]
+    fn in_transaction(&mut self, entry: &Entry, run: impl FnOnce(&mut Self)) {
+        let scope = self.tables.enter(entry);
+        run(self);
+        self.tables.commit(scope, &mut self.framework.timers.last_call_us);
     }
 }
 
@@ -58,12 +74,20 @@ impl<S: Service> Hosted<S> {
         self.state.user_of(User::from(entry.user()?))
     }
 
+    /// Writes all of the state but the tables.
+    fn write_fields(&self, write: &mut dyn FnMut(&[u8])) {
+        let mut writer = StateWriter::begin(write);
+        self.framework.write(&mut writer);
+        writer.write(&self.state);
+        writer.finish();
+    }
+
     fn take_over(&mut self, schema: u32, mut saved: Saved) -> Result<(), String> {
-        self.framework.restore(&mut saved, S::TIMER_METHODS)?;
-        if let (true, Some(methods)) = (S::TIMERS, S::TIMER_METHODS) {
+        self.framework.restore(&mut saved, S::timer_methods())?;
+        if let (true, Some(methods)) = (S::TIMERS, S::timer_methods()) {
             self.framework.timers.find_outdated(methods, S::convert_timer);
         }
-        self.state = S::restored(schema, saved)?;
+        self.state = self.tables.take_over(self.framework.timers.last_call_us, || S::restored(schema, saved))?;
         Ok(())
     }
 
@@ -85,6 +109,22 @@ impl<S: Service> Hosted<S> {
         }
         Some(call)
     }
+
+    fn run_request(&mut self, entry: &Entry, request: &[u8], output: &mut Output) {
+        let user = self.user_of(entry);
+        let mut cx = Context::new(entry, output, Some(&mut self.framework));
+        cx.user = user;
+        match requests::call(Target::Request(&mut self.state), &mut cx, request) {
+            Ok(()) => {
+                cx.output.reply(&cx.answer);
+                let (keyed, answer) = (cx.keyed, cx.answer);
+                self.framework.once.end(keyed, &answer, entry.time_us, entry.seed);
+            }
+            Err(why) if cx.answer.is_empty() => cx.output.reply(json(&One("invalid", &why)).as_bytes()),
+            // The error was found after the call, for example surplus bytes. `invalid` undoes the call.
+            Err(why) => invalid(&why),
+        }
+    }
 }
 
 impl<S: Service> StateMachine for Hosted<S> {
@@ -102,25 +142,16 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn init(config: &[u8]) -> Result<Self, String> {
-        Ok(Self { state: S::begin(config)?, framework: FrameworkState::default(), coming: Saved::default() })
+        let (tables, state) = Tables::init(|| S::begin(config))?;
+        Ok(Self { state, tables, framework: FrameworkState::default(), coming: Saved::default() })
     }
 
     fn apply(&mut self, entry: &Entry, request: &[u8], output: &mut Output) {
         if S::TIMERS && entry.user() == Some(OPERATOR) {
             return output.reply(self.framework.timers.end(request).as_bytes());
         }
-        let user = self.user_of(entry);
-        let mut cx = Context::new(entry, output, Some(&mut self.framework));
-        cx.user = user;
-        match requests::call(Target::Request(&mut self.state), &mut cx, request) {
-            Ok(()) => {
-                cx.output.reply(&cx.answer);
-                let (keyed, answer) = (cx.keyed, cx.answer);
-                self.framework.once.end(keyed, &answer, entry.time_us, entry.seed);
-            }
-            Err(why) if cx.answer.is_empty() => cx.output.reply(json(&One("invalid", &why)).as_bytes()),
-            // The error was found after the call, for example surplus bytes. `invalid` undoes the call.
-            Err(why) => invalid(&why),
+        if !self.tables.execute_for_operator(entry, request, output) {
+            self.in_transaction(entry, |this| this.run_request(entry, request, output));
         }
     }
 
@@ -128,6 +159,10 @@ impl<S: Service> StateMachine for Hosted<S> {
         if S::TIMERS && entry.user() == Some(OPERATOR) {
             return output.reply(self.framework.timers.list(request).as_bytes());
         }
+        if self.tables.answer_operator(entry, request, output) {
+            return;
+        }
+        let _scope = self.tables.enter_query(entry);
         let mut cx = Context::new(entry, output, None);
         cx.user = self.user_of(entry);
         match requests::call(Target::Query(&self.state), &mut cx, request) {
@@ -138,11 +173,15 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn connect(&mut self, entry: &Entry, output: &mut Output) {
-        self.state.connected(&mut Context::new(entry, output, Some(&mut self.framework)));
+        self.in_transaction(entry, |this| {
+            this.state.connected(&mut Context::new(entry, output, Some(&mut this.framework)))
+        });
     }
 
     fn disconnect(&mut self, entry: &Entry, output: &mut Output) {
-        self.state.disconnected(&mut Context::new(entry, output, Some(&mut self.framework)));
+        self.in_transaction(entry, |this| {
+            this.state.disconnected(&mut Context::new(entry, output, Some(&mut this.framework)))
+        });
     }
 
     /// Runs the timers as long as a node of the cluster runs a program that can't call [`timer`](Self::timer). If one of
@@ -154,16 +193,20 @@ impl<S: Service> StateMachine for Hosted<S> {
         if chance < 64 && !due.is_empty() {
             due = vec![due[usize::from(u16::from_le_bytes([low, high])) % due.len()]];
         }
-        for timer in due {
-            self.run_timer(timer, entry, output);
-        }
+        self.in_transaction(entry, |this| {
+            for timer in due {
+                this.run_timer(timer, entry, output);
+            }
+        });
     }
 
     fn timer(&mut self, entry: &Entry, output: &mut Output) {
         let Some(timer) = self.framework.timers.next_due(entry.time_us) else { return };
-        if let Some(call) = self.run_timer(timer, entry, output) {
-            output.reply(describe(&call).as_bytes());
-        }
+        self.in_transaction(entry, |this| {
+            if let Some(call) = this.run_timer(timer, entry, output) {
+                output.reply(describe(&call).as_bytes());
+            }
+        });
     }
 
     fn timer_failed(&mut self, entry: &Entry, reason: &str, output: &mut Output) {
@@ -182,12 +225,14 @@ impl<S: Service> StateMachine for Hosted<S> {
 
     fn snapshot(&self) -> impl Iterator<Item = Vec<u8>> {
         let mut records = Vec::new();
-        self.write_state(&mut |record| records.push(record.to_vec()));
-        records.into_iter()
+        self.write_fields(&mut |record| records.push(record.to_vec()));
+        self.tables.precede(records.into_iter())
     }
 
     fn restore(&mut self, _: u32, record: &[u8]) -> Result<(), String> {
-        self.coming.push(record);
+        if !self.tables.restore(record)? {
+            self.coming.push(record);
+        }
         Ok(())
     }
 
@@ -199,13 +244,12 @@ impl<S: Service> StateMachine for Hosted<S> {
 
 impl<S: Service> Piped for Hosted<S> {
     fn write_state(&self, write: &mut dyn FnMut(&[u8])) {
-        let mut writer = StateWriter::begin(write);
-        self.framework.write(&mut writer);
-        writer.write(&self.state);
-        writer.finish();
+        self.tables.write(write);
+        self.write_fields(write);
     }
 
     fn read_state(&mut self, schema: u32, records: RecordReader) -> Result<(), String> {
-        self.take_over(schema, Saved::piped(records))
+        let saved = self.tables.read(records)?;
+        self.take_over(schema, saved)
     }
 }

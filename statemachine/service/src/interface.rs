@@ -21,6 +21,9 @@ pub struct Interface {
     /// The method that gets the profiles of users who log in.
     #[serde(skip_serializing_if = "Option::is_none")]
     logged_in: Option<&'static str>,
+    #[cfg(feature = "sql")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tables: Option<Value>,
     #[serde(rename = "$defs")]
     types: Map<String, Value>,
     #[serde(skip)]
@@ -74,6 +77,8 @@ impl Interface {
             topics: None,
             webhooks: Vec::new(),
             logged_in: None,
+            #[cfg(feature = "sql")]
+            tables: S::TABLES.map(|definition| definition().describe()),
             types: Map::new(),
             schemas: SchemaSettings::draft2020_12().into_generator(),
         };

@@ -77,6 +77,9 @@
 //! `#[service(accounts = FIELD)]` gives the application accounts of its own. The field has the type `Accounts`, which
 //! needs the feature `accounts`.
 //!
+//! `#[service(tables = "FOLDER")]` gives it SQL tables, beside its fields or instead of them. That needs the feature
+//! `sql`, and the module `sql` explains it.
+//!
 //! Arguments and results can be any types that serde can encode and schemars can describe. Put helper functions into
 //! another `impl` block. Clients see the doc comments of methods and types.
 //!
@@ -98,11 +101,15 @@ mod fetch;
 mod hosted;
 mod interface;
 mod message_pack;
+#[cfg(not(feature = "sql"))]
+mod no_tables;
 mod once;
 mod placeholders;
 mod requests;
 mod returned;
 mod saved;
+#[cfg(feature = "sql")]
+pub mod sql;
 #[cfg(not(target_arch = "wasm32"))]
 pub mod testing;
 mod timers;
@@ -114,6 +121,10 @@ pub use statemachine::{SessionId, changed, depends_on};
 
 #[cfg(feature = "accounts")]
 pub use crate::accounts::Accounts;
+#[cfg(not(feature = "sql"))]
+use crate::no_tables::Tables;
+#[cfg(feature = "sql")]
+use crate::sql::Tables;
 pub use crate::{
     context::{Context, Event, Later},
     fetch::{Answer, Request},
@@ -140,6 +151,16 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     /// The names of the timers' methods, each with the names of its arguments. None if they aren't known.
     #[doc(hidden)]
     const TIMER_METHODS: Option<&'static [(&'static str, &'static [&'static str])]> = None;
+    /// Returns the migrations and statements of the service's tables. None if it has no tables.
+    #[cfg(feature = "sql")]
+    #[doc(hidden)]
+    const TABLES: Option<fn() -> sql::Definition> = None;
+
+    /// Returns [`TIMER_METHODS`](Self::TIMER_METHODS). A script knows them only at run time.
+    #[doc(hidden)]
+    fn timer_methods() -> Option<&'static [(&'static str, &'static [&'static str])]> {
+        Self::TIMER_METHODS
+    }
 
     /// Creates the initial state.
     ///

@@ -121,6 +121,12 @@ impl Saved {
         Self { pipe: Some(records), ..Self::default() }
     }
 
+    /// Puts a record that was already taken from the pipe before the others.
+    #[cfg(feature = "sql")]
+    pub(crate) fn beginning_with(self, record: Vec<u8>) -> Self {
+        Self { record, ..self }
+    }
+
     /// Adds a record at the end.
     pub(crate) fn push(&mut self, record: &[u8]) {
         self.later.push_back(record.to_vec());

@@ -144,6 +144,12 @@ impl<S: Service> Harness<S> {
         self.machine.machine().state()
     }
 
+    /// Lets `read` use [`sql!`](crate::sql!), to inspect the service's tables. It can't change them.
+    #[cfg(feature = "sql")]
+    pub fn with_tables<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.machine.machine().with_tables(read)
+    }
+
     /// Opens a session, and returns its id.
     pub fn connect(&mut self) -> SessionId {
         let outcome = self.machine.connect();

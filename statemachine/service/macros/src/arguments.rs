@@ -17,12 +17,14 @@ pub(crate) struct Arguments {
     pub(crate) web: Option<LitStr>,
     /// The field of the state with the application's own accounts.
     pub(crate) accounts: Option<Ident>,
+    /// The folder with the migrations of the service's tables.
+    pub(crate) tables: Option<LitStr>,
 }
 
 impl Parse for Arguments {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
         let (mut app, mut schema, mut migrations, mut events) = (None, 1, Vec::new(), Vec::new());
-        let (mut web, mut accounts) = (None, None);
+        let (mut web, mut accounts, mut tables) = (None, None, None);
         let place = input.span();
         while !input.is_empty() {
             let key: Ident = input.parse()?;
@@ -58,8 +60,13 @@ impl Parse for Arguments {
                     input.parse::<Token![=]>()?;
                     accounts = Some(input.parse()?);
                 }
+                "tables" => {
+                    input.parse::<Token![=]>()?;
+                    tables = Some(input.parse()?);
+                }
                 other => {
-                    let told = format!("`{other}` is none of app, schema, migrate_from, events, web and accounts");
+                    let told =
+                        format!("`{other}` is none of app, schema, migrate_from, events, web, accounts and tables");
                     return Err(Error::new(key.span(), told));
                 }
             }
@@ -72,6 +79,6 @@ impl Parse for Arguments {
         if schemas.len() <= migrations.len() {
             return Err(Error::new(place, "migrate_from names each other schema once, and not the service's own"));
         }
-        Ok(Self { app, schema, migrations, events, web, accounts })
+        Ok(Self { app, schema, migrations, events, web, accounts, tables })
     }
 }

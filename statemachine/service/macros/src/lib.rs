@@ -6,6 +6,7 @@ mod calls;
 mod methods;
 mod node_calls;
 mod pack;
+mod tables;
 mod web;
 
 use proc_macro::TokenStream;
@@ -33,8 +34,10 @@ pub fn service(arguments: TokenStream, item: TokenStream) -> TokenStream {
 
 fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     let (methods, state) = (methods(item)?, &*item.self_ty);
-    let Arguments { app, schema, migrations, events, web, accounts } = arguments;
+    let Arguments { app, schema, migrations, events, web, accounts, tables } = arguments;
     let web = web.as_ref().map(web::section).transpose()?;
+    let tables = tables.as_ref().map(tables::definition).transpose()?;
+    let arm = |method| arm(method, tables.is_some());
     let mut accepted: Vec<u32> = migrations.iter().map(|(schema, _)| *schema).collect();
     accepted.sort_unstable();
     let restored = migrations.iter().map(|(schema, from)| quote!(#schema => state.read::<#from>().map(Self::from)));
@@ -94,6 +97,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
             const TIMER_METHODS: ::core::option::Option<&'static [(&'static str, &'static [&'static str])]> =
                 ::core::option::Option::Some(&[#(#timer_methods),*]);
 
+            #tables
             #convert_timer
 
             fn begin(config: &[u8]) -> ::core::result::Result<Self, ::std::string::String> {
@@ -163,7 +167,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
 }
 
 /// Generates the code that reads a method's arguments and calls the method.
-fn arm(method: &Method) -> Tokens {
+fn arm(method: &Method, has_tables: bool) -> Tokens {
     let (text, name, cx) = (method.text(), &method.name, method.context());
     let (names, types): (Vec<_>, Vec<_>) = method.arguments.iter().map(|(name, kind)| (name, kind)).unzip();
     // With this default, a caller can omit `Option` arguments also from an array of arguments.
@@ -173,6 +177,10 @@ fn arm(method: &Method) -> Tokens {
     let refuse = if method.kind == Kind::Request { quote!(refuse) } else { quote!(fail) };
     let answer =
         method.takes_answer.then(|| quote!(let answer = ::service::Answer::read(cx.fetched().unwrap_or_default());));
+    // A query that can't have read a field depends only on the tables that it has read.
+    let uses_self = method.uses_self;
+    let follow = (has_tables && matches!(method.kind, Kind::Query | Kind::Topics))
+        .then(|| quote!(if !#uses_self || ::core::mem::size_of::<Self>() == 0 { ::service::sql::follow_tables(); }));
     let answered = match method.kind {
         // Nobody gets the result. An error undoes the changes of the timer.
         Kind::Timer => quote! {
@@ -194,6 +202,7 @@ fn arm(method: &Method) -> Tokens {
             #[serde(crate = "::service::__private::serde", deny_unknown_fields, expecting = "an object with the arguments")]
             struct __Arguments { #(#defaults #names: #types),* }
             let __Arguments { #(#names: #values),* } = arguments.next_value()?;
+            #follow
             #answered
             ::core::result::Result::Ok(())
         }

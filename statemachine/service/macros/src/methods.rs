@@ -1,8 +1,8 @@
 //! Parses the methods of the `impl` block.
 
 use syn::{
-    Attribute, Error, Expr, ExprLit, FnArg, Ident, ImplItem, ItemImpl, Lifetime, Lit, Meta, Pat, Result, ReturnType,
-    Signature, Type, ext::IdentExt as _, parse_quote, spanned::Spanned as _, visit_mut::VisitMut,
+    Attribute, Error, Expr, ExprLit, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, Lifetime, Lit, Meta, Pat, Result,
+    ReturnType, Type, ext::IdentExt as _, parse_quote, spanned::Spanned as _, visit_mut::VisitMut,
 };
 
 use quote::quote;
@@ -48,6 +48,8 @@ pub(crate) struct Method {
     pub(crate) takes_answer: bool,
     pub(crate) arguments: Vec<(Ident, Type)>,
     pub(crate) returns: Type,
+    /// Whether the method's body may use the state's fields.
+    pub(crate) uses_self: bool,
 }
 
 impl Method {
@@ -78,15 +80,15 @@ pub(crate) fn methods(item: &mut ItemImpl) -> Result<Vec<Method>> {
         ImplItem::Fn(function) => Some(function),
         _ => None,
     });
-    let methods: Vec<Method> =
-        functions.map(|function| method(&mut function.attrs, &function.sig, state)).collect::<Result<_>>()?;
+    let methods: Vec<Method> = functions.map(|function| method(function, state)).collect::<Result<_>>()?;
     match methods.iter().filter(|method| method.kind == Kind::LoggedIn).nth(1) {
         Some(second) => Err(Error::new(second.name.span(), "only one method can be #[logged_in]")),
         None => Ok(methods),
     }
 }
 
-fn method(attributes: &mut Vec<Attribute>, signature: &Signature, state: &Type) -> Result<Method> {
+fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
+    let ImplItemFn { attrs: attributes, sig: signature, block, .. } = function;
     let fault = |what: &str| Err(Error::new(signature.ident.span(), what));
     let mark =
         |attribute: &Attribute| MARKS.iter().find(|(name, _)| attribute.path().is_ident(name)).map(|(_, kind)| *kind);
@@ -164,7 +166,8 @@ fn method(attributes: &mut Vec<Attribute>, signature: &Signature, state: &Type) 
         _ => {}
     }
     let (name, doc, returns) = (signature.ident.clone(), doc(attributes), returns(&signature.output));
-    Ok(Method { kind, name, doc, takes_context, takes_answer, arguments, returns })
+    let uses_self = crate::tables::mentions_self(quote!(#block));
+    Ok(Method { kind, name, doc, takes_context, takes_answer, arguments, returns, uses_self })
 }
 
 /// Whether the last segment of the type's path is `name`.

@@ -1,1 +1,62 @@
-//! Accounts in a table, for benchmarks and tests of SQL.
+//! Accounts in a table, for benchmarks and tests of SQL. `tests/modules/transfers` has them in a `BTreeMap`.
+#![forbid(unsafe_code)]
+
+use serde::{Deserialize, Serialize};
+use service::{service, sql};
+
+const FIRST_ACCOUNTS: u32 = 100_000;
+const FIRST_BALANCE: i64 = 1_000_000_000;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Bank {}
+
+#[service(app = "bank", schema = 1, tables = "migrations")]
+impl Bank {
+    #[init]
+    fn open() -> sql::Result<Self> {
+        let mut bank = Self {};
+        bank.fill(FIRST_ACCOUNTS)?;
+        Ok(bank)
+    }
+
+    /// Opens further accounts. They are numbered from 0.
+    fn fill(&mut self, accounts: u32) -> sql::Result<u64> {
+        let first: i64 = sql!("select coalesce(max(id) + 1, 0) from account").fetch_one()?;
+        sql!(
+            "with recursive new (id) as (select ?1 union all select id + 1 from new limit ?2)
+             insert into account select id, ?3 from new",
+            first,
+            accounts,
+            FIRST_BALANCE
+        )
+        .execute()
+    }
+
+    /// Moves money from one account to another.
+    fn transfer(&mut self, from: i64, to: i64, amount: u32) -> Result<(), String> {
+        for (account, change) in [(from, -i64::from(amount)), (to, i64::from(amount))] {
+            match sql!("update account set balance = balance + ? where id = ?", change, account).execute() {
+                Ok(1) => {}
+                Ok(_) => return Err(format!("there is no account {account}")),
+                Err(error) if error.kind() == sql::ErrorKind::Check => return Err("not enough money".to_owned()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores a text about an account.
+    fn note(&mut self, account: i64, text: String) -> sql::Result<()> {
+        sql!("insert into note (account, text) values (?, ?)", account, text).execute().map(drop)
+    }
+
+    /// The money in an account, if it exists.
+    fn balance(&self, account: i64) -> sql::Result<Option<i64>> {
+        sql!("select balance from account where id = ?", account).fetch_optional()
+    }
+
+    /// The money in all accounts.
+    fn total(&self) -> sql::Result<i64> {
+        sql!("select coalesce(sum(balance), 0) from account").fetch_one()
+    }
+}

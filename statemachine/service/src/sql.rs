@@ -1,0 +1,177 @@
+//! Tables: SQLite within the module. Needs the feature `sql`.
+//!
+//! `#[service(tables = "migrations")]` gives a service a database, whose schema the folder's files `NUMBER_name.sql`
+//! create. Methods, their helper functions, `#[init]` and conversions of earlier states use it by [`sql!`](crate::sql!):
+//!
+//! ```ignore
+//! fn order(&self, id: i64) -> sql::Result<Order> {
+//!     sql!("select id, customer, total from orders where id = ?", id).fetch_one()
+//! }
+//! ```
+//!
+//! # Values
+//!
+//! Serde converts parameters and rows. A struct takes a row's columns by their names, and a tuple by their positions.
+//! Other types take the only column.
+//!
+//! | Rust | SQL |
+//! |---|---|
+//! | integers, `bool` | integer |
+//! | `f32`, `f64` | real |
+//! | strings, variants without data | text |
+//! | `Vec<u8>`, `[u8; N]` | blob |
+//! | `None` | null |
+//! | structs, lists, maps, variants with data | text with JSON |
+//!
+//! # Transactions
+//!
+//! Each request or timer is one transaction, which an `Err` undoes. A statement that fails has no effect, and the
+//! method may go on. But if SQLite can't undo the statement alone, the request is refused even if the method handles
+//! the error: after `or rollback`, or if the statement has already changed more than 1 MiB of pages. A violation of a
+//! deferred foreign key refuses the request too. Queries can't write.
+//!
+//! Time and `random()` come from the log, and the local time is UTC. Migrations and conversions have no log entry. They
+//! get the time of the last request or timer, at first 1970, and random numbers that can be predicted from it.
+//!
+//! # Live queries
+//!
+//! A node evaluates a live query again only after a change of a table that it has read, if the query can't have read
+//! anything else: its body doesn't use `self`, or the state has no fields. Other queries are evaluated after every log
+//! entry, unless they name what they read of the fields by [`depends_on`](crate::depends_on).
+
+mod call;
+mod database;
+mod dependencies;
+mod error;
+mod functions;
+mod import;
+mod journal;
+mod json;
+mod library;
+mod migrations;
+mod operator;
+mod pages;
+mod parameters;
+mod query;
+mod rows;
+mod rules;
+mod schema;
+mod script;
+mod statements;
+mod stream;
+mod tables;
+mod vfs;
+
+use std::borrow::Cow;
+
+#[doc(hidden)]
+pub use inventory;
+pub use rusqlite;
+
+pub(crate) use self::tables::Tables;
+#[doc(hidden)]
+pub use self::{
+    dependencies::follow_tables,
+    functions::{changes, last_insert_rowid},
+    statements::with_statement,
+};
+pub use self::{
+    error::{Error, ErrorKind, Result},
+    query::{Query, query, with_connection},
+};
+
+/// Creates a [`Query`](crate::sql::Query) from one statement and its parameters, which are borrowed.
+///
+/// The module prepares all these statements in advance, and `replicator module check` reports those that don't fit the
+/// schema.
+#[macro_export]
+macro_rules! sql {
+    ($text:expr $(, $parameter:expr)* $(,)?) => {{
+        $crate::sql::inventory::submit! {
+            $crate::sql::Registered {
+                sql: $text,
+                file: ::core::file!(),
+                line: ::core::line!(),
+                parameters: <[&str]>::len(&[$(::core::stringify!($parameter)),*]),
+            }
+        }
+        $crate::sql::query($text)$(.bind(&$parameter))*
+    }};
+}
+
+/// A use of [`sql!`](crate::sql!) anywhere in the program.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Registered {
+    pub sql: &'static str,
+    pub file: &'static str,
+    pub line: u32,
+    /// Number of the parameters that are given.
+    pub parameters: usize,
+}
+
+inventory::collect!(Registered);
+
+/// The migrations and statements of a module.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Definition {
+    /// In ascending order of their numbers.
+    pub migrations: Vec<Migration>,
+    /// The statements to prepare in advance.
+    pub statements: Vec<StatementText>,
+}
+
+/// A file with statements that change the schema.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Migration {
+    pub number: u64,
+    pub name: String,
+    pub sql: Cow<'static, str>,
+}
+
+/// A statement, and its place in the source as `FILE:LINE`.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct StatementText {
+    pub sql: String,
+    pub at: String,
+}
+
+impl Definition {
+    /// Combines migrations, each with its number, name and text, with all uses of [`sql!`](crate::sql!).
+    #[must_use]
+    pub fn embedded(migrations: &[(u64, &str, &'static str)]) -> Self {
+        #[cfg(target_arch = "wasm32")]
+        {
+            unsafe extern "C" {
+                fn __wasm_call_ctors();
+            }
+            // SAFETY: the linker defines this function. The constructors of `inventory` may run more than once.
+            unsafe { __wasm_call_ctors() };
+        }
+        let mut registered: Vec<&Registered> = inventory::iter::<Registered>().collect();
+        registered.sort_by_key(|statement| (statement.file, statement.line, statement.sql));
+        let statements = registered.iter().map(|Registered { sql, file, line, .. }| StatementText {
+            sql: (*sql).into(),
+            at: format!("{file}:{line}"),
+        });
+        let migrations =
+            migrations.iter().map(|&(number, name, sql)| Migration { number, name: name.into(), sql: sql.into() });
+        Self { migrations: migrations.collect(), statements: statements.collect() }
+    }
+
+    /// Returns the migrations without empty files at the end. An author is still writing these, and couldn't once they
+    /// were applied.
+    fn written_migrations(&self) -> &[Migration] {
+        let is_written = |migration: &Migration| script::tokens(&migration.sql).next().is_some();
+        &self.migrations[..self.migrations.iter().rposition(is_written).map_or(0, |last| last + 1)]
+    }
+
+    /// Returns the field `tables` of the module's interface.
+    pub(crate) fn describe(&self) -> serde_json::Value {
+        let names: Vec<&str> = self.written_migrations().iter().map(|migration| migration.name.as_str()).collect();
+        serde_json::json!({ "migrations": names })
+    }
+}

@@ -1,0 +1,143 @@
+//! The call that is using a database. `sql!` and SQLite's callbacks find it in a variable of the thread, so that native
+//! tests can have any number of databases.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
+
+use rand::rngs::ChaCha12Rng;
+use statemachine::Context as Entry;
+
+use super::{
+    Error,
+    database::Database,
+    rules::{Author, Seen},
+};
+use crate::context::part;
+
+pub(super) struct Call {
+    database: RefCell<Option<Rc<Database>>>,
+    pub(super) is_query: Cell<bool>,
+    pub(super) time_us: Cell<i64>,
+    seed: Cell<[u8; 32]>,
+    /// The generator of `random()`, once it was used.
+    random: RefCell<Option<ChaCha12Rng>>,
+    /// Who has written the statements that are being prepared.
+    pub(super) author: Cell<Author>,
+    /// Collects what the statements that are being prepared do, if anybody wants to know.
+    pub(super) seen: RefCell<Option<Seen>>,
+    /// Why the rules have denied the last statement.
+    pub(super) denial: Cell<Option<&'static str>>,
+    /// Whether a statement may have changed the schema, or anything else that prepared statements depend on.
+    pub(super) has_changed_schema: Cell<bool>,
+    /// Whether SQLite has needed a part of the journal that was dropped. Only the host can undo the call then.
+    pub(super) has_lost_journal: Cell<bool>,
+    /// The error after which the transaction must not be committed.
+    pub(super) fatal_error: RefCell<Option<Error>>,
+}
+
+thread_local! {
+    pub(super) static CALL: Call = const {
+        Call {
+            database: RefCell::new(None),
+            is_query: Cell::new(false),
+            time_us: Cell::new(0),
+            seed: Cell::new([0; 32]),
+            random: RefCell::new(None),
+            author: Cell::new(Author::Application),
+            seen: RefCell::new(None),
+            denial: Cell::new(None),
+            has_changed_schema: Cell::new(false),
+            has_lost_journal: Cell::new(false),
+            fatal_error: RefCell::new(None),
+        }
+    };
+}
+
+/// The time during which a call can use the database.
+pub(crate) struct Scope(());
+
+impl Scope {
+    /// Begins the call for a log entry. Its random numbers differ from those of `Context::random`.
+    pub(super) fn of_entry(entry: &Entry) -> Self {
+        let mut seed = [0; 32];
+        seed[..16].copy_from_slice(&entry.seed);
+        seed[16..24].copy_from_slice(&(!entry.index).to_le_bytes());
+        seed[24..].copy_from_slice(&part(entry.kind, entry.session, entry.sequence).to_le_bytes());
+        Self::begin(false, entry.time_us, seed)
+    }
+
+    pub(super) fn of_query(time_us: i64) -> Self {
+        Self::begin(true, time_us, [0xff; 32])
+    }
+
+    /// Begins the creation or the restore of a state, which has no log entry.
+    pub(super) fn without_entry(time_us: i64) -> Self {
+        let mut seed = [0; 32];
+        seed[..8].copy_from_slice(&time_us.to_le_bytes());
+        Self::begin(false, time_us, seed)
+    }
+
+    fn begin(is_query: bool, time_us: i64, seed: [u8; 32]) -> Self {
+        CALL.with(|call| {
+            call.is_query.set(is_query);
+            call.time_us.set(time_us);
+            call.seed.set(seed);
+            *call.random.borrow_mut() = None;
+            call.author.set(Author::Application);
+            call.has_changed_schema.set(false);
+            call.has_lost_journal.set(false);
+            *call.fatal_error.borrow_mut() = None;
+        });
+        Self(())
+    }
+}
+
+impl Drop for Scope {
+    fn drop(&mut self) {
+        select(None);
+    }
+}
+
+/// Sets the database that the current call uses.
+pub(super) fn select(database: Option<Rc<Database>>) {
+    // Closing a database runs callbacks, so it is dropped only after the variable is released.
+    drop(CALL.with(|call| call.database.replace(database)));
+}
+
+/// Returns the database of the current call.
+pub(super) fn database() -> Rc<Database> {
+    CALL.with(|call| call.database.borrow().clone())
+        .expect("SQL runs only in the calls of a service with #[service(tables = \"…\")], or in `Harness::with_tables`")
+}
+
+pub(super) fn is_query() -> bool {
+    CALL.with(|call| call.is_query.get())
+}
+
+/// Runs `prepare` under the rules for this author.
+pub(super) fn written_by<T>(author: Author, prepare: impl FnOnce() -> T) -> T {
+    let before = CALL.with(|call| call.author.replace(author));
+    let result = prepare();
+    CALL.with(|call| call.author.set(before));
+    result
+}
+
+/// Fills `bytes` from the call's generator of random numbers.
+pub(super) fn fill_randomly(bytes: &mut [u8]) {
+    use rand::{Rng as _, SeedableRng as _};
+    CALL.with(|call| {
+        call.random.borrow_mut().get_or_insert_with(|| ChaCha12Rng::from_seed(call.seed.get())).fill_bytes(bytes);
+    });
+}
+
+/// Continues with other random numbers for each `number`. Two swaps may have the same time, but run other migrations.
+pub(super) fn vary_random_numbers(number: u64) {
+    CALL.with(|call| {
+        let mut seed = call.seed.get();
+        seed[24..].copy_from_slice(&(!number).to_le_bytes());
+        call.seed.set(seed);
+        *call.random.borrow_mut() = None;
+    });
+}

@@ -1,0 +1,125 @@
+//! A connection to a module's database, and its transactions.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
+
+use rusqlite::{Connection, Statement, config::DbConfig, ffi};
+
+use super::{
+    Error, Result,
+    call::{self, CALL},
+    functions, library,
+    rules::{self, Author},
+    statements::Statements,
+    vfs::{self, File},
+};
+
+/// With an exclusive lock, a transaction neither checks the file's header nor counts itself in it. Only writes use the
+/// page cache. It is small, so that they touch few pages of the memory.
+const SETTINGS: &str = "pragma locking_mode = exclusive; pragma page_size = 4096; pragma journal_mode = persist;
+    pragma synchronous = off; pragma secure_delete = on; pragma cache_size = 100; pragma mmap_size = 4294967296;
+    pragma foreign_keys = on;";
+
+pub(super) struct Database {
+    /// *Invariant:* the statements borrow from `connection`, so they are declared, and dropped, before it.
+    pub(super) statements: Statements,
+    begin: RefCell<Statement<'static>>,
+    commit: RefCell<Statement<'static>>,
+    pub(super) connection: Rc<Connection>,
+    pub(super) file: File,
+    /// How many rows the connection had changed before the current call.
+    earlier_changes: Cell<u64>,
+}
+
+impl Database {
+    /// Connects to `file`, and makes this the database of the current call. No other connection may use the file.
+    pub(super) fn open(file: File) -> Result<Rc<Self>> {
+        library::initialize();
+        let mut connection = vfs::connect(&file)?;
+        connection.execute_batch(SETTINGS)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+        // Otherwise SQLite prepares some statements again for each value of a parameter.
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+        // Otherwise a wrong column in double quotes is a string.
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
+        functions::register(&connection)?;
+        connection.authorizer(Some(rules::authorize))?;
+        connection.commit_hook(Some(call::is_query))?;
+        let connection = Rc::new(connection);
+        // SAFETY: the connection doesn't move, and outlives the statements.
+        let lasting: &'static Connection = unsafe { &*Rc::as_ptr(&connection) };
+        let prepare = |sql| call::written_by(Author::Framework, || lasting.prepare(sql)).map(RefCell::new);
+        let (begin, commit, statements) = (prepare("begin")?, prepare("commit")?, Statements::new(lasting));
+        let database = Rc::new(Self { statements, begin, commit, connection, file, earlier_changes: Cell::new(0) });
+        call::select(Some(database.clone()));
+        Ok(database)
+    }
+
+    /// Begins the call's transaction, unless it has begun.
+    pub(super) fn begin(&self) -> Result<()> {
+        if call::is_query() {
+            return Err(Error::read_only());
+        }
+        if self.connection.is_autocommit() {
+            call::written_by(Author::Framework, || self.begin.borrow_mut().raw_execute())?;
+        }
+        Ok(())
+    }
+
+    /// Commits the call's transaction, if it has one. After an error, the call must be undone.
+    pub(super) fn commit(&self) -> Result<()> {
+        fatal_error()?;
+        if !self.connection.is_autocommit() {
+            call::written_by(Author::Framework, || self.commit.borrow_mut().raw_execute())?;
+            self.earlier_changes.set(self.connection.total_changes());
+            // SAFETY: the connection is open.
+            unsafe { ffi::sqlite3_set_last_insert_rowid(self.connection.handle(), 0) };
+        }
+        Ok(())
+    }
+
+    /// Runs statements of the application, whose errors it may handle. Notes if the transaction can't go on after them.
+    pub(super) fn guard<T>(&self, run: impl FnOnce() -> Result<T>) -> Result<T> {
+        let had_begun = !self.connection.is_autocommit();
+        let result = run();
+        if let Err(error) = &result {
+            trap_without_memory(error);
+        }
+        if (had_begun && self.connection.is_autocommit()) || CALL.with(|call| call.has_lost_journal.get()) {
+            let error = result.as_ref().err().cloned();
+            prevent_commit(error.unwrap_or_else(|| Error::new("a statement has failed, and can't be undone alone")));
+        }
+        result
+    }
+
+    /// Runs one statement. Returns how many rows it has changed itself, without those of triggers and foreign keys.
+    pub(super) fn count_changes(&self, run: impl FnOnce() -> Result<()>) -> Result<u64> {
+        let before = self.connection.total_changes();
+        run()?;
+        Ok(if self.connection.total_changes() == before { 0 } else { self.connection.changes() })
+    }
+
+    /// Returns how many rows the current call has changed.
+    pub(super) fn call_changes(&self) -> u64 {
+        self.connection.total_changes() - self.earlier_changes.get()
+    }
+}
+
+/// Makes all further statements of the call fail with `error`, and its commit too.
+pub(super) fn prevent_commit(error: Error) {
+    CALL.with(|call| _ = call.fatal_error.borrow_mut().get_or_insert(error));
+}
+
+/// Returns the error that was passed to [`prevent_commit`], if any.
+pub(super) fn fatal_error() -> Result<()> {
+    CALL.with(|call| call.fatal_error.borrow().clone()).map_or(Ok(()), Err)
+}
+
+/// Traps if the memory is full, as after any failed allocation. So the host reports it, and retries a timer later.
+pub(super) fn trap_without_memory(error: &Error) {
+    if cfg!(target_arch = "wasm32") && error.lacks_memory {
+        std::process::abort();
+    }
+}

@@ -1,0 +1,161 @@
+//! The error of a statement.
+
+use std::{borrow::Cow, fmt};
+
+use rusqlite::ffi;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::call::CALL;
+
+/// The result of a statement.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why a statement has failed. Clients get it as text, and errors with the same text are equal.
+///
+/// `?` converts it to `String`. For your own error type, implement `From<sql::Error>`.
+#[derive(Debug, Clone)]
+pub struct Error {
+    kind: ErrorKind,
+    message: String,
+    /// Whether the module's memory is full.
+    pub(super) lacks_memory: bool,
+}
+
+/// The failures that a method may want to tell apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// [`fetch_one`](super::Query::fetch_one) has found no row.
+    NoRow,
+    /// Another row has the same primary key, or the same values in a unique index.
+    Unique,
+    /// A row would refer to one that doesn't exist.
+    ForeignKey,
+    /// A column that is `not null` would be null.
+    NotNull,
+    /// A `check` constraint has failed.
+    Check,
+    /// A trigger has called `raise`.
+    Raised,
+    /// Any other failure, such as wrong SQL, or a row that doesn't fit its type.
+    Other,
+}
+
+impl Error {
+    /// Returns the kind of the failure.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// Creates an error of the kind [`ErrorKind::Other`].
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { kind: ErrorKind::Other, message: message.into(), lacks_memory: false }
+    }
+
+    pub(super) fn no_row() -> Self {
+        Self { kind: ErrorKind::NoRow, ..Self::new("no row was found") }
+    }
+
+    pub(super) fn read_only() -> Self {
+        Self::new("a query is read-only: only a request can change the database")
+    }
+
+    pub(super) fn memory_full() -> Self {
+        let message = "the module's memory is full: delete rows, or raise `replicator limits --memory-pages`";
+        Self { lacks_memory: true, ..Self::new(message) }
+    }
+
+    /// Puts the place of the failure before the message.
+    pub(super) fn at(self, place: impl fmt::Display) -> Self {
+        Self { message: format!("{place}: {}", self.message), ..self }
+    }
+
+    fn of_sqlite(code: ffi::Error, message: String) -> Self {
+        let kind = match code.extended_code.get() {
+            ffi::SQLITE_CONSTRAINT_UNIQUE | ffi::SQLITE_CONSTRAINT_PRIMARYKEY | ffi::SQLITE_CONSTRAINT_ROWID => {
+                ErrorKind::Unique
+            }
+            ffi::SQLITE_CONSTRAINT_FOREIGNKEY => ErrorKind::ForeignKey,
+            // SQLite implements `on delete restrict` by a trigger.
+            ffi::SQLITE_CONSTRAINT_TRIGGER if message == "FOREIGN KEY constraint failed" => ErrorKind::ForeignKey,
+            ffi::SQLITE_CONSTRAINT_TRIGGER => ErrorKind::Raised,
+            ffi::SQLITE_CONSTRAINT_NOTNULL => ErrorKind::NotNull,
+            ffi::SQLITE_CONSTRAINT_CHECK => ErrorKind::Check,
+            ffi::SQLITE_CONSTRAINT_COMMITHOOK => return Self::read_only(),
+            ffi::SQLITE_FULL | ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => return Self::memory_full(),
+            ffi::SQLITE_AUTH => return Self::new(CALL.with(|call| call.denial.take()).map_or(message, Into::into)),
+            _ => ErrorKind::Other,
+        };
+        Self { kind, ..Self::new(message) }
+    }
+}
+
+impl From<rusqlite::Error> for Error {
+    fn from(error: rusqlite::Error) -> Self {
+        match error {
+            rusqlite::Error::SqliteFailure(code, message) => {
+                Self::of_sqlite(code, message.unwrap_or_else(|| code.to_string()))
+            }
+            rusqlite::Error::SqlInputError { error, msg, .. } => Self::of_sqlite(error, msg),
+            rusqlite::Error::QueryReturnedNoRows => Self::no_row(),
+            rusqlite::Error::MultipleStatement => Self::new("the text has several statements: run each by itself"),
+            other => Self::new(other.to_string()),
+        }
+    }
+}
+
+impl From<Error> for String {
+    fn from(error: Error) -> Self {
+        error.message
+    }
+}
+
+impl PartialEq for Error {
+    fn eq(&self, other: &Self) -> bool {
+        self.message == other.message
+    }
+}
+
+impl Eq for Error {}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl serde::de::Error for Error {
+    fn custom<T: fmt::Display>(message: T) -> Self {
+        Self::new(message.to_string())
+    }
+}
+
+impl Serialize for Error {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.message)
+    }
+}
+
+impl<'de> Deserialize<'de> for Error {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer).map(Self::new)
+    }
+}
+
+impl JsonSchema for Error {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        String::schema_name()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        String::json_schema(generator)
+    }
+}

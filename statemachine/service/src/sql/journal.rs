@@ -1,0 +1,56 @@
+//! SQLite's rollback journal, of which only the end is kept.
+//!
+//! The host undoes whole requests, so the journal only serves to undo the last statement. A complete one would need as
+//! much memory as a request deletes, and so nothing large could be deleted from a full memory.
+
+use super::{
+    call::CALL,
+    pages::{MemoryFull, Pages},
+};
+
+/// How much of the journal's end is kept.
+const KEPT_BYTES: u64 = 1 << 20;
+
+#[derive(Default)]
+pub(super) struct Journal {
+    ring: Pages,
+    len: u64,
+}
+
+impl Journal {
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Appends `bytes`, or begins anew if `offset` is 0. Without syncs, SQLite writes nowhere else.
+    pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), MemoryFull> {
+        let (start, first_bytes) = place(offset, bytes.len());
+        self.ring.write(start, &bytes[..first_bytes])?;
+        if first_bytes < bytes.len() {
+            self.ring.write(0, &bytes[first_bytes..])?;
+        }
+        self.len = offset + bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Copies the bytes at `offset` to `buffer`. Returns how many there were.
+    ///
+    /// Dropped bytes read as a page number beyond the database, which SQLite skips. So it still reports why the
+    /// statement has failed, and not an I/O error.
+    pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> usize {
+        if offset + KEPT_BYTES < self.len {
+            CALL.with(|call| call.has_lost_journal.set(true));
+            buffer.fill(0xff);
+            return buffer.len();
+        }
+        let len = self.len.saturating_sub(offset).min(buffer.len() as u64) as usize;
+        let (start, first_bytes) = place(offset, len);
+        self.ring.read(start, &mut buffer[..first_bytes]) + self.ring.read(0, &mut buffer[first_bytes..len])
+    }
+}
+
+/// Returns where a range begins in the ring, and how many of its bytes come before the ring's end.
+fn place(offset: u64, len: usize) -> (usize, usize) {
+    let start = (offset % KEPT_BYTES) as usize;
+    (start, len.min(KEPT_BYTES as usize - start))
+}

@@ -1,0 +1,168 @@
+//! SQLite's authorizer. It denies statements that would take the transaction from the framework, or leave something in
+//! the connection that a swap loses. It also notes what statements do.
+
+use std::collections::BTreeSet;
+
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
+
+use super::call::CALL;
+
+/// Who has written a statement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Author {
+    /// The service, or an operator.
+    Application,
+    /// The service, but the statement is only prepared, and not run. Pragmas are left out, as they act when prepared.
+    Inspection,
+    /// A migration. Its connection is closed afterwards, so it may have temporary tables.
+    Migration,
+    Framework,
+}
+
+/// What statements do, including their views, triggers and the actions of foreign keys. Names are in lower case.
+#[derive(Default)]
+pub(super) struct Seen {
+    /// The tables and views that are read. SQLite leaves out a table of which only `using` or `natural` read columns.
+    pub(super) read: BTreeSet<String>,
+    pub(super) inserted: BTreeSet<String>,
+    /// Tables with their columns.
+    pub(super) updated: BTreeSet<(String, String)>,
+    /// The tables that lose rows or are dropped.
+    pub(super) deleted: BTreeSet<String>,
+    pub(super) has_pragma: bool,
+    pub(super) changes_schema: bool,
+}
+
+impl Seen {
+    /// Runs `prepare`, and returns what the statements that it has prepared do.
+    pub(super) fn during<T>(prepare: impl FnOnce() -> T) -> (T, Self) {
+        CALL.with(|call| call.seen.replace(Some(Self::default())));
+        let result = prepare();
+        (result, CALL.with(|call| call.seen.take()).unwrap_or_default())
+    }
+
+    pub(super) fn written(&self) -> BTreeSet<&str> {
+        let updated = self.updated.iter().map(|(table, _)| table);
+        self.inserted.iter().chain(updated).chain(&self.deleted).map(String::as_str).collect()
+    }
+
+    fn note(&mut self, action: AuthAction<'_>) {
+        let lower = str::to_ascii_lowercase;
+        self.changes_schema |= changes_schema(action);
+        match action {
+            AuthAction::Read { table_name, .. } => _ = self.read.insert(lower(table_name)),
+            AuthAction::Insert { table_name } => _ = self.inserted.insert(lower(table_name)),
+            AuthAction::Update { table_name, column_name } => {
+                self.updated.insert((lower(table_name), lower(column_name)));
+            }
+            AuthAction::Delete { table_name } => _ = self.deleted.insert(lower(table_name)),
+            AuthAction::Pragma { .. } => self.has_pragma = true,
+            _ => {}
+        }
+    }
+}
+
+/// Pragmas whose argument says what to read.
+const READING_PRAGMAS: [&str; 10] = [
+    "foreign_key_check",
+    "foreign_key_list",
+    "index_info",
+    "index_list",
+    "index_xinfo",
+    "integrity_check",
+    "quick_check",
+    "table_info",
+    "table_list",
+    "table_xinfo",
+];
+/// Pragmas that set something in the file, or only for the current transaction.
+const SETTING_PRAGMAS: [&str; 3] = ["application_id", "defer_foreign_keys", "user_version"];
+
+pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
+    CALL.with(|call| {
+        let (action, author) = (context.action, call.author.get());
+        if author == Author::Framework {
+            return Authorization::Allow;
+        }
+        if let Some(seen) = &mut *call.seen.borrow_mut() {
+            seen.note(action);
+        }
+        if author != Author::Inspection && changes_schema(action) {
+            call.has_changed_schema.set(true);
+        }
+        verdict(context, author).unwrap_or_else(|reason| {
+            call.denial.set(Some(reason));
+            Authorization::Deny
+        })
+    })
+}
+
+fn verdict(context: AuthContext<'_>, author: Author) -> Result<Authorization, &'static str> {
+    let is_migration = author == Author::Migration;
+    match context.action {
+        AuthAction::Transaction { operation } if is_migration && operation != TransactionOperation::Rollback => {
+            Ok(Authorization::Ignore)
+        }
+        AuthAction::Transaction { .. } | AuthAction::Savepoint { .. } => {
+            Err("begin, commit, rollback and savepoint aren't allowed: each request is one transaction")
+        }
+        AuthAction::Attach { .. } | AuthAction::Detach { .. } | AuthAction::Unknown { code: 24 | 25, .. } => {
+            Err("attach and vacuum aren't allowed: a service has one database")
+        }
+        AuthAction::Insert { .. } if context.database_name == Some("temp") && !is_migration => {
+            Err("temporary tables, views and triggers aren't allowed, as a swap would lose them: use `with`")
+        }
+        AuthAction::Insert { table_name }
+        | AuthAction::Update { table_name, .. }
+        | AuthAction::Delete { table_name }
+        | AuthAction::AlterTable { table_name, .. }
+        | AuthAction::CreateIndex { table_name, .. }
+        | AuthAction::CreateTrigger { table_name, .. }
+            if table_name == "rsm_migrations" =>
+        {
+            Err("the table rsm_migrations can only be read")
+        }
+        AuthAction::Pragma { pragma_name, pragma_value } => {
+            pragma_verdict(&pragma_name.to_ascii_lowercase(), pragma_value.is_some(), author)
+        }
+        _ => Ok(Authorization::Allow),
+    }
+}
+
+fn pragma_verdict(name: &str, has_value: bool, author: Author) -> Result<Authorization, &'static str> {
+    match name {
+        "optimize" => Err("pragma optimize isn't allowed, as it depends on earlier queries: use `analyze`"),
+        _ if !has_value || READING_PRAGMAS.contains(&name) => Ok(Authorization::Allow),
+        _ if SETTING_PRAGMAS.contains(&name) && author == Author::Inspection => Ok(Authorization::Ignore),
+        _ if SETTING_PRAGMAS.contains(&name) => Ok(Authorization::Allow),
+        "legacy_alter_table" if author == Author::Migration => Ok(Authorization::Allow),
+        // Files that were written for other programs often begin with these.
+        "foreign_keys" | "journal_mode" | "synchronous" if author == Author::Migration => Ok(Authorization::Ignore),
+        _ => Err("this pragma can't be set: the settings of the connection are fixed"),
+    }
+}
+
+/// Whether prepared statements may be outdated after this action.
+fn changes_schema(action: AuthAction<'_>) -> bool {
+    match action {
+        AuthAction::Pragma { pragma_name, pragma_value } => {
+            pragma_value.is_some() && SETTING_PRAGMAS.iter().any(|name| name.eq_ignore_ascii_case(pragma_name))
+        }
+        AuthAction::Insert { table_name }
+        | AuthAction::Update { table_name, .. }
+        | AuthAction::Delete { table_name } => table_name == "sqlite_stat1",
+        AuthAction::CreateIndex { .. }
+        | AuthAction::CreateTable { .. }
+        | AuthAction::CreateTrigger { .. }
+        | AuthAction::CreateView { .. }
+        | AuthAction::CreateVtable { .. }
+        | AuthAction::DropIndex { .. }
+        | AuthAction::DropTable { .. }
+        | AuthAction::DropTrigger { .. }
+        | AuthAction::DropView { .. }
+        | AuthAction::DropVtable { .. }
+        | AuthAction::AlterTable { .. }
+        | AuthAction::Analyze { .. } => true,
+        _ => false,
+    }
+}

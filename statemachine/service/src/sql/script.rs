@@ -1,0 +1,67 @@
+//! Divides SQL text into statements. SQLite could do that too, but it would copy the rest of the text for each.
+
+use std::{ffi::CString, iter};
+
+use rusqlite::ffi;
+
+/// Returns the statements of a script, each with its offset. The last one needs no semicolon.
+pub(super) fn statements(script: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut tokens = tokens(script);
+    iter::from_fn(move || {
+        let (start, first) = tokens.find(|(_, token)| *token != ";")?;
+        // Only the body of a trigger has semicolons that don't end the statement.
+        let may_be_trigger = ["create", "explain"].iter().any(|word| word.eq_ignore_ascii_case(first));
+        let end = tokens.find(|&(at, token)| token == ";" && (!may_be_trigger || is_complete(&script[start..=at])));
+        Some((start, &script[start..end.map_or(script.len(), |(at, _)| at)]))
+    })
+}
+
+fn is_complete(statement: &str) -> bool {
+    // SAFETY: the text ends with a zero byte.
+    CString::new(statement).is_ok_and(|text| unsafe { ffi::sqlite3_complete(text.as_ptr()) } != 0)
+}
+
+/// Returns the words, quoted texts and single other characters of SQL, each with its offset. Skips comments.
+pub(super) fn tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut end = 0;
+    iter::from_fn(move || {
+        loop {
+            let rest = sql[end..].trim_start_matches(|c: char| c.is_ascii_whitespace() || c == '\u{feff}');
+            let start = sql.len() - rest.len();
+            let up_to =
+                |from: usize, text: &str| rest[from..].find(text).map_or(rest.len(), |at| from + at + text.len());
+            let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..);
+            let (len, is_comment) = match rest.as_bytes() {
+                [] => return None,
+                [b'-', b'-', ..] => (up_to(2, "\n"), true),
+                [b'/', b'*', ..] => (up_to(2, "*/"), true),
+                [b'[', ..] => (up_to(1, "]"), false),
+                [b'\'' | b'"' | b'`', ..] => {
+                    let mut len = up_to(1, &rest[..1]);
+                    while rest[len..].starts_with(&rest[..1]) {
+                        len = up_to(len + 1, &rest[..1]);
+                    }
+                    (len, false)
+                }
+                bytes => (bytes.iter().take_while(|byte| is_word(byte)).count().max(1), false),
+            };
+            end = start + len;
+            if !is_comment {
+                return Some((start, &sql[start..end]));
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn semicolons_in_texts_comments_and_triggers_end_no_statement() {
+        let trigger = "CREATE trigger t after insert on a begin select 1; select case 1 when 1 then 2 end; end";
+        let script = format!("\u{feff}-- a;\n select ';''ä;', [;] /* ; */;; {trigger};\nselect \"é;");
+        let found: Vec<&str> = statements(&script).map(|(_, statement)| statement).collect();
+        assert_eq!(found, ["select ';''ä;', [;] /* ; */", trigger, "select \"é;"]);
+    }
+}

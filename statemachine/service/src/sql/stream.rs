@@ -1,0 +1,126 @@
+//! The database in a module's state: a record with [`MAGIC`] and the file's size, and then records with its bytes.
+
+use std::iter;
+
+use super::{
+    Error, Result,
+    pages::{PAGE_BYTES, Pages},
+    vfs::File,
+};
+
+const MAGIC: &[u8; 8] = b"rsm-sql1";
+const RECORD_BYTES: usize = 16 * PAGE_BYTES;
+/// Size of the file's header, at the beginning of its first page. <https://sqlite.org/fileformat2.html> has the layout.
+const HEADER_BYTES: usize = 100;
+
+/// Passes the records of a database to `write`.
+pub(super) fn write(file: &Pages, write: &mut dyn FnMut(&[u8])) {
+    write(&first_record(file));
+    let mut record = Vec::new();
+    for offset in (0..file.len()).step_by(RECORD_BYTES) {
+        fill_record(file, offset, &mut record);
+        write(&record);
+    }
+}
+
+/// Returns the same records as [`write()`], one at a time.
+pub(super) fn records(file: File) -> impl Iterator<Item = Vec<u8>> {
+    let (first, len) = (first_record(&file.borrow()), file.borrow().len());
+    iter::once(first).chain((0..len).step_by(RECORD_BYTES).map(move |offset| {
+        let mut record = Vec::new();
+        fill_record(&file.borrow(), offset, &mut record);
+        record
+    }))
+}
+
+fn first_record(file: &Pages) -> Vec<u8> {
+    [*MAGIC, (file.len() as u64).to_le_bytes()].concat()
+}
+
+/// Copies the pages at `offset`, without what depends on the connection's history, and without traces of deleted rows.
+fn fill_record(file: &Pages, offset: usize, record: &mut Vec<u8>) {
+    record.resize(RECORD_BYTES.min(file.len() - offset), 0);
+    file.read(offset, record);
+    let mut header = [0; HEADER_BYTES];
+    file.read(0, &mut header);
+    // An imported file with `auto_vacuum` has pointer maps at this distance, which can look like pages of a tree.
+    let map_distance = (header[52..56] != [0; 4]).then(|| (PAGE_BYTES - usize::from(header[20])) / 5 + 1);
+    for (index, page) in (offset / PAGE_BYTES..).zip(record.as_chunks_mut().0) {
+        if index == 0 {
+            reset_counters(page, file.len() / PAGE_BYTES);
+            clear_gap(page, HEADER_BYTES);
+        } else if map_distance.is_none_or(|distance| !(index - 1).is_multiple_of(distance)) {
+            clear_gap(page, 0);
+        }
+    }
+}
+
+/// Sets the change counter, which counts connections here, and the fields that SQLite writes with it.
+fn reset_counters(header: &mut [u8; PAGE_BYTES], page_count: usize) {
+    for (at, value) in [(24, 1), (28, page_count as u32), (92, 1), (96, rusqlite::version_number() as u32)] {
+        header[at..at + 4].copy_from_slice(&value.to_be_bytes());
+    }
+}
+
+/// Clears the unused middle of a tree's page, whose header is at `start`. When SQLite moves rows to another page, it may
+/// leave copies there, which `secure_delete` doesn't find later. Overflow pages and free ones begin with a zero.
+fn clear_gap(page: &mut [u8; PAGE_BYTES], start: usize) {
+    let header_bytes = match page[start] {
+        2 | 5 => 12,
+        10 | 13 => 8,
+        _ => return,
+    };
+    let field = |at: usize| usize::from(u16::from_be_bytes([page[start + at], page[start + at + 1]]));
+    let gap = start + header_bytes + 2 * field(3)..field(5);
+    if let Some(gap) = page.get_mut(gap) {
+        gap.fill(0);
+    }
+}
+
+/// Takes the database from the beginning of a state.
+#[derive(Default)]
+pub(super) struct Reader {
+    file: Pages,
+    /// Size of the file: 0 if the state has none. None before the first record.
+    len: Option<u64>,
+}
+
+impl Reader {
+    /// Takes the next record of the state. Returns false if it doesn't belong to the database.
+    pub(super) fn take(&mut self, record: &[u8]) -> Result<bool> {
+        let Some(len) = self.len else {
+            let len = record.strip_prefix(MAGIC).and_then(|len| len.try_into().ok()).map(u64::from_le_bytes);
+            self.len = len.or(Some(0));
+            return Ok(len.is_some());
+        };
+        if self.file.len() as u64 >= len {
+            return Ok(false);
+        }
+        self.file.write(self.file.len(), record).map_err(|_| Error::memory_full())?;
+        Ok(true)
+    }
+
+    /// Returns the file, which is empty if the state has no database.
+    pub(super) fn finish(self) -> Result<Pages> {
+        match self.len.unwrap_or_default() {
+            len if len == self.file.len() as u64 => Ok(self.file),
+            len => Err(Error::new(format!("the database has {} bytes and claims {len}", self.file.len()))),
+        }
+    }
+}
+
+/// Checks that a file from outside is a database in the format that modules use.
+pub(super) fn check_format(file: &Pages) -> Result<()> {
+    let mut header = [0; HEADER_BYTES];
+    file.read(0, &mut header);
+    let fault = if !header.starts_with(b"SQLite format 3\0") {
+        "is no SQLite database"
+    } else if header[16..18] != (PAGE_BYTES as u16).to_be_bytes() || !file.len().is_multiple_of(PAGE_BYTES) {
+        "doesn't consist of pages of 4096 bytes"
+    } else if header[18..20] != [1, 1] {
+        "is in WAL mode"
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(format!("the file {fault}")))
+}

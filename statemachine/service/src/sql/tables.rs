@@ -1,0 +1,174 @@
+//! The database of a hosted service, through all calls of the host. `no_tables.rs` has the same functions.
+
+use std::{fmt, mem, rc::Rc};
+
+use statemachine::{Context as Entry, Output, RecordReader};
+
+use super::{
+    Definition, Result,
+    call::{self, CALL, Scope},
+    database::{Database, trap_without_memory},
+    dependencies,
+    import::Staging,
+    migrations, operator,
+    pages::Pages,
+    schema, stream,
+    vfs::File,
+};
+use crate::{Saved, Service, context::invalid};
+
+/// The database of a service, if it has one.
+pub(crate) struct Tables(Option<Box<Store>>);
+
+pub(super) struct Store {
+    pub(super) definition: Definition,
+    /// None while a state is being restored.
+    database: Option<Rc<Database>>,
+    coming: stream::Reader,
+    pub(super) staging: Staging,
+}
+
+impl Tables {
+    /// Creates the database, and then the service's state by `begin`.
+    pub(crate) fn init<S: Service>(begin: impl FnOnce() -> Result<S, String>) -> Result<(Self, S), String> {
+        let Some(definition) = S::TABLES else { return Ok((Self(None), begin()?)) };
+        let (coming, staging) = Default::default();
+        let mut tables = Self(Some(Box::new(Store { definition: definition(), database: None, coming, staging })));
+        let state = tables.take_over(0, begin)?;
+        Ok((tables, state))
+    }
+
+    /// Lets the call for a log entry use the database, until [`commit`](Self::commit).
+    pub(crate) fn enter(&self, entry: &Entry) -> Option<Scope> {
+        self.0.as_ref().map(|store| store.select(Scope::of_entry(entry)))
+    }
+
+    /// Lets a query read the database, as long as the result exists.
+    pub(crate) fn enter_query(&self, entry: &Entry) -> Option<Scope> {
+        self.enter_query_at(entry.time_us)
+    }
+
+    pub(crate) fn enter_query_at(&self, time_us: i64) -> Option<Scope> {
+        self.0.as_ref().map(|store| store.select(Scope::of_query(time_us)))
+    }
+
+    /// Commits a call's transaction and notes its time in `last_call_us`, or else refuses the call.
+    pub(crate) fn commit(&mut self, scope: Option<Scope>, last_call_us: &mut i64) {
+        let (Some(store), Some(_scope)) = (&mut self.0, scope) else { return };
+        *last_call_us = CALL.with(|call| call.time_us.get());
+        if let Err(error) = store.commit() {
+            trap_without_memory(&error);
+            invalid(&operator::shortened(&error));
+        }
+    }
+
+    /// Executes a request of the user `operator:sql`. Returns false for other users.
+    pub(crate) fn execute_for_operator(&mut self, entry: &Entry, request: &[u8], output: &mut Output) -> bool {
+        let Some(store) = self.0.as_mut().filter(|_| entry.user() == Some(operator::USER)) else { return false };
+        let _scope = store.select(Scope::of_entry(entry));
+        output.reply(operator::execute(store, request).as_bytes());
+        true
+    }
+
+    /// Answers a query of the user `operator:sql`. Returns false for other users.
+    pub(crate) fn answer_operator(&self, entry: &Entry, query: &[u8], output: &mut Output) -> bool {
+        let Some(store) = self.0.as_ref().filter(|_| entry.user() == Some(operator::USER)) else { return false };
+        let _scope = self.enter_query(entry);
+        output.reply(operator::answer(store, query).as_bytes());
+        true
+    }
+
+    /// Puts the records of the database before the `rest` of the state.
+    pub(crate) fn precede(&self, rest: impl Iterator<Item = Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
+        self.0.iter().flat_map(|store| stream::records(store.database().file.clone())).chain(rest)
+    }
+
+    pub(crate) fn write(&self, write: &mut dyn FnMut(&[u8])) {
+        if let Some(store) = &self.0 {
+            stream::write(&store.database().file.borrow(), write);
+        }
+    }
+
+    /// Takes the next record of a state. Returns false if it doesn't belong to the database.
+    pub(crate) fn restore(&mut self, record: &[u8]) -> Result<bool, String> {
+        let Some(store) = &mut self.0 else { return Ok(false) };
+        store.database = None;
+        Ok(store.coming.take(record)?)
+    }
+
+    /// Takes the database from the beginning of a state, and returns the rest.
+    pub(crate) fn read(&mut self, mut records: RecordReader) -> Result<Saved, String> {
+        let mut record = Vec::new();
+        while records.read(&mut record)? && self.restore(&record)? {}
+        Ok(Saved::piped(records).beginning_with(record))
+    }
+
+    /// Migrates the restored database, or a new one if there is none. Then creates the service's state by `convert`.
+    pub(crate) fn take_over<S>(
+        &mut self,
+        time_us: i64,
+        convert: impl FnOnce() -> Result<S, String>,
+    ) -> Result<S, String> {
+        let Some(store) = &mut self.0 else { return convert() };
+        let _scope = Scope::without_entry(time_us);
+        let file = mem::take(&mut store.coming).finish()?;
+        store.replace(file, None)?;
+        let state = convert()?;
+        store.commit()?;
+        Ok(state)
+    }
+}
+
+impl Store {
+    pub(super) fn database(&self) -> &Rc<Database> {
+        self.database.as_ref().expect("no call comes during a restore")
+    }
+
+    fn select(&self, scope: Scope) -> Scope {
+        call::select(Some(self.database().clone()));
+        scope
+    }
+
+    /// Makes `file` the database, and migrates it. After an error, the call must be undone.
+    pub(super) fn replace(&mut self, file: Pages, assumed: Option<u64>) -> Result<()> {
+        self.disconnect();
+        let file = File::new(file.into());
+        migrations::migrate(&*Database::open(file.clone())?, self.definition.written_migrations(), assumed)?;
+        self.connect(file)
+    }
+
+    /// Commits the call's transaction. After an error, the call must be undone.
+    pub(super) fn commit(&mut self) -> Result<()> {
+        self.database().commit()?;
+        if CALL.with(|call| call.has_changed_schema.get()) {
+            dependencies::announce_anything();
+            self.connect(self.database().file.clone())?;
+        }
+        Ok(())
+    }
+
+    /// Opens a new connection, and prepares the module's statements. Each change of the schema ends with this, so a
+    /// connection is always like the one that a swap would create.
+    fn connect(&mut self, file: File) -> Result<()> {
+        self.disconnect();
+        let database = Database::open(file)?;
+        database.begin()?;
+        schema::delete_words_securely(&database.connection)?;
+        database.commit()?;
+        database.statements.prepare_known(&self.definition.statements);
+        self.database = Some(database);
+        CALL.with(|call| call.has_changed_schema.set(false));
+        Ok(())
+    }
+
+    fn disconnect(&mut self) {
+        self.database = None;
+        call::select(None);
+    }
+}
+
+impl fmt::Debug for Tables {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tables").finish_non_exhaustive()
+    }
+}

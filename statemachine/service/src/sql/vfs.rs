@@ -1,0 +1,238 @@
+//! SQLite's operating system: files in the module's memory, and the time of the log.
+//!
+//! A database has one connection, so locks and syncs do nothing. `xFetch` lets SQLite read pages in place: a query then
+//! doesn't write to the page cache, and each page of the memory that a query writes must be restored after it.
+
+use std::{
+    cell::{Cell, RefCell},
+    ffi::{CStr, c_char, c_int, c_void},
+    mem, ptr,
+    rc::Rc,
+    slice,
+};
+
+use rusqlite::{
+    Connection, OpenFlags,
+    ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_vfs},
+};
+
+use super::{call::CALL, journal::Journal, pages::Pages};
+
+const NAME: &CStr = c"replicator";
+/// The beginning of 1970, in milliseconds since the beginning of the Julian days.
+const UNIX_EPOCH_MS: i64 = 210_866_760_000_000;
+
+/// The file of a database. It outlives the connections to it.
+pub(super) type File = Rc<RefCell<Pages>>;
+
+thread_local! {
+    /// The file to which [`connect`] is opening a connection.
+    static OPENING: Cell<Option<File>> = const { Cell::new(None) };
+}
+
+#[repr(C)]
+struct OpenFile {
+    base: sqlite3_file,
+    content: Content,
+}
+
+enum Content {
+    Database(File),
+    Journal(Journal),
+    /// Sorted runs, intermediate results, or the journal of one statement.
+    Temporary(Pages),
+}
+
+pub(super) fn connect(file: &File) -> rusqlite::Result<Connection> {
+    OPENING.set(Some(file.clone()));
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    Connection::open_with_flags_and_vfs("tables", flags, NAME)
+}
+
+/// Makes the file system known to SQLite. Call it once.
+pub(super) fn register() -> c_int {
+    let vfs = sqlite3_vfs {
+        iVersion: 2,
+        szOsFile: size_of::<OpenFile>() as c_int,
+        mxPathname: 64,
+        zName: NAME.as_ptr(),
+        xOpen: Some(open),
+        xDelete: Some(delete),
+        xAccess: Some(access),
+        xFullPathname: Some(full_path),
+        xRandomness: Some(randomness),
+        xCurrentTimeInt64: Some(current_time),
+        // SAFETY: the other fields are pointers that may be null.
+        ..unsafe { mem::zeroed() }
+    };
+    // SAFETY: the structure is never freed.
+    unsafe { ffi::sqlite3_vfs_register(Box::leak(Box::new(vfs)), 0) }
+}
+
+static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
+    iVersion: 3,
+    xClose: Some(close),
+    xRead: Some(read),
+    xWrite: Some(write),
+    xTruncate: Some(truncate),
+    xSync: Some(do_nothing),
+    xFileSize: Some(size),
+    xLock: Some(do_nothing),
+    xUnlock: Some(do_nothing),
+    xCheckReservedLock: Some(is_locked),
+    xFileControl: Some(control),
+    xSectorSize: None,
+    xDeviceCharacteristics: Some(characteristics),
+    xShmMap: None,
+    xShmLock: None,
+    xShmBarrier: None,
+    xShmUnmap: None,
+    xFetch: Some(fetch),
+    xUnfetch: Some(unfetch),
+};
+
+// SAFETY of all functions below: SQLite passes pointers that are valid for the given sizes. A file has `szOsFile` bytes,
+// is aligned to 8, was initialised by `open`, and is used by one call at a time.
+
+unsafe fn content<'a>(file: *mut sqlite3_file) -> &'a mut Content {
+    unsafe { &mut (*file.cast::<OpenFile>()).content }
+}
+
+/// Converts an offset. One that no address can reach is beyond the end of every file.
+fn position(offset: i64) -> usize {
+    usize::try_from(offset).unwrap_or(usize::MAX)
+}
+
+unsafe extern "C" fn open(
+    _: *mut sqlite3_vfs,
+    _: *const c_char,
+    file: *mut sqlite3_file,
+    flags: c_int,
+    granted_flags: *mut c_int,
+) -> c_int {
+    let content = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
+        let Some(database) = OPENING.take() else { return ffi::SQLITE_CANTOPEN };
+        Content::Database(database)
+    } else if flags & ffi::SQLITE_OPEN_MAIN_JOURNAL != 0 {
+        Content::Journal(Journal::default())
+    } else {
+        Content::Temporary(Pages::default())
+    };
+    unsafe {
+        file.cast::<OpenFile>().write(OpenFile { base: sqlite3_file { pMethods: &raw const METHODS }, content });
+        if !granted_flags.is_null() {
+            *granted_flags = flags;
+        }
+    }
+    SQLITE_OK
+}
+
+unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
+    unsafe { file.cast::<OpenFile>().drop_in_place() };
+    SQLITE_OK
+}
+
+unsafe extern "C" fn read(file: *mut sqlite3_file, buffer: *mut c_void, len: c_int, offset: i64) -> c_int {
+    let buffer = unsafe { slice::from_raw_parts_mut(buffer.cast(), len as usize) };
+    let read = match unsafe { content(file) } {
+        Content::Database(pages) => pages.borrow().read(position(offset), buffer),
+        Content::Journal(journal) => journal.read(offset as u64, buffer),
+        Content::Temporary(pages) => pages.read(position(offset), buffer),
+    };
+    if read == buffer.len() {
+        return SQLITE_OK;
+    }
+    buffer[read..].fill(0);
+    ffi::SQLITE_IOERR_SHORT_READ
+}
+
+unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, len: c_int, offset: i64) -> c_int {
+    let bytes = unsafe { slice::from_raw_parts(bytes.cast(), len as usize) };
+    let written = match unsafe { content(file) } {
+        Content::Database(pages) => pages.borrow_mut().write_with_headroom(position(offset), bytes),
+        Content::Journal(journal) => journal.write(offset as u64, bytes),
+        Content::Temporary(pages) => pages.write(position(offset), bytes),
+    };
+    written.map_or(ffi::SQLITE_FULL, |()| SQLITE_OK)
+}
+
+unsafe extern "C" fn truncate(file: *mut sqlite3_file, len: i64) -> c_int {
+    match unsafe { content(file) } {
+        Content::Database(pages) => pages.borrow_mut().truncate(position(len)),
+        Content::Journal(journal) => *journal = Journal::default(),
+        Content::Temporary(pages) => pages.truncate(position(len)),
+    }
+    SQLITE_OK
+}
+
+unsafe extern "C" fn size(file: *mut sqlite3_file, len: *mut i64) -> c_int {
+    unsafe {
+        *len = match content(file) {
+            Content::Database(pages) => pages.borrow().len() as i64,
+            Content::Journal(journal) => journal.len() as i64,
+            Content::Temporary(pages) => pages.len() as i64,
+        };
+    }
+    SQLITE_OK
+}
+
+unsafe extern "C" fn fetch(file: *mut sqlite3_file, offset: i64, len: c_int, address: *mut *mut c_void) -> c_int {
+    let found = match unsafe { content(file) } {
+        Content::Database(pages) => pages.borrow().address(position(offset), len as usize),
+        Content::Journal(_) | Content::Temporary(_) => None,
+    };
+    unsafe { *address = found.unwrap_or(ptr::null_mut()).cast() };
+    SQLITE_OK
+}
+
+extern "C" fn unfetch(_: *mut sqlite3_file, _: i64, _: *mut c_void) -> c_int {
+    SQLITE_OK
+}
+
+extern "C" fn do_nothing(_: *mut sqlite3_file, _: c_int) -> c_int {
+    SQLITE_OK
+}
+
+unsafe extern "C" fn is_locked(_: *mut sqlite3_file, answer: *mut c_int) -> c_int {
+    unsafe { *answer = 0 };
+    SQLITE_OK
+}
+
+extern "C" fn control(_: *mut sqlite3_file, _: c_int, _: *mut c_void) -> c_int {
+    ffi::SQLITE_NOTFOUND
+}
+
+extern "C" fn characteristics(_: *mut sqlite3_file) -> c_int {
+    ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE | ffi::SQLITE_IOCAP_SAFE_APPEND | ffi::SQLITE_IOCAP_SEQUENTIAL
+}
+
+extern "C" fn delete(_: *mut sqlite3_vfs, _: *const c_char, _: c_int) -> c_int {
+    SQLITE_OK
+}
+
+/// Says that a file doesn't exist: no journal outlives its connection.
+unsafe extern "C" fn access(_: *mut sqlite3_vfs, _: *const c_char, _: c_int, exists: *mut c_int) -> c_int {
+    unsafe { *exists = 0 };
+    SQLITE_OK
+}
+
+unsafe extern "C" fn full_path(_: *mut sqlite3_vfs, name: *const c_char, len: c_int, path: *mut c_char) -> c_int {
+    let name = unsafe { CStr::from_ptr(name) }.to_bytes_with_nul();
+    if name.len() > len as usize {
+        return ffi::SQLITE_CANTOPEN;
+    }
+    unsafe { ptr::copy_nonoverlapping(name.as_ptr(), path.cast(), name.len()) };
+    SQLITE_OK
+}
+
+/// Seeds the generator for the journal's checksums. `random()` has another one.
+unsafe extern "C" fn randomness(_: *mut sqlite3_vfs, len: c_int, bytes: *mut c_char) -> c_int {
+    unsafe { bytes.write_bytes(0, len as usize) };
+    len
+}
+
+unsafe extern "C" fn current_time(_: *mut sqlite3_vfs, julian_ms: *mut i64) -> c_int {
+    statemachine::parts::depends_on_everything();
+    unsafe { *julian_ms = UNIX_EPOCH_MS + CALL.with(|call| call.time_us.get()).div_euclid(1_000) };
+    SQLITE_OK
+}

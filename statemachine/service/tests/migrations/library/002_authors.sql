@@ -1,0 +1,1 @@
+insert into author (name) values ('Anonymous');

@@ -1,0 +1,176 @@
+//! Tests migrations. The versions of a service differ only in these, so each test sets them at run time.
+
+use std::{cell::RefCell, collections::BTreeMap};
+
+use serde::{Deserialize, Serialize, de::MapAccess};
+use serde_json::json;
+use service::{
+    Context, Interface, Saved, Service, service, sql,
+    sql::{Definition, Migration},
+    testing::Harness,
+};
+
+use crate::Machine;
+
+thread_local! {
+    static MIGRATIONS: RefCell<Vec<String>> = RefCell::default();
+}
+
+#[derive(Serialize, Deserialize)]
+struct Versioned;
+
+impl Service for Versioned {
+    const APP: &'static str = "versioned";
+    const VERSION: &'static str = "1";
+    const SCHEMA: u32 = 1;
+    const MIGRATES_FROM: &'static [u32] = &[];
+    const TIMERS: bool = false;
+    const TABLES: Option<fn() -> Definition> = Some(|| {
+        let migration =
+            |(number, sql): (u64, String)| Migration { number, name: format!("{number}.sql"), sql: sql.into() };
+        Definition {
+            migrations: (1..).zip(MIGRATIONS.with_borrow(Vec::clone)).map(migration).collect(),
+            statements: vec![],
+        }
+    });
+
+    fn begin(_: &[u8]) -> Result<Self, String> {
+        Ok(Self)
+    }
+    fn request<'de, A: MapAccess<'de>>(&mut self, _: &mut Context<'_>, _: &str, _: A) -> Result<(), A::Error> {
+        Ok(())
+    }
+    fn query<'de, A: MapAccess<'de>>(&self, _: &mut Context<'_>, _: &str, _: A) -> Result<(), A::Error> {
+        Ok(())
+    }
+    fn timer<'de, A: MapAccess<'de>>(&mut self, _: &mut Context<'_>, _: &str, _: A) -> Result<(), A::Error> {
+        Ok(())
+    }
+    fn connected(&mut self, _: &mut Context<'_>) {}
+    fn disconnected(&mut self, _: &mut Context<'_>) {}
+    fn restored(_: u32, state: Saved) -> Result<Self, String> {
+        state.read()
+    }
+    fn describe(_: &mut Interface) {}
+}
+
+const FIRST: &str = "create table parent (id integer primary key, name text);
+    create table child (parent integer references parent on delete cascade);\n";
+
+/// Returns the first version, with some rows.
+fn first() -> Machine<Versioned> {
+    MIGRATIONS.set(vec![FIRST.into()]);
+    let mut machine = Machine::new();
+    machine.write("insert into parent values (1, 'a'), (2, 'a'); insert into child values (1)").unwrap();
+    machine
+}
+
+fn swap(machine: Machine<Versioned>, migrations: &[&str]) -> Result<Machine<Versioned>, String> {
+    MIGRATIONS.set(crate::texts(migrations));
+    machine.swap()
+}
+
+fn refusal(machine: Machine<Versioned>, migrations: &[&str]) -> String {
+    swap(machine, migrations).err().expect("the swap is refused")
+}
+
+#[test]
+fn adding_migration_runs_once_and_allows_going_back() {
+    let adding = "alter table parent add column since text; update parent set since = date();
+        create table tag (a); create index by_name on parent (name); insert into child select 2 from child";
+    let mut machine = swap(first(), &[FIRST, " \n"]).unwrap();
+    machine = swap(machine, &[FIRST, adding]).unwrap();
+    machine = swap(machine, &[&format!("\u{feff}{}", FIRST.replace('\n', "\r\n"))]).unwrap();
+    machine = swap(machine, &[FIRST, adding]).unwrap();
+    assert_eq!(
+        machine.rows("select since, count(*) from parent join child on id = parent"),
+        json!([["2023-11-14", 2]])
+    );
+}
+
+#[test]
+fn table_is_rebuilt_without_losing_its_children() {
+    let rebuild = "pragma foreign_keys = off; begin;
+        create table new (id integer primary key, name text not null) strict;
+        insert into new select * from parent; drop table parent; alter table new rename to parent;
+        pragma foreign_key_check; commit; pragma foreign_keys = on;";
+    let mut machine = swap(first(), &[FIRST, rebuild]).unwrap();
+    assert_eq!(machine.rows("select * from child"), json!([[1]]));
+    machine.write("delete from parent").unwrap();
+    assert_eq!(machine.rows("select * from child"), json!([]));
+    assert!(refusal(machine, &[FIRST]).contains("2.sql, which has rebuilt parent"));
+}
+
+#[test]
+fn failure_names_file_and_line() {
+    let failures = [
+        ("select 1;\r\n-- a\r\nselect\r\n  nme from parent", "2.sql:4: no such column: nme"),
+        ("\n\ncreate unique index i on parent (name)", "2.sql:3: UNIQUE constraint failed: parent.name"),
+        ("delete from parent", "2.sql: FOREIGN KEY constraint failed: the row 1 of child refers to no row of parent"),
+        ("update child set parent = 9", "2.sql: FOREIGN KEY constraint failed"),
+    ];
+    for (migration, expected) in failures {
+        let error = refusal(first(), &[FIRST, migration]);
+        assert!(error.starts_with(expected), "{error}");
+    }
+    assert!(refusal(first(), &["create table other (a)"]).starts_with("1.sql differs from"));
+}
+
+#[test]
+fn going_back_over_a_change_is_refused_with_the_reason() {
+    let changes = [
+        ("drop table child", "has dropped or renamed child"),
+        ("alter table parent rename name to title", "has dropped or renamed the column parent.name"),
+        ("update parent set name = upper(name)", "has updated parent.name"),
+        ("delete from child", "has rebuilt child, or deleted rows of it"),
+    ];
+    for (migration, expected) in changes {
+        let error = refusal(swap(first(), &[FIRST, migration]).unwrap(), &[FIRST]);
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Collections {
+    authors: BTreeMap<i64, String>,
+}
+
+#[service(app = "moving", schema = 1)]
+impl Collections {
+    fn set(&mut self, id: i64, name: String) {
+        self.authors.insert(id, name);
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Moved {}
+
+#[service(app = "moving", schema = 2, migrate_from(1 = Collections), tables = "tests/migrations/library")]
+impl Moved {
+    #[init]
+    fn new() -> sql::Result<Self> {
+        sql!("insert into author values (2, 'Example')").execute().map(|_| Self {})
+    }
+
+    fn names(&self) -> sql::Result<Vec<String>> {
+        sql!("select name from author order by id").fetch_all()
+    }
+}
+
+impl From<Collections> for Moved {
+    fn from(old: Collections) -> Self {
+        for (id, name) in old.authors {
+            sql!("insert into author values (?, ?)", id, name).execute().unwrap();
+        }
+        Self {}
+    }
+}
+
+#[test]
+fn collections_move_into_tables() {
+    assert_eq!(Harness::<Moved>::new().names(None).unwrap(), ["Anonymous", "Example"]);
+    let mut old = Harness::<Collections>::new();
+    old.set(None, 2, "Sappho");
+    let mut moved = old.swap::<Moved>("").unwrap().swap::<Moved>("").unwrap();
+    assert_eq!(moved.names(None).unwrap(), ["Anonymous", "Sappho"]);
+}

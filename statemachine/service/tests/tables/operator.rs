@@ -1,0 +1,91 @@
+//! Tests the calls of the user `operator:sql`.
+
+use serde_json::{Value, json};
+use service::{Hosted, SessionId};
+use statemachine::StateMachine as _;
+
+use crate::{Library, Machine};
+
+fn request(library: &mut Machine<Library>, call: Value) -> Result<Value, String> {
+    library.operate(true, call.to_string().as_bytes())
+}
+
+fn stage(library: &mut Machine<Library>, id: &str, offset: usize, bytes: &[u8]) -> Result<Value, String> {
+    let head = json!({ "$stage": { "id": id, "offset": offset } });
+    library.operate(true, &[format!("{head}\n").as_bytes(), bytes].concat())
+}
+
+#[test]
+fn script_answers_with_its_last_rows_and_all_its_changes() {
+    let mut library = Machine::<Library>::new();
+    let values = json!([null, i64::MAX, 1.0, "\"é", { "blob": "00ff" }, { "real": "-inf" }]);
+    let answer = request(&mut library, json!({ "$sql": { "sql": "select ?, ?, ?, ?, ?, ?", "parameters": values } }));
+    assert_eq!(answer.unwrap()["rows"], json!([values]));
+    let sql = "insert into author (name) values (?), (?) returning name as n; delete from author where id = ?; -- end";
+    let answer = request(&mut library, json!({ "$sql": { "sql": sql, "parameters": ["a", "b", 1], "limit": 1 } }));
+    assert_eq!(answer, Ok(json!({ "columns": ["n"], "rows": [["a"]], "changes": 3, "is_cut": true })));
+    assert_eq!(library.write("delete from author; selec"), Err(r#"{"error":"near \"selec\": syntax error"}"#.into()));
+    assert!(library.operate(false, br#"{"$sql": {"sql": "delete from author"}}"#).unwrap_err().contains("read-only"));
+    assert_eq!(library.rows("select name from author"), json!([["a"], ["b"]]));
+    let of_client = library.0.request(SessionId::default(), br#"{"$sql": {"sql": "select 1"}}"#);
+    assert!(of_client.reply().starts_with(br#"{"invalid":"there is no method"#));
+}
+
+#[test]
+fn tables_are_listed_with_the_statements_that_do_not_fit() {
+    let mut library = Machine::<Library>::new();
+    let answer = library.operate(false, br#"{"$tables": {}}"#).unwrap();
+    let names: Vec<_> = answer["tables"].as_array().unwrap().iter().map(|table| &table["name"]).collect();
+    assert_eq!(names, ["author", "book", "history", "loan", "search", "shelf"]);
+    assert_eq!((&answer["tables"][4]["kind"], &answer["tables"][5]["kind"]), (&json!("virtual"), &json!("view")));
+    let since =
+        json!({ "name": "since", "type": "TEXT", "not_null": false, "default": "current_timestamp", "key": false });
+    assert_eq!(answer["tables"][3]["columns"][1], since);
+    assert_eq!(answer["migrations"], json!(["001_books.sql", "002_authors.sql"]));
+    let [count, column] = &answer["faults"].as_array().unwrap()[..] else { panic!("{}", answer["faults"]) };
+    assert!(count["error"].as_str().unwrap().contains("has 2, but gets 1"));
+    assert!(column["error"].as_str().unwrap().contains("titel") && column["at"].as_str().unwrap().contains("main.rs:"));
+    assert!(Hosted::<Library>::interface().contains(r#""tables":{"migrations":["001_books.sql","002_authors.sql"]}"#));
+}
+
+#[test]
+fn rows_are_imported_once_or_not_at_all() {
+    let mut library = Machine::<Library>::new();
+    let import = |id: &str, bytes: usize| {
+        let (before, sql) = ("create table t (a unique, b)", "insert into t values (?, ?)");
+        json!({ "$import_rows": { "id": id, "bytes": bytes, "before": before, "sql": sql } })
+    };
+    stage(&mut library, "bad", 0, b"[1,2]\n[1,3]\n").unwrap();
+    let error = json!({ "error": { "row": 2, "message": "UNIQUE constraint failed: t.a" } });
+    assert_eq!(request(&mut library, import("bad", 12)), Err(error.to_string()));
+    for (offset, chunk) in [(0, "[1,2]\n[2"), (8, ",null]"), (8, ",null]")] {
+        stage(&mut library, "good", offset, chunk.as_bytes()).unwrap();
+    }
+    assert!(stage(&mut library, "good", 15, b"x").is_err() && stage(&mut library, "other", 14, b"x").is_err());
+    assert!(request(&mut library, import("good", 15)).unwrap_err().contains("missing"));
+    for _ in 0..2 {
+        assert_eq!(request(&mut library, import("good", 14)), Ok(json!({ "changes": 2 })));
+    }
+    assert_eq!(library.rows("select * from t"), json!([[1, 2], [2, null]]));
+}
+
+#[test]
+fn file_replaces_rows_only_if_asked_to() {
+    let import = |library: &mut Machine<Library>, id: &str, file: &[u8], replace: bool| {
+        stage(library, id, 0, file).unwrap();
+        request(
+            library,
+            json!({ "$import_file": { "id": id, "bytes": file.len(), "applied": null, "replace": replace } }),
+        )
+    };
+    let (mut source, mut library) = (Machine::<Library>::new(), Machine::<Library>::new());
+    source.write("insert into book values (5, 1, 'Odes')").unwrap();
+    let file = source.file();
+    assert!(import(&mut library, "a", &file[1..], false).unwrap_err().contains("no SQLite database"));
+    import(&mut library, "b", &file, false).unwrap();
+    assert_eq!(library.rows("select rowid from search('odes')"), json!([[5]]));
+    assert!(import(&mut library, "c", &file, false).unwrap_err().contains("the table book has rows"));
+    import(&mut library, "d", &file, true).unwrap();
+    source.write("alter table book rename title to heading").unwrap();
+    assert!(import(&mut library, "e", &source.file(), true).unwrap_err().contains("doesn't fit the module"));
+}
