@@ -19,7 +19,7 @@ use hdrhistogram::Histogram;
 use replicator_client::{Client, ClientBuilder, Consistency, Error, Session};
 use replicator_cluster::load::journal;
 
-use super::machine::cpu_seconds;
+use super::{machine::cpu_seconds, template::Template};
 use crate::{progress, random::SeededRandom};
 
 /// How long a request may take before it counts as an error.
@@ -50,6 +50,8 @@ pub(super) enum Work {
     Spin(u64),
     /// Transfers between two random accounts, for the module `transfers`.
     Transfers,
+    /// Requests from the user's text.
+    Template(&'static Template),
 }
 
 #[derive(Debug, Clone)]
@@ -289,7 +291,11 @@ impl Requests {
 
     /// Whether the module refused a request. This is only known for some modules.
     fn is_refused(&self, answer: &[u8]) -> bool {
-        matches!(self.work, Work::Journal(_) | Work::Blocks { .. } | Work::Transfers) && answer.starts_with(b"error: ")
+        match self.work {
+            Work::Journal(_) | Work::Blocks { .. } | Work::Transfers => answer.starts_with(b"error: "),
+            Work::Template(_) => answer.starts_with(br#"{"error":"#) || answer.starts_with(br#"{"invalid":"#),
+            Work::Bytes(_) | Work::Traps { .. } | Work::Spin(_) => false,
+        }
     }
 
     fn traps(&self) -> bool {
@@ -308,6 +314,7 @@ impl Requests {
                 request.into()
             }
             Work::Traps { blocks } => format!("trap {}", self.random.next() % blocks).into(),
+            Work::Template(template) => template.fill(&mut self.random).into(),
             Work::Spin(steps) => format!("spin {steps}").into(),
             Work::Transfers => {
                 let [from, to] = [(); 2].map(|()| self.random.below(ACCOUNTS) as u32);

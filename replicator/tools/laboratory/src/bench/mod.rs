@@ -19,6 +19,7 @@ mod report;
 mod soak;
 mod state;
 mod swap;
+mod template;
 mod traps;
 
 use std::{path::PathBuf, sync::Arc};
@@ -65,6 +66,9 @@ pub struct BenchArgs {
     /// Size of each request in bytes
     #[arg(long, value_name = "B", default_value_t = 128, value_parser = request_bytes)]
     bytes: usize,
+    /// Send this text instead of random bytes, such as a call of a service. {random:N} becomes a number below N
+    #[arg(long, value_name = "TEXT", value_parser = template::Template::parse, conflicts_with = "bytes")]
+    request: Option<&'static template::Template>,
     /// Duration of the measurement in seconds, after one second to warm up
     #[arg(long, value_name = "S", default_value = "6", value_parser = clap::value_parser!(u32).range(1..=3_600))]
     seconds: u32,
@@ -206,11 +210,13 @@ async fn measure(args: &BenchArgs, own: Option<&Cluster>) -> anyhow::Result<Repo
     let machine = HostInfo::here(own.map(Cluster::dir));
     let (consistency, consistency_name) = args.consistency.consistency();
     let (first, status) = primary(&builder, &endpoints).await?;
-    let work = match status.module_description.starts_with("app=journal ") {
-        true if args.bytes < JOURNAL_BYTES_MIN => bail!("{}", too_short_for_a_journal()),
-        true => Work::Journal(args.bytes),
-        false => Work::Bytes(args.bytes),
+    let work = match (args.request, status.module_description.starts_with("app=journal ")) {
+        (Some(template), _) => Work::Template(template),
+        (None, true) if args.bytes < JOURNAL_BYTES_MIN => bail!("{}", too_short_for_a_journal()),
+        (None, true) => Work::Journal(args.bytes),
+        (None, false) => Work::Bytes(args.bytes),
     };
+    let bytes = args.request.map_or(args.bytes, |_| load::Requests::new(work, "", 0).next(args.query).len());
     // If this command has started the cluster, describe its mode by the flags, which say more than the node's status.
     let mode = match &own {
         Some(_) => args.cluster.mode.layout(args.nodes).map_or(status.mode, |layout| layout.to_string()),
@@ -230,7 +236,7 @@ async fn measure(args: &BenchArgs, own: Option<&Cluster>) -> anyhow::Result<Repo
         about: format!(
             "{transport}{} of {} bytes to {module}, {} in mode {mode}, {}; the load has {}",
             if args.query { format!(" ({consistency_name})") } else { String::new() },
-            args.bytes,
+            bytes,
             output::count(nodes, "node"),
             output::count(args.connections as usize, "connection"),
             output::count(threads, "thread"),
@@ -241,7 +247,7 @@ async fn measure(args: &BenchArgs, own: Option<&Cluster>) -> anyhow::Result<Repo
             "consistency": args.query.then_some(consistency_name),
             "module": module,
             "nodes": nodes,
-            "bytes": args.bytes,
+            "bytes": bytes,
             "connections": args.connections,
             "client_threads": threads,
         }),
