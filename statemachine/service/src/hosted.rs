@@ -150,7 +150,7 @@ impl<S: Service> StateMachine for Hosted<S> {
         if S::TIMERS && entry.user() == Some(OPERATOR) {
             return output.reply(self.framework.timers.end(request).as_bytes());
         }
-        if !self.tables.execute_for_operator(entry, request, output) {
+        if !self.tables.execute_for_operator(entry, request, output, &mut self.framework.timers.last_call_us) {
             self.in_transaction(entry, |this| this.run_request(entry, request, output));
         }
     }

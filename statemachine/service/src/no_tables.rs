@@ -25,7 +25,7 @@ impl Tables {
 
     pub(crate) fn commit(&mut self, _: Scope, _: &mut i64) {}
 
-    pub(crate) fn execute_for_operator(&mut self, _: &Entry, _: &[u8], _: &mut Output) -> bool {
+    pub(crate) fn execute_for_operator(&mut self, _: &Entry, _: &[u8], _: &mut Output, _: &mut i64) -> bool {
         false
     }
 

@@ -62,10 +62,17 @@ impl Tables {
         }
     }
 
-    /// Executes a request of the user `operator:sql`. Returns false for other users.
-    pub(crate) fn execute_for_operator(&mut self, entry: &Entry, request: &[u8], output: &mut Output) -> bool {
+    /// Executes a request of the user `operator:sql`, and notes its time. Returns false for other users.
+    pub(crate) fn execute_for_operator(
+        &mut self,
+        entry: &Entry,
+        request: &[u8],
+        output: &mut Output,
+        last_call_us: &mut i64,
+    ) -> bool {
         let Some(store) = self.0.as_mut().filter(|_| entry.user() == Some(operator::USER)) else { return false };
         let _scope = store.select(Scope::of_entry(entry));
+        *last_call_us = entry.time_us;
         output.reply(operator::execute(store, request).as_bytes());
         true
     }
