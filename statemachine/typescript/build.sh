@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Builds the files in generated/: the engine, the tool that strips types, and the licences of all that is in them.
+# Needs clang, llvm-ar and Node.js. With the same compilers, the files are the same wherever they are built.
+set -euo pipefail
+cd "$(dirname "$0")"
+root=$(cd ../.. && pwd)
+target=$(cd "$root" && realpath -m "${CARGO_TARGET_DIR:-target}")/engine
+wasm=wasm32-unknown-unknown
+mkdir -p "$target" generated
+
+cargo metadata --locked --format-version 1 >"$target/packages.json"
+RQUICKJS_SYS=$(grep -oE '"manifest_path":"[^"]*/rquickjs-sys-[^"/]*' "$target/packages.json" | cut -d '"' -f 4)
+export RQUICKJS_SYS
+quickjs/build.sh "$RQUICKJS_SYS" "$target/quickjs"
+
+# As in `make modules`, panic messages get paths that don't depend on the machine.
+library=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')
+flags="--remap-path-prefix=$root=. --remap-path-prefix=$library -C embed-bitcode=yes"
+export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS=$flags
+export MODULE_RUSTC_WRAPPER=${RUSTC_WRAPPER:-} RUSTC_WRAPPER=$root/.cargo/module-rustc
+touch src/lib.rs # Cargo doesn't know that the C library is new.
+cargo rustc --locked --release --target $wasm --target-dir "$target" -- -C lto=fat -C strip=symbols \
+  -C link-arg="$target/quickjs/libquickjs.a" -C link-arg="$RQUICKJS_SYS/vendor/wasi-libc/lib/libc.a"
+engine=$target/$wasm/release/typescript_engine.wasm
+if grep -qF -e "$root/" -e "${CARGO_HOME:-$HOME/.cargo}/" "$engine"; then
+  echo "$engine holds paths of this machine" >&2
+  exit 1
+fi
+gzip -9n <"$engine" >generated/engine.wasm.gz
+
+cargo tree --locked --target $wasm --edges normal,no-proc-macro --prefix none --format '{p}' >"$target/linked.txt"
+{
+  node licenses.mjs "$target/packages.json" "$target/linked.txt"
+  tools/build.sh
+} >generated/LICENSES.md

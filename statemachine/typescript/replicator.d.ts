@@ -1,0 +1,335 @@
+// The module "replicator": what a service in TypeScript imports.
+declare module "replicator" {
+  // Types
+
+  /** A value that JSON can express. Integers beyond 2^53 are bigints. */
+  export type Json = null | boolean | number | bigint | string | Json[] | { [key: string]: Json | undefined };
+
+  /** Describes values of the type `T`. Arguments, results and rows are checked by it, and clients are generated. */
+  export interface Type<T> {
+    /** Only for the type checker: use `Infer`. */
+    readonly _value: T;
+    /** Also allows `undefined`. A field or an argument of this type may be left out. */
+    optional(): Type<T | undefined>;
+    /** Also allows `null`. */
+    nullable(): Type<T | null>;
+    /** Adds a text for the clients' documentation. */
+    doc(text: string): this;
+    /** Gives the type a name in generated clients. */
+    named(name: string): this;
+    /** Reads JSON, and throws if it has another type. */
+    parse(json: string): T;
+    /** Writes a value as JSON, and throws if it has another type. */
+    stringify(value: T): string;
+  }
+
+  /** A type with inclusive limits: of a number, of a string's characters, or of a list's length. */
+  export interface Bounded<T> extends Type<T> {
+    min(limit: number): this;
+    max(limit: number): this;
+  }
+
+  export interface ObjectType<F extends Fields> extends Type<Shape<F>> {
+    /** The fields, for building other types: `t.object({ ...Lot.fields, bids: t.int })`. */
+    readonly fields: F;
+  }
+
+  /** The TypeScript type of a description: `type Lot = Infer<typeof Lot>`. */
+  export type Infer<D extends Type<unknown>> = D["_value"];
+  export type Fields = Record<string, Type<unknown>>;
+  type Flat<T> = { [K in keyof T]: T[K] } & {};
+  /** The object that has these fields. */
+  export type Shape<F extends Fields> = Flat<
+    { [K in keyof F as undefined extends Infer<F[K]> ? never : K]: Infer<F[K]> } & {
+      [K in keyof F as undefined extends Infer<F[K]> ? K : never]?: Infer<F[K]>;
+    }
+  >;
+
+  export const t: {
+    readonly string: Bounded<string>;
+    /** A finite number. */
+    readonly number: Bounded<number>;
+    /** An integer that a number holds exactly: up to 2^53 - 1. */
+    readonly int: Bounded<number>;
+    /** A signed integer of 64 bits. */
+    readonly bigint: Bounded<bigint>;
+    /** In a column, 0 or 1. */
+    readonly boolean: Type<boolean>;
+    /** In JSON, a list of numbers. In a column, a blob. */
+    readonly bytes: Bounded<Uint8Array>;
+    readonly json: Type<Json>;
+    /** The result of a method that returns nothing. */
+    readonly void: Type<void>;
+    /** One of these strings. */
+    enum<const V extends readonly [string, ...string[]]>(...values: V): Type<V[number]>;
+    /** Exactly this string, such as the tag of a union's variant. */
+    literal<const V extends string>(value: V): Type<V>;
+    list<T>(element: Type<T>): Bounded<T[]>;
+    /** An object with any keys. */
+    record<T>(value: Type<T>): Type<Record<string, T>>;
+    /** An object. Other properties than `fields` are never passed on. With a name, clients get a type of that name. */
+    object<F extends Fields>(name: string, fields: F): ObjectType<F>;
+    object<F extends Fields>(fields: F): ObjectType<F>;
+    /** The first of the variants that fits. */
+    union<V extends readonly Type<unknown>[]>(...variants: V): Type<Infer<V[number]>>;
+  };
+
+  // Tables
+
+  /** A column's value. Integers beyond 2^53 are bigints. */
+  export type SqlValue = null | number | bigint | string | Uint8Array;
+  export type Row = Record<string, SqlValue>;
+  /** What `${…}` may be in a statement. A boolean is stored as 0 or 1, and `undefined` as null. */
+  export type Parameter = SqlValue | boolean | undefined | Sql;
+
+  /**
+   * A statement, or a fragment for another statement. Nothing happens until one of its methods is called.
+   *
+   * With an object type, each field is read from the column of its name. With another type, the row must have one
+   * column. Lists, objects and `t.json` are read from a column's JSON text.
+   */
+  export interface Sql {
+    /** Executes the statement. Returns how many rows it has changed. */
+    run(): number;
+    all(): Row[];
+    all<T>(row: Type<T>): T[];
+    all<F extends Fields>(row: F): Shape<F>[];
+    /** Returns the first row, and throws if there is none. */
+    one(): Row;
+    one<T>(row: Type<T>): T;
+    one<F extends Fields>(row: F): Shape<F>;
+    /** Returns the first row, or null if there is none. */
+    first(): Row | null;
+    first<T>(row: Type<T>): T | null;
+    first<F extends Fields>(row: F): Shape<F> | null;
+  }
+
+  export const sql: {
+    /** Makes a statement. Each `${…}` is a parameter, never text, unless it is itself made by `sql`. */
+    (text: TemplateStringsArray, ...parameters: Parameter[]): Sql;
+    /** Separates parameters or fragments by commas, or by `separator`: `where id in (${sql.list(ids)})`. */
+    list(parameters: readonly Parameter[], separator?: Sql): Sql;
+    /** Makes a parameter of a value's JSON text. */
+    json(value: unknown): Sql;
+  };
+
+  /** An error of SQLite. A failed statement has changed nothing, so a method may catch this and continue. */
+  export class SqlError extends Error {
+    /** Whether a constraint was violated, such as `unique` or `check`. */
+    readonly isConstraint: boolean;
+  }
+
+  // Methods
+
+  /** Throw it to answer with an error, and to undo the request. Any other exception counts as a fault. */
+  export class Refusal extends Error {
+    /** `error` is a text, or a value of the method's type `fails`. */
+    constructor(error: Json);
+    readonly error: Json;
+  }
+
+  /** What every call knows. `Date.now()` is the time of the log entry. */
+  export interface QueryContext {
+    /** The caller, such as `account:ann`. Null for anonymous callers, and in timers. */
+    readonly user: string | null;
+    /** A name for the client's session that others may see. Null for callers over HTTP, and in timers. */
+    readonly caller: string | null;
+    /** Sends an event to the subscribers of a topic. `type` must be among the service's `events`. */
+    emit<T>(topic: string, type: Type<T>, event: NoInfer<T>): void;
+    readonly accounts: {
+      /** Returns the user of the account with this name, whatever its case. */
+      find(name: string): string | null;
+    };
+  }
+
+  /** What a request or a timer can do. Timers are named by ids, which can be stored in a column. */
+  export interface Context extends QueryContext {
+    /** Returns a new id that nobody can guess: 32 hexadecimal digits. */
+    id(): string;
+    /** Calls a timer once. */
+    after<A>(delayMs: number, timer: Timer<A>, args: NoInfer<A>): string;
+    /** Calls a timer in every period. If the same call is repeated already, only its period changes. */
+    every<A>(periodMs: number, timer: Timer<A>, args: NoInfer<A>): string;
+    /** Calls a timer by the calendar, such as `Mon-Fri 09:00 Europe/Berlin`. */
+    at<A>(schedule: string, timer: Timer<A>, args: NoInfer<A>): string;
+    /** Sends an HTTP request after this call has succeeded, and calls `then` with the answer. */
+    fetch<A>(request: FetchRequest, then: AnswerTimer<A>, args: NoInfer<A>): string;
+    /** Returns false if the timer has already been called or cancelled. */
+    cancel(timerId: string): boolean;
+    readonly accounts: QueryContext["accounts"] & {
+      /** Creates a one-time code for setting a new password. Refuses if the user has no account, or 3 valid codes. */
+      passwordCode(user: string, validMs: number): string;
+      /** Deletes an account, and ends its logins. Returns false if there is none. */
+      delete(user: string): boolean;
+      /** Lets a new account have the name of a deleted one. */
+      freeName(name: string): boolean;
+    };
+  }
+
+  /** A function may be async, if it waits for nothing outside the service. */
+  type Returned<T> = T | Promise<T>;
+
+  export interface Method<Kind extends "request" | "query", A, R> {
+    readonly kind: Kind;
+    readonly args: Type<A>;
+    readonly returns: Type<R>;
+    /** Adds a text for the clients' documentation. */
+    doc(text: string): this;
+    /** Sets the type of the method's refusals. Default: `t.string`. */
+    fails(type: Type<unknown>): this;
+  }
+
+  /** Declares a method that changes the tables. It is one transaction, which all replicas execute. */
+  export function request<F extends Fields, R>(
+    args: F,
+    returns: Type<R>,
+    run: (cx: Context, args: Shape<F>) => Returned<NoInfer<R>>,
+  ): Method<"request", Shape<F>, R>;
+  export function request<F extends Fields>(
+    args: F,
+    run: (cx: Context, args: Shape<F>) => void,
+  ): Method<"request", Shape<F>, void>;
+
+  /** Declares a method that only reads. One replica answers it, and clients can watch it. */
+  export function query<F extends Fields, R>(
+    args: F,
+    returns: Type<R>,
+    run: (cx: QueryContext, args: Shape<F>) => Returned<NoInfer<R>>,
+  ): Method<"query", Shape<F>, R>;
+
+  // Timers and fetches
+
+  export interface Timer<A> {
+    readonly kind: "timer";
+    readonly args: Type<A>;
+  }
+
+  export interface AnswerTimer<A> {
+    readonly kind: "answer";
+    readonly args: Type<A>;
+  }
+
+  /** Declares a timer. A `Refusal` undoes and ends it. After another exception, it is tried again later. */
+  export function timer<F extends Fields>(args: F, run: (cx: Context, args: Shape<F>) => void): Timer<Shape<F>>;
+
+  /** Declares the timer that gets the answer to `cx.fetch`. */
+  export function onAnswer<F extends Fields>(
+    args: F,
+    run: (cx: Context, args: Shape<F>, answer: Answer) => void,
+  ): AnswerTimer<Shape<F>>;
+
+  /** The node fills in `{secret:NAME}` in places for credentials, such as the header `authorization`. */
+  export interface FetchRequest {
+    url: string;
+    /** Default: POST with a body, else GET. */
+    method?: string;
+    headers?: Record<string, string>;
+    /** Parameters, which are encoded and appended to the URL. */
+    query?: Record<string, string>;
+    /** The body is one of `json`, `form` and `body`. */
+    json?: unknown;
+    form?: Record<string, string>;
+    body?: string | Uint8Array;
+    /** How long the cluster tries to get an answer. Default: ten minutes. */
+    timeoutMs?: number;
+    /** Never repeats the request once it may have arrived. */
+    atMostOnce?: boolean;
+    /** Further headers, parameters and fields with secrets, or `:url` or `:body`. Never name one with a user's text. */
+    secretsIn?: string[];
+  }
+
+  /** The body of an answer or of a webhook. */
+  export interface Body {
+    /** Returns a header's value. Case doesn't matter. */
+    header(name: string): string | null;
+    bytes(): Uint8Array;
+    text(): string;
+    json(): Json;
+    json<T>(type: Type<T>): T;
+  }
+
+  export interface Answer extends Body {
+    /** Whether the status is from 200 to 299. */
+    readonly ok: boolean;
+    /** Null if no server has answered. */
+    readonly status: number | null;
+    /** Says why the answer isn't `ok`. */
+    readonly error: string | null;
+    /** If false, a new request can't have its effect a second time. */
+    readonly mayHaveArrived: boolean;
+  }
+
+  // Calls by nodes
+
+  export interface WebhookRequest extends Body {
+    /** The HTTP method, such as `POST`. */
+    readonly method: string;
+    /** Whether the node has checked the signature. */
+    readonly isSigned: boolean;
+    /** Returns a parameter of the URL. */
+    parameter(name: string): string | null;
+    /** Returns a field of the body, if that is a form. */
+    field(name: string): string | null;
+  }
+
+  export interface WebhookResponse {
+    /** Default: 200, or 400 in a `Refusal`. */
+    status?: number;
+    headers?: Record<string, string>;
+    body?: string | Uint8Array;
+    json?: unknown;
+  }
+
+  export interface Webhook {
+    readonly kind: "webhook";
+  }
+
+  /** Declares a method for `/v1/webhook/NAME`. A `Refusal` may have a text or a response. */
+  export function webhook(
+    run: (cx: Context, request: WebhookRequest) => Returned<WebhookResponse | string | void>,
+    options?: { unsigned?: boolean },
+  ): Webhook;
+
+  /** What an OpenID Connect provider says about a user. */
+  export interface Profile {
+    name: string | null;
+    email: string | null;
+    isEmailVerified: boolean;
+    groups: string[];
+  }
+
+  // The service
+
+  export type Methods = Record<string, Method<"request" | "query", unknown, unknown>>;
+
+  export interface Definition<M extends Methods> {
+    /** The application's name, of a-z 0-9 - _ and dots. */
+    app: string;
+    /** Default: 0.1.0. */
+    version?: string;
+    methods: M;
+    /** Pending timers are stored by these names. */
+    timers?: Record<string, Timer<unknown> | AnswerTimer<unknown>>;
+    webhooks?: Record<string, Webhook>;
+    /** The named types that `cx.emit` sends. */
+    events?: Type<unknown>[];
+    /** Gives the application accounts of its own. */
+    accounts?: boolean;
+    /** The folder with the web page, relative to the service's main file. */
+    web?: string;
+    /** Runs after the migrations. Its rows count only in a new cluster. An exception refuses the configuration. */
+    init?: () => void;
+    /** Decides whether `cx.user` may subscribe to a topic. Default: everybody may. */
+    topics?: (cx: QueryContext, topic: string) => Returned<boolean>;
+    /** Gets the profile of `cx.user` at each login with a provider. A `Refusal` refuses the login. */
+    loggedIn?: (cx: Context, profile: Profile) => void;
+    connected?: (cx: Context) => void;
+    disconnected?: (cx: Context) => void;
+  }
+
+  /** Declares the cluster's configuration, which is JSON. Methods and `init` call the result to read it. */
+  export function configuration<F extends Fields>(fields: F): () => Shape<F>;
+
+  /** Declares the service. The tables are made by the numbered files in the folder `migrations`. */
+  export function service<M extends Methods>(definition: Definition<M>): Definition<M>;
+}

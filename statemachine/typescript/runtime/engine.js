@@ -1,0 +1,46 @@
+// The functions of the engine that the module "replicator" uses, besides those in native.js. The engine reads the hooks
+// from the same object.
+
+/**
+ * @typedef {object} Engine
+ * @property {(kind: string, parts: unknown, min?: number, max?: number) => object} type src/types.rs
+ * @property {object} typePrototype
+ * @property {(text: TemplateStringsArray, ...parameters: unknown[]) => object} sql src/statement.rs
+ * @property {(parameters: unknown[], separator?: object) => object} sqlList
+ * @property {(value: unknown) => object} sqlJson
+ * @property {(settings: string, functions: Declared[], cx: object, refusal: unknown) => void} declare src/definition.rs
+ * @property {() => string | null} location File and line of the author's code that is running. src/natives.rs
+ * @property {() => unknown[]} moduleVariables File, name and value of each top-level variable.
+ * @property {() => string | null} user src/context.rs, like all that follow.
+ * @property {() => string | null} caller
+ * @property {() => string} id
+ * @property {(topic: string, json: string) => void} emit
+ * @property {(delayMs: number, call: string) => string} after
+ * @property {(periodMs: number, call: string) => string} every
+ * @property {(schedule: string, call: string) => string} at
+ * @property {(request: object, call: string) => string} fetch
+ * @property {(timerId: string) => boolean} cancel
+ * @property {(name: string) => string | null} answerHeader
+ * @property {(body: Uint8Array, name: string) => string | null} formField
+ * @property {(name: string) => string | null} findAccount
+ * @property {(user: string) => boolean} deleteAccount
+ * @property {(name: string) => boolean} freeName
+ * @property {(user: string, validMs: number) => {code?: string, error?: string}} passwordCode
+ */
+
+/**
+ * A function that the engine calls with `cx`, its arguments, and the answer to a fetch.
+ * @typedef {object} Declared
+ * @property {string} name
+ * @property {string} role One of `Role` in src/definition.rs.
+ * @property {string} place
+ * @property {import("./types.js").Type} args
+ * @property {import("./types.js").Type} returns
+ * @property {import("./types.js").Type} refusal
+ * @property {Run} run
+ */
+
+/** @typedef {(cx: object, args: never, answer: never) => unknown} Run */
+
+/** @type {Engine} */
+export const engine = Reflect.get(globalThis, "$native");

@@ -1,0 +1,66 @@
+// Declarations of methods, timers and webhooks.
+
+import { engine } from "./engine.js";
+import { checkOptions } from "./errors.js";
+import { withAnswer, withWebhook } from "./http.js";
+import { asType, t } from "./types.js";
+
+/** @typedef {import("./types.js").Type} Type */
+/** @typedef {Record<string, Type>} Fields */
+/** @typedef {import("./engine.js").Run} Run */
+
+/** A function of the service. It gets its name from `service()`. */
+export class Declaration {
+  /**
+   * @param {string} role One of `Role` in src/definition.rs.
+   * @param {Fields} args
+   * @param {unknown} returns
+   * @param {unknown} run
+   */
+  constructor(role, args, returns, run) {
+    if (typeof run !== "function") throw new TypeError(`the last argument of ${role}() must be a function`);
+    if (Object.getPrototypeOf(args) === engine.typePrototype) {
+      throw new TypeError("the arguments must be a plain object of types, such as { seat: t.string } or Seat.fields");
+    }
+    this.role = role;
+    this.kind = role === "unsigned_webhook" ? "webhook" : role;
+    this.place = engine.location() ?? "";
+    this.args = t.object(args);
+    this.returns = asType(returns);
+    this.refusal = role === "request" || role === "query" ? t.string : t.json;
+    this.run = /** @type {Run} */ (run);
+    this.text = "";
+  }
+
+  /** @param {string} text */
+  doc(text) {
+    this.text = text;
+    return this;
+  }
+
+  /** @param {unknown} type */
+  fails(type) {
+    this.refusal = asType(type);
+    return this;
+  }
+}
+
+/** @type {(args: Fields, returns: unknown, run?: Run) => Declaration} */
+export function request(args, returns, run) {
+  return run ? new Declaration("request", args, returns, run) : new Declaration("request", args, t.void, returns);
+}
+
+/** @type {(args: Fields, returns: Type, run: Run) => Declaration} */
+export const query = (args, returns, run) => new Declaration("query", args, returns, run);
+
+/** @type {(args: Fields, run: Run) => Declaration} */
+export const timer = (args, run) => new Declaration("timer", args, t.void, run);
+
+/** @type {(args: Fields, run: Parameters<typeof withAnswer>[0]) => Declaration} */
+export const onAnswer = (args, run) => new Declaration("answer", args, t.void, run && withAnswer(run));
+
+/** @type {(run: Parameters<typeof withWebhook>[0], options?: {unsigned?: boolean}) => Declaration} */
+export function webhook(run, options = {}) {
+  checkOptions("a webhook", options, ["unsigned"]);
+  return new Declaration(options.unsigned ? "unsigned_webhook" : "webhook", {}, t.void, run && withWebhook(run));
+}

@@ -1,0 +1,29 @@
+// The module "replicator". ../replicator.d.ts documents it.
+
+import "./globals/index.js";
+
+import { engine } from "./engine.js";
+import { SqlError } from "./errors.js";
+import { inspect } from "./globals/inspect.js";
+import { advice } from "./globals/missing.js";
+import { begin } from "./service.js";
+import { changedVariables, rememberVariables } from "./variables.js";
+
+export { Refusal, SqlError } from "./errors.js";
+export { onAnswer, query, request, timer, webhook } from "./functions.js";
+export { configuration, service } from "./service.js";
+export { t } from "./types.js";
+
+export const sql = Object.assign(engine.sql, { list: engine.sqlList, json: engine.sqlJson });
+
+// The hooks that the engine calls.
+Object.assign(engine, {
+  advice,
+  begin,
+  changedVariables,
+  rememberVariables,
+  /** @type {(value: unknown) => string} */
+  inspect: (value) => (typeof value === "string" ? JSON.stringify(value) : inspect(value)),
+  /** @type {(message: string, isConstraint: boolean) => SqlError} */
+  sqlError: (message, isConstraint) => new SqlError(message, isConstraint),
+});

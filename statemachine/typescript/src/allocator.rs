@@ -1,0 +1,86 @@
+//! QuickJS's `malloc`, upon the SDK's allocator, which counts the bytes and keeps a reserve.
+//!
+//! A lack of memory traps, as in Rust. As an exception, a script could catch it, and continue with half of its work.
+
+use std::{
+    alloc::{self, Layout},
+    cell::Cell,
+};
+
+/// Each block begins with its size, padded to the alignment.
+const HEADER_BYTES: usize = 8;
+
+thread_local! {
+    /// The size of all blocks.
+    static HEAP_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn engine_heap_bytes() -> usize {
+    HEAP_BYTES.get()
+}
+
+fn layout(bytes: usize) -> Layout {
+    Layout::from_size_align(bytes.saturating_add(HEADER_BYTES), HEADER_BYTES).unwrap_or_else(|_| out_of_memory())
+}
+
+fn out_of_memory() -> ! {
+    statemachine::abi::trap("out of memory")
+}
+
+/// Writes the header of a new block, and returns the address after it.
+unsafe fn begin_block(block: *mut u8, bytes: usize) -> *mut u8 {
+    if block.is_null() {
+        out_of_memory();
+    }
+    HEAP_BYTES.set(HEAP_BYTES.get() + bytes);
+    // SAFETY: the block has the layout for `bytes`.
+    unsafe {
+        block.cast::<usize>().write(bytes);
+        block.add(HEADER_BYTES)
+    }
+}
+
+/// Returns the block of an address from [`begin_block`], and its layout, for freeing it.
+unsafe fn end_block(address: *mut u8) -> (*mut u8, Layout) {
+    // SAFETY: the header precedes the address.
+    let (block, bytes) = unsafe { (address.sub(HEADER_BYTES), address.sub(HEADER_BYTES).cast::<usize>().read()) };
+    HEAP_BYTES.set(HEAP_BYTES.get() - bytes);
+    (block, layout(bytes))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn engine_malloc(bytes: usize) -> *mut u8 {
+    // SAFETY: the header makes the size positive.
+    unsafe { begin_block(alloc::alloc(layout(bytes)), bytes) }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn engine_calloc(count: usize, size: usize) -> *mut u8 {
+    let bytes = count.saturating_mul(size);
+    // SAFETY: the header makes the size positive.
+    unsafe { begin_block(alloc::alloc_zeroed(layout(bytes)), bytes) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn engine_realloc(address: *mut u8, bytes: usize) -> *mut u8 {
+    if address.is_null() {
+        return engine_malloc(bytes);
+    }
+    // SAFETY: C passes only addresses from these functions.
+    unsafe {
+        let (block, old) = end_block(address);
+        begin_block(alloc::realloc(block, old, layout(bytes).size()), bytes)
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn engine_free(address: *mut u8) {
+    if !address.is_null() {
+        // SAFETY: C passes only addresses from these functions.
+        unsafe {
+            let (block, layout) = end_block(address);
+            alloc::dealloc(block, layout);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The call that is running: its context, its clock and its random numbers.
+
+use std::{
+    cell::{Cell, RefCell},
+    ptr,
+};
+
+use rand::Rng as _;
+use service::{Accounts, Context};
+
+use crate::{
+    binding::Arguments,
+    faults,
+    js::{self, Result, Thrown, Value},
+};
+
+/// What the script runs for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// The top level of its files is evaluated, for a module.
+    Build,
+    /// It is a test or a tool, with a clock that the host sets.
+    Tool,
+    Init,
+    /// A request, a timer, or the opening or the end of a session.
+    Entry,
+    Query,
+}
+
+thread_local! {
+    static PHASE: Cell<Phase> = const { Cell::new(Phase::Build) };
+    static TIME_US: Cell<i64> = const { Cell::new(0) };
+    /// Null outside of [`lend`], and while [`with_context`] has borrowed it.
+    static CONTEXT: Cell<*mut Context<'static>> = const { Cell::new(ptr::null_mut()) };
+    /// Null outside of [`lend`], and if the service has no accounts.
+    static ACCOUNTS: Cell<*const RefCell<Accounts>> = const { Cell::new(ptr::null()) };
+    /// State of the generator for `Math.random` outside of calls.
+    static GENERATOR: Cell<u64> = const { Cell::new(0) };
+    /// The error for the author's first use of time or randomness outside of calls.
+    static UNTIMELY: Cell<Option<String>> = const { Cell::new(None) };
+}
+
+pub(crate) fn phase() -> Phase {
+    PHASE.get()
+}
+
+pub(crate) fn begin(phase: Phase, time_us: i64) {
+    PHASE.set(phase);
+    TIME_US.set(time_us);
+}
+
+pub(crate) fn has_tables() -> bool {
+    matches!(phase(), Phase::Init | Phase::Entry | Phase::Query)
+}
+
+/// Lets the functions that scripts call use `cx` and `accounts` during `run`.
+pub(crate) fn lend<T>(cx: &mut Context<'_>, accounts: Option<&RefCell<Accounts>>, run: impl FnOnce() -> T) -> T {
+    CONTEXT.set(ptr::from_mut(cx).cast());
+    ACCOUNTS.set(accounts.map_or(ptr::null(), ptr::from_ref));
+    let result = run();
+    CONTEXT.set(ptr::null_mut());
+    ACCOUNTS.set(ptr::null());
+    result
+}
+
+pub(crate) fn try_with_context<T>(run: impl FnOnce(&mut Context<'_>) -> T) -> Option<T> {
+    let cx = CONTEXT.replace(ptr::null_mut());
+    // SAFETY: `lend` holds the borrow, and the pointer is out of the static, so that nobody else can use it.
+    let result = unsafe { cx.as_mut() }.map(run);
+    CONTEXT.set(cx);
+    result
+}
+
+pub(crate) fn with_context<T>(run: impl FnOnce(&mut Context<'_>) -> T) -> Result<T> {
+    try_with_context(run).ok_or_else(|| Thrown::type_error("this works only while a method or a timer runs"))
+}
+
+/// Like [`with_context`], but throws in a query. `action` completes "a query can't …".
+pub(crate) fn with_entry<T>(action: &str, run: impl FnOnce(&mut Context<'_>) -> T) -> Result<T> {
+    if phase() == Phase::Query {
+        return Err(Thrown::type_error(format!("a query can't {action}: use a request")));
+    }
+    with_context(run)
+}
+
+pub(crate) fn with_accounts<T>(run: impl FnOnce(&RefCell<Accounts>) -> Result<T>) -> Result<T> {
+    // SAFETY: `lend` holds the borrow.
+    let accounts = unsafe { ACCOUNTS.get().as_ref() };
+    run(accounts.ok_or_else(|| Thrown::type_error("cx.accounts needs `accounts: true` in service()"))?)
+}
+
+/// Returns the error for the author's use of time or randomness outside of calls, if there was one.
+pub(crate) fn take_untimely() -> Option<String> {
+    UNTIMELY.take()
+}
+
+/// Notes that the script has read something that would be a constant of the module. Packages may do so while they load.
+fn note_untimely(what: &str) {
+    let error = UNTIMELY.take().or_else(|| {
+        let at = faults::location()?;
+        Some(format!("{at}: only methods and timers have {what}, from the log; here it would be a constant"))
+    });
+    UNTIMELY.set(error);
+}
+
+/// The clock of `Date`. The C library of rquickjs-sys calls it.
+#[unsafe(no_mangle)]
+extern "C" fn __rquickjs_host_now_us() -> f64 {
+    match phase() {
+        Phase::Build | Phase::Init if !js::context().is_null() => note_untimely("the time"),
+        _ => statemachine::parts::depends_on_everything(),
+    }
+    TIME_US.get() as f64
+}
+
+/// SplitMix64.
+fn next_predictable() -> u64 {
+    GENERATOR.set(GENERATOR.get().wrapping_add(0x9e37_79b9_7f4a_7c15));
+    let mix = |bits: u64, shift: u32, factor: u64| (bits ^ (bits >> shift)).wrapping_mul(factor);
+    mix(mix(mix(GENERATOR.get(), 30, 0xbf58_476d_1ce4_e5b9), 27, 0x94d0_49bb_1331_11eb), 31, 1)
+}
+
+/// Implements `Math.random`.
+pub(crate) fn random_number(_: &Arguments<'_>) -> Result<Value> {
+    if matches!(phase(), Phase::Build | Phase::Init) {
+        note_untimely("randomness");
+    }
+    let bits = match phase() {
+        Phase::Entry | Phase::Query => with_context(|cx| cx.random().next_u64())?,
+        _ => next_predictable(),
+    };
+    Ok(((bits >> 11) as f64 / (1_u64 << 53) as f64).into())
+}
+
+pub(crate) fn random_bytes(arguments: &Arguments<'_>) -> Result<Value> {
+    let mut bytes = vec![0; arguments.number(0)? as usize];
+    match phase() {
+        Phase::Entry => with_context(|cx| cx.random().fill_bytes(&mut bytes))?,
+        Phase::Tool => bytes.fill_with(|| next_predictable() as u8),
+        _ => return Err(Thrown::type_error("only requests and timers have random bytes that nobody can predict")),
+    }
+    Ok(bytes.as_slice().into())
+}

@@ -1,0 +1,98 @@
+//! The commands by which tools build a module, strip types and run tests.
+//!
+//! A tool writes a [`Command`] as JSON to the address that `engine_buffer(len)` returns, and calls
+//! `engine_command(address, len)`. The result is a region with `{"ok": …}` or `{"error": TEXT}`.
+
+use std::cell::RefCell;
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use statemachine::abi;
+
+use crate::{
+    call::{self, Phase},
+    definition, faults,
+    js::{self, Kind, Thrown, Value},
+    loader::{self, Module},
+    natives,
+    quickjs::JS_EVAL_TYPE_GLOBAL,
+    runtime,
+    tables::Tables,
+};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Command {
+    /// Evaluates a classic script.
+    Script(Module),
+    /// Calls a global function, and returns its result if that is a string or resolves to one.
+    Call { function: String, argument: String },
+    /// Registers an ES module.
+    Module(Module),
+    /// Evaluates a registered module, and returns the lines that were logged.
+    Run(String),
+    /// Returns the lines that were logged.
+    Logs(()),
+    /// Sets the time in milliseconds. From then on, the instance is for tests or tools, and can't become a module.
+    Clock(f64),
+    /// Ends the build. The memory is then the data of the module.
+    Finish(Tables),
+}
+
+thread_local! {
+    /// The command, and then its result.
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+pub(crate) fn allocate(len: usize) -> usize {
+    BUFFER.set(vec![0; len]);
+    BUFFER.with_borrow_mut(|buffer| buffer.as_mut_ptr().addr())
+}
+
+pub(crate) fn execute(len: usize) -> i64 {
+    runtime::start();
+    let command = serde_json::from_slice::<Command>(&BUFFER.take()[..len]);
+    let result = match command.map_err(|error| format!("the command is invalid: {error}")).and_then(Command::execute) {
+        Ok(result) => json!({ "ok": result }),
+        Err(error) => json!({ "error": error }),
+    };
+    BUFFER.set(result.to_string().into_bytes());
+    BUFFER.with_borrow(|buffer| abi::region(buffer))
+}
+
+impl Command {
+    fn execute(self) -> Result<Json, String> {
+        let described = |thrown: Thrown| faults::describe(&thrown.take());
+        match self {
+            Self::Script(Module { name, source, .. }) => {
+                runtime::settle(Value::evaluate(&name, &source, JS_EVAL_TYPE_GLOBAL)).map_err(described)?;
+            }
+            Self::Call { function, argument } => return call_global(&function, &argument).map_err(described),
+            Self::Module(module) => loader::register(module),
+            Self::Run(name) => {
+                call::take_untimely();
+                if loader::is_registered(loader::INDEX) {
+                    loader::run(loader::INDEX).map_err(described)?;
+                }
+                loader::run(&name).map_err(described)?;
+                return call::take_untimely().map_or_else(|| Ok(natives::take_logs().into()), Err);
+            }
+            Self::Logs(()) => return Ok(natives::take_logs().into()),
+            Self::Clock(time_ms) => call::begin(Phase::Tool, (time_ms * 1_000.0) as i64),
+            Self::Finish(tables) => {
+                let summary = definition::finish(tables)?;
+                runtime::call_hook("rememberVariables", &[]).map_err(described)?;
+                call::take_untimely();
+                loader::drop_runtime();
+                runtime::fix_heap();
+                return Ok(summary);
+            }
+        }
+        Ok(Json::Null)
+    }
+}
+
+fn call_global(function: &str, argument: &str) -> js::Result<Json> {
+    let result = runtime::settle(Value::global().get(function)?.call(&[argument.into()]))?;
+    Ok(if result.kind() == Kind::String { result.to_text()?.into() } else { Json::Null })
+}

@@ -1,0 +1,155 @@
+//! What the script has declared by `service()`.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use crate::{
+    binding::{Arguments, add_functions},
+    js::{Result, Thrown, Value},
+    tables::Tables,
+    types::Type,
+};
+
+pub(crate) type TimerMethods = &'static [(&'static str, &'static [&'static str])];
+
+/// A service, as `runtime/service.js` passes it.
+struct Declared {
+    settings: Settings,
+    functions: Vec<Function>,
+    context: Value,
+    refusal: Value,
+}
+
+#[derive(Deserialize)]
+struct Settings {
+    app: String,
+    version: String,
+    web: Option<String>,
+    has_accounts: bool,
+    /// The text of `rsm_interface`, without the tables.
+    interface: Json,
+}
+
+/// A service whose build has ended.
+pub(crate) struct Definition {
+    pub(crate) functions: Vec<Function>,
+    /// The object `cx`.
+    pub(crate) context: Value,
+    /// The class `Refusal`.
+    pub(crate) refusal: Value,
+    pub(crate) has_accounts: bool,
+    pub(crate) timers: TimerMethods,
+    pub(crate) tables: Tables,
+    description: String,
+    interface: String,
+}
+
+/// A function of the script that the engine calls.
+pub(crate) struct Function {
+    pub(crate) name: String,
+    pub(crate) role: Role,
+    /// File and line of the declaration.
+    pub(crate) place: String,
+    pub(crate) arguments: Rc<Type>,
+    pub(crate) returns: Rc<Type>,
+    pub(crate) fails: Rc<Type>,
+    pub(crate) run: Value,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Role {
+    Request,
+    Query,
+    Timer,
+    Answer,
+    Webhook,
+    UnsignedWebhook,
+    LoggedIn,
+    Connected,
+    Disconnected,
+}
+
+thread_local! {
+    static DECLARED: RefCell<Option<Declared>> = const { RefCell::new(None) };
+    static DEFINITION: Cell<Option<&'static Definition>> = const { Cell::new(None) };
+}
+
+pub(crate) fn install(native: &Value) {
+    add_functions(native, &[(c"declare", declare)]);
+}
+
+/// Takes the settings as JSON, the functions, the object `cx` and the class `Refusal`.
+fn declare(arguments: &Arguments<'_>) -> Result<Value> {
+    let invalid = |error: serde_json::Error| Thrown::type_error(format!("the service is invalid: {error}"));
+    let function = |function: &Value| {
+        let text = |name| Ok(function.get(name)?.to_text()?.into_owned());
+        let kind = |name| Type::of(&function.get(name)?);
+        Ok(Function {
+            name: text("name")?,
+            role: serde_json::from_value(text("role")?.into()).map_err(invalid)?,
+            place: text("place")?,
+            arguments: kind("args")?,
+            returns: kind("returns")?,
+            fails: kind("refusal")?,
+            run: function.get("run")?,
+        })
+    };
+    DECLARED.set(Some(Declared {
+        settings: serde_json::from_str(&arguments.text(0)?).map_err(invalid)?,
+        functions: arguments.get(1).elements()?.iter().map(function).collect::<Result<_>>()?,
+        context: arguments.get(2).clone(),
+        refusal: arguments.get(3).clone(),
+    }));
+    Ok(Value::UNDEFINED)
+}
+
+/// Makes the declared service that of the module. Returns what the build needs to know of it.
+pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
+    let declared = DECLARED.take().ok_or("the script declares no service: call service({ app, methods })")?;
+    let Declared { settings, functions, context, refusal } = declared;
+    let Settings { app, version, web, has_accounts, mut interface } = settings;
+    let tables = tables.checked()?;
+    interface["tables"] = json!({ "migrations": tables.migration_names() });
+    let timers = timer_methods(&functions);
+    let timer_words = if timers.is_empty() { "" } else { " ticks=1 timers=1" };
+    let description = format!("app={app} version={version} schema=1 accepts_from=1{timer_words} users=1 sessionless=1");
+    let interface = interface.to_string();
+    let definition = Definition { functions, context, refusal, has_accounts, timers, tables, description, interface };
+    DEFINITION.set(Some(Box::leak(Box::new(definition))));
+    Ok(json!({ "app": app, "version": version, "web": web }))
+}
+
+fn timer_methods(functions: &[Function]) -> TimerMethods {
+    let leak = |name: &String| &*name.clone().leak();
+    let timers = functions.iter().filter(|function| matches!(function.role, Role::Timer | Role::Answer));
+    let methods = timers.map(|timer| {
+        let fields = if let Type::Object(object) = &*timer.arguments { &object.fields[..] } else { &[] };
+        (leak(&timer.name), &*fields.iter().map(|field| leak(&field.name)).collect::<Vec<_>>().leak())
+    });
+    methods.collect::<Vec<_>>().leak()
+}
+
+pub(crate) fn get() -> &'static Definition {
+    DEFINITION.get().expect("this is the bare engine: `replicator module build` makes a module of a script")
+}
+
+pub(crate) fn description() -> &'static str {
+    let bare = concat!("app=typescript-engine version=", env!("CARGO_PKG_VERSION"), " schema=1 accepts_from=1");
+    DEFINITION.get().map_or(bare, |definition| &definition.description)
+}
+
+pub(crate) fn interface() -> &'static str {
+    DEFINITION.get().map_or("", |definition| &definition.interface)
+}
+
+impl Definition {
+    pub(crate) fn find(&self, name: &str, roles: &[Role]) -> Option<&Function> {
+        self.functions.iter().find(|function| function.name == name && roles.contains(&function.role))
+    }
+}

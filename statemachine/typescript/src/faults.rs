@@ -1,0 +1,102 @@
+//! Describes exceptions, with the lines of the author's files.
+
+use std::{fmt::Write as _, panic};
+
+use statemachine::abi;
+
+use crate::{
+    js::{self, Kind, Value},
+    quickjs::{JS_IsError, JS_NewError},
+    runtime,
+};
+
+/// The beginning of the names of the files in `runtime/`.
+pub(crate) const RUNTIME: &str = "replicator:";
+/// Maximum number of calls that a description lists.
+const FRAMES_MAX: usize = 8;
+
+/// A line of a stack trace.
+struct Frame<'a> {
+    function: &'a str,
+    /// File and line. The column is left out, because the removal of types has changed it.
+    place: &'a str,
+}
+
+impl<'a> Frame<'a> {
+    /// Parses `at FUNCTION (FILE:LINE:COLUMN)` or `at FILE:LINE:COLUMN`. None for the engine's own functions, and
+    /// for the text that `JSON.parse` or `eval` has read.
+    fn parse(line: &'a str) -> Option<Self> {
+        let line = line.trim().strip_prefix("at ")?;
+        let (function, place) = line.strip_suffix(')').and_then(|line| line.split_once(" (")).unwrap_or(("", line));
+        Some(Self { function, place: place.rsplit_once(':')?.0 })
+            .filter(|frame| !frame.place.starts_with(RUNTIME) && !frame.place.starts_with('<'))
+    }
+
+    fn is_authors(&self) -> bool {
+        !self.place.contains("node_modules/")
+    }
+}
+
+fn text_of(value: js::Result<Value>) -> Option<String> {
+    let text = value.and_then(|value| Ok((!value.is_nullish()).then_some(value.to_text()?.into_owned())));
+    text.map_err(|thrown| thrown.take()).ok().flatten()
+}
+
+/// Returns the file and line of the author's code that is running.
+pub(crate) fn location() -> Option<String> {
+    if js::context().is_null() {
+        return None;
+    }
+    // SAFETY: the context is valid.
+    let error = unsafe { Value::checked(JS_NewError(js::context())) };
+    let stack = text_of(error.and_then(|error| error.get("stack")))?;
+    stack.lines().filter_map(Frame::parse).find(Frame::is_authors).map(|frame| frame.place.to_owned())
+}
+
+/// Describes an exception: `FILE:LINE: MESSAGE`, and then its calls. The place is the innermost in the author's files.
+pub(crate) fn describe(error: &Value) -> String {
+    describe_at(error, None)
+}
+
+/// Like [`describe`], with a place for exceptions that have none.
+pub(crate) fn describe_at(error: &Value, default_place: Option<&str>) -> String {
+    // SAFETY: the function only reads the value.
+    let is_error = unsafe { JS_IsError(error.raw()) };
+    let stack = if is_error { text_of(error.get("stack")).unwrap_or_default() } else { String::new() };
+    let mut frames: Vec<_> = stack.lines().filter_map(Frame::parse).collect();
+    frames.dedup_by_key(|frame| frame.place);
+    let place = frames.iter().find(|frame| frame.is_authors()).map(|frame| frame.place).or(default_place);
+    let mut text = place.map(|place| format!("{place}: ")).unwrap_or_default();
+    text += &match is_error {
+        true => text_of(Ok(error.clone())).unwrap_or_default(),
+        false => format!("uncaught {}", describe_value(error)),
+    };
+    if let Some(advice) = text_of(runtime::call_hook("advice", std::slice::from_ref(error))) {
+        let _ = write!(text, ". {advice}");
+    }
+    if frames.len() > 1 || frames.first().is_some_and(|frame| !frame.is_authors()) {
+        for Frame { function, place } in frames.iter().take(FRAMES_MAX) {
+            let _ = write!(text, "\n    at {}", format!("{place} {function}").trim_end());
+        }
+    }
+    text
+}
+
+/// Returns a short text for a value in an error.
+pub(crate) fn describe_value(value: &Value) -> String {
+    let inspected = text_of(runtime::call_hook("inspect", std::slice::from_ref(value)));
+    let plain = || if value.kind() == Kind::Null { Some("null".to_owned()) } else { text_of(Ok(value.clone())) };
+    let text = inspected.or_else(plain).unwrap_or_else(|| "undefined".to_owned());
+    match text.floor_char_boundary(100) {
+        end if end < text.len() => format!("{}…", &text[..end]),
+        _ => text,
+    }
+}
+
+/// Makes panics name the author's line: the crate `service` panics for some wrong arguments, such as a bad header.
+pub(crate) fn set_panic_hook() {
+    panic::set_hook(Box::new(|info| {
+        let place = location().or_else(|| info.location().map(ToString::to_string)).unwrap_or_default();
+        abi::trap(&format!("{place}: {}", info.payload_as_str().unwrap_or("panicked")))
+    }));
+}

@@ -1,0 +1,62 @@
+//! Runs a service that is written in TypeScript: QuickJS upon the crate `service`.
+//!
+//! The engine has two lives. `replicator module build` lets it evaluate the author's script ([`commands`]), and writes a
+//! module with the same code and the resulting memory. Nodes then run this module like any service with tables
+//! ([`script`]). The module "replicator", which scripts import, is in `runtime/`; the build evaluates it too.
+
+mod allocator;
+mod binding;
+mod call;
+mod commands;
+mod context;
+mod decode;
+mod definition;
+mod encode;
+mod faults;
+mod js;
+mod loader;
+mod natives;
+mod quickjs;
+mod rows;
+mod runtime;
+mod script;
+mod statement;
+mod tables;
+mod types;
+
+use service::Hosted;
+use statemachine::abi;
+
+use crate::script::Script;
+
+// SAFETY: only the functions below use the static, and they are the module's exports.
+static GUEST: abi::Cell<Hosted<Script>> = unsafe { abi::Cell::new() };
+
+/// Defines exports. `statemachine::export!` can't, because the description is known only after the script has run.
+macro_rules! exports {
+    ($(fn $name:ident($($argument:ident),*) $(-> $result:ty)? $body:block)*) => {
+        $(#[unsafe(no_mangle)] extern "C" fn $name($($argument: i32),*) $(-> $result)? $body)*
+    };
+}
+
+exports! {
+    fn rsm_abi_1() {}
+    fn rsm_describe() -> i64 { abi::region(definition::description().as_bytes()) }
+    fn rsm_interface() -> i64 { abi::region(definition::interface().as_bytes()) }
+    fn rsm_input(len) -> i32 {
+        let buffer = GUEST.allocate_input(len);
+        faults::set_panic_hook();
+        buffer
+    }
+    fn rsm_init(ptr, len) -> i32 { GUEST.init(ptr, len) }
+    fn rsm_apply(ptr, len) -> i64 { GUEST.apply(ptr, len) }
+    fn rsm_query(ptr, len) -> i64 { GUEST.query(ptr, len) }
+    fn rsm_snapshot(max) -> i64 { GUEST.snapshot(max) }
+    fn rsm_restore(ptr, len, schema, last) -> i32 { GUEST.restore(ptr, len, schema, last) }
+    fn rsm_pipe() -> i32 { abi::pipe() as usize as i32 }
+    fn rsm_write_state() { GUEST.write_state() }
+    fn rsm_read_state(schema) -> i32 { GUEST.read_state(schema) }
+    fn rsm_panic_buf() -> i32 { abi::panic_buf() }
+    fn engine_buffer(len) -> i32 { commands::allocate(len as usize) as i32 }
+    fn engine_command(_ptr, len) -> i64 { commands::execute(len as usize) }
+}

@@ -1,0 +1,100 @@
+//! The ES modules that the build has registered, and how their imports are resolved.
+
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    ffi::{CStr, CString},
+    ptr,
+};
+
+use serde::Deserialize;
+
+use crate::{
+    faults::RUNTIME,
+    js::{Result, Thrown, Value, context},
+    quickjs::*,
+    runtime,
+};
+
+/// The module that scripts import as "replicator".
+pub(crate) const INDEX: &str = "replicator:/index.js";
+
+#[derive(Deserialize)]
+pub(crate) struct Module {
+    pub(crate) name: String,
+    pub(crate) source: String,
+    /// The names of the imported modules, by their specifiers.
+    #[serde(default)]
+    imports: BTreeMap<String, String>,
+}
+
+thread_local! {
+    /// The modules by their names. One that QuickJS has loaded has no source any more.
+    static MODULES: RefCell<BTreeMap<String, Module>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+// SAFETY, for all calls of QuickJS in this file: the context is valid, and QuickJS passes strings that end in a NUL.
+
+pub(crate) fn install() {
+    unsafe { JS_SetModuleLoaderFunc(runtime::runtime(), Some(normalize), Some(load), ptr::null_mut()) }
+}
+
+pub(crate) fn register(module: Module) {
+    MODULES.with_borrow_mut(|modules| modules.insert(module.name.clone(), module));
+}
+
+pub(crate) fn is_registered(name: &str) -> bool {
+    MODULES.with_borrow(|modules| modules.contains_key(name))
+}
+
+/// Drops the files of the runtime that the script hasn't imported. The author's stay, for `import()`.
+pub(crate) fn drop_runtime() {
+    MODULES.with_borrow_mut(|modules| modules.retain(|name, _| !name.starts_with(RUNTIME)));
+}
+
+/// Evaluates a module and its imports, unless that was done.
+pub(crate) fn run(name: &str) -> Result<()> {
+    let name = CString::new(name).unwrap_or_default();
+    let promise = unsafe { Value::checked(JS_LoadModule(context(), c"".as_ptr(), name.as_ptr(), JS_UNDEFINED)) };
+    runtime::settle(promise).map(drop)
+}
+
+fn resolve(importer: &str, specifier: &str) -> String {
+    if let Some(name) = MODULES.with_borrow(|modules| modules.get(importer)?.imports.get(specifier).cloned()) {
+        return name;
+    }
+    if importer.is_empty() || !specifier.starts_with('.') {
+        return if specifier == "replicator" { INDEX } else { specifier }.to_owned();
+    }
+    let mut path: Vec<&str> = importer.split('/').collect();
+    path.pop();
+    for part in specifier.split('/').filter(|part| *part != ".") {
+        match path.last() {
+            Some(last) if part == ".." && *last != ".." => drop(path.pop()),
+            _ => path.push(part),
+        }
+    }
+    path.join("/")
+}
+
+unsafe extern "C" fn normalize(
+    _: *mut JSContext,
+    importer: *const c_char,
+    specifier: *const c_char,
+    _: *mut c_void,
+) -> *mut c_char {
+    let [importer, specifier] = [importer, specifier].map(|text| unsafe { CStr::from_ptr(text) }.to_string_lossy());
+    let name = resolve(&importer, &specifier);
+    unsafe { js_strndup(context(), name.as_ptr().cast(), name.len() as size_t) }
+}
+
+unsafe extern "C" fn load(_: *mut JSContext, name: *const c_char, _: *mut c_void) -> *mut JSModuleDef {
+    let name = unsafe { CStr::from_ptr(name) }.to_string_lossy();
+    let source = MODULES.with_borrow_mut(|modules| Some(std::mem::take(&mut modules.get_mut(&*name)?.source)));
+    let compiled = match source {
+        Some(source) => Value::evaluate(&name, &source, JS_EVAL_TYPE_MODULE | JS_EVAL_FLAG_COMPILE_ONLY),
+        None => Err(Thrown::type_error(format!("can't import {name}: it isn't a part of the build"))),
+    };
+    // The context keeps a reference to each of its modules.
+    compiled.map_or(ptr::null_mut(), |module| module.address().cast())
+}

@@ -1,0 +1,104 @@
+//! Reads rows into values of JavaScript.
+
+use std::rc::Rc;
+
+use serde::de::{Visitor as _, value::Error};
+use service::sql::rusqlite::{Row, Statement, types::ValueRef};
+
+use crate::{
+    decode::{self, Decoder},
+    js::{Key, Value},
+    types::{Path, Type},
+};
+
+/// Reads the rows of one execution of a statement.
+pub(crate) enum RowReader {
+    /// Makes an object with a property for each column.
+    Untyped(Vec<Key>),
+    /// Makes an object of this type. The list has the column of each field.
+    Fields(Rc<Type>, Vec<Option<usize>>),
+    /// Reads the only column.
+    Column(Rc<Type>),
+    /// The columns don't fit the type, for this reason.
+    Unfit(String),
+}
+
+impl RowReader {
+    pub(crate) fn new(kind: Option<&Rc<Type>>, statement: &Statement<'_>) -> Self {
+        let Some(kind) = kind else {
+            return Self::Untyped(statement.column_names().map(Key::new).collect());
+        };
+        let Type::Object(object) = &**kind else {
+            return match statement.column_count() {
+                1 => Self::Column(kind.clone()),
+                count => Self::Unfit(format!("the row has {count} columns, so its type must be an object")),
+            };
+        };
+        let names: Vec<&str> = statement.column_names().collect();
+        let mut columns = Vec::with_capacity(object.fields.len());
+        for field in &object.fields {
+            let exact = names.iter().position(|name| *name == field.name);
+            let column = exact.or_else(|| names.iter().position(|name| name.eq_ignore_ascii_case(&field.name)));
+            if column.is_none() && !matches!(*field.kind, Type::Optional(_)) {
+                return Self::Unfit(format!("the row has no column {}, but {}", field.name, names.join(", ")));
+            }
+            columns.push(column);
+        }
+        Self::Fields(kind.clone(), columns)
+    }
+
+    pub(crate) fn read(&self, row: &Row<'_>) -> Result<Value, String> {
+        let root = Path::Root("row");
+        match self {
+            Self::Untyped(keys) => {
+                let object = Value::object();
+                keys.iter().enumerate().for_each(|(at, key)| object.set_key(key, untyped(row.get_ref_unwrap(at))));
+                Ok(object)
+            }
+            Self::Fields(kind, columns) => {
+                let Type::Object(object) = &**kind else { unreachable!("`new` has checked the type") };
+                let mut values = Vec::with_capacity(columns.len());
+                for (field, column) in object.fields.iter().zip(columns) {
+                    values.push(match column {
+                        Some(at) => typed(&field.kind, row.get_ref_unwrap(*at), Path::Field(&root, &field.name))?,
+                        None => Value::UNDEFINED,
+                    });
+                }
+                Ok(object.make(values))
+            }
+            Self::Column(kind) => typed(kind, row.get_ref_unwrap(0), Path::Root("the column")),
+            Self::Unfit(why) => Err(why.clone()),
+        }
+    }
+}
+
+fn untyped(column: ValueRef<'_>) -> Value {
+    match column {
+        ValueRef::Null => Value::NULL,
+        ValueRef::Integer(integer) => Value::integer(integer.into()),
+        ValueRef::Real(number) => number.into(),
+        ValueRef::Text(text) => (&*String::from_utf8_lossy(text)).into(),
+        ValueRef::Blob(bytes) => bytes.into(),
+    }
+}
+
+fn typed(kind: &Type, column: ValueRef<'_>, path: Path<'_>) -> Result<Value, String> {
+    let decoder = Decoder::new(kind, path);
+    let value: Result<Value, Error> = match (kind.required(), column) {
+        (_, ValueRef::Null) => decoder.visit_unit(),
+        (Type::Union(variants), _) => {
+            let fitting = variants.iter().find_map(|variant| typed(variant, column, path).ok());
+            return fitting.ok_or_else(|| format!("{path} must be {kind}"));
+        }
+        (Type::Boolean, ValueRef::Integer(integer @ (0 | 1))) => decoder.visit_bool(integer == 1),
+        (_, ValueRef::Integer(integer)) => decoder.visit_i64(integer),
+        (_, ValueRef::Real(number)) => decoder.visit_f64(number),
+        (_, ValueRef::Blob(bytes)) => decoder.visit_bytes(bytes),
+        (Type::List(..) | Type::Record(_) | Type::Object(_) | Type::Json, ValueRef::Text(json)) => {
+            let value = decode::from_json(kind, &String::from_utf8_lossy(json), path);
+            return value.map_err(|why| format!("can't read the JSON in {path}: {why}"));
+        }
+        (_, ValueRef::Text(text)) => decoder.visit_str(&String::from_utf8_lossy(text)),
+    };
+    value.map_err(|error| error.to_string())
+}

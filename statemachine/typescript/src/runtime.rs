@@ -1,0 +1,116 @@
+//! Starts QuickJS, runs its jobs, and calls the functions that `runtime/index.js` provides to the engine.
+
+use std::{
+    cell::{OnceCell, RefCell},
+    ptr,
+};
+
+use crate::{
+    binding::add_functions,
+    call, context, definition, faults,
+    js::{CONTEXT, Result, Thrown, Value, context},
+    loader, natives,
+    quickjs::*,
+    statement, types,
+};
+
+/// How much of the stack of 1 MiB scripts may use before they get a `RangeError`: about 1,900 calls, which the host
+/// allows from feature level 5 on. SQLite needs the rest.
+const STACK_BYTES: size_t = 512 << 10;
+
+thread_local! {
+    /// The object `$native`, with the engine's functions. The runtime adds its own to it.
+    static NATIVE: OnceCell<Value> = const { OnceCell::new() };
+    /// The rejected promises that have no handler so far.
+    static UNHANDLED: RefCell<Vec<Value>> = const { RefCell::new(Vec::new()) };
+}
+
+// SAFETY, for all calls of QuickJS in this file: `start` has made the runtime and the context, which are never freed.
+
+pub(crate) fn runtime() -> *mut JSRuntime {
+    unsafe { JS_GetRuntime(context()) }
+}
+
+/// Creates the context, unless it exists.
+pub(crate) fn start() {
+    if !context().is_null() {
+        return;
+    }
+    faults::set_panic_hook();
+    unsafe {
+        let runtime = JS_NewRuntime();
+        JS_SetMaxStackSize(runtime, STACK_BYTES);
+        JS_SetHostPromiseRejectionTracker(runtime, Some(track_rejection), ptr::null_mut());
+        CONTEXT.set(JS_NewContext(runtime));
+    }
+    let (native, global) = (Value::object(), Value::global());
+    for install in [types::install, statement::install, context::install, natives::install, definition::install] {
+        install(&native);
+    }
+    loader::install();
+    add_functions(&global.get("Math").expect("QuickJS has Math"), &[(c"random", call::random_number)]);
+    global.set("$native", native.clone());
+    NATIVE.with(|cell| drop(cell.set(native)));
+}
+
+/// Calls a function that the runtime has added to `$native`.
+pub(crate) fn call_hook(name: &str, arguments: &[Value]) -> Result<Value> {
+    NATIVE.with(|native| native.get().expect("the engine has started").get(name))?.call(arguments)
+}
+
+unsafe extern "C" fn track_rejection(
+    _: *mut JSContext,
+    promise: JSValue,
+    _: JSValue,
+    is_handled: bool,
+    _: *mut c_void,
+) {
+    UNHANDLED.with_borrow_mut(|promises| match is_handled {
+        true => drop(promises.iter().rposition(|known| known.raw() == promise).map(|at| promises.remove(at))),
+        false => promises.extend(unsafe { Value::checked(JS_DupValue(context(), promise)) }),
+    });
+}
+
+/// Runs all jobs, and returns a function's result, or what it resolves to if it is a promise.
+///
+/// A rejection that nobody handles is thrown too, so that a forgotten `await` doesn't hide an error.
+pub(crate) fn settle(result: Result<Value>) -> Result<Value> {
+    let result = result?;
+    while unsafe { JS_IsJobPending(runtime()) } {
+        if unsafe { JS_ExecutePendingJob(runtime(), &mut ptr::null_mut()) } < 0 {
+            return Err(Thrown);
+        }
+    }
+    let unhandled = UNHANDLED.take();
+    let result = outcome(result);
+    match unhandled.into_iter().next() {
+        Some(promise) if result.is_ok() => outcome(promise),
+        _ => result,
+    }
+}
+
+fn outcome(value: Value) -> Result<Value> {
+    let settled = || unsafe { Value::checked(JS_PromiseResult(context(), value.raw())) };
+    #[allow(non_upper_case_globals)]
+    match unsafe { JS_PromiseState(context(), value.raw()) } {
+        JSPromiseStateEnum_JS_PROMISE_FULFILLED => settled(),
+        JSPromiseStateEnum_JS_PROMISE_REJECTED => Err(Thrown::new(settled()?)),
+        JSPromiseStateEnum_JS_PROMISE_PENDING => Err(Thrown::type_error(
+            "a promise is still pending at the end of the call, which can't wait: use cx.after() or cx.fetch()",
+        )),
+        _ => Ok(value),
+    }
+}
+
+/// Frees the cycles that a call for a log entry has left. quickjs/collector.c says how.
+pub(crate) fn collect() {
+    unsafe { engine_collect(runtime()) }
+}
+
+/// Prepares the heap for calls, at the end of the build, and again after `init`.
+pub(crate) fn fix_heap() {
+    unsafe {
+        engine_fix_heap(runtime());
+        engine_renew_arenas(runtime());
+    }
+}

@@ -1,0 +1,247 @@
+//! The script as a service: what `#[service]` generates for one in Rust.
+
+use std::{cell::RefCell, collections::BTreeMap};
+
+use serde::{Deserialize, Serialize, Serializer, de::MapAccess};
+use serde_json::value::RawValue;
+use service::{
+    __private::{no_method, no_query},
+    Accounts, Context, Interface, Profile, Saved, Service, User, Webhook, sql,
+};
+use statemachine::abi;
+
+use crate::{
+    call::{self, Phase},
+    context,
+    decode::{self, Decoder},
+    definition::{self, Function, Role, TimerMethods},
+    encode::{self, Typed},
+    faults,
+    js::{self, Thrown, Value},
+    runtime, statement,
+    types::{Path, Type},
+};
+
+/// The user who may ask which variables calls have changed. Only operators can act as this user.
+const OPERATOR: &str = "operator:variables";
+const TIMERS: &[Role] = &[Role::Timer, Role::Answer];
+
+/// The state besides the tables. The script's variables aren't a part of it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Script {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    accounts: Option<RefCell<Accounts>>,
+}
+
+#[derive(Deserialize)]
+struct WebhookArguments {
+    webhook: Webhook,
+}
+
+#[derive(Deserialize)]
+struct LoginArguments {
+    profile: Profile,
+}
+
+/// A result or a refusal of a function. If it has another type than declared, the call traps.
+struct Returned<'a>(&'a Function, Typed<'a>);
+
+impl Serialize for Returned<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self(Function { place, name, .. }, typed) = self;
+        typed.serialize(serializer).map_err(|error| abi::trap(&format!("{place}: in {name}, {error}")))
+    }
+}
+
+impl Script {
+    /// Calls a function with `cx` and two more arguments. Returns its result, or the error of its `Refusal`. Any other
+    /// exception traps.
+    fn invoke(&self, cx: &mut Context<'_>, function: &Function, arguments: [Value; 2]) -> Result<Value, Value> {
+        let (definition, [first, second]) = (definition::get(), arguments);
+        let arguments = [definition.context.clone(), first, second];
+        let result = call::lend(cx, self.accounts.as_ref(), || run_to_end(|| function.run.call(&arguments)));
+        result.map_err(|thrown| {
+            let exception = thrown.take();
+            let error = exception.is_instance_of(&definition.refusal).then(|| exception.get("error").ok()).flatten();
+            error.unwrap_or_else(|| abi::trap(&faults::describe_at(&exception, Some(&function.place))))
+        })
+    }
+
+    /// Calls a function for a log entry, and answers with its result. A `Refusal` undoes the call.
+    fn execute(&self, cx: &mut Context<'_>, function: &Function, arguments: [Value; 2]) {
+        call::begin(Phase::Entry, cx.time_us());
+        match (function.role, self.invoke(cx, function, arguments)) {
+            (Role::Request | Role::LoggedIn, Ok(value)) => {
+                cx.reply(&Returned(function, Typed::new(&function.returns, &value, "result")));
+            }
+            (Role::Webhook | Role::UnsignedWebhook, Ok(value)) => match context::webhook_response(&value) {
+                Ok(response) => cx.answer_webhook(response),
+                Err(thrown) => abi::trap(&faults::describe_at(&thrown.take(), Some(&function.place))),
+            },
+            (_, Ok(_)) => {}
+            (_, Err(error)) => cx.refuse(&Returned(function, Typed::new(&function.fails, &error, "refusal"))),
+        }
+        runtime::collect();
+    }
+
+    fn answer(&self, cx: &mut Context<'_>, function: &Function, arguments: Value) {
+        call::begin(Phase::Query, cx.time_us());
+        sql::follow_tables();
+        match self.invoke(cx, function, [arguments, Value::UNDEFINED]) {
+            Ok(value) => cx.reply(&Returned(function, Typed::new(&function.returns, &value, "result"))),
+            Err(error) => cx.fail(&Returned(function, Typed::new(&function.fails, &error, "refusal"))),
+        }
+    }
+
+    fn notify(&self, cx: &mut Context<'_>, role: Role) {
+        if let Some(function) = definition::get().functions.iter().find(|function| function.role == role) {
+            self.execute(cx, function, [Value::UNDEFINED; 2]);
+        }
+    }
+}
+
+/// Calls a function of the script, runs its jobs, and checks that it has run its statements.
+fn run_to_end(call: impl FnOnce() -> js::Result<Value>) -> js::Result<Value> {
+    let value = runtime::settle(call())?;
+    match statement::take_forgotten() {
+        Some(text) => Err(Thrown::type_error(format!("sql`{text}` has never run: add .run()"))),
+        None => Ok(value),
+    }
+}
+
+fn read_arguments<'de, A: MapAccess<'de>>(function: &Function, mut arguments: A) -> Result<Value, A::Error> {
+    arguments.next_value_seed(Decoder::of_arguments(&function.arguments, &function.name))
+}
+
+impl Service for Script {
+    // The module's description and interface come from `definition`.
+    const APP: &'static str = "script";
+    const VERSION: &'static str = env!("CARGO_PKG_VERSION");
+    const SCHEMA: u32 = 1;
+    const MIGRATES_FROM: &'static [u32] = &[];
+    const TIMERS: bool = true;
+    const TABLES: Option<fn() -> sql::Definition> = Some(|| definition::get().tables.definition());
+
+    fn describe(_: &mut Interface) {}
+
+    fn timer_methods() -> Option<TimerMethods> {
+        Some(definition::get().timers)
+    }
+
+    fn begin(config: &[u8]) -> Result<Self, String> {
+        let accounts = definition::get().has_accounts.then(RefCell::default);
+        let config = str::from_utf8(config).map_err(|_| "the configuration isn't UTF-8")?;
+        call::begin(Phase::Init, 0);
+        let begun = run_to_end(|| runtime::call_hook("begin", &[config.into()]));
+        begun.map_err(|thrown| faults::describe(&thrown.take()))?;
+        call::take_untimely().map_or(Ok(()), Err)?;
+        runtime::fix_heap();
+        Ok(Self { accounts })
+    }
+
+    fn restored(_: u32, state: Saved) -> Result<Self, String> {
+        let Self { accounts } = state.read()?;
+        Ok(Self { accounts: definition::get().has_accounts.then(|| accounts.unwrap_or_default()) })
+    }
+
+    fn request<'de, A: MapAccess<'de>>(
+        &mut self,
+        cx: &mut Context<'_>,
+        method: &str,
+        mut arguments: A,
+    ) -> Result<(), A::Error> {
+        let roles = [Role::Request, Role::Webhook, Role::UnsignedWebhook, Role::LoggedIn];
+        let Some(function) = definition::get().find(method, &roles) else {
+            let Some(accounts) = self.accounts.as_mut().filter(|_| method == "$account") else {
+                return self.query(cx, method, arguments);
+            };
+            match accounts.get_mut().execute(cx, arguments.next_value()?) {
+                Ok(()) => cx.reply(&()),
+                Err(error) => cx.refuse(&error),
+            }
+            return Ok(());
+        };
+        let argument = match function.role {
+            Role::Request => Some(read_arguments(function, arguments)?),
+            Role::LoggedIn => {
+                let LoginArguments { profile } = arguments.next_value()?;
+                cx.admit_profile(self, profile).map(context::profile)
+            }
+            role => {
+                let WebhookArguments { webhook } = arguments.next_value()?;
+                cx.admit_webhook(method, role == Role::UnsignedWebhook, webhook).as_ref().map(context::webhook)
+            }
+        };
+        if let Some(argument) = argument {
+            self.execute(cx, function, [argument, Value::UNDEFINED]);
+        }
+        Ok(())
+    }
+
+    fn query<'de, A: MapAccess<'de>>(
+        &self,
+        cx: &mut Context<'_>,
+        method: &str,
+        mut arguments: A,
+    ) -> Result<(), A::Error> {
+        let definition = definition::get();
+        match (definition.find(method, &[Role::Query]), &self.accounts) {
+            (Some(function), _) => self.answer(cx, function, read_arguments(function, arguments)?),
+            (_, Some(accounts)) if method == "$account" => {
+                match accounts.borrow().answer(cx, arguments.next_value()?) {
+                    Ok(value) => cx.reply(&value),
+                    Err(error) => cx.fail(&error),
+                }
+            }
+            _ if method == "$variables" && cx.user().is_some_and(|user| user.as_str() == OPERATOR) => {
+                arguments.next_value::<serde::de::IgnoredAny>()?;
+                match runtime::call_hook("changedVariables", &[]) {
+                    Ok(names) => cx.reply(&Typed::new(&Type::Json, &names, "variables")),
+                    Err(thrown) => cx.fail(&faults::describe(&thrown.take())),
+                }
+            }
+            _ if definition.find(method, &[Role::Request]).is_some() => return Err(no_query(method)),
+            _ => {
+                let methods =
+                    definition.functions.iter().filter(|known| matches!(known.role, Role::Request | Role::Query));
+                return Err(no_method(method, &methods.map(|known| known.name.as_str()).collect::<Vec<_>>()));
+            }
+        }
+        Ok(())
+    }
+
+    fn timer<'de, A: MapAccess<'de>>(
+        &mut self,
+        cx: &mut Context<'_>,
+        method: &str,
+        arguments: A,
+    ) -> Result<(), A::Error> {
+        let function = definition::get().find(method, TIMERS).ok_or_else(|| no_method(method, &[]))?;
+        let arguments = read_arguments(function, arguments)?;
+        let answer = if function.role == Role::Answer { context::answer(cx) } else { Value::UNDEFINED };
+        self.execute(cx, function, [arguments, answer]);
+        Ok(())
+    }
+
+    fn convert_timer(call: &str) -> Option<String> {
+        let (method, arguments) = serde_json::from_str::<BTreeMap<String, &RawValue>>(call).ok()?.pop_first()?;
+        let kind = &definition::get().find(&method, TIMERS)?.arguments;
+        let arguments = decode::from_json(kind, arguments.get(), Path::Root(&method)).ok()?;
+        Some(format!("{{\"{method}\":{}}}", encode::to_json(kind, &arguments, &method).map_err(Thrown::take).ok()?))
+    }
+
+    fn user_of(&self, caller: User) -> Option<User> {
+        match &self.accounts {
+            Some(accounts) => accounts.borrow().user_of(caller),
+            None => Some(caller),
+        }
+    }
+
+    fn connected(&mut self, cx: &mut Context<'_>) {
+        self.notify(cx, Role::Connected);
+    }
+
+    fn disconnected(&mut self, cx: &mut Context<'_>) {
+        self.notify(cx, Role::Disconnected);
+    }
+}

@@ -1,0 +1,205 @@
+//! The tag `sql`, and the statements that it makes.
+
+use std::cell::Cell;
+
+use service::sql::{self, rusqlite::types::Value as SqlValue};
+
+use crate::{
+    binding::{Arguments, Class, add_functions},
+    call, encode, faults,
+    js::{Kind, Result, Thrown, Value, safe_integer},
+    quickjs::engine_is_template,
+    rows::RowReader,
+    runtime,
+    types::Type,
+};
+
+/// A statement or a fragment: text with a `?` for each parameter.
+#[derive(Default)]
+struct Statement {
+    text: String,
+    parameters: Vec<SqlValue>,
+    /// Whether the statement changes rows, and has neither run nor become a part of another one.
+    is_forgotten: Cell<bool>,
+}
+
+thread_local! {
+    static CLASS: Class<Statement> = const { Class::new() };
+    /// The texts of the current call's statements that are forgotten so far.
+    static FORGOTTEN: Cell<Vec<String>> = const { Cell::new(Vec::new()) };
+}
+
+pub(crate) fn install(native: &Value) {
+    add_functions(native, &[(c"sql", template), (c"sqlList", list), (c"sqlJson", json)]);
+    let prototype = CLASS.with(|class| class.register(c"Sql"));
+    add_functions(&prototype, &[(c"run", run), (c"all", all), (c"one", one), (c"first", first)]);
+}
+
+/// Returns the text of a statement that the call has made to change rows, but has never run.
+pub(crate) fn take_forgotten() -> Option<String> {
+    FORGOTTEN.take().pop()
+}
+
+impl Statement {
+    /// Appends a parameter, or the text and the parameters of a fragment.
+    fn push(&mut self, value: &Value) -> Result<()> {
+        if let Some(fragment) = CLASS.with(|class| class.content(value)) {
+            fragment.mark_used();
+            self.text += &fragment.text;
+            // A fragment may end in a comment.
+            self.text += if fragment.text.contains("--") { "\n" } else { "" };
+            self.parameters.extend_from_slice(&fragment.parameters);
+        } else {
+            self.text.push('?');
+            self.parameters.push(parameter(value)?);
+        }
+        Ok(())
+    }
+
+    fn mark_used(&self) {
+        if self.is_forgotten.replace(false) {
+            let mut texts = FORGOTTEN.take();
+            texts.iter().rposition(|text| *text == self.text).map(|at| texts.swap_remove(at));
+            FORGOTTEN.set(texts);
+        }
+    }
+
+    fn into_value(self) -> Result<Value> {
+        CLASS.with(|class| class.wrap(self))
+    }
+}
+
+fn parameter(value: &Value) -> Result<SqlValue> {
+    let converted = match value.kind() {
+        Kind::Undefined | Kind::Null => Some(SqlValue::Null),
+        Kind::Boolean(value) => Some(SqlValue::Integer(value.into())),
+        // SQLite would store NaN as null.
+        Kind::Number(number) if number.is_nan() => None,
+        Kind::Number(number) => Some(safe_integer(number).map_or(SqlValue::Real(number), SqlValue::Integer)),
+        Kind::BigInt => value.as_big_int().and_then(|integer| integer.try_into().ok()).map(SqlValue::Integer),
+        Kind::String => Some(SqlValue::Text(value.to_text()?.into_owned())),
+        Kind::Object | Kind::Symbol => value.as_bytes().map(SqlValue::Blob),
+    };
+    converted.ok_or_else(|| {
+        let advice = match value.kind() {
+            Kind::Object => "use sql.list() for several values, sql.json() for JSON, and getTime() for a Date",
+            _ => "a column holds numbers, integers of 64 bits, strings and bytes",
+        };
+        Thrown::type_error(format!("{} can't be a parameter of SQL: {advice}", faults::describe_value(value)))
+    })
+}
+
+fn template(arguments: &Arguments<'_>) -> Result<Value> {
+    // SAFETY: the function only reads the value.
+    if !unsafe { engine_is_template(arguments.get(0).raw()) } {
+        return Err(Thrown::type_error("write sql`…` without parentheses, so that values never become text"));
+    }
+    let mut statement = Statement { text: String::with_capacity(120), ..Statement::default() };
+    for (at, text) in arguments.get(0).elements()?.iter().enumerate() {
+        if at > 0 {
+            statement.push(arguments.get(at))?;
+        }
+        if text.kind() != Kind::String {
+            return Err(Thrown::type_error("the statement has an invalid escape sequence: write \\\\ for a backslash"));
+        }
+        statement.text += &text.to_text()?;
+    }
+    if call::has_tables() && changes_rows(&statement.text) {
+        statement.is_forgotten.set(true);
+        let mut texts = FORGOTTEN.take();
+        texts.push(statement.text.clone());
+        FORGOTTEN.set(texts);
+    }
+    statement.into_value()
+}
+
+fn changes_rows(text: &str) -> bool {
+    let Some((verb, rest)) = text.trim_ascii_start().split_at_checked(6) else { return false };
+    ["insert", "update", "delete"].iter().any(|known| verb.eq_ignore_ascii_case(known))
+        && rest.starts_with(|next: char| next.is_ascii_whitespace())
+}
+
+fn list(arguments: &Arguments<'_>) -> Result<Value> {
+    let separator = arguments.get(1);
+    if !arguments.get(0).is_array()
+        || !(separator.is_nullish() || CLASS.with(|class| class.content(separator).is_some()))
+    {
+        return Err(Thrown::type_error("sql.list takes an array, and perhaps a separator such as sql` and `"));
+    }
+    let mut statement = Statement::default();
+    for (at, value) in arguments.get(0).elements()?.iter().enumerate() {
+        match at {
+            0 => {}
+            _ if separator.is_nullish() => statement.text += ", ",
+            _ => statement.push(separator)?,
+        }
+        statement.push(value)?;
+    }
+    statement.into_value()
+}
+
+fn json(arguments: &Arguments<'_>) -> Result<Value> {
+    let parameters = vec![SqlValue::Text(encode::to_json(&Type::Json, arguments.get(0), "value")?)];
+    Statement { text: "?".to_owned(), parameters, ..Statement::default() }.into_value()
+}
+
+/// Executes the statement `this`, and returns its first `limit` rows, by the type in the first argument.
+fn execute(arguments: &Arguments<'_>, limit: usize) -> Result<Vec<Value>> {
+    let statement = CLASS.with(|class| class.content(arguments.this));
+    let statement = statement.ok_or_else(|| Thrown::type_error("this isn't a statement of sql`…`"))?;
+    if !call::has_tables() {
+        return Err(Thrown::type_error("only methods, timers and `init` can run SQL; tables are made by migrations"));
+    }
+    statement.mark_used();
+    let kind = if arguments.get(0).is_nullish() { None } else { Some(Type::of(arguments.get(0))?) };
+    let executed = sql::with_statement(&statement.text, |prepared| {
+        if prepared.parameter_count() != statement.parameters.len() {
+            return Ok(Err("write each parameter as ${…}, without quotes around it, and not as ?".to_owned()));
+        }
+        for (at, value) in statement.parameters.iter().enumerate() {
+            prepared.raw_bind_parameter(at + 1, value)?;
+        }
+        let (mut rows, mut reader, mut values) = (prepared.raw_query(), None, Vec::new());
+        while let Some(row) = rows.next()? {
+            if values.len() < limit {
+                match reader.get_or_insert_with(|| RowReader::new(kind.as_ref(), row.as_ref())).read(row) {
+                    Ok(value) => values.push(value),
+                    Err(why) => return Ok(Err(why)),
+                }
+            }
+            // A statement that writes must run to its end, where SQLite checks its foreign keys.
+            if values.len() == limit && limit > 0 && row.as_ref().readonly() {
+                break;
+            }
+        }
+        Ok(Ok(values))
+    });
+    match executed {
+        Ok(values) => values.map_err(Thrown::type_error),
+        Err(error) => {
+            use sql::ErrorKind::{Check, ForeignKey, NotNull, Raised, Unique};
+            let is_constraint = matches!(error.kind(), Unique | ForeignKey | NotNull | Check | Raised);
+            Err(sql_error(&error.to_string(), is_constraint))
+        }
+    }
+}
+
+fn sql_error(message: &str, is_constraint: bool) -> Thrown {
+    runtime::call_hook("sqlError", &[message.into(), is_constraint.into()]).map_or(Thrown, Thrown::new)
+}
+
+fn run(arguments: &Arguments<'_>) -> Result<Value> {
+    execute(arguments, 0).map(|_| (sql::changes() as f64).into())
+}
+
+fn all(arguments: &Arguments<'_>) -> Result<Value> {
+    execute(arguments, usize::MAX).map(Value::array)
+}
+
+fn one(arguments: &Arguments<'_>) -> Result<Value> {
+    execute(arguments, 1)?.pop().ok_or_else(|| sql_error("the statement returned no row; first() allows that", false))
+}
+
+fn first(arguments: &Arguments<'_>) -> Result<Value> {
+    Ok(execute(arguments, 1)?.pop().into())
+}

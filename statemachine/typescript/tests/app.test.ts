@@ -1,0 +1,110 @@
+// The engine's semantics: `replicator test statemachine/typescript/tests`.
+import { Refusal } from "replicator";
+import { expect, start, test } from "replicator/test";
+
+import app from "./app";
+
+test("values keep their types through arguments, columns and results", async () => {
+  const { anonymous } = start(app);
+  const [amount, picture] = [2n ** 63n - 1n, new Uint8Array([0, 255])];
+  const item = await anonymous.add({ name: "Käse 🧀", amount, picture });
+  expect(item).toEqual({ id: 1, name: "Käse 🧀", amount, is_open: true, tags: ["Käse 🧀"], picture });
+  expect((await anonymous.add({ name: "small" })).picture).toBeNull();
+  expect(await anonymous.raw()).toEqual(["bigint", "number"]);
+  const args = { shape: { kind: "circle", radius: 0.1 }, any: { big: -(2n ** 60n), list: [null, 1.5] } } as const;
+  expect(await anonymous.echo({ ...args, any: { ...args.any, list: [...args.any.list] } })).toMatchObject(args);
+});
+
+test("values are parameters and never text", async () => {
+  const { anonymous } = start(app);
+  for (const name of ["a", "') or ('1' = '1", "?"]) await anonymous.add({ name });
+  expect(await anonymous.names({ among: ["') or ('1' = '1", "z"] })).toEqual(["') or ('1' = '1"]);
+  expect(await anonymous.names({ among: [] })).toEqual([]);
+  expect(await anonymous.names()).toHaveLength(3);
+});
+
+test("a refusal undoes the rows and the events of its request", async () => {
+  const service = start(app);
+  await service.anonymous.add({ name: "tea", amount: 5n });
+  await expect(service.anonymous.add({ name: "tea" })).rejects.toThrow("tea exists");
+  expect(await service.events("items")).toEqual([{ Added: { name: "tea" } }]);
+  const refusal = await service.anonymous.take({ name: "tea", count: 7 }).catch((error: unknown) => error);
+  expect(refusal instanceof Refusal && refusal.error).toEqual({ missing: 2 });
+  expect(await service.anonymous.take({ name: "tea", count: 5 })).toBe(0);
+});
+
+test("a fault undoes its request, and names the line", async () => {
+  const { anonymous } = start(app);
+  for (const [how, message] of Object.entries({
+    exception: "SyntaxError",
+    pending: "still pending",
+    unawaited: "lost",
+    forgotten: "has never run",
+    text: "without parentheses",
+    parameter: "can't be a parameter",
+    rounded: "row.n must be a safe integer",
+    result: 'result must be a safe integer, but is "seven"',
+    recursion: "RangeError",
+  })) {
+    await expect(anonymous.fail({ how })).rejects.toThrow(new RegExp(`app\\.ts:\\d+: .*${message}`));
+  }
+  await expect(anonymous.fail({ how: "exception" })).rejects.toThrow("app.ts:50: ");
+  await expect(anonymous.write_in_query()).rejects.toThrow("read-only");
+  expect(await anonymous.notes()).toEqual([]);
+  expect(await anonymous.nest({ levels: 1000 })).toBe(1000);
+});
+
+test("time, randomness and the user come from the log", async () => {
+  const service = start(app, { time: new Date("2031-05-06T07:08:09Z") });
+  const [first, second] = [await service.anonymous.world(), await (await service.signUp("Ann")).world()];
+  expect(new Date(first.now).toISOString()).toMatch(/^2031-05-06T07:08:09/);
+  expect(first.random).not.toBe(second.random);
+  expect([first.user, second.user]).toEqual([null, "account:Ann"]);
+});
+
+test("timers run, repeat, are cancelled, and are undone by a refusal", async () => {
+  const service = start(app);
+  const { remind, cancel, notes } = service.anonymous;
+  for (const text of ["once", "refused"]) await remind({ text });
+  expect(await cancel({ id: await remind({ text: "cancelled" }) })).toBe(true);
+  await remind({ text: "again", repeats: true });
+  await remind({ text: "again", repeats: true });
+  await service.advance({ seconds: 61 });
+  await service.advance({ seconds: 60 });
+  expect(await notes()).toEqual(["once", "again", "again"]);
+});
+
+test("a fetch has only the author's secrets, and its timer gets the answer", async () => {
+  const service = start(app);
+  for (const text of ["{secret:key}", "second"]) await service.anonymous.send({ text });
+  const [first, second] = await service.fetches();
+  expect(first.headers).toMatchObject({ authorization: "Bearer {secret:key}", title: "{secret:}key}" });
+  expect([first.method, first.json()]).toEqual(["POST", { text: "{secret:key}" }]);
+  await first.answer({ json: { n: 2n ** 60n }, headers: { "x-id": "7" } });
+  await second.fail("timeout");
+  expect(await service.anonymous.notes()).toEqual([`mail ${2n ** 60n} 7`, "mail timeout null"]);
+});
+
+test("nodes call webhooks, loggedIn, connected and init", async () => {
+  const service = start(app, { config: { greeting: "hello" } });
+  expect((await service.webhook("paid", { form: { sum: "3 €" } })).json()).toEqual({ method: "POST" });
+  expect((await service.webhook("paid", { query: { mode: "test" } })).status).toBe(409);
+  expect((await service.webhook("paid", { unsigned: true })).status).toBe(401);
+  await expect(service.logIn("openid:https://id.example#6", { name: "Eve" })).rejects.toThrow("verify");
+  await service.logIn("openid:https://id.example#7", { name: "Ann", isEmailVerified: true });
+  await service.connect();
+  const notes = ["hello", "paid 3 €", "openid:https://id.example#7 is Ann", "connected 32"];
+  expect(await service.anonymous.notes()).toEqual(notes);
+});
+
+test("collections spare what variables hold, and fit a request however much that is", async () => {
+  const { churn, hoard_is_whole } = start(app).anonymous;
+  for (let round = 1; round <= 60; round++) expect(await churn({ length: 500, kept: 2500 })).toBe(round * 2500);
+  for (const from of [0, 70_000, 145_000]) expect(await hoard_is_whole({ from, to: from + 5000 })).toBe(true);
+});
+
+test("dead cycles are freed, also if a variable has held them", async () => {
+  const { waste } = start(app).anonymous;
+  // Either kind of cycle would need more than the 4 GiB that a module can have.
+  for (let round = 0; round < 600; round++) await waste();
+});
