@@ -37,6 +37,7 @@ mod resume;
 mod services;
 mod sessions;
 mod snapshots;
+mod sql;
 mod street;
 mod swap;
 mod tls;

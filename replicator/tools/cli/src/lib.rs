@@ -11,6 +11,7 @@ mod erase;
 pub mod export;
 pub mod failure;
 mod fetches;
+mod import;
 pub mod init;
 pub mod interface;
 mod limits;
@@ -28,6 +29,7 @@ mod recover;
 mod replay;
 mod signals;
 mod snapshot;
+mod sql;
 pub mod status;
 mod stopped;
 mod timers;
@@ -69,8 +71,12 @@ pub enum Command {
     Query(call::query::QueryArgs),
     /// Print the events of topics as they arrive
     Listen(listen::ListenArgs),
-    /// Write the module's data as JSON lines or CSV: of a running cluster, of a backup, or as of a time
+    /// Run SQL on the module's tables: of a running cluster, of a backup, or as of a time
+    Sql(sql::SqlArgs),
+    /// Write the module's data as JSON lines, CSV or a SQLite file: of a running cluster, of a backup, or as of a time
     Export(export::ExportArgs),
+    /// Fill the module's tables from a SQLite file, or one table from a CSV file
+    Import(import::ImportArgs),
     /// Add, remove or replace nodes, or change the primary
     #[command(subcommand)]
     Member(member::MemberCommand),
@@ -223,7 +229,9 @@ impl Command {
                 Self::Call(args) => call::run(args).await,
                 Self::Query(args) => call::query::run(args).await,
                 Self::Listen(args) => listen::run(args).await,
+                Self::Sql(args) => sql::run(args).await,
                 Self::Export(args) => export::run(args).await,
+                Self::Import(args) => import::run(args).await,
                 Self::Member(command) => member::run(command).await,
                 Self::Module(command) => module::run(command).await,
                 Self::Limits(args) => limits::run(args).await,

@@ -18,15 +18,22 @@ pub struct CsvWriter<W> {
     out: W,
     /// Whether to write for countries with a decimal comma, where Excel expects semicolons between cells.
     has_semicolons: bool,
+    /// Whether an empty text is written as `""`, which tells it from null.
+    quotes_empty_text: bool,
 }
 
 impl<W: Write> CsvWriter<W> {
     /// Begins a file with the names of its columns.
     pub fn begin(mut out: W, columns: &[String], has_semicolons: bool) -> io::Result<Self> {
         out.write_all(BYTE_ORDER_MARK.as_bytes())?;
-        let mut writer = Self { out, has_semicolons };
+        let mut writer = Self { out, has_semicolons, quotes_empty_text: false };
         writer.write_row(columns.iter().map(|column| Value::from(column.as_str())))?;
         Ok(writer)
+    }
+
+    /// Writes empty texts as `""` from now on, so that an import can tell them from null.
+    pub(super) fn quoting_empty_text(self) -> Self {
+        Self { quotes_empty_text: true, ..self }
     }
 
     /// Writes a row. Null is an empty cell, and arrays and objects are written as JSON.
@@ -35,9 +42,12 @@ impl<W: Write> CsvWriter<W> {
         let mut is_blank = true;
         for (column, cell) in cells.into_iter().enumerate() {
             let text = self.cell_text(cell.borrow());
-            is_blank = column == 0 && text.is_empty();
+            let is_quoted = text.contains([',', ';', '"', '\t', '\r', '\n'])
+                || text.trim() != text
+                || (self.quotes_empty_text && cell.borrow() == "");
+            is_blank = column == 0 && text.is_empty() && !is_quoted;
             self.out.write_all(if column == 0 { b"" } else { separator.as_bytes() })?;
-            match text.contains([',', ';', '"', '\t', '\r', '\n']) {
+            match is_quoted {
                 true => write!(self.out, "\"{}\"", text.replace('"', "\"\""))?,
                 false => self.out.write_all(text.as_bytes())?,
             }
@@ -65,7 +75,7 @@ impl<W: Write> CsvWriter<W> {
 
 /// Whether a spreadsheet would take a text for a formula, or change it to a number or a date. A text that begins with an
 /// apostrophe counts too, so that a reader can always remove the first one.
-fn would_be_interpreted(text: &str) -> bool {
+pub(crate) fn would_be_interpreted(text: &str) -> bool {
     let visible = text.trim_start_matches(|c: char| c.is_whitespace() || c.is_control());
     if text.starts_with(['\'', '\t', '\r', '\n']) || visible.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠'])
     {

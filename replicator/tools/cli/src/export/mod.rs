@@ -1,25 +1,29 @@
-//! `replicator export`: writes the data of a module as JSON lines or CSV.
+//! `replicator export`: writes the data of a module as JSON lines or CSV, or its tables as a SQLite file.
 
 mod csv;
+mod row_set;
 mod rows;
 mod state;
+mod tables;
 
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io::{self, IsTerminal as _},
+    io::{self, IsTerminal as _, Write as _},
     path::{Path, PathBuf},
 };
 
 use anyhow::Context as _;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use indicatif::ProgressBar;
-use replicator_offline::{Collection, ReadableState};
+use replicator_offline::Replay;
 use replicator_storage::restrict_umask;
 use serde_json::{Value, json};
 
 pub use self::csv::CsvWriter;
-use self::{
+use self::row_set::{RowSet, field_sets, names, select};
+pub(crate) use self::{
+    csv::would_be_interpreted,
     rows::{RowFormat, RowWriter},
     state::StateArgs,
 };
@@ -27,19 +31,23 @@ use crate::{
     ClusterArgs, Failure,
     new_file::NewFile,
     output::{self, EscapingStdout},
-    replay::source::on_machine_thread,
+    replay::{source::on_machine_thread, state::module_state},
     run_until_signal,
 };
+
+/// The usual extensions of SQLite files.
+pub(crate) const SQLITE_EXTENSIONS: [&str; 4] = ["db", "db3", "sqlite", "sqlite3"];
 
 #[derive(Debug, Args)]
 #[command(
     mut_arg("endpoints", |arg| arg.required(false).required_unless_present("from")),
-    after_help = "The collections are the lists, sets and maps of the state. Their items are the rows, and the key of a map is the column $key.
+    after_help = "The collections are the tables, lists, sets and maps of the state. Their items are the rows, and the key of a map is the column $key.
 All other values are in the collection _fields. The state is rebuilt on this computer, so the cluster doesn't pause.
 
 Examples:
   replicator export --list
   replicator export orders --file orders.csv
+  replicator export --file shop.sqlite
   replicator export --dir all --format csv --from last-night.snapshot
   replicator export customers --at '2026-12-22 14:00' | jq .email"
 )]
@@ -49,9 +57,9 @@ pub struct ExportArgs {
     /// Only list the collections, with their columns and numbers of rows
     #[arg(long, conflicts_with_all = ["file", "dir", "format"])]
     list: bool,
-    /// Default: csv for a file whose name ends so, and otherwise jsonl
+    /// Default: csv for a file whose name ends so, sqlite for .sqlite and .db, and otherwise jsonl
     #[arg(long, value_enum)]
-    format: Option<RowFormat>,
+    format: Option<FileFormat>,
     /// Write CSV for Excel in countries with a decimal comma: with semicolons between the cells
     #[arg(long)]
     semicolons: bool,
@@ -70,29 +78,84 @@ pub struct ExportArgs {
     cluster: ClusterArgs,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum FileFormat {
+    /// One JSON object on each line
+    Jsonl,
+    /// For spreadsheets
+    Csv,
+    /// All tables as one database file
+    Sqlite,
+}
+
 pub(super) async fn run(args: ExportArgs) -> Result<(), Failure> {
     restrict_umask();
     // Returning drops the unfinished file, which deletes it.
-    run_until_signal(args.export()).await?
+    match args.format() {
+        FileFormat::Sqlite => run_until_signal(args.export_database()).await?,
+        FileFormat::Jsonl | FileFormat::Csv => run_until_signal(args.export_rows()).await?,
+    }
+}
+
+/// Whether a file's name ends with one of `extensions`, in any case of letters.
+pub(crate) fn has_extension(file: &Path, extensions: &[&str]) -> bool {
+    file.extension().is_some_and(|given| extensions.iter().any(|extension| given.eq_ignore_ascii_case(extension)))
 }
 
 impl ExportArgs {
-    async fn export(&self) -> Result<(), Failure> {
+    fn format(&self) -> FileFormat {
+        let ends_with = |extensions: &[&str]| self.file.as_deref().is_some_and(|file| has_extension(file, extensions));
+        match self.format {
+            Some(format) => format,
+            None if self.semicolons || ends_with(&["csv"]) => FileFormat::Csv,
+            None if ends_with(&SQLITE_EXTENSIONS) => FileFormat::Sqlite,
+            None => FileFormat::Jsonl,
+        }
+    }
+
+    async fn export_database(&self) -> Result<(), Failure> {
+        let Some(path) = self.file.as_deref().filter(|_| self.collection.is_none()) else {
+            return Err(Failure::Usage("a SQLite file holds all tables: give --file, and name no collection".into()));
+        };
+        // SQLite would apply the journal of an earlier database to the new one.
+        if let Some(journal) = journals_of(path).into_iter().find(|journal| journal.exists()) {
+            let why = format!("{} belongs to another database: remove it, or name another file", journal.display());
+            return Err(Failure::Usage(why));
+        }
+        let file = NewFile::begin(path, Some(self.force))?;
+        let mut out = File::create(&file.scratch)?;
+        let read = move |replay: Replay<'_>| {
+            let state = module_state(replay)?;
+            let no_tables = || Failure::Usage("the module has no tables: give --format jsonl or csv".into());
+            let database = state.database().ok_or_else(no_tables)?;
+            out.write_all(&database).context("can't write the database")?;
+            Ok((database.len(), names(&field_sets(&state)?)))
+        };
+        let ((bytes, left_out), mut json) = self.state.rebuild(&self.cluster, read).await?;
+        if !left_out.is_empty() {
+            let note = format!("the file lacks the data outside of tables, which --dir exports: {left_out}");
+            output::print_remark(self.cluster.format(), &note);
+        }
+        let text = format!("{}: a database of {}", moment(&json), output::bytes(bytes as u64));
+        json["bytes"] = bytes.into();
+        file.finish_with(self.cluster.format(), json, || text)
+    }
+
+    async fn export_rows(&self) -> Result<(), Failure> {
         let path = self.file.as_deref().filter(|file| *file != Path::new("-"));
         let file = path.map(|path| NewFile::begin(path, Some(self.force))).transpose()?;
         if let Some(dir) = &self.dir {
             fs::create_dir_all(dir).with_context(|| format!("can't make {}", dir.display()))?;
         }
-        let (state, mut json) = self.state.rebuild(&self.cluster).await?;
         let wanted = self.collection.clone();
-        let collections = in_background(move || select(&state, wanted.as_deref())).await?;
+        let read = move |replay: Replay<'_>| select(&module_state(replay)?, wanted.as_deref());
+        let (collections, mut json) = self.state.rebuild(&self.cluster, read).await?;
         let writer = self.writer(&collections)?;
-        let rows = collections.iter().map(Collection::rows).sum();
+        let rows = collections.iter().map(RowSet::rows).sum();
         let bar = output::bar("exporting", rows, "{prefix} {wide_bar} {pos}/{len} rows");
         let described = match (&self.dir, &file) {
             _ if self.list => {
-                in_background(move || Ok(collections.iter().map(|one| describe(one, one.table().columns)).collect()))
-                    .await?
+                in_background(move || Ok(collections.iter().map(|one| describe(one, one.columns())).collect())).await?
             }
             (Some(dir), _) => self.write_folder(dir, collections, writer, &bar).await?,
             (None, Some(file)) => write(collections, writer, File::create(&file.scratch)?, &bar).await?,
@@ -110,10 +173,8 @@ impl ExportArgs {
         }
     }
 
-    fn writer(&self, collections: &[Collection]) -> Result<RowWriter, Failure> {
-        let extension = self.file.as_deref().and_then(Path::extension);
-        let is_csv = self.semicolons || extension.is_some_and(|extension| extension.eq_ignore_ascii_case("csv"));
-        let format = self.format.unwrap_or(if is_csv { RowFormat::Csv } else { RowFormat::Jsonl });
+    fn writer(&self, collections: &[RowSet]) -> Result<RowWriter, Failure> {
+        let format = if self.format() == FileFormat::Csv { RowFormat::Csv } else { RowFormat::Jsonl };
         let names_collection = self.collection.is_none() && self.dir.is_none() && !self.list;
         if format == RowFormat::Csv && names_collection && collections.len() > 1 {
             let names = names(collections);
@@ -125,13 +186,13 @@ impl ExportArgs {
     async fn write_folder(
         &self,
         dir: &Path,
-        collections: Vec<Collection>,
+        collections: Vec<RowSet>,
         writer: RowWriter,
         bar: &ProgressBar,
     ) -> Result<Vec<Value>, Failure> {
         let (mut taken, mut files, mut described) = (BTreeSet::new(), Vec::new(), Vec::new());
         for collection in collections {
-            let name = format!("{}.{}", file_stem(&collection.name, &mut taken), writer.extension());
+            let name = format!("{}.{}", file_stem(collection.name(), &mut taken), writer.extension());
             let file = NewFile::begin(&dir.join(&name), Some(self.force))?;
             described.extend(write(vec![collection], writer, File::create(&file.scratch)?, bar).await?);
             described.last_mut().expect("one collection was written")["file"] = name.into();
@@ -142,15 +203,13 @@ impl ExportArgs {
     }
 }
 
-/// Returns the collection `wanted`, or else all of them.
-fn select(state: &ReadableState, wanted: Option<&str>) -> Result<Vec<Collection>, Failure> {
-    let Some(wanted) = wanted else { return Ok(state.collections()) };
-    let unknown = || format!("there is no collection {wanted:?}; the state has {}", names(&state.collections()));
-    Ok(vec![state.collection(wanted).ok_or_else(|| Failure::Usage(unknown()))?])
-}
-
-fn names(collections: &[Collection]) -> String {
-    collections.iter().map(|collection| collection.name.as_str()).collect::<Vec<_>>().join(", ")
+/// Returns the paths at which SQLite looks for the write-ahead log and the rollback journal of a database.
+pub(crate) fn journals_of(database: &Path) -> [PathBuf; 2] {
+    ["-wal", "-journal"].map(|suffix| {
+        let mut path = database.as_os_str().to_owned();
+        path.push(suffix);
+        path.into()
+    })
 }
 
 /// Returns a file name without extension that stays within its folder, and that isn't `taken` in any case of letters.
@@ -165,21 +224,21 @@ fn file_stem(collection: &str, taken: &mut BTreeSet<String>) -> String {
 
 /// Writes the rows of `collections` to `out`, and describes each collection.
 async fn write(
-    collections: Vec<Collection>,
+    collections: Vec<RowSet>,
     writer: RowWriter,
     mut out: impl io::Write + Send + 'static,
     bar: &ProgressBar,
 ) -> Result<Vec<Value>, Failure> {
     let bar = bar.clone();
     in_background(move || {
-        let each = |one| Ok(describe(one, writer.write(one, &mut out, &bar).context("can't write the rows")?));
+        let each = |one: &RowSet| Ok(describe(one, one.write(writer, &mut out, &bar).context("can't write the rows")?));
         collections.iter().map(each).collect()
     })
     .await
 }
 
-fn describe(collection: &Collection, columns: Vec<String>) -> Value {
-    json!({ "name": collection.name, "rows": collection.rows(), "columns": columns })
+fn describe(collection: &RowSet, columns: Vec<String>) -> Value {
+    json!({ "name": collection.name(), "rows": collection.rows(), "columns": columns })
 }
 
 fn summary(state: &Value, collections: &[Value]) -> String {
@@ -188,14 +247,18 @@ fn summary(state: &Value, collections: &[Value]) -> String {
         let columns: Vec<_> =
             collection["columns"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         let name = output::escape(collection["name"].as_str().unwrap_or_default());
-        table.add_row([name, collection["rows"].to_string(), columns.join(", ")]);
+        table.add_row([name, collection["rows"].to_string(), output::escape(&columns.join(", "))]);
     }
+    format!("{}\n{}", moment(state), output::table_text(&mut table))
+}
+
+fn moment(state: &Value) -> String {
     let time = output::utc(state["time_us"].as_i64().unwrap_or_default());
-    format!("the state after entry {} of {time}\n{}", state["log_index"], output::table_text(&mut table))
+    format!("the state after entry {} of {time}", state["log_index"])
 }
 
 /// Runs `work` on a thread with a large stack, so that this thread can notice signals meanwhile.
-async fn in_background<T: Send + 'static>(
+pub(crate) async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     tokio::task::spawn_blocking(|| on_machine_thread(work)).await?

@@ -1,10 +1,11 @@
-//! Writes the rows of collections, as JSON lines or CSV.
+//! Writes the rows of collections and tables, as JSON lines or CSV.
 
 use std::io::{self, BufWriter, Write};
 
 use clap::ValueEnum;
 use indicatif::ProgressBar;
-use replicator_offline::{Collection, Packed, Table};
+use replicator_offline::{Collection, Packed};
+use serde::Serialize;
 use serde_json::Value;
 
 use super::CsvWriter;
@@ -13,9 +14,10 @@ use super::CsvWriter;
 const COLLECTION: &str = "$collection";
 /// How many rows are written between updates of the progress bar.
 const PROGRESS_ROWS: u64 = 1_024;
+const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum RowFormat {
+pub(crate) enum RowFormat {
     /// One JSON object on each line
     Jsonl,
     /// For spreadsheets
@@ -24,11 +26,11 @@ pub(super) enum RowFormat {
 
 /// How rows are written.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RowWriter {
-    pub(super) format: RowFormat,
-    pub(super) has_semicolons: bool,
+pub(crate) struct RowWriter {
+    pub(crate) format: RowFormat,
+    pub(crate) has_semicolons: bool,
     /// Whether each JSON line names its collection.
-    pub(super) names_collection: bool,
+    pub(crate) names_collection: bool,
 }
 
 impl RowWriter {
@@ -41,7 +43,7 @@ impl RowWriter {
 
     /// Writes all rows of a collection, and returns its columns.
     pub(super) fn write(self, collection: &Collection, out: impl Write, bar: &ProgressBar) -> io::Result<Vec<String>> {
-        let (table, mut out) = (collection.table(), BufWriter::with_capacity(256 << 10, out));
+        let (table, mut out) = (collection.table(), BufWriter::with_capacity(BUFFER_BYTES, out));
         let start = bar.position();
         let mut rows = (1..).zip(table.rows()).map(|(number, row)| {
             if number % PROGRESS_ROWS == 0 || number == collection.rows() {
@@ -55,20 +57,42 @@ impl RowWriter {
                 let cell = |cell: Option<Packed<'_>>| cell.map_or(Value::Null, Packed::to_cell);
                 rows.try_for_each(|row| csv.write_row(row.into_iter().map(cell)))?;
             }
-            RowFormat::Jsonl => self.write_lines(&collection.name, &table, rows, &mut out)?,
+            RowFormat::Jsonl => self.write_lines(&collection.name, &table.columns, rows.map(Ok), &mut out)?,
         }
         out.flush()?;
         Ok(table.columns.clone())
     }
 
-    fn write_lines<'a>(
+    /// Writes the rows of a table, or the result of SQL.
+    pub(crate) fn write_table(
         self,
         name: &str,
-        table: &Table<'_>,
-        rows: impl Iterator<Item = Vec<Option<Packed<'a>>>>,
+        columns: &[String],
+        mut rows: impl Iterator<Item = io::Result<Vec<Value>>>,
+        out: impl Write,
+    ) -> io::Result<()> {
+        let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
+        match self.format {
+            RowFormat::Csv => {
+                let mut csv = CsvWriter::begin(&mut out, columns, self.has_semicolons)?.quoting_empty_text();
+                rows.try_for_each(|row| csv.write_row(row?))?;
+            }
+            RowFormat::Jsonl => {
+                let rows = rows.map(|row| Ok(row?.into_iter().map(Some).collect()));
+                self.write_lines::<Value>(name, columns, rows, &mut out)?;
+            }
+        }
+        out.flush()
+    }
+
+    fn write_lines<T: Serialize>(
+        self,
+        name: &str,
+        columns: &[String],
+        rows: impl Iterator<Item = io::Result<Vec<Option<T>>>>,
         out: &mut impl Write,
     ) -> io::Result<()> {
-        let keys: Vec<String> = table.columns.iter().map(|name| format!("{}:", Value::from(name.as_str()))).collect();
+        let keys: Vec<String> = columns.iter().map(|name| format!("{}:", Value::from(name.as_str()))).collect();
         let (begin, first_separator) = match self.names_collection {
             true => (format!("{{\"{COLLECTION}\":{}", Value::from(name)), ","),
             false => ("{".to_owned(), ""),
@@ -76,7 +100,7 @@ impl RowWriter {
         for row in rows {
             out.write_all(begin.as_bytes())?;
             let mut separator = first_separator;
-            for (key, cell) in keys.iter().zip(row).filter_map(|(key, cell)| Some((key, cell?))) {
+            for (key, cell) in keys.iter().zip(row?).filter_map(|(key, cell)| Some((key, cell?))) {
                 out.write_all(separator.as_bytes())?;
                 out.write_all(key.as_bytes())?;
                 serde_json::to_writer(&mut *out, &cell)?;

@@ -1,10 +1,10 @@
-//! Rebuilds the state that is to be exported.
+//! Rebuilds the state of a cluster or a backup on this computer, for exports and SQL.
 
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use replicator_machine::keep_memory_once;
-use replicator_offline::{History, OfflineError, PointInTime, ReadableState, Replay};
+use replicator_offline::{History, OfflineError, PointInTime, Replay};
 use replicator_types::LogIndex;
 use serde_json::{Value, json};
 
@@ -16,17 +16,13 @@ use crate::{
         online::{Reach, Replica},
     },
     output::{self, Format},
-    replay::{
-        last_entry_to_apply,
-        source::Source,
-        state::{readable_state, run},
-    },
+    replay::{last_entry_to_apply, source::Source, state::run},
     snapshot::until::parse_time,
 };
 
-/// Whose state is exported, and of which moment.
+/// Whose state is read, and of which moment.
 #[derive(Debug, Args)]
-pub(super) struct StateArgs {
+pub(crate) struct StateArgs {
     /// Read a saved snapshot, a stopped node's data folder or a fixture, instead of a running cluster
     #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["node", "before_activation"])]
     from: Option<PathBuf>,
@@ -45,8 +41,21 @@ pub(super) struct StateArgs {
 }
 
 impl StateArgs {
-    /// Returns the state, and a description of its moment and its module.
-    pub(super) async fn rebuild(&self, cluster: &ClusterArgs) -> Result<(ReadableState, Value), Failure> {
+    /// Whether the present state of a running cluster is meant.
+    pub(crate) const fn is_live(&self) -> bool {
+        self.from.is_none() && self.at.is_none() && self.index.is_none() && !self.before_activation
+    }
+
+    pub(crate) fn node(&self) -> Option<&str> {
+        self.node.as_deref()
+    }
+
+    /// Rebuilds the state, and returns what `read` makes of it, with a description of its moment and its module.
+    pub(crate) async fn rebuild<T: Send + 'static>(
+        &self,
+        cluster: &ClusterArgs,
+        read: impl FnOnce(Replay<'_>) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<(T, Value), Failure> {
         keep_memory_once();
         let (format, at) = (cluster.format(), self.at);
         let index =
@@ -58,7 +67,11 @@ impl StateArgs {
                 Source::Log(Box::new(Replica::choose(cluster, self.node.as_deref()).await?.download(reach).await?))
             }
         };
-        in_background(move || replay(source.history(), index, at, format)).await
+        in_background(move || {
+            let (replay, described) = replay(source.history(), index, at, format)?;
+            Ok((read(replay)?, described))
+        })
+        .await
     }
 }
 
@@ -77,7 +90,7 @@ fn replay(
     index: Option<LogIndex>,
     at_us: Option<i64>,
     format: Format,
-) -> Result<(ReadableState, Value), Failure> {
+) -> Result<(Replay<'_>, Value), Failure> {
     let begins_later = |at_us, begin_us| {
         let (at, begin) = (output::utc(at_us), output::utc(begin_us));
         Failure::Usage(format!(
@@ -106,5 +119,5 @@ fn replay(
         "module": machine.stats().module_description,
         "module_sha256": machine.active_module().map(|module| module.to_string()),
     });
-    Ok((readable_state(replay)?, described))
+    Ok((replay, described))
 }

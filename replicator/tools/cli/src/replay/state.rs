@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use replicator_machine::{AppliedEntry, Entry, Machine, QueryOutcome};
-use replicator_offline::{History, OfflineError, Packed, ReadableState, Replay, Tally, client_response};
+use replicator_offline::{History, ModuleState, OfflineError, Packed, ReadableState, Replay, Tally, client_response};
 use replicator_types::{LogIndex, Position};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -97,13 +97,21 @@ pub(super) fn print(
 }
 
 /// Returns the state that a replay has reached. Frees the machine before the state is read.
-pub(crate) fn readable_state(mut replay: Replay<'_>) -> Result<ReadableState, Failure> {
+fn readable_state(replay: Replay<'_>) -> Result<ReadableState, Failure> {
+    decode_state(&module_state(replay)?)
+}
+
+/// Lets the module write the state that a replay has reached, and frees the machine.
+pub(crate) fn module_state(mut replay: Replay<'_>) -> Result<ModuleState, Failure> {
     let bar = output::bar("reading the state", 0, "{prefix} {spinner} {bytes}");
-    let state = match replay.module_state(&mut |bytes| bar.set_position(bytes)) {
-        Err(OfflineError::ModuleRefused(why)) => return Err(anyhow!("the module can't write its state: {why}").into()),
-        state => state?,
-    };
-    drop(replay);
+    match replay.module_state(&mut |bytes| bar.set_position(bytes)) {
+        Err(OfflineError::ModuleRefused(why)) => Err(anyhow!("the module can't write its state: {why}").into()),
+        state => Ok(state?),
+    }
+}
+
+/// Decodes a state for people, without its tables.
+pub(crate) fn decode_state(state: &ModuleState) -> Result<ReadableState, Failure> {
     let own_form = "this module keeps its state in a form of its own, which can't be read as JSON: that is for services, \
                     and for modules that show their records";
     state.readable()?.ok_or_else(|| Failure::Usage(own_form.into()))

@@ -1,0 +1,120 @@
+use serde_json::json;
+
+use super::*;
+use crate::export::{RowFormat, RowWriter};
+
+fn table() -> Table {
+    let column = |name, kind| json!({ "name": name, "type": kind, "not_null": name == "tag", "default": null });
+    let columns = [
+        ("id", "INTEGER"),
+        ("first_name", "varchar(20)"),
+        ("price", "REAL"),
+        ("total", "decimal(10,2)"),
+        ("born", "DATE"),
+        ("photo", "BLOB"),
+        ("extra", ""),
+        ("tag", "TEXT"),
+    ];
+    let mut columns = columns.map(|(name, kind)| column(name, kind)).to_vec();
+    columns.push(json!({ "name": "stock", "type": "INT", "not_null": true, "default": "5" }));
+    serde_json::from_value(json!({ "name": "t", "sql": "", "indexes": [], "columns": columns })).unwrap()
+}
+
+fn read_with(file: impl AsRef<[u8]>, options: &CsvOptions) -> Result<Value, String> {
+    let rows = CsvRows::read(file.as_ref(), &table(), options).map_err(|error| format!("{error:#}"))?;
+    Ok(serde_json::Deserializer::from_slice(&rows.values).into_iter::<Value>().map(Result::unwrap).collect())
+}
+
+fn read(file: impl AsRef<[u8]>) -> Result<Value, String> {
+    read_with(file, &CsvOptions::default())
+}
+
+#[test]
+fn each_way_of_saving_gives_the_same_rows() {
+    let expected = Ok(json!([[1, "Zoë, B", 1234.5], [2, "007", 1.234]]));
+    let plain = "id,first_name,price\n1,\"Zoë, B\",1234.5\n2,007,1.234";
+    for file in [
+        plain,
+        "\u{feff}ID, First Name, Price,\r\n1, \"Zoë, B\" ,\"1,234.5\",\r\n  \r\n2.0, 007 ,1.234,\r\n,,,\r\n",
+        "\"Prices\" of 2026\rId;Export 7\r\rid;first_name;price\r1;Zoë, B;1.234,5\r2;'007;1,234\r",
+        "id\tfirst-name\tprice\n1\tZoë, B\t1\u{a0}234,50\n2\t=\"007\"\t1234E-3\n",
+        "sep=:\nid:first_name:price\n1:Zoë, B:1234.5\n2:007:1.234\n",
+    ] {
+        assert_eq!(read(file), expected, "{file}");
+    }
+    assert_eq!(read(plain.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()), expected);
+    assert_eq!(read(plain.chars().map(|c| u8::try_from(c).unwrap()).collect::<Vec<_>>()), expected);
+}
+
+#[test]
+fn options_settle_what_a_file_leaves_open() {
+    let file = b"first_name\tprice\tnote\ncr\xe8me \x80\x9f\t1,234\tx\n";
+    let mut options = CsvOptions::default();
+    assert!(read_with(file, &options).unwrap_err().contains("--encoding windows-1252"));
+    options.encoding = Some(Encoding::Windows1252);
+    assert!(read_with(file, &options).unwrap_err().contains("--skip-column \"note\""));
+    options.skip_column = vec!["Note".into()];
+    assert!(read_with(file, &options).unwrap_err().contains("can mean 1234 or 1.234: give --decimal"));
+    options.decimal = Some(DecimalMark::Point);
+    assert_eq!(read_with(file, &options), Ok(json!([["crème €Ÿ", 1234]])));
+}
+
+#[test]
+fn decimal_mark_comes_from_the_column_then_the_file_then_the_separator() {
+    assert_eq!(read("price;total\n1.234;1.234\n0.5;0,5"), Ok(json!([[1.234, 1234], [0.5, 0.5]])));
+    assert_eq!(read("id,price\n1.000,\"0,5\""), Ok(json!([[1000, 0.5]])));
+    assert_eq!(read("id;price\ntrue;1,234"), Ok(json!([[1, 1.234]])));
+}
+
+#[test]
+fn bad_row_is_named_by_its_line() {
+    for (file, expected) in [
+        ("id,first_name\r1,\"a\r\nb\"\r\rx,c", "line 5: column id: \"x\" is no number"),
+        ("id,price\n1.000,1", "line 2: column id: \"1.000\" can mean"),
+        ("id;price\n1;1.234", "line 2: column price: \"1.234\" can mean"),
+        ("id;price\n1;0,5\n2;0.5", "line 3: column price: \"0.5\" doesn't fit the decimal comma"),
+        ("id\n1.5", "no whole number"),
+        ("id\n9223372036854775808", "64 bits"),
+        ("id\n1.23457E+11", "lost digits"),
+        ("price\n1e999", "too large"),
+        ("born\n01/02/2024", "2026-12-31"),
+        ("born\n45322", "number of a day"),
+        ("photo\nabc", "hexadecimal"),
+        ("id,price\n1,0,5", "line 2: field 3, \"5\", has no name"),
+        ("id,price\n1", "line 2: it has 1 field, and the header 2"),
+        ("id,tag\n1,\"a\n2,b\n", "line 2: a quote is never closed"),
+        ("id,tag\n1,\"a\n2,\"b\"\n", "line 2: a quoted field goes on"),
+        ("tag,price\na,1\nTotal,1\n", "line 3: this seems to be a row of totals"),
+        ("id,ID\n1,2", "twice"),
+        ("1,2\n3,4", "no header with names of the columns of t: id, "),
+    ] {
+        let error = read(file).unwrap_err();
+        assert!(error.contains(expected), "{file:?}: {error}");
+    }
+}
+
+#[test]
+fn empty_field_is_null_unless_the_column_requires_a_value() {
+    let file = "id,first_name,tag,stock\n1,,,\n\"\",\"\",x,3";
+    assert_eq!(read(file), Ok(json!([[1, null, "", null], [null, "", "x", 3]])));
+    let rows = CsvRows::read(file.as_bytes(), &table(), &CsvOptions::default()).unwrap();
+    assert!(rows.insert.ends_with("\"stock\") values (?, ?, ?, coalesce(?, (5)))"), "{}", rows.insert);
+    assert_eq!(read("\"id\",\"first_name\"\n\"1\",\"\""), Ok(json!([[1, null]])));
+    assert_eq!(read("first_name\n'Tis; 1,5\0\n"), Ok(json!([["'Tis; 1,5\0"]])));
+}
+
+#[test]
+fn export_is_imported_unchanged() {
+    let columns = ["id", "first_name", "price", "born", "extra"].map(String::from);
+    let texts = ["", " a ", "007", "=1+1", "'a", "''", "=\"7\"", "a,\"b\";\r\nc", "\t", "1,5", "-"];
+    let mut rows: Vec<_> = texts.iter().map(|text| json!([i64::MIN, text, 1.234, "2024-01-31", text])).collect();
+    rows.extend([json!([1, null, -1.5e300, null, 1.5]), json!([2, "x", null, 1_700_000_000, i64::MAX])]);
+    for has_semicolons in [false, true] {
+        let (writer, mut file) =
+            (RowWriter { format: RowFormat::Csv, has_semicolons, names_collection: false }, Vec::new());
+        writer
+            .write_table("", &columns, rows.iter().map(|row| Ok(row.as_array().unwrap().clone())), &mut file)
+            .unwrap();
+        assert_eq!(read(file), Ok(json!(rows)));
+    }
+}

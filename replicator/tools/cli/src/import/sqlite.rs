@@ -1,0 +1,177 @@
+//! Converts any SQLite file to the form that a module takes: UTF-8, pages of 4,096 bytes, no journal, no auto-vacuum.
+//!
+//! SQLite writes to a database when it recovers a journal, and creates files beside it. So it opens only a copy.
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, bail, ensure};
+use rusqlite::{Connection, params_from_iter};
+
+use crate::{export::journals_of, sql::protocol::quote};
+
+const PAGE_FORMAT: &str = "pragma page_size = 4096; pragma auto_vacuum = none;";
+/// How often a file is copied, if another program changes it meanwhile.
+const COPIES_MAX: usize = 5;
+
+/// Returns the committed content of the database `file`. Writes only into the empty folder `scratch`.
+pub(super) fn normalise(file: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
+    let (copy, result) = (scratch.join("copy"), scratch.join("result"));
+    // The journals are beside the file that a link leads to.
+    copy_with_journals(&file.canonicalize()?, &copy)?;
+    let source = Connection::open(&copy)?;
+    let fault: String = source.query_row("pragma integrity_check(1)", [], |row| row.get(0))?;
+    ensure!(fault == "ok", "the database is damaged: {fault}");
+    let encoding: String = source.query_row("pragma encoding", [], |row| row.get(0))?;
+    if encoding == "UTF-8" {
+        source.execute_batch(PAGE_FORMAT)?;
+        // Unlike a vacuum in place, this keeps all rowids.
+        source.execute("vacuum into ?", [result.to_str().context("the path of TMPDIR isn't UTF-8")?])?;
+    } else {
+        copy_objects(&source, &Connection::open(&result)?)?;
+    }
+    Ok(fs::read(result)?)
+}
+
+/// Copies a database with its journals, as they were at one moment.
+fn copy_with_journals(file: &Path, copy: &Path) -> anyhow::Result<()> {
+    let parts = |path: &Path| -> Vec<PathBuf> { [path.to_owned()].into_iter().chain(journals_of(path)).collect() };
+    let version = |path: &PathBuf| fs::metadata(path).ok().map(|meta| (meta.len(), meta.modified().ok()));
+    let versions = || parts(file).iter().map(version).collect::<Vec<_>>();
+    for _ in 0..COPIES_MAX {
+        let before = versions();
+        for (from, to) in parts(file).iter().zip(parts(copy)) {
+            // Not `fs::copy`, which would make the copy of a read-only file read-only. SQLite ignores an empty journal.
+            let mut to = File::create(to).context("can't create a temporary file")?;
+            match File::open(from) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+                opened => opened.and_then(|mut from| io::copy(&mut from, &mut to)),
+            }
+            .with_context(|| format!("can't copy {}", from.display()))?;
+        }
+        if versions() == before {
+            return Ok(());
+        }
+    }
+    bail!("another program keeps changing it: stop that program, or make a copy with `.backup` of sqlite3")
+}
+
+/// Copies all objects and rows into the empty database `target`. SQLite can't change an encoding in any other way.
+fn copy_objects(source: &Connection, target: &Connection) -> anyhow::Result<()> {
+    target.execute_batch(&format!("{PAGE_FORMAT} pragma foreign_keys = off; pragma synchronous = off; begin"))?;
+    let tables =
+        "select name, sql from sqlite_schema where type = 'table' and rootpage > 0 and name not glob 'sqlite_*'";
+    for (name, sql) in text_pairs(source, tables)? {
+        target.execute_batch(&sql)?;
+        copy_rows(source, target, &name).with_context(|| format!("can't convert table {name:?}"))?;
+    }
+    if target.table_exists(None, "sqlite_sequence")? {
+        target.execute_batch("delete from sqlite_sequence")?;
+        copy_rows(source, target, "sqlite_sequence")?;
+    }
+    let indexes = "select name, sql from sqlite_schema where type = 'index' and sql is not null";
+    text_pairs(source, indexes)?.iter().try_for_each(|(_, sql)| target.execute_batch(sql))?;
+    // Views, triggers and virtual tables have no pages. Creating a virtual table would create its shadow tables again.
+    target.execute_batch("pragma writable_schema = on")?;
+    let objects = "select * from sqlite_schema where coalesce(rootpage, 0) = 0";
+    insert_all(source, objects, target, "insert into sqlite_schema values (?, ?, ?, ?, ?)")?;
+    for pragma in ["user_version", "application_id"] {
+        target.pragma_update(None, pragma, source.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0))?)?;
+    }
+    Ok(target.execute_batch("commit")?)
+}
+
+fn text_pairs(connection: &Connection, select: &str) -> rusqlite::Result<Vec<(String, String)>> {
+    connection.prepare(select)?.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
+}
+
+/// Copies the rows of a table with their rowids, to which full-text indexes refer.
+fn copy_rows(source: &Connection, target: &Connection, table: &str) -> rusqlite::Result<()> {
+    // This list has no generated columns.
+    let mut listed = source.prepare("select name from pragma_table_info(?)")?;
+    let mut columns: Vec<String> = listed.query_map([table], |row| row.get(0))?.collect::<Result<_, _>>()?;
+    let has_rowid: bool = source.query_row("select not wr from pragma_table_list(?)", [table], |row| row.get(0))?;
+    let is_free = |alias: &&str| !columns.iter().any(|column| column.eq_ignore_ascii_case(alias));
+    let rowid = ["rowid", "_rowid_", "oid"].into_iter().find(is_free).filter(|_| has_rowid);
+    columns.extend(rowid.map(str::to_owned));
+    let (names, table) = (columns.iter().map(|name| quote(name)).collect::<Vec<_>>().join(", "), quote(table));
+    let insert = format!("insert into {table} ({names}) values ({})", vec!["?"; columns.len()].join(", "));
+    insert_all(source, &format!("select {names} from {table}"), target, &insert)
+}
+
+fn insert_all(source: &Connection, select: &str, target: &Connection, insert: &str) -> rusqlite::Result<()> {
+    let (mut select, mut insert) = (source.prepare(select)?, target.prepare(insert)?);
+    let (columns, mut rows) = (select.column_count(), select.query([])?);
+    while let Some(row) = rows.next()? {
+        insert.execute(params_from_iter((0..columns).map(|at| row.get_ref_unwrap(at))))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONTENT: &str = "
+        create table notes (body text, size as (length(body)));
+        insert into notes (rowid, body) values (7, 'Zoë 名前'), (9, 'gone');
+        create virtual table search using fts5(body, content = notes);
+        insert into search (search) values ('rebuild');
+        create table ids (id integer primary key autoincrement, data unique);
+        insert into ids values (5, x'00ff'), (8, null); delete from ids where id = 8;
+        create table pairs (a, b, primary key (a, b)) without rowid; insert into pairs values (1, 2.5);
+        create index by_b on pairs (b); create view bodies as select body from notes;
+        create trigger count after insert on pairs begin insert into ids (data) values (new.a); end;
+        pragma user_version = 3;";
+
+    fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+        let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+        paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+    }
+
+    /// Creates a database with `settings`, runs `then`, and checks its conversion while it is still open.
+    fn check(settings: &str, then: &str) {
+        let (folder, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let source = Connection::open(folder.path().join("a.db")).unwrap();
+        source.execute_batch(&format!("{settings}; {CONTENT} {then}")).unwrap();
+        source.cache_flush().unwrap();
+        let before = files(folder.path());
+        let converted = normalise(&folder.path().join("a.db"), scratch.path()).unwrap();
+        assert!(files(folder.path()) == before, "the files have changed with {settings}");
+        // The page size, the journal mode, auto-vacuum and the encoding.
+        assert_eq!((&converted[16..20], &converted[52..60]), (&[16, 0, 1, 1][..], &[0, 0, 0, 0, 0, 0, 0, 1][..]));
+
+        let result = Connection::open(scratch.path().join("result")).unwrap();
+        result.execute_batch("insert into pairs values ('new', 1)").unwrap();
+        let facts = "select concat_ws('|', (select * from pragma_integrity_check), (select count(*) from bodies),
+            (select rowid || body from search('zoe')), (select group_concat(id || quote(data), ' ' order by id) from ids),
+            (select sum(b) from pairs indexed by by_b), (select * from pragma_user_version))";
+        let facts: String = result.query_row(facts, [], |row| row.get(0)).unwrap();
+        assert_eq!(facts, "ok|2|7Zoë 名前|5X'00FF' 9'new'|3.5|3", "{settings}");
+    }
+
+    #[test]
+    fn each_format_is_converted_and_left_unchanged() {
+        let fast = "pragma synchronous = off";
+        check(&format!("{fast}; pragma page_size = 512; pragma auto_vacuum = full"), "");
+        check(&format!("{fast}; pragma page_size = 65536; pragma journal_mode = wal"), "");
+        check(&format!("{fast}; pragma encoding = 'UTF-16be'; pragma auto_vacuum = 2; pragma journal_mode = wal"), "");
+    }
+
+    #[test]
+    fn hot_journal_is_rolled_back() {
+        check("pragma synchronous = off", "begin; delete from notes; drop table pairs");
+    }
+
+    #[test]
+    fn truncated_file_is_refused() {
+        let (mut source, folder) = (Connection::open_in_memory().unwrap(), tempfile::tempdir().unwrap());
+        source.execute_batch(CONTENT).unwrap();
+        fs::write(folder.path().join("cut.db"), &source.serialize("main").unwrap()[..3 * 4096]).unwrap();
+        let error = normalise(&folder.path().join("cut.db"), folder.path()).unwrap_err();
+        assert!(error.to_string().contains("malformed"), "{error}");
+    }
+}

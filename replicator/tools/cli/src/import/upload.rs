@@ -1,0 +1,91 @@
+//! Stages data in a module, and has it imported.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
+use replicator_machine::limits::Limit;
+use replicator_proto::replicator::v1 as pb;
+use serde_json::Value;
+
+use crate::{
+    ClusterArgs, Failure, output, run_until_signal,
+    sql::{
+        live::{LiveTables, OutcomeUnknown},
+        protocol::Call,
+    },
+};
+
+/// Larger chunks would delay the requests of users for longer.
+const CHUNK_BYTES_MAX: u64 = 1 << 20;
+/// Room in a request for the line before the chunk.
+const HEAD_BYTES: u64 = 128;
+const PAGE_BYTES: u64 = 64 << 10;
+
+/// Data on its way to a module. The module recognises each repeated request by `id`, so a failover does no harm.
+pub(super) struct Upload<'a> {
+    id: String,
+    data: &'a [u8],
+    chunk_bytes: usize,
+}
+
+impl<'a> Upload<'a> {
+    /// Fails if the data can't fit into the module's memory.
+    pub(super) async fn new(cluster: &ClusterArgs, data: &'a [u8]) -> Result<Self, Failure> {
+        let listed = cluster.call_any_replica(async |mut admin| admin.list_limits(pb::ListLimitsRequest {}).await);
+        let limits = listed.await?.limits;
+        let value = |limit: Limit| {
+            let found = limits.iter().find(|listed| listed.name == limit.name());
+            found.map(|found| found.value).with_context(|| format!("the node doesn't tell its {}", limit.name()))
+        };
+        let memory_bytes = value(Limit::MemoryPages)? * PAGE_BYTES;
+        if data.len() as u64 > memory_bytes {
+            let (data, memory) = (output::bytes(data.len() as u64), output::bytes(memory_bytes));
+            let advice = "`replicator limits --memory-pages` raises the limit";
+            return Err(anyhow!("the data has {data}, and the module's memory at most {memory}. {advice}").into());
+        }
+        let chunk_bytes = value(Limit::RequestBytes)?.saturating_sub(HEAD_BYTES).clamp(1, CHUNK_BYTES_MAX);
+        let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        Ok(Self { id: format!("{now_ns:x}-{:x}", std::process::id()), data, chunk_bytes: chunk_bytes.try_into()? })
+    }
+
+    pub(super) fn id(&self) -> String {
+        self.id.clone()
+    }
+
+    /// Stages the data, and sends `call`, which imports it. Returns the module's answer, and its log index.
+    pub(super) async fn import(&self, tables: &mut LiveTables, call: &Call) -> anyhow::Result<(Value, u64)> {
+        let imported = match run_until_signal(self.stage(tables)).await.flatten() {
+            Ok(()) => match run_until_signal(tables.execute_idempotent(call.encode())).await {
+                Ok(imported) => imported,
+                Err(signal) => Err(signal.context(OutcomeUnknown)),
+            },
+            // Staged data isn't in any table, so it doesn't matter whether the last chunk has arrived.
+            Err(error) if error.is::<OutcomeUnknown>() => {
+                return Err(anyhow!(
+                    "nothing was imported, as the cluster doesn't answer: `replicator status` says why"
+                ));
+            }
+            Err(error) => Err(error),
+        };
+        if imported.as_ref().is_err_and(|error| !error.is::<OutcomeUnknown>()) {
+            // An empty first chunk frees the staged data. If that fails, the next import frees it.
+            let _ = run_until_signal(tables.execute_once(self.chunk_request(0, &[]))).await;
+        }
+        imported
+    }
+
+    async fn stage(&self, tables: &mut LiveTables) -> anyhow::Result<()> {
+        let bar = output::bar("uploading", self.data.len() as u64, output::BYTES);
+        for offset in (0..self.data.len().max(1)).step_by(self.chunk_bytes) {
+            let chunk = &self.data[offset..self.data.len().min(offset + self.chunk_bytes)];
+            tables.execute_idempotent(self.chunk_request(offset, chunk)).await?;
+            bar.inc(chunk.len() as u64);
+        }
+        Ok(())
+    }
+
+    fn chunk_request(&self, offset: usize, chunk: &[u8]) -> Bytes {
+        [&Call::Stage { id: self.id(), offset }.encode()[..], b"\n", chunk].concat().into()
+    }
+}

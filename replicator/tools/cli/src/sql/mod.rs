@@ -1,0 +1,187 @@
+//! `replicator sql`: answers an operator's SQL from the tables of a module, or changes them.
+//!
+//! The module itself runs the SQL, for a user that only operators can act as (`docs/reference/guest-abi.md`). Nodes
+//! see ordinary queries and requests.
+
+pub(crate) mod live;
+mod print;
+pub(crate) mod protocol;
+
+use std::io::{self, IsTerminal as _, Read as _};
+
+use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
+use clap::Args;
+use replicator_machine::{QueryOutcome, precompile};
+use replicator_offline::{OfflineError, Replay, client_response};
+use replicator_terminal::decode;
+use replicator_types::User;
+use serde_json::{Number, Value, json};
+
+use self::{
+    live::{LiveTables, OutcomeUnknown},
+    protocol::{Call, OPERATOR, Refusal, ResultSet, check_has_tables, read_answer},
+};
+use crate::{
+    ClusterArgs, Failure,
+    export::{RowFormat, RowWriter, StateArgs},
+    output::{self, Format},
+};
+
+#[derive(Debug, Args)]
+#[command(
+    mut_arg("endpoints", |arg| arg.required(false).required_unless_present("from")),
+    after_help = "A running node answers beside its other work, so writes don't wait. A backup or an earlier state is rebuilt on this computer.
+Several statements are one transaction, and the rows of the last one that has columns are printed.
+
+Examples:
+  replicator sql --tables
+  replicator sql 'select country, count(*) from customers group by 1'
+  replicator sql 'select * from orders where customer = ?' --param 7 --format csv > orders.csv
+  replicator sql 'select count(*) from orders' --at '2026-12-22 14:00'
+  replicator sql --write < correction.sql"
+)]
+pub struct SqlArgs {
+    /// The statements, in SQLite's dialect. Default: standard input
+    sql: Option<String>,
+    /// The value of the next `?`: a number if it is written plainly, such as 7 or -1.5, and otherwise text, such as 007
+    #[arg(long = "param", value_name = "VALUE", allow_hyphen_values = true)]
+    parameters: Vec<String>,
+    /// Show the tables, views and indexes, and the applied migrations
+    #[arg(long, conflicts_with_all = ["sql", "parameters", "write", "limit", "format", "semicolons"])]
+    tables: bool,
+    /// Allow changes. They are replicated, and `replicator log changes` lists them
+    #[arg(long, conflicts_with_all = ["from", "moment"])]
+    write: bool,
+    /// Print at most this many rows
+    #[arg(long, value_name = "N")]
+    limit: Option<u32>,
+    /// Print the rows as `replicator export` does, instead of a table
+    #[arg(long, value_enum)]
+    format: Option<RowFormat>,
+    /// Print CSV for Excel in countries with a decimal comma: with semicolons between the cells
+    #[arg(long)]
+    semicolons: bool,
+    #[command(flatten)]
+    state: StateArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
+    if args.tables {
+        let (mut schema, log_index) = args.send(&Call::Tables {}).await?;
+        let text = print::schema(&serde_json::from_value(schema.clone())?);
+        schema["log_index"] = log_index.into();
+        return args.cluster.print(schema, || text);
+    }
+    let parameters = args.parameters.iter().map(|text| plain_number(text).unwrap_or_else(|| text.as_str().into()));
+    let call = Call::Sql { sql: args.text()?, parameters: parameters.collect(), limit: args.limit };
+    let (result, log_index) = args.send(&call).await.map_err(add_advice)?;
+    args.print(serde_json::from_value(result)?, log_index)
+}
+
+impl SqlArgs {
+    /// Returns the statements, from the command line or from standard input.
+    fn text(&self) -> Result<String, Failure> {
+        let text = match self.sql.as_deref() {
+            None if io::stdin().is_terminal() => String::new(),
+            None | Some("-") => {
+                let mut bytes = Vec::new();
+                io::stdin().read_to_end(&mut bytes).context("can't read standard input")?;
+                decode(&bytes).context("can't read the SQL")?.into_owned()
+            }
+            Some(text) => text.to_owned(),
+        };
+        match text.trim().is_empty() {
+            true => Err(Failure::Usage("give SQL in quotes or on standard input, or --tables".into())),
+            false => Ok(text),
+        }
+    }
+
+    /// Returns the module's answer, and the log index of the state that it is from.
+    async fn send(&self, call: &Call) -> Result<(Value, u64), Failure> {
+        let request = call.encode();
+        if !self.state.is_live() {
+            let (answer, moment) = self.state.rebuild(&self.cluster, move |replay| query(replay, &request)).await?;
+            return Ok((answer, moment["log_index"].as_u64().unwrap_or_default()));
+        }
+        let mut tables = LiveTables::connect(&self.cluster, self.state.node()).await?;
+        Ok(if self.write { tables.execute_once(request).await? } else { tables.query(request).await? })
+    }
+
+    fn print(&self, result: ResultSet, log_index: u64) -> Result<(), Failure> {
+        let (output, is_cut, rows) = (self.cluster.format(), result.is_cut, result.rows.len());
+        let changed = self.write.then(|| print::changes(result.changes, log_index));
+        match self.format.or(self.semicolons.then_some(RowFormat::Csv)) {
+            Some(format) => {
+                print::rows(result, RowWriter { format, has_semicolons: self.semicolons, names_collection: false })?;
+                changed.inspect(|changed| output::print_remark(output, changed));
+            }
+            None if output == Format::Json => {
+                let mut json = json!(result);
+                json["log_index"] = log_index.into();
+                return Ok(output::print_large_json(&json)?);
+            }
+            None => {
+                let text = print::table(&result) + &changed.unwrap_or_default();
+                output::print_text(if text.is_empty() { "no statement returns rows" } else { &text })?;
+            }
+        }
+        if is_cut {
+            output::print_remark(output, &format!("only the first {} are shown", output::count(rows, "row")));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number that is written exactly as `text`. None for `007` or `1.50`, which would lose characters.
+pub(crate) fn plain_number(text: &str) -> Option<Value> {
+    let number = text.parse::<i64>().ok().map(Number::from).or_else(|| Number::from_f64(text.parse().ok()?))?;
+    (number.to_string() == text).then(|| number.into())
+}
+
+/// Answers a query from a rebuilt state.
+fn query(mut replay: Replay<'_>, request: &Bytes) -> Result<Value, Failure> {
+    let hash = replay.machine().active_module().ok_or(OfflineError::Empty)?;
+    let module = replay.modules().module(&hash).ok_or(OfflineError::NoModule(hash))?;
+    check_has_tables(&precompile(&module)?.interface()?)?;
+    let user = User::try_from(OPERATOR.to_owned())?;
+    match replay.machine().query_as(Some(&user), None, request).map_err(OfflineError::Query)? {
+        QueryOutcome::Answered { result, .. } => {
+            Ok(read_answer(client_response(&result).map_err(|trap| Refusal::of_trap(&trap.to_string()))?)?)
+        }
+        QueryOutcome::Refused(refusal) => Err(anyhow!("{refusal}").into()),
+    }
+}
+
+/// Adds what the operator can do about a failure.
+fn add_advice(failure: Failure) -> Failure {
+    let Failure::Failed(error) = failure else { return failure };
+    let advice = match error.downcast_ref() {
+        _ if error.is::<OutcomeUnknown>() => "Look at the data before you repeat it",
+        Some(Refusal::Sql(message)) if message.contains("read-only") => "Give --write to change a running cluster",
+        Some(Refusal::OutOfFuel) => {
+            "Do less at once, or raise the limit: `replicator limits --query-fuel`, or `--apply-fuel` for --write"
+        }
+        Some(Refusal::AnswerTooLarge) => {
+            "Ask for less, for example with --limit. `replicator export` writes tables of any size"
+        }
+        _ => return Failure::Failed(error),
+    };
+    Failure::Failed(anyhow!("{}. {advice}", crate::failure::join_messages(&error).trim_end_matches('.')))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameter_is_a_number_only_if_nothing_is_lost() {
+        let numbers = ["7", "-1.5", "9223372036854775807", "2.0"].map(plain_number);
+        assert_eq!(numbers, [json!(7), json!(-1.5), json!(i64::MAX), json!(2.0)].map(Some));
+        for text in ["007", "1.50", "+41", "1e5", "9223372036854775808", "inf", "NaN", "null", "", " 7"] {
+            assert_eq!(plain_number(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Prints the results of SQL, and the schema.
+
+use std::io::{self, IsTerminal as _};
+
+use serde_json::Value;
+
+use super::protocol::{ResultSet, Schema};
+use crate::{
+    export::RowWriter,
+    output::{self, EscapingStdout},
+};
+
+/// Formats rows for people. Empty if no statement has columns.
+pub(super) fn table(ResultSet { columns, rows, .. }: &ResultSet) -> String {
+    if columns.is_empty() {
+        return String::new();
+    }
+    let mut table = output::table(&[]);
+    table.set_header(columns.iter().map(|name| one_line(name)));
+    for row in rows {
+        table.add_row(row.iter().map(|value| match value {
+            Value::Null => "NULL".to_owned(),
+            Value::String(text) => one_line(text),
+            other => match (other["blob"].as_str(), other["real"].as_str()) {
+                (Some(hex), _) => format!("x'{}'", one_line(hex)),
+                (_, Some(infinity)) => one_line(infinity),
+                _ => other.to_string(),
+            },
+        }));
+    }
+    output::table_text(&mut table)
+}
+
+/// Escapes a text for a cell, in which a tab would shift the following columns.
+fn one_line(text: &str) -> String {
+    output::escape(text).replace('\t', "\\t")
+}
+
+pub(super) fn changes(changes: u64, log_index: u64) -> String {
+    format!("changed {changes} row{} at log index {log_index}", if changes == 1 { "" } else { "s" })
+}
+
+/// Prints rows as `replicator export` does.
+pub(super) fn rows(ResultSet { columns, rows, .. }: ResultSet, writer: RowWriter) -> io::Result<()> {
+    let plain = |value| match value {
+        Value::Object(tagged) => tagged.into_values().next().unwrap_or_default(),
+        other => other,
+    };
+    let rows = rows.into_iter().map(|row| Ok(row.into_iter().map(plain).collect()));
+    match io::stdout().is_terminal() {
+        true => writer.write_table("", &distinct(columns), rows, EscapingStdout::default()),
+        false => writer.write_table("", &distinct(columns), rows, io::stdout()),
+    }
+}
+
+/// Numbers repeated names, as in `id`, `id:2`. Readers would keep only one of the columns with the same name.
+fn distinct(columns: Vec<String>) -> Vec<String> {
+    let mut names: Vec<String> = Vec::new();
+    for column in columns {
+        let numbered = (2..).map(|number| format!("{column}:{number}"));
+        let free = [column.clone()].into_iter().chain(numbered).find(|name| !names.contains(name));
+        names.extend(free);
+    }
+    names
+}
+
+/// Formats a schema as the SQL that creates it.
+pub(super) fn schema(Schema { tables, migrations }: &Schema) -> String {
+    let mut text = String::new();
+    for table in tables {
+        for statement in [&table.sql].into_iter().chain(&table.indexes) {
+            text += &format!("{};\n", output::escape_lines(&statement.replace("\r\n", "\n")));
+        }
+        text.push('\n');
+    }
+    let applied = if migrations.is_empty() { "none".to_owned() } else { output::escape(&migrations.join(", ")) };
+    format!("{text}-- applied migrations: {applied}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn table_shows_each_value_exactly_and_on_one_line() {
+        let rows = json!([[i64::MIN, "a\n\u{1b}[31m\tb"], [null, { "blob": "00ff" }], [2.0, { "real": "-inf" }]]);
+        let result = json!({ "columns": ["n", "a\nb"], "rows": rows, "changes": 0, "is_cut": false });
+        let text = table(&serde_json::from_value(result).unwrap());
+        let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
+        let first = ["-9223372036854775808", r"a\n\u001b[31m\tb"];
+        assert_eq!(lines, [["n", r"a\nb"], first, ["NULL", "x'00ff'"], ["2.0", "-inf"]]);
+    }
+
+    #[test]
+    fn columns_of_a_join_get_distinct_names() {
+        assert_eq!(distinct(["id", "id:2", "id", "a"].map(String::from).into()), ["id", "id:2", "id:3", "a"]);
+    }
+}

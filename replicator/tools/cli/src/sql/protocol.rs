@@ -1,0 +1,166 @@
+//! The calls that a module with tables answers for operators, and their answers (`docs/reference/guest-abi.md`).
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::Failure;
+
+/// The user for whom a module runs any SQL.
+pub(super) const OPERATOR: &str = "operator:sql";
+
+/// A query or request of [`OPERATOR`]. The SQL comes first, because `log changes` shows only a request's beginning.
+#[derive(Debug, Serialize)]
+pub(crate) enum Call {
+    #[serde(rename = "$sql")]
+    Sql {
+        sql: String,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        parameters: Vec<Value>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        limit: Option<u32>,
+    },
+    #[serde(rename = "$tables")]
+    Tables {},
+    /// Appends the bytes after the request's first line to the module's staging buffer.
+    #[serde(rename = "$stage")]
+    Stage { id: String, offset: usize },
+    /// Makes the staged file the database.
+    #[serde(rename = "$import_file")]
+    ImportFile { id: String, bytes: usize, applied: Option<u64>, replace: bool },
+    /// Runs `before`, and then `sql` with the values of each staged line.
+    #[serde(rename = "$import_rows")]
+    ImportRows { before: Option<String>, sql: String, id: String, bytes: usize },
+}
+
+impl Call {
+    pub(crate) fn encode(&self) -> Bytes {
+        serde_json::to_vec(self).expect("a call has only strings as keys").into()
+    }
+}
+
+/// The answer to [`Call::Sql`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ResultSet {
+    pub(super) columns: Vec<String>,
+    /// A value is null, a number, a string, `{"blob": HEX}`, or `{"real": "inf"}`.
+    pub(super) rows: Vec<Vec<Value>>,
+    /// Number of rows that were inserted, updated or deleted.
+    pub(super) changes: u64,
+    /// Whether rows were left out.
+    pub(super) is_cut: bool,
+}
+
+/// The answer to [`Call::Tables`].
+#[derive(Debug, Deserialize)]
+pub(crate) struct Schema {
+    pub(crate) tables: Vec<Table>,
+    /// Names of the applied migrations.
+    pub(crate) migrations: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Table {
+    pub(crate) name: String,
+    /// The statement that has created the table or view.
+    pub(crate) sql: String,
+    pub(crate) indexes: Vec<String>,
+    pub(crate) columns: Vec<Column>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Column {
+    pub(crate) name: String,
+    #[serde(rename = "type")]
+    pub(crate) declared_type: String,
+    pub(crate) not_null: bool,
+    /// The default value, as an expression in SQL.
+    pub(crate) default: Option<String>,
+}
+
+/// Why a module hasn't carried out a call. The call had no effect.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("{0}")]
+    Sql(String),
+    /// A staged line was refused. The first one is `row` 1.
+    #[error("{message}")]
+    Row { row: usize, message: String },
+    #[error("the SQL needs more computing time than one call may use, and had no effect")]
+    OutOfFuel,
+    #[error("the result is larger than the cluster's limit for an answer (--output-bytes), so the SQL had no effect")]
+    AnswerTooLarge,
+    #[error("{0}. `replicator limits --memory-pages` raises the limit")]
+    OutOfMemory(String),
+    #[error("{0}")]
+    Trapped(String),
+}
+
+impl Refusal {
+    /// Classifies a trap by its message, as a node or a local machine words it.
+    pub(super) fn of_trap(message: &str) -> Self {
+        let has = |words| message.contains(words);
+        if has("more computing time") || has("out of fuel") {
+            Self::OutOfFuel
+        } else if has("output list too large") {
+            Self::AnswerTooLarge
+        } else if has("memory is full") {
+            Self::OutOfMemory(message.to_owned())
+        } else {
+            Self::Trapped(message.to_owned())
+        }
+    }
+}
+
+/// Returns the value of the answer `{"ok": …}`.
+pub(super) fn read_answer(answer: &[u8]) -> Result<Value, Refusal> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    enum Answer {
+        Ok(Value),
+        Error(Reason),
+    }
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Reason {
+        Text(String),
+        Row { row: usize, message: String },
+    }
+    match serde_json::from_slice(answer) {
+        Ok(Answer::Ok(value)) => Ok(value),
+        Ok(Answer::Error(Reason::Text(message))) => Err(Refusal::Sql(message)),
+        Ok(Answer::Error(Reason::Row { row, message })) => Err(Refusal::Row { row, message }),
+        Err(_) => Err(Refusal::Sql(format!("the module answers {:.300}", String::from_utf8_lossy(answer)))),
+    }
+}
+
+/// Checks by its interface that a module knows these calls. Another module could take one for a request of its own.
+pub(super) fn check_has_tables(interface: &str) -> Result<(), Failure> {
+    if serde_json::from_str::<Value>(interface).is_ok_and(|interface| interface["tables"].is_object()) {
+        return Ok(());
+    }
+    let advice = "`replicator export` writes its data, and `replicator module new --sql` shows how to declare tables";
+    Err(Failure::Usage(format!("the module has no tables: {advice}")))
+}
+
+/// Quotes the name of a table or column for SQL.
+pub(crate) fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator_machine::TrapKind;
+
+    use super::*;
+
+    #[test]
+    fn answers_keep_integers_and_name_refusals() {
+        assert_eq!(read_answer(br#"{"ok": -9223372036854775807}"#), Ok((-i64::MAX).into()));
+        let refused = read_answer(br#"{"error": {"row": 2, "message": "no"}}"#);
+        assert_eq!(refused, Err(Refusal::Row { row: 2, message: "no".into() }));
+        assert!(read_answer(br#"{"invalid": "no method"}"#).unwrap_err().to_string().contains("no method"));
+        assert_eq!(Refusal::of_trap(&TrapKind::OutOfFuel.to_string()), Refusal::OutOfFuel);
+        assert_eq!(Refusal::of_trap(&TrapKind::OutputTooLarge.to_string()), Refusal::AnswerTooLarge);
+    }
+}

@@ -1,0 +1,139 @@
+//! Tests `replicator sql`, and the import and export of tables.
+
+mod access;
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use replicator_tests::{Cluster, CommandOutput, Scenario, find_program, module, replicator, run, run_with, scenario};
+use serde_json::{Value, json};
+
+const PEOPLE: &str = "create table people (id integer primary key, name text not null unique, zip text, debt real)";
+
+async fn sql(cluster: &Cluster, args: &[&str]) -> Result<CommandOutput> {
+    cluster.replicator(&[&["sql"], args].concat()).await
+}
+
+async fn rows(cluster: &Cluster, args: &[&str]) -> Result<Value> {
+    Ok(sql(cluster, &[args, &["-o", "json"]].concat()).await?.exits(0)?.json()?["rows"].take())
+}
+
+fn path(s: &Scenario, name: &str) -> String {
+    s.dir().join(name).display().to_string()
+}
+
+async fn sqlite3(file: &str, statements: &str) -> Result<String> {
+    Ok(run(&find_program("sqlite3")?, [file, statements], &[]).await?.exits(0)?.stdout)
+}
+
+#[test]
+fn module_without_tables_gets_no_sql() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("counter")).await?;
+        let (csv, database) = (s.file("t.csv", "a\n1\n")?.display().to_string(), path(s, "t.db"));
+        let commands = [
+            &["sql", "select 1"][..],
+            &["sql", "--write", "select 1"],
+            &["sql", "--tables", "--index", "3"],
+            &["import", &csv],
+            &["export", "--file", &database],
+        ];
+        for command in commands {
+            cluster.replicator(command).await?.exits(2)?.complains_of(&["has no tables"])?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles SQLite, and needs sqlite3: make test-all"]
+fn tables_are_queried_corrected_exported_and_imported() {
+    scenario(async |s| {
+        let limits = ["--request-bytes", "20000", "--output-bytes", "100000"];
+        let mut cluster = s.cluster_with(3, &module("bank"), &limits).await?;
+        query_and_correct(s, &cluster).await?;
+        import_and_export_csv(s, &cluster).await?;
+        import_and_export_database(s, &mut cluster).await?;
+        cluster.verify().await.map(drop)
+    });
+}
+
+async fn query_and_correct(s: &Scenario, cluster: &Cluster) -> Result<()> {
+    sql(cluster, &[PEOPLE]).await?.exits(1)?.complains_of(&["--write"])?;
+    let script =
+        format!("-- Two statements.\r\n{PEOPLE};\r\ninsert into people values (1, '=Zoë', '', 0.1 + 0.2);\r\n");
+    let from_input = ["sql", "--write", "-o", "json", "--endpoints", &cluster.endpoints()[0]];
+    let created = run_with(&replicator(), from_input, &[], script.as_bytes()).await?.exits(0)?.json()?;
+    ensure!(created["changes"] == 1, "{created}");
+    let (insert, largest) = ("insert into people values (?, 'Ann', ?, null)", i64::MAX.to_string());
+    sql(cluster, &["--write", insert, "--param", &largest, "--param", "007"]).await?.exits(0)?;
+    let half_wrong = sql(cluster, &["--write", "delete from people; select nonsense"]).await?;
+    half_wrong.exits(1)?.complains_of(&["nonsense"])?;
+
+    let select = "select id, name, zip from people order by id";
+    let expected = json!([[1, "=Zoë", ""], [i64::MAX, "Ann", "007"]]);
+    cluster.replicator(&["snapshot", "save", &path(s, "backup")]).await?.exits(0)?;
+    for source in [&[select][..], &[select, "--from", &path(s, "backup")]] {
+        let found = rows(cluster, source).await?;
+        ensure!(found == expected, "{source:?}: {found}");
+    }
+    let earlier = rows(cluster, &[select, "--index", &created["log_index"].to_string()]).await?;
+    ensure!(earlier == json!([expected[0]]), "{earlier}");
+    let first = sql(cluster, &[select, "--limit", "1", "--format", "csv"]).await?.exits(0)?;
+    ensure!(first.complains_of(&["only the first"])?.stdout == "\u{feff}id,name,zip\r\n1,'=Zoë,\"\"\r\n");
+    let schema = sql(cluster, &["--tables"]).await?.exits(0)?.stdout;
+    ensure!(schema.contains("people (id integer primary key"), "{schema}");
+    sql(cluster, &["select zeroblob(100000)"]).await?.exits(1)?.complains_of(&["--output-bytes"])?;
+    Ok(())
+}
+
+async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
+    let import = async |name: &str, content: &[u8], flags: &[&str]| {
+        cluster.replicator(&[&["import", &s.file(name, content)?.display().to_string()], flags].concat()).await
+    };
+    let many: String = (0..3_000).map(|n| format!("p{n};0{0};1.{0:03},5\r\n", n % 1_000)).collect();
+    let good = format!("Debtors\r\n\r\nName;ZIP;Debt\r\n{many}");
+    let refused = import("more.csv", format!("{good}Ann;1;1\r\n").as_bytes(), &["--table", "people"]).await?;
+    refused.exits(1)?.complains_of(&["nothing was imported", "line 3004: UNIQUE"])?;
+    cluster.replicator(&["limits", "--apply-fuel", "5000000"]).await?.exits(0)?;
+    import("People.csv", good.as_bytes(), &[]).await?.exits(1)?.complains_of(&["3000 rows", "--apply-fuel"])?;
+    cluster.replicator(&["limits", "--apply-fuel", "1000000000"]).await?.exits(0)?;
+    ensure!(rows(cluster, &["select count(*) from people"]).await? == json!([[2]]), "a part was imported");
+    import("People.csv", good.as_bytes(), &[]).await?.exits(0)?;
+    let found = rows(cluster, &["select count(*), max(zip), max(debt) from people where name like 'p%'"]).await?;
+    ensure!(found == json!([[3_000, "0999", 1_999.5]]), "{found}");
+
+    let before = cluster.replicator(&["export", "people"]).await?.exits(0)?.stdout;
+    ensure!(before.lines().count() == 3_002 && before.contains("0.30000000000000004"), "{before:.300}");
+    let csv = cluster.replicator(&["export", "people", "--semicolons"]).await?.exits(0)?.stdout;
+    import("people.csv", csv.as_bytes(), &["--replace"]).await?.exits(0)?;
+    ensure!(cluster.replicator(&["export", "people"]).await?.exits(0)?.stdout == before, "the rows have changed");
+    Ok(())
+}
+
+async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Result<()> {
+    let file = path(s, "bank.sqlite");
+    cluster.replicator(&["export", "--file", &file]).await?.exits(0)?;
+    let checked = sqlite3(&file, "pragma integrity_check; select count(*) from people").await?;
+    ensure!(checked == "ok\n3002\n", "{checked}");
+    let grow = "insert into people (name) select name || hex(zeroblob(200)) from people";
+    sqlite3(&file, &format!("pragma page_size = 1024; vacuum; pragma journal_mode = wal; {grow}")).await?;
+    let original = fs::read(&file)?;
+    cluster.replicator(&["import", &file]).await?.exits(1)?.complains_of(&["nothing was imported", "replace"])?;
+
+    // The primary dies after the first of more than a hundred chunks.
+    let primary = cluster.wait_primary().await?;
+    let logged = cluster.status(primary).await?.last_log_index;
+    let import = ["import", &file, "--replace"];
+    let (imported, killed) = tokio::join!(cluster.replicator(&import), async {
+        cluster.wait_status(primary, "has chunks", |status| status.last_log_index > logged + 5).await?;
+        cluster[primary].send_kill()
+    });
+    killed.and(imported)?.exits(0)?;
+    cluster.restart(primary).await?;
+    cluster.wait_all_serve().await?;
+    let found = rows(cluster, &["select count(*) from people"]).await?;
+    ensure!(found == json!([[6_004]]), "{found}");
+    ensure!(fs::read(&file).context("the file is gone")? == original, "the file has changed");
+    Ok(())
+}
