@@ -1,0 +1,127 @@
+// The globals that a service has besides those of the language. The editor flags all others, such as `setTimeout`,
+// `fetch` and `process`: use the context of a method instead.
+
+/** Writes to the log of every node that executes the call. `replicator dev` shows these lines. */
+declare const console: {
+  log(...values: unknown[]): void;
+  info(...values: unknown[]): void;
+  debug(...values: unknown[]): void;
+  warn(...values: unknown[]): void;
+  error(...values: unknown[]): void;
+  trace(...values: unknown[]): void;
+  group(...values: unknown[]): void;
+  groupCollapsed(...values: unknown[]): void;
+  groupEnd(): void;
+  dir(value: unknown): void;
+  table(rows: unknown): void;
+  assert(condition: unknown, ...values: unknown[]): void;
+};
+
+declare const crypto: {
+  /** Returns an id that nobody can guess, and that is equal on all replicas. Not for queries. */
+  randomUUID(): `${string}-${string}-${string}-${string}-${string}`;
+  /** Fills an array with numbers that nobody can guess, and that are equal on all replicas. Not for queries. */
+  getRandomValues<T extends ArrayBufferView>(array: T): T;
+  readonly subtle: {
+    digest(hash: "SHA-256" | "SHA-384" | "SHA-512", data: ArrayBuffer | ArrayBufferView): Promise<ArrayBuffer>;
+  };
+};
+
+declare function atob(base64: string): string;
+declare function btoa(bytes: string): string;
+declare function queueMicrotask(job: () => void): void;
+declare function structuredClone<T>(value: T, options?: { transfer?: ArrayBuffer[] }): T;
+
+declare class DOMException extends Error {
+  constructor(message?: string, name?: string);
+  readonly code: number;
+}
+
+declare class TextEncoder {
+  readonly encoding: "utf-8";
+  encode(text?: string): Uint8Array;
+  encodeInto(text: string, target: Uint8Array): { read: number; written: number };
+}
+
+declare class TextDecoder {
+  /** Reads UTF-8, UTF-16 or Windows-1252 (`latin1`). */
+  constructor(label?: string, options?: { fatal?: boolean; ignoreBOM?: boolean });
+  readonly encoding: string;
+  readonly fatal: boolean;
+  readonly ignoreBOM: boolean;
+  decode(bytes?: ArrayBufferLike | ArrayBufferView, options?: { stream?: boolean }): string;
+}
+
+declare class URL {
+  constructor(url: string | URL, base?: string | URL);
+  static canParse(url: string | URL, base?: string | URL): boolean;
+  static parse(url: string | URL, base?: string | URL): URL | null;
+  href: string;
+  readonly origin: string;
+  protocol: string;
+  username: string;
+  password: string;
+  host: string;
+  hostname: string;
+  port: string;
+  pathname: string;
+  search: string;
+  readonly searchParams: URLSearchParams;
+  hash: string;
+  toJSON(): string;
+}
+
+declare class URLSearchParams {
+  constructor(init?: string | Record<string, string> | Iterable<readonly string[]>);
+  readonly size: number;
+  append(name: string, value: string): void;
+  delete(name: string, value?: string): void;
+  get(name: string): string | null;
+  getAll(name: string): string[];
+  has(name: string, value?: string): boolean;
+  set(name: string, value: string): void;
+  sort(): void;
+  forEach(visit: (value: string, name: string, all: URLSearchParams) => void, self?: unknown): void;
+  entries(): IterableIterator<[string, string]>;
+  keys(): IterableIterator<string>;
+  values(): IterableIterator<string>;
+  [Symbol.iterator](): IterableIterator<[string, string]>;
+}
+
+// Conversions of ECMAScript 2026, which the library of TypeScript 5 lacks.
+
+interface Uint8Array {
+  toBase64(options?: { alphabet?: "base64" | "base64url"; omitPadding?: boolean }): string;
+  toHex(): string;
+}
+
+interface Uint8ArrayConstructor {
+  fromBase64(text: string, options?: { alphabet?: "base64" | "base64url" }): Uint8Array;
+  fromHex(text: string): Uint8Array;
+}
+
+// The language's library declares these methods, so they can only be struck out.
+
+interface String {
+  /** @deprecated Throws, as a service has no locales. Compare with `<` and `>`, or sort in SQL or in the page. */
+  localeCompare(other: string, locales?: unknown, options?: unknown): number;
+}
+
+interface Number {
+  /** @deprecated Throws, as a service has no locales. Use `toFixed`, or format the number in the page. */
+  toLocaleString(locales?: unknown, options?: unknown): string;
+}
+
+interface BigInt {
+  /** @deprecated Throws, as a service has no locales. Use `toString`, or format the number in the page. */
+  toLocaleString(locales?: unknown, options?: unknown): string;
+}
+
+interface Date {
+  /** @deprecated Throws, as a service has no locales. Use `toISOString`, or format the date in the page. */
+  toLocaleString(locales?: unknown, options?: unknown): string;
+  /** @deprecated Throws, as a service has no locales. Use `toISOString`, or format the date in the page. */
+  toLocaleDateString(locales?: unknown, options?: unknown): string;
+  /** @deprecated Throws, as a service has no locales. Use `toISOString`, or format the date in the page. */
+  toLocaleTimeString(locales?: unknown, options?: unknown): string;
+}

@@ -1,0 +1,94 @@
+// What a service can't use, and what it should use instead.
+//
+// Missing globals stay undefined, because packages test `typeof Intl` and then do without. `advice` explains the error
+// of a program that uses one anyway.
+
+const FORMAT = "Return the plain value, and format it in the page. Or use toFixed() or toISOString()";
+const CLOCK = "The clock stands still during a call. Date.now() is the log's time, and `module check` reports fuel";
+
+/** Names of missing globals, and the advice for them. @type {[string, string][]} */
+const MISSING = [
+  ["Intl", `A service has no locales. ${FORMAT}`],
+  ["Temporal", "Use Date, which is always in UTC. cx.at() runs timers in a time zone"],
+  ["setTimeout setImmediate", "A call can't wait. Use cx.after(), which calls a timer of the service"],
+  ["setInterval", "Use cx.every() or cx.at(), which call a timer of the service"],
+  ["clearTimeout clearInterval clearImmediate", "Use cx.cancel()"],
+  [
+    "fetch Request Response Headers FormData XMLHttpRequest AbortController AbortSignal",
+    "A call can't wait for another server. Use cx.fetch(), which gives the answer to a timer of the service",
+  ],
+  ["WebSocket EventSource EventTarget BroadcastChannel", "Clients follow live queries, and the events of cx.emit()"],
+  ["process Deno Bun", "A service has no environment. Its settings are its configuration (--app-config)"],
+  ["require module exports", "Use import and export"],
+  ["__dirname __filename localStorage sessionStorage indexedDB", "A service has no files. Keep its data in tables"],
+  ["Buffer Blob File", "Use Uint8Array with toBase64(), toHex(), TextEncoder and TextDecoder"],
+  ["ReadableStream WritableStream TransformStream", "A call gets and returns whole values. Use Uint8Array"],
+  ["window document navigator location alert", "The service runs on the nodes. Code for browsers belongs to its page"],
+  ["global self", "Use globalThis"],
+  ["performance", CLOCK],
+  ["WeakRef FinalizationRegistry", "Results mustn't depend on garbage collections. Use WeakMap, or a plain reference"],
+  ["Worker WebAssembly", "A service runs JavaScript on one thread. Write a service that computes much in Rust"],
+];
+
+/**
+ * Says what to use instead, if an error comes from a missing global.
+ * @param {unknown} error
+ * @returns {string | undefined}
+ */
+export function advice(error) {
+  const name = error instanceof ReferenceError && /^(\w+) is not defined$/.exec(error.message)?.[1];
+  return MISSING.find(([names]) => name && names.split(" ").includes(name))?.[1];
+}
+
+/** Removes the built-ins of QuickJS that answer differently from browsers, or makes them throw. */
+export function removeMisleading() {
+  for (const name of ["performance", "WeakRef", "FinalizationRegistry"]) Reflect.deleteProperty(globalThis, name);
+  const order = "Compare with < and >, after toLowerCase() if case shouldn't count, or sort in SQL or in the page";
+  refuse(String.prototype, "localeCompare", `a service has no locales. ${order}`);
+  for (const { prototype } of [Number, BigInt, Date]) {
+    refuse(prototype, "toLocaleString", `a service has no locales. ${FORMAT}`);
+  }
+  for (const name of ["toLocaleDateString", "toLocaleTimeString"]) {
+    refuse(Date.prototype, name, `a service has no locales. ${FORMAT}`);
+  }
+  for (const name of ["time", "timeLog", "timeEnd"]) refuse(console, name, CLOCK.replace("The", "the"));
+  for (const name of ["count", "countReset"]) refuse(console, name, "a service counts in its tables");
+  refuseSpecialCasing("toLocaleLowerCase", /^(az|lt|tr)\b/i);
+  refuseSpecialCasing("toLocaleUpperCase", /^(az|el|hy|lt|tr)\b/i);
+}
+
+/**
+ * Gives `owner` a method that throws.
+ * @type {(owner: object, name: string, why: string) => void}
+ */
+export function refuse(owner, name, why) {
+  define(owner, name, () => {
+    throw new TypeError(`${name}() isn't available: ${why}`);
+  });
+}
+
+/**
+ * QuickJS ignores the locale of a conversion, which is right for all languages but a few.
+ * @param {"toLocaleLowerCase" | "toLocaleUpperCase"} name
+ * @param {RegExp} languages The locales with rules of their own.
+ */
+function refuseSpecialCasing(name, languages) {
+  const convert = String.prototype[name];
+  /** @type {(this: string, locales?: string | string[]) => string} */
+  const checked = function (locales) {
+    const locale = Array.isArray(locales) ? locales[0] : locales;
+    if (languages.test(`${locale}`)) {
+      throw new RangeError(`${name}() lacks the rules of "${locale}". Replace its special letters first`);
+    }
+    return convert.call(this);
+  };
+  define(String.prototype, name, checked);
+}
+
+/**
+ * Sets a property that loops don't see, like those of the built-ins.
+ * @type {(owner: object, name: string, value: unknown) => void}
+ */
+export function define(owner, name, value) {
+  Object.defineProperty(owner, name, { value, writable: true, configurable: true });
+}

@@ -1,0 +1,27 @@
+// What all web APIs do with their arguments and classes.
+
+/**
+ * Converts an argument to a string without lone surrogates.
+ * @param {unknown} value
+ */
+export function toText(value) {
+  return `${value}`.toWellFormed();
+}
+
+/**
+ * Returns the bytes of a buffer or a view, without copying them.
+ * @param {unknown} value
+ */
+export function toBytes(value) {
+  if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
+  if (value instanceof ArrayBuffer || value instanceof SharedArrayBuffer) return new Uint8Array(value);
+  throw new TypeError("expected a Uint8Array or an ArrayBuffer. new TextEncoder().encode(text) makes one of a text");
+}
+
+/**
+ * Makes `Object.prototype.toString` name a class, which is how many packages recognise its instances.
+ * @param {{ name: string, prototype: object }} type
+ */
+export function setTag(type) {
+  Object.defineProperty(type.prototype, Symbol.toStringTag, { value: type.name, configurable: true });
+}
