@@ -128,6 +128,9 @@ declare module "replicator" {
     readonly error: Json;
   }
 
+  /** Throws a `Refusal`, also within an expression: `const user = cx.user ?? refuse("log in first")`. */
+  export function refuse(error: Json): never;
+
   /** What every call knows. `Date.now()` is the time of the log entry. */
   export interface QueryContext {
     /** The caller, such as `account:ann`. Null for anonymous callers, and in timers. */

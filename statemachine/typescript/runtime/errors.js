@@ -11,6 +11,11 @@ export class Refusal extends Error {
 }
 Refusal.prototype.name = "Refusal";
 
+/** @type {(error: unknown) => never} */
+export function refuse(error) {
+  throw new Refusal(error);
+}
+
 export class SqlError extends Error {
   /**
    * @param {string} message

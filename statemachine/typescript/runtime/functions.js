@@ -51,7 +51,10 @@ export function request(args, returns, run) {
 }
 
 /** @type {(args: Fields, returns: Type, run: Run) => Declaration} */
-export const query = (args, returns, run) => new Declaration("query", args, returns, run);
+export function query(args, returns, run) {
+  if (!run) throw new TypeError("query() takes the arguments, the result's type and a function: query({}, t.int, …)");
+  return new Declaration("query", args, returns, run);
+}
 
 /** @type {(args: Fields, run: Run) => Declaration} */
 export const timer = (args, run) => new Declaration("timer", args, t.void, run);

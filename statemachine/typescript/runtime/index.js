@@ -9,7 +9,7 @@ import { advice } from "./globals/missing.js";
 import { begin } from "./service.js";
 import { changedVariables, rememberVariables } from "./variables.js";
 
-export { Refusal, SqlError } from "./errors.js";
+export { Refusal, SqlError, refuse } from "./errors.js";
 export { onAnswer, query, request, timer, webhook } from "./functions.js";
 export { configuration, service } from "./service.js";
 export { t } from "./types.js";
