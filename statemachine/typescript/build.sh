@@ -15,11 +15,11 @@ quickjs/build.sh "$RQUICKJS_SYS" "$target/quickjs"
 
 # As in `make modules`, panic messages get paths that don't depend on the machine.
 library=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')
-flags="--remap-path-prefix=$root=. --remap-path-prefix=$library -C embed-bitcode=yes"
+flags="--remap-path-prefix=$root=. --remap-path-prefix=$library"
 export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS=$flags
 export MODULE_RUSTC_WRAPPER=${RUSTC_WRAPPER:-} RUSTC_WRAPPER=$root/.cargo/module-rustc
 touch src/lib.rs # Cargo doesn't know that the C library is new.
-cargo rustc --locked --release --target $wasm --target-dir "$target" -- -C lto=fat -C strip=symbols \
+cargo rustc --locked --release --target $wasm --target-dir "$target" -- -C strip=symbols \
   -C link-arg="$target/quickjs/libquickjs.a" -C link-arg="$RQUICKJS_SYS/vendor/wasi-libc/lib/libc.a"
 engine=$target/$wasm/release/typescript_engine.wasm
 if grep -qF -e "$root/" -e "${CARGO_HOME:-$HOME/.cargo}/" "$engine"; then

@@ -16,6 +16,9 @@ export { t } from "./types.js";
 
 export const sql = Object.assign(engine.sql, { list: engine.sqlList, json: engine.sqlJson });
 
+// With the default of 10 calls, an error deep in a package would lack the author's line.
+Object.assign(Error, { stackTraceLimit: 40 });
+
 // The hooks that the engine calls.
 Object.assign(engine, {
   advice,

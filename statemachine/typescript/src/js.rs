@@ -329,6 +329,7 @@ impl<T: Into<Self>> From<Option<T>> for Value {
 }
 
 /// The name of a property, interned.
+#[derive(PartialEq, Eq)]
 pub(crate) struct Key(JSAtom);
 
 impl Key {

@@ -75,18 +75,16 @@ unsafe extern "C" fn track_rejection(
 ///
 /// A rejection that nobody handles is thrown too, so that a forgotten `await` doesn't hide an error.
 pub(crate) fn settle(result: Result<Value>) -> Result<Value> {
-    let result = result?;
+    // The jobs run after an exception too, so that none is left for the next call.
+    let mut result = result.map_err(Thrown::take);
     while unsafe { JS_IsJobPending(runtime()) } {
         if unsafe { JS_ExecutePendingJob(runtime(), &mut ptr::null_mut()) } < 0 {
-            return Err(Thrown);
+            result = result.and(Err(Thrown.take()));
         }
     }
     let unhandled = UNHANDLED.take();
-    let result = outcome(result);
-    match unhandled.into_iter().next() {
-        Some(promise) if result.is_ok() => outcome(promise),
-        _ => result,
-    }
+    let value = outcome(result.map_err(Thrown::new)?)?;
+    unhandled.into_iter().next().map_or(Ok(value), outcome)
 }
 
 fn outcome(value: Value) -> Result<Value> {
@@ -107,10 +105,12 @@ pub(crate) fn collect() {
     unsafe { engine_collect(runtime()) }
 }
 
-/// Prepares the heap for calls, at the end of the build, and again after `init`.
+/// Spares the objects that exist now from all later collections.
 pub(crate) fn fix_heap() {
-    unsafe {
-        engine_fix_heap(runtime());
-        engine_renew_arenas(runtime());
-    }
+    unsafe { engine_fix_heap(runtime()) }
+}
+
+/// Keeps the allocations of later calls on a few pages.
+pub(crate) fn renew_arenas() {
+    unsafe { engine_renew_arenas(runtime()) }
 }

@@ -102,10 +102,9 @@ impl Script {
 
 /// Calls a function of the script, runs its jobs, and checks that it has run its statements.
 fn run_to_end(call: impl FnOnce() -> js::Result<Value>) -> js::Result<Value> {
-    let value = runtime::settle(call())?;
-    match statement::take_forgotten() {
-        Some(text) => Err(Thrown::type_error(format!("sql`{text}` has never run: add .run()"))),
-        None => Ok(value),
+    match (runtime::settle(call()), statement::take_forgotten()) {
+        (Ok(_), Some(text)) => Err(Thrown::type_error(format!("sql`{text}` has never run: add .run()"))),
+        (result, _) => result,
     }
 }
 
@@ -136,6 +135,7 @@ impl Service for Script {
         begun.map_err(|thrown| faults::describe(&thrown.take()))?;
         call::take_untimely().map_or(Ok(()), Err)?;
         runtime::fix_heap();
+        runtime::renew_arenas();
         Ok(Self { accounts })
     }
 
@@ -153,7 +153,8 @@ impl Service for Script {
         let roles = [Role::Request, Role::Webhook, Role::UnsignedWebhook, Role::LoggedIn];
         let Some(function) = definition::get().find(method, &roles) else {
             let Some(accounts) = self.accounts.as_mut().filter(|_| method == "$account") else {
-                return self.query(cx, method, arguments);
+                // A query that is sent as a request has no view that is discarded afterwards.
+                return self.query(cx, method, arguments).map(|()| runtime::collect());
             };
             match accounts.get_mut().execute(cx, arguments.next_value()?) {
                 Ok(()) => cx.reply(&()),

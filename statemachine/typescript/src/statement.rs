@@ -6,7 +6,8 @@ use service::sql::{self, rusqlite::types::Value as SqlValue};
 
 use crate::{
     binding::{Arguments, Class, add_functions},
-    call, encode, faults,
+    call::{self, Phase},
+    encode, faults,
     js::{Kind, Result, Thrown, Value, safe_integer},
     quickjs::engine_is_template,
     rows::RowReader,
@@ -153,6 +154,10 @@ fn execute(arguments: &Arguments<'_>, limit: usize) -> Result<Vec<Value>> {
     statement.mark_used();
     let kind = if arguments.get(0).is_nullish() { None } else { Some(Type::of(arguments.get(0))?) };
     let executed = sql::with_statement(&statement.text, |prepared| {
+        // The database can't tell a query that is sent as a request.
+        if call::phase() == Phase::Query && !prepared.readonly() {
+            return Ok(Err("a query is read-only: only a request can change the database".to_owned()));
+        }
         if prepared.parameter_count() != statement.parameters.len() {
             return Ok(Err("write each parameter as ${…}, without quotes around it, and not as ?".to_owned()));
         }

@@ -5,7 +5,7 @@ use std::{fmt, ops::RangeInclusive, rc::Rc};
 use crate::{
     binding::{Arguments, Class, add_functions},
     decode, encode,
-    js::{Key, Result, Thrown, Value},
+    js::{Key, Kind, Result, Thrown, Value},
 };
 
 /// Maximum depth of nested values. It also ends the encoding of a cycle.
@@ -50,14 +50,16 @@ impl Object {
         let fields: Vec<_> =
             fields.into_iter().map(|(name, kind)| Field { key: Key::new(&name), name, kind }).collect();
         let model = Value::object();
-        fields.iter().for_each(|field| model.set_key(&field.key, Value::NULL));
-        assert_eq!(model.entries().map_or(0, |entries| entries.len()), fields.len(), "two fields have the same name");
+        for (at, field) in fields.iter().enumerate() {
+            assert!(fields[..at].iter().all(|other| other.key != field.key), "two fields have the same name");
+            model.set_key(&field.key, Value::NULL);
+        }
         Self { fields, model }
     }
 
     /// Makes an object from a value for each field. It lacks the properties whose values are undefined.
     pub(crate) fn make(&self, values: Vec<Value>) -> Value {
-        let is_defined = |value: &Value| value.kind() != crate::js::Kind::Undefined;
+        let is_defined = |value: &Value| value.kind() != Kind::Undefined;
         if values.len() == self.fields.len() && values.iter().all(is_defined) {
             // SAFETY: `new` has given the model a property for each field.
             return unsafe { Value::object_like(&self.model, values) };

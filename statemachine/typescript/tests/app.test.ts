@@ -105,6 +105,6 @@ test("collections spare what variables hold, and fit a request however much that
 
 test("dead cycles are freed, also if a variable has held them", async () => {
   const { waste } = start(app).anonymous;
-  // Either kind of cycle would need more than the 4 GiB that a module can have.
-  for (let round = 0; round < 600; round++) await waste();
+  // Either kind of cycle would need more than the 1 GiB that a module has by default.
+  for (let round = 0; round < 300; round++) await waste();
 });

@@ -30,6 +30,7 @@ const answered = onAnswer({ tag: t.string }, (_, { tag }, answer) => {
 interface Link {
   next?: Link;
   payload: string;
+  ballast?: ArrayBuffer;
 }
 
 /** Returns a cycle of objects, which reference counts can't free. */
@@ -130,10 +131,10 @@ export default service({
       for (let count = 0; count < kept; count++) hoard.push(ring(1));
       return hoard.length + latest.payload.length - 100;
     }),
-    /** Like `churn`, with 8 MB in each of the two cycles. */
+    /** Like `churn`, with 4 MiB in each of the two cycles. */
     waste: request({}, () => {
       latest = ring(2);
-      for (const link of [ring(2), latest]) link.payload = "x".repeat(8 << 20);
+      for (const link of [ring(2), latest]) link.ballast = new ArrayBuffer(4 << 20);
     }),
     hoard_is_whole: query({ from: t.int, to: t.int }, t.boolean, (_, { from, to }) =>
       hoard.slice(from, to).every((link) => link.next === link && link.payload.length === 100),
