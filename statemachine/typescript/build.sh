@@ -17,7 +17,7 @@ quickjs/build.sh "$RQUICKJS_SYS" "$target/quickjs"
 library=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')
 flags="--remap-path-prefix=$root=. --remap-path-prefix=$library"
 export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS=$flags
-export MODULE_RUSTC_WRAPPER=${RUSTC_WRAPPER:-} RUSTC_WRAPPER=$root/.cargo/module-rustc
+export MODULE_RUSTC_WRAPPER=${RUSTC_WRAPPER:-} RUSTC_WRAPPER=$PWD/rustc.sh
 touch src/lib.rs # Cargo doesn't know that the C library is new.
 cargo rustc --locked --release --target $wasm --target-dir "$target" -- -C strip=symbols \
   -C link-arg="$target/quickjs/libquickjs.a" -C link-arg="$RQUICKJS_SYS/vendor/wasi-libc/lib/libc.a"

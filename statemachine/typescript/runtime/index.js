@@ -3,18 +3,17 @@
 import "./globals/index.js";
 
 import { engine } from "./engine.js";
-import { SqlError } from "./errors.js";
 import { inspect } from "./globals/inspect.js";
 import { advice } from "./globals/missing.js";
 import { begin } from "./service.js";
+import { sqlError } from "./sql.js";
 import { changedVariables, rememberVariables } from "./variables.js";
 
 export { Refusal, SqlError, refuse } from "./errors.js";
 export { onAnswer, query, request, timer, webhook } from "./functions.js";
 export { configuration, service } from "./service.js";
+export { sql } from "./sql.js";
 export { t } from "./types.js";
-
-export const sql = Object.assign(engine.sql, { list: engine.sqlList, json: engine.sqlJson });
 
 // With the default of 10 calls, an error deep in a package would lack the author's line.
 Object.assign(Error, { stackTraceLimit: 40 });
@@ -25,8 +24,7 @@ Object.assign(engine, {
   begin,
   changedVariables,
   rememberVariables,
+  sqlError,
   /** @type {(value: unknown) => string} */
   inspect: (value) => (typeof value === "string" ? JSON.stringify(value) : inspect(value)),
-  /** @type {(message: string, isConstraint: boolean) => SqlError} */
-  sqlError: (message, isConstraint) => new SqlError(message, isConstraint),
 });

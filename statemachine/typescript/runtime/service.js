@@ -38,15 +38,11 @@ export function configuration(fields) {
  */
 export async function begin(text) {
   const json = text.trim() || "{}";
-  try {
-    if (configurationType) {
-      settings = Object.freeze(configurationType.parse(json));
-      checkOptions("it", JSON.parse(json), Object.keys(configurationType.description.fields ?? {}));
-    } else if (!/^\{\s*\}$/.test(json)) {
-      throw new TypeError("the script doesn't read one: declare it with configuration()");
-    }
-  } catch (error) {
-    throw new TypeError(`the configuration: ${error instanceof Error ? error.message : error}`, { cause: error });
+  if (configurationType) {
+    settings = Object.freeze(configurationType.parse(json, "configuration"));
+    checkOptions("the configuration", JSON.parse(json), Object.keys(configurationType.description.fields ?? {}));
+  } else if (!/^\{\s*\}$/.test(json)) {
+    throw new TypeError("the cluster has a configuration: declare it with configuration()");
   }
   if (declared?.init) {
     await declared.init();

@@ -19,7 +19,7 @@ import { checkName } from "./errors.js";
 
 /**
  * @typedef {typeof methods & {
- *   description: Description, parse(json: string): unknown, stringify(value: unknown): string
+ *   description: Description, parse(json: string, name?: string): unknown, stringify(value: unknown): string
  * }} Type
  */
 
@@ -55,7 +55,8 @@ const methods = {
   /** @type {(text: string) => unknown} */
   doc(text) {
     const description = descriptionOf(this);
-    return create({ ...description, ...(description.name && !description.nameDoc ? { nameDoc: text } : { doc: text }) });
+    const describesName = description.name && !description.nameDoc;
+    return create({ ...description, [describesName ? "nameDoc" : "doc"]: text });
   },
   /** @type {(name: string) => unknown} */
   named(name) {

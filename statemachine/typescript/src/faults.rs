@@ -71,6 +71,9 @@ pub(crate) fn describe_at(error: &Value, default_place: Option<&str>) -> String 
         true => text_of(Ok(error.clone())).unwrap_or_default(),
         false => format!("uncaught {}", describe_value(error)),
     };
+    if let Some(cause) = is_error.then(|| text_of(error.get("cause"))).flatten().filter(|cause| !text.contains(cause)) {
+        let _ = write!(text, " (cause: {cause})");
+    }
     if let Some(advice) = text_of(runtime::call_hook("advice", std::slice::from_ref(error))) {
         let _ = write!(text, ". {advice}");
     }

@@ -1,7 +1,7 @@
 //! Runs a service that is written in TypeScript: QuickJS upon the crate `service`.
 //!
-//! The engine has two lives. `replicator module build` lets it evaluate the author's script ([`commands`]), and writes a
-//! module with the same code and the resulting memory. Nodes then run this module like any service with tables
+//! The engine has two lives. `replicator module build` lets it evaluate the author's script ([`commands`]), and writes
+//! a module with the same code and the resulting memory. Nodes then run this module like any service with tables
 //! ([`script`]). The module "replicator", which scripts import, is in `runtime/`; the build evaluates it too.
 
 mod allocator;

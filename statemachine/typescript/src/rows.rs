@@ -7,7 +7,7 @@ use service::sql::rusqlite::{Row, Statement, types::ValueRef};
 
 use crate::{
     decode::{self, Decoder},
-    js::{Key, Value},
+    js::{Key, SAFE_INTEGER_MAX, Value},
     types::{Path, Type},
 };
 
@@ -91,6 +91,9 @@ fn typed(kind: &Type, column: ValueRef<'_>, path: Path<'_>) -> Result<Value, Str
             return fitting.ok_or_else(|| format!("{path} must be {kind}"));
         }
         (Type::Boolean, ValueRef::Integer(integer @ (0 | 1))) => decoder.visit_bool(integer == 1),
+        (Type::Int(_), ValueRef::Integer(integer)) if integer.unsigned_abs() > SAFE_INTEGER_MAX as u64 => {
+            return Err(format!("{path} is {integer}, which a number would round: use t.bigint"));
+        }
         (_, ValueRef::Integer(integer)) => decoder.visit_i64(integer),
         (_, ValueRef::Real(number)) => decoder.visit_f64(number),
         (_, ValueRef::Blob(bytes)) => decoder.visit_bytes(bytes),

@@ -115,9 +115,8 @@ fn template(arguments: &Arguments<'_>) -> Result<Value> {
 }
 
 fn changes_rows(text: &str) -> bool {
-    let Some((verb, rest)) = text.trim_ascii_start().split_at_checked(6) else { return false };
-    ["insert", "update", "delete"].iter().any(|known| verb.eq_ignore_ascii_case(known))
-        && rest.starts_with(|next: char| next.is_ascii_whitespace())
+    let verb = text.split_ascii_whitespace().next().unwrap_or_default();
+    ["insert", "update", "delete", "replace"].iter().any(|known| verb.eq_ignore_ascii_case(known))
 }
 
 fn list(arguments: &Arguments<'_>) -> Result<Value> {

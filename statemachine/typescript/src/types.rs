@@ -208,8 +208,10 @@ fn create(arguments: &Arguments<'_>) -> Result<Value> {
     CLASS.with(|class| class.wrap(Rc::new(kind)))
 }
 
+/// Reads JSON. The second argument may name it for errors.
 fn parse(arguments: &Arguments<'_>) -> Result<Value> {
-    decode::from_json(&*Type::of(arguments.this)?, &arguments.text(0)?, Path::Root("value")).map_err(Thrown::type_error)
+    let name = if arguments.get(1).kind() == Kind::String { arguments.text(1)? } else { "value".into() };
+    decode::from_json(&*Type::of(arguments.this)?, &arguments.text(0)?, Path::Root(&name)).map_err(Thrown::type_error)
 }
 
 fn stringify(arguments: &Arguments<'_>) -> Result<Value> {

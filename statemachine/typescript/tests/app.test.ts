@@ -42,13 +42,15 @@ test("a fault undoes its request, and names the line", async () => {
     forgotten: "has never run",
     text: "without parentheses",
     parameter: "can't be a parameter",
-    rounded: "row.n must be a safe integer",
+    rounded: "use t.bigint",
+    awaited: "hasn't run",
+    wrapped: "outer .cause: Error: inner",
     result: 'result must be a safe integer, but is "seven"',
     recursion: "RangeError",
   })) {
     await expect(anonymous.fail({ how })).rejects.toThrow(new RegExp(`app\\.ts:\\d+: .*${message}`));
   }
-  await expect(anonymous.fail({ how: "exception" })).rejects.toThrow("app.ts:50: ");
+  await expect(anonymous.fail({ how: "exception" })).rejects.toThrow("app.ts:52: ");
   await expect(anonymous.write_in_query()).rejects.toThrow("read-only");
   expect(await anonymous.notes()).toEqual([]);
   expect(await anonymous.nest({ levels: 1000 })).toBe(1000);

@@ -1,5 +1,6 @@
 // A service that uses every part of the engine, for app.test.ts.
-import { Refusal, SqlError, configuration, onAnswer, query, request, service, sql, t, timer, webhook } from "replicator";
+import { Refusal, SqlError, configuration, onAnswer, query, request, service, timer, webhook } from "replicator";
+import { sql, t } from "replicator";
 
 const config = configuration({ greeting: t.string.optional() });
 
@@ -55,6 +56,8 @@ const faults = {
   text: () => sql(["select 1"] as unknown as TemplateStringsArray).run(),
   parameter: () => sql`select ${new Date(0) as unknown as string}`.run(),
   rounded: () => sql`select 9007199254740993 as n`.one({ n: t.int }),
+  awaited: async () => await sql`select 1`,
+  wrapped: () => Promise.reject(new Error("outer", { cause: new Error("inner") })),
   result: () => "seven",
   recursion: () => depth(Infinity),
 };
