@@ -62,6 +62,9 @@ impl<M: StateMachine> Cell<M> {
             (text, Some(at)) => set_message(format_args!("{at}: {}", text.unwrap_or("panicked"))),
             (text, None) => set_message(format_args!("{}", text.unwrap_or("panicked"))),
         }));
+        // The first HashMap draws random bytes. In a request, that would shift those that the request gets.
+        #[cfg(target_os = "wasi")]
+        let _ = std::hash::RandomState::new();
         #[cfg(feature = "allocator")]
         memory::begin();
         let guest = self.guest();

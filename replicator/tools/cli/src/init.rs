@@ -6,6 +6,7 @@ use std::{
     io::Read,
     path::{Path, PathBuf},
     pin::pin,
+    sync::Once,
     time::Duration,
 };
 
@@ -16,12 +17,17 @@ use indicatif::ProgressBar;
 use replicator_client::{Client, Error};
 use replicator_environment::Environment;
 use replicator_machine::Limits;
+use replicator_offline::wasi;
 use replicator_proto::replicator::v1 as pb;
 use replicator_terminal::{milliseconds, size};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ClusterArgs, Failure, module::upload, output};
+use super::{
+    ClusterArgs, Failure,
+    module::upload,
+    output::{self, Format},
+};
 
 /// After this time, the command prints what it is waiting for.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
@@ -122,7 +128,7 @@ impl From<LimitFlags> for pb::Limits {
 }
 
 pub async fn run(args: InitArgs) -> Result<(), Failure> {
-    let module = read(&args.module)?;
+    let module = read_module(&args.module, args.cluster.format())?;
     let app_config = args.app_config.as_deref().map(read_app_config).transpose()?.unwrap_or_default();
     // The size limit of requests also applies to the application's configuration.
     let (bytes, max) = (app_config.len(), args.limits.request_bytes.unwrap_or(Limits::default().request_bytes));
@@ -144,7 +150,29 @@ pub async fn run(args: InitArgs) -> Result<(), Failure> {
     args.cluster.print(json, || format!("cluster {cluster} of {}\nruns {description} ({module})", nodes.join(", ")))
 }
 
-/// Reads a module or another file of at most 64 MiB.
+/// Reads a module as a cluster gets it: with WASI linked in, if it imports that. Every command reads modules this way,
+/// so that all agree on their hashes.
+pub fn read_module(path: &Path, format: Format) -> anyhow::Result<Vec<u8>> {
+    static NOTICE: Once = Once::new();
+    let bytes = read(path)?;
+    let Some(linked) = link_wasi(path, &bytes)? else { return Ok(bytes) };
+    NOTICE.call_once(|| {
+        let (name, hash) = (path.display(), output::hex(&upload::hash(&linked)));
+        let notice = format!(
+            "WASI was linked into {name}, so the module's hash is {hash}, and not that of the file; `replicator module \
+             build` writes the linked module"
+        );
+        output::print_remark(format, &notice);
+    });
+    Ok(linked)
+}
+
+/// Links WASI into the module from the file `path`. Returns None if it has no imports.
+pub fn link_wasi(path: &Path, module: &[u8]) -> anyhow::Result<Option<Vec<u8>>> {
+    wasi::link(module).map_err(|error| anyhow!("{}: the module is refused: {error}", path.display()))
+}
+
+/// Reads a file of at most 64 MiB.
 pub fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let name = path.display().to_string();
     read_all(fs::File::open(path).with_context(|| format!("can't read {name}"))?, &name)

@@ -15,6 +15,7 @@
 pub mod changes;
 pub mod check;
 pub mod module_comparison;
+pub mod wasi;
 
 mod accounts;
 mod answer;

@@ -192,7 +192,7 @@ pub async fn run(ActivateArgs { module, expected: said, common }: ActivateArgs) 
     let (hash, bytes) = if whole_hash(&module).is_some() || !(file.is_file() || module.contains(['/', '.'])) {
         (cluster.find_hash(&module).await?, None)
     } else {
-        let bytes = Bytes::from(init::read(file)?);
+        let bytes = Bytes::from(init::read_module(file, common.cluster.format())?);
         (upload::hash(&bytes), Some(bytes))
     };
     let incoming = bytes.as_ref().map_or(Incoming::Stored(&hash), Incoming::File);

@@ -92,7 +92,7 @@ pub(crate) fn compare(
     entries: RangeInclusive<LogIndex>,
     format: Format,
 ) -> Result<(), Failure> {
-    let module = init::read(module)?;
+    let module = init::read_module(module, format)?;
     keep_memory_once();
     let (compared, took) = on_machine_thread(|| {
         let bar = output::bar("comparing", entries.end().0 + 1, output::ENTRIES);

@@ -41,7 +41,7 @@ pub struct UploadArgs {
 }
 
 pub async fn run(UploadArgs { file, wait, cluster }: UploadArgs) -> Result<(), Failure> {
-    let module: Bytes = init::read(&file)?.into();
+    let module: Bytes = init::read_module(&file, cluster.format())?.into();
     let nodes = Nodes::new(cluster.client()?, wait.max(Duration::from_secs(5)));
     let uploaded = upload_to_all(&nodes, module, wait).await?;
     let pb::Module { sha256, description, bytes, nodes, .. } = &uploaded;

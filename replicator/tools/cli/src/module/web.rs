@@ -38,13 +38,16 @@ pub(super) fn run(args: WebArgs) -> Result<(), Failure> {
     let module = page::embed(&init::read(&file)?, &packed.bytes);
     let (files, page_bytes) = (packed.files.len(), packed.bytes.len());
     // Check the result before writing it: the page may be too large, and the file may not be a module.
-    replicator_machine::load::check(&module).map_err(|error| anyhow!("{}: {error}", file.display()))?;
+    // The file keeps its imports, but nodes will get the linked module.
+    let linked = init::link_wasi(&file, &module)?;
+    let linked = linked.as_deref().unwrap_or(&module);
+    replicator_machine::load::check(linked).map_err(|error| anyhow!("{}: {error}", file.display()))?;
     // Write a temporary file first, so that the module is never half written.
     let new = file.with_extension("wasm.new");
     fs::write(&new, &module)
         .and_then(|()| fs::rename(&new, &file))
         .with_context(|| format!("can't write {}", file.display()))?;
-    let hash = upload::hash(&module);
+    let hash = upload::hash(linked);
     let json = json!({
         "module": file.display().to_string(), "files": files, "page_bytes": page_bytes, "bytes": module.len(), "sha256": crate::output::hex(&hash),
     });

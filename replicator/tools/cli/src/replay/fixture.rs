@@ -18,7 +18,8 @@ use crate::{Failure, init, output};
 
 pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure> {
     let last = fixture.tail().last.index;
-    let module: Option<Bytes> = args.module.as_deref().map(init::read).transpose()?.map(Bytes::from);
+    let module = args.module.as_deref().map(|file| init::read_module(file, args.cluster.format()));
+    let module: Option<Bytes> = module.transpose()?.map(Bytes::from);
     let (verified, took) = on_machine_thread(|| {
         let bar = output::bar("replaying", last.0 + 1, output::ENTRIES);
         let began = Instant::now();

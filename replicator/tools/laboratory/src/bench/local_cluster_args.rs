@@ -67,7 +67,11 @@ impl LocalClusterArgs {
         measure: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<T>,
     ) -> Result<T, Failure> {
         let is_file = module.contains(['/', '.']);
-        let module: Bytes = if is_file { init::read(Path::new(module))?.into() } else { bundled_module(module)? };
+        let module: Bytes = if is_file {
+            init::read_module(Path::new(module), self.output.output)?.into()
+        } else {
+            bundled_module(module)?
+        };
         self.run_with(layout, NodeSetup { program: None, settings, module, limits: pb::Limits::default() }, measure)
             .await
     }

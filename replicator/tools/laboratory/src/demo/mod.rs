@@ -93,7 +93,9 @@ impl Settings {
 
 pub(crate) async fn run(args: DemoArgs) -> Result<(), Failure> {
     let module = match &args.module {
-        Some(file) => init::read(file).map_err(|error| Failure::Usage(format!("{error:#}")))?.into(),
+        Some(file) => {
+            init::read_module(file, Format::Table).map_err(|error| Failure::Usage(format!("{error:#}")))?.into()
+        }
         None => bundled_module("chat")?,
     };
     // Don't use TLS if the module has a web page: a browser would need a certificate to open it.

@@ -18,7 +18,7 @@ const SHOWN: usize = 8;
 pub(super) fn check(module: &Bytes, report: &mut Report) {
     let found = ModuleNames::of(module);
     if let Some(found) = &found {
-        imports(found, report);
+        imports(module, found, report);
         exports(found, report);
     }
     let is_reported = found.is_some_and(|found| !found.imports.is_empty() || !found.missing.is_empty());
@@ -79,19 +79,11 @@ impl ModuleNames {
     }
 }
 
-fn imports(found: &ModuleNames, report: &mut Report) {
-    match &found.imports[..] {
-        [] => report.add("imports", Finding::Ok, "none"),
-        imports => report.add(
-            "imports",
-            Finding::Refused,
-            format!(
-                "{}; a module has no world: build for wasm32-unknown-unknown, without WASI, clocks, randomness or JavaScript glue, and take what \
-                 you need of time and seed from the request's header{}",
-                join_some(imports, SHOWN),
-                javascript_advice(imports)
-            ),
-        ),
+fn imports(module: &[u8], found: &ModuleNames, report: &mut Report) {
+    match crate::wasi::link(module) {
+        Ok(_) if crate::wasi::is_linked(module) => report.add("imports", Finding::Ok, "none, with WASI linked in"),
+        Ok(_) => report.add("imports", Finding::Ok, "none"),
+        Err(error) => report.add("imports", Finding::Refused, format!("{error}{}", javascript_advice(&found.imports))),
     }
 }
 

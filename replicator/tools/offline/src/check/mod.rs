@@ -109,6 +109,9 @@ pub enum Workload<'a> {
 /// If the given log can't be replayed.
 pub fn check(module: &Bytes, workload: &Workload<'_>, progress: Progress<'_>) -> Result<Report, OfflineError> {
     let mut report = Report::default();
+    // If the module can't be linked, the check of its imports says why.
+    let linked = crate::wasi::link(module).ok().flatten().map(Bytes::from);
+    let module = linked.as_ref().unwrap_or(module);
     form::check(module, &mut report);
     if report.has(Finding::Refused) {
         return Ok(report);
@@ -120,11 +123,14 @@ pub fn check(module: &Bytes, workload: &Workload<'_>, progress: Progress<'_>) ->
         }
     }
     dynamic::check(module, workload, progress, &mut report)?;
+    if crate::wasi::is_linked(module) {
+        crate::wasi::explain_differences(&mut report);
+    }
     Ok(report)
 }
 
 /// Lists the first `shown` items, such as `a, b and 3 more`.
-fn join_some<T: std::fmt::Display>(items: &[T], shown: usize) -> String {
+pub(crate) fn join_some<T: std::fmt::Display>(items: &[T], shown: usize) -> String {
     let names: Vec<String> = items.iter().take(shown).map(ToString::to_string).collect();
     let names = names.join(", ");
     match items.len().saturating_sub(shown) {

@@ -116,7 +116,7 @@ fn module_that_refuses_its_own_state_is_reported() {
 fn all_imports_and_missing_exports_are_named_together() {
     let module = wat::parse_str(
         r#"(module
-            (import "wasi_snapshot_preview1" "fd_write" (func (param i32 i32 i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "fd_write" (func (param i32) (result i32)))
             (import "env" "now" (func (result i64)))
             (memory (export "memory") 1)
             (func (export "rsm_apply") (param i32 i32) (result i64) (i64.const 0)))"#,

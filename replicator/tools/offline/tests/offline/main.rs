@@ -13,3 +13,4 @@ mod module_comparison;
 mod notes;
 mod recording;
 mod replay;
+mod wasi;

@@ -61,7 +61,7 @@ enum Language {
 
 pub(super) async fn run(args: ClientArgs) -> Result<(), Failure> {
     let interface = match &args.module {
-        Some(module) => Interface::of(&init::read(module)?)?,
+        Some(module) => Interface::of(&init::read_module(module, args.cluster.format())?)?,
         None => interface::fetch_interface(&args.cluster.client()?).await?,
     };
     let interface = interface.ok_or_else(|| {

@@ -39,7 +39,7 @@ pub(super) struct Build {
 pub(super) async fn build_with_clients(folder: &Path, running: Option<&Bytes>) -> anyhow::Result<Build> {
     let build = async || {
         let file = build_module(folder, running.is_none()).await?;
-        let module = Bytes::from(init::read(&file)?);
+        let module = Bytes::from(init::read_module(&file, replicator_cli::output::Format::Table)?);
         let is_new_code = running.is_none_or(|running| page::embed(running, &[]) != page::embed(&module, &[]));
         anyhow::Ok(Build { file, module, is_new_code, generated: None })
     };

@@ -1,0 +1,46 @@
+;; A module that uses WASI. The tests fill in the body of its calls, and further fields.
+(module
+  (import "wasi_snapshot_preview1" "fd_write" (func $fd_write (param i32 i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "clock_time_get" (func $clock_time_get (param i32 i64 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "poll_oneoff" (func $poll_oneoff (param i32 i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "random_get" (func $random_get (param i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "proc_exit" (func $proc_exit (param i32)))
+  {fields}
+  (memory (export "memory") 4)
+  (data (i32.const 16) "app=wasi version=1 schema=1 accepts_from=1")
+
+  (func $print (param $file i32) (param $at i32) (param $len i32)
+    (i32.store (i32.const 0) (local.get $at))
+    (i32.store (i32.const 4) (local.get $len))
+    (if (call $fd_write (local.get $file) (i32.const 0) (i32.const 1) (i32.const 8)) (then unreachable))
+    (if (i32.ne (i32.load (i32.const 8)) (local.get $len)) (then unreachable)))
+  (func $time (param $clock i32) (result i64)
+    (if (call $clock_time_get (local.get $clock) (i64.const 0) (i32.const 0)) (then unreachable))
+    (i64.load (i32.const 0)))
+  (func $sleep (param $nanoseconds i64)
+    (i64.store (i32.const 152) (local.get $nanoseconds))
+    (if (call $poll_oneoff (i32.const 128) (i32.const 192) (i32.const 1) (i32.const 0)) (then unreachable)))
+  (func $random (result i64)
+    (if (call $random_get (i32.const 0) (i32.const 8)) (then unreachable))
+    (i64.load (i32.const 0)))
+  ;; Replies with the `len` bytes at 1024.
+  (func $reply (param $len i32) (result i64)
+    (i32.store (i32.const 1004) (local.get $len))
+    (i64.or
+      (i64.const 0x3e800000000)
+      (i64.extend_i32_u (i32.and (i32.add (local.get $len) (i32.const 31)) (i32.const -8)))))
+
+  (func (export "rsm_abi_1"))
+  (func (export "rsm_describe") (result i64) (i64.const 0x100000002a))
+  (func (export "rsm_input") (param i32) (result i32) (i32.const 131072))
+  (func (export "rsm_init") (param i32 i32) (result i32)
+    (call $print (i32.const 1) (i32.const 16) (i32.const 8))
+    (i32.const 0))
+  (func (export "rsm_snapshot") (param i32) (result i64) (i64.const 0))
+  (func (export "rsm_restore") (param i32 i32 i32 i32) (result i32) (i32.const 0))
+  (func $call (export "rsm_apply") (export "rsm_query") (param $header i32) (param $len i32) (result i64)
+    (local $request i32)
+    (if (i32.eq (i32.load offset=4 (local.get $header)) (i32.const 2)) (then (return (i64.const 0)))) ;; connect
+    (local.set $request (i32.add (local.get $header) (i32.const 64)))
+    (local.set $len (i32.sub (local.get $len) (i32.const 64)))
+    {body}))
