@@ -43,7 +43,7 @@ check tsc --noEmit --strict --allowJs --checkJs --skipLibCheck --target es2022 -
   done)
 # go vet checks types too. It takes the files of one package at a time.
 while read -r folder; do
-  check go vet < <(ls "$folder"/*.go)
+  check go vet -C "$folder" < <(cd "$folder" && ls -- *.go)
 done < <(new '\.go$' | xargs -r -n 1 dirname | sort -u)
 unformatted=$(check gofmt -l < <(new '\.go$'))
 [ -z "$unformatted" ] || { echo "gofmt: $unformatted"; ! command -v gofmt >/dev/null || failed=1; }

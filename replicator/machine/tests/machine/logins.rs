@@ -76,7 +76,7 @@ fn recovery_ends_all_logins() {
     node.log_in(1, 1_000_000);
     let replaces = node.machine.lineages()[0];
     node.apply(Command::Recover { replaces, lineage: Lineage(5) });
-    assert_eq!(node.logged_in(), []);
+    assert_eq!(node.logged_in(), [0u8; 0]);
 }
 
 #[test]

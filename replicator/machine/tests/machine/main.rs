@@ -4,7 +4,6 @@
 mod boundaries;
 mod checkpoints;
 mod corpus;
-mod counter_c;
 mod frames;
 mod genesis;
 mod harness;
@@ -14,6 +13,7 @@ mod limits;
 mod load;
 mod logins;
 mod notes;
+mod other_languages;
 mod pages;
 mod pipe;
 mod presenter;

@@ -1,27 +1,56 @@
-//! The counter in C, `statemachine/examples/counter-c`, must behave like the one in Rust: with equal replies, events
-//! and snapshots.
+//! The counters in C and in Go, `statemachine/examples/counter-c` and `counter-go`, must behave like the one in Rust:
+//! with equal replies, events and snapshots.
 
-use std::{path::Path, process::Command, sync::OnceLock};
+use std::{path::Path, process::Command};
 
 use counter_module::Counters;
 use replicator_machine::{Limits, RequestResult};
 use statemachine::testing::{Harness, snapshot};
-use wasmtime::{Engine, Instance, Memory, Module, Store, WasmParams, WasmResults};
+use wasmtime::{Config, Engine, Instance, Memory, Module, OptLevel, RegallocAlgorithm, Store, WasmParams, WasmResults};
 
 use crate::harness::{Node, limits, reply_of};
 
-/// Returns the compiled module.
-fn counter_in_c() -> &'static [u8] {
-    static BUILT: OnceLock<Vec<u8>> = OnceLock::new();
-    let build = || {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../statemachine/examples/counter-c/build.sh");
-        let wasm = Path::new(env!("CARGO_TARGET_TMPDIR")).join("counter-c.wasm");
+/// A counter in another language.
+struct Counter {
+    /// The module, with WASI linked in if it needs that.
+    bytes: Vec<u8>,
+    /// The module compiled for a [`BareGuest`].
+    compiled: Module,
+}
+
+impl Counter {
+    fn build(language: &str) -> Self {
+        let script = format!("../../statemachine/examples/counter-{language}/build.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
+        let wasm = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("counter-{language}.wasm"));
         let built = Command::new("sh").arg(script).arg(&wasm).output().expect("there is a shell");
-        let told = String::from_utf8_lossy(&built.stderr);
-        assert!(built.status.success(), "{told}");
-        std::fs::read(wasm).expect("it is built")
-    };
-    BUILT.get_or_init(build)
+        assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+        let bytes = std::fs::read(wasm).expect("it is built");
+        let bytes = replicator_offline::wasi::link(&bytes).expect("it imports only WASI").unwrap_or(bytes);
+        // Optimising Go's runtime would take longer than the tests.
+        let mut config = Config::new();
+        config.cranelift_opt_level(OptLevel::None).cranelift_regalloc_algorithm(RegallocAlgorithm::SinglePass);
+        let engine = Engine::new(&config).expect("it is a valid configuration");
+        Self { compiled: Module::new(&engine, &bytes).expect("it is a module"), bytes }
+    }
+
+    fn check(&self) {
+        has_equal_responses_and_pushes(&self.bytes);
+        exchanges_snapshots_with_rust(&self.compiled);
+        refuses_invalid_snapshots_and_configurations(&self.compiled);
+    }
+}
+
+#[test]
+#[ignore = "needs other languages: make test-all"]
+fn c_counter_behaves_like_the_one_in_rust() {
+    Counter::build("c").check();
+}
+
+#[test]
+#[ignore = "needs other languages: make test-all"]
+fn go_counter_behaves_like_the_one_in_rust() {
+    Counter::build("go").check();
 }
 
 fn node(module: &[u8]) -> Node {
@@ -46,13 +75,14 @@ struct BareGuest {
 }
 
 impl BareGuest {
-    fn new(module: &[u8], config: &[u8]) -> Result<Self, String> {
-        let engine = Engine::default();
-        let mut store = Store::new(&engine, ());
-        let module = Module::new(&engine, module).expect("it is a module");
-        let instance = Instance::new(&mut store, &module, &[]).expect("it imports nothing");
+    fn new(module: &Module, config: &[u8]) -> Result<Self, String> {
+        let mut store = Store::new(module.engine(), ());
+        let instance = Instance::new(&mut store, module, &[]).expect("it imports nothing");
         let memory = instance.get_memory(&mut store, "memory").expect("it has a memory");
         let mut raw = Self { store, instance, memory, input: 0 };
+        if module.get_export("_initialize").is_some() {
+            raw.call::<(), ()>("_initialize", ());
+        }
         let input: i32 = raw.call("rsm_input", 1 << 20);
         raw.input = input as u32 as usize;
         raw.put(config);
@@ -148,35 +178,29 @@ fn requests() -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-#[test]
-#[ignore = "needs other languages: make test-all"]
-fn c_and_rust_counters_have_equal_responses_and_pushes() {
-    let module = counter_in_c();
-    let (mut c, mut rust) = (node(module), Harness::<Counters>::new(b"").expect("no configuration is a good one"));
-    let (mut client, session) = (c.open(), rust.connect().session);
+fn has_equal_responses_and_pushes(module: &[u8]) {
+    let (mut other, mut rust) = (node(module), Harness::<Counters>::new(b"").expect("no configuration is a good one"));
+    let (mut client, session) = (other.open(), rust.connect().session);
     let (mut taken, mut refused) = (0, 0);
     for request in requests() {
         let shown = String::from_utf8_lossy(&request).into_owned();
-        let (applied, expected) = (c.send(&mut client, &request), rust.request(session, &request));
+        let (applied, expected) = (other.send(&mut client, &request), rust.request(session, &request));
         let pushes = applied.pushes.iter().map(|push| (push.to, push.payload.to_vec()));
         let expected_pushes = expected.pushes.iter().map(|push| (push.to, push.payload.clone()));
         assert_eq!(pushes.collect::<Vec<_>>(), expected_pushes.collect::<Vec<_>>(), "{shown}");
         let reply = reply_of(applied.outcome);
         assert_eq!(String::from_utf8_lossy(&reply), String::from_utf8_lossy(expected.reply()), "{shown}");
         *(if reply.starts_with(b"error") { &mut refused } else { &mut taken }) += 1;
-        assert_eq!(c.query_reply(&request), rust.query(session, &request).reply(), "{shown}, as a query");
+        assert_eq!(other.query_reply(&request), rust.query(session, &request).reply(), "{shown}, as a query");
     }
     assert!(taken > 500 && refused > 500, "{taken} were taken, and {refused} refused");
-    assert_eq!(c.machine.state_hash(), c.replayed(module).machine.state_hash());
+    assert_eq!(other.machine.state_hash(), other.replayed(module).machine.state_hash());
     let long = format!("remove {}", "z".repeat(40_000));
-    assert_eq!(c.reply(&mut client, long.as_bytes()), &b"error: a word has at most 256 bytes"[..]);
-    assert!(matches!(c.query(&[b'q'; 40_000]), RequestResult::Reply(_)));
+    assert_eq!(other.reply(&mut client, long.as_bytes()), &b"error: a word has at most 256 bytes"[..]);
+    assert!(matches!(other.query(&[b'q'; 40_000]), RequestResult::Reply(_)));
 }
 
-#[test]
-#[ignore = "needs other languages: make test-all"]
-fn c_and_rust_counters_restore_each_others_snapshots() {
-    let module = counter_in_c();
+fn exchanges_snapshots_with_rust(module: &Module) {
     let mut rust = Harness::<Counters>::new(b"").expect("no configuration is a good one");
     let client = rust.connect().session;
     for i in 0..5_000 {
@@ -184,21 +208,18 @@ fn c_and_rust_counters_restore_each_others_snapshots() {
     }
     let stream = rust.snapshot().concat();
     for max in [7, 1_000, 65_536] {
-        let mut c = BareGuest::new(module, b"").expect("no configuration is a good one");
-        c.restore(1, &rust.snapshot_in_chunks(max)).expect("it is a good snapshot");
+        let mut other = BareGuest::new(module, b"").expect("no configuration is a good one");
+        other.restore(1, &rust.snapshot_in_chunks(max)).expect("it is a good snapshot");
         for _ in 0..2 {
-            let chunks = c.snapshot(65_536);
+            let chunks = other.snapshot(65_536);
             assert!(chunks.len() > 1 && chunks.concat() == stream, "another snapshot, in {} chunks", chunks.len());
         }
-        let mut back = Harness::<Counters>::restored(b"", 1, &c.snapshot(65_536)).expect("it is a good snapshot");
+        let mut back = Harness::<Counters>::restored(b"", 1, &other.snapshot(65_536)).expect("it is a good snapshot");
         assert_eq!(back.query(client, b"list").reply(), rust.query(client, b"list").reply());
     }
 }
 
-#[test]
-#[ignore = "needs other languages: make test-all"]
-fn c_counter_refuses_invalid_snapshots_and_configurations() {
-    let module = counter_in_c();
+fn refuses_invalid_snapshots_and_configurations(module: &Module) {
     for (config, why) in [
         (&b"max_counters=many"[..], "must be a number"),
         (b"max_counter=1", "is empty or"),
@@ -209,11 +230,11 @@ fn c_counter_refuses_invalid_snapshots_and_configurations() {
     }
     let good = snapshot([&b"\x01\0\0\0\0\0\0\0a"[..], b"\x02\0\0\0\0\0\0\0b"]);
     let refused = |schema, stream: Vec<u8>| {
-        let mut c = BareGuest::new(module, b"max_counters=3").expect("it is a good configuration");
-        c.restore(schema, &[stream]).expect_err("it was taken")
+        let mut other = BareGuest::new(module, b"max_counters=3").expect("it is a good configuration");
+        other.restore(schema, &[stream]).expect_err("it was taken")
     };
-    let mut c = BareGuest::new(module, b"").expect("no configuration is a good one");
-    c.restore(1, &good).expect("it is a good snapshot");
+    let mut other = BareGuest::new(module, b"").expect("no configuration is a good one");
+    other.restore(1, &good).expect("it is a good snapshot");
     let stream = good.concat();
     for len in 1..stream.len() {
         assert_eq!(refused(1, stream[..len].to_vec()), "the snapshot breaks off", "cut at {len}");
