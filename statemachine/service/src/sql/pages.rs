@@ -2,7 +2,8 @@
 
 use std::{
     alloc::{self, Layout},
-    hint,
+    hint, iter,
+    ops::Range,
     ptr::{self, NonNull},
 };
 
@@ -21,9 +22,19 @@ pub(super) struct MemoryFull;
 
 #[derive(Debug, Default)]
 pub(super) struct Pages {
-    /// *Invariant:* the chunks have room for `len` bytes, and these are initialised.
-    chunks: Vec<NonNull<u8>>,
+    /// None for a chunk that was never written, which reads as zeros.
+    /// *Invariant:* there are chunks for `len` bytes, and in those that are allocated, these bytes are initialised.
+    chunks: Vec<Option<NonNull<u8>>>,
     len: usize,
+}
+
+/// The part of a range that is within one chunk.
+struct Part {
+    chunk: usize,
+    /// Offset of the part in its chunk.
+    start: usize,
+    /// Place of the part in the whole range.
+    range: Range<usize>,
 }
 
 impl Pages {
@@ -31,49 +42,59 @@ impl Pages {
         self.len
     }
 
-    /// Shortens the file. It keeps its memory, to which SQLite may still have pointers.
-    pub(super) fn truncate(&mut self, len: usize) {
-        self.len = self.len.min(len);
+    /// Shortens the file, or appends zeros, which need no memory. SQLite may still have pointers to the chunks, so none
+    /// is freed.
+    pub(super) fn resize(&mut self, len: usize) {
+        self.chunks.resize(self.chunks.len().max(len.div_ceil(CHUNK_BYTES)), None);
+        for Part { chunk, start, range } in parts(self.len, len.saturating_sub(self.len)) {
+            if let Some(chunk) = self.chunks[chunk] {
+                // SAFETY: the part is within the chunk.
+                unsafe { chunk.add(start).write_bytes(0, range.len()) };
+            }
+        }
+        self.len = len;
     }
 
-    /// Returns the address of `len` bytes at `offset`, if they are within the file and within one chunk. It is valid
-    /// until the file is dropped.
+    /// Returns the address of `len` bytes at `offset`, if they are within the file and within one allocated chunk. It is
+    /// valid until the file is dropped.
     pub(super) fn address(&self, offset: usize, len: usize) -> Option<*mut u8> {
         let is_whole = offset.checked_add(len)? <= self.len && offset % CHUNK_BYTES + len <= CHUNK_BYTES;
-        Some(self.chunks.get(offset / CHUNK_BYTES).filter(|_| is_whole)?.as_ptr().wrapping_add(offset % CHUNK_BYTES))
+        let chunk = self.chunks.get(offset / CHUNK_BYTES)?.filter(|_| is_whole)?;
+        Some(chunk.as_ptr().wrapping_add(offset % CHUNK_BYTES))
     }
 
     /// Copies the bytes at `offset` to `buffer`. Returns how many there were.
     pub(super) fn read(&self, offset: usize, buffer: &mut [u8]) -> usize {
         let len = buffer.len().min(self.len.saturating_sub(offset));
-        // SAFETY: the range is within the file, and `buffer` has `len` bytes.
-        self.for_each_part(offset, len, |part, done, len| unsafe {
-            ptr::copy_nonoverlapping(part, buffer.as_mut_ptr().add(done), len);
-        });
+        for Part { chunk, start, range } in parts(offset, len) {
+            let part = &mut buffer[range];
+            match self.chunks[chunk] {
+                // SAFETY: the part is within the chunk, and within the file.
+                Some(chunk) => unsafe { ptr::copy(chunk.add(start).as_ptr(), part.as_mut_ptr(), part.len()) },
+                None => part.fill(0),
+            }
+        }
         len
     }
 
-    /// Writes `bytes` at `offset`. A gap before them is filled with zeros.
+    /// Writes `bytes` at `offset`. A gap before them reads as zeros.
     pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) -> Result<(), MemoryFull> {
-        let end = offset.checked_add(bytes.len()).ok_or(MemoryFull)?;
-        if end > self.len {
-            self.reserve(end)?;
-            // SAFETY: the chunks have room up to `end`.
-            self.for_each_part(self.len, offset.saturating_sub(self.len), |part, _, len| unsafe {
-                part.write_bytes(0, len);
-            });
-            self.len = end;
+        offset.checked_add(bytes.len()).ok_or(MemoryFull)?;
+        if offset > self.len {
+            self.resize(offset);
         }
-        // SAFETY: the range is within the file, and `bytes` is as long.
-        self.for_each_part(offset, bytes.len(), |part, done, len| unsafe {
-            ptr::copy(bytes.as_ptr().add(done), part, len);
-        });
+        for Part { chunk, start, range } in parts(offset, bytes.len()) {
+            let (chunk, end) = (self.allocated(chunk).map_or_else(|| self.allocate(chunk), Ok)?, offset + range.end);
+            // SAFETY: the part is within the chunk.
+            unsafe { ptr::copy(bytes[range.start..].as_ptr(), chunk.add(start).as_ptr(), range.len()) };
+            self.len = self.len.max(end);
+        }
         Ok(())
     }
 
     /// Like [`write`](Self::write), but fails if the file would grow into the headroom.
     pub(super) fn write_with_headroom(&mut self, offset: usize, bytes: &[u8]) -> Result<(), MemoryFull> {
-        if offset.saturating_add(bytes.len()).div_ceil(CHUNK_BYTES) > self.chunks.len() {
+        if parts(offset, bytes.len()).any(|part| self.allocated(part.chunk).is_none()) {
             let mut probe = Vec::<u8>::new();
             probe.try_reserve_exact(HEADROOM_BYTES + self.len / 64).map_err(|_| MemoryFull)?;
             hint::black_box(&mut probe);
@@ -81,30 +102,36 @@ impl Pages {
         self.write(offset, bytes)
     }
 
-    fn reserve(&mut self, len: usize) -> Result<(), MemoryFull> {
-        while self.chunks.len() < len.div_ceil(CHUNK_BYTES) {
-            // SAFETY: a chunk isn't empty.
-            self.chunks.push(NonNull::new(unsafe { alloc::alloc(Layout::new::<Chunk>()) }).ok_or(MemoryFull)?);
-        }
-        Ok(())
+    fn allocated(&self, index: usize) -> Option<NonNull<u8>> {
+        self.chunks.get(index).copied().flatten()
     }
 
-    /// Divides a range at the ends of chunks. Passes each part's address, its offset in the range, and its length.
-    fn for_each_part(&self, offset: usize, len: usize, mut visit: impl FnMut(*mut u8, usize, usize)) {
-        let mut done = 0;
-        while done < len {
-            let (chunk, start) = ((offset + done) / CHUNK_BYTES, (offset + done) % CHUNK_BYTES);
-            let part = (len - done).min(CHUNK_BYTES - start);
-            visit(self.chunks[chunk].as_ptr().wrapping_add(start), done, part);
-            done += part;
-        }
+    #[cold]
+    fn allocate(&mut self, index: usize) -> Result<NonNull<u8>, MemoryFull> {
+        self.chunks.resize(self.chunks.len().max(index + 1), None);
+        // SAFETY: a chunk isn't empty.
+        let chunk = NonNull::new(unsafe { alloc::alloc(Layout::new::<Chunk>()) }).ok_or(MemoryFull)?;
+        // SAFETY: these bytes are within the chunk.
+        unsafe { chunk.write_bytes(0, self.len.saturating_sub(index * CHUNK_BYTES).min(CHUNK_BYTES)) };
+        Ok(*self.chunks[index].insert(chunk))
     }
+}
+
+/// Divides a range at the ends of chunks.
+fn parts(offset: usize, len: usize) -> impl Iterator<Item = Part> {
+    let mut done = 0;
+    iter::from_fn(move || {
+        let at = Some(done).filter(|done| *done < len)?.checked_add(offset)?;
+        let range = done..len.min(done + CHUNK_BYTES - at % CHUNK_BYTES);
+        done = range.end;
+        Some(Part { chunk: at / CHUNK_BYTES, start: at % CHUNK_BYTES, range })
+    })
 }
 
 impl Drop for Pages {
     fn drop(&mut self) {
-        for chunk in &self.chunks {
-            // SAFETY: `reserve` has allocated it with this layout.
+        for chunk in self.chunks.iter().flatten() {
+            // SAFETY: `allocate` has allocated it with this layout.
             unsafe { alloc::dealloc(chunk.as_ptr(), Layout::new::<Chunk>()) };
         }
     }

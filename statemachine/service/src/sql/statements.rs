@@ -10,6 +10,7 @@ use std::{
 
 use rusqlite::{Connection, PrepFlags, Statement};
 use serde::Serialize;
+use statemachine::parts::depends_on_everything;
 
 use super::{
     Error, Registered, Result, StatementText, call, database::fatal_error, dependencies::Dependencies, rules::Author,
@@ -51,7 +52,9 @@ pub(super) struct Fault {
 pub fn with_statement<T>(sql: &str, run: impl FnOnce(&mut Statement<'_>) -> Result<T>) -> Result<T> {
     fatal_error()?;
     let database = call::database();
-    let prepared = database.guard(|| database.statements.find_or_prepare(sql, false))?;
+    let prepared = database.guard(|| database.statements.find_or_prepare(sql, false));
+    // Another schema may mend the statement.
+    let prepared = prepared.inspect_err(|_| depends_on_everything())?;
     let mut statement = prepared.statement.borrow_mut();
     if !statement.readonly() || prepared.dependencies.changes_schema {
         database.begin()?;

@@ -96,7 +96,11 @@ impl Reader {
         if self.file.len() as u64 >= len {
             return Ok(false);
         }
-        self.file.write(self.file.len(), record).map_err(|_| Error::memory_full())?;
+        // Free pages are zeros, so a swap gives back most of the memory of a dropped table.
+        match record.as_chunks::<8>() {
+            (words, []) if words.iter().all(|word| *word == [0; 8]) => self.file.resize(self.file.len() + record.len()),
+            _ => self.file.write(self.file.len(), record).map_err(|_| Error::memory_full())?,
+        }
         Ok(true)
     }
 

@@ -158,9 +158,9 @@ unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, len: c
 
 unsafe extern "C" fn truncate(file: *mut sqlite3_file, len: i64) -> c_int {
     match unsafe { content(file) } {
-        Content::Database(pages) => pages.borrow_mut().truncate(position(len)),
+        Content::Database(pages) => pages.borrow_mut().resize(position(len)),
         Content::Journal(journal) => *journal = Journal::default(),
-        Content::Temporary(pages) => pages.truncate(position(len)),
+        Content::Temporary(pages) => pages.resize(position(len)),
     }
     SQLITE_OK
 }

@@ -26,6 +26,17 @@ fn swap_changes_no_later_state() {
 }
 
 #[test]
+fn free_pages_are_used_again_after_a_swap() {
+    let mut library = Machine::<Library>::new();
+    let fill = format!("{} insert into big select zeroblob(200000) from n", numbers(5));
+    library.write(&format!("create table big (a); {fill}; delete from big")).unwrap();
+    let len = library.file().len();
+    library = library.swap().unwrap();
+    library.write(&fill).unwrap();
+    assert_eq!((library.file().len(), library.rows("pragma integrity_check")), (len, json!([["ok"]])));
+}
+
+#[test]
 fn state_has_no_trace_of_deleted_rows() {
     let mut library = Machine::<Library>::new();
     library.write("create index by_title on book (title)").unwrap();
