@@ -19,12 +19,12 @@ impl Bank {
         Ok(bank)
     }
 
-    /// Opens further accounts. They are numbered from 0.
+    /// Opens up to a million further accounts, and returns how many. They are numbered from 0.
     fn fill(&mut self, accounts: u32) -> sql::Result<u64> {
         let first: i64 = sql!("select coalesce(max(id) + 1, 0) from account").fetch_one()?;
         sql!(
-            "with recursive new (id) as (select ?1 union all select id + 1 from new limit ?2)
-             insert into account select id, ?3 from new",
+            "with recursive n (i) as (select 0 union all select i + 1 from n limit 1000)
+             insert into account select ?1 + 1000 * high.i + low.i, ?3 from n as high cross join n as low limit ?2",
             first,
             accounts,
             FIRST_BALANCE
