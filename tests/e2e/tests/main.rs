@@ -18,6 +18,7 @@ mod erasure;
 mod exactly_once;
 mod failover;
 mod fetches;
+mod full_tables;
 mod growth;
 mod guide;
 mod hostile_modules;
