@@ -1,13 +1,16 @@
 //! Tables: SQLite within the module. Needs the feature `sql`.
 //!
 //! `#[service(tables = "migrations")]` gives a service a database, whose schema the folder's files `NUMBER_name.sql`
-//! create. Methods, their helper functions, `#[init]` and conversions of earlier states use it by [`sql!`](crate::sql!):
+//! create. Methods, their helper functions, `#[init]` and conversions of earlier states use it by
+//! [`sql!`](crate::sql!):
 //!
 //! ```ignore
 //! fn order(&self, id: i64) -> sql::Result<Order> {
 //!     sql!("select id, customer, total from orders where id = ?", id).fetch_one()
 //! }
 //! ```
+//!
+//! Cargo notices a new file in the folder only if the crate's `build.rs` prints `cargo::rerun-if-changed=migrations`.
 //!
 //! # Values
 //!
@@ -25,10 +28,10 @@
 //!
 //! # Transactions
 //!
-//! Each request or timer is one transaction, which an `Err` undoes. A statement that fails has no effect, and the
-//! method may go on. But if SQLite can't undo the statement alone, the request is refused even if the method handles
-//! the error: after `or rollback`, or if the statement has already changed more than 1 MiB of pages. A violation of a
-//! deferred foreign key refuses the request too. Queries can't write.
+//! Each request or timer is one transaction, which an `Err` undoes. A statement that fails has no effect, unless it
+//! says `or fail`, and the method may go on. But if SQLite can't undo the statement alone, the request is refused even
+//! if the method handles the error: after `or rollback`, or if the statement has already changed more than 1 MiB of
+//! pages. A violation of a deferred foreign key refuses the request too. Queries can't write.
 //!
 //! Time and `random()` come from the log, and the local time is UTC. Migrations and conversions have no log entry. They
 //! get the time of the last request or timer, at first 1970, and random numbers that can be predicted from it.

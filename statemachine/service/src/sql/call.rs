@@ -109,7 +109,7 @@ pub(super) fn select(database: Option<Rc<Database>>) {
 /// Returns the database of the current call.
 pub(super) fn database() -> Rc<Database> {
     CALL.with(|call| call.database.borrow().clone())
-        .expect("SQL runs only in the calls of a service with #[service(tables = \"…\")], or in `Harness::with_tables`")
+        .expect("SQL runs only in a service with #[service(tables = \"…\")], or in `Harness::with_tables`")
 }
 
 pub(super) fn is_query() -> bool {

@@ -74,7 +74,8 @@ mod allocator {
         assert_eq!(code, ffi::SQLITE_OK, "SQLite refuses the allocator");
     }
 
-    // SAFETY of all functions below: SQLite asks for 1 to 0x7fffff00 bytes, and passes only pointers from `with_header`.
+    // SAFETY of all functions below: SQLite asks for 1 to 0x7fffff00 bytes, and passes only pointers from
+    // `with_header`.
 
     unsafe fn layout(bytes: c_int) -> Layout {
         unsafe { Layout::from_size_align_unchecked(bytes as usize + HEADER_BYTES, HEADER_BYTES) }

@@ -55,8 +55,8 @@ impl Pages {
         self.len = len;
     }
 
-    /// Returns the address of `len` bytes at `offset`, if they are within the file and within one allocated chunk. It is
-    /// valid until the file is dropped.
+    /// Returns the address of `len` bytes at `offset`, if they are within the file and within one allocated chunk. It
+    /// is valid until the file is dropped.
     pub(super) fn address(&self, offset: usize, len: usize) -> Option<*mut u8> {
         let is_whole = offset.checked_add(len)? <= self.len && offset % CHUNK_BYTES + len <= CHUNK_BYTES;
         let chunk = self.chunks.get(offset / CHUNK_BYTES)?.filter(|_| is_whole)?;

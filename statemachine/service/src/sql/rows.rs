@@ -69,8 +69,8 @@ impl<'r> Deserializer<'r> for Columns<'r> {
 
     from_only_column! {
         deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 deserialize_u8
-        deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32 deserialize_f64 deserialize_char
-        deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf deserialize_identifier
+        deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32 deserialize_f64
+        deserialize_char deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf deserialize_identifier
     }
 
     fn deserialize_any<V: Visitor<'r>>(self, visitor: V) -> Result<V::Value> {
@@ -166,8 +166,8 @@ impl<'r> MapAccess<'r> for Columns<'r> {
 /// The value of a column.
 struct Field<'r> {
     value: ValueRef<'r>,
-    /// Whether a type that takes anything, such as `serde_json::Value` or a tagged enum, gets a text as JSON if it is an
-    /// array or an object. Not in maps, where the type may be a string of a flattened struct.
+    /// Whether a type that takes anything, such as `serde_json::Value` or a tagged enum, gets a text as JSON if it is
+    /// an array or an object. Not in maps, where the type may be a string of a flattened struct.
     guesses_json: bool,
 }
 
@@ -207,8 +207,9 @@ impl<'r> Deserializer<'r> for Field<'r> {
 
     scalars! {
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 deserialize_u8 deserialize_u16
-        deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32 deserialize_f64 deserialize_char deserialize_str
-        deserialize_string deserialize_bytes deserialize_byte_buf deserialize_identifier deserialize_unit
+        deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32 deserialize_f64 deserialize_char
+        deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf deserialize_identifier
+        deserialize_unit
     }
 
     forward_to_deserialize_any!(<V: Visitor<'r>> unit_struct);

@@ -62,8 +62,8 @@ fn reset_counters(header: &mut [u8; PAGE_BYTES], page_count: usize) {
     }
 }
 
-/// Clears the unused middle of a tree's page, whose header is at `start`. When SQLite moves rows to another page, it may
-/// leave copies there, which `secure_delete` doesn't find later. Overflow pages and free ones begin with a zero.
+/// Clears the unused middle of a tree's page, whose header is at `start`. When SQLite moves rows to another page, it
+/// may leave copies there, which `secure_delete` doesn't find later. Overflow pages and free ones begin with a zero.
 fn clear_gap(page: &mut [u8; PAGE_BYTES], start: usize) {
     let header_bytes = match page[start] {
         2 | 5 => 12,

@@ -91,8 +91,8 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xUnfetch: Some(unfetch),
 };
 
-// SAFETY of all functions below: SQLite passes pointers that are valid for the given sizes. A file has `szOsFile` bytes,
-// is aligned to 8, was initialised by `open`, and is used by one call at a time.
+// SAFETY of all functions below: SQLite passes pointers that are valid for the given sizes. A file has `szOsFile`
+// bytes, is aligned to 8, was initialised by `open`, and is used by one call at a time.
 
 unsafe fn content<'a>(file: *mut sqlite3_file) -> &'a mut Content {
     unsafe { &mut (*file.cast::<OpenFile>()).content }

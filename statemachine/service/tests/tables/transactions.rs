@@ -49,6 +49,14 @@ fn handled_error_leaves_no_half_statement() {
 }
 
 #[test]
+fn value_of_a_wrong_type_leaves_no_half_statement() {
+    let mut library = Harness::<Library>::new();
+    library.run(None, texts(&["create table typed (n int) strict"])).unwrap();
+    assert_eq!(library.try_all(None, texts(&["insert into typed values (1), ('x')"])), ["Other"]);
+    assert_eq!(library.read(None, "select * from typed"), Ok(vec![]));
+}
+
+#[test]
 fn request_is_refused_if_its_transaction_cannot_go_on() {
     let mut library = Harness::<Library>::new();
     assert!(refusal(&mut library, &[ADD, "insert into loan (book) values (9)"]).contains("FOREIGN KEY"));
