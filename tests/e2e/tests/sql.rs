@@ -8,7 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{Cluster, CommandOutput, Scenario, find_program, module, replicator, run, run_with, scenario};
 use serde_json::{Value, json};
 
-const PEOPLE: &str = "create table people (id integer primary key, name text not null unique, zip text, debt real)";
+const PEOPLE: &str =
+    "create table people (id integer primary key, name text not null unique, zip text, debt real, owes as (debt > 0))";
 
 async fn sql(cluster: &Cluster, args: &[&str]) -> Result<CommandOutput> {
     cluster.replicator(&[&["sql"], args].concat()).await
@@ -130,6 +131,7 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
         cluster[primary].send_kill()
     });
     killed.and(imported)?.exits(0)?;
+    cluster.kill(&[primary])?;
     cluster.restart(primary).await?;
     cluster.wait_all_serve().await?;
     let found = rows(cluster, &["select count(*) from people"]).await?;

@@ -31,14 +31,14 @@ fn call(sql: &str) -> Bytes {
 struct Caller {
     address: String,
     tls: Arc<Tls>,
-    /// A header with credentials: its name and value.
-    header: Option<(&'static str, String)>,
+    /// The names and values of the headers with credentials.
+    headers: Vec<(&'static str, String)>,
 }
 
 impl Caller {
-    fn new(cluster: &Cluster, certificate: &str, header: Option<(&'static str, String)>) -> Result<Self> {
+    fn new(cluster: &Cluster, certificate: &str, headers: Vec<(&'static str, String)>) -> Result<Self> {
         let tls = Tls::read(&cluster.dir().join(format!("certificates/{certificate}.pem")))?;
-        Ok(Self { address: cluster[0].client_address.clone(), tls: Arc::new(tls), header })
+        Ok(Self { address: cluster[0].client_address.clone(), tls: Arc::new(tls), headers })
     }
 
     async fn channel(&self) -> Result<Channel> {
@@ -47,7 +47,7 @@ impl Caller {
 
     fn message<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        if let Some((name, value)) = &self.header {
+        for (name, value) in &self.headers {
             request.metadata_mut().insert(*name, AsciiMetadataValue::try_from(value).expect("it is ASCII"));
         }
         request
@@ -56,9 +56,9 @@ impl Caller {
     /// Returns the whole answer, or a stream up to its first result.
     async fn http(&self, request: &str, header: &str, body: &[u8]) -> Result<String> {
         let (address, length) = (&self.address, body.len());
-        let own = self.header.as_ref().map(|(name, value)| format!("{name}: {value}\r\n")).unwrap_or_default();
+        let own: String = self.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
         let head = format!(
-            "{request} HTTP/1.1\r\nhost: {address}\r\norigin: https://{address}\r\nconnection: close\r\n\
+            "{request} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\
              content-length: {length}\r\n{own}{header}\r\n\r\n"
         );
         let mut stream = self.tls.connect("127.0.0.1", tokio::net::TcpStream::connect(address).await?).await?;
@@ -143,19 +143,21 @@ async fn other_callers(cluster: &Cluster, provider: &Provider) -> Result<Vec<(&'
             .await?
             .exits(0)?;
     }
-    let with = |header| Caller::new(cluster, "authority", header);
-    let bearer = |token: &str| with(Some(("authorization", format!("Bearer {}", token.trim()))));
+    let with = |headers| Caller::new(cluster, "authority", headers);
+    let origin = ("origin", format!("https://{}", cluster[0].client_address));
+    let bearer = |token: &str| with(vec![("authorization", format!("Bearer {}", token.trim()))]);
     let openid = provider.token(OPERATOR, "bank", 600);
     let login = json!({ "token": openid }).to_string();
-    let login = with(None)?.http("POST /v1/login", "content-type: application/json", login.as_bytes()).await?;
+    let login =
+        with(vec![origin.clone()])?.http("POST /v1/login", "content-type: application/json", login.as_bytes()).await?;
     let cookie = login.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
     Ok(vec![
-        ("stranger", with(None)?),
-        ("client", Caller::new(cluster, OPERATOR, None)?),
+        ("stranger", with(Vec::new())?),
+        ("client", Caller::new(cluster, OPERATOR, Vec::new())?),
         ("client's token", bearer(&fs::read_to_string(folder.join(format!("{OPERATOR}.token")))?)?),
         ("provider's token", bearer(&openid)?),
         ("login secret", bearer(&"A".repeat(43))?),
-        ("browser", with(Some(("cookie", cookie.context(login.clone())?.to_owned())))?),
+        ("browser", with(vec![origin, ("cookie", cookie.context(login.clone())?.to_owned())])?),
     ])
 }
 
@@ -166,7 +168,7 @@ fn only_operators_reach_sql() {
         let (provider, secret_file) = (Provider::start().await?, s.file("secret", SIGNATURE)?);
         let settings = format!(
             "public = true\npublic_calls_per_sec = 1000\n[[login]]\nissuer = {:?}\naudience = \"bank\"\n\
-             [[webhook]]\nmethod = \"$sql\"\nsignature = \"token\"\nsecret_file = {secret_file:?}\n",
+             [[webhook]]\nmethod = \"sql\"\nsignature = \"token\"\nsecret_file = {secret_file:?}\n",
             provider.issuer
         );
         let mut cluster = s.prepare_with(1, 0, &settings).await?;
@@ -182,10 +184,9 @@ fn only_operators_reach_sql() {
             ensure!(results.iter().all(is_refused) && !by_web.contains(SECRET), "{who}: {results:?} {by_web}");
             answers.extend(caller.try_application().await?.into_iter().map(|(route, answer)| (who, route, answer)));
         }
-        let signer = Caller::new(&cluster, "authority", Some(("authorization", format!("Bearer {SIGNATURE}"))))?;
-        let body = json!({ "sql": WRITE }).to_string();
-        let signed = signer.http("POST /v1/webhook/$sql", "content-type: application/json", body.as_bytes()).await?;
-        answers.push(("signer", "webhook", signed));
+        let signer = Caller::new(&cluster, "authority", vec![("authorization", format!("Bearer {SIGNATURE}"))])?;
+        let signed = signer.http("POST /v1/webhook/sql", "content-type: application/json", &call(WRITE)).await?;
+        answers.push(("signer", "signed webhook", signed));
         for (who, route, answer) in &answers {
             ensure!(!answer.contains(SECRET), "{who} has read by {route}: {answer}");
             // Some caller must get as far as the search for the method, or the route isn't tested at all.
@@ -194,7 +195,7 @@ fn only_operators_reach_sql() {
         }
         ensure!(rows(&cluster, &["select count(*) from secrets"]).await? == json!([[1]]), "somebody has written");
 
-        let (results, _) = Caller::new(&cluster, "operator", None)?.try_administration().await?;
+        let (results, _) = Caller::new(&cluster, "operator", Vec::new())?.try_administration().await?;
         ensure!(results.iter().all(|result| format!("{result:?}").contains(SECRET)), "{results:?}");
         Ok(())
     });

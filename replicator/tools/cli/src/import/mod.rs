@@ -27,7 +27,7 @@ use crate::{
     output, run_until_signal,
     sql::{
         live::LiveTables,
-        protocol::{Call, Refusal, Schema, Table, quote},
+        protocol::{Call, Refusal, ResultSet, Schema, Table, quote},
     },
 };
 
@@ -132,7 +132,9 @@ impl ImportArgs {
         let schema: Schema = serde_json::from_value(tables.query(Call::Tables {}.encode()).await?.0)?;
         let table = self.find_table(&schema)?;
         let failed = format!("nothing was imported from {}", self.name());
-        let rows = CsvRows::read(text, table, &self.csv).with_context(|| failed.clone())?;
+        let mut options = self.csv.clone();
+        options.skip_column.extend(generated_columns(&mut tables, table).await?);
+        let rows = CsvRows::read(text, table, &options).with_context(|| failed.clone())?;
         let upload = Upload::new(&self.cluster, &rows.values).await?;
         let before = self.replace.then(|| format!("delete from {}", quote(&table.name)));
         let call = Call::ImportRows { before, sql: rows.insert.clone(), id: upload.id(), bytes: rows.values.len() };
@@ -171,4 +173,12 @@ impl ImportArgs {
         })?;
         Ok(&schema.tables[found])
     }
+}
+
+/// Returns the columns that SQLite computes. An export has them, but they can't be inserted.
+async fn generated_columns(tables: &mut LiveTables, table: &Table) -> anyhow::Result<Vec<String>> {
+    let sql = "select name from pragma_table_xinfo(?) where hidden in (2, 3)".to_owned();
+    let call = Call::Sql { sql, parameters: vec![table.name.as_str().into()], limit: None };
+    let result: ResultSet = serde_json::from_value(tables.query(call.encode()).await?.0)?;
+    Ok(result.rows.iter().flatten().filter_map(|name| Some(name.as_str()?.to_owned())).collect())
 }

@@ -44,7 +44,7 @@ impl Call {
 pub(crate) struct ResultSet {
     pub(super) columns: Vec<String>,
     /// A value is null, a number, a string, `{"blob": HEX}`, or `{"real": "inf"}`.
-    pub(super) rows: Vec<Vec<Value>>,
+    pub(crate) rows: Vec<Vec<Value>>,
     /// Number of rows that were inserted, updated or deleted.
     pub(super) changes: u64,
     /// Whether rows were left out.

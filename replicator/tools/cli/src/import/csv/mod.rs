@@ -35,7 +35,7 @@ const TOTALS: [&str; 6] = ["total", "totals", "grand total", "sum", "summe", "ge
 const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
 /// What a CSV file doesn't always show by itself.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(super) struct CsvOptions {
     /// The decimal mark, if the numbers of a CSV file leave it open, as 1,234 does
     #[arg(long, value_enum, value_name = "MARK")]
@@ -45,7 +45,7 @@ pub(super) struct CsvOptions {
     encoding: Option<Encoding>,
     /// Leave out this column of a CSV file
     #[arg(long, value_name = "NAME")]
-    skip_column: Vec<String>,
+    pub(super) skip_column: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
