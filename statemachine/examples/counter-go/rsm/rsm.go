@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"runtime/metrics"
 	"strings"
 	"unsafe"
 )
@@ -166,8 +167,26 @@ func create(_, length uint32) uint32 {
 func apply(_, length uint32) uint64 {
 	defer explainPanic()
 	unread = nil // a log entry aborts an unfinished snapshot
+	// One entry in 32, chosen by its seed. A counter would be undone with a call that fails here, and then all would.
+	if input[48]%32 == 0 {
+		finishStalledCollection()
+	}
 	machine.Apply(&call, begin(length))
 	return region(call.output)
+}
+
+var heapSizes = []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/gc/heap/goal:bytes"}}
+
+// finishStalledCollection lets the garbage collector run if the heap has grown beyond the collector's own bound.
+//
+// The collector has no thread here, and advances in small steps when the module allocates. Shortly before the end of a
+// collection, these steps can become so rare that garbage fills the memory. Yielding runs all the rest at once, so
+// yielding earlier could need more fuel than a call has.
+func finishStalledCollection() {
+	metrics.Read(heapSizes)
+	if heapSizes[0].Value.Uint64() > heapSizes[1].Value.Uint64()*9/4 {
+		runtime.Gosched()
+	}
 }
 
 //go:wasmexport rsm_query
