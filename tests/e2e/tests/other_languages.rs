@@ -102,12 +102,12 @@ fn rust_service_for_wasi_has_time_and_output_from_the_log_and_no_files() {
         let cluster = s.cluster(3, &file).await?;
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).map(|time| time.as_secs());
         let before = now()?;
-        let time: u64 = cluster.replicator(&["call", "visit", "page=home"]).await?.exits(0)?.stdout.trim().parse()?;
+        let time: u64 = cluster.replicator(&["call", "visit", "home"]).await?.exits(0)?.stdout.trim().parse()?;
         ensure!((before - 60..now()? + 60).contains(&time), "{time}");
         let counts = cluster.replicator(&["query", "counts"]).await?.exits(0)?.json()?;
         ensure!(counts == serde_json::json!({ "home": 1 }), "{counts}");
-        cluster.replicator(&["query", "read", "path=/notes.txt"]).await?.complains_of(&["No such file"])?;
-        cluster.replicator(&["query", "page", "visit=5"]).await?.complains_of(&["lib.rs", "out of bounds"])?;
+        cluster.replicator(&["query", "read", "/notes.txt"]).await?.complains_of(&["No such file"])?;
+        cluster.replicator(&["query", "page", "5"]).await?.complains_of(&["lib.rs", "out of bounds"])?;
         cluster.verify().await?;
         for index in 0..3 {
             ensure!(cluster[index].log_since(0)?.contains("somebody visits home"), "node {index} hasn't logged it");
