@@ -251,7 +251,7 @@ impl Interface {
     }
 
     /// Converts an argument's text to JSON of a type that the schema allows. It becomes a string only if no other type
-    /// fits.
+    /// fits. A schema that names no type allows all.
     fn value(&self, schema: &Value, text: &str) -> anyhow::Result<String> {
         let types = self.types_of(schema);
         let is_one = |value: &Value| {
@@ -267,7 +267,7 @@ impl Interface {
         };
         match serde_json::from_str::<Value>(text) {
             Ok(value) if is_one(&value) || types.is_empty() => Ok(canonical_json(&value, text)),
-            _ if types.contains(&"string") => Ok(Value::from(text).to_string()),
+            _ if types.contains(&"string") || types.is_empty() => Ok(Value::from(text).to_string()),
             // An element of a list: `--seat A1 --seat A2`.
             _ if types.contains(&"array") => Ok(format!("[{}]", self.value(&self.resolved(schema)["items"], text)?)),
             _ => bail!("{text:?} is no {}", types.join(" or ")),
@@ -349,6 +349,15 @@ mod tests {
     fn request(line: &str) -> Result<String, String> {
         let words: Vec<String> = line.split(' ').filter(|word| !word.is_empty()).map(str::to_owned).collect();
         hall().request("book", &words).map_err(|error| format!("{error:#}"))
+    }
+
+    #[test]
+    fn argument_of_any_type_is_json_or_else_a_string() {
+        let hall = hall();
+        for (text, expected) in [("7", "7"), ("[true]", "[true]"), ("tea", r#""tea""#), ("", r#""""#)] {
+            assert_eq!(hall.value(&Value::Bool(true), text).unwrap(), expected);
+        }
+        assert_eq!(hall.value(&serde_json::json!({ "type": "array" }), "tea").unwrap(), r#"["tea"]"#);
     }
 
     #[test]
