@@ -1,5 +1,7 @@
 //! The results of applying entries: outcomes, pushes, traps and refusals.
 
+use std::fmt;
+
 use bytes::Bytes;
 use replicator_types::{Digest, FetchId, ModuleHash, Position, Sequence, SessionId, codec::Format};
 use serde::{Deserialize, Serialize};
@@ -156,14 +158,27 @@ impl RequestResult {
 }
 
 /// A call in which the module trapped.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{kind}: {message}")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trap {
     /// The cause of the trap.
     pub kind: TrapKind,
     /// The guest's panic message, or else a description of `kind`. It is equal on every replica.
     pub message: String,
 }
+
+impl fmt::Display for Trap {
+    /// Writes the kind and the message. The kind is left out if the message begins with it.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { kind, message } = self;
+        if message.starts_with(&kind.to_string()) {
+            formatter.write_str(message)
+        } else {
+            write!(formatter, "{kind}: {message}")
+        }
+    }
+}
+
+impl std::error::Error for Trap {}
 
 /// Prefix of the panic message with which a module refuses a request on purpose. The module's answer follows it.
 const REFUSED: &str = "refused: ";

@@ -144,7 +144,7 @@ fn full_memory_is_reported_from_level_2_on_and_can_be_enlarged() {
     let mut node = Node::new();
     let mut client = node.open();
     node.reply(&mut client, b"m");
-    assert_eq!(node.trap(&mut client, b"g").to_string(), "the module panicked: the module panicked");
+    assert_eq!(node.trap(&mut client, b"g").to_string(), "the module panicked");
     let mut node = node.raised();
     let trap = node.trap(&mut client, b"g");
     assert_eq!(trap.kind, TrapKind::OutOfMemory);

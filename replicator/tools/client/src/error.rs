@@ -68,7 +68,7 @@ pub enum Error {
     },
     /// The module trapped while it executed the request. The cluster stores this outcome, so a repeated request gets
     /// the same answer.
-    #[error("the application's module trapped on this request, which left no effect: {message}")]
+    #[error("the application's module trapped on this request, which left no effect: {}", trap_reason(.message))]
     ModuleTrapped {
         /// The message of the module, or of the WebAssembly runtime.
         message: String,
@@ -237,5 +237,28 @@ impl Error {
     #[must_use]
     pub fn is_resynchronised(&self) -> bool {
         matches!(self, Self::SequenceGap { .. } | Self::SequenceStale { .. } | Self::SequenceReused { .. })
+    }
+}
+
+/// Returns a node's message about a trap without its first words, if these only say that the module trapped.
+fn trap_reason(message: &str) -> &str {
+    let prefixes = ["the module trapped, and left no effect: ", "the module trapped: "];
+    prefixes.iter().find_map(|prefix| message.strip_prefix(prefix)).unwrap_or(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trap_is_reported_once() {
+        for message in ["the module trapped, and left no effect: oops", "the module trapped: oops", "oops"] {
+            let error =
+                Error::ModuleTrapped { message: message.to_owned(), log_index: LogIndex(1), state_digest: Digest(0) };
+            assert_eq!(
+                error.to_string(),
+                "the application's module trapped on this request, which left no effect: oops"
+            );
+        }
     }
 }
