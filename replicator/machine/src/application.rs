@@ -21,6 +21,7 @@ use crate::{
     rollback::{CopyDuration, Journal},
     room,
     shadow::FrozenMemory,
+    stack,
     swap::{Swap, SwapError},
 };
 
@@ -85,7 +86,7 @@ pub(crate) struct Application {
     /// Fuel used by the last call, for an entry or a query.
     pub(crate) last_call_fuel: u64,
     /// The cluster's feature level. From level 2 on, a trap for lack of memory names the limit. From level 3 on,
-    /// modules with timers may begin fetches.
+    /// modules with timers may begin fetches. From level 5 on, calls have a larger stack budget.
     level: u8,
     /// The calls for log entries since [`Machine::take_calls`](crate::Machine::take_calls). None if they aren't
     /// recorded.
@@ -103,6 +104,7 @@ pub struct RecordedCall {
 
 impl Application {
     fn from_guest(mut live: Guest) -> Result<Self, Halt> {
+        live.set_stack_budget(stack::budget_bytes(first_level()));
         let journal = Journal::new(&mut live)?;
         let (view, last_trap, recorded) = (None, None, None);
         Ok(Self {
@@ -118,6 +120,8 @@ impl Application {
         })
     }
 
+    /// Initializes the module at genesis, with the largest stack budget. The feature level is still the first, but a
+    /// program with a smaller budget either gets the same result, or halts.
     pub(crate) fn begin(prepared: Arc<CompiledModule>, limits: &Limits, config: &[u8]) -> Result<Self, Halt> {
         prepared.info.fits(limits)?;
         let mut live = Guest::live(prepared, limits)?;
@@ -170,6 +174,9 @@ impl Application {
     pub(crate) fn set_level(&mut self, level: u8) {
         self.level = level;
         self.live.may_fetch = self.has_timers();
+        // The calls that a rollback repeats have succeeded, so a larger budget doesn't change their results.
+        self.live.set_stack_budget(stack::budget_bytes(level));
+        self.view = None;
     }
 
     /// Whether each timer of the module runs in a call of its own, and the module may begin fetches.
@@ -313,7 +320,7 @@ impl Application {
     pub(crate) fn activate(&mut self, swap: Swap) -> Result<u64, SwapError> {
         let successor = swap.run(self.fork()?)?;
         self.live = successor.guest;
-        self.live.may_fetch = self.has_timers();
+        self.set_level(self.level);
         self.journal.reset_for_module(&mut self.live)?;
         Ok(successor.state_bytes)
     }

@@ -4,12 +4,13 @@
 pub use crate::instrument::without_counting;
 
 use bytes::Bytes;
-use wasmtime::{Module, Val};
+use wasmtime::Val;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
+    data,
     decode::decode,
-    engine,
+    engine::{self, Program},
     guest::{Instance, bits},
     halt::Halt,
     instrument,
@@ -17,6 +18,7 @@ use crate::{
     load::{self, LoadError, ModuleInfo},
     marks::overhang,
     outcome::{Push, Trap, TrapKind},
+    stack,
 };
 
 /// Parses an output list into its reply, pushes and log lines.
@@ -30,8 +32,10 @@ pub fn parse_list(list: &[u8]) -> Result<(Bytes, Vec<Push>, Vec<String>), Trap> 
 /// A compiled module for tests. It needn't have a valid description, because that isn't read.
 pub struct BareModule {
     info: ModuleInfo,
-    counted: Module,
-    plain: Module,
+    counted: Program,
+    plain: Program,
+    /// The feature level whose stack budget calls have. At first that is level 1.
+    pub level: u8,
     counted_bytes: Vec<u64>,
 }
 
@@ -66,22 +70,26 @@ impl BareModule {
     /// Those of [`load::check`], and a failed compilation.
     pub fn load(bytes: &[u8]) -> Result<Self, LoadError> {
         let (info, shape) = load::examine(bytes)?;
-        let compile = || match engine::instrumented(bytes, &shape).and_then(|module| engine::compile(&module)) {
-            Err(Halt::ModuleRefused(refused)) => Err(refused),
-            compiled => compiled.map_err(|halt| LoadError::Compile(halt.to_string())),
+        let compile = || {
+            let (without_data, memory) = data::separate(bytes)?;
+            match engine::instrumented(&without_data, &shape).and_then(|module| engine::compile(&module)) {
+                Ok(module) => Ok(Program { module, memory }),
+                Err(Halt::ModuleRefused(refused)) => Err(refused),
+                Err(halt) => Err(LoadError::Compile(halt.to_string())),
+            }
         };
         let counted = compile()?;
         let plain = without_counting(compile)?;
         let counted_bytes = instrument::frame_bytes(bytes, &shape)?;
-        Ok(Self { info, counted, plain, counted_bytes })
+        Ok(Self { info, counted, plain, level: 1, counted_bytes })
     }
 
     /// Returns three sizes in bytes for each function: the counted size of its stack frame, the native size that this
     /// covers, and the native size in the compiled code. Empty where the compiled code can't be analysed.
     #[must_use]
     pub fn frames(&self) -> Vec<(u64, u64, u64)> {
-        let text = self.counted.text();
-        let native = self.counted.functions().filter_map(|function| {
+        let text = self.counted.module.text();
+        let native = self.counted.module.functions().filter_map(|function| {
             let index = function.index.as_u32() as usize;
             let code = text.get(function.offset..function.offset + function.len)?;
             let counted = *self.counted_bytes.get(index)?; // wrappers come last and aren't counted
@@ -91,7 +99,7 @@ impl BareModule {
     }
 
     /// Creates an instance and calls its exports in order, each given by name and arguments. Nothing is rolled back
-    /// after a trap. The caller's stack needs [`crate::APPLY_STACK_BYTES_MIN`] bytes.
+    /// after a trap. The caller's stack needs [`crate::apply_stack_bytes`].
     ///
     /// # Errors
     /// If it can't be instantiated, or a call fails otherwise than by a trap.
@@ -108,10 +116,11 @@ impl BareModule {
         if self.info.memory_pages_min > pages {
             return Err("more memory than it may have".to_owned());
         }
-        let module = if is_counted { &self.counted } else { &self.plain };
-        let instance = Instance::new(module, pages as usize * PAGE_BYTES, fuel, None);
+        let program = if is_counted { &self.counted } else { &self.plain };
+        let instance = Instance::new(program, pages as usize * PAGE_BYTES, fuel, None);
         let mut instance = instance.map_err(|halt| halt.to_string())?;
-        let globals = instance.mutable_globals(module);
+        instance.set_stack_budget(stack::budget_bytes(self.level));
+        let globals = instance.mutable_globals(&program.module);
         let step = |(name, arguments): &(&str, Vec<u32>)| {
             instance.store.set_fuel(fuel).map_err(|error| error.to_string())?;
             let before = instance.memory.data(&instance.store).to_vec();

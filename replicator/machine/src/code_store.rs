@@ -4,14 +4,22 @@ use std::{
     fmt::Debug,
     hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::OnceLock,
+    time::Duration,
 };
 
 use replicator_types::ModuleHash;
 use wasmtime::{Engine, Module};
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::engine::hash;
+
 /// Length of the checksum before the code. It detects damage by the disk.
 const SUM_BYTES: usize = size_of::<u128>();
+
+/// How long a process waits for another one to compile a module: several times as long as that should take. The other
+/// process may be stopped, or have a low priority.
+const PATIENCE: Duration = Duration::from_secs(2);
+const PATIENCE_PER_BYTE: Duration = Duration::from_micros(8);
 
 static COMPILER: OnceLock<Compiler> = OnceLock::new();
 
@@ -34,8 +42,28 @@ impl Compiler {
         COMPILER.get_or_init(Self::default)
     }
 
+    /// Returns the stored code of an `instrumented` module, or else compiles and stores it. Of several processes that
+    /// need the same code, one compiles it while the others wait.
+    pub(crate) fn load_or_else<E>(
+        &self,
+        engine: &Engine,
+        instrumented: &[u8],
+        compile: impl FnOnce(&[u8]) -> Result<Module, E>,
+    ) -> Result<Module, E> {
+        let Some(store) = &self.store else { return compile(instrumented) };
+        let code = hash(instrumented);
+        if let Some(module) = self.load(engine, code) {
+            return Ok(module);
+        }
+        let _lock = store.lock(&key(engine, code), PATIENCE + PATIENCE_PER_BYTE * instrumented.len() as u32);
+        match self.load(engine, code) {
+            Some(module) => Ok(module),
+            None => compile(instrumented).inspect(|module| self.save(engine, code, module)),
+        }
+    }
+
     /// Returns a stored module. `code` is the hash of the instrumented module.
-    pub(crate) fn load(&self, engine: &Engine, code: ModuleHash) -> Option<Module> {
+    fn load(&self, engine: &Engine, code: ModuleHash) -> Option<Module> {
         let stored = self.store.as_ref()?.read(&key(engine, code))?;
         let (sum, code) = stored.split_first_chunk::<SUM_BYTES>()?;
         if *sum != xxh3_128(code).to_le_bytes() {
@@ -46,7 +74,7 @@ impl Compiler {
     }
 
     /// Stores a compiled module.
-    pub(crate) fn save(&self, engine: &Engine, code: ModuleHash, module: &Module) {
+    fn save(&self, engine: &Engine, code: ModuleHash, module: &Module) {
         let Some(store) = &self.store else { return };
         if let Ok(compiled) = module.serialize() {
             let sum = xxh3_128(&compiled).to_le_bytes();
@@ -66,7 +94,16 @@ pub unsafe trait CodeStore: Debug + Send + Sync {
 
     /// Stores `code`, and may delete what was written long ago.
     fn write(&self, key: &str, code: &[u8]);
+
+    /// Waits until no other process or thread has locked this key, and locks it. Returns None if the store has no
+    /// locks, or after `patience`.
+    fn lock(&self, _key: &str, _patience: Duration) -> Option<CodeLock> {
+        None
+    }
 }
+
+/// Holds a lock of a [`CodeStore`] until it is dropped.
+pub type CodeLock = Box<dyn Debug>;
 
 /// Identifies a compiled module: by its source, and by everything that affects the code, such as the version of wasmtime
 /// and the features of the processor.
@@ -98,6 +135,37 @@ mod tests {
         fn write(&self, key: &str, code: &[u8]) {
             self.0.lock().unwrap().insert(key.to_owned(), code.to_owned());
         }
+    }
+
+    /// A store to which another process adds its code while this one waits for the lock.
+    #[derive(Debug)]
+    struct Contended {
+        own: Stored,
+        other: Stored,
+    }
+
+    // SAFETY: it returns what was written.
+    unsafe impl CodeStore for Contended {
+        fn read(&self, key: &str) -> Option<Vec<u8>> {
+            self.own.read(key)
+        }
+
+        fn write(&self, _: &str, _: &[u8]) {}
+
+        fn lock(&self, key: &str, _: Duration) -> Option<CodeLock> {
+            self.own.write(key, &self.other.read(key)?);
+            Some(Box::new(()))
+        }
+    }
+
+    #[test]
+    fn module_that_another_process_has_just_compiled_is_not_compiled_again() {
+        let (other, wasm) = (Stored::default(), wat::parse_str(r#"(module (func (export "run")))"#).unwrap());
+        let first = Compiler { store: Some(Box::new(other.clone())), ..Compiler::default() };
+        first.load_or_else(engine(), &wasm, |wasm| Module::new(engine(), wasm)).unwrap();
+        let store = Contended { own: Stored::default(), other };
+        let second = Compiler { store: Some(Box::new(store)), ..Compiler::default() };
+        second.load_or_else(engine(), &wasm, |_| Err("it was compiled again")).unwrap();
     }
 
     #[test]

@@ -5,10 +5,8 @@
 //! genesis entry logs. The host's CPU flags are not: they change the code, never the results.
 
 use std::{
-    any::Any,
     io,
     sync::{Arc, LazyLock, Mutex, PoisonError},
-    thread,
 };
 
 use replicator_types::ModuleHash;
@@ -18,6 +16,7 @@ use wasmtime_wizer::Wizer;
 
 use crate::{
     code_store::Compiler,
+    data::{self, InitialMemory},
     guest,
     halt::Halt,
     instrument,
@@ -25,18 +24,12 @@ use crate::{
     marking,
     memory::{HostMemoryCreator, HostMemoryError},
     patience::retry_shortage,
+    stack,
 };
 
-/// Stack space for wasm: more than the frames of a call can use within the budget of [`instrument`].
-const WASM_STACK_BYTES: usize =
-    instrument::NATIVE_BYTES_MAX as usize * instrument::BUDGET_BYTES as usize + instrument::UNCOUNTED_BYTES as usize;
-
-/// Minimum stack size of a thread that calls a [`crate::Machine`]: the space for wasm and for the host. Only pages in
-/// use take up memory.
-pub const APPLY_STACK_BYTES_MIN: usize = WASM_STACK_BYTES + (1 << 20);
-
 /// Version of the load checks, the instrumentation and the constants for guest calls. Raise it whenever one of these
-/// changes in a way that can affect results. wasmtime's version and features are recorded separately.
+/// changes in a way that can affect results, unless the change waits for a feature level. wasmtime's version and
+/// features are recorded separately.
 const INSTRUMENTATION: u32 = 2;
 
 /// How many unused compiled modules are kept for later use.
@@ -49,13 +42,13 @@ const WASMTIME_VERSION: &str = "48.0.8";
 /// Identifies everything about the wasm engine that can affect results. It must be equal on all nodes of a cluster
 /// (safety rule 19).
 ///
-/// It contains the version of wasmtime, the enabled features, the stack size of a call, and the version of our
+/// It contains the version of wasmtime, the enabled features, the first stack budget, and the version of our
 /// instrumentation. CPU features don't matter.
 #[must_use]
 pub fn engine_fingerprint() -> String {
     let features: Vec<&str> = load::features().iter_names().map(|(name, _)| name).collect();
     let features = features.join("+").to_lowercase();
-    let stack = instrument::BUDGET_BYTES;
+    let stack = stack::FIRST_BUDGET_BYTES;
     format!("wasmtime-{WASMTIME_VERSION} features={features} stack={stack} instr={INSTRUMENTATION}")
 }
 
@@ -74,11 +67,26 @@ pub type SharedModule = Arc<CompiledModule>;
 #[derive(Debug)]
 pub struct CompiledModule {
     pub(crate) hash: ModuleHash,
-    /// The hash of the instrumented module, which has no custom sections. So versions of a module that differ only in
-    /// their web page have the same hash.
-    code: ModuleHash,
+    code: Code,
     pub(crate) info: ModuleInfo,
+    pub(crate) program: Program,
+}
+
+/// What all modules have in common that differ only in their data ([`crate::data`]).
+#[derive(Debug, Clone)]
+struct Code {
+    /// The hash of such a module without its data.
+    hash: ModuleHash,
+    module: Module,
+    /// The first limit of lower feature levels that a function exceeds.
+    excess: Option<String>,
+}
+
+/// Everything that an instance is made of.
+#[derive(Debug)]
+pub(crate) struct Program {
     pub(crate) module: Module,
+    pub(crate) memory: InitialMemory,
 }
 
 impl CompiledModule {
@@ -99,12 +107,12 @@ impl CompiledModule {
     /// # Errors
     /// If the module traps, or if this host can't run it now.
     pub fn interface(&self) -> Result<String, Halt> {
-        guest::interface(&self.module, &self.info)
+        guest::interface(&self.program, &self.info)
     }
 }
 
 /// Checks and compiles a module, and reads its description in a separate instance. Call this when a module arrives, but
-/// not on the apply thread: it takes about 100 ms for a module of 250 KB.
+/// not on the apply thread: it takes about 100 ms for a module of 250 KB, unless only its data is new.
 ///
 /// # Errors
 /// [`Halt::ModuleRefused`] if the module can't run on any host. Any other halt is a problem of this host.
@@ -123,15 +131,20 @@ pub(crate) fn prepare(hash: ModuleHash, bytes: &[u8]) -> Result<Arc<CompiledModu
     }
     // Compile without holding the lock, so that other modules don't have to wait. If two threads compile the same
     // module, one result is dropped.
-    let (mut info, shape) = load::examine(bytes)?;
-    let instrumented = instrumented(bytes, &shape)?;
-    let code = self::hash(&instrumented);
-    let module = match is_cached.then(|| CACHE.with_code(code)).flatten() {
-        Some(same) => same.module.clone(),
-        None => load_or_compile(code, &instrumented)?,
+    let (mut info, shape) = load::check_outline(bytes)?;
+    let (without_data, memory) = data::separate(bytes).map_err(LoadError::from)?;
+    let code_hash = self::hash(&without_data);
+    let code = match is_cached.then(|| CACHE.code(code_hash)).flatten() {
+        Some(checked_before) => checked_before,
+        None => {
+            let excess = load::check_functions(bytes, &shape)?;
+            Code { hash: code_hash, module: load_or_compile(&instrumented(&without_data, &shape)?)?, excess }
+        }
     };
-    info.description = guest::describe(&module, &info)?;
-    let prepared = Arc::new(CompiledModule { hash, code, info, module });
+    let program = Program { module: code.module.clone(), memory };
+    info.excess = info.excess.or_else(|| code.excess.clone());
+    guest::describe(&program, &mut info)?;
+    let prepared = Arc::new(CompiledModule { hash, code, info, program });
     Ok(if is_cached { CACHE.put(prepared) } else { prepared })
 }
 
@@ -147,9 +160,9 @@ impl Cache {
         Some(prepared)
     }
 
-    fn with_code(&self, code: ModuleHash) -> Option<Arc<CompiledModule>> {
+    fn code(&self, hash: ModuleHash) -> Option<Code> {
         let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.iter().find(|prepared| prepared.code == code).cloned()
+        cache.iter().map(|prepared| &prepared.code).find(|code| code.hash == hash).cloned()
     }
 
     /// Adds a module, and evicts the least recently used ones that have no references. Returns the cached module if it
@@ -170,7 +183,7 @@ impl Cache {
     }
 }
 
-/// Prepares a module that has passed the load checks for compilation. Drops its custom sections.
+/// Prepares a module that has passed the load checks for compilation.
 pub(crate) fn instrumented(bytes: &[u8], shape: &Shape) -> Result<Vec<u8>, Halt> {
     // Export every mutable global as `__wizer_global_N`, so that images can include them.
     let (_, exporting) = Wizer::new().instrument(bytes).map_err(|error| failed(&error))?;
@@ -179,14 +192,8 @@ pub(crate) fn instrumented(bytes: &[u8], shape: &Shape) -> Result<Vec<u8>, Halt>
 }
 
 /// Loads the code of an instrumented module from the store of this process, or compiles and stores it.
-fn load_or_compile(code: ModuleHash, instrumented: &[u8]) -> Result<Module, Halt> {
-    let compiler = Compiler::installed();
-    if let Some(module) = compiler.load(engine(), code) {
-        return Ok(module);
-    }
-    let module = compile(instrumented)?;
-    compiler.save(engine(), code, &module);
-    Ok(module)
+fn load_or_compile(instrumented: &[u8]) -> Result<Module, Halt> {
+    Compiler::installed().load_or_else(engine(), instrumented, compile)
 }
 
 pub(crate) fn compile(instrumented: &[u8]) -> Result<Module, Halt> {
@@ -207,44 +214,6 @@ pub(crate) fn is_system_shortage(error: &wasmtime::Error) -> bool {
     error.is::<OutOfMemory>()
         || error.is::<HostMemoryError>()
         || error.chain().any(|cause| cause.is::<rustix::io::Errno>() || cause.is::<io::Error>())
-}
-
-/// Runs `run` on a thread whose stack is large enough for a [`crate::Machine`], and waits for it.
-///
-/// # Errors
-/// If the system can't start a thread.
-///
-/// # Panics
-/// If `run` panics, with the same message. The node's panic hook ignores the panic of the thread, which it knows by its
-/// name, and judges the one of the caller.
-pub fn with_apply_stack<T: Send>(run: impl FnOnce() -> T + Send) -> io::Result<T> {
-    // If a thread can't be started, its closure is dropped. `run` must survive that for the next attempt.
-    let run = &Mutex::new(Some(run));
-    thread::scope(|scope| {
-        let start = || {
-            apply_stack_thread().spawn_scoped(scope, move || {
-                let run = run.lock().unwrap_or_else(PoisonError::into_inner).take();
-                run.expect("only one thread starts")()
-            })
-        };
-        let running = retry_shortage(start, |_| true)?;
-        Ok(repeat_panic(running.join()))
-    })
-}
-
-/// Configures a thread that calls modules. Pass the result of joining it to [`repeat_panic`].
-pub(crate) fn apply_stack_thread() -> thread::Builder {
-    thread::Builder::new().name("apply-stack".to_owned()).stack_size(APPLY_STACK_BYTES_MIN + (1 << 20))
-}
-
-/// Returns the result of a thread, or panics with its message.
-pub(crate) fn repeat_panic<T>(joined: thread::Result<T>) -> T {
-    joined.unwrap_or_else(|panicked| panic!("{}", panic_message(&*panicked)))
-}
-
-fn panic_message(panicked: &(dyn Any + Send)) -> &str {
-    let text = panicked.downcast_ref().map(String::as_str);
-    text.or_else(|| panicked.downcast_ref::<&str>().copied()).unwrap_or("it gives no reason")
 }
 
 pub(crate) fn engine() -> &'static Engine {
@@ -270,8 +239,8 @@ fn config() -> Config {
         .consume_fuel(true)
         .operator_cost(marking::operator_costs())
         .epoch_interruption(false)
-        .async_stack_size(APPLY_STACK_BYTES_MIN) // unused, but it must not be less than the next value
-        .max_wasm_stack(WASM_STACK_BYTES)
+        .async_stack_size(stack::apply_stack_bytes()) // unused, but it must not be less than the next value
+        .max_wasm_stack(stack::wasm_stack_bytes())
         .memory_may_move(false)
         .memory_reservation(4 << 30)
         .memory_guard_size(32 << 20)
@@ -321,7 +290,22 @@ mod tests {
         let page = |text: &str| [&bytes[..], &[0, 5 + text.len() as u8, 4], b"page", text.as_bytes()].concat();
         let compiled = [page("one"), page("other")].map(|bytes| precompile(&bytes).expect("it is good"));
         assert_ne!(compiled[0].hash, compiled[1].hash);
-        let code = compiled.each_ref().map(|compiled| compiled.module.text().as_ptr());
+        let code = compiled.each_ref().map(|compiled| compiled.program.module.text().as_ptr());
+        assert_eq!(code[0], code[1], "the code was compiled twice");
+    }
+
+    #[test]
+    fn versions_with_different_data_and_initial_memory_share_their_code() {
+        let guest = include_str!("../tests/machine/guest.wat");
+        let memory = r#"(memory (export "memory") 2"#;
+        assert!(guest.contains(memory));
+        let larger = guest.replace(memory, r#"(data (i32.const 150000) "more") (memory (export "memory") 3"#);
+        let compiled = [unique("stored", 0), wat::parse_str(larger).expect("it is valid")];
+        let compiled = compiled.map(|bytes| precompile(&bytes).expect("it is good"));
+        let facts = compiled.each_ref().map(|compiled| (compiled.info.word("app"), compiled.info.memory_pages_min));
+        assert_eq!(facts, [(Some("stored0"), 2), (Some("hostile"), 3)]);
+        assert_eq!(compiled[0].code.hash, compiled[1].code.hash);
+        let code = compiled.each_ref().map(|compiled| compiled.program.module.text().as_ptr());
         assert_eq!(code[0], code[1], "the code was compiled twice");
     }
 

@@ -22,7 +22,7 @@ use crate::{
     marks::WriteMarks,
     memory::MemoryFile,
     outcome::{Trap, TrapKind},
-    room,
+    room, stack,
 };
 
 mod describing;
@@ -93,6 +93,8 @@ pub(crate) struct Guest {
     pub(crate) wants_users: bool,
     /// Whether calls for log entries may begin fetches.
     pub(crate) may_fetch: bool,
+    /// The stack budget of each call. The largest one, until [`Guest::set_stack_budget`] is called.
+    stack_budget: u32,
 }
 
 /// The input of a call: three parts, one after the other.
@@ -123,10 +125,12 @@ impl Guest {
         Self::new(prepared, limits, UNLIMITED_FUEL, None)
     }
 
-    /// Creates an instance over a private view of the live memory. The view contains the module's data segments at
+    /// Creates an instance over a private view of the live memory. The view may contain the module's data segments at
     /// first: discard them, and then grow the view to the live size.
     pub(crate) fn view(&self) -> Result<Self, Halt> {
-        let view = Self::new(Arc::clone(&self.prepared), &self.limits, UNLIMITED_FUEL, Some(Arc::clone(self.file())))?;
+        let mut view =
+            Self::new(Arc::clone(&self.prepared), &self.limits, UNLIMITED_FUEL, Some(Arc::clone(self.file())))?;
+        view.set_stack_budget(self.stack_budget);
         Ok(Self { input: self.input, may_fetch: self.may_fetch, ..view })
     }
 
@@ -148,9 +152,9 @@ impl Guest {
         fuel: u64,
         view_of: Option<Arc<MemoryFile>>,
     ) -> Result<Self, Halt> {
-        let mut instance = Instance::new(&prepared.module, limits.memory_bytes(), fuel, view_of)?;
+        let mut instance = Instance::new(&prepared.program, limits.memory_bytes(), fuel, view_of)?;
         Ok(Self {
-            globals: instance.mutable_globals(&prepared.module),
+            globals: instance.mutable_globals(&prepared.program.module),
             apply: instance.function("rsm_apply")?,
             query: instance.function("rsm_query")?,
             panic_buf: instance.optional("rsm_panic_buf")?,
@@ -160,6 +164,7 @@ impl Guest {
             input: 0,
             wants_users: prepared.info.wants_users(),
             may_fetch: false,
+            stack_budget: stack::BUDGET_BYTES,
             prepared,
             limits: limits.clone(),
         })
@@ -294,6 +299,11 @@ impl Guest {
         assert_eq!(self.limits.request_bytes, limits.request_bytes, "an instance keeps its input buffer");
         self.instance.store.data_mut().memory_bytes_max = limits.memory_bytes();
         self.limits = limits.clone();
+    }
+
+    pub(crate) fn set_stack_budget(&mut self, bytes: u32) {
+        self.stack_budget = bytes;
+        self.instance.set_stack_budget(bytes);
     }
 
     /// Lets queries find that the host has no more memory.

@@ -77,10 +77,10 @@ pub enum Halt {
     #[error("wasm engine: {0}")]
     Engine(String),
     /// Calls needed more native stack than calculated (`docs/internals/decisions.md`): this host's compiler has generated larger
-    /// frames than expected.
+    /// frames than expected, or the host has too little memory for a whole stack.
     #[error(
         "the native stack ended before the module's calls had used up what they have (docs/internals/decisions.md); keep the module and report it, and start \
-         this node with a newer program"
+         this node with a newer program, on a host with at least 2 GiB of memory and a vm.overcommit_memory other than 2"
     )]
     NativeStack,
     /// After a trap, the calls since the last copy of the state are repeated, and one had another result than the first

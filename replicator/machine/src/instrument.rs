@@ -4,7 +4,7 @@
 //! subtracts the size of its frame, traps if the budget is too small, and passes the rest to every function that it
 //! calls. So nothing has to be restored when a call returns or traps, images needn't store anything, and the module
 //! can't read or change the value, because its code doesn't know of this local. The host calls wrappers, which start
-//! with the full budget.
+//! with the full budget. They read it from a global, as it depends on the feature level ([`crate::stack`]).
 //!
 //! **The size of a frame** depends only on the module's bytes. It is about what a good compiler needs for the locals,
 //! plus a little for each value that an instruction produces, which covers the operand stack. The native stack is
@@ -30,16 +30,24 @@ use wasm_encoder::{
 };
 use wasmparser::{FuncType, FunctionBody, Operator, Parser, Payload};
 
-use crate::load::{self, RESERVED_PREFIX, Shape};
-
-/// The stack budget of one call from the host, in bytes as computed from the module's code.
-pub(crate) const BUDGET_BYTES: u32 = 4 << 20;
+use crate::{
+    load::{self, ARITY_MAX, FUNCTION_VALUES_MAX, LOCALS_MAX, RESERVED_PREFIX, Shape},
+    stack::BUDGET_BYTES,
+};
 
 /// Native stack bytes for each counted byte: a value counts for [`VALUE_BYTES`], and needs at most [`SLOT_BYTES`].
 pub(crate) const NATIVE_BYTES_MAX: u32 = (SLOT_BYTES / VALUE_BYTES) as u32;
 
-/// Native stack for the frames that aren't counted: a wrapper, and one function that calls nothing.
-pub(crate) const UNCOUNTED_BYTES: u32 = 64 << 10;
+/// Native stack for the frames that aren't counted: a wrapper, and the last function. That one calls nothing, or has
+/// its frame already when it finds the budget exhausted.
+pub(crate) const UNCOUNTED_BYTES: u64 = (64 << 10) + NATIVE_BYTES_MAX as u64 * FRAME_BYTES_MAX;
+
+/// The largest counted size of a frame that the load checks allow.
+const FRAME_BYTES_MAX: u64 =
+    FRAME_BYTES + SLOT_BYTES * (LOCALS_MAX as u64 + 3 * ARITY_MAX as u64) + VALUE_BYTES * FUNCTION_VALUES_MAX;
+
+/// Name of the exported global from which the wrappers read the budget. Reading it costs as much fuel as a constant.
+pub(crate) const BUDGET: &str = "__wizer_budget";
 
 /// Name of the export that instrumentation adds: a global that is 1 after a call exhausted the stack budget, else 0.
 /// The prefix is reserved, so no module uses the name.
@@ -68,7 +76,7 @@ const LEAF_BYTES_MAX: u64 = 4 << 10;
 pub(crate) fn instrument(wasm: &[u8], shape: &Shape) -> Result<Vec<u8>, String> {
     let entries = if is_counting() { &shape.entries[..] } else { &[] };
     let mut counting =
-        Counting { shape, entries, is_counting: is_counting(), next: 0, has_exhausted_global: false, has_table: false };
+        Counting { shape, entries, is_counting: is_counting(), next: 0, has_added_globals: false, has_table: false };
     let mut module = Module::new();
     counting.parse_core_module(&mut module, Parser::new(0), wasm).map_err(|error| error.to_string())?;
     Ok(module.finish())
@@ -104,7 +112,7 @@ pub(crate) fn frame_bytes(wasm: &[u8], shape: &Shape) -> Result<Vec<u64>, wasmpa
 
 impl Shape {
     fn type_of(&self, function: u32) -> &FuncType {
-        &self.types[self.functions[function as usize] as usize]
+        self.function_type(function).expect("the module is valid")
     }
 }
 
@@ -163,25 +171,26 @@ struct Counting<'a> {
     shape: &'a Shape,
     /// The functions that the host calls. Each gets a wrapper, in this order.
     entries: &'a [u32],
-    /// Whether stack counting is added. If not, only the global [`EXHAUSTED`] is.
+    /// Whether stack counting is added. If not, only the globals [`EXHAUSTED`] and [`BUDGET`] are.
     is_counting: bool,
     /// The index of the function whose body comes next.
     next: u32,
-    /// Whether [`EXHAUSTED`] was added to the globals already.
-    has_exhausted_global: bool,
+    /// Whether [`EXHAUSTED`] and [`BUDGET`] were added to the globals already.
+    has_added_globals: bool,
     has_table: bool,
 }
 
 impl Counting<'_> {
-    fn add_exhausted_global(&mut self, globals: &mut GlobalSection) {
-        globals.global(GlobalType { val_type: ValType::I32, mutable: true, shared: false }, &ConstExpr::i32_const(0));
-        self.has_exhausted_global = true;
+    fn add_globals(&mut self, globals: &mut GlobalSection) {
+        let kind = GlobalType { val_type: ValType::I32, mutable: true, shared: false };
+        globals.global(kind, &ConstExpr::i32_const(0)).global(kind, &ConstExpr::i32_const(BUDGET_BYTES as i32));
+        self.has_added_globals = true;
     }
 
     /// Emits the code that subtracts a frame from the remaining budget, and traps if it is exhausted. `left` is the
     /// local with the remaining budget.
     fn count(&self, function: &mut Function, left: u32, bytes: u64) {
-        let bytes = i32::try_from(bytes.min(u64::from(BUDGET_BYTES) + 1)).expect("the budget is far below 2 GiB");
+        let bytes = i32::try_from(bytes).expect("the load checks limit the size of a frame");
         function
             .instruction(&Instruction::LocalGet(left))
             .instruction(&Instruction::I32Const(bytes))
@@ -252,20 +261,20 @@ impl Reencode for Counting<'_> {
         section: wasmparser::GlobalSectionReader<'_>,
     ) -> Result<(), Error<Infallible>> {
         utils::parse_global_section(self, globals, section)?;
-        self.add_exhausted_global(globals);
+        self.add_globals(globals);
         Ok(())
     }
 
-    /// Adds a global section for [`EXHAUSTED`] if the module has none.
+    /// Adds a global section for [`EXHAUSTED`] and [`BUDGET`] if the module has none.
     fn intersperse_section_hook(
         &mut self,
         module: &mut Module,
         _: Option<SectionId>,
         before: Option<SectionId>,
     ) -> Result<(), Error<Infallible>> {
-        if before == Some(SectionId::Export) && !self.has_exhausted_global {
+        if before == Some(SectionId::Export) && !self.has_added_globals {
             let mut globals = GlobalSection::new();
-            self.add_exhausted_global(&mut globals);
+            self.add_globals(&mut globals);
             module.section(&globals);
         }
         Ok(())
@@ -293,6 +302,7 @@ impl Reencode for Counting<'_> {
             }
         }
         exports.export(EXHAUSTED, ExportKind::Global, self.shape.globals);
+        exports.export(BUDGET, ExportKind::Global, self.shape.globals + 1);
         Ok(())
     }
 
@@ -307,7 +317,7 @@ impl Reencode for Counting<'_> {
             for param in 0..self.shape.type_of(entry).params().len() {
                 wrapper.instruction(&Instruction::LocalGet(param as u32));
             }
-            wrapper.instruction(&Instruction::I32Const(BUDGET_BYTES as i32)).instruction(&Instruction::Call(entry));
+            wrapper.instruction(&Instruction::GlobalGet(self.shape.globals + 1)).instruction(&Instruction::Call(entry));
             code.function(wrapper.instruction(&Instruction::End));
         }
         Ok(())
@@ -359,15 +369,6 @@ impl Reencode for Counting<'_> {
             });
         }
         code.function(&function);
-        Ok(())
-    }
-
-    /// Drops custom sections, such as names, which aren't needed to run the module.
-    fn parse_custom_section(
-        &mut self,
-        _: &mut Module,
-        _: wasmparser::CustomSectionReader<'_>,
-    ) -> Result<(), Error<Infallible>> {
         Ok(())
     }
 }

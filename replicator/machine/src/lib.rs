@@ -13,7 +13,7 @@
 //!                                                  └── shadow ──▶ Image, written by another thread
 //! ```
 //!
-//! A machine lives on one thread, whose stack must have at least [`APPLY_STACK_BYTES_MIN`] bytes.
+//! A machine lives on one thread, whose stack must have [`apply_stack_bytes`].
 
 pub mod description;
 pub mod entry;
@@ -28,6 +28,7 @@ pub mod bench;
 mod activation;
 mod application;
 mod code_store;
+mod data;
 mod decode;
 mod digest;
 mod engine;
@@ -57,14 +58,13 @@ mod sandbox;
 mod sessions;
 mod shadow;
 mod shared_map;
+mod stack;
 mod swap;
 
 pub use activation::ActivationRefusal;
 pub use application::RecordedCall;
-pub use code_store::{CodeStore, Compiler};
-pub use engine::{
-    APPLY_STACK_BYTES_MIN, CompiledModule, SharedModule, engine_fingerprint, precompile, with_apply_stack,
-};
+pub use code_store::{CodeLock, CodeStore, Compiler};
+pub use engine::{CompiledModule, SharedModule, engine_fingerprint, precompile};
 pub use entry::{Command, Entry, Genesis};
 pub use fetches::{FETCH_MARKS_LEVEL, FetchMark, PendingFetch, PendingFetches};
 pub use halt::Halt;
@@ -85,4 +85,5 @@ pub use query::DetachedQuery;
 pub use rollback::CopyDuration;
 pub use room::{free_host_memory, host_memory_limit, keep_memory_once};
 pub use sandbox::{Sandbox, SandboxError};
+pub use stack::{apply_stack_bytes, with_apply_stack};
 pub use swap::{PIPE_LEVEL, Rehearsal, StateReader, SwapError};

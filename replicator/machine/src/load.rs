@@ -1,31 +1,42 @@
 //! Load checks: decides whether bytes are a valid state-machine module (`docs/reference/guest-abi.md`).
 //!
 //! The decision depends only on the bytes, so all nodes agree, however long they take to compile. The limits bound the
-//! cost of compiling an accepted module. They are part of the engine fingerprint: if you change a limit, raise
-//! `INSTRUMENTATION` in `engine.rs`.
+//! cost of compiling an accepted module. A raised limit keeps its earlier value beside it, as a cluster must refuse
+//! what its oldest program refuses ([`ModuleInfo::excess`]).
 
 use wasmparser::{
-    BinaryReaderError, CompositeInnerType, ExternalKind, FuncType, FuncValidatorAllocations, Parser, Payload, TypeRef,
-    ValType, ValidPayload, Validator, WasmFeatures,
+    BinaryReaderError, CompositeInnerType, ExternalKind, FuncType, Parser, Payload, TypeRef, ValType, Validator,
+    WasmFeatures,
 };
 
 use crate::{description, limits::Limits};
 
 mod body;
+mod functions;
+
+pub(crate) use functions::check_functions;
+
+/// The feature level from which on modules may have the sizes and the depth of calls that interpreters and Go need.
+pub const LARGE_PROGRAMS_LEVEL: u8 = 5;
 
 pub const MODULE_BYTES_MAX: usize = 16 << 20;
-pub const FUNCTIONS_MAX: usize = 10_000;
+/// Go has about one function for each KB of code, so [`MODULE_BYTES_MAX`] is its limit.
+pub const FUNCTIONS_MAX: usize = 16_000;
+/// [`FUNCTIONS_MAX`] below [`LARGE_PROGRAMS_LEVEL`].
+const FIRST_FUNCTIONS_MAX: u64 = 10_000;
 pub const BODY_BYTES_MAX: usize = 256 << 10;
 /// Local variables of one function, without its parameters.
 pub const LOCALS_MAX: u32 = 5_000;
 /// Values on the operand stack of one function. A function with 20,000 values that are still needed after a call took
 /// 12 seconds to compile.
 pub const OPERANDS_MAX: u64 = 2_048;
-/// Depth of nested blocks.
-pub const NESTING_MAX: usize = 1_024;
+/// Depth of nested blocks. A `switch` has one for each case, and a function in Go one for each call.
+pub const NESTING_MAX: usize = 4_096;
+/// [`NESTING_MAX`] below [`LARGE_PROGRAMS_LEVEL`].
+const FIRST_NESTING_MAX: u64 = 1_024;
 pub const BR_TABLE_TARGETS_MAX: u32 = 8_192;
 /// Estimated compile cost of one function: the values that its instructions produce and pass, plus each local once for
-/// each block that uses it.
+/// each block that uses it, plus a surcharge for deeply nested blocks.
 pub const FUNCTION_VALUES_MAX: u64 = 300_000;
 /// The sum of [`FUNCTION_VALUES_MAX`]'s cost over all functions of a module.
 pub const MODULE_VALUES_MAX: u64 = 10_000_000;
@@ -122,6 +133,8 @@ pub struct ModuleInfo {
     pub mutable_globals: usize,
     /// The initial size of the memory, in pages of 64 KiB.
     pub memory_pages_min: u64,
+    /// Why clusters below [`LARGE_PROGRAMS_LEVEL`] can't activate the module, if it exceeds one of their limits.
+    pub excess: Option<String>,
 }
 
 impl ModuleInfo {
@@ -162,6 +175,16 @@ impl ModuleInfo {
     pub fn fits(&self, limits: &Limits) -> Result<(), LoadError> {
         at_most_pages(self.memory_pages_min, limits.memory_pages.into())
     }
+
+    /// Checks that a cluster at a feature `level` may activate the module.
+    ///
+    /// A genesis entry needs no such check: a program that refuses its module halts, and so has no other result.
+    pub(crate) fn check_level(&self, level: u8) -> Result<(), LoadError> {
+        let Some(excess) = self.excess.as_ref().filter(|_| level < LARGE_PROGRAMS_LEVEL) else { return Ok(()) };
+        Err(LoadError::Form(format!(
+            "it needs feature level {LARGE_PROGRAMS_LEVEL}, so finish the upgrade of all nodes first. At level {level}, {excess}"
+        )))
+    }
 }
 
 /// The enabled wasm features. All others are off, whatever the defaults of wasmparser and wasmtime are.
@@ -192,6 +215,13 @@ pub fn check(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
 
 /// Like [`check`], but also returns what instrumentation needs.
 pub(crate) fn examine(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
+    let (mut info, shape) = check_outline(bytes)?;
+    info.excess = info.excess.or(check_functions(bytes, &shape)?);
+    Ok((info, shape))
+}
+
+/// Checks everything except the bodies of functions, which take nearly all the time ([`check_functions`]).
+pub(crate) fn check_outline(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
     if bytes.len() > MODULE_BYTES_MAX {
         return Err(LoadError::Form(format!(
             "the module has {} bytes, at most {MODULE_BYTES_MAX} are taken; strip it, and build it for size",
@@ -211,30 +241,11 @@ pub(crate) fn examine(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
     for payload in Parser::new(0).parse_all(bytes) {
         checks.payload(payload?)?;
     }
-    validate(bytes)?;
-    checks.finish(bytes.len())
-}
-
-/// Validates the module, and limits the size of each function's operand stack.
-fn validate(bytes: &[u8]) -> Result<(), LoadError> {
     let mut validator = Validator::new_with_features(features());
-    let mut allocations = FuncValidatorAllocations::default();
     for payload in Parser::new(0).parse_all(bytes) {
-        let ValidPayload::Func(function, body) = validator.payload(&payload?)? else { continue };
-        let mut function = function.into_validator(allocations);
-        let mut reader = body.get_binary_reader();
-        function.read_locals(&mut reader)?;
-        reader.set_features(features());
-        while !reader.eof() {
-            let offset = reader.original_position();
-            reader.visit_operator(&mut function.visitor(offset))??;
-            at_most("values on the operand stack", function.operand_stack_height().into(), OPERANDS_MAX)?;
-        }
-        let end = reader.original_position();
-        reader.finish_expression(&function.visitor(end))?;
-        allocations = function.into_allocations();
+        validator.payload(&payload?)?;
     }
-    Ok(())
+    checks.finish(bytes.len())
 }
 
 #[derive(Default)]
@@ -247,14 +258,22 @@ pub(crate) struct Shape {
     pub(crate) entries: Vec<u32>,
 }
 
+impl Shape {
+    pub(crate) fn function_type(&self, index: u32) -> Option<&FuncType> {
+        self.type_at(*self.functions.get(index as usize)?)
+    }
+
+    fn type_at(&self, index: u32) -> Option<&FuncType> {
+        self.types.get(index as usize)
+    }
+}
+
 /// What the load checks have collected so far.
 #[derive(Default)]
 struct ModuleChecks {
     shape: Shape,
     memories: Vec<u64>,
     mutable_globals: usize,
-    /// The summed cost of the function bodies.
-    cost: body::Cost,
     /// The exports found so far that the host needs or calls.
     exported: Vec<&'static str>,
 }
@@ -327,13 +346,6 @@ impl ModuleChecks {
             Payload::ElementSection(section) => {
                 at_most("element segments", section.count().into(), SEGMENTS_MAX as u64)?;
             }
-            Payload::CodeSectionEntry(body) => {
-                let cost = body::check(self, &body)?;
-                self.cost.values += cost.values;
-                self.cost.loop_values += cost.loop_values;
-                at_most("values in all functions", self.cost.values, MODULE_VALUES_MAX)?;
-                at_most("locals in loops of all functions", self.cost.loop_values, MODULE_LOOP_VALUES_MAX)?;
-            }
             _ => {}
         }
         Ok(())
@@ -353,7 +365,7 @@ impl ModuleChecks {
             self.exported.push("memory");
         }
         if let Some(&(name, params, results, _)) = FUNCTIONS.iter().find(|function| function.0 == name) {
-            let kind = (kind == ExternalKind::Func).then(|| self.function_type(index)).flatten();
+            let kind = (kind == ExternalKind::Func).then(|| self.shape.function_type(index)).flatten();
             if kind.is_none_or(|kind| kind.params() != params || kind.results() != results) {
                 let message = format!("the export {name:?} must be a function {params:?} -> {results:?}");
                 return Err(LoadError::Form(message));
@@ -362,14 +374,6 @@ impl ModuleChecks {
             self.shape.entries.push(index);
         }
         Ok(())
-    }
-
-    fn function_type(&self, index: u32) -> Option<&FuncType> {
-        self.type_at(*self.shape.functions.get(index as usize)?)
-    }
-
-    fn type_at(&self, index: u32) -> Option<&FuncType> {
-        self.shape.types.get(index as usize)
     }
 
     fn finish(self, bytes: usize) -> Result<(ModuleInfo, Shape), LoadError> {
@@ -383,16 +387,20 @@ impl ModuleChecks {
         }
         at_most_pages(memory_pages_min, 65_535)?;
         let (functions, mutable_globals) = (self.shape.functions.len(), self.mutable_globals);
-        let info = ModuleInfo { description: String::new(), bytes, functions, mutable_globals, memory_pages_min };
+        let excess = at_most("functions", functions as u64, FIRST_FUNCTIONS_MAX).err().map(|error| error.to_string());
+        let info =
+            ModuleInfo { description: String::new(), bytes, functions, mutable_globals, memory_pages_min, excess };
         Ok((info, self.shape))
     }
 }
 
 fn at_most(what: &str, found: u64, max: u64) -> Result<(), LoadError> {
-    if found <= max {
-        return Ok(());
-    }
-    Err(LoadError::Form(format!("the module has {found} {what}, at most {max} are taken; split or simplify it")))
+    if found <= max { Ok(()) } else { Err(LoadError::Form(too_many(what, found, max, "it"))) }
+}
+
+/// Words the refusal of a module that exceeds a limit. `part` is what its author has to change.
+fn too_many(what: &str, found: u64, max: u64, part: &str) -> String {
+    format!("the module has {found} {what}, at most {max} are taken; split or simplify {part}")
 }
 
 fn at_most_pages(pages: u64, max: u64) -> Result<(), LoadError> {

@@ -3,7 +3,7 @@
 
 use wasmtime::TypedFunc;
 
-use crate::{engine::SharedModule, guest::Instance, halt::Halt, instrument::BUDGET_BYTES, limits::PAGE_BYTES};
+use crate::{engine::SharedModule, guest::Instance, halt::Halt, limits::PAGE_BYTES, stack::BUDGET_BYTES};
 
 const EXPORT: &str = "rsm_show";
 /// Fuel of a call, without that for the bytes of its input.
@@ -51,12 +51,12 @@ impl Presenter {
     }
 
     /// Returns the module's text, which should be JSON. None if the module lacks the export, doesn't know these bytes, or
-    /// traps. The caller's stack needs [`crate::APPLY_STACK_BYTES_MIN`] bytes.
+    /// traps. The caller's stack needs [`crate::apply_stack_bytes`].
     ///
     /// # Errors
     /// If this host can't create an instance.
     pub fn show(&mut self, shown: Shown<'_>) -> Result<Option<String>, Halt> {
-        if self.module.module.get_export(EXPORT).is_none() {
+        if self.module.program.module.get_export(EXPORT).is_none() {
             return Ok(None);
         }
         let (kind, request, rest): (u32, &[u8], &[u8]) = match shown {
@@ -79,7 +79,7 @@ impl Presenter {
     fn instantiate(&self, input_bytes: usize) -> Result<Option<ShowingInstance>, Halt> {
         let initial_bytes = self.module.info.memory_pages_min as usize * PAGE_BYTES;
         let memory_bytes = (initial_bytes + input_bytes + WORKING_BYTES).min(MEMORY_BYTES_MAX);
-        let instance = Instance::new(&self.module.module, memory_bytes, fuel(input_bytes), None)?;
+        let instance = Instance::new(&self.module.program, memory_bytes, fuel(input_bytes), None)?;
         Ok(ShowingInstance::initialize(instance, input_bytes))
     }
 }

@@ -50,7 +50,7 @@ pub(crate) struct QueryInstance {
 impl QueryInstance {
     pub(crate) fn new(live: &Guest) -> Result<Self, Halt> {
         let mut guest = live.view()?;
-        discard(guest.memory_mut())?; // instantiation has written the module's data segments
+        discard(guest.memory_mut())?; // instantiation may have written the module's data segments
         Ok(Self { guest, private: PrivatePages::default() })
     }
 
@@ -133,7 +133,7 @@ impl DetachedQuery {
         Self(Detached::Failed(outcome))
     }
 
-    /// Answers the query. The thread needs a stack of [`crate::APPLY_STACK_BYTES_MIN`].
+    /// Answers the query. The thread needs a stack of [`crate::apply_stack_bytes`].
     #[must_use]
     pub fn run(self) -> QueryOutcome {
         let (mut guest, arguments) = match self.0 {

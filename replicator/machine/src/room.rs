@@ -125,6 +125,16 @@ pub fn free_host_memory() -> u64 {
     machine.into_iter().chain(group).min().unwrap_or(UNLIMITED)
 }
 
+/// Returns the size of the machine's memory, whatever the limits of this process are.
+pub(crate) fn physical_memory() -> u64 {
+    meminfo_bytes(&read(Path::new("/proc/meminfo")).unwrap_or_default(), "MemTotal:").unwrap_or(UNLIMITED)
+}
+
+/// Whether the kernel reserves memory for all writable pages, even if they are never used.
+pub(crate) fn is_strict() -> bool {
+    read(Path::new("/proc/sys/vm/overcommit_memory")).is_some_and(|mode| mode.trim() == "2")
+}
+
 static KEEPS_MEMORY_ONCE: AtomicBool = AtomicBool::new(false);
 
 /// Makes the machines that this process creates from now on keep the module's memory once, even if the host has room

@@ -3,12 +3,12 @@
 use wasmtime::{Val, ValType};
 
 use crate::{
-    engine::{precompile, with_apply_stack},
+    engine::precompile,
     guest::{Instance, bits},
     halt::Halt,
-    instrument::BUDGET_BYTES,
     load,
     outcome::TrapKind,
+    stack::{BUDGET_BYTES, with_apply_stack},
 };
 
 /// An instance of a module whose exports can be called by name, from any thread. Nothing is undone after a trap.
@@ -36,7 +36,7 @@ impl Sandbox {
     /// Those of [`precompile`].
     pub fn new(module: &[u8], memory_bytes_max: usize) -> Result<Self, SandboxError> {
         let compiled = precompile(module)?;
-        Ok(Self { instance: Instance::new(&compiled.module, memory_bytes_max, u64::MAX, None)? })
+        Ok(Self { instance: Instance::new(&compiled.program, memory_bytes_max, u64::MAX, None)? })
     }
 
     /// Calls an exported function with at most `fuel`. Returns its result without sign, or 0 if it has none.

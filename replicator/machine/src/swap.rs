@@ -21,7 +21,7 @@ use crate::{
     halt::Halt,
     limits::{Limits, PAGE_BYTES},
     load::LoadError,
-    room,
+    room, stack,
 };
 
 mod export;
@@ -71,6 +71,7 @@ impl Allowance {
     /// the limit if the level allows that, as a module without a pipe may need room for its whole snapshot.
     fn grant(fork: &mut Guest, level: u8, reserve: room::Reserve) -> Self {
         let (limit, memory) = (fork.limits.memory_bytes() as u64, fork.memory().len() as u64);
+        fork.set_stack_budget(stack::budget_bytes(level));
         if level < PIPE_LEVEL {
             return Self { may_use_pipe: false, fuel: 0, fuel_per_byte: FUEL_PER_BYTE, snapshot_bytes_max: limit };
         }
@@ -125,6 +126,7 @@ impl Swap {
     /// Creates an instance of the new module, and initialises it with the application's configuration.
     fn create_instance(&self) -> Result<Guest, SwapError> {
         let mut guest = Guest::live(Arc::clone(&self.incoming), &self.limits).map_err(refused_at_begin)?;
+        guest.set_stack_budget(stack::budget_bytes(self.level));
         if self.is_rehearsal {
             guest.allow_growth(self.limits.memory_bytes(), room::reserve_spare);
         }

@@ -6,7 +6,7 @@ use wasmtime::{Extern, Global, Memory, Module, ResourceLimiter, Store, TypedFunc
 
 use super::GlobalBits;
 use crate::{
-    engine,
+    engine::{self, Program},
     halt::Halt,
     instrument,
     load::LoadError,
@@ -26,13 +26,15 @@ pub(crate) struct Instance {
     pub(crate) marks: WriteMarks,
     /// A global that is set to 1 if a call has exhausted the stack budget.
     exhausted: Global,
+    /// A global with the stack budget of each call.
+    budget: Global,
 }
 
 impl Instance {
     /// Creates an instance with up to `memory_bytes_max` bytes of memory. With `view_of`, its memory is a view of that
-    /// live memory. The first call has `fuel`.
+    /// live memory. The first call has what instantiation leaves of `fuel`. Calls have the largest stack budget.
     pub(crate) fn new(
-        module: &Module,
+        program: &Program,
         memory_bytes_max: usize,
         fuel: u64,
         view_of: Option<Arc<MemoryFile>>,
@@ -48,17 +50,23 @@ impl Instance {
         let mut store = Store::new(engine::engine(), host);
         store.limiter(|host| host);
         store.set_fuel(fuel).map_err(engine_failed)?;
-        let (exports, created) = with_memory(view_of, || wasmtime::Instance::new(&mut store, module, &[]));
-        let exports = exports.map_err(|error| match kind_of(&error) {
-            // An active segment doesn't fit into the memory, which is the module's fault.
-            Ok(kind) => Halt::ModuleRefused(LoadError::Call { call: "instantiation", reason: kind.to_string() }),
-            Err(_) => Halt::HostMemory(format!("{error:#}")),
-        })?;
+        let is_view = view_of.is_some();
+        let (exports, created) = with_memory(view_of, || wasmtime::Instance::new(&mut store, &program.module, &[]));
+        let exports = exports.map_err(instantiation_failed)?;
         let memory = exports.get_memory(&mut store, "memory");
         let (memory, (file, marks)) = memory.zip(created).ok_or_else(|| unchecked("memory"))?;
-        let exhausted = exports.get_global(&mut store, instrument::EXHAUSTED);
-        let exhausted = exhausted.ok_or_else(|| unchecked(instrument::EXHAUSTED))?;
-        Ok(Self { store, exports, memory, file, marks, exhausted })
+        program.memory.allocate(&mut store, memory).map_err(instantiation_failed)?;
+        if !is_view {
+            program.memory.write(&mut store, memory).map_err(instantiation_failed)?;
+        }
+        let mut global = |name| exports.get_global(&mut store, name).ok_or_else(|| unchecked(name));
+        let (exhausted, budget) = (global(instrument::EXHAUSTED)?, global(instrument::BUDGET)?);
+        Ok(Self { store, exports, memory, file, marks, exhausted, budget })
+    }
+
+    /// Sets the stack budget of the exports that have wrappers ([`crate::instrument`]).
+    pub(crate) fn set_stack_budget(&mut self, bytes: u32) {
+        self.budget.set(&mut self.store, Val::I32(bytes as i32)).expect("instrumentation makes it a mutable i32");
     }
 
     /// Returns an export that the load checks guarantee.
@@ -149,6 +157,14 @@ impl ResourceLimiter for Host {
 
     fn table_growing(&mut self, _: usize, _: usize, _: Option<usize>) -> wasmtime::Result<bool> {
         Ok(true) // called only at instantiation, and the load checks limit the size
+    }
+}
+
+fn instantiation_failed(error: wasmtime::Error) -> Halt {
+    match kind_of(&error) {
+        // An active segment doesn't fit into the memory or the fuel, which is the module's fault.
+        Ok(kind) => Halt::ModuleRefused(LoadError::Call { call: "instantiation", reason: kind.to_string() }),
+        Err(_) => Halt::HostMemory(format!("{error:#}")),
     }
 }
 

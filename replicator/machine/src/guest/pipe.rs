@@ -13,7 +13,7 @@ use wasmtime::{Caller, ExternType, Func, Ref, Trap as WasmTrap, ValType, WasmPar
 
 use super::{CALL_FUEL, Failure, Guest, engine_failed, instance::Host, unchecked};
 use crate::{
-    instrument::{BUDGET_BYTES, TABLE},
+    instrument::TABLE,
     outcome::{Trap, TrapKind},
 };
 
@@ -44,7 +44,7 @@ impl Fuel {
 impl Guest {
     /// Whether the module has a table, and all exports for a pipe with the right types.
     pub(crate) fn has_pipe(&self) -> bool {
-        let module = &self.prepared.module;
+        let module = &self.prepared.program.module;
         let is_exported = |(name, parameters, results)| match module.get_export(name) {
             Some(ExternType::Func(kind)) => {
                 (kind.params().len(), kind.results().len()) == (parameters + 1, results)
@@ -57,13 +57,13 @@ impl Guest {
 
     /// Lets the module write its state to `pipe`, and returns that again.
     pub(crate) fn write_state<P: Pipe>(&mut self, pipe: P, fuel: Fuel) -> (P, Result<(), Failure>) {
-        self.call_with_pipe("rsm_write_state", BUDGET_BYTES, pipe, fuel)
+        self.call_with_pipe("rsm_write_state", self.stack_budget, pipe, fuel)
     }
 
     /// Lets the module read a state of `schema` from `pipe`, and returns that again. If the module refuses the state,
     /// the result has its error code and its reason.
     pub(crate) fn read_state<P: Pipe>(&mut self, schema: u32, pipe: P, fuel: Fuel) -> (P, Result<Verdict, Failure>) {
-        let (pipe, code) = self.call_with_pipe("rsm_read_state", (schema, BUDGET_BYTES), pipe, fuel);
+        let (pipe, code) = self.call_with_pipe("rsm_read_state", (schema, self.stack_budget), pipe, fuel);
         (pipe, code.map(|code| self.verdict(code)))
     }
 
@@ -91,7 +91,7 @@ impl Guest {
         mut fuel: u64,
     ) -> Result<R, Failure> {
         let (place, export) = (self.instance.function::<u32, u32>("rsm_pipe")?, self.instance.function(export)?);
-        let place = self.run_from(&place, BUDGET_BYTES, &mut fuel)?.into();
+        let place = self.run_from(&place, self.stack_budget, &mut fuel)?.into();
         let store = &mut self.instance.store;
         let table = self.instance.exports.get_table(&mut *store, TABLE).ok_or_else(|| unchecked(TABLE))?;
         let Some(placeholder @ Ref::Func(Some(_))) = table.get(&mut *store, place) else {

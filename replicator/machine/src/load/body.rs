@@ -1,57 +1,59 @@
-//! Checks the body of one function, and estimates the cost of compiling it.
+//! Measures the body of one function, and estimates the cost of compiling it.
 
 use std::{collections::HashSet, mem};
 
-use wasmparser::{BlockType, FuncType, FunctionBody, Operator};
+use wasmparser::{BinaryReaderError, BlockType, FuncType, FunctionBody, Operator};
 
-use super::{
-    BODY_BYTES_MAX, BR_TABLE_TARGETS_MAX, FUNCTION_LOOP_VALUES_MAX, FUNCTION_VALUES_MAX, LOCALS_MAX, LOOP_NESTING_MAX,
-    LoadError, ModuleChecks, NESTING_MAX, at_most,
-};
+use super::{FIRST_NESTING_MAX, Shape};
 
-/// The estimated cost of compiling a function.
+/// A block costs one more value for so many levels by which it is deeper than [`FIRST_NESTING_MAX`], because compile time
+/// can grow with the square of the depth.
+const LEVELS_PER_VALUE: u64 = 32;
+
+/// The sizes of a function that have limits.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Cost {
-    /// The values that instructions produce and that calls and branches pass, plus each local once for each block that
-    /// uses it.
+pub(super) struct Sizes {
+    pub(super) locals: u64,
+    /// The greatest depth of nested blocks.
+    pub(super) nesting: u64,
+    /// The greatest depth of nested loops.
+    pub(super) loop_nesting: u64,
+    /// The targets of the largest `br_table`.
+    pub(super) targets: u64,
+    /// The estimated cost of compiling the function: the values that instructions produce and that calls and branches
+    /// pass, plus each local once for each block that uses it, plus a surcharge for deeply nested blocks.
     pub(super) values: u64,
     /// The part of `values` that comes from locals in loops. Compile time grows with its square.
     pub(super) loop_values: u64,
+    /// The name and the position of the first instruction that modules may not use.
+    pub(super) refused: Option<(&'static str, usize)>,
 }
 
-/// Checks a body and estimates its cost. A few bytes can cost much: a branch that passes 128 values, or a local that is
-/// changed within a hundred nested loops.
-pub(super) fn check(module: &ModuleChecks, body: &FunctionBody<'_>) -> Result<Cost, LoadError> {
-    at_most("bytes in a function", body.range().len() as u64, BODY_BYTES_MAX as u64)?;
-    let mut locals = 0u32;
+/// Measures a body, which needn't be valid. A few bytes can cost much: a branch that passes 128 values, or a local that
+/// is changed within a hundred nested loops.
+pub(super) fn measure(module: &Shape, body: &FunctionBody<'_>) -> Result<Sizes, BinaryReaderError> {
+    let mut locals = 0;
     for group in body.get_locals_reader()? {
-        locals = locals.saturating_add(group?.0);
+        locals += u64::from(group?.0);
     }
-    at_most("locals in a function", locals.into(), LOCALS_MAX.into())?;
-
-    let mut cost = Cost { values: locals.into(), loop_values: 0 };
+    let mut sizes = Sizes { locals, values: locals, ..Sizes::default() };
     let mut blocks = Blocks::default();
     let mut operators = body.get_operators_reader()?;
     while !operators.eof() {
         let (operator, offset) = operators.read_with_offset()?;
-        if let Some(instruction) = refused_instruction(&operator) {
-            return Err(LoadError::Form(format!(
-                "the module uses `{instruction}` (at byte {offset}); tables and segments must not change, as images hold only memory and \
-                 globals: build without it"
-            )));
-        }
-        cost.values += 1 + match operator {
+        sizes.refused = sizes.refused.or_else(|| Some((refused_instruction(&operator)?, offset)));
+        sizes.values += 1 + match operator {
             Operator::Block { blockty } | Operator::Loop { blockty } | Operator::If { blockty } => {
                 let (params, results) = module.block_arity(blockty);
                 let is_loop = matches!(operator, Operator::Loop { .. });
                 blocks.open(is_loop, if is_loop { params } else { results });
-                at_most("blocks within blocks", blocks.open.len() as u64, NESTING_MAX as u64)?;
-                at_most("loops within loops", blocks.loops, LOOP_NESTING_MAX)?;
-                params + results
+                sizes.nesting = sizes.nesting.max(blocks.open.len() as u64);
+                sizes.loop_nesting = sizes.loop_nesting.max(blocks.loops);
+                params + results + (blocks.open.len() as u64).saturating_sub(FIRST_NESTING_MAX) / LEVELS_PER_VALUE
             }
             Operator::End => {
                 let (joined, in_loop) = blocks.close();
-                cost.loop_values += in_loop;
+                sizes.loop_values += in_loop;
                 joined
             }
             Operator::LocalGet { local_index }
@@ -62,7 +64,7 @@ pub(super) fn check(module: &ModuleChecks, body: &FunctionBody<'_>) -> Result<Co
             }
             Operator::Br { relative_depth } | Operator::BrIf { relative_depth } => blocks.passed_to(relative_depth),
             Operator::BrTable { targets } => {
-                at_most("targets of a br_table", targets.len().into(), BR_TABLE_TARGETS_MAX.into())?;
+                sizes.targets = sizes.targets.max(targets.len().into());
                 let mut passed = blocks.passed_to(targets.default());
                 for target in targets.targets() {
                     passed += 1 + blocks.passed_to(target?);
@@ -73,10 +75,8 @@ pub(super) fn check(module: &ModuleChecks, body: &FunctionBody<'_>) -> Result<Co
             Operator::CallIndirect { type_index, .. } => arity(module.type_at(type_index)),
             _ => 0,
         };
-        at_most("values in a function", cost.values, FUNCTION_VALUES_MAX)?;
-        at_most("locals in loops of a function", cost.loop_values, FUNCTION_LOOP_VALUES_MAX)?;
     }
-    Ok(cost)
+    Ok(sizes)
 }
 
 /// Returns the name of an instruction that is refused because it changes state that images don't contain.
@@ -146,7 +146,7 @@ impl Blocks {
     }
 }
 
-impl ModuleChecks {
+impl Shape {
     /// Returns how many values a block takes and produces.
     fn block_arity(&self, kind: BlockType) -> (u64, u64) {
         match kind {

@@ -114,24 +114,27 @@ impl State {
         modules: &dyn ModuleSource,
     ) -> Result<Arc<CompiledModule>, SwapError> {
         self.metadata.history.may_activate(seed, module, expected)?;
-        self.load_replacement(module, modules)
+        self.load_replacement(module, modules, self.metadata.level)
     }
 
-    /// Loads a module, and checks by its initial memory and its description whether it could replace the active one.
+    /// Loads a module, and checks by its initial memory and its description whether it could replace the active one
+    /// at a feature `level`.
     pub(super) fn load_replacement(
         &self,
         module: ModuleHash,
         modules: &dyn ModuleSource,
+        level: u8,
     ) -> Result<Arc<CompiledModule>, SwapError> {
         let prepared = match load(module, modules) {
             Err(Halt::ModuleRefused(error)) => return Err(ActivationRefusal::from(error).into()),
             loaded => loaded?,
         };
-        self.check_replacement(&prepared)?;
+        self.check_replacement(&prepared, level)?;
         Ok(prepared)
     }
 
-    pub(super) fn check_replacement(&self, incoming: &CompiledModule) -> Result<(), ActivationRefusal> {
+    pub(super) fn check_replacement(&self, incoming: &CompiledModule, level: u8) -> Result<(), ActivationRefusal> {
+        incoming.info.check_level(level)?;
         incoming.info.fits(&self.metadata.genesis.limits)?;
         incoming.info.can_replace(self.application.info())
     }

@@ -2,14 +2,14 @@
 //!
 //! All methods here panic before the genesis entry.
 
-use replicator_types::ModuleHash;
+use replicator_types::{FEATURE_LEVEL, ModuleHash};
 
 use super::{Machine, State};
 use crate::{
     engine::SharedModule,
     halt::Halt,
     limits::Limit,
-    swap::{PIPE_LEVEL, Rehearsal, StateReader, Swap, SwapError},
+    swap::{Rehearsal, StateReader, Swap, SwapError},
 };
 
 impl Machine {
@@ -24,7 +24,7 @@ impl Machine {
     pub fn rehearse_activation(&mut self, incoming: SharedModule) -> Result<Rehearsal, SwapError> {
         self.check_not_halted()?;
         let state = self.begun();
-        state.check_replacement(&incoming)?;
+        state.check_replacement(&incoming, state.metadata.level)?;
         let swap = Swap::new(incoming, &state.metadata.genesis, state.metadata.level);
         Ok(Rehearsal::new(swap, state.application.detached_copy()?))
     }
@@ -78,7 +78,7 @@ impl Machine {
     pub fn replace_module(&mut self, module: ModuleHash) -> Result<u64, SwapError> {
         let (at, modules) = (self.applied.unwrap_or_default(), self.modules.clone());
         let state = self.begun();
-        let incoming = state.load_replacement(module, modules.as_ref())?;
-        state.replace(at, incoming, PIPE_LEVEL)
+        let incoming = state.load_replacement(module, modules.as_ref(), FEATURE_LEVEL)?;
+        state.replace(at, incoming, FEATURE_LEVEL)
     }
 }

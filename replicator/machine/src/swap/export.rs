@@ -14,13 +14,12 @@ use std::{
 use super::{Allowance, PIPE_LEVEL, SwapError};
 use crate::{
     activation::ActivationRefusal,
-    engine,
     guest::{Failure, Fuel, Guest, Pipe},
     halt::Halt,
     limits::Limits,
     outcome::{Trap, TrapKind},
     patience::retry_shortage,
-    room,
+    room, stack,
 };
 
 /// How many chunks the exporting module may be ahead of the reader.
@@ -99,7 +98,7 @@ impl Export {
         let start = || {
             let ((give, take), (sender, chunks)) = (sync_channel(1), sync_channel(QUEUED_CHUNKS_MAX));
             let run = move || export(take.recv().expect("the instance follows"), allowance, sender);
-            engine::apply_stack_thread().spawn(run).map(|thread| (give, chunks, thread))
+            stack::apply_stack_thread().spawn(run).map(|thread| (give, chunks, thread))
         };
         let started = retry_shortage(start, |_| true);
         let (give, chunks, thread) =
@@ -137,7 +136,7 @@ impl Export {
         if let Some(chunk) = self.running.as_ref().and_then(|(chunks, _)| chunks.recv().ok()) {
             (self.chunk, self.offset) = (chunk, 0);
         } else if let Some((_, thread)) = self.running.take() {
-            self.memory_bytes = engine::repeat_panic(thread.join())?;
+            self.memory_bytes = stack::repeat_panic(thread.join())?;
         }
         Ok(())
     }
@@ -150,7 +149,7 @@ impl Drop for Export {
         drop(chunks);
         let joined = thread.join();
         if !thread::panicking() {
-            drop(engine::repeat_panic(joined));
+            drop(stack::repeat_panic(joined));
         }
     }
 }

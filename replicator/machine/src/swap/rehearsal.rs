@@ -16,7 +16,7 @@ impl Rehearsal {
     }
 
     /// Runs the swap, and drops its result. Returns how many bytes of memory a host needs for the real swap, in
-    /// addition to what it has in use. The thread needs a stack of [`crate::APPLY_STACK_BYTES_MIN`].
+    /// addition to what it has in use. The thread needs a stack of [`crate::apply_stack_bytes`].
     ///
     /// # Errors
     /// If the module is refused, or if this host lacks the memory. Neither affects the machine.

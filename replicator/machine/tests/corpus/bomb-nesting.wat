@@ -1,2 +1,2 @@
-;; expect: refused "blocks within blocks, at most 1024 are taken"
-(module {{abi}} (func {{2000 block }} {{2000 end }}))
+;; expect: refused "blocks within blocks, at most 4096 are taken"
+(module {{abi}} (func {{20000 block }} {{20000 end }}))

@@ -20,6 +20,12 @@ fn corpus_limits() -> Limits {
     Limits { apply_fuel: fuel, query_fuel: fuel, memory_pages: 64, request_bytes: 50_000, ..Limits::default() }
 }
 
+/// The limits for calls of a new instance. These have the largest stack budget, which an endless recursion needs more
+/// fuel to exhaust.
+fn first_call_limits() -> Limits {
+    Limits { apply_fuel: 50_000_000, ..corpus_limits() }
+}
+
 pub(crate) fn corpus() -> Vec<HostileModule> {
     files::all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus"))
 }
@@ -56,7 +62,7 @@ fn refusal(wasm: &[u8]) -> Option<String> {
 
 fn refusal_at_genesis(wasm: &[u8]) -> Option<String> {
     let (modules, hash) = Modules::with(wasm);
-    let (_, entry) = Node::new().entry(Command::Genesis(Box::new(genesis(hash, corpus_limits()))));
+    let (_, entry) = Node::new().entry(Command::Genesis(Box::new(genesis(hash, first_call_limits()))));
     Machine::new(modules).apply(Position::new(1, 1), &entry).err().map(|halt| halt.to_string())
 }
 
@@ -104,7 +110,7 @@ fn play(hostile: &HostileModule) -> Result<(), String> {
 
 /// Makes a call that runs on a separate instance of the module, and not on the live one.
 fn call_on_separate_instance(wasm: &[u8], call: &str) -> RequestResult {
-    let mut guest = BenchGuest::new(wasm, &corpus_limits(), b"");
+    let mut guest = BenchGuest::new(wasm, &first_call_limits(), b"");
     let called = match call {
         "snapshot" => guest.snapshot(),
         _ => guest.restore(),

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use replicator_machine::{TrapKind, bare::BareModule, with_apply_stack};
+use replicator_machine::{TrapKind, bare::BareModule, load::LARGE_PROGRAMS_LEVEL, with_apply_stack};
 
 use crate::corpus::files;
 
@@ -161,12 +161,13 @@ fn adversaries() -> Vec<(&'static str, String, String)> {
 
 #[test]
 fn no_frame_uses_more_stack_than_calculated_and_the_deepest_recursion_fits() {
-    let mut worst = 0.0f64;
+    let (mut worst, mut worst_module) = (0.0f64, None);
     for (name, text, call) in adversaries() {
         let text = format!("{text} (func (export \"rsm_panic_buf\") (result i32) {call} (i32.const 0))");
         let trial = BareModule::load(&module(&text)).unwrap_or_else(|error| panic!("{name}: {error}"));
         let frames = trial.frames();
         assert!(cfg!(not(target_arch = "x86_64")) || !frames.is_empty());
+        let worst_before = worst;
         for &(counted, most, native) in &frames {
             assert!(native <= most, "{name}: a frame of {native} bytes counts as {counted}, which covers {most}");
             worst = worst.max(native as f64 / most as f64);
@@ -178,8 +179,17 @@ fn no_frame_uses_more_stack_than_calculated_and_the_deepest_recursion_fits() {
         let deep = || trial.run(true, &[("rsm_panic_buf", vec![])], 64, 1 << 40);
         let steps = with_apply_stack(deep).unwrap().unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(steps[0].result, Err(TrapKind::StackOverflow), "{name}");
+        if worst > worst_before {
+            worst_module = Some(trial);
+        }
     }
     println!("at most {:.0} % of what is covered", worst * 100.0);
+    // The largest budget fills hundreds of MiB of stack, so it is tried only with the largest frames.
+    if let Some(mut trial) = worst_module {
+        trial.level = LARGE_PROGRAMS_LEVEL;
+        let steps = with_apply_stack(|| trial.run(true, &[("rsm_panic_buf", vec![])], 64, 1 << 40)).unwrap().unwrap();
+        assert_eq!(steps[0].result, Err(TrapKind::StackOverflow));
+    }
 }
 
 #[test]

@@ -190,6 +190,7 @@ fn sizes_past_their_limits_are_refused() {
                 + &format!("(func {})", "(call $w) drop drop drop drop ".repeat(40_000)),
             "values in a function",
         ),
+        (format!("(func {})", ("block ".repeat(4_000) + &"end ".repeat(4_000)).repeat(3)), "values in a function"),
         ("(global i32 (i32.const 0))".repeat(load::GLOBALS_MAX + 1), "globals"),
         ("(table 1 funcref)".repeat(load::TABLES_MAX + 1), "tables"),
         (format!("(table {} funcref)", load::TABLE_ELEMENTS_MAX + 1), "elements in a table"),
@@ -201,6 +202,35 @@ fn sizes_past_their_limits_are_refused() {
     let module =
         wat::parse_str(format!("(module {MEMORY} {} {})", nested(load::NESTING_MAX), EXPORTS.concat())).unwrap();
     load::check(&module).unwrap();
+}
+
+#[test]
+fn module_with_many_functions_exceeds_the_first_limits() {
+    let excess = |functions: usize| {
+        let more = "(func)".repeat(functions - EXPORTS.len());
+        load::check(&wat::parse_str(format!("(module {MEMORY} {more} {})", EXPORTS.concat())).unwrap()).unwrap().excess
+    };
+    assert_eq!(excess(10_000), None);
+    assert!(excess(10_001).unwrap().contains("10001 functions, at most 10000"));
+}
+
+#[test]
+fn refusal_names_the_function_and_its_true_size() {
+    let blocks = load::NESTING_MAX + 500;
+    let nested = format!("{} {}", "block ".repeat(blocks), "end ".repeat(blocks));
+    let operands = format!("{} {}", "i32.const 1 ".repeat(3_000), "drop ".repeat(3_000));
+    for (body, words) in [
+        (nested.as_str(), format!("has {blocks} blocks within blocks")),
+        (&operands, "has 3000 values on the operand stack".to_owned()),
+        ("(drop (table.grow 0 (ref.null func) (i32.const 1)))", "uses `table.grow`".to_owned()),
+        ("(drop (i32.add (i64.const 1) (i32.const 1)))", "type mismatch".to_owned()),
+    ] {
+        for (id, name) in [("$parse_rule", r#"the function "parse_rule""#), ("", "function 1")] {
+            let error = refused_with(&format!("(table 1 funcref) (func $first) (func {id} {body})"));
+            assert_mentions(&error, &words);
+            assert_mentions(&error, name);
+        }
+    }
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod other_languages;
 mod pages;
 mod pipe;
 mod presenter;
+mod programs;
 mod pushes;
 mod queries;
 mod recorded;

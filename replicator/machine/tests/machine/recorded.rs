@@ -39,7 +39,7 @@ const CALLS: [(&str, usize); 7] = [
 fn corpus_modules_use_the_recorded_fuel() {
     let written = corpus().into_iter().map(|hostile| (hostile.name, hostile.wasm));
     let written = written.chain([("guest".to_owned(), hostile())]);
-    assert_eq!(recorded(written), (1_337_219_605_398_418_419, 7_346_747_095_611_636_304));
+    assert_eq!(recorded(written), (6_754_901_987_947_889_642, 7_346_747_095_611_636_304));
 }
 
 #[test]

@@ -109,8 +109,7 @@ impl ApplyHandle {
             long_executions: long_executions.clone(),
         };
         let changes = applying.hub.changes.clone();
-        // The guest's stack, and some room for the host's own frames.
-        let stack_bytes = replicator_machine::APPLY_STACK_BYTES_MIN + (1 << 20);
+        let stack_bytes = replicator_machine::apply_stack_bytes();
         environment.threads.start_apply("apply", stack_bytes, applying.run(queue, asked).boxed())?;
         Ok(Self {
             work,

@@ -7,20 +7,23 @@
 use std::{
     env,
     ffi::OsString,
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io::{self, Read as _, Write as _},
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     process,
     sync::LazyLock,
-    time::SystemTime,
+    thread,
+    time::{Duration, Instant, SystemTime},
 };
 
-use replicator_machine::{CodeStore, Compiler};
+use replicator_machine::{CodeLock, CodeStore, Compiler};
 use rustix::fs::{AtFlags, Mode, OFlags, open, openat, renameat, unlinkat};
 
 /// Total size of the files. The least recently used ones are deleted beyond it.
 const BYTES_MAX: u64 = 256 << 20;
+/// How often a process looks whether another one has finished compiling.
+const LOCK_POLL: Duration = Duration::from_millis(20);
 
 /// Makes this process use the folder. If there can't be one, it compiles each module itself. Only processes that aren't
 /// nodes compile on all cores.
@@ -51,6 +54,10 @@ unsafe impl CodeStore for UserCache {
         if let Some(Err(error)) = Self::folder().map(|folder| folder.write(key, code)) {
             tracing::debug!(%error, "a compiled module can't be stored for later");
         }
+    }
+
+    fn lock(&self, key: &str, patience: Duration) -> Option<CodeLock> {
+        Some(Box::new(Self::folder()?.lock(key, patience)?))
     }
 }
 
@@ -102,6 +109,19 @@ impl CodeCache {
         written.and_then(|()| self.evict(BYTES_MAX))
     }
 
+    /// Locks the file `NAME.lock`. The kernel releases the lock if this process dies.
+    fn lock(&self, name: &str, patience: Duration) -> Option<LockFile<'_>> {
+        let (name, began) = (format!("{name}.lock"), Instant::now());
+        let file = self.open_file(&name, OFlags::WRONLY | OFlags::CREATE).ok()?;
+        loop {
+            match file.try_lock() {
+                Ok(()) => return Some(LockFile { cache: self, name, _file: file }),
+                Err(TryLockError::WouldBlock) if began.elapsed() < patience => thread::sleep(LOCK_POLL),
+                Err(_) => return None,
+            }
+        }
+    }
+
     /// Deletes the least recently used files, until the others have at most `bytes_max`.
     fn evict(&self, bytes_max: u64) -> io::Result<()> {
         let mut files = Vec::new();
@@ -125,11 +145,38 @@ impl CodeCache {
     }
 }
 
+/// A locked file, which is deleted when this is dropped. Processes that wait for it then find the compiled module.
+#[derive(Debug)]
+struct LockFile<'a> {
+    cache: &'a CodeCache,
+    name: String,
+    _file: File,
+}
+
+impl Drop for LockFile<'_> {
+    fn drop(&mut self) {
+        let _ = unlinkat(&self.cache.0, &self.name, AtFlags::empty());
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::{os::unix::fs::PermissionsExt as _, time::Duration};
+    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn only_one_process_at_a_time_has_the_lock_of_a_module() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("cache");
+        let [first, second] = [0, 1].map(|_| CodeCache::open(&path).unwrap());
+        let lock = first.lock("module", Duration::ZERO).unwrap();
+        assert!(second.lock("module", Duration::ZERO).is_none());
+        assert!(second.lock("other", Duration::ZERO).is_some());
+        drop(lock);
+        assert!(second.lock("module", Duration::ZERO).is_some());
+        assert_eq!(fs::read_dir(&path).unwrap().count(), 0);
+    }
 
     #[test]
     fn least_recently_used_modules_are_deleted() {
