@@ -374,9 +374,9 @@ impl Application {
         request: &[u8],
         fuel_max: u64,
     ) -> Option<QueryOutcome> {
-        let user = self.user_field(user);
+        let (limit, user) = (query::fuel_limit(self.live.limits.query_fuel, user), self.user_field(user));
         let input = Input { header: &context.header(&user), user: &user, payload: request };
-        self.try_query(&input, fuel_max.min(self.live.limits.query_fuel)).unwrap_or_else(|halt| {
+        self.try_query(&input, fuel_max.min(limit), limit).unwrap_or_else(|halt| {
             self.drop_query_instance();
             Some(query::failure(&halt))
         })
@@ -384,12 +384,12 @@ impl Application {
 
     /// Prepares a query that another thread can answer from the present state.
     pub(crate) fn detach_query(&mut self, context: &Context, user: Option<&User>, request: &[u8]) -> DetachedQuery {
-        let user = self.user_field(user);
+        let (fuel, user) = (query::fuel_limit(self.live.limits.query_fuel, user), self.user_field(user));
         let input = Input { header: &context.header(&user), user: &user, payload: request };
         let mut detach = || {
             self.update_copy(room::reserve)?;
             self.journal.shorten_copy_interval();
-            DetachedQuery::new(QueryInstance::new(&self.live)?.into_fork(&mut self.live)?, &input)
+            DetachedQuery::new(QueryInstance::new(&self.live)?.into_fork(&mut self.live)?, &input, fuel)
         };
         detach().unwrap_or_else(|halt| DetachedQuery::failed(query::failure(&halt)))
     }
@@ -399,7 +399,7 @@ impl Application {
         self.view = None;
     }
 
-    fn try_query(&mut self, input: &Input<'_>, fuel: u64) -> Result<Option<QueryOutcome>, Halt> {
+    fn try_query(&mut self, input: &Input<'_>, fuel: u64, limit: u64) -> Result<Option<QueryOutcome>, Halt> {
         self.update_copy(room::reserve)?;
         let view = match &mut self.view {
             Some(view) => view,
@@ -411,7 +411,7 @@ impl Application {
             self.view = None;
         }
         let lacks_fuel = matches!(&called, Err(Failure::Trap(trap)) if trap.kind == TrapKind::OutOfFuel);
-        if lacks_fuel && fuel < self.live.limits.query_fuel {
+        if lacks_fuel && fuel < limit {
             return Ok(None);
         }
         query::outcome(called, self.live.wants_users).map(Some)

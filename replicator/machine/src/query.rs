@@ -10,6 +10,8 @@
 
 use std::ops::Range;
 
+use replicator_types::User;
+
 use crate::{
     decode::Output,
     guest::{CallResult, Failure, Guest, Input},
@@ -27,6 +29,14 @@ const BRIEF_FUEL: u64 = 1 << 21;
 /// The most memory that the instance for queries keeps in private pages, so that the next queries can write to them
 /// without page faults.
 const PRIVATE_BYTES_MAX: usize = 32 << 20;
+
+/// How many times the usual fuel the queries of operators' tools get, so that a report can read the whole state.
+const OPERATOR_FUEL_FACTOR: u64 = 100;
+
+/// Returns how much fuel a query of `user` may use.
+pub(crate) fn fuel_limit(query_fuel: u64, user: Option<&User>) -> u64 {
+    if user.is_some_and(User::is_operator) { query_fuel.saturating_mul(OPERATOR_FUEL_FACTOR) } else { query_fuel }
+}
 
 /// Returns the fuel after which a query counts as long.
 pub(crate) fn brief_fuel() -> u64 {
@@ -123,8 +133,8 @@ enum Detached {
 
 impl DetachedQuery {
     /// Prepares a query for `fork`, the newest view of the memory's file.
-    pub(crate) fn new(mut fork: Guest, input: &Input<'_>) -> Result<Self, Halt> {
-        let arguments = fork.put_input(input, fork.limits.query_fuel)?;
+    pub(crate) fn new(mut fork: Guest, input: &Input<'_>, fuel: u64) -> Result<Self, Halt> {
+        let arguments = fork.put_input(input, fuel)?;
         fork.file().pin_view(fork.memory().len(), Pin::WhileRoom)?;
         Ok(Self(Detached::Ready(Box::new(fork), arguments)))
     }

@@ -26,9 +26,13 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::operator_change::OperatorChange;
 use super::{
-    Answers, Fetches, admission, deadline, errors, http::Sessions, metrics::MetricsHistory, micros, millis, modules,
-    query, status,
+    Answers, Fetches, admission, deadline, errors, grpc_timeout, http::Sessions, metrics::MetricsHistory, micros,
+    millis, modules, query, status,
 };
+
+/// The longest time limit of a query or request that an operator sends as a user. Reports and imports take longer than
+/// the calls of clients may.
+const AS_USER_DEADLINE_MAX: Duration = Duration::from_secs(10 * 60);
 
 pub(super) struct AdminApi {
     pub(super) node: Arc<Node>,
@@ -38,6 +42,12 @@ pub(super) struct AdminApi {
     pub(super) metrics: MetricsHistory,
     /// The sessions for requests that operators send as other users.
     pub(super) sessions: Sessions,
+}
+
+/// Like [`deadline`], but up to [`AS_USER_DEADLINE_MAX`].
+fn long_deadline<T>(request: &Request<T>) -> Instant {
+    let asked = grpc_timeout(request.metadata().as_ref());
+    asked.map_or_else(|| deadline(request), |asked| Instant::now() + (asked - asked / 10).min(AS_USER_DEADLINE_MAX))
 }
 
 fn invalid_argument(message: impl Into<String>) -> Status {
@@ -425,7 +435,7 @@ impl AdminService for AdminApi {
     }
 
     async fn query_as(&self, request: Request<pb::QueryAsRequest>) -> Result<Response<pb::QueryAsResponse>, Status> {
-        let deadline = deadline(&request);
+        let deadline = long_deadline(&request);
         let operator = operator_change::operator(&request);
         let pb::QueryAsRequest { user, request } = request.into_inner();
         let user = User::try_from(user).map_err(|error| invalid_argument(error.to_string()))?;
@@ -440,10 +450,11 @@ impl AdminService for AdminApi {
         &self,
         request: Request<pb::ExecuteAsRequest>,
     ) -> Result<Response<pb::ExecuteAsResponse>, Status> {
-        let time_max = deadline(&request).saturating_duration_since(Instant::now());
+        let time_max = long_deadline(&request).saturating_duration_since(Instant::now());
         let user = User::try_from(request.get_ref().user.clone());
         let user = user.map_err(|error| invalid_argument(error.to_string()))?;
-        let change = self.change(&request, format!("send a request as {user}")).in_list(ChangeList::Requests);
+        let what = operator_change::describe_request(&user, &request.get_ref().request);
+        let change = self.change(&request, what).in_list(ChangeList::Requests);
         let executed = self.sessions.execute_as(user, request.into_inner().request, time_max).await;
         let pb::ExecuteResponse { response, log_index, node_id, .. } = change.end(executed).await?;
         Ok(Response::new(pb::ExecuteAsResponse { response, log_index, node_id }))

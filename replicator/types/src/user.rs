@@ -57,6 +57,13 @@ impl User {
         self.0.strip_prefix("openid:").map_or_else(|| self.clone(), |name| Self(format!("claims:{name}")))
     }
 
+    /// Whether this is a name under which an operator's tool calls a module, such as `operator:timers`. No source of
+    /// users gives such a name, so only operators can have it: they may act as any user.
+    #[must_use]
+    pub fn is_operator(&self) -> bool {
+        self.0.starts_with("operator:")
+    }
+
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

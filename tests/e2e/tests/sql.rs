@@ -84,6 +84,15 @@ async fn query_and_correct(s: &Scenario, cluster: &Cluster) -> Result<()> {
     ensure!(first.complains_of(&["only the first"])?.stdout == "\u{feff}id,name,zip\r\n1,'=Zoë,\"\"\r\n");
     let schema = sql(cluster, &["--tables"]).await?.exits(0)?.stdout;
     ensure!(schema.contains("people (id integer primary key"), "{schema}");
+    let changes = cluster.replicator(&["log", "changes"]).await?.exits(0)?.stdout;
+    ensure!(changes.contains(insert) && changes.contains("\"007\""), "{changes}");
+
+    // The sum needs about ten times the fuel of a user's query, and the endless count more than an operator's.
+    cluster.replicator(&["limits", "--query-fuel", "5000000"]).await?.exits(0)?;
+    let numbers = "with recursive n(i) as (select 1 union all select i + 1 from n)";
+    let sum = rows(cluster, &[&format!("{numbers} select sum(i) from (select i from n limit 30000)")]).await?;
+    ensure!(sum == json!([[450_015_000]]), "{sum}");
+    sql(cluster, &[&format!("{numbers} select count(*) from n")]).await?.exits(1)?.complains_of(&["--query-fuel"])?;
     sql(cluster, &["select zeroblob(100000)"]).await?.exits(1)?.complains_of(&["--output-bytes"])?;
     Ok(())
 }

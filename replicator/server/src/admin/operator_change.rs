@@ -7,9 +7,13 @@ use replicator_node::Node;
 use replicator_proto::replicator::v1::{self as pb, ErrorReason};
 use replicator_storage::{ChangeList, RecordedChange};
 use replicator_tls::Caller;
+use replicator_types::User;
 use tonic::{Request, Status, codegen::http::header::AUTHORIZATION};
 
 use crate::users::AdmittedCaller;
+
+/// How much of a request is quoted in its record, which has at most 1,000 bytes.
+const QUOTED_BYTES_MAX: usize = 700;
 
 /// A change that this node is carrying out for an operator. If the caller goes away before it has ended, the change may
 /// still happen, so dropping this records it with an unknown outcome.
@@ -81,6 +85,18 @@ pub(super) fn operator<T>(request: &Request<T>) -> String {
     login.map_or_else(|| "anybody".to_owned(), ToString::to_string)
 }
 
+/// Describes a request that an operator sends as `user`. The requests of operators' tools are quoted, up to the end of
+/// their first line. Those of other users aren't, since they may contain passwords.
+pub(super) fn describe_request(user: &User, request: &[u8]) -> String {
+    if !user.is_operator() {
+        return format!("send a request as {user}");
+    }
+    let request = request.trim_ascii();
+    let line = request[..request.len().min(QUOTED_BYTES_MAX)].split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let rest = if line.len() < request.len() { " …" } else { "" };
+    format!("send a request as {user}: {}{rest}", String::from_utf8_lossy(line))
+}
+
 pub(super) fn message(RecordedChange { time_us, epoch, node, user, what }: RecordedChange) -> pb::Change {
     pb::Change { time_us, node_id: node, user, change: what, epoch }
 }
@@ -90,6 +106,15 @@ mod tests {
     use replicator_tls::{Role, Subject};
 
     use super::*;
+
+    #[test]
+    fn only_the_first_line_of_a_tools_request_is_quoted() {
+        let described =
+            |user: &str, request: &str| describe_request(&user.to_owned().try_into().unwrap(), request.as_bytes());
+        assert_eq!(described("account:operator:x", "secret"), "send a request as account:operator:x");
+        assert_eq!(described("operator:x", "\nhead\ndata"), "send a request as operator:x: head …");
+        assert!(described("operator:x", &"a".repeat(5_000)).len() < 800);
+    }
 
     #[test]
     fn operators_are_named_as_in_their_certificates() {
