@@ -71,6 +71,12 @@ impl Page {
         self.shows(&format!("details('{name}') && {action}")).await
     }
 
+    /// Types a statement into the field for SQL, and sends it.
+    async fn ask(&mut self, sql: &str) -> Result<()> {
+        self.shows(&format!("enter(document.querySelector('.sql textarea'), {})", json!(sql))).await?;
+        self.shows("press('Ask', '.sql button')").await
+    }
+
     /// Runs the command of the open dialog, and closes the dialog.
     async fn confirm(&mut self) -> Result<()> {
         self.shows("press('Run', 'dialog button')").await?;
@@ -233,4 +239,36 @@ fn page_agrees_with_status_after_each_button_of_a_majority() {
 #[ignore = "needs browsers and proxies: make test-all"]
 fn page_agrees_with_status_after_each_button_of_a_chain() {
     scenario(async |s| try_demo(s, "chain", 5).await);
+}
+
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
+fn tables_are_shown_and_sql_changes_them_only_after_a_confirmation() {
+    const COUNT: &str = "select count(*), 9007199254740993, x'00ff', null, '<b>' from orders";
+    scenario(async |s| {
+        let mut browser = Browser::start(s).await?;
+        let demo = Demo::start_with(s, &["--module", &module("shop-tables").display().to_string()]).await?;
+        s.share();
+        let tab = browser.open(&demo.console_address(s).await?).await?;
+        browser.shows(&tab, "document.querySelectorAll('.node').length", json!(3)).await?;
+        browser.evaluate(&tab, &format!("(() => {{ {HELPERS} return true; }})()")).await?;
+        let mut page = Page { browser, tab, environment: find_environment(s).await? };
+        let environment: Vec<_> = page.environment.iter().map(|(name, value)| (&**name, &**value)).collect();
+        run(&replicator(), ["call", "fill", "150"], &environment).await?.exits(0)?;
+
+        page.shows("location.hash = 'data'; press('orders', '.sql button')").await?;
+        page.shows("textOf('.sql pre').includes('orders_by_customer')").await?;
+        page.shows("textOf('.sql [role=status]') === 'The first 100 rows'").await?;
+        page.ask("select nothing_at_all from orders").await?;
+        page.shows("textOf('.sql .error').includes('no such column')").await?;
+        page.ask("-- too many\ndelete from orders where id >= 7").await?;
+        page.shows("!!seek('.sql button', 'Change the data')").await?;
+        page.ask(COUNT).await?;
+        page.shows("textOf('.sql .record') === `1509007199254740993x'00ff'null<b>`").await?;
+        page.ask("delete from orders where id >= 7").await?;
+        page.shows("press('Change the data', '.sql button')").await?;
+        page.confirm().await?;
+        page.shows("textOf('.sql [role=status]') === 'Changed rows: 143'").await?;
+        page.shows("seek('[aria-label=Collections] button', 'orders')?.textContent === 'orders 7'").await
+    });
 }

@@ -37,6 +37,7 @@ mod recover;
 mod resume;
 mod services;
 mod sessions;
+mod shop_tables;
 mod snapshots;
 mod sql;
 mod street;

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod invented;
+mod orders;
 mod providers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use service::{Answer, Context, Profile, Response, User, Webhook, service};
 
+pub use crate::orders::{Customer, Line, Order, Status};
 use crate::providers::{CheckoutPage, Settings, StripeEvent, price};
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,43 +37,6 @@ pub struct Shop {
     profiles: BTreeMap<User, Profile>,
     #[serde(default)]
     settings: Settings,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Customer {
-    name: String,
-    email: String,
-    country: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Order {
-    id: u64,
-    customer: u32,
-    /// When the order was placed, in milliseconds since 1970.
-    at_ms: i64,
-    status: Status,
-    address: String,
-    lines: Vec<Line>,
-    total_cents: u64,
-    /// The payment provider's reference. None until the order is paid.
-    payment: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Line {
-    sku: String,
-    count: u32,
-    /// Price of one item.
-    cents: u32,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Status {
-    Placed,
-    Paid,
-    Shipped,
 }
 
 /// Why a request was refused.
@@ -289,14 +254,6 @@ impl Shop {
         }
         order.status = to;
         Ok(order)
-    }
-}
-
-impl Order {
-    fn new(id: u64, customer: u32, at_ms: i64, address: String, lines: Vec<Line>) -> Self {
-        let prices = lines.iter().map(|line| u64::from(line.count) * u64::from(line.cents));
-        let total_cents = prices.fold(0, u64::saturating_add);
-        Self { id, customer, at_ms, status: Status::Placed, address, lines, total_cents, payment: None }
     }
 }
 
