@@ -1,15 +1,18 @@
 //! The example modules that can execute the requests of a load whose answers are checked.
 
 use anyhow::{Context as _, Result, ensure};
+use serde_json::{Value, json};
 
 use super::journal::{self, Runs};
 
-/// The example module that executes a load's requests. Either module remembers how many requests of each writer it has
+/// The example module that executes a load's requests. Each module remembers how many requests of each writer it has
 /// executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Application {
     /// `tests/modules/journal` stores the number of each request, and counts repetitions.
     Journal,
+    /// `tests/modules/journal/tables` does the same as a service with tables.
+    JournalTables,
     /// `statemachine/examples/counter`: each request adds 1 to the writer's counter, which was at `start` before the
     /// first one.
     Counter { start: u64 },
@@ -17,10 +20,12 @@ pub enum Application {
 
 impl Application {
     pub fn request(self, writer: &str, number: u64) -> String {
+        // Requests differ in length, so that batches do too.
+        let len = 48 + usize::try_from(number % 5).unwrap_or(0) * 40;
         match self {
-            // Requests differ in length, so that batches do too.
-            Self::Journal => {
-                journal::append_request(writer, number, 48 + usize::try_from(number % 5).unwrap_or(0) * 40)
+            Self::Journal => journal::append_request(writer, number, len),
+            Self::JournalTables => {
+                json!({ "append": { "writer": writer, "number": number, "payload": "x".repeat(len) } }).to_string()
             }
             Self::Counter { .. } => format!("add {writer} 1"),
         }
@@ -33,6 +38,10 @@ impl Application {
         match self {
             Self::Journal => {
                 let execution = text.split(' ').next().and_then(|word| word.parse().ok());
+                Ok(Some(execution.with_context(|| format!("an append was answered with {text:?}"))?))
+            }
+            Self::JournalTables => {
+                let execution = parse(response)["ok"].as_u64();
                 Ok(Some(execution.with_context(|| format!("an append was answered with {text:?}"))?))
             }
             // A lost request would make later answers too small, and a request that is executed twice would make them
@@ -49,6 +58,7 @@ impl Application {
     pub fn query(self, writer: &str) -> String {
         match self {
             Self::Journal => Runs::query(writer),
+            Self::JournalTables => json!({ "runs": { "writer": writer } }).to_string(),
             Self::Counter { .. } => format!("get {writer}"),
         }
     }
@@ -57,6 +67,7 @@ impl Application {
     pub fn executed(self, response: &[u8]) -> Result<Runs> {
         match self {
             Self::Journal => Runs::parse(response),
+            Self::JournalTables => Runs::parse(parse(response)["ok"].as_str().map_or(response, str::as_bytes)),
             Self::Counter { start } => {
                 let text = String::from_utf8_lossy(response);
                 let value: u64 = text.parse().with_context(|| format!("the counter module answered {text:?}"))?;
@@ -64,6 +75,20 @@ impl Application {
             }
         }
     }
+
+    /// Returns the number of the request that has caused an event of the writer's topic. None for other events.
+    pub fn pushed_number(self, writer: &str, event: &[u8]) -> Option<u64> {
+        match self {
+            Self::Journal => str::from_utf8(event).ok()?.strip_prefix(writer)?.trim_start().parse().ok(),
+            Self::JournalTables => parse(event)["Appended"]["number"].as_u64(),
+            Self::Counter { .. } => None,
+        }
+    }
+}
+
+/// Parses what a service has sent. Null if it isn't JSON.
+fn parse(sent: &[u8]) -> Value {
+    serde_json::from_slice(sent).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub struct Load {
 impl Load {
     /// A load with this number of writers, none of which runs yet.
     pub fn new(writers: usize, application: Application) -> Self {
-        let ledger = Ledger::new(writers, application == Application::Journal);
+        let ledger = Ledger::new(writers, matches!(application, Application::Journal | Application::JournalTables));
         Self { application, ledger: Arc::new(Mutex::new(ledger)), is_stopped: Arc::default() }
     }
 

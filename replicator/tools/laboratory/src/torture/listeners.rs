@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use replicator_client::{Consistency, Cursor, Error, LogIndex, Subscription};
-use replicator_cluster::load::{Push, Runs};
+use replicator_cluster::load::Push;
 
 use super::{
     run::{Run, writer_name},
@@ -42,9 +42,9 @@ pub(super) fn read(
             }
             let writer = turn % run.writers;
             let read = run.load.ledger().begin_read(writer);
-            match client.query(Runs::query(&writer_name(writer)), consistency, None).await {
+            match client.query(run.load.application.query(&writer_name(writer)), consistency, None).await {
                 Ok(answer) => {
-                    let executed = Runs::parse(&answer.response)?;
+                    let executed = run.load.application.executed(&answer.response)?;
                     let mut ledger = run.load.ledger();
                     ledger.end_read(read, &answer.node_id, answer.log_index.0, &executed);
                     if answer.node_id == node_id {
@@ -105,7 +105,7 @@ impl Subscriber {
 
     fn record(&self, push: &replicator_client::Push) -> anyhow::Result<()> {
         let text = String::from_utf8_lossy(&push.payload);
-        let number = text.strip_prefix(&writer_name(self.writer)).and_then(|number| number.trim_start().parse().ok());
+        let number = self.run.load.application.pushed_number(&writer_name(self.writer), &push.payload);
         let number = number.with_context(|| format!("{} pushed {text:?}", self.topic))?;
         let cursor = (push.cursor.log_index.0, push.cursor.ordinal);
         self.run.load.ledger().receive(self.writer, Push { cursor, number });

@@ -32,7 +32,10 @@ use clap::{Args, ValueEnum as _};
 use indicatif::ProgressBar;
 use replicator_cli::{CLOCK_AHEAD, FLUSH_DELAY, Failure, Output, output::Format, status};
 use replicator_client::Consistency;
-use replicator_cluster::{Cluster, PATIENCE, SmallDisk, load::Runs};
+use replicator_cluster::{
+    Cluster, PATIENCE, SmallDisk,
+    load::{Application, Runs},
+};
 use replicator_node::DIVERGENCE_MESSAGE;
 
 use self::{
@@ -64,6 +67,8 @@ const IMAGE_LOG_BYTES: u64 = 64 << 10;
 /// Size of a disk that can be filled. The log has up to three segments of 64 MiB, and refuses new entries when 64 MiB
 /// are left. The rest is for images.
 const DISK_BYTES: u64 = 384 << 20;
+/// An empty custom section, which makes another module of the same code.
+const NEXT_SECTION: &[u8] = b"\0\x05\x04next";
 
 /// The consistency that readers ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -125,6 +130,9 @@ pub struct TortureArgs {
     /// In each round, activate the second version of the journal module and roll back, while faults are injected
     #[arg(long)]
     swap: bool,
+    /// Run the journal as a service that keeps its state in SQL tables
+    #[arg(long)]
+    tables: bool,
     /// In each round, raise each limit of `replicator limits` and lower all of them again, while faults are injected
     #[arg(long)]
     limits: bool,
@@ -141,7 +149,7 @@ pub struct TortureArgs {
 impl TortureArgs {
     /// The command that repeats the run.
     fn repeat_command(&self, layout: &ClusterLayout, seed: u64) -> String {
-        let Self { rounds, writers, faults, wipe, full_disk, swap, limits, consistency, .. } = self;
+        let Self { rounds, writers, faults, wipe, full_disk, swap, tables, limits, consistency, .. } = self;
         let layout = layout.flags();
         let mut command = format!("replicator torture {layout} --rounds {rounds} --seed {seed} --writers {writers}");
         if !faults.is_empty() {
@@ -152,6 +160,7 @@ impl TortureArgs {
             (*wipe, " --wipe"),
             (*full_disk, " --full-disk"),
             (*swap, " --swap"),
+            (*tables, " --tables"),
             (*limits, " --limits"),
             (*consistency == Reads::Local, " --consistency local"),
         ];
@@ -261,8 +270,11 @@ async fn torture(
     disks: &[SmallDisk],
 ) -> anyhow::Result<Report> {
     let began = Instant::now();
-    found_cluster(cluster, &bundled_module("journal")?).await?;
-    let run = Run::new(args.writers.into(), cluster);
+    let (application, name) =
+        if args.tables { (Application::JournalTables, "journal-tables") } else { (Application::Journal, "journal") };
+    let module = bundled_module(name)?;
+    found_cluster(cluster, &module).await?;
+    let run = Run::new(args.writers.into(), application, cluster);
 
     // Subscribe before the first request, so that the subscribers must receive every event.
     let mut listeners = Tasks::new();
@@ -285,7 +297,11 @@ async fn torture(
 
     let mut watchers = usage::watch(&run, cluster);
     pauses::watch(&run, &mut watchers);
-    let mut swaps = if args.swap { Some(Swaps::prepare(&run).await?) } else { None };
+    let mut swaps = match (args.swap, args.tables) {
+        (false, _) => None,
+        (true, false) => Some(Swaps::prepare(&run, bundled_module("journal-v2")?).await?),
+        (true, true) => Some(Swaps::prepare(&run, [&module[..], NEXT_SECTION].concat().into()).await?),
+    };
     let mut limits = if args.limits { Some(LimitChanges::prepare(&run).await?) } else { None };
     let rounds = async {
         rounds::wait_progress(&run).await?;
@@ -376,8 +392,9 @@ async fn wait_for_subscribers(run: &Run) -> anyhow::Result<Vec<Runs>> {
         let mut executed = Vec::new();
         for writer in 0..run.writers {
             // Query the cluster each time, because it may still execute a request that no client waits for.
-            let answer = client.query(Runs::query(&writer_name(writer)), Consistency::Linearizable, None).await?;
-            executed.push(Runs::parse(&answer.response)?);
+            let answer =
+                client.query(run.load.application.query(&writer_name(writer)), Consistency::Linearizable, None).await?;
+            executed.push(run.load.application.executed(&answer.response)?);
         }
         if run.load.ledger().all_received(&executed) || began.elapsed() > PATIENCE {
             return Ok(executed);

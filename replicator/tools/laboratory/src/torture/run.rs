@@ -27,9 +27,9 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(writers: usize, cluster: &Cluster) -> Self {
+    pub(super) fn new(writers: usize, application: Application, cluster: &Cluster) -> Self {
         Self {
-            load: Load::new(writers, Application::Journal),
+            load: Load::new(writers, application),
             statistics: Arc::default(),
             pauses: Arc::default(),
             writers,

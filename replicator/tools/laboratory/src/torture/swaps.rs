@@ -21,12 +21,8 @@ use super::{
     operator::{self, DELAY_MS},
     run::Run,
 };
-use crate::{
-    local_cluster::{bundled_module, upload},
-    random::SeededRandom,
-};
+use crate::{local_cluster::upload, random::SeededRandom};
 
-const SECOND_VERSION: &str = "journal-v2";
 /// How many spans the module history keeps. A span is a module, and the position from which it was active.
 const HISTORY_SPANS: u64 = 1_024;
 
@@ -54,9 +50,9 @@ pub(super) struct Swaps {
 
 impl Swaps {
     /// Uploads the second version.
-    pub(super) async fn prepare(run: &Run) -> anyhow::Result<Self> {
+    pub(super) async fn prepare(run: &Run, second_version: Bytes) -> anyhow::Result<Self> {
         let client = run.client().build()?;
-        let (active, inactive) = upload(&client, &run.endpoints[0], bundled_module(SECOND_VERSION)?).await?;
+        let (active, inactive) = upload(&client, &run.endpoints[0], second_version).await?;
         Ok(Self { client, active, inactive, counts: SwapCounts::default() })
     }
 
