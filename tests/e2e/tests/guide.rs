@@ -27,7 +27,7 @@ use tokio::{
 const STEP_MAX: Duration = Duration::from_secs(300);
 
 /// What a demo suggests for the service that `module new` creates.
-const HOW_TO_CALL: &str = "replicator call add --amount AMOUNT";
+const HOW_TO_CALL: &str = "replicator call add --";
 
 /// Follows the steps of the guide.
 struct Reader<'a> {
@@ -260,6 +260,34 @@ fn every_command_of_the_guide_works_as_described() {
         reader.end_demo().await?;
         Ok(())
     });
+}
+
+#[test]
+#[ignore = "compiles services: make test-all"]
+fn every_command_of_the_page_about_tables_works_as_described() {
+    scenario(async |s| {
+        s.may_take(6); // Builds a crate with SQLite three times.
+        let mut reader = Reader::new(s)?;
+        reader.read("tables.md").await?;
+        // The template's client must be the one that the module describes.
+        let wasm = "target/wasm32-unknown-unknown/release/notes.wasm";
+        let generate = format!("replicator module client {wasm} --lang typescript --dir fresh");
+        reader.run(&format!("{generate} && diff fresh/index.d.ts web/client/index.d.ts")).await?.exits(0)?;
+        reader.end_demo().await
+    });
+}
+
+#[test]
+fn code_on_the_page_about_tables_is_from_the_shop() {
+    let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
+    let files = ["src/lib.rs", "src/collections.rs", "migrations/001_shop.sql"];
+    let shop = files.map(|file| read(&format!("statemachine/examples/shop-tables/{file}"))).concat();
+    let page = read("docs/guide/tables.md");
+    let code: Vec<_> = blocks(&page).into_iter().filter(|(kind, _)| ["rust", "sql"].contains(kind)).collect();
+    assert!(code.len() >= 4);
+    for part in code.iter().flat_map(|(_, block)| block.split('…')) {
+        assert!(shop.contains(part.trim()), "the shop lacks: {part}");
+    }
 }
 
 #[test]

@@ -32,6 +32,9 @@ pub struct NewArgs {
     /// so it builds without a registry
     #[arg(long)]
     bytes: bool,
+    /// Create a service that keeps its state in SQL tables
+    #[arg(long, conflicts_with = "bytes")]
+    sql: bool,
     /// Use the SDK in this folder, such as statemachine/sdk of a checkout. Default: copy the SDK to the new folder
     #[arg(long, value_name = "DIR")]
     sdk: Option<PathBuf>,
@@ -56,15 +59,56 @@ const LICENSES: [(&str, &str); 2] = [
     ("LICENSE-MIT", include_str!("../../../../../LICENSE-MIT")),
 ];
 
-/// Templates for the source and the README, of a service and of a module for raw bytes.
-const SERVICE_TEMPLATE: [&str; 2] = [include_str!("template/lib.rs.in"), include_str!("template/README.md.in")];
-const BYTES_TEMPLATE: [&str; 2] = [include_str!("template/bytes.rs.in"), include_str!("template/bytes.md.in")];
+/// What a new crate begins with.
+struct Template {
+    /// What the module does, for the command's output.
+    about: &'static str,
+    /// The paths and texts of the files that only this template has.
+    files: &'static [(&'static str, &'static str)],
+    /// The interface, from which the page's client is generated. None if the module is no service.
+    interface: Option<&'static str>,
+    has_tables: bool,
+}
 
-/// Templates for the web page of a service.
-const PAGE: [(&str, &str); 3] = [
-    ("index.html", include_str!("template/web/index.html.in")),
-    ("main.js", include_str!("template/web/main.js.in")),
-    ("style.css", include_str!("template/web/style.css")),
+const SERVICE: Template = Template {
+    about: "a service that counts",
+    files: &[
+        ("README.md", include_str!("template/README.md.in")),
+        ("src/lib.rs", include_str!("template/lib.rs.in")),
+        ("web/index.html", include_str!("template/web/index.html.in")),
+        ("web/main.js", include_str!("template/web/main.js.in")),
+        ("web/style.css", include_str!("template/web/style.css")),
+    ],
+    interface: Some(include_str!("template/interface.json.in")),
+    has_tables: false,
+};
+
+const SQL: Template = Template {
+    about: "a service that keeps notes in a table",
+    files: &[
+        ("README.md", include_str!("template/sql/README.md.in")),
+        ("build.rs", include_str!("template/sql/build.rs.in")),
+        ("migrations/001_notes.sql", include_str!("template/sql/001_notes.sql")),
+        ("src/lib.rs", include_str!("template/sql/lib.rs.in")),
+        ("web/index.html", include_str!("template/sql/index.html.in")),
+        ("web/main.js", include_str!("template/sql/main.js.in")),
+        ("web/style.css", include_str!("template/sql/style.css")),
+    ],
+    interface: Some(include_str!("template/sql/interface.json.in")),
+    has_tables: true,
+};
+
+const BYTES: Template = Template {
+    files: &[("README.md", include_str!("template/bytes.md.in")), ("src/lib.rs", include_str!("template/bytes.rs.in"))],
+    interface: None,
+    ..SERVICE
+};
+
+/// The files of the crate `service` that only services with tables need: SQLite for wasm, and the script that links it.
+static SQLITE: [(&str, &[u8]); 3] = [
+    ("build.rs", include_bytes!("../../../../../statemachine/service/build.rs")),
+    ("generated/libsqlite3.a", include_bytes!("../../../../../statemachine/service/generated/libsqlite3.a")),
+    ("generated/NOTICE", include_bytes!("../../../../../statemachine/service/generated/NOTICE")),
 ];
 
 /// The crates of the SDK: the folder, the manifest and the source of each.
@@ -87,7 +131,7 @@ static SDK: [(&str, &str, Dir<'_>); 3] = [
 ];
 
 pub(super) fn run(args: NewArgs) -> Result<(), Failure> {
-    let NewArgs { folder, bytes, sdk, output } = args;
+    let NewArgs { folder, bytes, sql, sdk, output } = args;
     let name = name(&folder).map_err(Failure::Usage)?;
     let sdk = sdk.map(|sdk| checked_sdk(&sdk)).transpose()?;
     let made = fs::create_dir(&folder);
@@ -97,7 +141,12 @@ pub(super) fn run(args: NewArgs) -> Result<(), Failure> {
     }
     made.with_context(|| format!("can't make {}", folder.display()))?;
     let wasm = format!("target/wasm32-unknown-unknown/release/{}.wasm", name.replace('-', "_"));
-    if let Err(error) = fill(&folder, &name, &wasm, sdk.as_deref(), bytes) {
+    let template = match (bytes, sql) {
+        (true, _) => BYTES,
+        (_, true) => SQL,
+        _ => SERVICE,
+    };
+    if let Err(error) = fill(&folder, &name, &wasm, sdk.as_deref(), &template) {
         // This command has created the folder, and an incomplete crate is useless.
         let _ = fs::remove_dir_all(&folder);
         return Err(error.into());
@@ -113,7 +162,7 @@ pub(super) fn run(args: NewArgs) -> Result<(), Failure> {
     crate::output::print(output.output, json, || {
         let [enter, test, ..] = next;
         format!(
-            "made {}: a service that counts, with {}
+            "made {}: {}, with {}
 
   {enter}
   replicator dev    # runs it on three nodes, and its newest version whenever you save
@@ -121,6 +170,7 @@ pub(super) fn run(args: NewArgs) -> Result<(), Failure> {
 
 The service is src/lib.rs. To build it, Rust's target for wasm is needed: rustup target add wasm32-unknown-unknown",
             folder.display(),
+            template.about,
             match (bytes, sdk.is_some()) {
                 (true, true) => "its tests",
                 (true, false) => "its tests and a copy of the SDK",
@@ -161,10 +211,10 @@ fn checked_sdk(sdk: &Path) -> Result<PathBuf, Failure> {
     Ok(sdk.canonicalize().with_context(|| format!("can't find {}", sdk.display()))?)
 }
 
-fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, bytes: bool) -> anyhow::Result<()> {
+fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, template: &Template) -> anyhow::Result<()> {
     // A JSON string is also a valid TOML string.
     let path = |path: &Path| serde_json::Value::from(path.display().to_string()).to_string();
-    let [source, readme] = if bytes { BYTES_TEMPLATE } else { SERVICE_TEMPLATE };
+    let bytes = template.interface.is_none();
     let dependencies = match bytes {
         true => format!(
             "statemachine = {{ path = {}, features = [\"allocator\"] }}",
@@ -172,24 +222,25 @@ fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, bytes: bool) 
         ),
         false => {
             let service = sdk.map_or_else(|| "statemachine/service".into(), |sdk| sdk.with_file_name("service"));
-            let path = path(&service);
+            let (path, sql) = (path(&service), if template.has_tables { ", \"sql\"" } else { "" });
             format!(
-                "service = {{ path = {path}, features = [\"allocator\", \"sessionless\"] }}\nserde = {{ version = \"1\", features = [\"derive\"] }}\nschemars = \"1\""
+                "service = {{ path = {path}, features = [\"allocator\", \"sessionless\"{sql}] }}\nserde = {{ version = \"1\", features = [\"derive\"] }}\nschemars = \"1\""
             )
         }
     };
-    let filled = |template: &str| {
-        template.replace("{name}", name).replace("{wasm}", wasm).replace("{dependencies}", &dependencies)
+    let interface =
+        template.interface.map(|text| Interface::read(&text.replace("{name}", name))).transpose()?.flatten();
+    let service = interface.as_ref().map(client::service_name).unwrap_or_default();
+    let filled = |text: &str| {
+        let text = text.replace("{name}", name).replace("{Service}", &service);
+        text.replace("{wasm}", wasm).replace("{dependencies}", &dependencies)
     };
-    fs::create_dir(folder.join("src"))?;
-    write(&folder.join("Cargo.toml"), &filled(include_str!("template/Cargo.toml.in")))?;
-    write(&folder.join("README.md"), &filled(readme))?;
+    template.files.iter().try_for_each(|(file, text)| write(&folder.join(file), filled(text)))?;
+    write(&folder.join("Cargo.toml"), filled(include_str!("template/Cargo.toml.in")))?;
     write(&folder.join("clippy.toml"), include_str!("../../../../../statemachine/examples/clippy.toml"))?;
     write(&folder.join(".gitignore"), include_str!("template/gitignore"))?;
-    write(&folder.join("src/lib.rs"), &filled(source))?;
-    if !bytes {
-        let interface = Interface::read(&filled(include_str!("template/interface.json.in")))?;
-        fill_page(&folder.join("web"), &interface.context("the template has an interface")?)?;
+    if let Some(interface) = &interface {
+        client::write(&folder.join("web/client"), &client::of_page(interface))?;
         write(&folder.join("vite.config.mjs"), include_str!("template/vite.config.mjs"))?;
     }
     if sdk.is_some() {
@@ -198,20 +249,13 @@ fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, bytes: bool) 
     for (place, manifest, source) in SDK.iter().take(if bytes { 1 } else { SDK.len() }) {
         let copy = folder.join("statemachine").join(place);
         fs::create_dir_all(copy.join("src"))?;
-        write(&copy.join("Cargo.toml"), &make_standalone(manifest))?;
+        write(&copy.join("Cargo.toml"), make_standalone(manifest))?;
         source.extract(copy.join("src")).with_context(|| format!("can't write into {}", copy.display()))?;
     }
-    LICENSES.iter().try_for_each(|(file, text)| write(&folder.join("statemachine").join(file), text))
-}
-
-/// Writes the web page and its client for the service.
-fn fill_page(folder: &Path, interface: &Interface) -> anyhow::Result<()> {
-    fs::create_dir(folder)?;
-    for (file, text) in PAGE {
-        let text = text.replace("{name}", &interface.app).replace("{Service}", &client::service_name(interface));
-        write(&folder.join(file), &text)?;
+    for (file, content) in SQLITE.iter().filter(|_| template.has_tables) {
+        write(&folder.join("statemachine/service").join(file), content)?;
     }
-    client::write(&folder.join("client"), &client::of_page(interface))
+    LICENSES.iter().try_for_each(|(file, text)| write(&folder.join("statemachine").join(file), text))
 }
 
 /// Converts the Cargo manifest of an SDK crate, so that it works outside of this workspace.
@@ -233,8 +277,9 @@ fn make_standalone(manifest: &str) -> String {
     .fold(about + ours, |text, (ours, theirs)| text.replace(ours, theirs))
 }
 
-fn write(path: &Path, content: &str) -> anyhow::Result<()> {
-    fs::write(path, content).with_context(|| format!("can't write {}", path.display()))
+fn write(path: &Path, content: impl AsRef<[u8]>) -> anyhow::Result<()> {
+    let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(path, content));
+    written.with_context(|| format!("can't write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -1,0 +1,7 @@
+-- The first migration. Once a cluster has applied a file, it must stay as it is: change the tables in a new one, such as
+-- 002_authors.sql.
+create table notes (
+  id integer primary key,
+  text text not null unique,
+  written_at text not null default current_timestamp
+) strict;
