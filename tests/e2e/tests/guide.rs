@@ -269,6 +269,10 @@ fn every_command_of_the_page_about_tables_works_as_described() {
         s.may_take(6); // Builds a crate with SQLite three times.
         let mut reader = Reader::new(s)?;
         reader.read("tables.md").await?;
+        // A recorded state with tables is restored natively.
+        let case = "replicator replay --query notes --test tests/notes.rs --expect '[]' && cargo test --test notes";
+        let tested = reader.run(case).await?.exits(101)?;
+        ensure!(tested.stdout.contains("Buy tea"), "{tested:?}");
         // The template's client must be the one that the module describes.
         let wasm = "target/wasm32-unknown-unknown/release/notes.wasm";
         let generate = format!("replicator module client {wasm} --lang typescript --dir fresh");

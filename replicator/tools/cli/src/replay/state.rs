@@ -73,7 +73,7 @@ pub(super) fn print(
     }
     let (history, tally) = (replay.history(), replay.tally().clone());
     let applied = replay.machine().applied().map(|at| at.index);
-    let state = args.state.then(|| readable_state(replay)).transpose()?;
+    let state = args.state.then(|| readable_state(replay, args.cluster.output.output)).transpose()?;
     let state = state.as_ref().map(ReadableState::value);
     let answers = args.query.iter().zip(answers);
     match args.cluster.output.output {
@@ -97,8 +97,12 @@ pub(super) fn print(
 }
 
 /// Returns the state that a replay has reached. Frees the machine before the state is read.
-fn readable_state(replay: Replay<'_>) -> Result<ReadableState, Failure> {
-    decode_state(&module_state(replay)?)
+fn readable_state(replay: Replay<'_>, format: Format) -> Result<ReadableState, Failure> {
+    let state = module_state(replay)?;
+    if state.database().is_some() {
+        output::print_remark(format, "the state is shown without its tables: `replicator sql` and `export` read them");
+    }
+    decode_state(&state)
 }
 
 /// Lets the module write the state that a replay has reached, and frees the machine.
