@@ -37,6 +37,8 @@ struct Cli {
 enum Command {
     #[command(flatten)]
     Play(replicator_laboratory::Command),
+    /// Run the tests of a service in TypeScript, without a cluster
+    Test(replicator_cli::module::test::TestArgs),
     #[command(flatten)]
     Operate(replicator_cli::Command),
     /// Show a cluster and its data in a browser, and change them there
@@ -84,6 +86,7 @@ pub fn main(environment: Environment) -> ExitCode {
     let done = runtime.block_on(async {
         match cli.command {
             Command::Play(command) => command.run().await,
+            Command::Test(args) => replicator_cli::module::test::run(&args),
             Command::Operate(command) => command.run(environment).await,
             Command::Console(args) => replicator_console::run(args).await,
             Command::Completions { shell } => completions(shell),

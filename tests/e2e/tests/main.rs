@@ -45,6 +45,7 @@ mod swap;
 mod tls;
 mod torture;
 mod transfer;
+mod typescript;
 mod users;
 mod votes;
 mod webhooks;

@@ -25,7 +25,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     ClusterArgs, Failure,
-    module::upload,
+    module::{
+        typescript::{self, Builder, Project},
+        upload,
+    },
     output::{self, Format},
 };
 
@@ -150,10 +153,13 @@ pub async fn run(args: InitArgs) -> Result<(), Failure> {
     args.cluster.print(json, || format!("cluster {cluster} of {}\nruns {description} ({module})", nodes.join(", ")))
 }
 
-/// Reads a module as a cluster gets it: with WASI linked in, if it imports that. Every command reads modules this way,
-/// so that all agree on their hashes.
+/// Reads a module as a cluster gets it: with WASI linked in, if it imports that, or built from a service in TypeScript.
+/// Every command reads modules this way, so that all agree on their hashes.
 pub fn read_module(path: &Path, format: Format) -> anyhow::Result<Vec<u8>> {
     static NOTICE: Once = Once::new();
+    if Project::is_at(path) {
+        return Ok(typescript::build(&mut Builder::new()?, &Project::open(path)?)?.module);
+    }
     let bytes = read(path)?;
     let Some(linked) = link_wasi(path, &bytes)? else { return Ok(bytes) };
     NOTICE.call_once(|| {

@@ -106,7 +106,11 @@ fn json_objects(text: &[u8]) -> Result<Option<Vec<Example>>, Failure> {
 }
 
 pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
-    let module: Bytes = init::read(&args.module)?.into();
+    // The check links WASI itself, so that it can report what is wrong with the imports.
+    let module: Bytes = match super::typescript::Project::is_at(&args.module) {
+        true => init::read_module(&args.module, args.output.output)?.into(),
+        false => init::read(&args.module)?.into(),
+    };
     let config = args.app_config.as_deref().map(init::read_app_config).transpose()?.unwrap_or_default();
     let source = args.log.as_deref().map(|log| Source::open(log, args.output.output)).transpose()?;
     let workload = match &source {
@@ -124,6 +128,11 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
         Ok(check(&module, &workload, &mut |at: LogIndex| bar.set_position(at.0))?)
     })?;
     print_report(&report, args.output.output)?;
+    judge(&report)
+}
+
+/// Fails if the report has found the module refused, or not deterministic.
+pub fn judge(report: &Report) -> Result<(), Failure> {
     let told = |finding: Finding| {
         let results = report.results.iter().filter(|result| result.finding == finding);
         results.map(|result| result.name).collect::<Vec<_>>().join(", ")
@@ -141,7 +150,7 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
 }
 
 /// Returns the word and colour for a finding, and what kind of failure it is.
-const fn finding_style(finding: Finding) -> (&'static str, AnsiColor, Option<&'static str>) {
+pub const fn finding_style(finding: Finding) -> (&'static str, AnsiColor, Option<&'static str>) {
     match finding {
         Finding::Ok => ("ok", AnsiColor::Green, None),
         Finding::Warn => ("warn", AnsiColor::Yellow, None),

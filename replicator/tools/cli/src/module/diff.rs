@@ -108,7 +108,7 @@ pub(crate) fn compare(
     output::print(format, compared_json(&compared, took), || text(&compared, took))
 }
 
-fn text(compared: &ModuleComparison, took: Duration) -> String {
+pub(super) fn text(compared: &ModuleComparison, took: Duration) -> String {
     let ModuleComparison { from, to, old, new, state_bytes, tally, traps, differences, states, takeover, .. } =
         compared;
     let told = DifferenceKind::ALL

@@ -1,6 +1,7 @@
 //! `replicator module`: creates and checks modules, and uploads, activates and removes them.
 
 pub mod activate;
+mod build;
 mod check;
 pub mod client;
 pub mod diff;
@@ -9,6 +10,9 @@ mod new;
 pub mod nodes;
 pub(crate) mod online;
 pub(crate) mod store;
+pub mod test;
+pub mod trial;
+pub mod typescript;
 pub mod upload;
 mod web;
 
@@ -21,8 +25,10 @@ use super::{ClusterArgs, Failure, interface};
 
 #[derive(Debug, Subcommand)]
 pub enum ModuleCommand {
-    /// Create a crate for a new module, with tests and the SDK. `replicator demo --module` runs it
+    /// Create the folder of a new service, in Rust or in TypeScript, with tests. `replicator dev` runs it
     New(new::NewArgs),
+    /// Build the module of a service in TypeScript, or link WASI into a module
+    Build(build::BuildArgs),
     /// Check a module file without a cluster: whether it is valid and deterministic
     Check(check::CheckArgs),
     /// Generate a typed client for a service, in TypeScript, Python, Rust or Go
@@ -51,6 +57,7 @@ pub enum ModuleCommand {
 pub async fn run(command: ModuleCommand) -> Result<(), Failure> {
     match command {
         ModuleCommand::New(args) => new::run(args),
+        ModuleCommand::Build(args) => build::run(args).await,
         ModuleCommand::Check(args) => check::run(&args),
         ModuleCommand::Client(args) => client::run(args).await,
         ModuleCommand::Web(args) => web::run(args),

@@ -38,6 +38,9 @@ pub struct NewArgs {
     /// Use the SDK in this folder, such as statemachine/sdk of a checkout. Default: copy the SDK to the new folder
     #[arg(long, value_name = "DIR")]
     sdk: Option<PathBuf>,
+    /// Create a service in TypeScript, which needs neither Rust nor Node.js
+    #[arg(long, conflicts_with_all = ["bytes", "sdk", "sql"])]
+    typescript: bool,
     #[command(flatten)]
     output: Output,
 }
@@ -131,7 +134,7 @@ static SDK: [(&str, &str, Dir<'_>); 3] = [
 ];
 
 pub(super) fn run(args: NewArgs) -> Result<(), Failure> {
-    let NewArgs { folder, bytes, sql, sdk, output } = args;
+    let NewArgs { folder, bytes, sql, sdk, typescript, output } = args;
     let name = name(&folder).map_err(Failure::Usage)?;
     let sdk = sdk.map(|sdk| checked_sdk(&sdk)).transpose()?;
     let made = fs::create_dir(&folder);
@@ -140,6 +143,9 @@ pub(super) fn run(args: NewArgs) -> Result<(), Failure> {
         return Err(Failure::Usage(told));
     }
     made.with_context(|| format!("can't make {}", folder.display()))?;
+    if typescript {
+        return super::typescript::create(&folder, &name, output);
+    }
     let wasm = format!("target/wasm32-unknown-unknown/release/{}.wasm", name.replace('-', "_"));
     let template = match (bytes, sql) {
         (true, _) => BYTES,

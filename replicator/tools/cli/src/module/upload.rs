@@ -19,6 +19,7 @@ use crate::{ClusterArgs, Failure, init, output};
 
 /// How much of the module each upload message contains.
 const CHUNK_BYTES: usize = 256 << 10;
+/// Longest pause between two questions for the module's state. The first pauses are shorter.
 const POLL: Duration = Duration::from_millis(150);
 /// How long to wait for replicas that don't answer.
 const SILENT_MAX: Duration = Duration::from_secs(3);
@@ -97,7 +98,7 @@ pub async fn upload_to_all(cluster: &Nodes, module: Bytes, wait: Duration) -> an
             spinner.finish_and_clear();
             return Ok(uploaded);
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep((began.elapsed() / 4).clamp(POLL / 10, POLL)).await;
     }
 }
 

@@ -3,14 +3,14 @@
 #[path = "../../../../../statemachine/service/macros/src/pack.rs"]
 mod pack;
 
-use std::{fs, path::PathBuf};
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use clap::Args;
 use replicator_web::page;
 use serde_json::json;
 
-use super::upload;
+use super::{build::write_module, upload};
 use crate::{Failure, Output, init};
 
 #[derive(Debug, Args)]
@@ -42,11 +42,7 @@ pub(super) fn run(args: WebArgs) -> Result<(), Failure> {
     let linked = init::link_wasi(&file, &module)?;
     let linked = linked.as_deref().unwrap_or(&module);
     replicator_machine::load::check(linked).map_err(|error| anyhow!("{}: {error}", file.display()))?;
-    // Write a temporary file first, so that the module is never half written.
-    let new = file.with_extension("wasm.new");
-    fs::write(&new, &module)
-        .and_then(|()| fs::rename(&new, &file))
-        .with_context(|| format!("can't write {}", file.display()))?;
+    write_module(&file, &module)?;
     let hash = upload::hash(linked);
     let json = json!({
         "module": file.display().to_string(), "files": files, "page_bytes": page_bytes, "bytes": module.len(), "sha256": crate::output::hex(&hash),
@@ -62,8 +58,15 @@ pub(super) fn run(args: WebArgs) -> Result<(), Failure> {
     })
 }
 
+/// Returns the module with the page in `folder`.
+pub(super) fn with_page(module: &[u8], folder: &Path) -> anyhow::Result<Vec<u8>> {
+    Ok(page::embed(module, &pack::pack(folder).map_err(anyhow::Error::msg)?.bytes))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use replicator_web::page::Page;
 
     use super::*;
@@ -98,6 +101,6 @@ mod tests {
 
     #[test]
     fn folder_without_an_index_page_is_refused() {
-        assert!(pack::pack(std::path::Path::new("/nowhere")).err().unwrap().contains("has no index.html"));
+        assert!(pack::pack(Path::new("/nowhere")).err().unwrap().contains("has no index.html"));
     }
 }

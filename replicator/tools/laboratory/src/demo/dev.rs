@@ -22,8 +22,8 @@ use replicator_cluster::{Cluster, clear_environment};
 use tokio::process::Command;
 
 use self::{
-    build::{Build, build_with_clients},
-    files::{SavedFiles, has_sources},
+    build::{Build, Source},
+    files::{WatchedFiles, has_sources},
     module_log::ModuleLog,
     steps::Steps,
     update::{check_module, update},
@@ -45,17 +45,18 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Whenever you save a file, the crate is built and checked. The new version is compared with the running one over the latest requests, and takes over
+    after_help = "Whenever you save a file, the module is built and checked. The new version is compared with the running one over the latest requests, and takes over
 its state. If it would lose data, you are asked first. If the build, the check or the takeover fails, the running version continues. The module's log messages and traps are printed.
 
 Examples:
+  replicator dev app.ts                           # needs neither Rust nor Node.js
   replicator dev --data-dir ../my-data            # goes on with this data at the next start
   replicator dev --from last-night.snapshot       # begins with the data of a backup"
 )]
 pub struct DevArgs {
-    /// The folder of the crate
-    #[arg(default_value = ".", value_name = "FOLDER")]
-    folder: PathBuf,
+    /// The folder of a Rust crate, or a service in TypeScript: its main file, or a folder with app.ts
+    #[arg(default_value = ".", value_name = "FOLDER|FILE.ts")]
+    source: PathBuf,
     /// Keep the nodes' data in this folder, and go on with it at the next start. Default: a temporary folder, which is
     /// removed at the end
     #[arg(long, value_name = "DIR")]
@@ -68,15 +69,9 @@ pub struct DevArgs {
 }
 
 pub(crate) async fn run(args: DevArgs) -> Result<(), Failure> {
-    if !args.folder.join("Cargo.toml").is_file() {
-        let folder = args.folder.display();
-        return Err(Failure::Usage(format!(
-            "{folder} has no Cargo.toml; `replicator module new my-app` makes a crate"
-        )));
-    }
-    if let Some(dir) = args.data_dir.as_deref().filter(|dir| has_sources(dir, &args.folder)) {
-        let told =
-            format!("{} has files of the crate: give --data-dir a folder of its own, such as data", dir.display());
+    let source = Source::open(&args.source)?;
+    if let Some(dir) = args.data_dir.as_deref().filter(|dir| has_sources(dir, source.folder())) {
+        let told = format!("{} has source files: give --data-dir a folder of its own, such as data", dir.display());
         return Err(Failure::Usage(told));
     }
     let dir = args.data_dir.clone().unwrap_or_else(|| temporary_dir(None, "dev"));
@@ -88,9 +83,10 @@ pub(crate) async fn run(args: DevArgs) -> Result<(), Failure> {
         let told = format!("{} has data already: leave out --from, or choose another --data-dir", dir.display());
         return Err(Failure::Usage(told));
     }
-    print_line("building; the first time this takes a minute or so");
+    let is_crate = matches!(source, Source::Crate(_));
+    print_line(if is_crate { "building; the first time this takes a minute or so" } else { "building" });
     let ClusterRunResult { result, is_interrupted, .. } =
-        local_cluster::run_on_cluster(&mut cluster, async |cluster| args.develop(cluster).await).await;
+        local_cluster::run_on_cluster(&mut cluster, async |cluster| args.develop(&source, cluster).await).await;
     if args.data_dir.is_none() {
         let _ = fs::remove_dir_all(cluster.dir());
     }
@@ -145,20 +141,17 @@ impl DevArgs {
     }
 
     /// Builds and activates the module whenever a file is saved, until the user stops the command.
-    async fn develop(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let mut saved = SavedFiles::in_folder(&self.folder);
+    async fn develop(&self, source: &Source, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let mut watched = WatchedFiles::default();
+        watched.add(source.folder());
         let mut log = ModuleLog::follow(cluster);
         let mut has_started = false;
         // The version that this process has activated.
         let mut running: Option<Bytes> = None;
         loop {
             let mut steps = Steps::begin();
-            let built = steps.time("building", build_with_clients(&self.folder, running.as_ref())).await;
-            if let Ok(Build { generated: Some((before, after)), .. }) = &built
-                && *before == saved
-            {
-                saved = *after;
-            }
+            let built = steps.time("building", source.build(running.as_ref())).await;
+            built.iter().flat_map(|build| &build.outside).for_each(|path| watched.add(path));
             let activated = match &built {
                 Ok(build) if running.as_ref() == Some(&build.module) => {
                     step("it builds, and the nodes run this version already");
@@ -173,13 +166,12 @@ impl DevArgs {
                 (Err(error), _) => print_fault(&format!("{error:#}")),
                 (Ok(()), Err(_)) => {}
             }
-            while SavedFiles::in_folder(&self.folder) == saved {
+            while !watched.have_changed() {
                 if has_started {
                     log.print_new_lines(cluster)?;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            saved = SavedFiles::in_folder(&self.folder);
             print_line("building");
         }
     }
@@ -192,7 +184,7 @@ impl DevArgs {
         steps: &mut Steps,
         has_started: &mut bool,
     ) -> anyhow::Result<()> {
-        check_module(&build.file, &self.settings, steps).await?;
+        check_module(&build.module, &self.settings, steps).await?;
         let starting = async {
             if let Some(backup) = self.from.as_deref().filter(|_| !has_data(cluster)) {
                 restore(cluster, backup).await?;
@@ -208,7 +200,7 @@ impl DevArgs {
         print_page_address(cluster, &build.module);
         print_console_address(cluster, None).await?;
         print_line(format_args!(
-            "\nReady after {steps}.\nSave a file of the crate, and the nodes go on with what it says.\n"
+            "\nReady after {steps}.\nSave a source file, and the nodes go on with what it says.\n"
         ));
         activated
     }

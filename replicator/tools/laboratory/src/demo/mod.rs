@@ -84,10 +84,14 @@ impl Settings {
         fs::read_to_string(file).with_context(|| format!("can't read {}", file.display()))
     }
 
+    /// Returns the content of `--app-config`.
+    fn app_config(&self) -> anyhow::Result<Bytes> {
+        Ok(self.app_config.as_deref().map(init::read_app_config).transpose()?.unwrap_or_default().into())
+    }
+
     /// Creates the cluster unless the folders of the running nodes contain one.
     async fn found_running(&self, cluster: &Cluster, module: &Bytes) -> anyhow::Result<()> {
-        let config = self.app_config.as_deref().map(init::read_app_config).transpose()?.unwrap_or_default();
-        local_cluster::found_running(cluster, module, config.into(), self.limits.clone().into()).await
+        local_cluster::found_running(cluster, module, self.app_config()?, self.limits.clone().into()).await
     }
 }
 

@@ -315,6 +315,7 @@ impl Comparison {
 
     fn judge(mut self, first: &mut Replay<'_>, generated: bool, report: &mut Report) {
         self.coverage.judge(first, generated, report);
+        super::variables::check(first.machine(), report);
         let state = (first.machine().digest(), first.machine().state_hash());
         let mut equal = |what, other: &mut OtherMachine, told: &str| {
             let found = (other.machine.digest(), other.machine.state_hash());

@@ -20,6 +20,7 @@ mod tables;
 mod typed;
 mod users;
 mod values;
+mod variables;
 
 use std::time::Duration;
 

@@ -1,18 +1,30 @@
-//! Builds the crate of a module.
+//! Builds the module from a Rust crate, or from a service in TypeScript.
 
 use std::{
     path::{Path, PathBuf},
     process::Stdio,
+    sync::{Arc, Mutex, PoisonError},
 };
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use replicator_cli::{init, interface::Interface, module::client};
+use replicator_cli::{
+    Failure, init,
+    interface::Interface,
+    module::{
+        client,
+        typescript::{self, Builder, MAIN_FILE, Project, is_client},
+    },
+    output::Format,
+};
 use replicator_web::page;
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::files::{SavedFiles, entries};
+use super::files::{WatchedFiles, entries};
+use crate::demo::print_line;
+
+const NOT_BUILT: &str = "it doesn't build; save it again when it does";
 
 /// The profile with which crates are built: the user's release profile, but incremental and with fewer optimisations. So
 /// a change takes two seconds instead of twenty.
@@ -24,24 +36,75 @@ const PROFILE: [&str; 5] = [
     "profile.replicator-dev.incremental=true",
 ];
 
+/// The sources of the module under development.
+pub(super) enum Source {
+    /// The folder of a Rust crate.
+    Crate(PathBuf),
+    /// A service in TypeScript. The builder is shared with the thread that builds.
+    Script(Project, Arc<Mutex<Builder>>),
+}
+
 /// The module that a build has made.
 pub(super) struct Build {
-    pub(super) file: PathBuf,
     pub(super) module: Bytes,
     /// Whether the module differs from the running one in more than its web page.
     pub(super) is_new_code: bool,
-    /// The files of the crate before and after the clients of its page were generated.
-    pub(super) generated: Option<(SavedFiles, SavedFiles)>,
+    /// Whether the module's compiled code is in this user's cache already.
+    pub(super) is_compiled: bool,
+    /// The files and folders outside of [`Source::folder`] that the module was built from.
+    pub(super) outside: Vec<PathBuf>,
 }
 
-/// Builds the crate. If the methods of the service have changed, also generates the clients of its web page, and embeds
+impl Source {
+    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+        if path.join("Cargo.toml").is_file() {
+            return Ok(Self::Crate(path.to_owned()));
+        }
+        if path.is_dir() && !Project::is_at(path) {
+            let shown = path.display();
+            return Err(Failure::Usage(format!(
+                "{shown} has no Cargo.toml and no {MAIN_FILE}; `replicator module new my-app` makes a service in Rust, \
+                 or with --typescript in TypeScript"
+            )));
+        }
+        let project = Project::open(path).map_err(|error| Failure::Usage(format!("{error:#}")))?;
+        Ok(Self::Script(project, Arc::new(Mutex::new(Builder::new()?))))
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        match self {
+            Self::Crate(folder) => folder,
+            Self::Script(project, _) => project.folder(),
+        }
+    }
+
+    /// Builds the module, and updates the clients of its web page.
+    pub(super) async fn build(&self, running: Option<&Bytes>) -> anyhow::Result<Build> {
+        let Self::Script(project, builder) = self else { return build_crate(self.folder(), running).await };
+        let (shared, builder) = (project.clone(), builder.clone());
+        let build = move || typescript::build(&mut builder.lock().unwrap_or_else(PoisonError::into_inner), &shared);
+        let built = tokio::task::spawn_blocking(build).await?;
+        let built = built.map_err(|error| anyhow!("{error:#}\n  {NOT_BUILT}"))?;
+        built.logs.iter().for_each(|line| print_line(format_args!("  {line}")));
+        let used = built.sources.iter().chain(&built.web).filter_map(|path| path.canonicalize().ok());
+        let outside = used.filter(|path| !path.starts_with(project.folder())).collect();
+        Ok(Build { is_compiled: true, outside, ..Build::new(built.module.into(), running) })
+    }
+}
+
+impl Build {
+    fn new(module: Bytes, running: Option<&Bytes>) -> Self {
+        let is_new_code = running.is_none_or(|running| page::embed(running, &[]) != page::embed(&module, &[]));
+        Self { module, is_new_code, is_compiled: false, outside: Vec::new() }
+    }
+}
+
+/// Builds a crate. If the methods of the service have changed, also generates the clients of its web page, and embeds
 /// the page again.
-pub(super) async fn build_with_clients(folder: &Path, running: Option<&Bytes>) -> anyhow::Result<Build> {
+async fn build_crate(folder: &Path, running: Option<&Bytes>) -> anyhow::Result<Build> {
     let build = async || {
         let file = build_module(folder, running.is_none()).await?;
-        let module = Bytes::from(init::read_module(&file, replicator_cli::output::Format::Table)?);
-        let is_new_code = running.is_none_or(|running| page::embed(running, &[]) != page::embed(&module, &[]));
-        anyhow::Ok(Build { file, module, is_new_code, generated: None })
+        anyhow::Ok(Build::new(init::read_module(&file, Format::Table)?.into(), running))
     };
     let built = build().await?;
     let clients = clients(folder);
@@ -49,20 +112,17 @@ pub(super) async fn build_with_clients(folder: &Path, running: Option<&Bytes>) -
         return Ok(built);
     }
     let Some(interface) = Interface::of(&built.module)? else { return Ok(built) };
-    let before = SavedFiles::in_folder(folder);
+    let mut written = WatchedFiles::default();
     for client in clients {
+        written.add(&client);
         client::write(&client, &client::of_page(&interface))?;
     }
-    let after = SavedFiles::in_folder(folder);
-    if after == before {
-        return Ok(built);
-    }
-    Ok(Build { generated: Some((before, after)), ..build().await? })
+    if written.have_changed() { build().await } else { Ok(built) }
 }
 
 /// Returns the folders in the crate that contain a generated JavaScript client.
 fn clients(folder: &Path) -> Vec<PathBuf> {
-    if ["connection.js", "replicator.d.ts"].iter().all(|file| folder.join(file).is_file()) {
+    if is_client(folder) {
         return vec![folder.to_owned()];
     }
     let folders = entries(folder).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
@@ -80,7 +140,7 @@ async fn build_module(folder: &Path, is_first: bool) -> anyhow::Result<PathBuf> 
     let building = cargo.current_dir(folder).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn();
     let output = building.context("can't run cargo")?.wait_with_output().await?;
     if !output.status.success() {
-        bail!("it doesn't build; save it again when it does");
+        bail!(NOT_BUILT);
     }
     let made = String::from_utf8_lossy(&output.stdout).into_owned();
     let artifacts = made.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());

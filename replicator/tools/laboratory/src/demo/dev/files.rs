@@ -1,21 +1,49 @@
-//! Notices when a file of a crate is saved.
+//! Notices when a source file is saved.
 
-use std::{fs, path::Path, time::SystemTime};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
 
-/// The files of a crate at one moment.
+use replicator_cli::module::typescript::{is_client, is_types};
+
+/// Files and folders, as they were when a change was last noticed.
+#[derive(Debug, Default)]
+pub(super) struct WatchedFiles(BTreeMap<PathBuf, SavedFiles>);
+
+impl WatchedFiles {
+    pub(super) fn add(&mut self, path: &Path) {
+        self.0.entry(path.to_owned()).or_insert_with(|| SavedFiles::at(path));
+    }
+
+    /// Whether a file was saved, added or removed since the last call.
+    pub(super) fn have_changed(&mut self) -> bool {
+        let now: BTreeMap<_, _> = self.0.keys().map(|path| (path.clone(), SavedFiles::at(path))).collect();
+        std::mem::replace(&mut self.0, now) != self.0
+    }
+}
+
+/// A file, or the files in a folder, at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct SavedFiles {
+struct SavedFiles {
     count: usize,
     latest_change: Option<SystemTime>,
 }
 
 impl SavedFiles {
-    pub(super) fn in_folder(folder: &Path) -> Self {
+    /// Leaves out the inner folders that builds generate.
+    fn at(path: &Path) -> Self {
+        if let Some(file) = path.metadata().ok().filter(fs::Metadata::is_file) {
+            return Self { count: 1, latest_change: file.modified().ok() };
+        }
         let mut found = Self { count: 0, latest_change: None };
-        for entry in entries(folder) {
+        for entry in entries(path) {
             match entry.metadata() {
+                Ok(metadata) if metadata.is_dir() && (is_client(&entry.path()) || is_types(&entry.path())) => {}
                 Ok(metadata) if metadata.is_dir() => {
-                    let inner = Self::in_folder(&entry.path());
+                    let inner = Self::at(&entry.path());
                     found.count += inner.count;
                     found.latest_change = found.latest_change.max(inner.latest_change);
                 }
@@ -40,7 +68,7 @@ pub(super) fn entries(folder: &Path) -> impl Iterator<Item = fs::DirEntry> {
     })
 }
 
-/// Whether the folder for the nodes' data is a part of the crate that has other files. The nodes' files would then count
+/// Whether the folder for the nodes' data is a part of the sources that has other files. The nodes' files would then count
 /// as saved sources, or the sources wouldn't be watched.
 pub(super) fn has_sources(data_dir: &Path, folder: &Path) -> bool {
     let (Ok(inner), Ok(folder)) = (data_dir.canonicalize(), folder.canonicalize()) else { return false };
@@ -61,15 +89,19 @@ mod tests {
             fs::write(file, "").unwrap();
         };
         write("src/lib.rs");
-        let before = SavedFiles::in_folder(folder.path());
+        let mut watched = WatchedFiles::default();
+        watched.add(folder.path());
+        write("types/replicator.d.ts");
+        write("web/client/connection.js");
+        write("web/client/replicator.d.ts");
         write("target/release/deps.d");
         write("Cargo.lock");
         write(".git/index");
         write("web/node_modules/left-pad/index.js");
         write("data/n1.toml");
-        assert_eq!(SavedFiles::in_folder(folder.path()), before);
-        write("src/other.rs");
-        assert_ne!(SavedFiles::in_folder(folder.path()), before);
+        assert!(!watched.have_changed());
+        write("migrations/002_index.sql");
+        assert_eq!([watched.have_changed(), watched.have_changed()], [true, false]);
         let has_sources = |data: &str| has_sources(&folder.path().join(data), folder.path());
         assert_eq!([".", "src", "data", "new"].map(has_sources), [true, true, false, false]);
     }

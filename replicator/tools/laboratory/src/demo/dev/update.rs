@@ -1,33 +1,41 @@
 //! Checks a new version of the module, compares it with the running one, and activates it.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use bytes::Bytes;
 use replicator_cli::{
+    Failure,
     failure::error_json,
     module::{
         activate::activate_module,
         losses::confirm,
         nodes::{Nodes, word},
+        trial::{self, Finding},
         upload,
     },
     output,
 };
+use replicator_client::Client;
 use replicator_cluster::Cluster;
+use replicator_proto::replicator::v1 as pb;
 use serde_json::Value;
-use tokio::process::Command;
 
-use super::{build::Build, error_message, finish, replicator_command, steps::Steps};
+use super::{build::Build, finish, replicator_command, steps::Steps};
 use crate::demo::{Settings, print_line, step};
 
 /// How long an upload or an activation may take. The nodes share this computer, and the state may be large.
 const STEP_MAX: Duration = Duration::from_secs(600);
 /// How many of the latest log entries both versions execute.
-const COMPARED_ENTRIES: &str = "10000";
-/// Index and name of the node whose history the comparison reads, unless that node is down.
-const COMPARED_NODE: (usize, &str) = (2, "n3");
-/// If an activation pauses a node longer than this, later comparisons begin with an image, so that they don't repeat it.
+const COMPARED_ENTRIES: u64 = 10_000;
+/// How many generated requests a check sends.
+const CHECKED_REQUESTS: u64 = 400;
+/// Index of the node whose history the comparison reads, unless that node is down.
+const COMPARED_NODE: usize = 2;
+/// A comparison downloads and activates all modules since the newest image. So the node takes an image after an
+/// activation that has paused it longer than this, or whose module has more than [`LARGE_MODULE_BYTES`].
 const LONG_PAUSE: Duration = Duration::from_millis(200);
+const LARGE_MODULE_BYTES: usize = 2 << 20;
 
 /// Activates the new version. If its code is new, checks it first, and compares it with the active version.
 pub(super) async fn update(
@@ -36,20 +44,25 @@ pub(super) async fn update(
     build: &Build,
     steps: &mut Steps,
 ) -> anyhow::Result<()> {
-    if build.is_new_code {
-        // This compiles the module. The comparison and the nodes then find the result in this user's cache.
-        check_module(&build.file, settings, steps).await?;
+    if build.is_new_code && !build.is_compiled {
+        // This compiles the module. The nodes then find the result in this user's cache.
+        check_module(&build.module, settings, steps).await?;
     }
     let client = cluster.builder().endpoints(cluster.replica_endpoints()).build()?;
     // Each step has a deadline of its own.
     let nodes = || Nodes::new(client.clone(), STEP_MAX);
     let upload = async { upload::upload_to_all(&nodes(), build.module.clone(), STEP_MAX).await };
-    let (loses_data, uploaded) = if build.is_new_code {
-        steps.time("comparing", async { tokio::join!(compare(cluster, build), upload) }).await
+    let (loses_data, uploaded) = if build.is_new_code && build.is_compiled {
+        let check = async { check_module(&build.module, settings, &mut Steps::begin()).await };
+        let all = async { tokio::join!(check, compare(&client, cluster, build), upload) };
+        let (checked, loses_data, uploaded) = steps.time("checking", all).await;
+        (loses_data, checked.and(uploaded))
+    } else if build.is_new_code {
+        steps.time("comparing", async { tokio::join!(compare(&client, cluster, build), upload) }).await
     } else {
-        (Ok(false), steps.time("uploading", upload).await)
+        (false, steps.time("uploading", upload).await)
     };
-    let (loses_data, uploaded) = (loses_data?, uploaded?);
+    let uploaded = uploaded?;
     upload::judge(&uploaded)?;
     if loses_data && !tokio::task::spawn_blocking(confirm).await?? {
         bail!("The version before goes on, with all its data");
@@ -76,37 +89,38 @@ pub(super) async fn update(
     };
     let [app, version] = ["app", "version"].map(|key| word(&uploaded.description, key).unwrap_or_default());
     step(&format!("{app} {version} runs from log index {log_index} on, after {steps}"));
-    let (index, name) = COMPARED_NODE;
-    if pause > LONG_PAUSE && cluster.status(index).await.is_ok() {
+    let index = COMPARED_NODE;
+    if (pause > LONG_PAUSE || build.module.len() > LARGE_MODULE_BYTES) && cluster.status(index).await.is_ok() {
         let _ = cluster.wait_status(index, "has activated it", |status| status.applied_log_index >= log_index).await;
-        finish(cluster_command(cluster, &["snapshot", "take", name])?).await?;
+        // Without the image, the next comparison only takes longer.
+        if let Ok(mut admin) = client.admin(&cluster[index].client_address).await {
+            let _ = admin.take_snapshot(pb::TakeSnapshotRequest {}).await;
+        }
     }
     Ok(())
 }
 
-fn cluster_command(cluster: &Cluster, words: &[&str]) -> anyhow::Result<Command> {
-    let mut command = replicator_command()?;
-    command.args(words).arg("--endpoints").arg(cluster.replica_endpoints().join(","));
-    Ok(command)
-}
-
 /// Compares the new version with the running one over the latest entries, and prints what the author should know.
 /// Returns whether an activation would lose data.
-async fn compare(cluster: &Cluster, build: &Build) -> anyhow::Result<bool> {
-    let mut command = cluster_command(cluster, &["module", "diff", "--last", COMPARED_ENTRIES])?;
-    command.arg(&build.file);
-    if cluster.status(COMPARED_NODE.0).await.is_ok() {
-        command.args(["--node", COMPARED_NODE.1]);
-    }
-    let output = finish(command).await?;
-    if !output.status.success() {
-        print_line(error_message(&output.stderr));
-        return Ok(false);
-    }
-    let text = String::from_utf8_lossy(&output.stdout);
+async fn compare(client: &Client, cluster: &Cluster, build: &Build) -> bool {
+    let compared = async {
+        let mut answer = Err(anyhow!("there are no nodes"));
+        for index in (0..=COMPARED_NODE).rev() {
+            answer = cluster.status(index).await.map(|status| (&cluster[index].client_address, status));
+            if answer.is_ok() {
+                break;
+            }
+        }
+        let (endpoint, status) = answer?;
+        trial::compare(client, (endpoint, &status), build.module.clone(), COMPARED_ENTRIES).await
+    };
+    let text = compared.await.map_err(to_error).unwrap_or_else(|error| {
+        print_line(format_args!("{error:#}"));
+        String::new()
+    });
     let (lines, loses_data) = select_lines(&text);
     lines.into_iter().for_each(print_line);
-    Ok(loses_data)
+    loses_data
 }
 
 /// Selects the lines of `module diff` that tell news. Also returns whether they name losses.
@@ -126,7 +140,9 @@ fn select_lines(text: &str) -> (Vec<&str>, bool) {
 /// activation, and how long it has paused a node.
 async fn activate_and_save(cluster: &Cluster, hash: &[u8]) -> anyhow::Result<(u64, Duration)> {
     let (hash, timeout) = (output::hex(hash), STEP_MAX.as_secs().to_string());
-    let mut command = cluster_command(cluster, &["module", "activate", &hash, "--timeout", &timeout, "-o", "json"])?;
+    let mut command = replicator_command()?;
+    command.args(["module", "activate", &hash, "--timeout", &timeout, "-o", "json"]);
+    command.arg("--endpoints").arg(cluster.replica_endpoints().join(","));
     command.arg("--save-dir").arg(cluster.dir().join("saved"));
     let output = finish(command).await?;
     let Ok(done) = serde_json::from_slice::<Value>(&output.stdout) else {
@@ -142,26 +158,26 @@ async fn activate_and_save(cluster: &Cluster, hash: &[u8]) -> anyhow::Result<(u6
 }
 
 /// Checks a module like `module check`, and prints the problems.
-pub(super) async fn check_module(file: &Path, settings: &Settings, steps: &mut Steps) -> anyhow::Result<()> {
-    let mut check = replicator_command()?;
-    check.args(["module", "check", "--requests", "400", "-o", "json"]).arg(file);
-    check.args(settings.app_config.iter().flat_map(|config| [Path::new("--app-config"), config]));
-    let output = steps.time("checking", finish(check)).await?;
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    steps.split_last("compiling", Duration::from_millis(report["compile_ms"].as_f64().unwrap_or_default() as u64));
+pub(super) async fn check_module(module: &Bytes, settings: &Settings, steps: &mut Steps) -> anyhow::Result<()> {
+    let check = trial::check(module.clone(), CHECKED_REQUESTS, settings.app_config()?);
+    let report = steps.time("checking", check).await.map_err(to_error)?;
+    steps.split_last("compiling", report.compile_time.unwrap_or_default());
     // Ignore warnings about floats, because the libraries of every service contain some.
-    let told = |check: &&Value| check["result"] != "ok" && check["check"] != "floats";
-    for check in report["checks"].as_array().into_iter().flatten().filter(told) {
-        let text = |key: &str| check[key].as_str().unwrap_or_default().to_owned();
-        print_line(format_args!("{} {}: {}", text("result"), text("check"), text("message")));
+    for result in report.results.iter().filter(|result| result.finding != Finding::Ok && result.name != "floats") {
+        let (word, ..) = trial::finding_style(result.finding);
+        print_line(format_args!("{word} {}: {}", result.name, result.message));
     }
-    if let Some(dearest) = report["dearest_call"]["text"].as_str() {
+    if let Some(dearest) = &report.dearest_call {
         print_line(format_args!("check:   {dearest}"));
     }
-    if !output.status.success() {
-        bail!("{}", error_message(&output.stderr));
+    trial::judge(&report).map_err(to_error)
+}
+
+fn to_error(failure: Failure) -> anyhow::Error {
+    match failure {
+        Failure::Failed(error) | Failure::Damage(error) => error,
+        Failure::Usage(message) => anyhow!(message),
     }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,0 +1,172 @@
+//! The engine's files, and the commands that its instances take.
+
+use std::{borrow::Cow, env, fs, io::Read as _, path::PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use flate2::read::GzDecoder;
+use include_dir::{Dir, include_dir};
+use replicator_machine::{Sandbox, SandboxError, TrapKind};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+
+use crate::bundle::Bundle;
+
+/// Names a folder like `statemachine/typescript`, whose files are used instead of those in this program. So a change of
+/// the engine can be tried without building the program.
+const FOLDER_VARIABLE: &str = "REPLICATOR_ENGINE";
+
+const WASM: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/engine.wasm.gz");
+const STRIPPER: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/sucrase.js.gz");
+const TYPES: &[u8] = include_bytes!("../../../../statemachine/typescript/replicator.d.ts");
+/// The part of the engine that is written in JavaScript.
+static RUNTIME: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../statemachine/typescript/runtime");
+
+/// What precedes the path of a file of the runtime in the name of its ES module.
+const RUNTIME_PREFIX: &str = "replicator:/";
+const MEMORY_BYTES_MAX: usize = 1 << 30;
+/// Fuel of one command, which ends an endless loop after some seconds.
+const FUEL: u64 = 30_000_000_000;
+
+pub(crate) struct Engine {
+    wasm: Vec<u8>,
+    /// The folder that [`FOLDER_VARIABLE`] names.
+    folder: Option<PathBuf>,
+}
+
+/// An instance of the engine, outside of any machine.
+pub(crate) struct Instance(Sandbox);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Answer<T> {
+    Ok(T),
+    Error(String),
+}
+
+impl Engine {
+    pub(crate) fn load() -> Result<Self> {
+        let folder = env::var_os(FOLDER_VARIABLE).filter(|folder| !folder.is_empty()).map(PathBuf::from);
+        let engine = Self { wasm: Vec::new(), folder };
+        Ok(Self { wasm: unzip(&engine.file("generated/engine.wasm.gz", WASM))?, ..engine })
+    }
+
+    pub(crate) fn wasm(&self) -> &[u8] {
+        &self.wasm
+    }
+
+    /// Creates an instance that has the global function `stripTypes`.
+    pub(crate) fn start_stripper(&self) -> Result<Instance> {
+        let source = String::from_utf8(unzip(&self.file("generated/sucrase.js.gz", STRIPPER))?)?;
+        let mut instance = self.start()?;
+        instance.command::<()>(&json!({ "script": { "name": "replicator:/sucrase.js", "source": source } }))?;
+        Ok(instance)
+    }
+
+    /// Creates an instance that has the globals of a service, and the modules that a service, or a test, can import.
+    pub(crate) fn start_runtime(&self, is_for_tests: bool) -> Result<Instance> {
+        let mut paths = Vec::new();
+        self.list_runtime("", &mut paths);
+        paths.sort();
+        paths.dedup();
+        let mut instance = self.start()?;
+        for path in paths.iter().filter(|path| path.ends_with(".js") && (is_for_tests || !path.starts_with("test/"))) {
+            let (name, source) = (format!("{RUNTIME_PREFIX}{path}"), self.runtime_file(path)?);
+            instance.command::<()>(&json!({ "module": { "name": name, "source": source, "imports": {} } }))?;
+        }
+        instance.command::<Value>(&json!({ "run": format!("{RUNTIME_PREFIX}index.js") }))?;
+        Ok(instance)
+    }
+
+    pub(crate) fn types(&self) -> Result<Vec<(&'static str, String)>> {
+        Ok(vec![
+            ("replicator.d.ts", String::from_utf8(self.file("replicator.d.ts", TYPES).into_owned())?),
+            ("globals.d.ts", self.runtime_file("globals/globals.d.ts")?),
+            ("test.d.ts", self.runtime_file("test/test.d.ts")?),
+        ])
+    }
+
+    fn start(&self) -> Result<Instance> {
+        Ok(Instance(Sandbox::new(&self.wasm, MEMORY_BYTES_MAX).context("can't start the engine for TypeScript")?))
+    }
+
+    fn file(&self, path: &str, embedded: &'static [u8]) -> Cow<'static, [u8]> {
+        let other = self.folder.as_ref().and_then(|folder| fs::read(folder.join(path)).ok());
+        other.map_or(Cow::Borrowed(embedded), Cow::Owned)
+    }
+
+    fn runtime_file(&self, path: &str) -> Result<String> {
+        let embedded = RUNTIME.get_file(path).map(include_dir::File::contents).unwrap_or_default();
+        Ok(String::from_utf8(self.file(&format!("runtime/{path}"), embedded).into_owned())?)
+    }
+
+    /// Adds the paths below `inner`, which is empty or ends with a slash. A path may be added twice.
+    fn list_runtime(&self, inner: &str, paths: &mut Vec<String>) {
+        let embedded = if inner.is_empty() { Some(&RUNTIME) } else { RUNTIME.get_dir(inner) };
+        let embedded = embedded.into_iter().flat_map(Dir::entries).map(|entry| entry.path().to_owned());
+        let others = self.folder.iter().flat_map(|folder| fs::read_dir(folder.join("runtime").join(inner))).flatten();
+        for entry in embedded.chain(others.flatten().map(|entry| entry.path())) {
+            let path = format!("{inner}{}", entry.file_name().unwrap_or_default().display());
+            self.list_runtime(&format!("{path}/"), paths);
+            paths.push(path);
+        }
+    }
+}
+
+fn unzip(zipped: &[u8]) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    GzDecoder::new(zipped).read_to_end(&mut bytes).context("a file of the engine for TypeScript is damaged")?;
+    Ok(bytes)
+}
+
+impl Instance {
+    /// Evaluates the main file of a bundle, with all that it imports. Returns what they have written to the console.
+    pub(crate) fn evaluate(&mut self, bundle: &Bundle) -> Result<Vec<String>> {
+        for module in &bundle.modules {
+            self.command::<()>(&json!({ "module": module }))?;
+        }
+        self.command(&json!({ "run": bundle.main })).map_err(|error| match error.is::<SandboxError>() {
+            true => error.context(format!("can't evaluate {}", bundle.main)),
+            false => bundle.locate_missing_export(&error.to_string()).map_or(error, anyhow::Error::msg),
+        })
+    }
+
+    /// Calls a global function that takes a string, and returns JSON.
+    pub(crate) fn call<T: DeserializeOwned>(&mut self, function: &str, argument: &str) -> Result<T> {
+        let json: String = self.command(&json!({ "call": { "function": function, "argument": argument } }))?;
+        Ok(serde_json::from_str(&json)?)
+    }
+
+    /// Executes one of the commands that `statemachine/typescript` defines. The instance is unusable after a
+    /// [`SandboxError`].
+    pub(crate) fn command<T: DeserializeOwned>(&mut self, command: &Value) -> Result<T> {
+        let command = command.to_string();
+        let bytes = command.len() as u64;
+        let address = self.call_export("engine_buffer", &[bytes])? as u32;
+        self.0.memory_mut()[address as usize..][..command.len()].copy_from_slice(command.as_bytes());
+        let region = self.call_export("engine_command", &[address.into(), bytes])?;
+        match serde_json::from_slice(&self.memory()[(region >> 32) as usize..][..region as u32 as usize])? {
+            Answer::Ok(value) => Ok(value),
+            Answer::Error(message) => bail!("{}", message.trim_end()),
+        }
+    }
+
+    pub(crate) fn memory(&self) -> &[u8] {
+        self.0.memory()
+    }
+
+    fn call_export(&mut self, export: &str, arguments: &[u64]) -> Result<u64> {
+        self.0.call(export, arguments, FUEL).map_err(|error| {
+            let reason = match error {
+                SandboxError::Trap(TrapKind::OutOfFuel) => Some("it doesn't end; look for an endless loop".to_owned()),
+                _ => self.panic_message().filter(|message| !message.is_empty()),
+            };
+            reason.into_iter().fold(anyhow!(error), anyhow::Error::context)
+        })
+    }
+
+    fn panic_message(&mut self) -> Option<String> {
+        let address = self.0.call("rsm_panic_buf", &[], FUEL).ok()? as u32;
+        let (length, text) = self.memory().get(address as usize..)?.split_first_chunk()?;
+        Some(String::from_utf8_lossy(text.get(..u32::from_le_bytes(*length) as usize)?).into_owned())
+    }
+}

@@ -1,0 +1,94 @@
+//! Builds a module from a service in TypeScript, and runs the service's tests. Needs neither Rust nor Node.js.
+//!
+//! ```text
+//! app.ts and its imports ──▶ strip types ──▶ bundle ──▶ the engine evaluates it ──▶ the engine's code and memory
+//!                            (first instance)           (second instance)           are the module
+//! ```
+//!
+//! The *engine* is a module with QuickJS and SQLite (`statemachine/typescript`), which this program contains. Every
+//! built module has the engine's code unchanged, so a computer compiles that code once. Equal sources give equal bytes.
+
+mod bundle;
+mod engine;
+mod image;
+mod project;
+mod strip;
+mod testing;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, bail};
+use serde::Deserialize;
+use serde_json::json;
+
+use self::{bundle::Bundle, engine::Engine, strip::Stripper};
+pub use self::{
+    project::{MAIN_FILE, Project, TYPES_FOLDER, find_tests},
+    testing::{TestFailure, TestResult},
+};
+
+/// Builds modules. Later builds of one builder are faster, as it strips only the files that have changed.
+pub struct Builder {
+    engine: Engine,
+    stripper: Stripper,
+}
+
+/// The result of a build.
+#[derive(Debug)]
+pub struct Built {
+    /// The module, without its web page.
+    pub module: Vec<u8>,
+    pub app: String,
+    /// The folder with the service's web page.
+    pub web: Option<PathBuf>,
+    /// What the script has written to the console while it was evaluated.
+    pub logs: Vec<String>,
+    /// The author's files that the module contains, without packages and migrations.
+    pub sources: Vec<PathBuf>,
+}
+
+/// What the engine has found in the service's definition.
+#[derive(Deserialize)]
+struct Definition {
+    app: String,
+    web: Option<String>,
+}
+
+impl Builder {
+    /// # Errors
+    /// If `REPLICATOR_ENGINE` names a folder with damaged files.
+    pub fn new() -> Result<Self> {
+        Ok(Self { engine: Engine::load()?, stripper: Stripper::default() })
+    }
+
+    /// Builds the module of a project.
+    ///
+    /// # Errors
+    /// If a file can't be found, read, parsed or evaluated. The message names the file and the line.
+    pub fn build(&mut self, project: &Project) -> Result<Built> {
+        let migrations = project.migrations()?;
+        let bundle = self.bundle(project, project.main_file())?;
+        if let Some(place) = &bundle.test_import {
+            bail!("{place}: only tests can import replicator/test; run them with `replicator test`");
+        }
+        let mut instance = self.engine.start_runtime(false)?;
+        let logs = instance.evaluate(&bundle)?;
+        let finish = json!({ "finish": { "migrations": migrations, "statements": bundle.statements } });
+        let Definition { app, web } = instance.command(&finish)?;
+        let module = image::with_memory(self.engine.wasm(), instance.memory())?;
+        let web = web.map(|web| project.folder().join(web));
+        Ok(Built { module, app, web, logs, sources: bundle.sources })
+    }
+
+    /// Returns the names and texts of the files that give editors the types of what a service and its tests can use.
+    ///
+    /// # Errors
+    /// If `REPLICATOR_ENGINE` names a folder with damaged files.
+    pub fn types(&self) -> Result<Vec<(&'static str, String)>> {
+        self.engine.types()
+    }
+
+    fn bundle(&mut self, project: &Project, file: &Path) -> Result<Bundle> {
+        Bundle::collect(project.folder(), file, &mut |name, source| self.stripper.strip(&self.engine, name, source))
+    }
+}

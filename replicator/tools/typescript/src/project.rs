@@ -1,0 +1,159 @@
+//! Finds and reads the files of a service: its main file, its migrations and its tests.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, bail};
+use serde::Serialize;
+
+/// The main file of a service that is named by its folder.
+pub const MAIN_FILE: &str = "app.ts";
+/// The folder beside the main file with the types for editors.
+pub const TYPES_FOLDER: &str = "types";
+const MIGRATIONS_FOLDER: &str = "migrations";
+const TEST_ENDING: &str = ".test.ts";
+/// Largest source file. A whole module can't be larger.
+const FILE_BYTES_MAX: u64 = replicator_machine::load::MODULE_BYTES_MAX as u64;
+
+/// A service in TypeScript.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Project {
+    /// The main file's real path.
+    main_file: PathBuf,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Migration {
+    name: String,
+    sql: String,
+}
+
+impl Project {
+    /// Whether the path names a script, or a folder that has a [`MAIN_FILE`].
+    #[must_use]
+    pub fn is_at(path: &Path) -> bool {
+        let is_script =
+            path.extension().is_some_and(|found| ["ts", "mts", "js", "mjs"].iter().any(|one| found == *one));
+        if path.is_dir() { path.join(MAIN_FILE).is_file() } else { is_script }
+    }
+
+    /// Finds a service by its main file or its folder.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn open(path: &Path) -> Result<Self> {
+        let shown = path.display();
+        if !path.exists() {
+            bail!("there is no {shown}; `replicator module new --typescript my-app` makes a service");
+        }
+        if !Self::is_at(path) {
+            let problem = if path.is_dir() { format!("has no {MAIN_FILE}") } else { "isn't TypeScript".to_owned() };
+            bail!(
+                "{shown} {problem}; name the service's main file, or make one: replicator module new --typescript my-app"
+            );
+        }
+        let file = if path.is_dir() { path.join(MAIN_FILE) } else { path.to_owned() };
+        Ok(Self { main_file: file.canonicalize().with_context(|| format!("can't read {}", file.display()))? })
+    }
+
+    /// Finds the service that a file of tests is about: the nearest [`MAIN_FILE`], or else `NAME.ts` for `NAME.test.ts`.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn of_tests(tests: &Path) -> Result<Self> {
+        let real = tests.canonicalize().with_context(|| format!("can't read {}", tests.display()))?;
+        let name = real.file_name().unwrap_or_default().to_string_lossy();
+        let namesake = name.strip_suffix(TEST_ENDING).map(|stem| real.with_file_name(format!("{stem}.ts")));
+        let mut files = real.ancestors().skip(1).map(|folder| folder.join(MAIN_FILE)).chain(namesake);
+        let file = files.find(|file| file.is_file());
+        Self::open(&file.with_context(|| format!("there is no {MAIN_FILE} beside or above {}", tests.display()))?)
+    }
+
+    #[must_use]
+    pub fn main_file(&self) -> &Path {
+        &self.main_file
+    }
+
+    /// Returns the main file's folder. Messages name files by their paths from there.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        self.main_file.parent().expect("a file's real path has a folder")
+    }
+
+    /// Reads the migrations. The engine checks their numbers, and orders them.
+    pub(crate) fn migrations(&self) -> Result<Vec<Migration>> {
+        let folder = self.folder().join(MIGRATIONS_FOLDER);
+        let mut files = if folder.exists() { list(&folder)? } else { Vec::new() };
+        files.retain(|file| file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("sql")));
+        let name = |file: &Path| file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        files.iter().map(|file| Ok(Migration { name: name(file), sql: read_text(file)? })).collect()
+    }
+}
+
+/// Returns the files `*.test.ts` in a folder and below it, except for those of packages and of the web page.
+///
+/// # Errors
+/// If a folder can't be read.
+pub fn find_tests(folder: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for path in list(folder)? {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if name.ends_with(TEST_ENDING) {
+            files.push(path);
+        } else if path.is_dir() && !path.is_symlink() && !["node_modules", "target", "web"].contains(&&*name) {
+            files.extend(find_tests(&path)?);
+        }
+    }
+    Ok(files)
+}
+
+/// Lists a folder in the order of the names, without hidden files.
+fn list(folder: &Path) -> Result<Vec<PathBuf>> {
+    let read = || fs::read_dir(folder)?.collect::<Result<Vec<_>, _>>();
+    let entries = read().with_context(|| format!("can't read {}", folder.display()))?;
+    let shown = entries.iter().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    let mut paths: Vec<PathBuf> = shown.map(fs::DirEntry::path).collect();
+    paths.sort();
+    Ok(paths)
+}
+
+/// Reads a file in any encoding. Its lines end with line feeds, so that a module doesn't depend on the author's system.
+pub(crate) fn read_text(file: &Path) -> Result<String> {
+    let unreadable = || format!("can't read {}", file.display());
+    if fs::metadata(file).with_context(unreadable)?.len() > FILE_BYTES_MAX {
+        bail!(
+            "{} has more than {} MiB, the limit of a module; put data into tables",
+            file.display(),
+            FILE_BYTES_MAX >> 20
+        );
+    }
+    let bytes = fs::read(file).with_context(unreadable)?;
+    // Valid UTF-8 may have control characters in its strings, which `decode` takes for a sign of other data.
+    let text =
+        replicator_input::decode(&bytes).or_else(|error| str::from_utf8(&bytes).map(Into::into).map_err(|_| error));
+    Ok(text.with_context(unreadable)?.replace("\r\n", "\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn migrations_are_read_in_any_encoding() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join(MAIN_FILE), "").unwrap();
+        let project = Project::open(folder.path()).unwrap();
+        assert!(project.migrations().unwrap().is_empty());
+        fs::create_dir(folder.path().join(MIGRATIONS_FOLDER)).unwrap();
+        let write =
+            |name: &str, text: &[u8]| fs::write(folder.path().join(MIGRATIONS_FOLDER).join(name), text).unwrap();
+        write("10_later.SQL", &"\u{feff}ä\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+        write("9_first.sql", "\u{feff}a".as_bytes());
+        write("README.md", b"");
+        write(".#9_first.sql", b"");
+        let read: Vec<_> = project.migrations().unwrap().into_iter().map(|one| one.name + " " + &one.sql).collect();
+        assert_eq!(read, ["10_later.SQL ä\n", "9_first.sql a"]);
+    }
+}

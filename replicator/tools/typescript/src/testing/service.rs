@@ -1,0 +1,226 @@
+//! The service of one test: a real machine with a log of its own, whose time and randomness are the same in every run.
+
+use std::{collections::BTreeMap, mem, sync::Arc};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use replicator_machine::{
+    Command, Entry, Genesis, Limits, Machine, ModuleSource, Outcome, Push, QueryOutcome, RequestResult,
+    engine_fingerprint,
+};
+use replicator_types::{ClusterId, FEATURE_LEVEL, Lineage, ModuleHash, Position, Seed, Sequence, SessionId, User};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+const TIMERS_USER: &str = "operator:timers";
+const TIMERS_QUERY: &str = r#"{"$timers": {}}"#;
+
+/// What a test does with its service.
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Action {
+    /// Returns the text of the answer. Without a session, the call is made as over HTTP.
+    Call {
+        user: Option<String>,
+        session: Option<String>,
+        is_query: bool,
+        body: String,
+    },
+    /// Opens a session, and returns its id.
+    Connect,
+    Disconnect(String),
+    /// Lets this many milliseconds pass.
+    Advance(u64),
+    /// Returns the events of a topic that weren't returned before.
+    Events(String),
+    /// Returns the module's log lines that weren't returned before.
+    Logs,
+    /// Returns the ids and the bytes of the pending fetches, oldest first.
+    Fetches,
+    Answer {
+        fetch: String,
+        answer: Vec<u8>,
+    },
+}
+
+pub(super) struct Service {
+    machine: Machine,
+    next_index: u64,
+    time_us: i64,
+    /// The open sessions, with the number of the last request of each.
+    sessions: BTreeMap<SessionId, u64>,
+    events: Vec<Push>,
+    /// All log lines of the module.
+    pub(super) logs: Vec<String>,
+    /// How many of `logs` the test has read.
+    logs_read: usize,
+}
+
+struct OneModule(Bytes);
+
+impl ModuleSource for OneModule {
+    fn module(&self, _: &ModuleHash) -> Option<Bytes> {
+        Some(self.0.clone())
+    }
+}
+
+impl Service {
+    pub(super) fn start(module: &Bytes, config: Bytes, time_ms: i64) -> Result<Self> {
+        let mut service = Self {
+            machine: Machine::new(Arc::new(OneModule(module.clone()))),
+            next_index: 0,
+            time_us: time_ms.saturating_mul(1_000),
+            sessions: BTreeMap::new(),
+            events: Vec::new(),
+            logs: Vec::new(),
+            logs_read: 0,
+        };
+        let genesis = Genesis {
+            cluster: ClusterId([1; 16]),
+            lineage: Lineage(1),
+            module: ModuleHash(Sha256::digest(module).into()),
+            app_config: config,
+            limits: Limits::default(),
+            engine: engine_fingerprint(),
+        };
+        service
+            .apply(Command::Genesis(Box::new(genesis)))
+            .map_err(|error| anyhow!("the service can't start: {error}"))?;
+        service.apply(Command::RaiseLevel { level: FEATURE_LEVEL })?;
+        Ok(service)
+    }
+
+    pub(super) const fn now_ms(&self) -> i64 {
+        self.time_us / 1_000
+    }
+
+    /// # Errors
+    /// If the service has a fault: an exception other than a refusal, in a method or in a timer.
+    pub(super) fn act(&mut self, action: Action) -> Result<Value> {
+        let traps = self.machine.traps();
+        let result = match action {
+            Action::Call { user, session, is_query, body } => {
+                let (user, session) =
+                    (user.map(User::try_from).transpose()?, session.map(|id| id.parse()).transpose()?);
+                ensure!(
+                    session.is_none_or(|session| self.sessions.contains_key(&session)),
+                    "the caller has disconnected"
+                );
+                let answer =
+                    if is_query { self.query(user, session, &body) } else { self.request(user, session, body) };
+                answer?.into()
+            }
+            Action::Connect => self.open(Command::OpenSession { ttl_us: u64::MAX })?.to_string().into(),
+            Action::Disconnect(session) => self.close(session.parse()?).map(|()| Value::Null)?,
+            Action::Advance(time_ms) => self.advance(time_ms).map(|()| Value::Null)?,
+            Action::Events(topic) => {
+                let hash = Sha256::digest(topic);
+                let events = self.events.extract_if(.., |push| hash.starts_with(&push.to));
+                events.map(|push| String::from_utf8_lossy(&push.payload).into_owned()).collect()
+            }
+            Action::Logs => self.logs[mem::replace(&mut self.logs_read, self.logs.len())..].into(),
+            Action::Fetches => {
+                let pending = self.machine.pending_fetches();
+                let mut fetches: Vec<_> = pending.iter().collect();
+                fetches.sort_by_key(|(_, fetch)| (fetch.index, fetch.ordinal));
+                fetches
+                    .iter()
+                    .map(|(id, fetch)| json!({ "id": id.to_string(), "request": fetch.request[..] }))
+                    .collect()
+            }
+            Action::Answer { fetch, answer } => {
+                match self.apply(Command::AnswerFetch { fetch: fetch.parse()?, answer: answer.into() })? {
+                    Outcome::FetchAnswered { was_pending: true } => Value::Null,
+                    _ => bail!("this fetch has an answer already"),
+                }
+            }
+        };
+        match self.machine.last_trap() {
+            Some(trap) if self.machine.traps() > traps => bail!("the service has failed: {}", trap.message),
+            _ => Ok(result),
+        }
+    }
+
+    fn request(&mut self, user: Option<User>, session: Option<SessionId>, body: String) -> Result<String> {
+        let Some(session) = session else {
+            let session = self.open(Command::OpenSharedSession)?;
+            let answer = self.request(user, Some(session), body);
+            return self.close(session).and(answer);
+        };
+        let last = self.sessions.get_mut(&session).context("the session is open")?;
+        let (sequence, request) = (Sequence(*last + 1), body.into());
+        let command = match user {
+            Some(user) => Command::UserRequest { user, session, sequence, acked_below: sequence, request },
+            None => Command::Request { session, sequence, acked_below: sequence, request },
+        };
+        let Outcome::Executed { result, .. } = self.apply(command)? else { bail!("the request wasn't executed") };
+        self.sessions.insert(session, sequence.0);
+        answer_of(&result)
+    }
+
+    fn query(&mut self, user: Option<User>, session: Option<SessionId>, body: &str) -> Result<String> {
+        match self.machine.query_as(user.as_ref(), session, body.as_bytes())? {
+            QueryOutcome::Refused(refusal) => Err(refusal.into()),
+            QueryOutcome::Answered { result, pushes, logs, .. } => {
+                self.keep(pushes, logs);
+                answer_of(&result)
+            }
+        }
+    }
+
+    fn open(&mut self, command: Command) -> Result<SessionId> {
+        let Outcome::SessionOpened { session, .. } = self.apply(command)? else { bail!("no session was opened") };
+        self.sessions.insert(session, 0);
+        Ok(session)
+    }
+
+    fn close(&mut self, session: SessionId) -> Result<()> {
+        self.sessions.remove(&session);
+        self.apply(Command::CloseSession { session }).map(drop)
+    }
+
+    /// Ticks as a cluster does, but leaves out the ticks at which no timer is due. Stops at a timer that fails.
+    fn advance(&mut self, time_ms: u64) -> Result<()> {
+        let end_us = self.time_us.saturating_add_unsigned(time_ms.saturating_mul(1_000));
+        let (traps, tick_us) = (self.machine.traps(), Limits::default().tick_us);
+        loop {
+            let timers = self.query(Some(TIMERS_USER.to_owned().try_into()?), None, TIMERS_QUERY)?;
+            let timers: Value = serde_json::from_str(&timers)?;
+            let timers = timers["ok"]["timers"].as_array().into_iter().flatten();
+            let due_us = timers.filter_map(|timer| timer["due_us"].as_i64()).min().unwrap_or(end_us);
+            self.time_us = due_us.max(self.time_us.saturating_add_unsigned(tick_us)).min(end_us);
+            self.apply(Command::Tick)?;
+            if self.time_us == end_us || self.machine.traps() > traps {
+                return Ok(());
+            }
+        }
+    }
+
+    fn apply(&mut self, command: Command) -> Result<Outcome> {
+        let hash = Sha256::digest(self.next_index.to_le_bytes());
+        let entry = Entry { time_us: self.time_us, seed: Seed(std::array::from_fn(|at| hash[at])), command };
+        let applied = self.machine.apply(Position::new(1, self.next_index), &entry)?;
+        self.next_index += 1;
+        self.keep(applied.pushes, applied.logs);
+        match applied.outcome {
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            outcome => Ok(outcome),
+        }
+    }
+
+    fn keep(&mut self, pushes: Vec<Push>, logs: Vec<String>) {
+        // A push without a payload names a part of the state.
+        self.events.extend(pushes.into_iter().filter(|push| !push.payload.is_empty()));
+        self.logs.extend(logs);
+    }
+}
+
+fn answer_of(result: &RequestResult) -> Result<String> {
+    match result {
+        RequestResult::Reply(reply) => Ok(String::from_utf8_lossy(reply).into_owned()),
+        RequestResult::Trap(trap) => {
+            trap.answer().map(str::to_owned).with_context(|| format!("the service has failed: {}", trap.message))
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Tests the commands for services in TypeScript: `module new --typescript`, `module build`, `test` and `dev`. They run
+//! with an empty `PATH`, so they can't use Rust or Node.js.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use replicator_tests::{
+    CommandOutput, Scenario, command_with, find_program, replicator, run, run_command, scenario, source,
+    wait_until_within,
+};
+use serde_json::json;
+use tokio::process::Command;
+
+/// How long a command may take. The first one compiles the engine on a busy machine.
+const STEP_MAX: Duration = Duration::from_secs(300);
+
+/// The folder of a service.
+struct Folder(PathBuf);
+
+impl Folder {
+    /// Makes a folder by `module new --typescript`.
+    async fn new(s: &Scenario, name: &str) -> Result<Self> {
+        s.may_take(4);
+        Self(s.dir().to_owned()).run(&format!("module new --typescript {name}")).await?.exits(0)?;
+        Ok(Self(s.dir().join(name)))
+    }
+
+    /// Replaces the service by one of the folder beside this file.
+    async fn copy_in(&self, fixture: &str) -> Result<()> {
+        fs::remove_dir_all(self.0.join("migrations"))?;
+        let fixture = source().join("tests/e2e/tests/typescript").join(fixture);
+        run(Path::new("cp"), [Path::new("-rT"), &fixture, &self.0], &[]).await?.exits(0).map(drop)
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::from(command_with(&replicator(), line.split(' '), &[("PATH", "")]));
+        command.current_dir(&self.0).kill_on_drop(true);
+        command
+    }
+
+    async fn run(&self, line: &str) -> Result<CommandOutput> {
+        run_command(self.command(line), STEP_MAX).await
+    }
+
+    fn read(&self, file: &str) -> Result<String> {
+        Ok(fs::read_to_string(self.0.join(file))?)
+    }
+
+    /// Saves a file at once, as editors do.
+    fn write(&self, file: &str, content: impl AsRef<[u8]>) -> Result<()> {
+        fs::write(self.0.join(".new"), content)?;
+        Ok(fs::rename(self.0.join(".new"), self.0.join(file))?)
+    }
+
+    async fn check_types(&self) -> Result<()> {
+        let tsc = source().join("tests/tools/node_modules/typescript/bin/tsc");
+        run(&find_program("node")?, [&tsc, Path::new("-p"), &self.0], &[]).await?.exits(0).map(drop)
+    }
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn new_service_passes_its_tests_and_builds_to_the_same_bytes_anywhere() {
+    scenario(async |s| {
+        let app = Folder::new(s, "mine").await?;
+        app.check_types().await?;
+        let tested = app.run("test -o json").await?.exits(0)?.json()?;
+        ensure!(tested["passed"] == 2 && tested["failed"] == 0, "{tested}");
+        let built = app.run("module build -o json").await?.exits(0)?.json()?;
+        app.run("module check target/mine.wasm --requests 200").await?.exits(0)?;
+
+        // The same sources in another place, as Windows saves them.
+        let moved = Folder(s.dir().join("größer als"));
+        fs::rename(&app.0, &moved.0)?;
+        for file in ["app.ts", "migrations/001_counter.sql"] {
+            let text = format!("\u{feff}{}", moved.read(file)?.replace('\n', "\r\n"));
+            moved.write(file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())?;
+        }
+        let again = moved.run("module build app.ts --out other.wasm -o json").await?.exits(0)?.json()?;
+        ensure!(again["sha256"] == built["sha256"], "{built} {again}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn mistakes_are_named_with_their_lines() {
+    scenario(async |s| {
+        let app = Folder::new(s, "mine").await?;
+        let text = app.read("app.ts")?;
+        for (line, words) in [
+            ("const a: = 1;", &["app.ts:2:", "SyntaxError"][..]),
+            ("import fs from 'node:fs'; fs.open();", &["app.ts:2:", "Node.js", "tables"]),
+            ("import { nope } from 'replicator'; nope();", &["app.ts:2: replicator doesn't export nope"]),
+            ("import 'left-pad';", &["app.ts:2:", "npm install left-pad"]),
+            ("setTimeout(() => {}, 1);", &["app.ts:2:", "setTimeout"]),
+            ("import 'replicator/test';", &["app.ts:2:", "only tests"]),
+        ] {
+            app.write("app.ts", format!("\n{line}\n{text}"))?;
+            app.run("module build").await?.exits(1)?.complains_of(words)?;
+        }
+
+        let remembering = text.replace("      return value;", "      seen.push(amount); return value;");
+        app.write("app.ts", remembering + "const seen: number[] = [];")?;
+        let checked = app.run("module check app.ts --requests 100").await?.exits(0)?.stdout;
+        ensure!(checked.contains("requests change top-level variables: app.ts: seen"), "{checked}");
+        app.write("app.ts", text.replace("select value", "select worth"))?;
+        let checked = app.run("module check app.ts --requests 100").await?.exits(1)?.stdout;
+        ensure!(checked.contains("app.ts:19: ") && checked.contains("no such column: worth"), "{checked}");
+
+        app.run("module build").await?.exits(1)?.complains_of(&["app.ts:19: ", "worth"])?;
+        app.write("migrations/002_bad.sql", "create tabel a (b);")?;
+        app.run("module build").await?.exits(1)?.complains_of(&["002_bad.sql", "tabel"])?;
+        fs::remove_file(app.0.join("migrations/002_bad.sql"))?;
+
+        let failing = r#"import { expect, start, test } from "replicator/test"; import app from "./app";
+            test("differs", () => expect({ a: [1, 2] }).toEqual({ a: [1, 3] }));
+            test("faults", async () => { await start(app).anonymous.value(); });
+            test("forgets", () => { start(app).anonymous.add({ amount: 1 }); });
+            test("hangs", () => new Promise(() => {}));
+            test("passes", () => console.log("hello"));"#;
+        app.write("more.test.ts", failing)?;
+        let tested = app.run("test more.test.ts -o json").await?.exits(1)?.json()?;
+        let expected = [
+            ("a[1]: got 2, expected 3", json!(2)),
+            ("worth", json!(3)),
+            ("await", json!(4)),
+            ("nothing will", json!(null)),
+        ];
+        for (at, (words, line)) in expected.into_iter().enumerate() {
+            let failure = &tested["tests"][at]["failure"];
+            ensure!(failure["message"].to_string().contains(words) && failure["line"] == line, "{failure}");
+        }
+        ensure!(tested["passed"] == 1 && tested["tests"][4]["logs"] == json!(["hello"]), "{tested}");
+        app.run("test --name passes").await?.exits(0)?;
+        app.run("test --name unheard-of").await?.exits(1)?.complains_of(&["no test has"]).map(drop)
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn tests_control_users_time_fetches_and_webhooks() {
+    scenario(async |s| {
+        let app = Folder::new(s, "desk").await?;
+        app.copy_in("desk").await?;
+        app.check_types().await?;
+        let tested = app.run("test").await?.exits(0)?.stdout;
+        ensure!(tested.ends_with("6 passed, 0 failed\n"), "{tested}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn engine_passes_its_own_tests() {
+    scenario(async |s| {
+        s.may_take(4);
+        Folder(source()).run("test statemachine/typescript/tests").await?.exits(0).map(drop)
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn packages_from_npm_work() {
+    scenario(async |s| {
+        let app = Folder::new(s, "packages").await?;
+        app.copy_in("packages").await?;
+        symlink(source().join("tests/tools/node_modules"), app.0.join("node_modules"))?;
+        app.run("test").await?.exits(0).map(drop)
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn dev_follows_sources_migrations_and_the_page() {
+    scenario(async |s| {
+        let app = Folder::new(s, "mine").await?;
+        s.turn()?; // `dev` prefers fixed ports.
+        let log = s.dir().join("dev.log");
+        let mut dev = app.command("dev app.ts").stdout(File::create(&log)?).spawn()?;
+        let printed = async |words: &str, times: usize| {
+            wait_until_within(STEP_MAX, &format!("dev prints {words:?}"), async || {
+                let printed = fs::read_to_string(&log)?;
+                ensure!(printed.matches(words).count() == times, "it has printed: {printed}");
+                Ok(printed)
+            })
+            .await
+        };
+        let introduction = printed("Ready after", 1).await?;
+        s.share();
+        let endpoints = introduction.lines().find_map(|line| line.split_once("ENDPOINTS=")).context("no endpoints")?.1;
+        let answer = async |verb: &str, rest: &str| {
+            anyhow::Ok(app.run(&format!("{verb} --endpoints {endpoints} {rest}")).await?.exits(0)?.stdout)
+        };
+        ensure!(answer("call", "add 3").await? == "3\n");
+
+        let text = app.read("app.ts")?;
+        app.write("app.ts", text.replace("value: query(", "value: query(,"))?;
+        printed("app.ts:19:", 1).await?;
+        app.write("app.ts", text.replace("value: query(", "worth: query("))?;
+        printed("runs from log index", 1).await?;
+        ensure!(answer("query", "worth").await? == "3\n", "the state was lost");
+        ensure!(app.read("web/client/index.d.ts")?.contains("worth"), "the client is outdated");
+        app.write("migrations/002_double.sql", "update counter set value = 2 * value;")?;
+        printed("runs from log index", 2).await?;
+        ensure!(answer("query", "worth").await? == "6\n", "the migration hasn't run once");
+        app.write("web/style.css", "")?;
+        printed("runs from log index", 3).await?;
+
+        let pid = dev.id().context("dev has ended")?.to_string();
+        run(Path::new("kill"), ["-INT", &pid], &[]).await?.exits(0)?;
+        ensure!(dev.wait().await?.success());
+        Ok(())
+    });
+}
