@@ -69,7 +69,7 @@ impl Auction {
     /// Offers something for sale.
     fn offer(&mut self, cx: &mut Context, title: String, seconds: u32) -> Result<(), String> {
         cx.user().ok_or("log in first")?;
-        if title.is_empty() || title.len() > 100 {
+        if title.is_empty() || title.chars().count() > 100 {
             return Err("a title has 1 to 100 letters".to_owned());
         }
         let (number, time) = (self.lots.len() as u32, Duration::from_secs(seconds.into()));
