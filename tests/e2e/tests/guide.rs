@@ -5,6 +5,8 @@
 //! line of its own for any lines. A `diff` block is a change to the crate. `replicator demo` continues in the
 //! background, and the `export` lines that it prints apply to the later commands. Other blocks aren't run.
 
+mod typescript;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -96,7 +98,7 @@ impl<'a> Reader<'a> {
             ensure!(self.folder.is_dir(), "there is no {}", self.folder.display());
             return Ok(());
         }
-        if command.starts_with("replicator demo") {
+        if command.starts_with("replicator demo") || command.starts_with("replicator dev") {
             self.start_demo(command).await?;
             return self.wait_printed(HOW_TO_CALL).await;
         }

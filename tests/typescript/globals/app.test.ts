@@ -1,0 +1,61 @@
+import { expect, start, test } from "replicator/test";
+
+import app from "./app";
+import { cases } from "./cases.js";
+
+for (const [group, all] of Object.entries(cases)) {
+  test(`${group}: the same values as in Node.js`, async () => {
+    const { anonymous } = start(app);
+    for (const [index, [run, expected]] of all.entries()) {
+      expect([`${run}`, JSON.parse(await anonymous.compute({ group, index }))]).toEqual([`${run}`, expected]);
+    }
+  });
+}
+
+test("random values differ, and queries get none", async () => {
+  const { write, read } = start(app).anonymous;
+  const uuid = "crypto.randomUUID()";
+  const ids = [await write({ code: uuid }), ...(await write({ code: `[${uuid}, ${uuid}]` })).split(",")];
+  expect(new Set(ids).size).toBe(3);
+  for (const id of ids) expect(id).toMatch(/^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/);
+  const middle = "const all = new Uint32Array(4); crypto.getRandomValues(all.subarray(1, 3)); all.map(Boolean)";
+  expect(await write({ code: middle })).toBe("0,1,1,0");
+  await expect(write({ code: "crypto.getRandomValues(new Float64Array(1))" })).rejects.toThrow("integers");
+  await expect(write({ code: "crypto.getRandomValues(new Uint8Array(65537))" })).rejects.toThrow("65536");
+  await expect(read({ code: uuid })).rejects.toThrow("only requests and timers");
+});
+
+test("digest gives the hash of FIPS 180", async () => {
+  const code = `crypto.subtle.digest("sha-256", new TextEncoder().encode("abc")).then((hash) => new Uint8Array(hash).toHex())`;
+  const hash = await start(app).anonymous.read({ code });
+  expect(hash).toBe("ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
+});
+
+test("what is missing says what to use instead", async () => {
+  const { write } = start(app).anonymous;
+  for (const [code, advice] of [
+    ["new Intl.NumberFormat()", "format it in the page"],
+    ["setTimeout(() => {}, 1)", "cx.after()"],
+    ["fetch('https://a.example')", "cx.fetch()"],
+    ["process.env.KEY", "configuration"],
+    ["Buffer.from('a')", "Uint8Array"],
+    ["performance.now()", "stands still"],
+    ["new WeakRef({})", "WeakMap"],
+    ["crypto.subtle.importKey()", "only digest()"],
+    ["crypto.subtle.digest('SHA-1', new Uint8Array())", "lacks SHA-1"],
+    ["'a'.localeCompare('B')", "no locales"],
+    ["[1234.5].toLocaleString()", "no locales"],
+    ["new Uint16Array([1234]).toLocaleString()", "no locales"],
+    ["1234n.toLocaleString()", "no locales"],
+    ["new Date().toLocaleDateString('de')", "no locales"],
+    ["'I'.toLocaleLowerCase('tr')", 'rules of "tr"'],
+    ["console.time()", "stands still"],
+  ]) {
+    await expect(write({ code })).rejects.toThrow(advice);
+  }
+});
+
+test("packages can test for what is missing", async () => {
+  const code = "[typeof Intl, typeof process, typeof setTimeout, 'fetch' in globalThis]";
+  expect(await start(app).anonymous.read({ code })).toBe("undefined,undefined,undefined,false");
+});
