@@ -147,8 +147,9 @@ pub(crate) fn tidy_up(cluster: &mut Cluster) {
             if strategy.remove(disk).await.is_err()
                 && disk == own
                 && let Some(successor) = successor
+                && let Err(error) = strategy.transfer(successor).await
             {
-                let _ = strategy.transfer(successor).await;
+                tell(format!("the primary can't hand over: {error}"));
             }
         }
     });
@@ -159,6 +160,16 @@ pub(crate) fn tidy_up(cluster: &mut Cluster) {
             cluster.crash(at, Duration::from_secs(1), false);
             cluster.wipe(at);
         }
+    }
+}
+
+/// Kills the primary if it is to be removed. A primary refuses to hand over to a voter that lacks entries for half a
+/// second, and with slow disks and steady writes, voters nearly always do.
+pub(crate) fn kill_unwanted_primary(cluster: &mut Cluster) {
+    if let Some(at) = find_primary(cluster).filter(|at| cluster.mistakes.removed.contains(&cluster.hosts[*at].disk.id))
+    {
+        tell(format!("{} is killed, so that it can be removed", name(at)));
+        cluster.crash(at, Duration::from_secs(20), false);
     }
 }
 

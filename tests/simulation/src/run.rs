@@ -98,6 +98,9 @@ pub(crate) fn simulate(run: &Run) -> ! {
     let resumed = wait_for_write(&mut cluster, patience, "after all faults had ended");
     let end_ns = system::now_ns() + system::ns(MEMBERS_MAX + patience);
     while !cluster.wait_until(Duration::from_secs(10), faults::is_complete) {
+        if system::now_ns() + system::ns(MEMBERS_MAX) * 3 / 4 > end_ns {
+            operators::kill_unwanted_primary(&mut cluster);
+        }
         operators::tidy_up(&mut cluster);
         if system::now_ns() > end_ns {
             let members = faults::describe_members(&cluster);
