@@ -74,6 +74,7 @@ pub use rusqlite;
 pub(crate) use self::tables::Tables;
 #[doc(hidden)]
 pub use self::{
+    call::ReadOnly,
     dependencies::follow_tables,
     functions::{changes, last_insert_rowid},
     statements::with_statement,

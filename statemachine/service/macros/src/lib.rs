@@ -179,8 +179,12 @@ fn arm(method: &Method, has_tables: bool) -> Tokens {
         method.takes_answer.then(|| quote!(let answer = ::service::Answer::read(cx.fetched().unwrap_or_default());));
     // A query that can't have read a field depends only on the tables that it has read.
     let uses_self = method.uses_self;
-    let follow = (has_tables && matches!(method.kind, Kind::Query | Kind::Topics))
-        .then(|| quote!(if !#uses_self || ::core::mem::size_of::<Self>() == 0 { ::service::sql::follow_tables(); }));
+    let follow = (has_tables && matches!(method.kind, Kind::Query | Kind::Topics)).then(|| {
+        quote! {
+            let _read_only = ::service::sql::ReadOnly::begin();
+            if !#uses_self || ::core::mem::size_of::<Self>() == 0 { ::service::sql::follow_tables(); }
+        }
+    });
     let answered = match method.kind {
         // Nobody gets the result. An error undoes the changes of the timer.
         Kind::Timer => quote! {

@@ -100,6 +100,27 @@ impl Drop for Scope {
     }
 }
 
+/// Forbids writes until it is dropped. Clients can send a query as a request, and even then it mustn't write.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct ReadOnly {
+    was_query: bool,
+}
+
+impl ReadOnly {
+    /// Forbids writes.
+    #[must_use]
+    pub fn begin() -> Self {
+        Self { was_query: CALL.with(|call| call.is_query.replace(true)) }
+    }
+}
+
+impl Drop for ReadOnly {
+    fn drop(&mut self) {
+        CALL.with(|call| call.is_query.set(self.was_query));
+    }
+}
+
 /// Sets the database that the current call uses.
 pub(super) fn select(database: Option<Rc<Database>>) {
     // Closing a database runs callbacks, so it is dropped only after the variable is released.

@@ -84,6 +84,10 @@ fn queries_cannot_write() {
     for statement in [ADD, "create table t (a)", "pragma user_version = 3"] {
         assert!(library.read(None, statement).unwrap_err().to_string().contains("read-only"), "{statement}");
         assert!(library.read_directly(None, statement).unwrap_err().to_string().contains("read-only"), "{statement}");
+        for query in [json!({ "read": [statement] }), json!({ "read_directly": [statement] })] {
+            let as_request = library.call::<serde_json::Value>(service::SessionId::default(), &query.to_string());
+            assert!(as_request.unwrap_err().to_string().contains("read-only"), "{query}");
+        }
     }
     assert_eq!(titles(&library), texts(&[]));
 }
