@@ -10,7 +10,10 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 WASM := wasm32-unknown-unknown
 # The package NAME-module builds the module NAME. chat-v1 and journal-v2 are other versions of chat and journal, to test
 # swaps of modules.
-MODULES := chat chat-v1 echo counter hall tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb workload mailer
+PLAIN_MODULES := chat chat-v1 echo counter hall tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb workload mailer
+# `make test` leaves these out, as unoptimised nodes take long to compile SQLite.
+TABLE_MODULES := shop-tables bank journal-tables
+MODULES := $(PLAIN_MODULES) $(TABLE_MODULES)
 WASM_DIR := $(TARGET_DIR)/$(WASM)/release
 MODULES_DIR := $(TARGET_DIR)/modules
 # Panic messages contain paths of source files, but a module must have the same hash wherever it is built. If the
@@ -25,8 +28,10 @@ MODULE := $(CARGO) rustc --locked --release --target $(WASM) --lib --crate-type 
 DEV := $(CARGO) build --locked --workspace
 # With the packages of the programs, the simulation shares their compiled dependencies.
 SIMULATION := $(CARGO) build --locked --release -p replicator -p chat -p simulation --bin simulation --features simulation/planted-bugs
-# tests/install.sh puts some tools here.
-export PATH := $(PATH):$(abspath $(TARGET_DIR))/tools/bin
+# The TypeScript engine is a workspace of its own.
+ENGINE := --manifest-path statemachine/typescript/Cargo.toml
+# tests/install.sh puts tools here that the system lacks, or has in a version that is too old.
+export PATH := $(abspath $(TARGET_DIR))/tools/bin:$(PATH)
 # For `make test-all`: selects browsers, proxies, replication modes and seeds, where not all combinations fit. RELEASED
 # is the folder with released programs and their data.
 test-all: export CHOICE ?= $(shell echo $$((0x$$(git rev-parse --short=6 HEAD 2>/dev/null || echo 0) % 1009)))
@@ -52,7 +57,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target modules page screenshots carried build demo test end-to-end-tests other-tests test-all street package torture faults sim fuzz verify fix bench clean
+.PHONY: all help target modules page screenshots carried sqlite engine build demo test end-to-end-tests other-tests test-all street package torture faults sim fuzz verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -87,6 +92,12 @@ screenshots: build ## Take screenshots of the chat and the console for the READM
 carried: modules ## Update the chat modules that are embedded in the program `replicator`
 	@cp $(MODULES_DIR)/chat.wasm $(MODULES_DIR)/chat-v1.wasm replicator/tools/laboratory/generated/
 
+sqlite: ## Build the SQLite that modules with tables link, with the clang and wasi-libc of Debian 12
+	$(call timed,sqlite,statemachine/service/sqlite/build.sh)
+
+engine: target ## Build the TypeScript engine that is embedded in the program `replicator`, with the same clang and Node.js 20
+	$(call timed,engine,statemachine/typescript/build.sh)
+
 build:
 	$(call timed,programs,$(CARGO) build --locked --release -p replicator -p chat)
 
@@ -97,7 +108,7 @@ demo: ## Run a replicated chat, kill its primary and swap its module
 
 test: ## Run the tests that need only Rust: unit, property and golden tests, simulations, and real processes
 	@# The modules are built one after the other, mostly on one core, so the programs are built beside them.
-	$(call timed,all builds,$(MAKE) --no-print-directory modules & modules=$$!; trap wait EXIT; \
+	$(call timed,all builds,$(MAKE) --no-print-directory modules MODULES="$(PLAIN_MODULES)" & modules=$$!; trap wait EXIT; \
 	  $(DEV) --bins; $(CARGO) test --locked --workspace --no-run --quiet; wait $$modules)
 	@CARGO="$(CARGO)" tests/run.sh
 
@@ -107,7 +118,7 @@ end-to-end-tests:
 other-tests:
 	@$(CARGO) test --locked --workspace --exclude replicator-tests --no-fail-fast
 
-test-all: test build ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
+test-all: test modules build ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
 	$(call timed,faulty programs,$(CARGO) build --locked --release -p replicator -p chat -p replicator-wrong; $(SIMULATION))
 	@CARGO="$(CARGO)" tests/all.sh
 
@@ -139,6 +150,7 @@ fuzz: ## Test random and damaged modules and output lists: SECONDS=60 for each. 
 
 verify: target ## Check formatting, lints, types, layers, generated files, alerts and licences; changes nothing
 	$(CARGO) fmt --all --check
+	$(CARGO) fmt $(ENGINE) --check
 	$(call timed,clippy,$(CARGO) clippy --locked --workspace --all-targets -- -D warnings)
 	tests/layers.sh
 	tests/lint.sh
@@ -148,11 +160,13 @@ verify: target ## Check formatting, lints, types, layers, generated files, alert
 	else tests/missing.sh promtool; fi
 	@if command -v cargo-deny >/dev/null; then \
 	  $(CARGO) fetch --locked --quiet && $(CARGO) deny --offline check bans licenses sources; \
+	  $(CARGO) fetch --locked --quiet $(ENGINE) && $(CARGO) deny $(ENGINE) --offline check --allow license-not-encountered licenses sources; \
 	else tests/missing.sh cargo-deny; fi
 
 fix: ## Format the code, and apply automatic fixes of clippy
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
+	$(CARGO) fmt $(ENGINE)
 
 bench: modules ## Run benchmarks: the machine (guest calls, session table, digest), the log, and the comparison of two modules
 	$(CARGO) bench --locked -p replicator-machine

@@ -13,6 +13,11 @@ step_embedded() { # The committed chat modules are what the sources give. `make 
   cmp {"$target/modules",replicator/tools/laboratory/generated}/chat.wasm &&
     cmp {"$target/modules",replicator/tools/laboratory/generated}/chat-v1.wasm
 }
+step_prebuilt() { # The committed SQLite and engine are what the sources give. If they aren't, this updates them.
+  local files=(statemachine/service/generated/* statemachine/typescript/generated/*) sums
+  sums=$(sha256sum "${files[@]}")
+  statemachine/service/sqlite/build.sh && statemachine/typescript/build.sh && sha256sum --check --quiet <<<"$sums"
+}
 step_components() { # Unit tests that need root, a recent kernel or a C compiler.
   "${test[@]}" --exclude replicator-tests --tests -- --ignored --skip ::child_
 }
@@ -24,7 +29,8 @@ step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts p
 step_torture() {
   local modes=(majority chain)
   "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[CHOICE % 2]}" --swap --limits &&
-    "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[1 - CHOICE % 2]}" --wipe --full-disk
+    "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[1 - CHOICE % 2]}" --wipe --full-disk &&
+    "$release/replicator" torture --seed "$CHOICE" --rounds 5 --mode "${modes[CHOICE % 2]}" --tables --swap
 }
 step_fuzz() { FUZZ_TARGET=loader FUZZ_CASES=300 "${test[@]}" --test fuzz; }
 step_simulation() { # In the single seed, a primary resumes replicating entries that it has purged.
@@ -38,6 +44,7 @@ step_released() { tests/released.sh "$RELEASED"; }
 
 steps=(embedded components clusters faults torture fuzz simulation planted_faults package)
 if [ -n "${RELEASED:-}" ]; then steps+=(released); else echo "not run: the comparison with releases; RELEASED=FOLDER names them"; fi
+steps+=(prebuilt) # Last, because it writes files from which the programs are built.
 [ $# = 0 ] || steps=("$@")
 failed=()
 for step in "${steps[@]}"; do

@@ -5,16 +5,17 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=${CARGO_TARGET_DIR:-target}/tools
 mkdir -p "$tools/bin"
-export PATH=$PATH:/usr/sbin:$tools/bin DEBIAN_FRONTEND=noninteractive
+export PATH=$tools/bin:$PATH:/usr/sbin DEBIAN_FRONTEND=noninteractive
 
 # Programs, and the packages that have them.
 declare -A packages=(
   [chromium]=chromium [firefox-esr]=firefox-esr [nginx]=nginx-light [caddy]=caddy [haproxy]=haproxy
-  [clang]=clang [wasm-ld]=lld [go]=golang-go [shellcheck]=shellcheck
+  [clang]=clang [wasm-ld]=lld [llvm-ar]=llvm [sqlite3]=sqlite3 [shellcheck]=shellcheck
   [nft]=nftables [mkfs.ext4]=e2fsprogs [mkfs.btrfs]=btrfs-progs [debootstrap]=debootstrap [systemd-nspawn]=systemd-container
 )
 missing=()
 for program in "${!packages[@]}"; do command -v "$program" >/dev/null || missing+=("${packages[$program]}"); done
+[ -e /usr/lib/wasm32-wasi/libc.a ] || missing+=(wasi-libc)
 if [ ${#missing[@]} != 0 ] || ! command -v promtool >/dev/null; then apt-get update -qq; fi
 if [ ${#missing[@]} != 0 ]; then
   # Debian starts installed servers, unless this program forbids it.
@@ -42,6 +43,14 @@ if ! command -v cargo-deny >/dev/null; then
     cargo install --locked --root "$tools" cargo-deny
   fi
 fi
+
+# Modules in Go need Go 1.24, which is newer than Debian's.
+if ! go version 2>/dev/null | grep -qE 'go1\.(2[4-9]|[3-9][0-9])'; then
+  command -v micromamba >/dev/null || { echo "install Go 1.24 or later, or micromamba"; exit 1; }
+  micromamba create --quiet --yes --prefix "$(realpath "$tools")/go" --channel conda-forge 'go-nocgo>=1.24'
+  ln -sf ../go/bin/go ../go/bin/gofmt "$tools/bin/"
+fi
+rustup target list --installed | grep -qx wasm32-wasip1 || rustup target add wasm32-wasip1
 
 python3 -m venv "$tools/python"
 "$tools/python/bin/pip" install --quiet --disable-pip-version-check --requirement tests/tools/requirements.txt

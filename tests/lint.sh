@@ -32,13 +32,18 @@ nearest() {
 }
 
 scripts='\.([cm]?[jt]s|[jt]sx)$'
+# These scripts run in the engine for TypeScript, which has other globals than Node.js.
+in_engine='^statemachine/(typescript/(runtime|tests|tools)|examples/auction-ts)/'
 check shellcheck < <(new '\.sh$')
 check ruff check --quiet --no-cache --config tests/tools/ruff.toml < <(new '\.py$')
 check mypy --strict --no-error-summary --cache-dir=/dev/null < <(new '\.py$' | without_tests)
 check eslint --config tests/tools/eslint.config.mjs < <(new "$scripts")
+check tsc --noEmit --strict --allowJs --checkJs --target esnext --lib esnext --module preserve --typeRoots none \
+  statemachine/typescript/replicator.d.ts < <(new "$scripts" | grep -E "$in_engine")
 # The pages and the client library have a tsconfig.json, and other checks run tsc on all of their TypeScript.
 check tsc --noEmit --strict --allowJs --checkJs --skipLibCheck --target es2022 --module nodenext \
-  --typeRoots tests/tools/node_modules/@types --types node < <(new "$scripts" | without_tests | while read -r file; do
+  --typeRoots tests/tools/node_modules/@types --types node < <(new "$scripts" | without_tests | grep -vE "$in_engine" |
+  while read -r file; do
     [[ $file = *.ts?(x) && -n $(nearest "$file" tsconfig.json) ]] || echo "$file"
   done)
 # go vet checks types too. It takes the files of one package at a time.

@@ -99,6 +99,9 @@ first_boot() {
   check "a backup of the second cluster" systemctl start replicator-backup@a
   check "is in a folder of its own" sh -c 'test -s /var/backups/replicator/a/*.snapshot'
   systemctl enable --now replicator-backup@a.timer
+  check "a service in TypeScript, without Rust or Node.js" \
+    sh -c 'cd /root && replicator module new --typescript app && replicator test app && replicator module build app'
+  check "the licences of its engine" grep -q -i quickjs /usr/share/doc/replicator/LICENSES-ENGINE.md
   two_applications
   public_node
   # Only one of these three nodes starts at the next boot.

@@ -50,13 +50,13 @@ fn nest(node: &mut Node, depth: u32) -> Result<u64, TrapKind> {
     let (mut client, request) = (node.open(), depth.to_le_bytes());
     let Outcome::Executed { result, .. } = node.send(&mut client, &request).outcome else { panic!("not executed") };
     assert_eq!(node.query(&request), result);
-    let detached = node.machine.detach_query(None, None, &request).unwrap().run();
+    let detached = node.machine.detach_query(None, None, &request).expect("the node goes on").run();
     assert!(matches!(&detached, QueryOutcome::Answered { result: same, .. } if *same == result), "{detached:?}");
     depth_of(result)
 }
 
 fn activate(node: &mut Node, module: &[u8]) -> Outcome {
-    let (module, expected) = (node.modules.add(module), node.machine.active_module().unwrap());
+    let (module, expected) = (node.modules.add(module), node.machine.active_module().expect("it has begun"));
     node.apply(Command::Activate { module, expected }).outcome
 }
 
