@@ -22,6 +22,10 @@ step_components() { # Unit tests that need root, a recent kernel or a C compiler
   "${test[@]}" --exclude replicator-tests --tests -- --ignored --skip ::child_
 }
 step_clusters() { # End-to-end tests that need browsers, proxies or other languages, or take long.
+  # Compiled in advance, SQLite and the engine don't use up the patience of tests that run beside others.
+  for module in "$target"/modules/{shop-tables,bank}.wasm statemachine/typescript/tests/app.ts; do
+    CACHE_DIRECTORY=$PWD/target/tmp/cache "$release/replicator" module check --requests 10 "$module" >/dev/null
+  done
   RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored \
     --skip cuts:: --skip power:: --skip disks:: --skip transfer:: --skip street::
 }

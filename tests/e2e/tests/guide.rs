@@ -26,7 +26,7 @@ use tokio::{
 };
 
 /// How long a command may take. Some of them build crates on a busy machine.
-const STEP_MAX: Duration = Duration::from_secs(300);
+const STEP_MAX: Duration = Duration::from_secs(600);
 
 /// What a demo suggests for the service that `module new` creates.
 const HOW_TO_CALL: &str = "replicator call add --";
