@@ -19,9 +19,9 @@ use tonic::Code;
 /// A guest whose behaviour depends on the request's first byte. The file lists all cases.
 const HOSTILE: &str = include_str!("hostile.wat");
 
-/// Small limits, so that hostile requests end soon.
+/// Small limits, so that hostile requests end soon. A recursion must have enough fuel to reach the end of the stack.
 const LIMITS: [&str; 8] =
-    ["--apply-fuel", "5000000", "--query-fuel", "5000000", "--memory-pages", "64", "--request-bytes", "50000"];
+    ["--apply-fuel", "20000000", "--query-fuel", "20000000", "--memory-pages", "64", "--request-bytes", "50000"];
 /// Prevents ticks, which would call the module while a test counts calls.
 const NO_TICKS: [&str; 4] = ["--tick-ms", "600000", "--session-ttl-ms", "1800000"];
 
