@@ -25,7 +25,7 @@ use super::{ClusterArgs, Failure, interface};
 
 #[derive(Debug, Subcommand)]
 pub enum ModuleCommand {
-    /// Create the folder of a new service, in Rust or in TypeScript, with tests. `replicator dev` runs it
+    /// Create the folder of a new service, in Rust or TypeScript. `replicator dev` or `replicator demo --module` runs it
     New(new::NewArgs),
     /// Build the module of a service in TypeScript, or link WASI into a module
     Build(build::BuildArgs),
