@@ -19,7 +19,7 @@ pub(crate) struct Stripper {
 #[serde(rename_all = "lowercase")]
 enum Stripped {
     Code(String),
-    /// `LINE:COLUMN: MESSAGE`
+    /// Why the source was refused, as `LINE:COLUMN: MESSAGE`.
     Error(String),
 }
 

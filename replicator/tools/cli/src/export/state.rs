@@ -41,7 +41,7 @@ pub(crate) struct StateArgs {
 }
 
 impl StateArgs {
-    /// Whether the present state of a running cluster is meant.
+    /// Whether the flags select the current state of a running cluster, and not a backup or an earlier time.
     pub(crate) const fn is_live(&self) -> bool {
         self.from.is_none() && self.at.is_none() && self.index.is_none() && !self.before_activation
     }

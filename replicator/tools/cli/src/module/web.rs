@@ -38,7 +38,7 @@ pub(super) fn run(args: WebArgs) -> Result<(), Failure> {
     let module = page::embed(&init::read(&file)?, &packed.bytes);
     let (files, page_bytes) = (packed.files.len(), packed.bytes.len());
     // Check the result before writing it: the page may be too large, and the file may not be a module.
-    // The file keeps its imports, but nodes will get the linked module.
+    // The written file keeps its WASI imports. Nodes get the linked module, so that one is checked and hashed.
     let linked = init::link_wasi(&file, &module)?;
     let linked = linked.as_deref().unwrap_or(&module);
     replicator_machine::load::check(linked).map_err(|error| anyhow!("{}: {error}", file.display()))?;

@@ -83,7 +83,7 @@ pub(crate) struct Column {
 pub(crate) enum Refusal {
     #[error("{0}")]
     Sql(String),
-    /// A staged line was refused. The first one is `row` 1.
+    /// The module has refused a row of an import. `row` counts from 1.
     #[error("{message}")]
     Row { row: usize, message: String },
     #[error("the SQL needs more computing time than one call may use, and had no effect")]

@@ -69,7 +69,7 @@ pub(crate) fn is_linked(module: &[u8]) -> bool {
     payloads.any(|payload| matches!(payload, Payload::CustomSection(section) if section.name() == MARK))
 }
 
-/// Adds the usual cause under WASI to the checks that have found results which depend on more than the logical state.
+/// Adds the usual cause in WASI modules to the message of each failed check of determinism.
 pub(crate) fn explain_differences(report: &mut Report) {
     const CAUSE: &str = "Under WASI the usual cause is a random generator in memory, which a swap resets although all \
         replicas stay equal. It orders Go's maps and Rust's HashMap and HashSet: sort the keys, or use BTreeMap. It is \

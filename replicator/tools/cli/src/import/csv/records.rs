@@ -33,7 +33,7 @@ pub(super) struct Records<'a> {
     rest: &'a str,
     /// Number of the line in which `rest` begins.
     line: usize,
-    /// None if each record has only one field.
+    /// The character between fields. None if each record has only one field.
     pub(super) separator: Option<char>,
 }
 
