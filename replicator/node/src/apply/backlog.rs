@@ -221,6 +221,14 @@ impl Backlog {
         self.utilisation >= SATURATED
     }
 
+    /// Like [`Self::is_saturated`], but also true during one long execution, which the utilisation doesn't show yet.
+    /// `is_behind` says that committed entries wait for the machine. Even an idle machine is behind for moments.
+    pub(super) fn is_busy(&self, now: Instant, is_behind: bool) -> bool {
+        let has_recent_results =
+            self.reported.is_some_and(|(at, ..)| now.saturating_duration_since(at).as_secs_f64() < UTILISATION_TIME);
+        self.is_saturated() || (is_behind && !has_recent_results)
+    }
+
     /// Estimates how long a request waits for its execution behind the backlog and `ahead` seconds of other requests
     /// of this node. The machine also works for other nodes, and answers queries.
     pub(crate) fn wait_behind(&self, ahead: f64) -> Duration {

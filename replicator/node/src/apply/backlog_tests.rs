@@ -62,6 +62,16 @@ fn cheap_requests_are_not_held_back_for_long() {
 }
 
 #[test]
+fn machine_that_is_behind_is_busy_only_if_it_reports_no_results() {
+    let mut model = Model::new(Duration::from_millis(2), 1);
+    model.run(100, CHEAP);
+    let later = model.now + Duration::from_secs(1);
+    assert!(!model.backlog.is_busy(model.now, true));
+    assert!(!model.backlog.is_busy(later, false));
+    assert!(model.backlog.is_busy(later, true));
+}
+
+#[test]
 fn one_long_pause_does_not_make_a_method_expensive() {
     let mut model = Model::new(Duration::from_millis(2), 1_024);
     model.run(5_000, CHEAP);

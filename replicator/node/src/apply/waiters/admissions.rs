@@ -201,9 +201,9 @@ impl Waiters {
     /// Returns the error for an entry that wasn't proposed in time, if the machine is the reason. `is_behind` says that
     /// committed entries wait for the machine.
     pub(crate) fn blame_machine(&self, is_behind: bool) -> Option<NodeError> {
-        let backlog = &mut self.lock().backlog;
-        (is_behind || backlog.is_saturated()).then(|| {
-            backlog.note_overload(Instant::now());
+        let (backlog, now) = (&mut self.lock().backlog, Instant::now());
+        backlog.is_busy(now, is_behind).then(|| {
+            backlog.note_overload(now);
             NodeError::busy(backlog.wait_behind(0.0))
         })
     }
