@@ -109,6 +109,13 @@ fn mistakes_are_named_with_their_lines() {
         app.write("app.ts", remembering + "const seen: number[] = [];")?;
         let checked = app.run("module check app.ts --requests 100").await?.exits(0)?.stdout;
         ensure!(checked.contains("requests change top-level variables: app.ts: seen"), "{checked}");
+        let timed = text
+            .replace("      return value;", "      cx.after(1, late, {}); return value;")
+            .replace("  events:", "  timers: { late }, events:");
+        let late = r#"import { timer } from "replicator"; const late = timer({}, () => { throw new Error("oh"); });"#;
+        app.write("app.ts", format!("{late}\n{timed}"))?;
+        let checked = app.run("module check app.ts --requests 400").await?.exits(0)?.stdout;
+        ensure!(checked.contains("Correct this timer") && checked.contains("app.ts:1:"), "{checked}");
         app.write("app.ts", text.replace("select value", "select worth"))?;
         let checked = app.run("module check app.ts --requests 100").await?.exits(1)?.stdout;
         ensure!(checked.contains("app.ts:19: ") && checked.contains("no such column: worth"), "{checked}");

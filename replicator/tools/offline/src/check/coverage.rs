@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use replicator_machine::{Machine, RequestResult, precompile};
+use replicator_machine::{Command, Entry, Machine, RequestResult, description::word, precompile};
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -23,6 +23,8 @@ pub(super) struct Coverage {
     methods: BTreeMap<String, bool>,
     /// How often the module has trapped, by message, including traps in ticks and session events.
     traps: BTreeMap<String, u64>,
+    /// The last trap of a timer.
+    pub(super) timer_trap: Option<String>,
     pub(super) dearest_call: Option<DearestCall>,
     /// The first machine's number of traps before its last entry.
     traps_before: u64,
@@ -37,12 +39,17 @@ impl Coverage {
         Self { methods: names.map(|name| (name.to_owned(), false)).collect(), ..Self::default() }
     }
 
-    /// Records whether the module has trapped in the last entry.
-    pub(super) fn add_traps(&mut self, machine: &Machine) {
+    /// Records whether the module has trapped in `entry`, which it has just applied.
+    pub(super) fn add_traps(&mut self, machine: &Machine, entry: &Entry) {
         if machine.traps() > self.traps_before
             && let Some(trap) = machine.last_trap()
         {
             *self.traps.entry(trap.to_string()).or_default() += 1;
+            if matches!(entry.command, Command::Tick | Command::AnswerFetch { .. })
+                && word(&machine.stats().module_description, "timers") == Some("1")
+            {
+                self.timer_trap = Some(trap.to_string());
+            }
         }
         self.traps_before = machine.traps();
     }

@@ -223,12 +223,12 @@ impl Comparison {
         position: Position,
         result: Option<(&Entry, &AppliedEntry)>,
     ) -> Result<(), OfflineError> {
-        self.coverage.add_traps(first);
         let others = [Some(&mut self.again), self.image.as_mut(), self.restored.as_mut()].into_iter().flatten();
         let Some((entry, applied)) = result else {
             others.chain(&mut self.elsewhere).for_each(|other| other.machine.skip(position));
             return Ok(());
         };
+        self.coverage.add_traps(first, entry);
         DearestCall::update(&mut self.coverage.dearest_call, first, position, (entry, applied));
         for other in others {
             other.apply(position, entry, applied)?;
@@ -329,19 +329,25 @@ impl Comparison {
             equal("image", image, "a machine restored from an image continues like the original one");
         }
         self.judge_snapshots(report);
-        let mut alike = |what, other: &OtherMachine, told: &str, hazard| match hazards::describe_first_difference(other)
-        {
-            None => report.add(what, Finding::Ok, told),
-            Some(first) => report.add(what, Finding::Nondeterministic, format!("{hazard} {first}")),
-        };
-        if let Some(restored) = &self.restored {
-            let told = "after snapshot and restore everything is answered as without";
-            alike("restore", restored, told, hazards::RESTORED);
+        match self.restored.as_ref().map(hazards::describe_first_difference) {
+            Some(None) => {
+                report.add("restore", Finding::Ok, "after snapshot and restore everything is answered as without");
+            }
+            Some(Some(first)) => {
+                self.report_swap_difference("restore", format!("{} {first}", hazards::RESTORED), report)
+            }
+            None => {}
         }
-        match &self.elsewhere {
-            Some(elsewhere) => {
-                let told = "in a memory that is laid out otherwise everything is answered alike";
-                alike("layout", elsewhere, told, hazards::ADDRESSES);
+        match self.elsewhere.as_ref().map(hazards::describe_first_difference) {
+            Some(None) => {
+                report.add(
+                    "layout",
+                    Finding::Ok,
+                    "in a memory that is laid out otherwise everything is answered alike",
+                );
+            }
+            Some(Some(first)) => {
+                report.add("layout", Finding::Nondeterministic, format!("{} {first}", hazards::ADDRESSES));
             }
             None => report.add(
                 "layout",
@@ -351,13 +357,23 @@ impl Comparison {
         }
     }
 
+    /// Reports that a swap of the module with itself changes something. A swap makes failed timers due on purpose, so
+    /// after a timer's trap the difference proves nothing.
+    fn report_swap_difference(&self, name: &'static str, difference: String, report: &mut Report) {
+        let Some(trap) = &self.coverage.timer_trap else {
+            return report.add(name, Finding::Nondeterministic, difference);
+        };
+        let why = format!("can't be compared, as a swap repeats failed timers at once. Correct this timer: {trap}");
+        report.add(name, Finding::Warn, why);
+    }
+
     fn judge_snapshots(&self, report: &mut Report) {
         for snapshot in &self.snapshots {
             match snapshot {
                 Err(why) => return report.add("snapshot", Finding::Refused, why.to_string()),
                 Ok((_, Some(place))) => {
                     let told = format!("{} It differs {place}", hazards::SNAPSHOT);
-                    return report.add("snapshot", Finding::Nondeterministic, told);
+                    return self.report_swap_difference("snapshot", told, report);
                 }
                 Ok((_, None)) => {}
             }
