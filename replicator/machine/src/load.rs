@@ -92,8 +92,8 @@ pub enum LoadError {
     Form(String),
     /// The module imports something, but nothing is provided to modules.
     #[error(
-        "the module imports {module:?} {name:?}; it must import nothing: build for wasm32-unknown-unknown, without WASI, \
-         clocks, randomness or JavaScript glue"
+        "the module imports {module:?} {name:?}; it must import nothing: build it without JavaScript glue, and let \
+         `replicator module build` link WASI into it"
     )]
     Import { module: String, name: String },
     #[error("the module doesn't export {name:?}; see docs/reference/guest-abi.md, or use the statemachine SDK")]
@@ -229,8 +229,7 @@ pub(crate) fn check_outline(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadErr
         )));
     }
     if bytes.starts_with(COMPONENT) {
-        let message =
-            "it is a component, and no core module: build for wasm32-unknown-unknown, and not for wasm32-wasip2";
+        let message = "it is a component, and no core module: build for wasm32-unknown-unknown or wasm32-wasip1, not wasm32-wasip2";
         return Err(LoadError::Form(message.to_owned()));
     }
     if !bytes.starts_with(b"\0asm") {

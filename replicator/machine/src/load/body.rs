@@ -18,7 +18,7 @@ pub(super) struct Sizes {
     pub(super) nesting: u64,
     /// The greatest depth of nested loops.
     pub(super) loop_nesting: u64,
-    /// The targets of the largest `br_table`.
+    /// Number of targets of the largest `br_table`.
     pub(super) targets: u64,
     /// The estimated cost of compiling the function: the values that instructions produce and that calls and branches
     /// pass, plus each local once for each block that uses it, plus a surcharge for deeply nested blocks.

@@ -82,7 +82,7 @@ fn module_with_a_flipped_bit_never_panics() {
 fn imports_are_refused_by_name() {
     let error = refused_with(r#"(import "wasi_snapshot_preview1" "fd_write" (func))"#);
     assert_eq!(error, LoadError::Import { module: "wasi_snapshot_preview1".into(), name: "fd_write".into() });
-    assert!(error.to_string().contains("wasm32-unknown-unknown"));
+    assert!(error.to_string().contains("replicator module build"));
     assert!(matches!(refusal(r#"(import "env" "memory" (memory 1))"#), LoadError::Import { .. }));
 }
 
