@@ -54,5 +54,6 @@ pub use service_call::ServiceCall;
 pub use shown::ShownCall;
 pub use state::{
     Collection, Loss, LossKind, Losses, ModuleState, Packed, ReadableState, StateDifference, StateDifferences, Table,
+    quoted,
 };
 pub use tally::Tally;

@@ -1,4 +1,4 @@
-//! Customers and their orders. `shop-tables` uses this file too, and those of the modules beside it.
+//! Customers and their orders. `shop-tables` shares this file, `invented.rs` and `providers.rs`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -7,11 +7,12 @@ use std::{
 
 use anyhow::Context as _;
 use indicatif::ProgressBar;
+use replicator_offline::quoted;
 use rusqlite::{Connection, OpenFlags, Row, types::ValueRef};
 use serde_json::{Number, Value};
 
 use super::RowWriter;
-use crate::{output, sql::protocol::quote};
+use crate::output;
 
 /// Lists the application's own tables: no views, and none that SQLite or the SDK keep for themselves.
 const OWN_TABLES: &str = "select name from pragma_table_list where schema = 'main' and type in ('table', 'virtual') \
@@ -41,7 +42,8 @@ impl SqlTable {
 
     fn open(name: &str, shared: &Arc<Mutex<Connection>>) -> rusqlite::Result<Self> {
         let connection = lock(shared);
-        let rows: i64 = connection.query_row(&format!("select count(*) from {}", quote(name)), [], |row| row.get(0))?;
+        let rows: i64 =
+            connection.query_row(&format!("select count(*) from {}", quoted(name)), [], |row| row.get(0))?;
         let columns = connection.prepare(&select_all(name))?.column_names().map(str::to_owned).collect();
         Ok(Self { name: name.to_owned(), columns, rows: rows.unsigned_abs(), connection: shared.clone() })
     }
@@ -61,7 +63,7 @@ fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
 }
 
 fn select_all(table: &str) -> String {
-    format!("select * from {}", quote(table))
+    format!("select * from {}", quoted(table))
 }
 
 /// Converts a value to JSON. A blob becomes hexadecimal text, and infinity the text `inf`.

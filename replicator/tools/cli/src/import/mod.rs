@@ -15,6 +15,7 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
+use replicator_offline::quoted;
 use serde_json::json;
 
 use self::{
@@ -27,7 +28,7 @@ use crate::{
     output, run_until_signal,
     sql::{
         live::LiveTables,
-        protocol::{Call, Refusal, ResultSet, Schema, Table, quote},
+        protocol::{Call, Refusal, ResultSet, Schema, Table},
     },
 };
 
@@ -136,7 +137,7 @@ impl ImportArgs {
         options.skip_column.extend(generated_columns(&mut tables, table).await?);
         let rows = CsvRows::read(text, table, &options).with_context(|| failed.clone())?;
         let upload = Upload::new(&self.cluster, &rows.values).await?;
-        let before = self.replace.then(|| format!("delete from {}", quote(&table.name)));
+        let before = self.replace.then(|| format!("delete from {}", quoted(&table.name)));
         let call = Call::ImportRows { before, sql: rows.insert.clone(), id: upload.id(), bytes: rows.values.len() };
         let count = output::count(rows.lines.len(), "row");
         let (_, log_index) = upload.import(&mut tables, &call).await.map_err(|error| match error.downcast() {

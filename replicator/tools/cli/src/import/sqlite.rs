@@ -9,9 +9,10 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
+use replicator_offline::quoted;
 use rusqlite::{Connection, params_from_iter};
 
-use crate::{export::journals_of, sql::protocol::quote};
+use crate::export::journals_of;
 
 const PAGE_FORMAT: &str = "pragma page_size = 4096; pragma auto_vacuum = none;";
 /// How often a file is copied, if another program changes it meanwhile.
@@ -97,7 +98,7 @@ fn copy_rows(source: &Connection, target: &Connection, table: &str) -> rusqlite:
     let is_free = |alias: &&str| !columns.iter().any(|column| column.eq_ignore_ascii_case(alias));
     let rowid = ["rowid", "_rowid_", "oid"].into_iter().find(is_free).filter(|_| has_rowid);
     columns.extend(rowid.map(str::to_owned));
-    let (names, table) = (columns.iter().map(|name| quote(name)).collect::<Vec<_>>().join(", "), quote(table));
+    let (names, table) = (columns.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", "), quoted(table));
     let insert = format!("insert into {table} ({names}) values ({})", vec!["?"; columns.len()].join(", "));
     insert_all(source, &format!("select {names} from {table}"), target, &insert)
 }

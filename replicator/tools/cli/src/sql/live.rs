@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replicator_client::Client;
+use replicator_offline::check::SQL_OPERATOR;
 use replicator_proto::replicator::v1::{self as pb, ErrorReason};
 use serde_json::Value;
 use tonic::{Code, Request, Status};
 
-use super::protocol::{OPERATOR, Refusal, check_has_tables, read_answer};
+use super::protocol::{Refusal, check_has_tables, read_answer};
 use crate::{ClusterArgs, Failure, module::nodes::Admin, snapshot::online::choose, status::survey};
 
 /// How long one attempt may take. The module's fuel normally ends it long before.
@@ -106,7 +107,7 @@ async fn attempt(mut admin: Admin, kind: CallKind, request: Bytes) -> Result<(By
         request.set_timeout(CALL_MAX);
         request
     }
-    let user = OPERATOR.to_owned();
+    let user = SQL_OPERATOR.to_owned();
     if kind == CallKind::Query {
         let answer = admin.query_as(timed(pb::QueryAsRequest { user, request })).await?.into_inner();
         return Ok((answer.response, answer.log_index));

@@ -13,14 +13,14 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
 use replicator_machine::{QueryOutcome, precompile};
-use replicator_offline::{OfflineError, Replay, client_response};
+use replicator_offline::{OfflineError, Replay, check::SQL_OPERATOR, client_response};
 use replicator_terminal::decode;
 use replicator_types::User;
 use serde_json::{Number, Value, json};
 
 use self::{
     live::{LiveTables, OutcomeUnknown},
-    protocol::{Call, OPERATOR, Refusal, ResultSet, check_has_tables, read_answer},
+    protocol::{Call, Refusal, ResultSet, check_has_tables, read_answer},
 };
 use crate::{
     ClusterArgs, Failure,
@@ -146,7 +146,7 @@ fn query(mut replay: Replay<'_>, request: &Bytes) -> Result<Value, Failure> {
     let hash = replay.machine().active_module().ok_or(OfflineError::Empty)?;
     let module = replay.modules().module(&hash).ok_or(OfflineError::NoModule(hash))?;
     check_has_tables(&precompile(&module)?.interface()?)?;
-    let user = User::try_from(OPERATOR.to_owned())?;
+    let user = User::try_from(SQL_OPERATOR.to_owned())?;
     match replay.machine().query_as(Some(&user), None, request).map_err(OfflineError::Query)? {
         QueryOutcome::Answered { result, .. } => {
             Ok(read_answer(client_response(&result).map_err(|trap| Refusal::of_trap(&trap.to_string()))?)?)

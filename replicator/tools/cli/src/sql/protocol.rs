@@ -6,10 +6,7 @@ use serde_json::Value;
 
 use crate::Failure;
 
-/// The user for whom a module runs any SQL.
-pub(super) const OPERATOR: &str = "operator:sql";
-
-/// A query or request of [`OPERATOR`]. The SQL comes first, because `log changes` shows only a request's beginning.
+/// A query or request of the user `operator:sql`. The SQL comes first, because `log changes` shows only a request's beginning.
 #[derive(Debug, Serialize)]
 pub(crate) enum Call {
     #[serde(rename = "$sql")]
@@ -141,11 +138,6 @@ pub(super) fn check_has_tables(interface: &str) -> Result<(), Failure> {
     }
     let advice = "`replicator export` writes its data, and `replicator module new --sql` shows how to declare tables";
     Err(Failure::Usage(format!("the module has no tables: {advice}")))
-}
-
-/// Quotes the name of a table or column for SQL.
-pub(crate) fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 #[cfg(test)]

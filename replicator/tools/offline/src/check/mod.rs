@@ -30,7 +30,7 @@ use replicator_types::User;
 
 use crate::{DearestCall, History, OfflineError, Progress};
 
-pub use self::floats::FloatFunction;
+pub use self::{floats::FloatFunction, tables::SQL_OPERATOR};
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

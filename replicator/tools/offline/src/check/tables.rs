@@ -9,8 +9,8 @@ use serde_json::Value;
 use super::{Finding, Report};
 use crate::{History, OfflineError, Progress, rehearse};
 
-/// The only user whom a service tells about its tables.
-const OPERATOR: &str = "operator:sql";
+/// The only user for whom a service describes its tables, and runs any SQL.
+pub const SQL_OPERATOR: &str = "operator:sql";
 const TABLES_QUERY: &[u8] = br#"{"$tables": {}}"#;
 
 /// The answer to [`TABLES_QUERY`].
@@ -65,7 +65,7 @@ pub(super) fn check_statements(module: &[u8], machine: &mut Machine, report: &mu
     if !has_tables(module) {
         return Ok(());
     }
-    let operator = User::try_from(OPERATOR.to_owned()).expect("the name is short");
+    let operator = User::try_from(SQL_OPERATOR.to_owned()).expect("the name is short");
     let answer = match machine.query_as(Some(&operator), None, TABLES_QUERY).map_err(OfflineError::Query)? {
         QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } => {
             serde_json::from_slice(&reply).unwrap_or_else(|error| Answer::Error(error.to_string()))

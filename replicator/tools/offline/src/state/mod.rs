@@ -21,6 +21,7 @@ pub use self::{
     differences::{StateDifference, StateDifferences},
     losses::{Loss, LossKind, Losses},
     packed::Packed,
+    tables::quoted,
 };
 use crate::{OfflineError, spool::Spool};
 

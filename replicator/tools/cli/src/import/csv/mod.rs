@@ -13,6 +13,7 @@ use std::{borrow::Cow, collections::BTreeSet};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
+use replicator_offline::quoted;
 use replicator_terminal::decode;
 use serde_json::Value;
 
@@ -21,10 +22,7 @@ use self::{
     numbers::DecimalMark,
     records::{Record, Records},
 };
-use crate::{
-    output::count,
-    sql::protocol::{Table, quote},
-};
+use crate::{output::count, sql::protocol::Table};
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Among how many records the header is searched.
@@ -209,8 +207,8 @@ impl<'a> Layout<'a> {
 
     fn insert(&self, table: &Table) -> String {
         let (names, values): (Vec<_>, Vec<_>) =
-            self.readers.iter().map(|(_, reader)| (quote(&reader.column.name), reader.placeholder())).unzip();
-        format!("insert into {} ({}) values ({})", quote(&table.name), names.join(", "), values.join(", "))
+            self.readers.iter().map(|(_, reader)| (quoted(&reader.column.name), reader.placeholder())).unzip();
+        format!("insert into {} ({}) values ({})", quoted(&table.name), names.join(", "), values.join(", "))
     }
 
     fn read(&self, Record { fields, .. }: &Record<'_>) -> anyhow::Result<Vec<Value>> {

@@ -120,7 +120,9 @@ impl SqlTable {
     }
 }
 
-fn quoted(name: &str) -> String {
+/// Quotes the name of a table or column for SQL.
+#[must_use]
+pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
