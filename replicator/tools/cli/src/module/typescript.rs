@@ -3,6 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context as _, anyhow};
+use replicator_machine::{Halt, precompile};
 use replicator_typescript::TYPES_FOLDER;
 pub use replicator_typescript::{Builder, Built, MAIN_FILE, Project};
 use serde_json::json;
@@ -39,8 +40,12 @@ pub fn build(builder: &mut Builder, project: &Project) -> anyhow::Result<Built> 
         }
         built.module = web::with_page(&built.module, page)?;
     }
-    replicator_machine::load::check(&built.module).map_err(|error| anyhow!("{}: {error}", built.app))?;
-    Ok(built)
+    // This process has checked and compiled the engine's code, so only the rest is checked here.
+    match precompile(&built.module) {
+        Ok(_) => Ok(built),
+        Err(Halt::ModuleRefused(error)) => Err(anyhow!("{}: {error}", built.app)),
+        Err(halt) => Err(halt.into()),
+    }
 }
 
 /// Whether the folder has a generated client in JavaScript.

@@ -15,14 +15,18 @@ use super::{Finding, Report, floats, join_some};
 /// How many names of a list are printed.
 const SHOWN: usize = 8;
 
-pub(super) fn check(module: &Bytes, report: &mut Report) {
+pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) {
     let found = ModuleNames::of(module);
     if let Some(found) = &found {
         imports(module, found, report);
         exports(found, report);
     }
     let is_reported = found.is_some_and(|found| !found.imports.is_empty() || !found.missing.is_empty());
-    match load::check(module) {
+    let began = Instant::now();
+    let compiled = precompile(module);
+    let took = began.elapsed();
+    // The load checks take long for a large module, and a compiled one has passed them.
+    match compiled.as_ref().map_or_else(|_| load::check(module), |compiled| Ok(compiled.info().clone())) {
         Ok(info) => sizes(&info, report),
         Err(LoadError::Import { .. } | LoadError::MissingExport { .. }) if is_reported => {
             report.add("form", Finding::Warn, "the other checks of the format follow once these are fixed");
@@ -30,13 +34,12 @@ pub(super) fn check(module: &Bytes, report: &mut Report) {
         }
         Err(error) => return report.add("form", Finding::Refused, sentence(&error.to_string())),
     }
-    let began = Instant::now();
-    match precompile(module) {
+    match compiled {
         Err(Halt::ModuleRefused(error)) => report.add("compile", Finding::Refused, sentence(&error.to_string())),
         // The compiler failed for another reason than the module.
         Err(halt) => report.add("compile", Finding::Refused, format!("could not be tried: {halt}")),
         Ok(compiled) => {
-            let (took, info) = (began.elapsed(), compiled.info().clone());
+            let info = compiled.info().clone();
             report.compile_time = Some(took);
             let told = format!("checked, instrumented and compiled in {:.0} ms", took.as_secs_f64() * 1e3);
             report.add("compile", Finding::Ok, told);
@@ -44,7 +47,9 @@ pub(super) fn check(module: &Bytes, report: &mut Report) {
             report.info = Some(info);
         }
     }
-    floats(module, report);
+    if lists_floats {
+        floats(module, report);
+    }
 }
 
 /// Names in the module's import and export sections.

@@ -109,11 +109,28 @@ pub enum Workload<'a> {
 /// # Errors
 /// If the given log can't be replayed.
 pub fn check(module: &Bytes, workload: &Workload<'_>, progress: Progress<'_>) -> Result<Report, OfflineError> {
+    run_checks(module, workload, true, progress)
+}
+
+/// Like [`check`], but doesn't look for floats. Every service's libraries have some, and the search reads all code.
+///
+/// # Errors
+/// If the given log can't be replayed.
+pub fn check_without_floats(module: &Bytes, workload: &Workload<'_>) -> Result<Report, OfflineError> {
+    run_checks(module, workload, false, &mut |_| {})
+}
+
+fn run_checks(
+    module: &Bytes,
+    workload: &Workload<'_>,
+    lists_floats: bool,
+    progress: Progress<'_>,
+) -> Result<Report, OfflineError> {
     let mut report = Report::default();
     // If the module can't be linked, the check of its imports says why.
     let linked = crate::wasi::link(module).ok().flatten().map(Bytes::from);
     let module = linked.as_ref().unwrap_or(module);
-    form::check(module, &mut report);
+    form::check(module, lists_floats, &mut report);
     if report.has(Finding::Refused) {
         return Ok(report);
     }

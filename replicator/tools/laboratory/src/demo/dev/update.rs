@@ -162,8 +162,7 @@ pub(super) async fn check_module(module: &Bytes, settings: &Settings, steps: &mu
     let check = trial::check(module.clone(), CHECKED_REQUESTS, settings.app_config()?);
     let report = steps.time("checking", check).await.map_err(to_error)?;
     steps.split_last("compiling", report.compile_time.unwrap_or_default());
-    // Ignore warnings about floats, because the libraries of every service contain some.
-    for result in report.results.iter().filter(|result| result.finding != Finding::Ok && result.name != "floats") {
+    for result in report.results.iter().filter(|result| result.finding != Finding::Ok) {
         let (word, ..) = trial::finding_style(result.finding);
         print_line(format_args!("{word} {}: {}", result.name, result.message));
     }
