@@ -51,6 +51,19 @@ fn flip_a_byte(file: &PathBuf) -> Result<()> {
 }
 
 #[test]
+fn short_request_that_computes_for_long_makes_an_image_due() {
+    scenario(async |s| {
+        let mut cluster = s.prepare_with(1, 0, OFTEN).await?;
+        cluster.start_all().await?;
+        cluster.init(&module("blocks"), &[]).await?;
+        cluster.replicator(&["call", "spin 10000000"]).await?.exits(0)?;
+        let status = cluster.wait_status(0, "takes an image", |status| status.snapshot_log_index > 0).await?;
+        ensure!(status.snapshot_log_index < 100, "the size of the log has made it due: {status:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn nodes_that_know_at_most_one_peer_join_after_a_log_purge() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {

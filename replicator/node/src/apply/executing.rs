@@ -14,6 +14,9 @@ use crate::folder::StartError;
 
 /// How many bytes a log record has at most besides the entry: its header, the strategy's data, and padding.
 const LOGGED_BYTES: u64 = 64;
+/// For the distance between images, an entry counts one byte for this much fuel, if that is more than its size. Otherwise
+/// a restart would take minutes for a log of short requests that compute for long.
+const FUEL_PER_BYTE: u64 = 200;
 /// How long results may wait for the rest of their batch.
 const RESULTS_DELAY_MAX: Duration = Duration::from_millis(5);
 
@@ -41,7 +44,7 @@ impl ApplyLoop {
                 self.compare(position.index, None, results)?;
                 continue;
             };
-            self.state.bytes_since_image += encoded.len() as u64 + LOGGED_BYTES;
+            let fuel_before = self.machine.fuel();
             loop {
                 match catch_panic(|| self.apply_entry(position, &encoded, results)) {
                     Ok(Ok(())) => break,
@@ -54,6 +57,8 @@ impl ApplyLoop {
                     },
                 }
             }
+            let fuel = self.machine.fuel().saturating_sub(fuel_before);
+            self.state.bytes_since_image += (encoded.len() as u64 + LOGGED_BYTES).max(fuel / FUEL_PER_BYTE);
         }
         Ok(true)
     }
