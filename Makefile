@@ -26,8 +26,9 @@ MODULE_FLAGS = --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(RUST_SOURCE
 MODULE := $(CARGO) rustc --locked --release --target $(WASM) --lib --crate-type cdylib
 # Unoptimised programs are built with --workspace, as the tests are. Both then share all compiled dependencies.
 DEV := $(CARGO) build --locked --workspace
-# With the packages of the programs, the simulation shares their compiled dependencies.
-SIMULATION := $(CARGO) build --locked --release -p replicator -p chat -p simulation --bin simulation --features simulation/planted-bugs
+# The optimised programs of `make test-all` and `make sim`. They share all compiled crates, so all of them contain the
+# planted faults, which only the simulation can switch on.
+TESTED := $(CARGO) build --locked --release -p replicator -p chat -p replicator-wrong -p simulation --features simulation/planted-bugs
 # The TypeScript engine is a workspace of its own.
 ENGINE := --manifest-path statemachine/typescript/Cargo.toml
 # tests/install.sh puts tools here that the system lacks, or has in a version that is too old.
@@ -118,8 +119,8 @@ end-to-end-tests:
 other-tests:
 	@$(CARGO) test --locked --workspace --exclude replicator-tests --no-fail-fast
 
-test-all: test modules build ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
-	$(call timed,faulty programs,$(CARGO) build --locked --release -p replicator -p chat -p replicator-wrong; $(SIMULATION))
+test-all: test modules ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
+	$(call timed,optimised programs,$(TESTED))
 	@CARGO="$(CARGO)" tests/all.sh
 
 street: modules build ## Test pages, logins and clients behind each proxy and on each line that people have, and print what they see: WAYS="nginx slow" for some
@@ -141,7 +142,7 @@ faults: modules build ## Test failures of links, power, disks and transfers, as 
 	@CARGO="$(CARGO)" PROGRAMS=release RUNS=$(RUNS) SEED=$(SEED) TEST="$(TEST)" tests/faults.sh $(FAULTS)
 
 sim: $(if $(NODES),modules) ## Simulate clusters with random seeds for a minute, or for SECONDS=N or HOURS=N. SEED=N repeats one. NODES=real: real nodes. BUGS=all: look for planted faults
-	@$(SIMULATION) --quiet
+	@$(TESTED) --bin simulation --quiet
 	@$(TARGET_DIR)/release/simulation $(if $(NODES),--nodes $(NODES)) \
 	  $(if $(BUGS),--bugs,$(if $(GIVEN_SEED),--seeds $(GIVEN_SEED),--seconds $(if $(HOURS),$$((3600 * $(HOURS))),$(SECONDS_EACH))))
 

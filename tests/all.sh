@@ -13,10 +13,10 @@ step_embedded() { # The committed chat modules are what the sources give. `make 
   cmp {"$target/modules",replicator/tools/laboratory/generated}/chat.wasm &&
     cmp {"$target/modules",replicator/tools/laboratory/generated}/chat-v1.wasm
 }
-step_prebuilt() { # The committed SQLite and engine are what the sources give. If they aren't, this updates them.
-  local files=(statemachine/service/generated/* statemachine/typescript/generated/*) sums
-  sums=$(sha256sum "${files[@]}")
-  statemachine/service/sqlite/build.sh && statemachine/typescript/build.sh && sha256sum --check --quiet <<<"$sums"
+step_prebuilt() { # The committed SQLite and engine are what the sources give. `make sqlite engine` updates them.
+  local out=$target/prebuilt
+  statemachine/service/sqlite/build.sh "$out/sqlite" && cmp {"$out/sqlite",statemachine/service/generated}/libsqlite3.a &&
+    statemachine/typescript/build.sh "$out/engine" && diff -rq "$out/engine" statemachine/typescript/generated
 }
 step_components() { # Unit tests that need root, a recent kernel or a C compiler.
   "${test[@]}" --exclude replicator-tests --tests -- --ignored --skip ::child_
@@ -46,18 +46,32 @@ step_package() {
 }
 step_released() { tests/released.sh "$RELEASED"; }
 
-steps=(embedded components clusters faults torture fuzz simulation planted_faults package)
-if [ -n "${RELEASED:-}" ]; then steps+=(released); else echo "not run: the comparison with releases; RELEASED=FOLDER names them"; fi
-steps+=(prebuilt) # Last, because it writes files from which the programs are built.
-[ $# = 0 ] || steps=("$@")
-failed=()
-for step in "${steps[@]}"; do
-  began=$SECONDS
-  "step_$step" || failed+=("$step")
-  echo "$step: $((SECONDS - began)) s"
-done
-if [ ${#failed[@]} != 0 ]; then
-  echo "FAILED: ${failed[*]}. To repeat: CHOICE=$CHOICE ${RELEASED:+RELEASED=$RELEASED }tests/all.sh ${failed[*]}"
+run() { # run STEP…: adds the steps that fail to the file $failed.
+  local step began
+  for step; do
+    began=$SECONDS
+    "step_$step" || echo "$step" >>"$failed"
+    echo "$step: $((SECONDS - began)) s"
+  done
+}
+
+output=$target/test-output failed=$target/test-output/failed-steps.txt
+mkdir -p "$output"
+: >"$failed"
+if [ $# != 0 ]; then
+  run "$@"
+else
+  waiting=(faults torture package)
+  if [ -n "${RELEASED:-}" ]; then waiting+=(released); else echo "not run: the comparison with releases; RELEASED=FOLDER names them"; fi
+  run embedded components fuzz clusters
+  # These steps only compute, and use no real clock. They get the time in which the others wait, as for elections.
+  (renice -n 19 -p $BASHPID >/dev/null; run simulation planted_faults prebuilt) >"$output/computing.txt" 2>&1 &
+  run "${waiting[@]}"
+  wait $! || echo simulation planted_faults prebuilt >>"$failed"
+  cat "$output/computing.txt"
+fi
+if [ -s "$failed" ]; then
+  echo "FAILED: $(xargs <"$failed"). To repeat: CHOICE=$CHOICE ${RELEASED:+RELEASED=$RELEASED }tests/all.sh $(xargs <"$failed")"
   exit 1
 fi
-echo "passed with CHOICE=$CHOICE: ${steps[*]}"
+echo "passed with CHOICE=$CHOICE: ${*:-all steps}"

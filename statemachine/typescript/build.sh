@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
-# Builds the files in generated/: the engine, the tool that strips types, and the licences of all that is in them.
+# Builds the engine, the tool that strips types, and the licences of all that is in them. Then lints the engine.
+#
+# Usage: build.sh [FOLDER]    The default is generated/.
 # Needs clang, llvm-ar and Node.js. With the same compilers, the files are the same wherever they are built.
 set -euo pipefail
+out=$(realpath -m "${1:-$(dirname "$0")/generated}")
 cd "$(dirname "$0")"
 root=$(cd ../.. && pwd)
 target=$(cd "$root" && realpath -m "${CARGO_TARGET_DIR:-target}")/engine
 wasm=wasm32-unknown-unknown
-mkdir -p "$target" generated
+mkdir -p "$target" "$out"
 
 cargo metadata --locked --format-version 1 >"$target/packages.json"
 RQUICKJS_SYS=$(grep -oE '"manifest_path":"[^"]*/rquickjs-sys-[^"/]*' "$target/packages.json" | cut -d '"' -f 4)
@@ -26,10 +29,13 @@ if grep -qF -e "$root/" -e "${CARGO_HOME:-$HOME/.cargo}/" "$engine"; then
   echo "$engine holds paths of this machine" >&2
   exit 1
 fi
-gzip -9n <"$engine" >generated/engine.wasm.gz
+gzip -9n <"$engine" >"$out/engine.wasm.gz"
 
 cargo tree --locked --target $wasm --edges normal,no-proc-macro --prefix none --format '{p}' >"$target/linked.txt"
 {
   node licenses.mjs "$target/packages.json" "$target/linked.txt"
-  tools/build.sh
-} >generated/LICENSES.md
+  tools/build.sh "$out"
+} >"$out/LICENSES.md"
+
+# Clippy needs the bindings of QuickJS too, so `make verify` doesn't run it.
+cargo clippy --locked --release --target $wasm --target-dir "$target" -- -D warnings
