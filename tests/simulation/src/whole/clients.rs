@@ -30,6 +30,8 @@ use crate::{
 /// The host of all that isn't a node: clients, operators and the web server.
 pub(super) const HOST: usize = 100;
 const CLIENTS: u64 = 4;
+/// The deadline of calls. Their attempts get 2, 4 and 8 s, as a write to a chain of the slowest disks can take 5 s.
+const DEADLINE: Duration = Duration::from_secs(14);
 
 /// The digests of the state after the answered writes, by their log index.
 static DIGESTS: Mutex<BTreeMap<LogIndex, Digest>> = Mutex::new(BTreeMap::new());
@@ -75,7 +77,10 @@ pub(super) async fn run_all(settings: Settings) {
     let events = subscriber::subscribe(&connect(settings)).await;
     let callers = async {
         *lock(&MISSING) = Some("some clients get no answers".to_owned());
-        tokio::join!(join_all((0..CLIENTS).map(|_| run(connect(settings)))), browser::run_all(settings));
+        tokio::join!(
+            join_all((0..CLIENTS).map(|_| run(connect(settings).with_deadline(DEADLINE)))),
+            browser::run_all(settings)
+        );
         check_end(&connect(settings), settings).await;
         tell("the clients have ended");
     };
