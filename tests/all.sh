@@ -26,8 +26,10 @@ step_clusters() { # End-to-end tests that need browsers, proxies or other langua
   for module in "$target"/modules/{shop-tables,bank}.wasm statemachine/typescript/tests/app.ts; do
     CACHE_DIRECTORY=$PWD/target/tmp/cache "$release/replicator" module check --requests 10 "$module" >/dev/null
   done
-  RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored \
-    --skip cuts:: --skip power:: --skip disks:: --skip transfer:: --skip street::
+  local names
+  names=$("${test[@]}" --test end_to_end -- --ignored --list | sed -n 's/: test$//p' |
+    grep -vE '(cuts|power|disks|transfer|street)::' | tests/half.sh) || return
+  xargs env RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored --exact <<<"$names"
 }
 step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
 step_torture() {
@@ -38,7 +40,9 @@ step_torture() {
 }
 step_fuzz() { FUZZ_TARGET=loader FUZZ_CASES=300 "${test[@]}" --test fuzz; }
 step_simulation() { # In the single seed, a primary resumes replicating entries that it has purged.
-  "$release/simulation" --seed 312195236 && "$release/simulation" --seeds 1..201 && "$release/simulation" --seeds 1..9 --nodes real
+  local seeds=1..201
+  [ -z "${HALF:-}" ] || seeds=$((1 + CHOICE % 2 * 100))..$((101 + CHOICE % 2 * 100))
+  "$release/simulation" --seed 312195236 && "$release/simulation" --seeds "$seeds" && "$release/simulation" --seeds 1..9 --nodes real
 }
 step_planted_faults() { "$release/simulation" --bugs && "$release/simulation" --bugs --nodes real; }
 step_package() {
@@ -71,7 +75,7 @@ else
   cat "$output/computing.txt"
 fi
 if [ -s "$failed" ]; then
-  echo "FAILED: $(xargs <"$failed"). To repeat: CHOICE=$CHOICE ${RELEASED:+RELEASED=$RELEASED }tests/all.sh $(xargs <"$failed")"
+  echo "FAILED: $(xargs <"$failed"). To repeat: CHOICE=$CHOICE ${HALF:+HALF=1 }${RELEASED:+RELEASED=$RELEASED }tests/all.sh $(xargs <"$failed")"
   exit 1
 fi
-echo "passed with CHOICE=$CHOICE: ${*:-all steps}"
+echo "passed with CHOICE=$CHOICE${HALF:+ HALF=1}: ${*:-all steps}"
