@@ -221,7 +221,7 @@ impl Backlog {
         self.utilisation >= SATURATED
     }
 
-    /// Like [`Self::is_saturated`], but also true during one long execution, which the utilisation doesn't show yet.
+    /// Whether the machine is saturated, or is in one long execution that its utilisation doesn't include yet.
     /// `is_behind` says that committed entries wait for the machine. Even an idle machine is behind for moments.
     pub(super) fn is_busy(&self, now: Instant, is_behind: bool) -> bool {
         let has_recent_results =

@@ -14,8 +14,8 @@ use crate::folder::StartError;
 
 /// How many bytes a log record has at most besides the entry: its header, the strategy's data, and padding.
 const LOGGED_BYTES: u64 = 64;
-/// For the distance between images, an entry counts one byte for this much fuel, if that is more than its size. Otherwise
-/// a restart would take minutes for a log of short requests that compute for long.
+/// How much fuel counts as one byte of log towards the next image. An entry counts by its size or its fuel, whichever
+/// gives more bytes. By size alone, a restart could replay short but expensive requests for minutes.
 const FUEL_PER_BYTE: u64 = 200;
 /// How long results may wait for the rest of their batch.
 const RESULTS_DELAY_MAX: Duration = Duration::from_millis(5);

@@ -55,8 +55,8 @@ pub struct AppliedState {
     /// The wasm engine to which the cluster was upgraded, if this program has another one. The machine then applies
     /// nothing more.
     pub awaited_engine: Option<String>,
-    /// Bytes of entries applied since the last image was started, or since the machine was created. An expensive entry
-    /// counts by its fuel instead.
+    /// Bytes of entries applied since the last image was started, or since the machine was created. An entry that has
+    /// used much fuel counts as more bytes than it has (`FUEL_PER_BYTE` in `executing.rs`).
     pub bytes_since_image: u64,
     /// The cluster's feature level; 0 before the genesis entry.
     pub level: u8,

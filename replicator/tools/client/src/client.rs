@@ -144,8 +144,8 @@ impl ClientBuilder {
     }
 
     /// How long a node may take to answer before the next one is tried; 2 s by default. Each time an attempt of a call
-    /// times out, the timeout for its next attempt doubles. With the default deadline no attempt gets more than 4 s, so
-    /// raise one of the two for a cluster that always answers later.
+    /// times out, the timeout for its next attempt doubles. With the defaults, no attempt gets more than 4 s. If the
+    /// cluster's answers take longer, raise this timeout or the call's deadline.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt = timeout;

@@ -30,7 +30,7 @@ use crate::{
 /// The host of all that isn't a node: clients, operators and the web server.
 pub(super) const HOST: usize = 100;
 const CLIENTS: u64 = 4;
-/// The deadline of calls. Their attempts get 2, 4 and 8 s, as a write to a chain of the slowest disks can take 5 s.
+/// Deadline of a client's call. It allows attempts of 2, 4 and 8 s, because a write can take 5 s on the slowest disks.
 const DEADLINE: Duration = Duration::from_secs(14);
 
 /// The digests of the state after the answered writes, by their log index.

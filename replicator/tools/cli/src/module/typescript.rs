@@ -40,7 +40,7 @@ pub fn build(builder: &mut Builder, project: &Project) -> anyhow::Result<Built> 
         }
         built.module = web::with_page(&built.module, page)?;
     }
-    // This process has checked and compiled the engine's code, so only the rest is checked here.
+    // Refuses a module that nodes would refuse. Unlike `load::check`, `precompile` has cached the engine's checked code.
     match precompile(&built.module) {
         Ok(_) => Ok(built),
         Err(Halt::ModuleRefused(error)) => Err(anyhow!("{}: {error}", built.app)),

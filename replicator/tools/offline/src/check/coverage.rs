@@ -23,7 +23,7 @@ pub(super) struct Coverage {
     methods: BTreeMap<String, bool>,
     /// How often the module has trapped, by message, including traps in ticks and session events.
     traps: BTreeMap<String, u64>,
-    /// The last trap of a timer.
+    /// Message of the latest trap in a timer. None if no timer has trapped.
     pub(super) timer_trap: Option<String>,
     pub(super) dearest_call: Option<DearestCall>,
     /// The first machine's number of traps before its last entry.
@@ -39,7 +39,7 @@ impl Coverage {
         Self { methods: names.map(|name| (name.to_owned(), false)).collect(), ..Self::default() }
     }
 
-    /// Records whether the module has trapped in `entry`, which it has just applied.
+    /// Counts the trap, if any, that `machine` had while it applied `entry`, its latest entry.
     pub(super) fn add_traps(&mut self, machine: &Machine, entry: &Entry) {
         if machine.traps() > self.traps_before
             && let Some(trap) = machine.last_trap()

@@ -357,8 +357,8 @@ impl Comparison {
         }
     }
 
-    /// Reports that a swap of the module with itself changes something. A swap makes failed timers due on purpose, so
-    /// after a timer's trap the difference proves nothing.
+    /// Reports a `difference` between the module's behaviour before and after a snapshot and restore. If a timer has
+    /// trapped, only warns: a restore makes failed timers due again, so even a correct module differs.
     fn report_swap_difference(&self, name: &'static str, difference: String, report: &mut Report) {
         let Some(trap) = &self.coverage.timer_trap else {
             return report.add(name, Finding::Nondeterministic, difference);

@@ -25,7 +25,7 @@ pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) {
     let began = Instant::now();
     let compiled = precompile(module);
     let took = began.elapsed();
-    // The load checks take long for a large module, and a compiled one has passed them.
+    // `precompile` includes the slow `load::check`. It is repeated only after a failure, to find out which step failed.
     match compiled.as_ref().map_or_else(|_| load::check(module), |compiled| Ok(compiled.info().clone())) {
         Ok(info) => sizes(&info, report),
         Err(LoadError::Import { .. } | LoadError::MissingExport { .. }) if is_reported => {

@@ -112,7 +112,7 @@ pub fn check(module: &Bytes, workload: &Workload<'_>, progress: Progress<'_>) ->
     run_checks(module, workload, true, progress)
 }
 
-/// Like [`check`], but doesn't look for floats. Every service's libraries have some, and the search reads all code.
+/// Like [`check`], but skips the slow search for float arithmetic, which the libraries of every service contain.
 ///
 /// # Errors
 /// If the given log can't be replayed.
