@@ -27,8 +27,7 @@ step_clusters() { # End-to-end tests that need browsers, proxies or other langua
     CACHE_DIRECTORY=$PWD/target/tmp/cache "$release/replicator" module check --requests 10 "$module" >/dev/null
   done
   local names
-  names=$("${test[@]}" --test end_to_end -- --ignored --list | sed -n 's/: test$//p' |
-    grep -vE '(cuts|power|disks|transfer|street)::' | tests/half.sh) || return
+  names=$(tests/ignored.sh end_to_end -v '(cuts|power|disks|transfer|street)::') || return
   xargs env RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored --exact <<<"$names"
 }
 step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
@@ -50,18 +49,23 @@ step_package() {
 }
 step_released() { tests/released.sh "$RELEASED"; }
 
-run() { # run STEP…: adds the steps that fail to the file $failed.
+run() { # run STEP…: keeps each step's output and time, and adds the steps that fail to the file $failed.
   local step began
   for step; do
     began=$SECONDS
-    "step_$step" || echo "$step" >>"$failed"
-    echo "$step: $((SECONDS - began)) s"
+    "step_$step" 2>&1 | tee "$output/$step.txt" || echo "$step" >>"$failed"
+    echo "$step: $((SECONDS - began)) s" | tee -a "$times"
   done
 }
 
-output=$target/test-output failed=$target/test-output/failed-steps.txt
+explain() { # explain STEP: prints the first errors of a step, and the end of its output.
+  echo "--- from $output/$1.txt"
+  { grep -aE -m 4 -A 4 '^(thread .* panicked|[Ee]rror|FAIL)' "$output/$1.txt"; echo …; tail -n 12 "$output/$1.txt"; } | cut -c -600
+}
+
+output=$target/test-output failed=$target/test-output/failed-steps.txt times=$target/test-output/step-times.txt
 mkdir -p "$output"
-: >"$failed"
+truncate -s 0 "$failed" "$times"
 if [ $# != 0 ]; then
   run "$@"
 else
@@ -71,10 +75,13 @@ else
   # These steps only compute, and use no real clock. They get the time in which the others wait, as for elections.
   (renice -n 19 -p $BASHPID >/dev/null; run simulation planted_faults prebuilt) >"$output/computing.txt" 2>&1 &
   run "${waiting[@]}"
-  wait $! || echo simulation planted_faults prebuilt >>"$failed"
+  wait $! || echo computing >>"$failed"
   cat "$output/computing.txt"
 fi
+# CI may show only the end of the output, so the times and the causes of failures come last.
+paste -sd ';' "$times" | sed 's/;/; /g'
 if [ -s "$failed" ]; then
+  while read -r step; do explain "$step"; done <"$failed"
   echo "FAILED: $(xargs <"$failed"). To repeat: CHOICE=$CHOICE ${HALF:+HALF=1 }${RELEASED:+RELEASED=$RELEASED }tests/all.sh $(xargs <"$failed")"
   exit 1
 fi
