@@ -152,6 +152,24 @@ fn torture_slows_down_disks_and_links_and_names_the_fault_of_the_longest_pause()
 
 #[test]
 #[ignore = "needs root: make test-all"]
+fn torture_expects_no_progress_after_more_faults_than_the_cluster_survives() {
+    scenario(async |s| {
+        for (flags, first, second) in [
+            ("--seed 307 --faults slow-link,primary", "link to n3 by 244 ms", "kill n"),
+            ("--seed 1003 --faults slow-link,stop-primary --mode chain", "link to n2 by 289 ms", "stop n"),
+            ("--seed 14 --faults full-disk,slow-disk,slow-link", "fill n3", "link to n1"),
+            ("--seed 15 --faults full-disk,slow-disk,slow-link", "fill n3", "disk of n"),
+        ] {
+            let args: Vec<&str> = ["torture", "--rounds", "1"].into_iter().chain(flags.split(' ')).collect();
+            let faults = run_in_test_dir(s, &args).await?.exits(0)?.stderr;
+            ensure!(faults.contains(first) && faults.contains(second), "the seed has chosen other faults: {faults}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs root: make test-all"]
 fn torture_fills_disks() {
     scenario(async |s| {
         let args = ["torture", "--full-disk", "--faults", "full-disk", "--rounds", "2", "--seed", "1", "-o", "json"];

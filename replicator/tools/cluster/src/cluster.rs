@@ -363,12 +363,7 @@ impl Cluster {
     /// Waits until one of these nodes is the primary, and confirms that by a linearizable read.
     pub async fn wait_primary_among(&self, indexes: &[usize]) -> Result<usize> {
         wait_until("a primary is there", async || {
-            // Asks all nodes at once, because each paused node takes until the timeout.
-            let statuses = join_all(indexes.iter().map(|&index| self.status(index))).await;
-            let told = indexes.iter().zip(statuses).filter_map(|(&index, status)| Some((index, status.ok()?)));
-            let primaries = told.filter(|(_, status)| status.state() == NodeState::Primary);
-            let newest = primaries.max_by_key(|(_, status)| status.epoch);
-            let (index, _) = newest.context("none of them says that it is")?;
+            let index = self.claimed_primary(indexes).await?;
             let client = self.builder_of(index).deadline(ANSWER_MAX).build()?;
             // Only the read itself matters, not the module's answer.
             client.query("get nothing", Consistency::Linearizable, None).await?;
@@ -379,6 +374,16 @@ impl Cluster {
 
     pub async fn wait_primary(&self) -> Result<usize> {
         self.wait_primary_among(&(0..self.len()).collect::<Vec<_>>()).await
+    }
+
+    /// Returns the one of these nodes that says that it is the primary, in the newest epoch. It may have been deposed.
+    pub async fn claimed_primary(&self, indexes: &[usize]) -> Result<usize> {
+        // Asks all nodes at once, because each paused node takes until the timeout.
+        let statuses = join_all(indexes.iter().map(|&index| self.status(index))).await;
+        let told = indexes.iter().zip(statuses).filter_map(|(&index, status)| Some((index, status.ok()?)));
+        let primaries = told.filter(|(_, status)| status.state() == NodeState::Primary);
+        let newest = primaries.max_by_key(|(_, status)| status.epoch);
+        Ok(newest.context("none of them says that it is")?.0)
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use super::injector::FaultInjector;
+use super::injector::{FaultInjector, NEAR_DELAY_MAX_MS};
 use crate::random::SeededRandom;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -131,8 +131,7 @@ impl Fault {
         let wait_progress = coin && tolerated > 0;
         match self {
             Self::Kill | Self::Primary => {
-                let victims =
-                    if self == Self::Primary { vec![injector.cluster.wait_primary().await?] } else { victims };
+                let victims = if self == Self::Primary { vec![injector.wait_primary().await?] } else { victims };
                 injector.kill(&victims)?;
                 injector.wait_progress(wait_progress).await?;
                 pause(under_load).await;
@@ -162,7 +161,7 @@ impl Fault {
                 pause(under_load).await;
             }
             Self::StopPrimary => {
-                let primary = injector.cluster.wait_primary().await?;
+                let primary = injector.wait_primary().await?;
                 injector.stop(&[primary])?;
                 // Keep the node stopped for longer than an election, so that another primary has written before it
                 // resumes.
@@ -194,31 +193,32 @@ impl Fault {
                 const YEARS_S: i64 = 10 * 365 * 86_400;
                 let ahead_s = [60, -60, YEARS_S, -YEARS_S][random.below(4)];
                 let (of_primary, time) = (random.coin(), random.millis(1_000..=2_000));
-                let node = if of_primary { injector.cluster.wait_primary().await? } else { victims[0] };
+                let node = if of_primary { injector.wait_primary().await? } else { victims[0] };
                 injector.change_clock(node, ahead_s).await?;
                 pause(time).await;
             }
             Self::SlowDisk => {
                 let (whose, delay) = (random.below(3), random.millis(20..=500));
-                let primary = injector.cluster.wait_primary().await?;
+                let primary = injector.wait_primary().await?;
                 match whose {
                     0 => injector.slow_disks(&[primary], delay)?,
                     1 => injector.slow_disks(&victims[..1], delay)?,
                     _ => injector.slow_disks(&all, delay)?,
                 }
                 pause(under_load).await;
-                injector.wait_progress(true).await?;
+                injector.wait_progress(!injector.has_full_disk()).await?;
             }
             Self::SlowLink => {
-                let (one, slow, slower) = (random.coin(), random.millis(5..=30), random.millis(20..=300));
+                let (one, slow, slower) =
+                    (random.coin(), random.millis(5..=NEAR_DELAY_MAX_MS), random.millis(20..=300));
                 let (nodes, delay) = if one { (&victims[..1], slower) } else { (&all[..], slow) };
                 injector.slow_links(nodes, delay);
                 pause(under_load).await;
-                injector.wait_progress(true).await?;
+                injector.wait_progress(if one { tolerated > 0 } else { !injector.has_full_disk() }).await?;
             }
             Self::Wipe => {
                 let (of_primary, observed) = (random.below(3) == 0, random.millis(0..=6_000));
-                let victim = if of_primary { injector.cluster.wait_primary().await? } else { victims[0] };
+                let victim = if of_primary { injector.wait_primary().await? } else { victims[0] };
                 injector.wipe(victim).await?;
                 injector.wait_progress(wait_progress).await?;
                 pause(short).await;
@@ -228,7 +228,7 @@ impl Fault {
             }
             Self::FullDisk => {
                 let (whose, time) = (random.below(3), random.millis(1_000..=2_000));
-                let primary = injector.cluster.wait_primary().await?;
+                let primary = injector.wait_primary().await?;
                 let other = (primary + 1 + victims[0] % (nodes - 1)) % nodes;
                 match whose {
                     0 => injector.fill_disks(&[primary])?,

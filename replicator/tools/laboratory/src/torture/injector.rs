@@ -21,6 +21,9 @@ const POLL: Duration = Duration::from_millis(10);
 const OUTAGE_WATCHED: Duration = Duration::from_millis(1_500);
 /// Interval at which nodes are asked whether they have noticed that their disks are full.
 const NOTICE_POLL: Duration = Duration::from_millis(50);
+/// The longest delay of a link, in each direction, with which its node must keep working. Nodes allow 90 ms for a round
+/// trip, and a busy machine needs the rest.
+pub(super) const NEAR_DELAY_MAX_MS: u64 = 30;
 
 /// The file with the number of milliseconds by which each flush to a node's disk is delayed. Without the file, none is.
 pub(super) fn flush_delay(node: &NodeProcess) -> PathBuf {
@@ -43,6 +46,8 @@ pub(super) struct FaultInjector<'a> {
     down: BTreeSet<usize>,
     /// Whether disks or links are slow.
     is_slow: bool,
+    /// Whether a link is slower than [`NEAR_DELAY_MAX_MS`], so that its node counts as failed.
+    has_distant_node: bool,
     is_chain: bool,
     /// A session that was opened before a clock was changed. It stays idle, to check that sessions still expire.
     idle: Option<Session>,
@@ -50,8 +55,8 @@ pub(super) struct FaultInjector<'a> {
 
 impl<'a> FaultInjector<'a> {
     pub(super) fn new(cluster: &'a mut Cluster, disks: &'a [SmallDisk], run: &'a Run, is_chain: bool) -> Self {
-        let (faults, started, full, down) = Default::default();
-        Self { cluster, disks, run, faults, started, wiped: None, full, down, is_slow: false, is_chain, idle: None }
+        let (faults, started, wiped, full, down, is_slow, has_distant_node, idle) = Default::default();
+        Self { cluster, disks, run, faults, started, wiped, full, down, is_slow, has_distant_node, is_chain, idle }
     }
 
     /// Adds a fault that begins now to the description.
@@ -78,14 +83,27 @@ impl<'a> FaultInjector<'a> {
     /// may be able to lead. A chain may have left out a slow node, which then lacks entries.
     pub(super) fn tolerated_failures(&self) -> usize {
         let minority = (self.cluster.len() - 1) / 2;
-        let lacks_entries = self.wiped.is_some() || (self.is_slow && self.is_chain);
-        if self.full.is_empty() { minority - usize::from(lacks_entries).min(minority) } else { 0 }
+        let has_failed_node = self.wiped.is_some() || self.has_distant_node || (self.is_slow && self.is_chain);
+        if self.has_full_disk() { 0 } else { minority.saturating_sub(has_failed_node.into()) }
+    }
+
+    pub(super) fn has_full_disk(&self) -> bool {
+        !self.full.is_empty()
+    }
+
+    /// Waits for a primary. It must confirm a read, except in a chain with a distant node, where reads may time out.
+    pub(super) async fn wait_primary(&self) -> anyhow::Result<usize> {
+        if !(self.is_chain && self.has_distant_node) {
+            return self.cluster.wait_primary().await;
+        }
+        let replicas: Vec<usize> = self.cluster.replicas().collect();
+        wait_until("a primary is there", async || self.cluster.claimed_primary(&replicas).await).await
     }
 
     /// Whether an earlier fault of this round lasts. The cluster may then refuse to transfer the primary role, and
     /// outages may take any time.
     fn has_lasting_fault(&self) -> bool {
-        self.wiped.is_some() || !self.full.is_empty() || self.is_slow
+        self.wiped.is_some() || self.has_full_disk() || self.is_slow
     }
 
     /// Measures the longest time without an acknowledgement.
@@ -112,7 +130,7 @@ impl<'a> FaultInjector<'a> {
     pub(super) async fn transfer(&mut self, choice: usize) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
-            let primary = self.cluster.wait_primary().await?;
+            let primary = self.wait_primary().await?;
             let others = self.cluster.replicas().filter(|&index| index != primary && Some(index) != self.wiped);
             let others: Vec<usize> = others.collect();
             if others.is_empty() {
@@ -268,6 +286,7 @@ impl<'a> FaultInjector<'a> {
     /// Delays everything that these nodes receive from other nodes, and their answers.
     pub(super) fn slow_links(&mut self, nodes: &[usize], delay: Duration) {
         self.is_slow = true;
+        self.has_distant_node |= delay > Duration::from_millis(NEAR_DELAY_MAX_MS);
         for &index in nodes {
             self.note(format!("slow down the link to {} by {} ms", self.cluster[index].name, delay.as_millis()));
             self.delay_link(index, delay);
