@@ -69,11 +69,27 @@ test("timers run, repeat, are cancelled, and are undone by a refusal", async () 
   const { remind, cancel, notes } = service.anonymous;
   for (const text of ["once", "refused"]) await remind({ text });
   expect(await cancel({ id: await remind({ text: "cancelled" }) })).toBe(true);
-  await remind({ text: "again", repeats: true });
-  await remind({ text: "again", repeats: true });
+  await remind({ text: "again", period_ms: 60_000 });
+  await remind({ text: "again", period_ms: 60_000 });
   await service.advance({ seconds: 61 });
   await service.advance({ seconds: 60 });
   expect(await notes()).toEqual(["once", "again", "again"]);
+});
+
+test("a timer by the calendar follows its time zone, and a wrong schedule is named", async () => {
+  const service = start(app, { time: new Date("2031-07-04T06:59:00Z") }); // A Friday, with summer time.
+  const { remind_at, notes } = service.anonymous;
+  await expect(remind_at({ schedule: "09:00 Europe/Berln" })).rejects.toThrow("Europe/Berln");
+  await remind_at({ schedule: "Mon-Fri 09:00 Europe/Berlin" });
+  for (const [time, calls] of [
+    [{ seconds: 50 }, 0],
+    [{ seconds: 20 }, 1],
+    [{ days: 2 }, 1],
+    [{ days: 1 }, 2],
+  ] as const) {
+    await service.advance(time);
+    expect(await notes()).toHaveLength(calls);
+  }
 });
 
 test("a fetch has only the author's secrets, and its timer gets the answer", async () => {

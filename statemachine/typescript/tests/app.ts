@@ -1,4 +1,4 @@
-// A service that uses every part of the engine, for app.test.ts.
+// A service that uses every part of the engine, for app.test.ts and the end-to-end tests.
 import { Refusal, SqlError, configuration, onAnswer, query, request, service, timer, webhook } from "replicator";
 import { sql, t } from "replicator";
 
@@ -119,9 +119,10 @@ export default service({
       random: Math.random(),
       user: cx.user,
     })),
-    remind: request({ text: t.string, repeats: t.boolean.optional() }, t.string, (cx, { text, repeats }) =>
-      repeats ? cx.every(60_000, remind, { text }) : cx.after(60_000, remind, { text }),
+    remind: request({ text: t.string, period_ms: t.int.optional() }, t.string, (cx, { text, period_ms }) =>
+      period_ms ? cx.every(period_ms, remind, { text }) : cx.after(60_000, remind, { text }),
     ),
+    remind_at: request({ schedule: t.string }, t.string, (cx, { schedule }) => cx.at(schedule, remind, { text: "due" })),
     cancel: request({ id: t.string }, t.boolean, (cx, { id }) => cx.cancel(id)),
     send: request({ text: t.string }, (cx, { text }) => {
       const headers = { authorization: "Bearer {secret:key}", title: text };

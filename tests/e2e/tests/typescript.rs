@@ -9,11 +9,12 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
+use replicator_client::Consistency;
 use replicator_tests::{
-    CommandOutput, Scenario, command_with, find_program, replicator, run, run_command, scenario, source,
+    CommandOutput, Scenario, command_with, find_program, replicator, run, run_command, scenario, source, wait_until,
     wait_until_within,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::process::Command;
 
 /// How long a command may take. The first one compiles the engine on a busy machine.
@@ -168,6 +169,55 @@ fn engine_passes_its_own_tests() {
     scenario(async |s| {
         s.may_take(4);
         Folder(source()).run("test statemachine/typescript/tests").await?.exits(0).map(drop)
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn timers_live_queries_and_topics_outlast_a_swap_and_a_failover() {
+    scenario(async |s| {
+        s.may_take(4);
+        let module = s.dir().join("first.wasm");
+        let build = format!("module build statemachine/typescript/tests/app.ts --out {}", module.display());
+        Folder(source()).run(&build).await?.exits(0)?;
+        // A custom section makes another module of the same code.
+        let next = s.file("next.wasm", [&fs::read(&module)?[..], b"\0\x05\x04next"].concat())?.display().to_string();
+        let mut cluster = s.cluster(3, &module).await?;
+        let client = cluster.client()?;
+        let session = client.open_session(None).await?;
+        let call = async |request: Value| {
+            anyhow::Ok(serde_json::from_slice::<Value>(&session.execute(request.to_string()).await?.response)?)
+        };
+
+        let refusal = client.subscribe(None, ["account:Ann"], None).established().await.err();
+        ensure!(format!("{refusal:?}").contains("account:Ann"), "a private topic isn't refused: {refusal:?}");
+        let mut events = client.subscribe(None, ["items"], None);
+        events.established().await?;
+        let mut names = client.watch(r#"{"names": {}}"#, None);
+        ensure!(names.next().await.context("the live query has ended")??.response == r#"{"ok":[]}"#);
+        let pending = call(json!({ "remind": { "text": "once" } })).await?;
+        call(json!({ "remind": { "text": "again", "period_ms": 100 } })).await?;
+
+        cluster.replicator(&["module", "activate", &next]).await?.exits(0)?;
+        let primary = cluster.wait_primary().await?;
+        cluster[primary].kill()?;
+
+        ensure!(call(json!({ "cancel": { "id": pending["ok"] } })).await? == json!({ "ok": true }), "a timer is lost");
+        let notes = async || client.query(r#"{"notes": {}}"#, Consistency::Linearizable, None).await;
+        let before = notes().await?.response;
+        wait_until("the repeated timer is called again", async || {
+            ensure!(notes().await?.response != before);
+            Ok(())
+        })
+        .await?;
+
+        // MessagePack for {"add": {"name": "tea"}}, and for the beginning of {"ok": …}.
+        let added = session.execute(&b"\x81\xa3add\x81\xa4name\xa3tea"[..]).await?.response;
+        ensure!(added.starts_with(b"\x81\xa2ok") && added.windows(4).any(|bytes| bytes == b"\xa3tea"), "{added:?}");
+        ensure!(events.next().await.context("the subscription has ended")??.payload == r#"{"Added":{"name":"tea"}}"#);
+        while names.next().await.context("the live query has ended")??.response != r#"{"ok":["tea"]}"# {}
+        cluster.restart(primary).await?;
+        cluster.verify().await.map(drop)
     });
 }
 
