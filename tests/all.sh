@@ -75,7 +75,7 @@ else
   # These steps only compute, and use no real clock. They get the time in which the others wait, as for elections.
   (renice -n 19 -p $BASHPID >/dev/null; run simulation planted_faults prebuilt) >"$output/computing.txt" 2>&1 &
   run "${waiting[@]}"
-  wait $! || echo computing >>"$failed"
+  wait $! || printf '%s\n' simulation planted_faults prebuilt >>"$failed"
   cat "$output/computing.txt"
 fi
 # CI may show only the end of the output, so the times and the causes of failures come last.
