@@ -231,9 +231,9 @@ impl Fault {
                 let primary = injector.wait_primary().await?;
                 let other = (primary + 1 + victims[0] % (nodes - 1)) % nodes;
                 match whose {
-                    0 => injector.fill_disks(&[primary])?,
-                    1 => injector.fill_disks(&[other])?,
-                    _ => injector.fill_disks(&all)?,
+                    0 => injector.fill_disks(&[primary]).await?,
+                    1 => injector.fill_disks(&[other]).await?,
+                    _ => injector.fill_disks(&all).await?,
                 }
                 // Expect acknowledgements only if the node with the full disk isn't the primary.
                 injector.stay_full(time, whose == 1 && wait_progress).await?;

@@ -308,7 +308,11 @@ impl<'a> FaultInjector<'a> {
 
     /// Fills the disks of these nodes once. The nodes may use what they free afterwards, and the space that they had
     /// reserved.
-    pub(super) fn fill_disks(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
+    pub(super) async fn fill_disks(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
+        // A blank node creates its files when it joins, and exits if they don't fit.
+        if let Some(wiped) = self.wiped.filter(|wiped| nodes.contains(wiped)) {
+            self.cluster.wait_status(wiped, "has joined", |status| !status.members.is_empty()).await?;
+        }
         for &index in nodes {
             self.full.insert(index);
             self.note(format!("fill {}", self.cluster[index].name));
