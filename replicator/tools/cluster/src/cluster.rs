@@ -376,9 +376,10 @@ impl Cluster {
         self.wait_primary_among(&(0..self.len()).collect::<Vec<_>>()).await
     }
 
-    /// Returns the one of these nodes that says that it is the primary, in the newest epoch. It may have been deposed.
+    /// Returns the node among `indexes` that reports itself as primary with the newest epoch. No read confirms this, so
+    /// the node may have been deposed.
     pub async fn claimed_primary(&self, indexes: &[usize]) -> Result<usize> {
-        // Asks all nodes at once, because each paused node takes until the timeout.
+        // Request all statuses concurrently, because each request to a paused node waits for its timeout.
         let statuses = join_all(indexes.iter().map(|&index| self.status(index))).await;
         let told = indexes.iter().zip(statuses).filter_map(|(&index, status)| Some((index, status.ok()?)));
         let primaries = told.filter(|(_, status)| status.state() == NodeState::Primary);

@@ -21,8 +21,8 @@ const POLL: Duration = Duration::from_millis(10);
 const OUTAGE_WATCHED: Duration = Duration::from_millis(1_500);
 /// Interval at which nodes are asked whether they have noticed that their disks are full.
 const NOTICE_POLL: Duration = Duration::from_millis(50);
-/// The longest delay of a link, in each direction, with which its node must keep working. Nodes allow 90 ms for a round
-/// trip, and a busy machine needs the rest.
+/// The longest one-way delay of a link at which torture still expects the node behind it to work. Nodes allow 90 ms for
+/// a round trip, so this leaves 30 ms for scheduling delays.
 pub(super) const NEAR_DELAY_MAX_MS: u64 = 30;
 
 /// The file with the number of milliseconds by which each flush to a node's disk is delayed. Without the file, none is.
@@ -46,7 +46,7 @@ pub(super) struct FaultInjector<'a> {
     down: BTreeSet<usize>,
     /// Whether disks or links are slow.
     is_slow: bool,
-    /// Whether a link is slower than [`NEAR_DELAY_MAX_MS`], so that its node counts as failed.
+    /// Whether the link to some node is delayed by more than [`NEAR_DELAY_MAX_MS`]. Such a node counts as failed.
     has_distant_node: bool,
     is_chain: bool,
     /// A session that was opened before a clock was changed. It stays idle, to check that sessions still expire.
@@ -91,7 +91,8 @@ impl<'a> FaultInjector<'a> {
         !self.full.is_empty()
     }
 
-    /// Waits for a primary. It must confirm a read, except in a chain with a distant node, where reads may time out.
+    /// Waits until a primary answers a linearizable read, and returns its index. In a chain with a very slow link such
+    /// reads may time out, so there it is enough that a node reports itself as primary.
     pub(super) async fn wait_primary(&self) -> anyhow::Result<usize> {
         if !(self.is_chain && self.has_distant_node) {
             return self.cluster.wait_primary().await;
@@ -309,7 +310,7 @@ impl<'a> FaultInjector<'a> {
     /// Fills the disks of these nodes once. The nodes may use what they free afterwards, and the space that they had
     /// reserved.
     pub(super) async fn fill_disks(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
-        // A blank node creates its files when it joins, and exits if they don't fit.
+        // A wiped node creates its files when it rejoins the cluster, and exits if its disk is full by then.
         if let Some(wiped) = self.wiped.filter(|wiped| nodes.contains(wiped)) {
             self.cluster.wait_status(wiped, "has joined", |status| !status.members.is_empty()).await?;
         }
