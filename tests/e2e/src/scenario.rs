@@ -150,6 +150,13 @@ impl Scenario {
         Ok(path)
     }
 
+    /// Writes a copy of `module` with an empty custom section, and returns its path. The copy has the same code but
+    /// another hash, so a cluster can swap to it.
+    pub fn next_version(&self, module: &Path) -> Result<String> {
+        let next = [&std::fs::read(module)?[..], b"\0\x05\x04next"].concat();
+        Ok(self.file("next.wasm", next)?.display().to_string())
+    }
+
     /// Waits until no other test runs a cluster, and keeps others from starting one until this test ends. For tests
     /// that load all cores, or measure times. Call it before the test creates a cluster.
     pub fn turn(&self) -> Result<()> {

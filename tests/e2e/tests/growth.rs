@@ -125,8 +125,7 @@ fn large_shop_is_exported_compared_swapped_and_restored() {
         let page = first_table(&cluster).await?;
         ensure!(page["total"] == orders && page["rows"][49]["id"] == 49, "{page}");
 
-        // A custom section makes another module of the same code.
-        fs::write(cluster.dir().join("next.wasm"), [&fs::read(module("shop"))?[..], b"\0\x05\x04next"].concat())?;
+        fs::rename(s.next_version(&module("shop"))?, cluster.dir().join("next.wasm"))?;
         measure(&cluster, "module diff next.wasm").await?;
         let (activated, _) = measure(&cluster, "module activate next.wasm --timeout 300").await?;
         ensure!(activated["losses"] == json!([]), "{activated}");

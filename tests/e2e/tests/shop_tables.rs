@@ -152,7 +152,7 @@ fn full_shop_is_read_emptied_and_swapped_but_a_dropped_column_has_no_way_back() 
         }
         let before = answers(&cluster).await?;
         ensure!(before[0].trim().parse::<u64>()? > 10_000, "{before:?}");
-        let same = s.file("same.wasm", [&fs::read(&first)?[..], b"\0\x05\x04next"].concat())?.display().to_string();
+        let same = s.next_version(first.as_ref())?;
         output(&cluster, &["module", "activate", &same]).await?;
         ensure!(answers(&cluster).await? == before, "the swap has changed an answer");
         for customer in 0..7 {

@@ -180,8 +180,7 @@ fn timers_live_queries_and_topics_outlast_a_swap_and_a_failover() {
         let module = s.dir().join("first.wasm");
         let build = format!("module build statemachine/typescript/tests/app.ts --out {}", module.display());
         Folder(source()).run(&build).await?.exits(0)?;
-        // A custom section makes another module of the same code.
-        let next = s.file("next.wasm", [&fs::read(&module)?[..], b"\0\x05\x04next"].concat())?.display().to_string();
+        let next = s.next_version(&module)?;
         let mut cluster = s.cluster(3, &module).await?;
         let client = cluster.client()?;
         let session = client.open_session(None).await?;
@@ -211,7 +210,7 @@ fn timers_live_queries_and_topics_outlast_a_swap_and_a_failover() {
         })
         .await?;
 
-        // MessagePack for {"add": {"name": "tea"}}, and for the beginning of {"ok": …}.
+        // The request is {"add": {"name": "tea"}} in MessagePack, so the answer must be {"ok": …} in MessagePack too.
         let added = session.execute(&b"\x81\xa3add\x81\xa4name\xa3tea"[..]).await?.response;
         ensure!(added.starts_with(b"\x81\xa2ok") && added.windows(4).any(|bytes| bytes == b"\xa3tea"), "{added:?}");
         ensure!(events.next().await.context("the subscription has ended")??.payload == r#"{"Added":{"name":"tea"}}"#);
