@@ -91,7 +91,7 @@ screenshots: build ## Take screenshots of the chat and the console for the READM
 	cd replicator/tools/console/web && npm ci --silent && node screenshots.mjs $(abspath $(TARGET_DIR))/release/replicator
 
 carried: modules ## Update the chat modules that are embedded in the program `replicator`
-	@cp $(MODULES_DIR)/chat.wasm $(MODULES_DIR)/chat-v1.wasm replicator/tools/laboratory/generated/
+	@cp $(MODULES_DIR)/chat.wasm $(MODULES_DIR)/chat-v1.wasm replicator/tools/dev/generated/
 
 sqlite: ## Build the SQLite that modules with tables link, with the clang and wasi-libc of Debian 12
 	$(call timed,sqlite,statemachine/service/sqlite/build.sh)

@@ -10,8 +10,8 @@ test=("${CARGO:-cargo}" test --locked --workspace --no-fail-fast)
 export PROGRAMS=release CHOICE=${CHOICE:-0}
 
 step_embedded() { # The committed chat modules are what the sources give. `make carried` updates them.
-  cmp {"$target/modules",replicator/tools/laboratory/generated}/chat.wasm &&
-    cmp {"$target/modules",replicator/tools/laboratory/generated}/chat-v1.wasm
+  cmp {"$target/modules",replicator/tools/dev/generated}/chat.wasm &&
+    cmp {"$target/modules",replicator/tools/dev/generated}/chat-v1.wasm
 }
 step_prebuilt() { # The committed SQLite and engine are what the sources give. `make sqlite engine` updates them.
   local out=$target/prebuilt

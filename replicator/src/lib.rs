@@ -36,7 +36,9 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     #[command(flatten)]
-    Play(replicator_laboratory::Command),
+    Develop(replicator_dev::Command),
+    #[command(flatten)]
+    Measure(replicator_laboratory::Command),
     /// Run the tests of a service in TypeScript, without a cluster
     Test(replicator_cli::module::test::TestArgs),
     #[command(flatten)]
@@ -85,7 +87,8 @@ pub fn main(environment: Environment) -> ExitCode {
     code_cache::install(is_node);
     let done = runtime.block_on(async {
         match cli.command {
-            Command::Play(command) => command.run().await,
+            Command::Develop(command) => command.run().await,
+            Command::Measure(command) => command.run(replicator_dev::EMBEDDED_MODULES).await,
             Command::Test(args) => replicator_cli::module::test::run(&args),
             Command::Operate(command) => command.run(environment).await,
             Command::Console(args) => replicator_console::run(args).await,

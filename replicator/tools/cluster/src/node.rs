@@ -61,6 +61,11 @@ impl NodeProcess {
         }
     }
 
+    /// The file with the number of seconds by which the node's clock is ahead. Without the file, the clock is right.
+    pub fn clock_file(&self) -> PathBuf {
+        self.config.with_extension("clock")
+    }
+
     /// Writes the configuration file, with `settings` as its last lines.
     pub fn configure<'a>(&self, peers: impl Iterator<Item = &'a Self>, settings: &str) -> Result<()> {
         let peers: String = peers

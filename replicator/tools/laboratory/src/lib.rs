@@ -1,12 +1,9 @@
-//! The commands that run a cluster of real processes on this machine: `demo`, `dev`, `bench` and `torture`.
+//! The commands that measure and test a cluster: `bench` and `torture`.
 
 #![warn(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the output is closed")]
 
 mod bench;
-mod cluster_layout;
-mod demo;
 mod gap;
-mod local_cluster;
 mod progress;
 mod random;
 mod torture;
@@ -14,17 +11,14 @@ mod torture;
 use clap::Subcommand;
 use futures::future::LocalBoxFuture;
 use replicator_cli::Failure;
+use replicator_launcher::local_cluster::EmbeddedModules;
 
-/// Commands that run a cluster on this machine.
+/// Commands that measure and test a cluster.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a cluster with the chat application on this machine to try it out, or watch a scripted demo
-    Demo(demo::DemoArgs),
-    /// Run the module that you are writing on three nodes, and activate the new version whenever you save
-    Dev(demo::dev::DevArgs),
     /// Measure the throughput and latency of a cluster
     #[command(display_order = 100)]
-    Bench(bench::BenchArgs),
+    Bench(Box<bench::BenchArgs>),
     /// Kill and stop nodes under load, and account for every request afterwards
     #[command(display_order = 100)]
     Torture(torture::TortureArgs),
@@ -32,12 +26,11 @@ pub enum Command {
 
 impl Command {
     /// Runs the command. Boxed, so that it is compiled in this crate, and not in the one that awaits it.
-    pub fn run(self) -> LocalBoxFuture<'static, Result<(), Failure>> {
-        Box::pin(async {
+    /// `bench --module` may name one of the `embedded` modules.
+    pub fn run(self, embedded: EmbeddedModules) -> LocalBoxFuture<'static, Result<(), Failure>> {
+        Box::pin(async move {
             match self {
-                Self::Demo(args) => demo::run(args).await,
-                Self::Dev(args) => demo::dev::run(args).await,
-                Self::Bench(args) => bench::run(args).await,
+                Self::Bench(args) => bench::run(*args, embedded).await,
                 Self::Torture(args) => torture::run(args).await,
             }
         })

@@ -16,6 +16,7 @@ use clap::Args;
 use futures::future::try_join_all;
 use replicator_cli::{Failure, output};
 use replicator_cluster::Cluster;
+use replicator_launcher::local_cluster::image_settings;
 use replicator_proto::replicator::v1 as pb;
 
 use super::{
@@ -26,7 +27,6 @@ use super::{
     plain,
     state::{FilledCluster, MODULE, NO_IMAGES, Trials, take_image},
 };
-use crate::local_cluster::image_settings;
 
 #[derive(Debug, Args)]
 #[command(

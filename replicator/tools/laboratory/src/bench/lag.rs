@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use replicator_cli::{Failure, output};
 use replicator_cluster::Cluster;
+use replicator_launcher::local_cluster::image_settings;
 
 use super::{
     comparison::Comparison,
@@ -13,7 +14,6 @@ use super::{
     local_cluster_args::LocalClusterArgs,
     state::{FilledCluster, MODULE, NO_IMAGES, Trials, WRITE_BYTES, take_image, wait_caught_up},
 };
-use crate::local_cluster::image_settings;
 
 #[derive(Debug, Args)]
 #[command(

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use clap::Args;
 use replicator_cli::{Failure, Output, init, output};
 use replicator_cluster::Cluster;
+use replicator_launcher::{
+    cluster_layout::{ClusterLayout, ModeFlags},
+    local_cluster::{self, ClusterRunResult, EmbeddedModules, bundled_module_or, temporary_dir},
+};
 use replicator_proto::replicator::v1 as pb;
 
 use super::comparison::Comparison;
-use crate::{
-    cluster_layout::{ClusterLayout, ModeFlags},
-    local_cluster::{self, ClusterRunResult, bundled_module, temporary_dir},
-};
 
 /// Limit on sessions, higher than a cluster's default.
 const SESSIONS_MAX: u32 = 1 << 18;
@@ -28,6 +28,9 @@ pub(super) struct LocalClusterArgs {
     data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(super) output: Output,
+    /// Modules in this program that `--module` may name.
+    #[arg(skip)]
+    pub(super) embedded: EmbeddedModules,
 }
 
 /// What the nodes of a new cluster run.
@@ -70,7 +73,7 @@ impl LocalClusterArgs {
         let module: Bytes = if is_file {
             init::read_module(Path::new(module), self.output.output)?.into()
         } else {
-            bundled_module(module)?
+            bundled_module_or(module, self.embedded)?
         };
         self.run_with(layout, NodeSetup { program: None, settings, module, limits: pb::Limits::default() }, measure)
             .await

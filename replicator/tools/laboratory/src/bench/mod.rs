@@ -29,6 +29,7 @@ use clap::{Args, Subcommand};
 use replicator_cli::{Failure, output, run_until_signal, status};
 use replicator_client::{Client, ClientBuilder, Consistency};
 use replicator_cluster::Cluster;
+use replicator_launcher::local_cluster::EmbeddedModules;
 use replicator_proto::replicator::v1::{NodeState, StatusResponse};
 use serde_json::json;
 
@@ -157,13 +158,14 @@ fn request_bytes(text: &str) -> Result<usize, String> {
     bytes.ok_or_else(|| format!("expected a number of bytes, at most {REQUEST_BYTES_MAX}"))
 }
 
-pub(crate) async fn run(mut args: BenchArgs) -> Result<(), Failure> {
+pub(crate) async fn run(mut args: BenchArgs, embedded: EmbeddedModules) -> Result<(), Failure> {
+    args.cluster.embedded = embedded;
     match args.experiment.take() {
         None if !args.against.is_empty() => against::run(&args).await,
         None => throughput(args).await,
         Some(Experiment::Applications(args)) => applications::run(args).await,
         Some(Experiment::Images(args)) => images::run(args).await,
-        Some(Experiment::Replay(args)) => replay::run(args).await,
+        Some(Experiment::Replay(args)) => replay::run(args, embedded).await,
         Some(Experiment::Lag(args)) => lag::run(args).await,
         Some(Experiment::Traps(args)) => traps::run(args).await,
         Some(Experiment::Swap(args)) => swap::run(args).await,

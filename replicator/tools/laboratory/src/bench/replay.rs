@@ -12,6 +12,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use replicator_cli::{Failure, output};
 use replicator_cluster::Cluster;
+use replicator_launcher::local_cluster::{EmbeddedModules, image_settings};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::{
@@ -21,7 +22,6 @@ use super::{
     machine::cpu_seconds,
     state::NO_IMAGES,
 };
-use crate::local_cluster::image_settings;
 
 #[derive(Debug, Args)]
 #[command(after_help = "  replicator bench replay
@@ -52,7 +52,8 @@ const PATIENCE: Duration = Duration::from_secs(600);
 /// There is no time limit for filling the log.
 const SECONDS_MAX: f64 = 1e6;
 
-pub(super) async fn run(args: ReplayArgs) -> Result<(), Failure> {
+pub(super) async fn run(mut args: ReplayArgs, embedded: EmbeddedModules) -> Result<(), Failure> {
+    args.cluster.embedded = embedded;
     let settings = image_settings(NO_IMAGES, None);
     args.cluster.compare(1, &settings, &args.module, async |cluster, found| measure(&args, cluster, found).await).await
 }

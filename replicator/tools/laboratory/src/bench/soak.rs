@@ -17,6 +17,7 @@ use replicator_cli::{
     status::{self, ReplicaComparison},
 };
 use replicator_cluster::Cluster;
+use replicator_launcher::local_cluster::{image_settings, survey, used_bytes};
 use serde_json::json;
 
 use super::{
@@ -25,7 +26,6 @@ use super::{
     machine::HostInfo,
     state::{FilledCluster, MODULE, wait_caught_up},
 };
-use crate::local_cluster::{image_settings, survey, used_bytes};
 
 #[derive(Debug, Args)]
 #[command(

@@ -18,6 +18,7 @@ use clap::Args;
 use replicator_cli::Failure;
 use replicator_client::Client;
 use replicator_cluster::Cluster;
+use replicator_launcher::local_cluster::{bundled_module, image_settings, upload};
 use replicator_proto::replicator::v1 as pb;
 
 use super::{
@@ -26,10 +27,7 @@ use super::{
     local_cluster_args::LocalClusterArgs,
     state::{FilledCluster, MODULE, NO_IMAGES, Trials, WRITE_BYTES},
 };
-use crate::{
-    gap::longest_gap,
-    local_cluster::{bundled_module, image_settings, upload},
-};
+use crate::gap::longest_gap;
 
 #[derive(Debug, Args)]
 #[command(

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use clap::Args;
 use replicator_cli::{Failure, output};
 use replicator_cluster::Cluster;
+use replicator_launcher::local_cluster::image_settings;
 
 use super::{
     comparison::Comparison,
     local_cluster_args::LocalClusterArgs,
     state::{FilledCluster, MODULE, NO_IMAGES, Trials, WRITE_BYTES},
 };
-use crate::local_cluster::image_settings;
 
 #[derive(Debug, Args)]
 #[command(after_help = "  replicator bench traps

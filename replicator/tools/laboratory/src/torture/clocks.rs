@@ -1,23 +1,15 @@
-//! The file that changes a node's clock in a torture run, and the check that sessions still expire afterwards.
+//! Checks that sessions still expire after a torture run has changed a node's clock.
 
-use std::{
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use replicator_client::{Error, Session};
-use replicator_cluster::{NodeProcess, PATIENCE};
+use replicator_cluster::PATIENCE;
 
 /// A time to live that is shorter than any cluster allows, which requests the shortest allowed one.
 pub(super) const SHORTEST_TTL: Duration = Duration::from_millis(1);
 /// How long a session may outlive its time to live, because sessions expire only at ticks of the session clock.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(2);
-
-/// The file with the number of seconds by which a node's clock is ahead. Without the file, the clock is right.
-pub(crate) fn file(node: &NodeProcess) -> PathBuf {
-    node.config.with_extension("clock")
-}
 
 /// Waits until an idle session has expired. Each check uses the session, and so extends its life: the time between two
 /// checks grows.

@@ -10,11 +10,12 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use replicator_client::Session;
 use replicator_cluster::{Cluster, NodeProcess, PATIENCE, SmallDisk, wait_until};
+use replicator_launcher::local_cluster::survey;
 use replicator_proto::replicator::v1::{StatusResponse, TransferPrimaryRequest};
 use tokio::process::Command;
 
 use super::{clocks, members, rounds::ACKS_PER_ROUND, run::Run};
-use crate::{gap::longest_gap, local_cluster::survey};
+use crate::gap::longest_gap;
 
 const POLL: Duration = Duration::from_millis(10);
 /// How long after a node's death or a transfer of the primary role an outage may begin.
@@ -304,7 +305,7 @@ impl<'a> FaultInjector<'a> {
         let client = self.run.client().deadline(PATIENCE).build()?;
         self.idle = Some(client.open_session(Some(clocks::SHORTEST_TTL)).await?);
         self.note(format!("move the clock of {} by {ahead_s} s", self.cluster[index].name));
-        Ok(fs::write(clocks::file(&self.cluster[index]), ahead_s.to_string())?)
+        Ok(fs::write(self.cluster[index].clock_file(), ahead_s.to_string())?)
     }
 
     /// Fills the disks of these nodes once. The nodes may use what they free afterwards, and the space that they had
@@ -404,7 +405,7 @@ impl<'a> FaultInjector<'a> {
             self.disks[index].free()?;
         }
         for index in 0..self.cluster.len() {
-            for file in [clocks::file(&self.cluster[index]), flush_delay(&self.cluster[index])] {
+            for file in [self.cluster[index].clock_file(), flush_delay(&self.cluster[index])] {
                 if file.exists() {
                     fs::remove_file(file)?;
                 }

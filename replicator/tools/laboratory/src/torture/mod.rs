@@ -4,7 +4,7 @@
 //! Writers number their requests to the journal module, so that each lost or repeated request is found at the end. A
 //! seed decides which faults are injected and when. It can't decide how the machine schedules its processes in between.
 
-pub(crate) mod clocks;
+mod clocks;
 mod faults;
 mod injector;
 mod limits;
@@ -36,6 +36,10 @@ use replicator_cluster::{
     Cluster, PATIENCE, SmallDisk,
     load::{Application, Runs},
 };
+use replicator_launcher::{
+    cluster_layout::{ClusterLayout, ModeFlags},
+    local_cluster::{self, ClusterRunResult, bundled_module, found_cluster, image_settings, survey, temporary_dir},
+};
 use replicator_node::DIVERGENCE_MESSAGE;
 
 use self::{
@@ -47,12 +51,7 @@ use self::{
     swaps::Swaps,
     writers::Writer,
 };
-use crate::{
-    cluster_layout::{ClusterLayout, ModeFlags},
-    local_cluster::{self, ClusterRunResult, bundled_module, found_cluster, image_settings, survey, temporary_dir},
-    progress,
-    random::SeededRandom,
-};
+use crate::{progress, random::SeededRandom};
 
 /// Without a terminal, one line of progress is printed per this number of rounds.
 const ROUNDS_PER_LINE: u32 = 10;
@@ -198,7 +197,7 @@ pub(crate) async fn run(args: TortureArgs) -> Result<(), Failure> {
     let mut cluster = local_cluster::prepare(&layout, &images, &dir)?;
     if faults.contains(&Fault::Clock) {
         for node in cluster.iter_mut() {
-            node.environment.push((CLOCK_AHEAD.to_owned(), clocks::file(node).display().to_string()));
+            node.environment.push((CLOCK_AHEAD.to_owned(), node.clock_file().display().to_string()));
         }
     }
     if faults.contains(&Fault::SlowDisk) {

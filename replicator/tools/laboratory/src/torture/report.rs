@@ -9,10 +9,10 @@ use replicator_cli::{
     status::ReplicaComparison,
 };
 use replicator_cluster::load::Counts;
+use replicator_launcher::cluster_layout::ClusterLayout;
 use serde_json::{Value, json};
 
 use super::{pauses::Pause, statistics::Statistics, swaps::SwapCounts};
-use crate::cluster_layout::ClusterLayout;
 
 pub(super) struct Report {
     pub(super) seed: u64,

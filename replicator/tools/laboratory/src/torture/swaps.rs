@@ -14,6 +14,7 @@ use replicator_cluster::{
     load::{is_transient, reason},
     wait_until,
 };
+use replicator_launcher::local_cluster::upload;
 use replicator_proto::replicator::v1::{self as pb, admin_service_client::AdminServiceClient};
 use tonic::Status;
 
@@ -21,7 +22,7 @@ use super::{
     operator::{self, DELAY_MS},
     run::Run,
 };
-use crate::{local_cluster::upload, random::SeededRandom};
+use crate::random::SeededRandom;
 
 /// How many spans the module history keeps. A span is a module, and the position from which it was active.
 const HISTORY_SPANS: u64 = 1_024;

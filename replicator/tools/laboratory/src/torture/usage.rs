@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use replicator_cluster::Cluster;
+use replicator_launcher::local_cluster::used_bytes;
 
 use super::run::{Run, Tasks};
-use crate::local_cluster::used_bytes;
 
 /// Interval between two measurements of a node. Images are at least this far apart, so none is missed.
 const PERIOD: Duration = Duration::from_millis(100);

@@ -14,6 +14,7 @@ use anyhow::{Context as _, ensure};
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use futures::future::LocalBoxFuture;
 use replicator_cluster::{free_ports, wait_until};
+use replicator_launcher::local_cluster::bundled_module;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -24,10 +25,7 @@ use super::{
     pipeline::{self, Message, PipelinedConnection},
     processes::{Processes, find_program},
 };
-use crate::{
-    bench::load::{Load, LoadMeasurement, Requests},
-    local_cluster::bundled_module,
-};
+use crate::bench::load::{Load, LoadMeasurement, Requests};
 
 /// Kinds of WebSocket frames.
 const BINARY: u8 = 2;

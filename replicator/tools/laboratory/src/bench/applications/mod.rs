@@ -16,6 +16,7 @@ use replicator_cli::{
     output::{self, Format},
 };
 use replicator_cluster::Cluster;
+use replicator_launcher::local_cluster::{bundled_module, module_beside};
 use replicator_proto::replicator::v1 as pb;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -25,7 +26,6 @@ use super::{
     local_cluster_args::{LocalClusterArgs, NodeSetup},
     state,
 };
-use crate::local_cluster::{bundled_module, module_beside};
 
 /// Enough fuel for a query of some seconds.
 const QUERY_FUEL: u64 = 100_000_000_000;

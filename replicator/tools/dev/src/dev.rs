@@ -19,6 +19,10 @@ use clap::Args;
 use futures::future::join_all;
 use replicator_cli::{Failure, module::upload};
 use replicator_cluster::{Cluster, clear_environment};
+use replicator_launcher::{
+    cluster_layout::ClusterLayout,
+    local_cluster::{self, ClusterRunResult, temporary_dir},
+};
 use tokio::process::Command;
 
 use self::{
@@ -28,10 +32,8 @@ use self::{
     steps::Steps,
     update::{check_module, update},
 };
-use super::{Settings, print_console_address, print_fault, print_introduction, print_line, print_page_address, step};
-use crate::{
-    cluster_layout::ClusterLayout,
-    local_cluster::{self, ClusterRunResult, temporary_dir},
+use crate::demo::{
+    Settings, print_console_address, print_fault, print_introduction, print_line, print_page_address, step,
 };
 
 /// Interval at which the source files and the nodes' logs are checked.

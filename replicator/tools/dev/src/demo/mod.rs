@@ -1,7 +1,6 @@
 //! `replicator demo`: runs a cluster of real processes on this machine, to try out or to watch.
 
 mod chain_story;
-pub(crate) mod dev;
 mod faults;
 mod load;
 mod story;
@@ -29,16 +28,17 @@ use replicator_cli::{
 };
 use replicator_cluster::Cluster;
 use replicator_console::{Console, ConsoleSettings, FaultCall};
+use replicator_launcher::{
+    cluster_layout::ModeFlags,
+    local_cluster::{self, ClusterRunResult, survey, temporary_dir},
+};
 use tokio::sync::mpsc;
 
 use self::{
     faults::FaultControl,
     talk::{Chat, GUEST, PEOPLE},
 };
-use crate::{
-    cluster_layout::ModeFlags,
-    local_cluster::{self, ClusterRunResult, bundled_module, survey, temporary_dir},
-};
+use crate::chat_module;
 
 #[derive(Debug, Args)]
 pub struct DemoArgs {
@@ -66,7 +66,7 @@ pub struct DemoArgs {
 
 /// Settings of a new cluster, in addition to its module.
 #[derive(Debug, Clone, Args)]
-struct Settings {
+pub(crate) struct Settings {
     /// The application's configuration, which is passed to the module
     #[arg(long, value_name = "FILE")]
     app_config: Option<PathBuf>,
@@ -79,18 +79,18 @@ struct Settings {
 
 impl Settings {
     /// Returns the text of `--node-config`.
-    fn node_config(&self) -> anyhow::Result<String> {
+    pub(crate) fn node_config(&self) -> anyhow::Result<String> {
         let Some(file) = &self.node_config else { return Ok(String::new()) };
         fs::read_to_string(file).with_context(|| format!("can't read {}", file.display()))
     }
 
     /// Returns the content of `--app-config`.
-    fn app_config(&self) -> anyhow::Result<Bytes> {
+    pub(crate) fn app_config(&self) -> anyhow::Result<Bytes> {
         Ok(self.app_config.as_deref().map(init::read_app_config).transpose()?.unwrap_or_default().into())
     }
 
     /// Creates the cluster unless the folders of the running nodes contain one.
-    async fn found_running(&self, cluster: &Cluster, module: &Bytes) -> anyhow::Result<()> {
+    pub(crate) async fn found_running(&self, cluster: &Cluster, module: &Bytes) -> anyhow::Result<()> {
         local_cluster::found_running(cluster, module, self.app_config()?, self.limits.clone().into()).await
     }
 }
@@ -100,7 +100,7 @@ pub(crate) async fn run(args: DemoArgs) -> Result<(), Failure> {
         Some(file) => {
             init::read_module(file, Format::Table).map_err(|error| Failure::Usage(format!("{error:#}")))?.into()
         }
-        None => bundled_module("chat")?,
+        None => chat_module("chat")?,
     };
     // Don't use TLS if the module has a web page: a browser would need a certificate to open it.
     let is_for_browsers = (args.stay || !args.script) && matches!(Page::of(&module), Ok(Some(_)));
@@ -183,7 +183,7 @@ impl DemoArgs {
 }
 
 /// Prints the address of the module's web page, if it has one. With TLS, a browser would need a certificate to open it.
-fn print_page_address(cluster: &Cluster, module: &Bytes) {
+pub(crate) fn print_page_address(cluster: &Cluster, module: &Bytes) {
     if let (Ok(Some(_)), None) = (Page::of(module), cluster.tls()) {
         print_line(format_args!("\nIts web page: {}", page_url(cluster)));
     }
@@ -194,18 +194,18 @@ fn page_url(cluster: &Cluster) -> String {
 }
 
 /// Prints a line. Errors are ignored: if standard output is closed, the nodes must still be stopped properly.
-fn print_line(text: impl Display) {
+pub(crate) fn print_line(text: impl Display) {
     let _ = output::print_text(text);
 }
 
 /// Prints a successful step.
-fn step(text: &str) {
+pub(crate) fn step(text: &str) {
     let green = output::paint(AnsiColor::Green);
     print_line(format_args!("{green}✓{green:#} {text}"));
 }
 
 /// Prints a fault that was injected into the cluster.
-fn print_fault(text: &str) {
+pub(crate) fn print_fault(text: &str) {
     let red = output::paint(AnsiColor::Red);
     print_line(format_args!("{red}✗{red:#} {text}"));
 }
@@ -255,7 +255,7 @@ fn suggest_kills(cluster: &Cluster) -> String {
 }
 
 /// Prints the status of the nodes, the suggested commands, and `more`.
-async fn print_introduction(cluster: &Cluster, more: &str) -> anyhow::Result<()> {
+pub(crate) async fn print_introduction(cluster: &Cluster, more: &str) -> anyhow::Result<()> {
     let nodes = survey(cluster).await;
     status::print(&nodes)?;
     let endpoints = cluster.replica_endpoints().join(",");
@@ -301,7 +301,10 @@ fn second_build(module: &Bytes) -> Bytes {
 }
 
 /// Serves a console as long as this process runs, and prints its address.
-async fn print_console_address(cluster: &Cluster, faults: Option<mpsc::Sender<FaultCall>>) -> anyhow::Result<()> {
+pub(crate) async fn print_console_address(
+    cluster: &Cluster,
+    faults: Option<mpsc::Sender<FaultCall>>,
+) -> anyhow::Result<()> {
     let what =
         if faults.is_some() { "see the nodes, and kill them with a button" } else { "see the nodes and the data" };
     let tls = cluster.tls().map(Path::to_owned);
@@ -322,7 +325,7 @@ mod tests {
 
     #[test]
     fn second_build_is_a_valid_module() {
-        let module = bundled_module("chat").unwrap();
+        let module = chat_module("chat").unwrap();
         let second = second_build(&module);
         assert_ne!(upload::hash(&second), upload::hash(&module));
         assert!(matches!(Page::of(&second), Ok(Some(_))), "its sections can be read");

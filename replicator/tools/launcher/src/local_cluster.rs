@@ -1,4 +1,4 @@
-//! Starts and stops the local clusters of `demo`, `dev`, `bench` and `torture`.
+//! Starts and stops a local cluster, and finds the modules that it runs.
 
 use std::{
     fs,
@@ -21,23 +21,18 @@ use replicator_proto::replicator::v1::{self as pb, NodeState};
 use crate::cluster_layout::ClusterLayout;
 
 /// Web pages from this machine may call the nodes, because only this machine can reach them.
-pub(crate) const PAGE_SETTINGS: &str = "allowed_origins = [\"localhost\"]\n";
+pub const PAGE_SETTINGS: &str = "allowed_origins = [\"localhost\"]\n";
 
 /// How many times to try to found a cluster.
 const FOUNDING_TRIES: usize = 3;
 
 /// Prepares nodes that run this program. `settings` are appended to their configurations.
-pub(crate) fn prepare(layout: &ClusterLayout, settings: &str, dir: &Path) -> anyhow::Result<Cluster> {
+pub fn prepare(layout: &ClusterLayout, settings: &str, dir: &Path) -> anyhow::Result<Cluster> {
     prepare_program(&std::env::current_exe()?, layout, settings, dir)
 }
 
 /// Like [`prepare`], for nodes that run `program`.
-pub(crate) fn prepare_program(
-    program: &Path,
-    layout: &ClusterLayout,
-    settings: &str,
-    dir: &Path,
-) -> anyhow::Result<Cluster> {
+pub fn prepare_program(program: &Path, layout: &ClusterLayout, settings: &str, dir: &Path) -> anyhow::Result<Cluster> {
     let settings = PAGE_SETTINGS.to_owned() + &layout.settings() + settings;
     let mut cluster = Cluster::prepare(program, dir, layout.replicas, layout.witnesses, &settings)?;
     if layout.tls {
@@ -48,29 +43,29 @@ pub(crate) fn prepare_program(
 
 /// Returns the path of a new folder in `within`, or else in the system's temporary folder. It is named after the
 /// command, which removes it at the end.
-pub(crate) fn temporary_dir(within: Option<&Path>, command: &str) -> PathBuf {
+pub fn temporary_dir(within: Option<&Path>, command: &str) -> PathBuf {
     let folder = format!("replicator-{command}-{}", std::process::id());
     within.map_or_else(std::env::temp_dir, Path::to_owned).join(folder)
 }
 
 /// Returns the settings for images: the amount of log between two images in bytes, at least 64 KiB, and the rate limit
 /// for sending images to peers.
-pub(crate) fn image_settings(log_bytes: u64, transfer_bytes_per_sec: Option<NonZeroU64>) -> String {
+pub fn image_settings(log_bytes: u64, transfer_bytes_per_sec: Option<NonZeroU64>) -> String {
     let rate = transfer_bytes_per_sec.map(|rate| format!("transfer_bytes_per_sec = {rate}\n"));
     format!("\n[images]\nlog_bytes = {log_bytes}\n{}", rate.unwrap_or_default())
 }
 
 /// The result of work on a cluster. The nodes are stopped by now.
-pub(crate) struct ClusterRunResult<T> {
-    pub(crate) result: anyhow::Result<T>,
+pub struct ClusterRunResult<T> {
+    pub result: anyhow::Result<T>,
     /// Whether a signal from the user or the system has ended the work.
-    pub(crate) is_interrupted: bool,
+    pub is_interrupted: bool,
     /// Names of the nodes that ended unexpectedly.
-    pub(crate) unexpected_exits: Vec<String>,
+    pub unexpected_exits: Vec<String>,
 }
 
 /// Runs `work` until it ends or a signal arrives, and then stops the nodes.
-pub(crate) async fn run_on_cluster<T>(
+pub async fn run_on_cluster<T>(
     cluster: &mut Cluster,
     work: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<T>,
 ) -> ClusterRunResult<T> {
@@ -84,12 +79,12 @@ pub(crate) async fn run_on_cluster<T>(
 }
 
 /// Starts the nodes, and creates the cluster unless their folders contain one.
-pub(crate) async fn found_cluster(cluster: &mut Cluster, module: &Bytes) -> anyhow::Result<()> {
+pub async fn found_cluster(cluster: &mut Cluster, module: &Bytes) -> anyhow::Result<()> {
     found_with(cluster, module, Bytes::new(), pb::Limits::default()).await
 }
 
 /// Like [`found_cluster`], with an application configuration and with limits.
-pub(crate) async fn found_with(
+pub async fn found_with(
     cluster: &mut Cluster,
     module: &Bytes,
     config: Bytes,
@@ -100,12 +95,7 @@ pub(crate) async fn found_with(
 }
 
 /// Like [`found_with`], for nodes that are already running.
-pub(crate) async fn found_running(
-    cluster: &Cluster,
-    module: &Bytes,
-    config: Bytes,
-    limits: pb::Limits,
-) -> anyhow::Result<()> {
+pub async fn found_running(cluster: &Cluster, module: &Bytes, config: Bytes, limits: pb::Limits) -> anyhow::Result<()> {
     let first = cluster.status(0).await?;
     if first.cluster_id.is_empty() && first.state() != NodeState::Checking {
         let client = cluster.builder().endpoints(cluster.endpoints()).build()?;
@@ -124,30 +114,33 @@ pub(crate) async fn found_running(
     Ok(())
 }
 
-pub(crate) async fn survey(cluster: &Cluster) -> Vec<NodeSurvey> {
+pub async fn survey(cluster: &Cluster) -> Vec<NodeSurvey> {
     status::survey(cluster.observer(), &cluster.endpoints()).await
 }
 
 /// Uploads a module to a node. Returns the hashes of the active module and of the uploaded one.
-pub(crate) async fn upload(client: &Client, endpoint: &str, module: Bytes) -> anyhow::Result<(Bytes, Bytes)> {
+pub async fn upload(client: &Client, endpoint: &str, module: Bytes) -> anyhow::Result<(Bytes, Bytes)> {
     let running = client.status(endpoint, false).await?.module_sha256;
     let uploaded = module::upload::send(&mut client.admin(endpoint).await?, module, &ProgressBar::hidden()).await;
     Ok((running, uploaded.map_err(|status| anyhow!("{}", status.message()))?.sha256))
 }
 
-/// Modules that are part of this program, so that the demo works without any other files. `make carried` updates them.
-const BUNDLED_MODULES: [(&str, &[u8]); 2] =
-    [("chat", include_bytes!("../generated/chat.wasm")), ("chat-v1", include_bytes!("../generated/chat-v1.wasm"))];
+/// Names and contents of modules that are part of the program.
+pub type EmbeddedModules = &'static [(&'static str, &'static [u8])];
 
-/// Returns the module called `name`: from a file that was built or installed next to this program, or else from the
-/// program itself.
-pub(crate) fn bundled_module(name: &str) -> anyhow::Result<Bytes> {
+/// Returns the module called `name` that was built or installed next to this program.
+pub fn bundled_module(name: &str) -> anyhow::Result<Bytes> {
+    bundled_module_or(name, &[])
+}
+
+/// Returns the module called `name`: from a file that was built or installed next to this program, or else from
+/// `embedded`.
+pub fn bundled_module_or(name: &str, embedded: EmbeddedModules) -> anyhow::Result<Bytes> {
     let here = std::env::current_exe().context("can't tell where this program is")?;
     if let Some(module) = module_beside(&here, name)? {
         return Ok(module);
     }
-    let carried =
-        BUNDLED_MODULES.iter().find(|(carried, _)| *carried == name).map(|(_, module)| Bytes::from_static(module));
+    let carried = embedded.iter().find(|(carried, _)| *carried == name).map(|(_, module)| Bytes::from_static(module));
     carried.ok_or_else(|| {
         anyhow!(
             "{name}.wasm is not beside this program (looked in {}); run `make`, or give --module",
@@ -157,7 +150,7 @@ pub(crate) fn bundled_module(name: &str) -> anyhow::Result<Bytes> {
 }
 
 /// Returns the module called `name`, if it was built or installed next to `program`.
-pub(crate) fn module_beside(program: &Path, name: &str) -> anyhow::Result<Option<Bytes>> {
+pub fn module_beside(program: &Path, name: &str) -> anyhow::Result<Option<Bytes>> {
     let files = module_folders(program).map(|folder| folder.join(format!("{name}.wasm")));
     files.iter().find(|file| file.is_file()).map(|file| Ok(init::read(file)?.into())).transpose()
 }
@@ -169,7 +162,7 @@ fn module_folders(program: &Path) -> [PathBuf; 3] {
 
 /// Returns the disk space used by the files in a folder. Files that appear or disappear meanwhile may or may not be
 /// counted.
-pub(crate) fn used_bytes(folder: &Path) -> u64 {
+pub fn used_bytes(folder: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(folder) else { return 0 };
     let used = |entry: fs::DirEntry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => used_bytes(&entry.path()),

@@ -12,7 +12,6 @@ use tokio::{
 };
 
 use super::{load::Load, print_fault, step};
-use crate::torture::clocks;
 
 /// How long a dead node stays dead.
 const DEAD: Duration = Duration::from_secs(5);
@@ -22,7 +21,7 @@ const ORDERS_MAX: usize = 16;
 /// Prepares nodes so that a console can cause every fault. None of them may run yet.
 pub(super) async fn prepare(cluster: &mut Cluster) -> anyhow::Result<()> {
     for node in cluster.iter_mut() {
-        node.environment.push((CLOCK_AHEAD.to_owned(), clocks::file(node).display().to_string()));
+        node.environment.push((CLOCK_AHEAD.to_owned(), node.clock_file().display().to_string()));
     }
     cluster.link_by_proxies().await
 }
@@ -110,7 +109,7 @@ impl FaultControl {
         }
         if let Some(ahead_s) = order.clock_ahead_s {
             ensure!(node.link.is_some(), "the nodes of a demo with --data-dir keep the machine's time");
-            fs::write(clocks::file(node), ahead_s.to_string())?;
+            fs::write(node.clock_file(), ahead_s.to_string())?;
             faults.clock_ahead_s = ahead_s;
         }
         Ok(())

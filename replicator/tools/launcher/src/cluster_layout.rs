@@ -8,7 +8,7 @@ use replicator_node::config::{Mode, NODES_MAX, PersistOrder};
 
 /// Flags for the replication mode of a cluster on this machine.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct ModeFlags {
+pub struct ModeFlags {
     /// The replication mode
     #[arg(long, value_enum, value_name = "MODE", default_value_t)]
     mode: Mode,
@@ -22,18 +22,18 @@ pub(crate) struct ModeFlags {
 
 /// The nodes of a cluster, and the settings that they have in common.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ClusterLayout {
-    pub(crate) replicas: usize,
-    pub(crate) witnesses: usize,
+pub struct ClusterLayout {
+    pub replicas: usize,
+    pub witnesses: usize,
     mode: Mode,
     persist_order: PersistOrder,
     /// Whether nodes and clients use TLS with certificates.
-    pub(crate) tls: bool,
+    pub tls: bool,
 }
 
 impl ModeFlags {
     /// The layout of a cluster with this number of replicas.
-    pub(crate) fn layout(&self, replicas: usize) -> Result<ClusterLayout, Failure> {
+    pub fn layout(&self, replicas: usize) -> Result<ClusterLayout, Failure> {
         let Self { mode, persist_order, witnesses } = *self;
         let witnesses = witnesses.unwrap_or(match mode {
             Mode::Majority => 0,
@@ -52,31 +52,31 @@ impl ModeFlags {
 
 impl ClusterLayout {
     /// A majority cluster without TLS.
-    pub(crate) fn majority(replicas: usize) -> Self {
+    pub fn majority(replicas: usize) -> Self {
         Self { replicas, witnesses: 0, mode: Mode::Majority, persist_order: PersistOrder::default(), tls: false }
     }
 
     /// The same layout, with or without TLS.
-    pub(crate) const fn with_tls(self, tls: bool) -> Self {
+    pub const fn with_tls(self, tls: bool) -> Self {
         Self { tls, ..self }
     }
 
-    pub(crate) fn is_chain(&self) -> bool {
+    pub fn is_chain(&self) -> bool {
         self.mode == Mode::Chain
     }
 
     /// The number of replicas and witnesses.
-    pub(crate) const fn nodes(&self) -> usize {
+    pub const fn nodes(&self) -> usize {
         self.replicas + self.witnesses
     }
 
     /// How many nodes may be dead at once while the others go on.
-    pub(crate) const fn deaths_survived(&self) -> usize {
+    pub const fn deaths_survived(&self) -> usize {
         self.nodes().saturating_sub(1) / 2
     }
 
     /// The settings of the replication mode, which are appended to every node's configuration.
-    pub(crate) fn settings(&self) -> String {
+    pub fn settings(&self) -> String {
         match self.mode {
             Mode::Majority => String::new(),
             Mode::Chain => format!("mode = \"chain\"\n\n[chain]\npersist_order = \"{}\"\n", self.order()),
@@ -84,7 +84,7 @@ impl ClusterLayout {
     }
 
     /// The flags that select this layout.
-    pub(crate) fn flags(&self) -> String {
+    pub fn flags(&self) -> String {
         let Self { replicas, witnesses, mode, tls, .. } = self;
         let tls = if *tls { " --tls" } else { "" };
         match mode {

@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use replicator_cli::chain;
 use replicator_cluster::{Cluster, PATIENCE};
+use replicator_launcher::local_cluster::{found_cluster, survey};
 use replicator_proto::replicator::v1::NodeState;
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
     swap,
     talk::{Chat, Conversation},
 };
-use crate::local_cluster::{bundled_module, found_cluster, survey};
+use crate::chat_module;
 
 /// Messages in each part of the script. Nodes die after a third of them.
 const MESSAGES: usize = 60;
@@ -30,7 +31,7 @@ pub(super) async fn play(cluster: &mut Cluster, second: &Bytes) -> anyhow::Resul
         "A chat on a chain of {replicas} replicas with {} witnesses, and what happens when nodes die, and when its program is replaced.",
         cluster.len() - replicas
     ));
-    found_cluster(cluster, &bundled_module(FIRST)?).await?;
+    found_cluster(cluster, &chat_module(FIRST)?).await?;
     step("the nodes run and have founded a cluster");
     print_chain(cluster, replicas).await?;
     chat.log_in().await?;
