@@ -150,14 +150,15 @@ fn typescript_client_books_each_seat_once() {
         // The tests of the library and of the service worker, and the types in the library's comments.
         let tests = programs.dir.join("test");
         fs::create_dir(&tests)?;
-        for file in fs::read_dir(source().join("replicator/tools/clients/typescript/test"))? {
+        for file in fs::read_dir(source().join("replicator/tools/codegen/libraries/typescript/test"))? {
             let file = file?.path();
             fs::copy(&file, tests.join(file.file_name().context("a name")?))?;
         }
         fs::copy(source().join("replicator/web/src/http/pages/worker.js"), programs.dir.join("worker.js"))?;
         compile(programs.interpreter()?, &["--test", &tests.display().to_string()], &[]).await?;
-        let [compiler, library] = [typescript_compiler(), source().join("replicator/tools/clients/typescript")]
-            .map(|path| path.display().to_string());
+        let [compiler, library] =
+            [typescript_compiler(), source().join("replicator/tools/codegen/libraries/typescript")]
+                .map(|path| path.display().to_string());
         compile(programs.interpreter()?, &[&compiler, "--project", &library], &[]).await?;
         holds(s, &programs).await
     });
@@ -170,7 +171,7 @@ fn go_client_books_each_seat_once() {
         let programs = build(s, "go", &["answers", "check", "watch"]).await?;
         // The library's own tests.
         let package = programs.dir.parent().context("a folder")?;
-        let test = fs::read_to_string(source().join("replicator/tools/clients/go/replicator_test.go"))?;
+        let test = fs::read_to_string(source().join("replicator/tools/codegen/libraries/go/replicator_test.go"))?;
         fs::write(package.join("replicator_test.go"), test.replacen("package replicator", "package hall", 1))?;
         compile(Path::new("bash"), &["-c", &format!("cd '{}' && go test .", package.display())], &[]).await?;
         understands_answers(&programs).await?;

@@ -22,7 +22,7 @@ struct Example {
 
 impl Example {
     fn start(python: &Path, endpoints: &str, tls: Option<&Path>, times: usize) -> Result<Self> {
-        let script = source().join("replicator/tools/clients/python/client.py").display().to_string();
+        let script = source().join("replicator/tools/codegen/libraries/python/client.py").display().to_string();
         let times = times.to_string();
         // Limits the speed, so that some requests are left after the nodes have been killed and restarted.
         let tls = tls.map(|tls| tls.display().to_string());

@@ -3,7 +3,7 @@
 pub mod activate;
 mod build;
 mod check;
-pub mod client;
+mod client;
 pub mod diff;
 pub mod losses;
 mod new;

@@ -11,9 +11,10 @@ use std::{
 use anyhow::Context as _;
 use clap::Args;
 use include_dir::{Dir, include_dir};
+use replicator_codegen::{self as codegen, rust::KEYWORDS};
 use serde_json::json;
 
-use super::{client, quoted};
+use super::quoted;
 use crate::{Failure, Output, interface::Interface};
 
 #[derive(Debug, Args)]
@@ -49,13 +50,6 @@ const NAME_BYTES_MAX: usize = 64;
 /// Names that cargo doesn't accept for a package, or that conflict with another crate.
 const TAKEN: [&str; 10] =
     ["test", "core", "std", "alloc", "proc_macro", "proc-macro", "statemachine", "service", "build", "deps"];
-#[rustfmt::skip]
-pub(super) const KEYWORDS: [&str; 51] = [
-    "abstract", "as", "async", "await", "become", "box", "break", "const", "continue", "crate", "do", "dyn", "else", "enum", "extern", "false",
-    "final", "fn", "for", "gen", "if", "impl", "in", "let", "loop", "macro", "match", "mod", "move", "mut", "override", "priv", "pub", "ref",
-    "return", "self", "static", "struct", "super", "trait", "true", "try", "type", "typeof", "unsafe", "unsized", "use", "virtual", "where",
-    "while", "yield",
-];
 
 const LICENSES: [(&str, &str); 2] = [
     ("LICENSE-APACHE", include_str!("../../../../../LICENSE-APACHE")),
@@ -236,7 +230,7 @@ fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, template: &Te
     };
     let interface =
         template.interface.map(|text| Interface::read(&text.replace("{name}", name))).transpose()?.flatten();
-    let service = interface.as_ref().map(client::service_name).unwrap_or_default();
+    let service = interface.as_ref().map(codegen::service_name).unwrap_or_default();
     let filled = |text: &str| {
         let text = text.replace("{name}", name).replace("{Service}", &service);
         text.replace("{wasm}", wasm).replace("{dependencies}", &dependencies)
@@ -246,7 +240,7 @@ fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, template: &Te
     write(&folder.join("clippy.toml"), include_str!("../../../../../statemachine/examples/clippy.toml"))?;
     write(&folder.join(".gitignore"), include_str!("template/gitignore"))?;
     if let Some(interface) = &interface {
-        client::write(&folder.join("web/client"), &client::of_page(interface))?;
+        codegen::write(&folder.join("web/client"), &codegen::of_page(interface))?;
         write(&folder.join("vite.config.mjs"), include_str!("template/vite.config.mjs"))?;
     }
     if sdk.is_some() {

@@ -3,12 +3,13 @@
 use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context as _, anyhow};
+use replicator_codegen as codegen;
 use replicator_machine::{Halt, precompile};
 use replicator_typescript::TYPES_FOLDER;
 pub use replicator_typescript::{Builder, Built, MAIN_FILE, Project};
 use serde_json::json;
 
-use super::{client, quoted, web};
+use super::{quoted, web};
 use crate::{Failure, Output, interface::Interface, output};
 
 /// The files of a new service.
@@ -60,14 +61,14 @@ pub fn is_types(folder: &Path) -> bool {
 
 fn write_types(builder: &Builder, folder: &Path) -> anyhow::Result<()> {
     let files: Vec<_> = builder.types()?.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
-    client::write(&folder.join(TYPES_FOLDER), &files)
+    codegen::write(&folder.join(TYPES_FOLDER), &files)
 }
 
 /// Writes the page's client, and returns the name of its class.
 fn write_client(built: &Built, page: &Path) -> anyhow::Result<String> {
     let interface = Interface::of(&built.module)?.context("the engine describes every service")?;
-    client::write(&page.join("client"), &client::of_page(&interface))?;
-    Ok(client::service_name(&interface))
+    codegen::write(&page.join("client"), &codegen::of_page(&interface))?;
+    Ok(codegen::service_name(&interface))
 }
 
 /// Fills the empty folder of `replicator module new --typescript`. Removes it if that fails.
@@ -96,7 +97,7 @@ The service is {MAIN_FILE}.",
 fn fill(folder: &Path, name: &str) -> anyhow::Result<()> {
     let write_template = |class: &str| {
         let filled = |text: &str| text.replace("{name}", name).replace("{Service}", class);
-        client::write(folder, &TEMPLATE.map(|(file, text)| (file.to_owned(), filled(text))))
+        codegen::write(folder, &TEMPLATE.map(|(file, text)| (file.to_owned(), filled(text))))
     };
     write_template("")?;
     let spinner = output::bar("compiling the engine for TypeScript, once on this computer", 0, "{prefix} {spinner}");

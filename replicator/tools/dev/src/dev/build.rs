@@ -11,12 +11,10 @@ use bytes::Bytes;
 use replicator_cli::{
     Failure, init,
     interface::Interface,
-    module::{
-        client,
-        typescript::{self, Builder, MAIN_FILE, Project, is_client},
-    },
+    module::typescript::{self, Builder, MAIN_FILE, Project, is_client},
     output::Format,
 };
+use replicator_codegen as codegen;
 use replicator_web::page;
 use serde_json::Value;
 use tokio::process::Command;
@@ -115,7 +113,7 @@ async fn build_crate(folder: &Path, running: Option<&Bytes>) -> anyhow::Result<B
     let mut written = WatchedFiles::default();
     for client in clients {
         written.add(&client);
-        client::write(&client, &client::of_page(&interface))?;
+        codegen::write(&client, &codegen::of_page(&interface))?;
     }
     if written.have_changed() { build().await } else { Ok(built) }
 }

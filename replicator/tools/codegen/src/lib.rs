@@ -1,107 +1,30 @@
-//! `replicator module client`: writes a typed client of a service, in one of four languages.
+//! Generates a typed client of a service, in one of four languages.
 //!
-//! `proto` has a library for each language, which does everything but the types. It is copied next to the generated
-//! types, so that the client doesn't depend on any package of this project.
+//! `libraries/` has a library for each language, which does everything but the types. It is copied next to the
+//! generated types, so that the client doesn't depend on any package of this project.
 
-mod go;
-mod python;
-mod rust;
+pub mod go;
+pub mod python;
+pub mod rust;
 mod types;
-mod typescript;
+pub mod typescript;
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, anyhow};
-use clap::{Args, ValueEnum};
-use serde_json::json;
+use anyhow::Context as _;
+use replicator_web::interface::Interface;
 
-use crate::{
-    ClusterArgs, Failure, init,
-    interface::{self, Interface},
-};
-
-#[derive(Debug, Args)]
-#[command(
-    mut_arg("endpoints", |arg| arg.required(false).help("Client addresses of one or more nodes of a running cluster")),
-    mut_arg("tls", |arg| arg.help("Your certificate, if the nodes require one")),
-    after_help = "The client uses HTTP, unless --grpc is given. An earlier client in the same folder is overwritten.
-
-Examples:
-  replicator module client --lang typescript hall.wasm
-  replicator module client --lang python --endpoints 127.0.0.1:7101 --dir clients/python"
-)]
-pub struct ClientArgs {
-    /// The service's module. Default: the active module of the cluster at --endpoints
-    #[arg(value_name = "FILE.wasm", required_unless_present = "endpoints")]
-    module: Option<PathBuf>,
-    /// Language of the generated client
-    #[arg(long, value_enum)]
-    lang: Language,
-    /// The folder to write the client to. Default: APP-client
-    #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
-    /// Generate a Rust client with asynchronous methods, which uses gRPC. REPLICATOR is a checkout of replicator, or
-    /// the URL of its Git repository: the client needs the crate replicator-client
-    #[arg(long, value_name = "REPLICATOR")]
-    grpc: Option<String>,
-    #[command(flatten)]
-    cluster: ClusterArgs,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Language {
-    Typescript,
-    Python,
-    Rust,
-    Go,
-}
-
-pub(super) async fn run(args: ClientArgs) -> Result<(), Failure> {
-    let interface = match &args.module {
-        Some(module) => Interface::of(&init::read_module(module, args.cluster.format())?)?,
-        None => interface::fetch_interface(&args.cluster.client()?).await?,
-    };
-    let interface = interface.ok_or_else(|| {
-        anyhow!(
-            "this module doesn't say which methods it has: the crate `service` has it say so, or see docs/reference/guest-abi.md"
-        )
-    })?;
-    let files = match (args.lang, &args.grpc) {
-        (Language::Rust, Some(replicator)) => rust::grpc_files(&interface, replicator),
-        (_, Some(_)) => return Err(Failure::Usage("--grpc is for clients in Rust only".to_owned())),
-        (Language::Typescript, None) => typescript::files(&interface),
-        (Language::Python, None) => python::files(&interface),
-        (Language::Rust, None) => rust::files(&interface),
-        (Language::Go, None) => go::files(&interface),
-    };
-    let dir = args.dir.unwrap_or_else(|| format!("{}-client", interface.app).into());
-    check_folder(&dir, &files)?;
-    write(&dir, &files)?;
-    let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
-    let json =
-        json!({ "dir": dir.display().to_string(), "files": names, "app": interface.app, "version": interface.version });
-    args.cluster.print(json, || {
-        format!("wrote a client of {} {} to {}: {}", interface.app, interface.version, dir.display(), names.join(", "))
-    })
-}
-
-/// Refuses to overwrite files that don't belong to a generated client. The folder has a client if it contains a generated
-/// first file, the second of `files` if that is the library, or the files of an earlier release.
-fn check_folder(dir: &Path, files: &[(String, String)]) -> Result<(), Failure> {
+/// Returns a file that `files` would overwrite, unless the folder has a generated client. It has one if it contains a
+/// generated first file, the second of `files` if that is the library, or the files of an earlier release.
+pub fn foreign_file(dir: &Path, files: &[(String, String)]) -> Option<PathBuf> {
     let is_there = |name: &str| dir.join(name).exists();
     let has_library = files[1].0 != "Cargo.toml" && is_there(&files[1].0);
     let is_client =
         has_library || is_generated(&dir.join(&files[0].0)) || typescript::OUTDATED.into_iter().all(is_there);
-    match files.iter().find(|(name, _)| is_there(name)).filter(|_| !is_client) {
-        None => Ok(()),
-        Some((other, _)) => Err(Failure::Usage(format!(
-            "{} is there already, and of no client: give another folder with --dir",
-            dir.join(other).display()
-        ))),
-    }
+    files.iter().find(|(name, _)| is_there(name)).filter(|_| !is_client).map(|(name, _)| dir.join(name))
 }
 
 /// Writes the files of a client. Unchanged files aren't written, so that build tools don't process them again.
@@ -170,7 +93,7 @@ fn comment(text: &str, first: &str, next: &str, end: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -398,12 +321,11 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             let own = folder.path().join("Cargo.toml");
             fs::write(&own, "mine").unwrap();
-            let refused = check_folder(folder.path(), &files);
-            assert!(matches!(refused, Err(Failure::Usage(told)) if told.contains("Cargo.toml")));
+            assert_eq!(foreign_file(folder.path(), &files).as_ref(), Some(&own));
             assert_eq!(fs::read_to_string(&own).unwrap(), "mine");
             fs::remove_file(&own).unwrap();
             for _ in 0..2 {
-                assert!(check_folder(folder.path(), &files).is_ok());
+                assert!(foreign_file(folder.path(), &files).is_none());
                 write(folder.path(), &files).unwrap();
             }
         }
@@ -431,7 +353,7 @@ mod tests {
             fs::write(file, "old").unwrap();
         }
         let files = typescript::files(&interface());
-        assert!(check_folder(folder.path(), &files).is_ok());
+        assert!(foreign_file(folder.path(), &files).is_none());
         write(folder.path(), &files).unwrap();
         assert!(!outdated.iter().any(|file| file.exists()) && folder.path().join("index.d.ts").exists());
     }

@@ -11,12 +11,19 @@ use super::{
         is_recursive_alias, named_types, parse_type, watch_function_name,
     },
 };
-use crate::module::new::KEYWORDS;
 
-const BASE: &str = include_str!("../../../../clients/rust/replicator.rs");
+/// Words that Rust reserves.
+#[rustfmt::skip]
+pub const KEYWORDS: [&str; 51] = [
+    "abstract", "as", "async", "await", "become", "box", "break", "const", "continue", "crate", "do", "dyn", "else", "enum", "extern", "false",
+    "final", "fn", "for", "gen", "if", "impl", "in", "let", "loop", "macro", "match", "mod", "move", "mut", "override", "priv", "pub", "ref",
+    "return", "self", "static", "struct", "super", "trait", "true", "try", "type", "typeof", "unsafe", "unsized", "use", "virtual", "where",
+    "while", "yield",
+];
+const BASE: &str = include_str!("../libraries/rust/replicator.rs");
 const DERIVES: &str = "#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]\n";
 
-pub(super) fn files(interface: &Interface) -> Vec<(String, String)> {
+pub fn files(interface: &Interface) -> Vec<(String, String)> {
     let manifest = format!(
         "[package]\nname = \"{}-client\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n[dependencies]\nserde = {{ version = \"1\", features = [\"derive\"] }}\n\
          serde_json = {{ version = \"1\", features = [\"raw_value\"] }}\nrand = \"0.9\"\n\
@@ -34,7 +41,7 @@ pub(super) fn files(interface: &Interface) -> Vec<(String, String)> {
 
 /// Returns the files of an asynchronous client, which uses the crate `replicator-client`. `library` is the folder of a
 /// checkout that contains the crate, or the URL of its Git repository.
-pub(super) fn grpc_files(interface: &Interface, library: &str) -> Vec<(String, String)> {
+pub fn grpc_files(interface: &Interface, library: &str) -> Vec<(String, String)> {
     let source = match Path::new(library).canonicalize() {
         Ok(checkout) => format!("path = {:?}", checkout.join("replicator/tools/client").display().to_string()),
         Err(_) => format!("git = {library:?}"),

@@ -12,9 +12,9 @@ use super::{
     },
 };
 
-const BASE: &str = include_str!("../../../../clients/go/replicator.go");
+const BASE: &str = include_str!("../libraries/go/replicator.go");
 
-pub(super) fn files(interface: &Interface) -> Vec<(String, String)> {
+pub fn files(interface: &Interface) -> Vec<(String, String)> {
     let package: String = interface.app.chars().filter(char::is_ascii_alphanumeric).collect();
     let base = BASE
         .replace("\npackage replicator\n", &format!("\npackage {package}\n"))

@@ -11,7 +11,7 @@ use super::types::{
 
 /// Part of the first lines of each generated file.
 pub(super) const MARK: &str = "Made by `replicator module client`";
-const BASE: &str = include_str!("../../../../clients/python/replicator_http.py");
+const BASE: &str = include_str!("../libraries/python/replicator_http.py");
 
 #[rustfmt::skip]
 const KEYWORDS: [&str; 35] = [
@@ -22,7 +22,7 @@ const KEYWORDS: [&str; 35] = [
 /// Names that the generated class itself needs, so that a method of the service can't have them.
 const OURS: [&str; 7] = ["at", "attempt", "deadline", "endpoints", "events", "headers", "tls"];
 
-pub(super) fn files(interface: &Interface) -> Vec<(String, String)> {
+pub fn files(interface: &Interface) -> Vec<(String, String)> {
     let package = interface.app.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let in_package = |name: &str| format!("{package}/{name}");
     let settings = format!(

@@ -11,24 +11,24 @@ use super::{
 
 /// Files that are the same in each client. The first one marks a folder that contains a client.
 const LIBRARY: [(&str, &str); 12] = [
-    ("replicator.d.ts", include_str!("../../../../clients/typescript/replicator.d.ts")),
-    ("replicator.js", include_str!("../../../../clients/typescript/replicator.js")),
-    ("accounts.d.ts", include_str!("../../../../clients/typescript/accounts.d.ts")),
-    ("accounts.js", include_str!("../../../../clients/typescript/accounts.js")),
-    ("connection.js", include_str!("../../../../clients/typescript/connection.js")),
-    ("endpoints.js", include_str!("../../../../clients/typescript/endpoints.js")),
-    ("events.js", include_str!("../../../../clients/typescript/events.js")),
-    ("exchange.js", include_str!("../../../../clients/typescript/exchange.js")),
-    ("json.js", include_str!("../../../../clients/typescript/json.js")),
-    ("stream.js", include_str!("../../../../clients/typescript/stream.js")),
-    ("subscriptions.js", include_str!("../../../../clients/typescript/subscriptions.js")),
-    ("tabs.js", include_str!("../../../../clients/typescript/tabs.js")),
+    ("replicator.d.ts", include_str!("../libraries/typescript/replicator.d.ts")),
+    ("replicator.js", include_str!("../libraries/typescript/replicator.js")),
+    ("accounts.d.ts", include_str!("../libraries/typescript/accounts.d.ts")),
+    ("accounts.js", include_str!("../libraries/typescript/accounts.js")),
+    ("connection.js", include_str!("../libraries/typescript/connection.js")),
+    ("endpoints.js", include_str!("../libraries/typescript/endpoints.js")),
+    ("events.js", include_str!("../libraries/typescript/events.js")),
+    ("exchange.js", include_str!("../libraries/typescript/exchange.js")),
+    ("json.js", include_str!("../libraries/typescript/json.js")),
+    ("stream.js", include_str!("../libraries/typescript/stream.js")),
+    ("subscriptions.js", include_str!("../libraries/typescript/subscriptions.js")),
+    ("tabs.js", include_str!("../libraries/typescript/tabs.js")),
 ];
 /// Files that earlier releases generated. They must be deleted, because TypeScript would prefer them to the `.d.ts`
 /// files.
 pub(super) const OUTDATED: [&str; 2] = ["index.ts", "replicator.ts"];
 
-pub(super) fn files(interface: &Interface) -> Vec<(String, String)> {
+pub fn files(interface: &Interface) -> Vec<(String, String)> {
     let app = &interface.app;
     let package = serde_json::json!({
         "name": format!("{app}-client"), "version": interface.version, "type": "module", "main": "index.js", "types": "index.d.ts",

@@ -6,7 +6,7 @@ request with the same number if no response arrives, send queries, and resume su
 must run the counter module (statemachine/examples/counter):
 
     pip install grpcio grpcio-tools
-    replicator/tools/clients/python/client.py 127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
+    replicator/tools/codegen/libraries/python/client.py 127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
 
 Kill nodes while it runs: as long as a majority is running, it continues, counts nothing twice, and misses no event.
 """
@@ -24,7 +24,7 @@ from typing import Any
 import grpc
 
 # Compiles the .proto file at runtime. A larger program would generate its code with `python -m grpc_tools.protoc`.
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[4] / "proto"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[5] / "proto"))
 messages: Any
 services: Any
 messages, services = grpc.protos_and_services("replicator/v1/client.proto")
