@@ -3,6 +3,8 @@
 //! Commands print tables for people, or JSON with `-o json`. Exit codes: 0 success, 1 failure, 2 wrong usage, 3
 //! disagreement between replicas or runs, or damage.
 
+mod help;
+
 use std::{
     env,
     ffi::{OsStr, OsString},
@@ -107,7 +109,7 @@ pub fn main(environment: Environment) -> ExitCode {
 
 /// Parses a command line. `variable` returns the value of an environment variable.
 fn parse(line: Vec<OsString>, variable: fn(&OsStr) -> Option<OsString>) -> Result<Cli, clap::Error> {
-    let mut command = with_plain_variables(Cli::command(), variable);
+    let mut command = with_plain_variables(help::with_groups(Cli::command()), variable);
     let found = command.try_get_matches_from_mut(&line);
     let parsed = found.and_then(|found| Cli::from_arg_matches(&found).map_err(|error| error.format(&mut command)));
     parsed.map_err(|mut error| {

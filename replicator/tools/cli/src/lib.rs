@@ -94,8 +94,7 @@ pub enum Command {
     Fetches(fetches::FetchesArgs),
     /// List the timers of a service, with their failures, or end one
     Timers(timers::TimersArgs),
-    /// Switch the cluster to the wasm engine of this program. All replicas stop at the same log index, and continue
-    /// after a restart
+    /// Check whether the cluster has this program's wasm engine. If not, and you confirm, stop all replicas to switch
     Upgrade(upgrade::UpgradeArgs),
     /// Create and list images of a node's state, save one as a snapshot file, and restore it into a new cluster
     #[command(subcommand)]
