@@ -32,6 +32,7 @@ mod pages;
 mod power;
 mod python;
 mod quarantine;
+mod readme;
 mod reads_and_events;
 mod recover;
 mod resume;
