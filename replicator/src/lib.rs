@@ -23,7 +23,7 @@ use replicator_environment::{Environment, build_runtime};
 use replicator_terminal::with_plain_variables;
 use tokio::runtime::{Builder, Runtime};
 
-/// Version, commit time and commit of this program, such as `0.5.0-20260102030405-3ba8a200`. Only the version if it was
+/// Version, commit time and commit of this program, such as `0.6.0-20260102030405-3ba8a200`. Only the version if it was
 /// built without git.
 const BUILD: &str = env!("REPLICATOR_BUILD");
 

@@ -1,7 +1,7 @@
 //! The application's own accounts, for users who have no OpenID Connect provider.
 //!
 //! The state has a public key for each account. The browser derives the key pair from the password
-//! (`replicator/tools/clients/typescript/accounts.js`), so the password never leaves it.
+//! (`replicator/tools/codegen/libraries/typescript/accounts.js`), so the password never leaves it.
 //!
 //! A browser first gets a login secret from its node, and so becomes the user `login:HASH`. Then it signs this name
 //! with the account's key, and the login stands for the account from then on. The log, images and backups have only
