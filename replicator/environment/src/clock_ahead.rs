@@ -36,13 +36,17 @@ mod tests {
     fn clock_is_shifted_while_the_file_exists() {
         let file = std::env::temp_dir().join(format!("replicator-clock-ahead-{}", std::process::id()));
         let clock = Environment::real().with_clock_ahead(file.clone()).clock;
-        let differs_s = || (clock.now_us() - Environment::real().clock.now_us() + 500_000).div_euclid(1_000_000);
-        assert_eq!(differs_s(), 0);
+        let real = Environment::real().clock;
+        let assert_ahead = |ahead_s: i64| {
+            let (before, shifted, after) = (real.now_us(), clock.now_us(), real.now_us());
+            assert!((before..=after).contains(&(shifted - ahead_s * 1_000_000)), "{ahead_s} s: {shifted} at {before}");
+        };
+        assert_ahead(0);
         for ahead_s in [3_600, -86_400] {
             fs::write(&file, ahead_s.to_string()).unwrap();
-            assert_eq!(differs_s(), ahead_s);
+            assert_ahead(ahead_s);
         }
         fs::remove_file(&file).unwrap();
-        assert_eq!(differs_s(), 0);
+        assert_ahead(0);
     }
 }

@@ -204,10 +204,9 @@ mod tests {
             let port = listener.local_addr().expect("it is bound").port();
             let url = format!("http://{}:{port}", address.trim_end_matches(":0"));
             let endpoint = Endpoint::from_shared(url.clone()).expect("it is an address");
-            let accepted = tokio::spawn(async move { listener.accept().await });
-            // The listener speaks no HTTP, so only the connection itself matters.
-            drop(timeout(Duration::from_secs(5), endpoint.connect()).await);
-            assert!(timeout(Duration::from_secs(5), accepted).await.is_ok(), "{url} isn't reached");
+            // The listener speaks no HTTP, but connecting doesn't wait for an answer.
+            let _channel = endpoint.connect().await.unwrap_or_else(|error| panic!("{url} isn't reached: {error:?}"));
+            listener.accept().await.expect("a connection waits");
         }
     }
 

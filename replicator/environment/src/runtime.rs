@@ -114,7 +114,11 @@ mod tests {
             assert!(ended.expect("it can be run again").success());
             return;
         }
-        let runtime = build_runtime(&mut Builder::new_current_thread()).expect("there are threads yet");
+        static RUNNING: AtomicUsize = AtomicUsize::new(0);
+        let count_threads = || std::fs::read_dir("/proc/self/task").expect("Linux lists them").count();
+        let (outside_pool, mut builder) = (count_threads(), Builder::new_current_thread());
+        builder.on_thread_start(|| _ = RUNNING.fetch_add(1, Relaxed));
+        let runtime = build_runtime(&mut builder).expect("there are threads yet");
         // A starting thread needs memory too, so wait until all of them run.
         let all = Arc::new(std::sync::Barrier::new(BLOCKING_THREADS_MIN));
         let started = [(); BLOCKING_THREADS_MIN].map(|()| {
@@ -122,8 +126,10 @@ mod tests {
             runtime.spawn_blocking(move || _ = all.wait())
         });
         runtime.block_on(futures::future::join_all(started));
-        // The pool may have begun to start another thread, which nothing reports.
-        thread::sleep(3 * START_MAX);
+        // The pool may have created more threads, which found no task.
+        while RUNNING.load(Relaxed) + outside_pool < count_threads() {
+            thread::yield_now();
+        }
         // From here on no more memory can be mapped, so a new thread gets no stack.
         setrlimit(Resource::As, Rlimit { current: Some(1), maximum: getrlimit(Resource::As).maximum }).expect("less");
         assert!(thread::Builder::new().spawn(|| ()).is_err());
