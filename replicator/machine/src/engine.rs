@@ -284,9 +284,16 @@ mod tests {
         assert!(matches!(precompile(b"no wasm"), Err(Halt::ModuleRefused(LoadError::Form(_)))));
     }
 
+    /// Returns the test module with a function that no other test's module has. Two tests that compile the same code at
+    /// the same time leave two copies of it in the cache.
+    fn with_own_code(number: u32) -> String {
+        let guest = include_str!("../tests/machine/guest.wat").trim_end().strip_suffix(')').expect("the module ends");
+        format!("{guest}(func (result i32) (i32.const {number})))")
+    }
+
     #[test]
     fn versions_with_different_web_pages_share_their_code() {
-        let bytes = unique("hosted", 0);
+        let bytes = wat::parse_str(with_own_code(1)).expect("it is valid");
         let page = |text: &str| [&bytes[..], &[0, 5 + text.len() as u8, 4], b"page", text.as_bytes()].concat();
         let compiled = [page("one"), page("other")].map(|bytes| precompile(&bytes).expect("it is good"));
         assert_ne!(compiled[0].hash, compiled[1].hash);
@@ -296,11 +303,12 @@ mod tests {
 
     #[test]
     fn versions_with_different_data_and_initial_memory_share_their_code() {
-        let guest = include_str!("../tests/machine/guest.wat");
+        let guest = with_own_code(2);
         let memory = r#"(memory (export "memory") 2"#;
         assert!(guest.contains(memory));
         let larger = guest.replace(memory, r#"(data (i32.const 150000) "more") (memory (export "memory") 3"#);
-        let compiled = [unique("stored", 0), wat::parse_str(larger).expect("it is valid")];
+        let renamed = guest.replace("app=hostile version=1", "app=stored0 version=1");
+        let compiled = [renamed, larger].map(|text| wat::parse_str(text).expect("it is valid"));
         let compiled = compiled.map(|bytes| precompile(&bytes).expect("it is good"));
         let facts = compiled.each_ref().map(|compiled| (compiled.info.word("app"), compiled.info.memory_pages_min));
         assert_eq!(facts, [(Some("stored0"), 2), (Some("hostile"), 3)]);
