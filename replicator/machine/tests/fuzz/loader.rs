@@ -13,6 +13,7 @@ use replicator_machine::{
     engine_fingerprint, load, precompile,
 };
 use replicator_types::{ClusterId, Digest, Lineage, ModuleHash, Position, Seed};
+use rustix::time::{ClockId, clock_gettime};
 use sha2::Digest as _;
 
 use crate::{Target, modules::Modules, random::Random};
@@ -20,6 +21,11 @@ use crate::{Target, modules::Modules, random::Random};
 /// Maximum time for one module, much more than any of them needs. A module that takes longer should have been refused
 /// by the load checks.
 const TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Returns the CPU time that all threads of this process have used.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().expect("it isn't negative")
+}
 
 /// Errors for a segment or a memory that doesn't fit.
 const MISFIT_ERRORS: [&str; 2] = ["failed in instantiation", "more memory than it may have"];
@@ -59,7 +65,7 @@ impl Target for Loader {
     }
 
     fn judge(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let start = Instant::now();
+        let (start, cpu_before) = (Instant::now(), cpu_time());
         let checked = load::check(bytes);
         if checked != load::check(bytes) {
             return Err("the checks differ from one time to the next".to_owned());
@@ -78,7 +84,8 @@ impl Target for Loader {
         }
         self.run_bare(&trial, &mut Random::of(bytes))?;
         self.run_whole(bytes)?;
-        match start.elapsed() {
+        // The clock also counts the wait for a core, and CPU time counts each of the compiler's threads.
+        match start.elapsed().min(cpu_time() - cpu_before) {
             took if took > TIME_MAX => Err(format!("it took {took:?}")),
             _ => Ok(()),
         }
