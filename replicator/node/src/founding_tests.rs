@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 use replicator_environment::Environment;
 use replicator_machine::Limits;
 use replicator_replication::Member;
-use replicator_types::ClusterId;
+use replicator_types::{ClusterId, FEATURE_LEVEL};
 
 use crate::{
     ClusterSettings, DamagedLogs, Node,
@@ -38,5 +38,8 @@ pub(crate) async fn alone(data_dir: &Path, limits: Limits, environment: Environm
     let founding =
         ClusterSettings { cluster: ClusterId([1; 16]), members: vec![member], module, app_config: "".into(), limits };
     node.found_cluster(founding).await.expect("it is founded");
+    // Founding waits only a limited time for the feature level.
+    let mut applied = node.requests.applied();
+    drop(applied.wait_for(|state| state.level >= FEATURE_LEVEL).await.expect("the node runs"));
     node
 }
