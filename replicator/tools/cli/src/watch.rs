@@ -236,7 +236,8 @@ mod tests {
         let second =
             Sample::after(Some(&first), vec![node("a", 2, NodeState::Primary, 200), gone("b")], Instant::now());
         let rate = second.rows[0].rate.unwrap();
-        assert!((9.0..10.1).contains(&rate), "{rate}");
+        let between = second.rows[0].applied.unwrap().1 - first.rows[0].applied.unwrap().1;
+        assert!((rate * between.as_secs_f64() - 100.0).abs() < 0.001, "{rate} in {between:?}");
         let text = second.text();
         assert!(text.contains("1 of 2 nodes answer") && text.contains("b     unreachable"), "{text}");
         assert_eq!(second.json()["nodes"][1]["error"], "no answer in time");
