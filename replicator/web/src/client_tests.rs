@@ -66,8 +66,11 @@ fn gzipped(body: &[u8]) -> Vec<u8> {
     [head.into_bytes(), body].concat()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn posts_without_a_body_have_a_length_and_share_a_connection() {
+    // The paused clock doesn't advance while a blocking task runs, so the connection is never idle for too long.
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv());
     let (server, client) = (Server::start(&[OK; 3]).await, client("", true));
     for _ in 0..3 {
         assert_eq!(post(&client, &format!("http://127.0.0.1:{}/?x=1", server.port)).await.unwrap().body(), "hi");

@@ -190,6 +190,8 @@ mod tests {
         });
         for _ in 0..2 {
             assert!(provider.discovery().await.is_err());
+            // The failure stays recent, however long this test takes.
+            provider.discovered.lock().unwrap().as_mut().unwrap().1 += Duration::from_hours(1);
         }
         assert_eq!(asked.load(Relaxed), 1);
 

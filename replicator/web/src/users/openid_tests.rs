@@ -73,6 +73,8 @@ async fn keys_are_replaced_without_a_restart() {
     let (there, provider) = started().await;
     let before = there.token("7", "shop", 60);
     provider.verify(&before).await.unwrap();
+    // The read stays recent, however long this test takes.
+    *provider.keys.lock().unwrap().tried.as_mut().unwrap() += Duration::from_hours(1);
     there.rotate();
     let after = there.token("7", "shop", 60);
     let refused = provider.verify(&after).await.unwrap_err();
