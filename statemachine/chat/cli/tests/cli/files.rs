@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     User,
     server::{Fault, Server},
+    until_reached,
 };
 
 /// Size of the test files. An upload of this size has three parts.
@@ -94,22 +95,20 @@ fn file_arrives_once_while_servers_fail() {
 
 #[test]
 fn interrupted_message_with_a_file_is_sent_once_when_repeated() {
+    until_reached(interrupt_and_repeat_each_request);
+}
+
+fn interrupt_and_repeat_each_request() -> Option<()> {
     let server = Server::start(1);
     let alice = User::new(&server, "alice");
     alice.enter();
     let (path, first) = file(&alice, "cat.png", 0);
     let send = ["send", "alice", "--file", path.to_str().unwrap(), "hi"];
-    let interrupted = |answered: usize, fault: &Fault| {
-        server.faults(&[vec![Fault::Nothing; answered], vec![fault.clone(); 1000]].concat());
-        let (_, error) = alice.run(1, &[&["--deadline", "1"], &send[..]].concat());
-        assert!(error.contains("Repeat just this"), "{error}");
-        server.faults(&[]);
-    };
     let mut sent = 0;
     // The command sends three parts of the file, and then the message.
     for answered in 0..4 {
         for fault in [Fault::Broken, Fault::ExecutesThenBroken] {
-            interrupted(answered, &fault);
+            alice.interrupt(&server, answered, &fault, &send)?;
             sent += 1;
             let (said, _) = alice.run(0, &send);
             assert_eq!(said, format!("sent {sent} to alice\n"), "{fault:?} after {answered} answers");
@@ -117,8 +116,9 @@ fn interrupted_message_with_a_file_is_sent_once_when_repeated() {
         }
     }
     // If the file has changed after the interruption, the repeated command sends a second message.
-    interrupted(3, &Fault::ExecutesThenBroken);
+    alice.interrupt(&server, 3, &Fault::ExecutesThenBroken, &send)?;
     let (_, second) = file(&alice, "cat.png", 1);
     assert_eq!(alice.run(0, &send).0, format!("sent {} to alice\n", sent + 2));
     assert!(server.file(sent + 1) == first && server.file(sent + 2) == second, "the files were mixed up");
+    Some(())
 }

@@ -50,6 +50,20 @@ impl User {
         (stdout, stderr)
     }
 
+    /// Runs a command whose first `answered` requests succeed, while the next one meets `fault` until the deadline.
+    /// Returns None if the deadline has passed before any request met the fault.
+    fn interrupt(&self, server: &Server, answered: usize, fault: &Fault, args: &[&str]) -> Option<()> {
+        const FAULTS: usize = 1000;
+        server.faults(&[vec![Fault::Nothing; answered], vec![fault.clone(); FAULTS]].concat());
+        let (_, error) = self.run(1, &[&["--deadline", "1"], args].concat());
+        assert!(!error.contains("panicked"), "{error}");
+        if server.clear_faults() >= FAULTS {
+            return None;
+        }
+        assert!(error.contains("Repeat just this, before any other command"), "{error}");
+        Some(())
+    }
+
     fn enter(&self) {
         self.run(0, &["register", self.name]);
         self.run(0, &["login", self.name]);
@@ -58,6 +72,12 @@ impl User {
     fn state(&self) -> PathBuf {
         self.folder.path().join(format!("{}.json", self.name))
     }
+}
+
+/// Repeats a scenario while it returns None: a short `--deadline` has passed before `chat` reached the situation that
+/// is tested. A failed assertion isn't repeated.
+fn until_reached<T>(scenario: impl Fn() -> Option<T>) -> T {
+    (0..20).find_map(|_| scenario()).expect("the deadline always passes too early")
 }
 
 #[test]
@@ -267,23 +287,23 @@ fn expired_login_error_says_to_log_in_again() {
 
 #[test]
 fn silent_servers_are_reported_by_the_deadline() {
-    let server = Server::start(1);
-    let alice = User::new(&server, "alice");
-    alice.enter();
-    server.faults(&vec![Fault::Broken; 1000]);
-    let (_, error) = alice.run(1, &["--deadline", "0.3", "send", "alice", "x"]);
-    assert!(error.contains("Repeat just this, before any other command"), "{error}");
-    assert!(!error.contains("panicked"), "{error}");
+    until_reached(|| {
+        let server = Server::start(1);
+        let alice = User::new(&server, "alice");
+        alice.enter();
+        alice.interrupt(&server, 0, &Fault::Broken, &["send", "alice", "x"])
+    });
 }
 
 #[test]
 fn unanswered_command_can_be_repeated_after_listening() {
-    let server = Server::start(1);
-    let alice = User::new(&server, "alice");
-    alice.enter();
-    server.faults(&vec![Fault::ExecutesThenBroken; 1000]);
-    alice.run(1, &["--deadline", "1", "send", "alice", "once"]);
-    server.faults(&[]);
+    let (server, alice) = until_reached(|| {
+        let server = Server::start(1);
+        let alice = User::new(&server, "alice");
+        alice.enter();
+        alice.interrupt(&server, 0, &Fault::ExecutesThenBroken, &["send", "alice", "once"])?;
+        Some((server, alice))
+    });
     let listen = ["listen", "--count", "1", "--timeout", "30"];
     let (heard, told) = alice.run(0, &listen);
     assert!(heard.contains("alice: once") && told.contains("repeat that first"), "{heard}{told}");

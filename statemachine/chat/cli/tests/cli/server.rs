@@ -145,6 +145,11 @@ impl Server {
         self.node.state().faults = faults.iter().cloned().collect();
     }
 
+    /// Removes the faults that no request has met, and returns their number.
+    pub(crate) fn clear_faults(&self) -> usize {
+        std::mem::take(&mut self.node.state().faults).len()
+    }
+
     pub(crate) fn forget_sessions(&self) {
         self.node.state().sessions.clear();
         self.node.changed.send_replace(());

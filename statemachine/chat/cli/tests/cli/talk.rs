@@ -19,6 +19,7 @@ use serde_json::Value;
 use crate::{
     User,
     server::{Fault, Server, TOO_LONG},
+    until_reached,
 };
 
 /// Maximum time that a test waits for an output or the program's end.
@@ -252,11 +253,12 @@ fn messages_omitted_by_a_conversation_are_shown_by_listen() {
 
 #[test]
 fn shown_messages_are_marked_once_an_interrupted_command_is_settled() {
-    let server = Server::start(1);
-    let (alice, _) = couple(&server);
-    server.faults(&vec![Fault::ExecutesThenBroken; 1000]);
-    alice.run(1, &["--deadline", "1", "send", "bob", "once"]);
-    server.faults(&[]);
+    let (server, alice) = until_reached(|| {
+        let server = Server::start(1);
+        let (alice, _) = couple(&server);
+        alice.interrupt(&server, 0, &Fault::ExecutesThenBroken, &["send", "bob", "once"])?;
+        Some((server, alice))
+    });
     let mut talk = Talk::json(&alice);
     server.deliver("bob", "alice", "now");
     assert_eq!(talk.event("message")["text"], "now");

@@ -1,10 +1,11 @@
 //! Tests `--vote`, which asks every server and compares the answers.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 
 use serde_json::Value;
+use tokio::net::TcpSocket;
 
-use crate::{User, server::Server};
+use crate::{User, server::Server, until_reached};
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap()
@@ -60,10 +61,17 @@ fn too_few_answers_are_unconfirmed() {
     let server = Server::start(1);
     let mut alice = User::new(&server, "alice");
     alice.enter();
-    // Adds the addresses of two servers that are down.
-    let closed = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
+    // Adds the addresses of two servers that are down. A socket that doesn't listen keeps other tests from its port.
+    let sockets = [(); 2].map(|()| TcpSocket::new_v4().unwrap());
+    let closed = sockets.each_ref().map(|socket| {
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        socket.local_addr().unwrap()
+    });
     alice.endpoints = format!("{},{},{}", alice.endpoints, closed[0], closed[1]);
-    let (me, verdict) = alice.run(1, &["--vote", "--deadline", "1", "whoami"]);
+    let (me, verdict) = until_reached(|| {
+        let (me, verdict) = alice.run(1, &["--vote", "--deadline", "1", "whoami"]);
+        (!me.is_empty()).then_some((me, verdict))
+    });
     assert_eq!(me, "alice; 0 unread\n");
     assert!(verdict.starts_with("UNCONFIRMED 1/3\n"), "{verdict}");
     let is_silent = |address: &SocketAddr| {
