@@ -240,10 +240,14 @@ fn reactions_and_edits_appear_in_all_commands() {
     let (shown, _) = bob.run(0, &["messages"]);
     assert!(shown.contains("hello, Bob (edited) [👍 bob]"), "{shown}");
 
-    let (heard, _) = bob.run(0, &["listen", "--timeout", "3"]);
+    // Events arrive in order, so `listen` has shown them all when it ends at a later message.
+    server.deliver("alice", "bob", "end");
+    let (heard, _) = bob.run(0, &["listen", "--count", "2", "--timeout", "30"]);
     assert!(heard.contains("alice: hello, Bob (edited)") && heard.contains("edited: "), "{heard}");
-    let (heard, _) = alice.run(0, &["-o", "json", "listen", "--timeout", "3"]);
-    let told: serde_json::Value = serde_json::from_str(heard.trim()).unwrap();
+    server.deliver("bob", "alice", "end");
+    let (heard, _) = alice.run(0, &["-o", "json", "listen", "--count", "1", "--timeout", "30"]);
+    let [reaction, _end] = heard.lines().collect::<Vec<_>>()[..] else { panic!("{heard}") };
+    let told: serde_json::Value = serde_json::from_str(reaction).unwrap();
     assert_eq!((&told["event"], &told["from"], &told["reaction"]), (&"reaction".into(), &"bob".into(), &"👍".into()));
     let (again, _) = alice.run(0, &["listen", "--timeout", "0.2"]);
     assert_eq!(again, "", "each once");

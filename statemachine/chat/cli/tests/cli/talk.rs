@@ -123,9 +123,20 @@ fn script_shows_the_latest_messages_and_sends_its_lines_in_order() {
     for n in 1..=12 {
         server.deliver(if n < 3 { "eve" } else { "bob" }, "alice", &format!("earlier {n}"));
     }
-    let script = "/to bob\none\n@alice note to self\n/say /two\n\n/read 1\n/delete 3 4\n/list\n";
-    let (said, _) = alice.run_with(0, &[], script);
-    let said: Vec<&str> = said.lines().map(|line| line.split_once(" #").map_or(line, |(_, line)| line)).collect();
+    let mut talk = Talk::start(alice.command(&[]));
+    talk.say("/to bob\none\n@alice note to self\n/say /two\n");
+    // Pushes and answers aren't ordered, so the rest of the script could overtake the pushed note.
+    for _ in 0..2 {
+        talk.hear("note", |line| line.ends_with("alice: note to self"));
+    }
+    talk.say("/read 1\n/delete 3 4\n/list");
+    assert_eq!(talk.end(), 0);
+    let said: Vec<&str> = talk
+        .heard
+        .iter()
+        .map(String::as_str)
+        .map(|line| line.split_once(" #").map_or(line, |(_, line)| line))
+        .collect();
     assert_eq!(said[0], "You are alice; 12 unread");
     let shown: Vec<String> = (3..=12).map(|n| format!("{n} bob: earlier {n} *")).collect();
     assert_eq!(said[1..11], shown);
@@ -374,6 +385,10 @@ impl Screen {
         };
         let mut rest = text;
         while let Some(c) = rest.chars().next() {
+            if rest == "\x1b" {
+                self.pending.insert(0, 0x1b);
+                return;
+            }
             if let Some(sequence) = rest.strip_prefix("\x1b[") {
                 let Some(end) = sequence.find(|c: char| c.is_ascii_alphabetic()) else {
                     self.pending.splice(0..0, rest.bytes());
