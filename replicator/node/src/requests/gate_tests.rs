@@ -127,7 +127,8 @@ fn abandoned_entries_that_were_lost_free_their_room_in_the_end() {
     model.waiters.give_up_all(import.iter().map(|(seed, _)| *seed));
     model.log.clear();
     let (bob, _outcome) = model.send("bob", 1, DEADLINE);
-    model.now += Duration::from_secs(5);
+    // `mark_proposed` reads the real clock, which may be ahead of the model.
+    model.now = model.now.max(Instant::now()) + Duration::from_secs(5);
     model.pass(0);
     assert_eq!(model.execute_all(), [bob]);
 }
