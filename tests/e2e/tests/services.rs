@@ -16,6 +16,7 @@ use tokio::{
 };
 
 use self::hall_client::{CallError, Event, Hall, Refusal, Service};
+use crate::sessions::patient::repeat_http;
 
 async fn shell(cluster: &Cluster, args: &[&str]) -> Result<CommandOutput> {
     run(&replicator(), args, &[("REPLICATOR_ENDPOINTS", &cluster.replica_endpoints().join(","))]).await
@@ -23,6 +24,17 @@ async fn shell(cluster: &Cluster, args: &[&str]) -> Result<CommandOutput> {
 
 /// Sends an HTTP request, and returns the status and the body of the answer.
 async fn http(cluster: &Cluster, node: usize, request: &str, headers: &[&str], body: &str) -> Result<(u16, String)> {
+    let call = async || http_once(cluster, node, request, headers, body).await;
+    repeat_http(call, |answer: &(u16, String)| answer.1.contains("NOT_READY")).await
+}
+
+async fn http_once(
+    cluster: &Cluster,
+    node: usize,
+    request: &str,
+    headers: &[&str],
+    body: &str,
+) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(&cluster[node].client_address).await?;
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let length = body.len();

@@ -15,6 +15,8 @@ use tokio::{
 };
 use tonic::{Code, transport::Endpoint};
 
+use crate::sessions::patient::repeat_http;
+
 /// An HTTP answer: its status, new cookies, redirect target, and body as JSON or HTML.
 struct Answer {
     status: u16,
@@ -90,7 +92,9 @@ impl Visitor {
         // The page is of the first node, whichever it calls.
         let own =
             [format!("host: {address}"), format!("origin: http://{}", cluster[0].client_address), self.cookie_header()];
-        send(TcpStream::connect(address).await?, request, &[&own[..], headers].concat(), body).await
+        let headers = [&own[..], headers].concat();
+        let call = async || send(TcpStream::connect(address).await?, request, &headers, body).await;
+        repeat_http(call, |answer: &Answer| answer.status == 503).await
     }
 
     fn cookie_header(&self) -> String {
