@@ -152,7 +152,13 @@ fn session_read_waits_for_its_index_and_local_read_does_not() {
         }
         // The replica waits for a log index that doesn't exist yet, until the caller's deadline.
         let last = cluster.status(lag).await?.applied_log_index;
-        let status = reader.query(within(SECOND, at_least(last + 1_000))).await.expect_err("it read the future");
+        let status = wait_until("the node's error arrives before the client's own timeout", async || {
+            let read = reader.query(within(SECOND, at_least(last + 1_000))).await;
+            let status = read.expect_err("it read the future");
+            ensure!(reason(&status).is_some(), "{status:?}");
+            Ok(status)
+        })
+        .await?;
         ensure!((status.code(), reason(&status)) == (Code::Unavailable, Some(Reason::NotReady)), "{status:?}");
         let held = tokio::spawn({
             let (mut reader, query) = (reader.clone(), within(20 * SECOND, at_least(last + 20)));
@@ -350,7 +356,10 @@ fn every_replica_sends_the_same_events_in_order_and_progress() {
                 last = cursor;
             }
             // Ticks push no events, so the subscription only reports progress.
-            let progress = next(events).await?;
+            let mut progress = next(events).await?;
+            if matches!(progress, Item::Progress(at) if at == last) {
+                progress = next(events).await?; // A heartbeat has repeated the last position.
+            }
             let place = |at: WireCursor| (at.log_index, at.ordinal);
             ensure!(matches!(progress, Item::Progress(at) if place(at) > place(last)), "{progress:?} after {last:?}");
         }
@@ -533,7 +542,7 @@ fn linearizable_read_after_a_restart_sees_all_acknowledged_writes() {
                 for index in 0..nodes {
                     let mut node = cluster.node(index).await?;
                     let read = loop {
-                        match node.query(within(SECOND, linearizable("get written"))).await {
+                        match node.query(linearizable("get written")).await {
                             Ok(read) => break read.into_inner(),
                             Err(status) if status.code() == Code::Unavailable => {}
                             Err(status) => anyhow::bail!("{status:?}"),

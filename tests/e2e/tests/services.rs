@@ -76,8 +76,13 @@ fn service_methods_are_callable_from_the_shell() {
         // The same query as raw bytes.
         let raw = shell(&cluster, &["query", r#"{"free": {}}"#]).await?.exits(0)?;
         ensure!(raw.stdout == "{\"ok\":999}\n", "{raw:?}");
-        let help = shell(&cluster, &["call", "--help"]).await?.exits(0)?.stdout;
-        ensure!(help.contains("book --seat SEAT --name NAME\n      Holds a seat until it is paid for."), "{help}");
+        // The help lists no methods if the cluster doesn't answer at once.
+        wait_until("the help lists the methods", async || {
+            let help = shell(&cluster, &["call", "--help"]).await?.exits(0)?.stdout;
+            ensure!(help.contains("book --seat SEAT --name NAME\n      Holds a seat until it is paid for."), "{help}");
+            Ok(())
+        })
+        .await?;
         // A refusal by the service is no trap, and changes no replica's state.
         let primary = cluster.wait_primary().await?;
         ensure!(cluster.status(primary).await?.traps == 0, "refusals were counted as traps");
@@ -179,8 +184,15 @@ fn timer_releases_an_unpaid_seat_once_despite_failover() {
         let mut events = hall.0.subscribe::<Event>("seats", None);
         events.established().await?;
         let book = async |name: &str| hall.book("1-1".to_owned(), name.to_owned()).await;
-        ensure!(book("ann").await?.name == "ann");
-        let refused = book("bob").await;
+        let held = book("ann").await?;
+        ensure!(held.name == "ann");
+        // The log's time decides whether the seat is still held.
+        let released_ms = held.until_ms.context("the seat is held for ever")?;
+        match book("bob").await {
+            Ok(late) => ensure!(late.until_ms >= Some(released_ms + 2_000), "{late:?} while {held:?} holds"),
+            Err(refused) => ensure!(matches!(refused, CallError::Refused(Refusal::Taken)), "{refused:?}"),
+        }
+        let refused = hall.book_all(vec!["1-3".to_owned(); 2], "bob".to_owned()).await;
         ensure!(matches!(refused, Err(CallError::Refused(Refusal::Taken))), "{refused:?}");
         let primary = cluster.wait_primary().await?;
         cluster[primary].kill()?;

@@ -135,7 +135,7 @@ fn module_is_replaced_and_rolled_back_under_load() {
             let loads = Load::several(&cluster, 2).await?;
             let writes = Load::unpaced(&cluster, 0).await?;
             let mut node = PatientNode::connect(&cluster, 0).await?;
-            let session = node.session(0).await?;
+            let session = node.session(3_600_000).await?; // Nothing keeps it alive between its requests.
             let first: ExecuteResponse = node.execute(request(&session, 1, "add asked 1")).await?.into_inner();
             writes.advance(50).await?;
 

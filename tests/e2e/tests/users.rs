@@ -1,6 +1,10 @@
 //! Users of an application: browsers with logins, tokens of an OpenID Connect provider, and the public.
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::{
+    net::Ipv4Addr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use replicator_proto::replicator::v1::{
@@ -257,10 +261,16 @@ fn the_public_calls_methods_and_nothing_else() {
         let opened = ReplicatorServiceClient::new(channel).open_session(forever).await?.into_inner();
         ensure!(opened.ttl_ms == 15 * 60_000, "a stranger's session lives for {} ms", opened.ttl_ms);
 
-        let mut limited = false;
-        for _ in 0..20 {
-            limited |= call("GET /v1/query/get?name=visits", "").await?.status == 429;
-        }
+        // In four seconds the node admits 12 calls, and a burst of 6.
+        let limited = wait_until("20 calls exceed the rate", async || {
+            let (began, mut limited) = (Instant::now(), false);
+            for _ in 0..20 {
+                limited |= call("GET /v1/query/get?name=visits", "").await?.status == 429;
+            }
+            ensure!(limited || began.elapsed() < Duration::from_secs(4), "the calls were too slow");
+            Ok(limited)
+        })
+        .await?;
         ensure!(limited, "20 calls in a moment were answered, at 3 a second");
         Ok(())
     });

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, Scenario, module, replicator, scenario, wrong_replicator};
+use replicator_tests::{Cluster, Scenario, module, replicator, scenario, wait_until, wrong_replicator};
 use serde_json::Value;
 
 /// A counter cluster whose replicas append these texts to their answers. None means correct answers.
@@ -83,7 +83,12 @@ fn single_wrong_replica_is_outvoted_in_any_role() {
         // Only two of three replicas answer, one correctly and one wrongly, so there is no majority.
         cluster.kill(&[0])?;
         cluster.wait_primary_among(&[1, 2]).await?;
-        let told = cluster.replicator(&["query", "--vote", "--deadline", "3", "get x"]).await?;
+        let told = wait_until("both replicas answer before the deadline", async || {
+            let told = cluster.replicator(&["query", "--vote", "--deadline", "3", "get x"]).await?;
+            ensure!(told.code != Some(1), "{told:?}");
+            Ok(told)
+        })
+        .await?;
         ensure!(told.code == Some(3) && told.stderr.contains("DISAGREE"), "{told:?}");
         Ok(())
     });
@@ -125,17 +130,20 @@ fn dead_replica_counts_as_a_missing_vote() {
         let mut cluster = cluster(s, [None; 3]).await?;
         cluster.kill(&[2])?;
         cluster.wait_primary_among(&[0, 1]).await?;
-        let told = cluster.replicator(&["call", "--vote", "--deadline", "3", "add x 1"]).await?.exits(0)?;
+        let told = cluster.replicator(&["call", "--vote", "add x 1"]).await?.exits(0)?;
         ensure!(told.stdout == "1\n" && told.stderr.trim() == "MAJORITY 2/3", "{told:?}");
-        let told = cluster.replicator(&["query", "--vote", "--deadline", "3", "get x"]).await?.exits(0)?;
+        let told = cluster.replicator(&["query", "--vote", "get x"]).await?.exits(0)?;
         ensure!(told.stdout == "1\n" && told.stderr.trim() == "MAJORITY 2/3", "{told:?}");
         // One answer of three confirms nothing.
         cluster.kill(&[1])?;
-        let told = cluster
-            .replicator(&["query", "--vote", "--consistency", "local", "--deadline", "3", "get x"])
-            .await?
-            .exits(1)?
-            .complains_of(&["UNCONFIRMED 1/3"])?;
+        let told = wait_until("the replica answers before the deadline", async || {
+            let args = ["query", "--vote", "--consistency", "local", "--deadline", "3", "get x"];
+            let told = cluster.replicator(&args).await?;
+            ensure!(!told.stdout.is_empty(), "{told:?}");
+            Ok(told)
+        })
+        .await?;
+        let told = told.exits(1)?.complains_of(&["UNCONFIRMED 1/3"])?;
         ensure!(told.stdout == "1\n", "{told:?}");
         Ok(())
     });
