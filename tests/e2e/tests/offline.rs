@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, fs, path::Path};
 
 use anyhow::{Context as _, Result, ensure};
+use replicator_client::proto::ReadLogRequest;
 use replicator_tests::{Cluster, CommandOutput, Load, Scenario, module, replicator, run, scenario};
 use serde_json::Value;
 
@@ -41,6 +42,26 @@ fn rebuilt(s: &Scenario, of: &Path) -> Result<String> {
     Ok(text(&s.file("rebuilt.wasm", bytes)?))
 }
 
+/// How many writes a load has made.
+#[derive(Clone, Copy)]
+struct Writes {
+    written: usize,
+    /// Number of their entries in the log, or 0 if it is purged. A write has several if its answer was late.
+    logged: usize,
+}
+
+/// Counts the entries with a write of the load in the first node's log, up to the index `last`.
+async fn count_logged(cluster: &Cluster, last: u64) -> Result<usize> {
+    let mut admin = cluster.client()?.admin(&cluster[0].client_address).await?;
+    let mut log = admin.read_log(ReadLogRequest { from_log_index: 1 }).await?.into_inner();
+    let mut count = 0;
+    while let Some(batch) = log.message().await? {
+        let entries = batch.entries.iter().filter(|logged| logged.log_index <= last);
+        count += entries.filter(|logged| String::from_utf8_lossy(&logged.entry).contains("add written 1")).count();
+    }
+    Ok(count)
+}
+
 /// A stopped cluster that has executed at least `writes` writes. Also returns what its first node reported before: log
 /// index, digest and state hash, and the number of writes.
 async fn stopped_cluster(
@@ -48,7 +69,7 @@ async fn stopped_cluster(
     mode: &str,
     writes: usize,
     settings: &str,
-) -> Result<(Cluster, u64, u64, u64, usize)> {
+) -> Result<(Cluster, u64, u64, u64, Writes)> {
     let mut cluster = s.cluster_by(mode, settings, &module("counter"), &[]).await?;
     let load = Load::unpaced(&cluster, 0).await?;
     load.advance(writes as u64).await?;
@@ -58,15 +79,17 @@ async fn stopped_cluster(
     let written = load.stop().await?.len();
     cluster.verify().await?;
     let told = cluster.client()?.status(&cluster[0].client_address, true).await?;
+    let logged = if settings.is_empty() { count_logged(&cluster, told.applied_log_index).await? } else { 0 };
     for index in 0..cluster.len() {
         cluster[index].shut_down().await?;
     }
-    Ok((cluster, told.applied_log_index, told.state_digest, told.state_hash, written))
+    Ok((cluster, told.applied_log_index, told.state_digest, told.state_hash, Writes { written, logged }))
 }
 
 /// Runs all offline commands on the folder of one node.
 async fn offline(s: &Scenario, mode: &str) -> Result<()> {
-    let (cluster, applied, digest, hash, written) = stopped_cluster(s, mode, 300, "").await?;
+    let (cluster, applied, digest, hash, writes) = stopped_cluster(s, mode, 300, "").await?;
+    let Writes { written, logged } = writes;
     let dir = cluster[0].data_dir.clone();
     let (folder, at) = (text(&dir), applied.to_string());
     let before = content(&dir)?;
@@ -77,7 +100,7 @@ async fn offline(s: &Scenario, mode: &str) -> Result<()> {
     ensure!(told["log_index"] == applied && told["state_digest"] == format!("{digest:016x}"), "{told}");
     ensure!(told["state_hash"] == format!("{hash:016x}"), "not {hash:016x}: {told}");
     ensure!(told["queries"][0]["response"].as_str() == Some(&*written.to_string()), "{written} were written: {told}");
-    ensure!(told["applied"]["kinds"]["request"] == written, "{told}");
+    ensure!(told["applied"]["kinds"]["request"] == logged, "{told}");
     // Without `--to-end`, replays only the entries that are known to be committed, and reports how many these are.
     let known = command(&["replay", &folder, "-o", "json"]).await?;
     match known.code {
@@ -97,26 +120,28 @@ async fn offline(s: &Scenario, mode: &str) -> Result<()> {
     ensure!(changed["applied"]["entries"] == 100 && changed["memory"]["differing"].as_u64() > Some(0), "{changed}");
     command(&["replay", &folder, "--to-end", "--diff", &at, &from]).await?.exits(2)?;
 
-    check_recorded_run(s, &folder, &at, written).await?;
-    check_comparison(s, &folder, &at, written).await?;
+    check_recorded_run(s, &folder, &at, writes).await?;
+    check_comparison(s, &folder, &at, logged).await?;
     ensure!(content(&dir)? == before, "something in the folder was changed");
     Ok(())
 }
 
 /// A recorded run gives the same results again. With another module, the results differ from the first request on.
-async fn check_recorded_run(s: &Scenario, folder: &str, at: &str, written: usize) -> Result<()> {
+async fn check_recorded_run(s: &Scenario, folder: &str, at: &str, Writes { written, logged }: Writes) -> Result<()> {
     let fixture = text(&s.dir().join("run.fixture"));
     let export = ["replay", folder, "--until", at, "--to-end", "--export", &fixture];
     json(&export).await?;
     command(&export).await?.exits(2)?.complains_of(&["--force"])?;
     let again = json(&["replay", &fixture]).await?;
-    ensure!(again["equal"] == true && again["applied"]["kinds"]["request"] == written, "{again}");
+    ensure!(again["equal"] == true && again["applied"]["kinds"]["request"] == logged, "{again}");
     let counter = text(&module("counter"));
     let same = json(&["replay", &fixture, "--module", &counter]).await?;
     ensure!(same["equal"] == true, "{same}");
     let other = command(&["replay", &fixture, "--module", &text(&module("echo")), "-o", "json"]).await?.exits(3)?;
     let other = other.json()?;
-    ensure!(other["differing"] == written && other["first"]["now"]["text"] == "add written 1", "{other}");
+    // A repeated entry differs too, unless its answer was acknowledged before, and both runs refuse it.
+    let differing = usize::try_from(other["differing"].as_u64().context("no count")?)?;
+    ensure!((written..=logged).contains(&differing) && other["first"]["now"]["text"] == "add written 1", "{other}");
     let checked = json(&["module", "check", &counter, "--log", &fixture]).await?;
     ensure!(checked["refused"] == false && checked["nondeterministic"] == false, "{checked}");
 
@@ -130,11 +155,11 @@ async fn check_recorded_run(s: &Scenario, folder: &str, at: &str, written: usize
 
 /// A rebuilt module gives the same results, a module of another application is refused, and the active module isn't
 /// compared with itself.
-async fn check_comparison(s: &Scenario, folder: &str, at: &str, written: usize) -> Result<()> {
+async fn check_comparison(s: &Scenario, folder: &str, at: &str, logged: usize) -> Result<()> {
     let rebuilt = rebuilt(s, &module("counter"))?;
     let told = json(&["module", "diff", &rebuilt, "--data-dir", folder, "--until", at, "--to-end"]).await?;
     ensure!(told["differing"] == 0 && told["state"]["equal"] == true, "{told}");
-    ensure!(told["applied"]["kinds"]["request"] == written, "{told}");
+    ensure!(told["applied"]["kinds"]["request"] == logged, "{told}");
     let against = json(&["replay", folder, "--against", &rebuilt, "--until", at, "--to-end"]).await?;
     ensure!(against["differing"] == 0, "{against}");
     let other = text(&module("chat"));
@@ -160,7 +185,8 @@ fn stopped_chain_is_replayed_and_compared_without_changes() {
 fn purged_log_is_replayed_and_exported_from_its_image() {
     scenario(async |s| {
         let settings = "[images]\nlog_bytes = 262144\n";
-        let (cluster, applied, _, hash, written) = stopped_cluster(s, "majority", 12_000, settings).await?;
+        let (cluster, applied, _, hash, Writes { written, .. }) =
+            stopped_cluster(s, "majority", 12_000, settings).await?;
         let (folder, at) = (text(&cluster[0].data_dir), applied.to_string());
         let told = json(&["replay", &folder, "--until", &at, "--to-end", "--query", "get written"]).await?;
         ensure!(told["began_with_image"].is_u64() && told["state_hash"] == format!("{hash:016x}"), "{told}");

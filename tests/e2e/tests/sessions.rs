@@ -173,8 +173,8 @@ fn unknown_or_closed_session_is_expired_and_not_created() {
             node.close_session(CloseSessionRequest { session_id: unknown.clone() }).await?;
         }
         cluster.expect_counter("x", 1).await?;
-        let sessions = cluster.status(0).await?.sessions;
-        ensure!(sessions == 1, "{sessions} sessions are open");
+        // An entry that is proposed twice opens a second session, which the node then closes.
+        cluster.wait_status(0, "has one session", |status| status.sessions == 1).await?;
         Ok(())
     });
 }
@@ -206,7 +206,8 @@ fn sessions_beyond_the_limit_are_refused_until_one_is_closed() {
         let cluster = s.cluster_with(3, &module("counter"), &["--sessions", "2"]).await?;
         let mut nodes = nodes(&cluster).await?;
         let first = nodes[0].session(0).await?;
-        nodes[1].session(0).await?;
+        // If the first entry was proposed twice, its second session takes the place until the node has closed it.
+        wait_until("a second session is opened", async || Ok(nodes[1].session(0).await?)).await?;
         let full = nodes[2].session(0).await.expect_err("a third session of two was opened");
         ensure!((full.code(), reason(&full)) == (Code::ResourceExhausted, Some(Reason::SessionsFull)), "{full:?}");
         nodes[2].close_session(CloseSessionRequest { session_id: first }).await?;
