@@ -4,19 +4,24 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use bytes::Bytes;
 use replicator_client::{
-    Consistency, ErrorReason, Executed,
-    proto::{self, Divergence, NodeState, QueryRequest, StatusResponse, SubscribeRequest},
+    Consistency, ErrorReason,
+    proto::{self, Divergence, ExecuteResponse, NodeState, QueryRequest, StatusResponse, SubscribeRequest},
 };
 use replicator_tests::{
-    Cluster, Load, MODES, Requests as _, Scenario, advance, module, reason, scenario, settle, wait_until,
+    Cluster, Load, MODES, Requests as _, Scenario, advance, module, reason, request, scenario, settle, wait_until,
     wrong_replicator,
 };
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
+use crate::sessions::patient::PatientNode;
+
 /// The request in the log, and the one that the faulty replica executes instead.
 const ASKED: &str = "add z 7";
 const DONE: &str = "add z 8";
+/// The fault occurs in every replay, so the replica stays quarantined until [`heal`] is called.
+const ALWAYS: u32 = u32::MAX;
 /// Takes an image after some hundred requests.
 const OFTEN: &str = "[images]\nlog_bytes = 65536\n";
 
@@ -29,9 +34,29 @@ async fn cluster(s: &Scenario, mode: &str, settings: &str, wrong: usize, times: 
     Ok(cluster)
 }
 
+/// A session at one node. The Rust client would move to the faulty replica if an answer is late.
+struct PinnedSession {
+    node: PatientNode,
+    id: Bytes,
+    sequence: u64,
+}
+
+impl PinnedSession {
+    async fn open(cluster: &Cluster, at: usize) -> Result<Self> {
+        let mut node = PatientNode::connect(cluster, at).await?;
+        let id = node.session(3_600_000).await?;
+        Ok(Self { node, id, sequence: 0 })
+    }
+
+    async fn execute(&mut self, text: &'static str) -> Result<ExecuteResponse> {
+        self.sequence += 1;
+        Ok(self.node.execute(request(&self.id, self.sequence, text)).await?.into_inner())
+    }
+}
+
 /// Executes some requests at a correct node, including the one that the faulty replica replaces.
-async fn ask(cluster: &Cluster, at: usize) -> Result<(replicator_client::Session, Executed)> {
-    let session = cluster.client_of(at)?.open_session(None).await?;
+async fn ask(cluster: &Cluster, at: usize) -> Result<(PinnedSession, ExecuteResponse)> {
+    let mut session = PinnedSession::open(cluster, at).await?;
     for number in 1..=3 {
         let told = session.execute("add a 1").await?;
         ensure!(told.response[..] == *number.to_string().as_bytes(), "{told:?}");
@@ -50,6 +75,30 @@ async fn wait_quarantined(cluster: &Cluster, node: usize) -> Result<(StatusRespo
         .await?;
     let divergence = status.divergence.clone().context("no divergence")?;
     Ok((status, divergence))
+}
+
+/// Waits until a node is outvoted. It reports a tie before that if one of the other replicas is slow.
+async fn wait_outvoted(cluster: &Cluster, node: usize) -> Result<(StatusResponse, Divergence)> {
+    let is_outvoted = |status: &StatusResponse| status.divergence.as_ref().is_some_and(|found| found.outvoted);
+    cluster.wait_status(node, "is outvoted", is_outvoted).await?;
+    wait_quarantined(cluster, node).await
+}
+
+/// Waits until a node has written `text` to its log after byte `since`. Returns that part of the log.
+async fn wait_logged(cluster: &Cluster, node: usize, since: usize, text: &str) -> Result<String> {
+    wait_until(&format!("{} logs {text:?}", cluster[node].name), async || {
+        let log = cluster[node].log_since(since)?;
+        ensure!(log.contains(text), "{log}");
+        Ok(log)
+    })
+    .await
+}
+
+/// Lets n1 take an image, from which an outvoted replica is rebuilt without the request that it replaces.
+async fn heal(cluster: &Cluster) -> Result<()> {
+    cluster.wait_serves(0).await?;
+    cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
+    wait_healed(cluster).await
 }
 
 /// Waits until all replicas serve, and none is quarantined.
@@ -89,21 +138,20 @@ async fn check_answers_nobody(cluster: &Cluster, node: usize) -> Result<()> {
 fn diverging_replica_is_quarantined_reported_and_rebuilt() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
-            // The fault occurs three times, so the first two new states are wrong again.
-            let cluster = cluster(s, mode, "", 2, 3).await?;
+            let cluster = cluster(s, mode, "", 2, ALWAYS).await?;
             let loads = Load::several(&cluster, 1).await?;
             advance(&loads, 50).await?;
-            let (session, executed) = ask(&cluster, 0).await?;
-            let (status, divergence) = wait_quarantined(&cluster, 2).await?;
+            let (mut session, executed) = ask(&cluster, 0).await?;
+            let (status, divergence) = wait_outvoted(&cluster, 2).await?;
             let Divergence { outvoted, answers_differ, exact, log_index, equal_log_index, .. } = divergence;
             ensure!(outvoted && answers_differ && exact, "{mode}: {divergence:?}");
-            ensure!(log_index == executed.log_index.0 && equal_log_index == log_index - 1, "{mode}: {divergence:?}");
+            ensure!(log_index == executed.log_index && equal_log_index == log_index - 1, "{mode}: {divergence:?}");
             ensure!(divergence.against_node_ids == ["n1", "n2"], "{mode}: {divergence:?}");
-            ensure!(divergence.digest_there == executed.state_digest.0, "{mode}: {divergence:?}");
+            ensure!(divergence.digest_there == executed.state_digest, "{mode}: {divergence:?}");
             ensure!(divergence.digest != divergence.digest_there, "{mode}: {divergence:?}");
             let request = divergence.request.context("no request")?;
             ensure!(request.preview == ASKED && request.bytes == 7 && request.sequence == 4, "{mode}: {request:?}");
-            ensure!(request.session_id[..] == session.id().0[..], "{mode}: {request:?}");
+            ensure!(request.session_id[..] == session.id[..], "{mode}: {request:?}");
             for said in ["quarantined", "n1 and n2", &log_index.to_string()] {
                 ensure!(status.detail.contains(said), "{mode}: {said:?} isn't in {}", status.detail);
             }
@@ -117,9 +165,8 @@ fn diverging_replica_is_quarantined_reported_and_rebuilt() {
             ensure!(told.stdout.contains("quarantined"), "{told:?}");
             // The other replicas serve without interruption.
             advance(&loads, 50).await?;
-            wait_healed(&cluster).await?;
-            let log = cluster[2].log_since(0)?;
-            ensure!(log.contains("differs again"), "{mode}: it was made anew only once");
+            wait_logged(&cluster, 2, 0, "differs again").await?;
+            heal(&cluster).await?;
             ensure!(session.execute("add z 1").await?.response[..] == *b"8", "{mode}");
             settle(&cluster, loads).await?;
             cluster.expect_counter("z", 8).await?;
@@ -134,19 +181,19 @@ fn diverging_state_with_equal_answers_is_detected() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
             let mut cluster = s.blank_by(mode, "").await?;
-            cluster.diverge(1, "write 3 right", "write 3 wrong", 1);
+            cluster.diverge(1, "write 3 right", "write 3 wrong", ALWAYS);
             cluster.start_all().await?;
             cluster.init(&module("blocks"), &[]).await?;
             let session = cluster.client_of(0)?.open_session(None).await?;
             session.execute("fill 100").await?;
             let executed = session.execute("write 3 right").await?;
             ensure!(executed.response[..] == *b"1", "{executed:?}");
-            let (status, divergence) = wait_quarantined(&cluster, 1).await?;
+            let (status, divergence) = wait_outvoted(&cluster, 1).await?;
             ensure!(divergence.outvoted && !divergence.answers_differ, "{mode}: {divergence:?}");
             let between = divergence.equal_log_index..=divergence.log_index;
             ensure!(between.contains(&executed.log_index.0), "{mode}: {executed:?} {divergence:?}");
             ensure!(status.detail.contains("behind equal answers"), "{mode}: {}", status.detail);
-            wait_healed(&cluster).await?;
+            heal(&cluster).await?;
             for replica in cluster.replicas() {
                 let told = cluster.client_of(replica)?.query("read 3", Consistency::Linearizable, None).await?;
                 ensure!(told.response[..] == *b"1 right", "{mode}: {told:?}");
@@ -170,7 +217,7 @@ fn diverging_primary_hands_over_its_role() {
             advance(&loads, 20).await?;
             let (_, executed) = ask(&cluster, 1).await?;
             let (_, divergence) = wait_quarantined(&cluster, 0).await?;
-            ensure!(divergence.exact && divergence.log_index == executed.log_index.0, "{mode}: {divergence:?}");
+            ensure!(divergence.exact && divergence.log_index == executed.log_index, "{mode}: {divergence:?}");
             cluster.wait_primary_among(&[1, 2]).await?;
             advance(&loads, 50).await?;
             wait_healed(&cluster).await?;
@@ -192,7 +239,7 @@ fn two_diverging_replicas_refuse_calls_until_a_third_decides() {
             for node in [0, 1] {
                 let (status, divergence) = wait_quarantined(&cluster, node).await?;
                 ensure!(!divergence.outvoted && divergence.exact, "{mode}: {divergence:?}");
-                ensure!(divergence.log_index == executed.log_index.0, "{mode}: {divergence:?}");
+                ensure!(divergence.log_index == executed.log_index, "{mode}: {divergence:?}");
                 ensure!(status.detail.contains("no third replica"), "{mode}: {}", status.detail);
                 check_answers_nobody(&cluster, node).await?;
             }
@@ -220,7 +267,7 @@ fn operator_decides_between_two_diverging_replicas() {
         for node in [0, 1] {
             let (_, divergence) = wait_quarantined(&cluster, node).await?;
             ensure!(!divergence.outvoted && divergence.exact, "{divergence:?}");
-            ensure!(divergence.log_index == executed.log_index.0, "{divergence:?}");
+            ensure!(divergence.log_index == executed.log_index, "{divergence:?}");
         }
         let removed = cluster.replicator(&["member", "remove", "n1"]).await?.exits(0)?;
         ensure!(removed.stdout.contains("n1 is out of the chain"), "{removed:?}");
@@ -245,17 +292,24 @@ fn quarantine_survives_restarts_in_a_chain() {
 async fn check_survives_restarts(s: &Scenario, mode: &str) -> Result<()> {
     let mut cluster = cluster(s, mode, "", 2, 100).await?;
     ask(&cluster, 0).await?;
-    let (_, before) = wait_quarantined(&cluster, 2).await?;
+    let (_, before) = wait_outvoted(&cluster, 2).await?;
     for wrong_still in [true, false] {
         if !wrong_still {
             cluster.remove_planted_faults(2);
         }
         cluster.kill(&[2])?;
+        let since = cluster[2].log_bytes();
         cluster[2].start(&[])?;
         // The node answers no client before its state was compared.
         let status = cluster
             .wait_status(2, "takes part", |status| !matches!(status.state(), NodeState::Blank | NodeState::Checking));
         let status = status.await?;
+        if !wrong_still && status.divergence.is_none() {
+            // The comparison came before the first status, so only the log shows the quarantine.
+            let log = wait_logged(&cluster, 2, since, "answers again: a comparison agrees").await?;
+            ensure!(log.contains("it answers nothing until a comparison agrees"), "{mode}: {log}");
+            continue;
+        }
         ensure!(status.state() == NodeState::Quarantined, "{mode}: it is {:?} at first", status.state());
         let after = status.divergence.context("no divergence")?;
         ensure!(after == before, "{mode}: {after:?} after {before:?}");
@@ -284,7 +338,7 @@ fn node_halts_at_an_entry_that_panics_twice_and_continues_with_another_program()
         cluster[2].environment.push(("REPLICATOR_PANIC".to_owned(), ASKED.to_owned()));
         cluster.start_all().await?;
         cluster.init(&module("counter"), &[]).await?;
-        let (session, executed) = ask(&cluster, 0).await?;
+        let (mut session, executed) = ask(&cluster, 0).await?;
         let entry = format!("log entry {}: a planted panic", executed.log_index);
         cluster[2].wait_for_exit_code(1, 0, &[&entry]).await?;
         cluster[2].start(&[])?;
@@ -312,13 +366,14 @@ fn images_of_a_diverging_state_are_discarded() {
                 cluster.wait_status(replica, "has dropped some of its log", purged).await?;
             }
             let (_, executed) = ask(&cluster, 0).await?;
-            let (_, divergence) = wait_quarantined(&cluster, 2).await?;
-            ensure!(divergence.exact && divergence.log_index == executed.log_index.0, "{mode}: {divergence:?}");
+            // The quarantine may be over before a status shows it.
+            let found = format!("the first entry with another result is {}:", executed.log_index);
+            wait_logged(&cluster, 2, 0, &found).await?;
             wait_healed(&cluster).await?;
             advance(&loads, 50).await?;
             // The planted fault would occur again after a restart if the request were replayed, so waits until an image
             // covers it.
-            let imaged = |status: &StatusResponse| status.snapshot_log_index >= executed.log_index.0;
+            let imaged = |status: &StatusResponse| status.snapshot_log_index >= executed.log_index;
             cluster.wait_status(2, "has the request in an image", imaged).await?;
             // The node's folder now has the correct state.
             cluster.kill(&[2])?;
