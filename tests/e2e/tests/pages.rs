@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Browser, Cluster, Device, Scenario, Way, module, replicator, run, scenario};
+use replicator_tests::{Browser, Cluster, Device, Scenario, Way, module, replicator, run, scenario, wait_until};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -100,9 +100,12 @@ fn every_node_serves_the_web_page_with_correct_headers() {
             ensure!(get(&cluster, 0, request, "").await?.0 == expected, "{request}");
         }
         activate(&cluster, &with_page(s, "second").await?).await?;
-        for (path, expected) in
-            [("/second-3f2a1b9c.css", 200), ("/first-3f2a1b9c.css", 200), ("/third-3f2a1b9c.css", 404)]
-        {
+        wait_until("the first node has applied the activation", async || {
+            ensure!(get(&cluster, 0, "GET /second-3f2a1b9c.css", "").await?.0 == 200, "it has the first page");
+            Ok(())
+        })
+        .await?;
+        for (path, expected) in [("/first-3f2a1b9c.css", 200), ("/third-3f2a1b9c.css", 404)] {
             ensure!(get(&cluster, 0, &format!("GET {path}"), "").await?.0 == expected, "{path} after the activation");
         }
         Ok(())

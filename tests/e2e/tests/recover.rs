@@ -64,6 +64,7 @@ fn cluster_recovers_from_one_disk_after_losing_its_majority() {
         load.advance(100).await?;
         let old = OldHistory::take(&cluster, 0).await?;
         let acknowledged = load.settle(&cluster).await?;
+        cluster.verify().await?; // Waits until every disk has all entries.
         let before = cluster.status(0).await?;
         cluster.kill(&[0, 1, 2])?;
         fs::remove_dir_all(&cluster[2].data_dir)?;
@@ -134,6 +135,8 @@ fn chain_recovers_from_a_member_without_its_configuration_group() {
         load.advance(100).await?;
         let old = OldHistory::take(&cluster, 1).await?;
         let acknowledged = load.settle(&cluster).await?;
+        cluster.verify().await?; // Waits until every disk has all entries.
+        cluster.wait_serves(1).await?; // The chain may have left n2 out for a while.
         // Loses n1 and both witnesses for ever. n2 and n3 have all entries, but no majority of the group.
         cluster.kill(&[0, 3, 4])?;
         for index in [0, 3, 4] {
@@ -168,6 +171,7 @@ fn chain_recovers_from_a_member_without_its_configuration_group() {
             Ok(())
         })
         .await?;
+        cluster.wait_serves(2).await?;
         cluster.kill(&[0, 1])?;
         advance(&loads, 50).await?;
         cluster.restart(0).await?;
@@ -252,6 +256,7 @@ fn recovered_folder_can_be_recovered_again() {
             let others = if chain { "n2,w1" } else { "n2,n3" };
             add(&cluster, 5).await?;
             cluster.expect_counter("x", 5).await?;
+            cluster.verify().await?; // Waits until every disk has all entries.
             cluster.kill(&[0, 1, 2])?;
             let mut lineages = Vec::new();
             for round in 1..=3 {

@@ -37,6 +37,21 @@ async fn save(cluster: &Cluster, file: &Path, flags: &[&str]) -> Result<Value> {
     cluster.replicator(&[&["snapshot", "save", &file, "-o", "json"], flags].concat()).await?.exits(0)?.json()
 }
 
+/// Saves a snapshot, and checks that it is up to date and from a follower. Only a new epoch excuses another result.
+async fn save_at_follower(cluster: &Cluster, file: &Path) -> Result<Value> {
+    loop {
+        let before = cluster.wait_answers(cluster.wait_primary().await?).await?;
+        let saved = save(cluster, file, &[]).await?;
+        if saved["up_to_date"] == true && saved["node_id"].as_str().context("no node")? != before.primary_node_id {
+            return Ok(saved);
+        }
+        cluster.wait_all_serve().await?;
+        let after = cluster.wait_answers(cluster.wait_primary().await?).await?;
+        ensure!(after.epoch != before.epoch, "the primary was asked, or has not confirmed the state: {saved}");
+        fs::remove_file(file)?;
+    }
+}
+
 /// Runs `replicator snapshot restore` for a node.
 async fn restore(cluster: &Cluster, index: usize, file: &Path, flags: &[&str]) -> Result<CommandOutput> {
     let (file, config) = (file.display().to_string(), cluster[index].config.display().to_string());
@@ -95,11 +110,10 @@ async fn check_save_and_restore(s: &Scenario, from: &str, to: &str) -> Result<()
     let history = OldHistory::take(&old, 1).await?;
     writes.advance(200).await?;
     let (before, file) = (writes.acknowledged() as usize, s.dir().join(format!("{from}-{to}")));
-    let saved = save(&old, &file, &[]).await?;
+    let saved = save_at_follower(&old, &file).await?;
     let position = saved["log_index"].as_u64().context("no index")?;
-    ensure!(saved["up_to_date"] == true && saved["mode"] == from, "{saved}");
-    let name = saved["node_id"].as_str().context("no node")?;
-    ensure!(!old[old.wait_primary().await?].name.eq(name), "the primary was asked: {saved}");
+    ensure!(saved["mode"] == from, "{saved}");
+    writes.advance(50).await?;
     advance(&loads, 50).await?;
     let written = writes.stop().await?;
     let expected = written.iter().filter(|index| **index <= position).count();
@@ -188,9 +202,11 @@ fn journal_restored_as_it_was_before_a_mistake_is_complete_and_continues() {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let now = run(Path::new("date"), ["--utc", "+%FT%T.%6NZ"], &[]).await?.exits(0)?.stdout;
             tokio::time::sleep(Duration::from_secs(1)).await;
+            let mut last = 0;
             for number in 300..310 {
-                session.execute(append(number)).await?;
+                last = session.execute(append(number)).await?.log_index.0;
             }
+            old.wait_status(2, "has the mistake in its log", |status| status.applied_log_index >= last).await?;
             let file = s.dir().join(mode);
             let path = file.display().to_string();
             let too_early = ["snapshot", "save", &path, "--until", "2020-02-02 02:02"];

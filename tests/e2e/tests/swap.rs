@@ -177,14 +177,21 @@ fn module_is_replaced_and_rolled_back_under_load() {
             let third = node.execute(request(&session, 3, "add asked 1")).await?.into_inner();
             ensure!(third.response == "3", "{mode}: {third:?}");
 
-            let listed = modules(&cluster, &["list"]).await?;
+            // The list waits only a second for each replica.
+            let listed = wait_until("all replicas report their modules as ready", async || {
+                let listed = modules(&cluster, &["list"]).await?;
+                for module in listed["modules"].as_array().context("no list")? {
+                    let nodes = module["nodes"].as_array().context("no nodes")?;
+                    ensure!(nodes.len() == 3 && nodes.iter().all(|node| node["state"] == "ready"), "{mode}: {listed}");
+                }
+                Ok(listed)
+            })
+            .await?;
             let all = listed["modules"].as_array().context("no list")?;
             ensure!(all.len() == 2 && hash_of(&all[0])? == v1 && all[1]["previous"] == true, "{mode}: {listed}");
             ensure!(all[0]["since_log_indexes"].as_array().map(Vec::len) == Some(2), "{mode}: {listed}");
             for module in all {
-                let ready =
-                    module["nodes"].as_array().is_some_and(|n| n.len() == 3 && n.iter().all(|n| n["state"] == "ready"));
-                ensure!(ready && module["bytes"].as_u64() > Some(1_000), "{mode}: {listed}");
+                ensure!(module["bytes"].as_u64() > Some(1_000), "{mode}: {listed}");
             }
             writes.advance(50).await?;
             let lineage = cluster.status(0).await?.lineage;
