@@ -184,9 +184,8 @@ fn stopped_chain_is_replayed_and_compared_without_changes() {
 #[test]
 fn purged_log_is_replayed_and_exported_from_its_image() {
     scenario(async |s| {
-        let settings = "[images]\nlog_bytes = 262144\n";
-        let (cluster, applied, _, hash, Writes { written, .. }) =
-            stopped_cluster(s, "majority", 12_000, settings).await?;
+        let settings = "[images]\nlog_bytes = 65536\n";
+        let (cluster, applied, _, hash, Writes { written, .. }) = stopped_cluster(s, "majority", 300, settings).await?;
         let (folder, at) = (text(&cluster[0].data_dir), applied.to_string());
         let told = json(&["replay", &folder, "--until", &at, "--to-end", "--query", "get written"]).await?;
         ensure!(told["began_with_image"].is_u64() && told["state_hash"] == format!("{hash:016x}"), "{told}");

@@ -153,8 +153,10 @@ async fn check_save_and_restore(s: &Scenario, from: &str, to: &str) -> Result<()
     new.kill(&[0])?;
     let others: Vec<usize> = (1..new.len()).collect();
     new.wait_primary_among(&others).await?;
-    Load::unpaced(&new, total as u64).await?.advance(20).await?;
+    let last = Load::unpaced(&new, total as u64).await?;
+    last.advance(20).await?;
     new.restart(0).await?;
+    last.stop().await?;
     // The old cluster wasn't affected.
     settle(&old, loads).await?;
     old.expect_counter("written", written.len() as u64).await?;

@@ -1,6 +1,6 @@
 //! Tests votes with real replicas, some of which answer wrongly (`wrong-replicator`).
 
-use std::{fs, path::Path};
+use std::{path::Path, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{Cluster, Scenario, module, replicator, scenario, wait_until, wrong_replicator};
@@ -169,9 +169,11 @@ fn vote_in_a_saved_session_uses_one_sequence_number() {
 #[test]
 fn release_program_has_no_test_faults() {
     let has = |program: &Path| {
-        let bytes = fs::read(program).expect("the program can be read");
-        let name = b"REPLICATOR_WRONG_ANSWERS";
-        bytes.windows(name.len()).any(|window| window == name)
+        // An unoptimised search in Rust takes seconds.
+        let grep = Command::new("grep").args(["-qaF", "REPLICATOR_WRONG_ANSWERS"]).arg(program).status();
+        let status = grep.expect("grep can be started");
+        assert!(matches!(status.code(), Some(0 | 1)), "can't search {}: {status}", program.display());
+        status.success()
     };
     assert!(has(&wrong_replicator()), "the planted fault can't be found where it must be");
     assert!(!has(&replicator()), "the real program can be told to answer wrongly");
