@@ -12,7 +12,7 @@ use replicator_client::{
     Client, Consistency,
     proto::{StatusResponse, replicator_service_client::ReplicatorServiceClient},
 };
-use replicator_cluster::PATIENCE;
+use replicator_cluster::{PATIENCE, wait_until};
 use replicator_types::FEATURE_LEVEL;
 use serde_json::Value;
 use tonic::transport::Channel;
@@ -156,10 +156,19 @@ impl Cluster {
 
     /// [`Cluster::verify`] when only this number of replicas runs.
     pub async fn verify_some(&self, replicas: usize) -> Result<Value> {
-        let told = self.replicator(&["status", "--verify", "-o", "json"]).await?.exits(0)?.json()?;
-        let verified = &told["verified"];
-        ensure!(verified["result"] == "equal" && verified["replicas"] == replicas, "not all are equal: {verified}");
-        Ok(verified.clone())
+        // A slow replica or an election prevents the comparison for a while. A difference is final.
+        let compared = wait_until("all replicas are compared", async || {
+            let ran = self.replicator(&["status", "--verify", "-o", "json"]).await?;
+            let verified = ran.json()?["verified"].clone();
+            if verified["result"] != "differ" {
+                ran.exits(0)?;
+                ensure!(verified["replicas"] == replicas, "{replicas} should answer: {verified}");
+            }
+            Ok(verified)
+        });
+        let verified = compared.await?;
+        ensure!(verified["result"] == "equal", "not all are equal: {verified}");
+        Ok(verified)
     }
 
     /// Reads a counter of the counter module at one node, linearizably.
