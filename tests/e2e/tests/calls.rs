@@ -3,16 +3,20 @@
 
 use std::{
     fs,
-    io::Write as _,
-    os::unix::fs::PermissionsExt as _,
-    process::{Child, Stdio},
+    io::{ErrorKind, Write as _},
+    os::{
+        fd::OwnedFd,
+        unix::{fs::PermissionsExt as _, net::UnixStream},
+    },
+    process::Stdio,
 };
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{Cluster, CommandOutput, command_with, module, replicator, run_with, scenario, wait_until};
 use serde_json::Value;
+use tokio::{io::AsyncWriteExt as _, process::Command};
 
-/// Prevents ticks of the session clock, so that the log has only the test's requests.
+/// Prevents ticks of the session clock, so that no session expires.
 const NO_TICKS: [&str; 4] = ["--tick-ms", "600000", "--session-ttl-ms", "1800000"];
 
 /// Runs `replicator` with this standard input.
@@ -29,7 +33,7 @@ fn error(ran: &CommandOutput) -> Result<Value> {
 #[test]
 fn requests_and_responses_support_text_files_and_hexadecimal() {
     scenario(async |s| {
-        let cluster = s.cluster(3, &module("echo")).await?;
+        let cluster = s.cluster_with(1, &module("echo"), &NO_TICKS).await?;
         let bytes: Vec<u8> = (0..=255).collect();
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let file = s.file("request", &bytes)?.display().to_string();
@@ -166,49 +170,55 @@ fn trap_is_reported_with_its_log_index() {
     });
 }
 
-/// Starts a `replicator call`, and doesn't wait for its end.
-fn start(endpoints: &str, args: &[&str]) -> Result<Child> {
-    let mut command = command_with(&replicator(), args, &[("REPLICATOR_ENDPOINTS", endpoints)]);
-    Ok(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
+/// Returns an output whose buffer is full, and its other end. Each write blocks for as long as that end is open.
+fn blocked_output() -> Result<(Stdio, UnixStream)> {
+    let (mut output, unread) = UnixStream::pair()?;
+    output.set_nonblocking(true)?;
+    let full = loop {
+        if let Err(error) = output.write_all(&[0; 4_096]) {
+            break error;
+        }
+    };
+    ensure!(full.kind() == ErrorKind::WouldBlock, "can't fill the output: {full}");
+    output.set_nonblocking(false)?;
+    Ok((OwnedFd::from(output).into(), unread))
 }
 
-/// Kills a call after its request has reached the primary's log, and before there can be an answer, because the
-/// followers are paused.
-async fn kill_between_proposal_and_answer(cluster: &mut Cluster, args: &[&str], input: &str) -> Result<usize> {
+/// Kills a call that adds to the counter `x`, after its request has reached the log, and before it can print an answer.
+/// Checks first, with paused followers, that the call saves its request before there is an answer.
+async fn kill_between_proposal_and_answer(cluster: &Cluster, args: &[&str], input: &str) -> Result<()> {
+    let session = args.iter().skip_while(|arg| **arg != "--session").nth(1).context("no session file")?;
     let primary = cluster.wait_primary().await?;
-    let before = cluster.status(primary).await?.last_log_index;
+    let (saved, counted) = (fs::read(session)?, cluster.counter_at(primary, "x").await?);
     for follower in cluster.others(primary) {
         cluster[follower].pause()?;
     }
-    let session = args.iter().skip_while(|arg| **arg != "--session").nth(1);
-    let saved = || session.and_then(|path| fs::read(path).ok());
-    let saved_before = saved();
-    let mut call = start(&cluster[primary].client_address, args)?;
-    if let Some(mut stdin) = call.stdin.take() {
-        stdin.write_all(input.as_bytes())?;
-    }
-    let in_the_log = wait_until("the request is in the primary's log", async || {
-        // The log alone doesn't show that the call has begun, because the node adds entries of its own too.
-        ensure!(saved() != saved_before, "the call hasn't saved its request");
-        let last = cluster.status(primary).await?.last_log_index;
-        ensure!(last > before, "its log ends at {last}");
+    let (output, _unread) = blocked_output()?;
+    let mut command = command_with(&replicator(), args, &[("REPLICATOR_ENDPOINTS", &cluster[primary].client_address)]);
+    command.args(["--deadline", "600"]).stdin(Stdio::piped()).stdout(output);
+    let mut call = Command::from(command).kill_on_drop(true).spawn()?;
+    call.stdin.take().context("no input")?.write_all(input.as_bytes()).await?;
+    wait_until("the call saves its request", async || {
+        ensure!(fs::read(session)? != saved, "the file is unchanged");
         Ok(())
-    });
-    let reached = in_the_log.await;
-    ensure!(call.try_wait()?.is_none(), "the call ended without a majority");
-    call.kill()?;
-    call.wait()?;
+    })
+    .await?;
     for follower in cluster.others(primary) {
         cluster[follower].resume()?;
     }
-    reached?;
-    Ok(primary)
+    wait_until("the request is executed", async || {
+        ensure!(cluster.counter_at(primary, "x").await? > counted, "the counter is still {counted}");
+        Ok(())
+    })
+    .await?;
+    ensure!(call.try_wait()?.is_none(), "the call ended without printing an answer");
+    Ok(call.kill().await?)
 }
 
 #[test]
 fn killed_call_is_completed_by_repeating_it_and_executed_once() {
     scenario(async |s| {
-        let mut cluster = s.cluster_with(3, &module("counter"), &NO_TICKS).await?;
+        let cluster = s.cluster_with(3, &module("counter"), &NO_TICKS).await?;
         let path = s.dir().join("session");
         let file = path.display().to_string();
         let first = cluster.replicator(&["call", "--session", &file, "add x 1"]).await?.exits(0)?;
@@ -216,14 +226,14 @@ fn killed_call_is_completed_by_repeating_it_and_executed_once() {
         ensure!(fs::metadata(&path)?.permissions().mode() & 0o777 == 0o600, "others can read the session");
         // The same command again uses the same sequence number.
         let args = ["call", "--session", &file, "add x 10"];
-        kill_between_proposal_and_answer(&mut cluster, &args, "").await?;
+        kill_between_proposal_and_answer(&cluster, &args, "").await?;
         let json = ["call", "--session", &file, "-o", "json", "add x 10"];
         let again = cluster.replicator(&json).await?.exits(0)?;
         let told = again.json()?;
         ensure!(told["response"] == "11" && told["sequence"] == 2 && told["repeated"] == true, "{told}");
         ensure!(again.stderr.contains("interrupted earlier; it is not executed twice"), "{again:?}");
         // Another command finishes the interrupted request first, and reports that.
-        kill_between_proposal_and_answer(&mut cluster, &args, "").await?;
+        kill_between_proposal_and_answer(&cluster, &args, "").await?;
         let other = cluster.replicator(&["call", "--session", &file, "add x 100"]).await?.exits(0)?;
         ensure!(other.stdout == "121\n", "{other:?}");
         other.complains_of(&["request 3, interrupted earlier, was executed at log index", "answered: 21"])?;
@@ -239,13 +249,13 @@ fn killed_call_is_completed_by_repeating_it_and_executed_once() {
 #[test]
 fn killed_call_resumes_after_the_last_answered_line() {
     scenario(async |s| {
-        let mut cluster = s.cluster_with(3, &module("counter"), &NO_TICKS).await?;
+        let cluster = s.cluster_with(3, &module("counter"), &NO_TICKS).await?;
         let file = s.dir().join("session").display().to_string();
         let args = ["call", "--session", &file, "--stdin"];
         let lines: Vec<String> = (1..=40).map(|n| format!("add x {n}\n")).collect();
         let done = run_with_input(&cluster, &args, lines[..10].concat()).await?.exits(0)?;
         ensure!(done.stdout.lines().count() == 10, "{done:?}");
-        kill_between_proposal_and_answer(&mut cluster, &args, &lines[10..30].concat()).await?;
+        kill_between_proposal_and_answer(&cluster, &args, &lines[10..30].concat()).await?;
         // None of the remaining lines had an answer, so the input continues there.
         let done = run_with_input(&cluster, &args, lines[10..].concat()).await?.exits(0)?;
         let sums: Vec<u64> = (11..=40).map(|n| n * (n + 1) / 2).collect();
@@ -263,14 +273,22 @@ fn call_with_an_unknown_outcome_is_completed_later() {
         let mut cluster = s.cluster(3, &module("counter")).await?;
         let file = s.dir().join("session").display().to_string();
         cluster.replicator(&["call", "--session", &file, "add x 1"]).await?.exits(0)?;
-        let primary = cluster.wait_primary().await?;
-        for follower in cluster.others(primary) {
-            cluster[follower].pause()?;
-        }
         let args = ["call", "--session", &file, "--deadline", "2", "-o", "json", "add x 1"];
-        let lost = cluster.replicator(&args).await?.exits(1)?;
-        let told = error(&lost)?;
-        ensure!(told["reason"] == "OUTCOME_UNKNOWN", "{told}");
+        // A call that starts late is refused without an effect, because the primary has noticed that it is alone.
+        let (primary, told) = loop {
+            let primary = cluster.wait_primary().await?;
+            for follower in cluster.others(primary) {
+                cluster[follower].pause()?;
+            }
+            let told = error(&cluster.replicator(&args).await?.exits(1)?)?;
+            if told["reason"] == "OUTCOME_UNKNOWN" {
+                break (primary, told);
+            }
+            ensure!(fs::read_to_string(&file)?.contains("\"unanswered\": []"), "the request is kept after {told}");
+            for follower in cluster.others(primary) {
+                cluster[follower].resume()?;
+            }
+        };
         ensure!(told["message"].as_str().is_some_and(|told| told.contains("give the same command again")), "{told}");
         // The request is still unfinished, because no node can answer.
         cluster.replicator(&args).await?.exits(1)?.complains_of(&["interrupted earlier, has to be finished first"])?;
@@ -285,8 +303,12 @@ fn call_with_an_unknown_outcome_is_completed_later() {
         cluster.expect_counter("x", 2).await?;
         // Without a session file, the result can't be asked for later, and the message says so.
         cluster.kill(&[0, 1, 2])?;
-        let none = cluster.replicator(&["call", "--deadline", "1", "-o", "json", "add x 1"]).await?.exits(1)?;
-        ensure!(error(&none)?["message"].as_str().is_some_and(|told| told.contains("cannot connect")), "{none:?}");
+        wait_until("a call tries to connect before its deadline", async || {
+            let none = cluster.replicator(&["call", "--deadline", "1", "-o", "json", "add x 1"]).await?.exits(1)?;
+            ensure!(error(&none)?["message"].as_str().is_some_and(|told| told.contains("cannot connect")), "{none:?}");
+            Ok(())
+        })
+        .await?;
         Ok(())
     });
 }

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use replicator_client::{
     ErrorReason as Reason,
     proto::{
-        ExecuteRequest, ExecuteResponse, ExecuteStreamRequest, execute_result::Result as Executed,
-        replicator_service_client::ReplicatorServiceClient,
+        ExecuteRequest, ExecuteResponse, ExecuteStreamRequest, NodeState, StatusResponse,
+        execute_result::Result as Executed, replicator_service_client::ReplicatorServiceClient,
     },
 };
 use replicator_tests::{Cluster, Requests as _, module, reason, request, scenario, wait_until, within};
@@ -59,13 +59,22 @@ impl ExecuteMethod {
     }
 
     /// Repeats a request until its outcome is known, as every client must.
-    async fn send_until_known(self, node: &mut Node, message: ExecuteRequest) -> Result<ExecuteResponse> {
+    async fn send_until_known(
+        self,
+        node: &mut Node,
+        message: ExecuteRequest,
+    ) -> Result<Result<ExecuteResponse, Refused>> {
         wait_until("the request has its outcome", async || match self.send(node, message.clone()).await? {
-            Ok(answer) => Ok(answer),
             Err(Refused(Code::Unavailable, why)) => bail!("not yet: {why:?}"),
-            Err(refused) => panic!("{message:?} was refused: {refused:?}"),
+            outcome => Ok(outcome),
         })
         .await
+    }
+
+    /// Like [`Self::send_until_known`], for a request that must not be refused.
+    async fn execute(self, node: &mut Node, message: ExecuteRequest) -> Result<ExecuteResponse> {
+        let outcome = self.send_until_known(node, message.clone()).await?;
+        outcome.map_err(|refused| anyhow!("{message:?} was refused: {refused:?}"))
     }
 }
 
@@ -80,30 +89,27 @@ async fn connect(cluster: &Cluster, index: usize) -> Result<Node> {
 }
 
 /// Sends a request to the primary, and kills the client when the request is in the primary's log. The followers are
-/// paused meanwhile, so that no other log has it.
+/// paused meanwhile, so that no other log has it. Returns the primary, and whether it has logged the request: it
+/// logs nothing after its lease has ended.
 async fn kill_client_after_proposal(
     cluster: &mut Cluster,
     method: ExecuteMethod,
     message: ExecuteRequest,
-) -> Result<usize> {
+) -> Result<(usize, bool)> {
     let primary = cluster.wait_primary().await?;
-    let before = cluster.status(primary).await?.last_log_index;
+    let mut node = connect(cluster, primary).await?;
+    let before = cluster.wait_answers(primary).await?.last_log_index;
     for follower in cluster.others(primary) {
         cluster[follower].pause()?;
     }
-    let mut node = connect(cluster, primary).await?;
     let client = tokio::spawn(async move { method.send(&mut node, message).await });
-    let reached = wait_until("the request is in the primary's log", async || {
-        let last = cluster.status(primary).await?.last_log_index;
-        ensure!(last > before, "its log ends at {last}");
-        Ok(())
-    });
-    reached.await?;
-    if client.is_finished() {
-        bail!("it was answered without a majority: {:?}", client.await?);
-    }
+    let is_logged = |status: &StatusResponse| status.state() == NodeState::Primary && status.last_log_index > before;
+    let is_decided = |status: &StatusResponse| is_logged(status) || !status.refusal.is_empty();
+    let status = cluster.wait_status(primary, "logs the request, or notices that it is alone", is_decided).await?;
     client.abort();
-    Ok(primary)
+    let answer = client.await;
+    ensure!(!matches!(answer, Ok(Ok(Ok(_)))), "it was answered without a majority: {answer:?}");
+    Ok((primary, is_logged(&status) && answer.is_err()))
 }
 
 #[test]
@@ -117,10 +123,15 @@ fn request_retried_at_another_node_after_a_crash_is_executed_once() {
             (ExecuteMethod::Execute, true),
             (ExecuteMethod::ExecuteStream, true),
         ] {
-            for sent_through in METHODS {
-                let session = cluster.node(0).await?.session(0).await?;
+            let mut untested = METHODS.to_vec();
+            while let Some(sent_through) = untested.pop() {
+                let session = cluster.node(0).await?.session_retrying().await?;
                 let message = request(&session, 1, "add x 1");
-                let primary = kill_client_after_proposal(&mut cluster, sent_through, message.clone()).await?;
+                let (primary, was_logged) =
+                    kill_client_after_proposal(&mut cluster, sent_through, message.clone()).await?;
+                if !was_logged {
+                    untested.push(sent_through);
+                }
                 // The only log with the request is lost with the primary, so the repeated request is executed.
                 if primary_dies {
                     cluster.kill(&[primary])?;
@@ -130,8 +141,7 @@ fn request_retried_at_another_node_after_a_crash_is_executed_once() {
                 }
                 total += 1;
                 let elsewhere = cluster.others(primary)[0];
-                let answer =
-                    retry_through.send_until_known(&mut connect(&cluster, elsewhere).await?, message.clone()).await?;
+                let answer = retry_through.execute(&mut connect(&cluster, elsewhere).await?, message.clone()).await?;
                 ensure!(answer.response == total.to_string(), "{answer:?} is number {total}");
                 if primary_dies {
                     cluster.restart(primary).await?;
@@ -139,8 +149,7 @@ fn request_retried_at_another_node_after_a_crash_is_executed_once() {
                 // From now on every node gives the same answer through both methods.
                 for index in 0..3 {
                     for method in METHODS {
-                        let again =
-                            method.send_until_known(&mut connect(&cluster, index).await?, message.clone()).await?;
+                        let again = method.execute(&mut connect(&cluster, index).await?, message.clone()).await?;
                         ensure!(stored(&again) == stored(&answer), "{again:?} after {answer:?}");
                     }
                 }
@@ -157,12 +166,12 @@ fn sequence_errors_are_equal_at_every_node_and_have_no_effect() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
         let mut node = cluster.node(0).await?;
-        let session = node.session(0).await?;
+        let session = node.session_retrying().await?;
         for sequence in 1..=4 {
-            ExecuteMethod::ExecuteStream.send_until_known(&mut node, request(&session, sequence, "add x 1")).await?;
+            ExecuteMethod::ExecuteStream.execute(&mut node, request(&session, sequence, "add x 1")).await?;
         }
         let acked = ExecuteRequest { acked_below: 3, ..request(&session, 5, "add x 1") };
-        let fifth = ExecuteMethod::Execute.send_until_known(&mut node, acked.clone()).await?;
+        let fifth = ExecuteMethod::Execute.execute(&mut node, acked.clone()).await?;
         let cases = [
             (request(&session, 7, "add x 1000"), Refused(Code::FailedPrecondition, Some(Reason::SequenceGap))),
             (request(&session, u64::MAX, "add x 1000"), Refused(Code::FailedPrecondition, Some(Reason::SequenceGap))),
@@ -175,16 +184,16 @@ fn sequence_errors_are_equal_at_every_node_and_have_no_effect() {
             let mut node = cluster.node(index).await?;
             for method in METHODS {
                 for (message, expected) in &cases {
-                    let told = method.send(&mut node, message.clone()).await?;
+                    let told = method.send_until_known(&mut node, message.clone()).await?;
                     ensure!(told.as_ref().err() == Some(expected), "{message:?} through {method:?} came to {told:?}");
                 }
-                let again = method.send_until_known(&mut node, acked.clone()).await?;
+                let again = method.execute(&mut node, acked.clone()).await?;
                 ensure!(stored(&again) == stored(&fifth), "{again:?} after {fifth:?}");
             }
         }
         cluster.expect_counter("x", 5).await?;
         // The session continues normally.
-        let sixth = ExecuteMethod::ExecuteStream.send_until_known(&mut node, request(&session, 6, "add x 1")).await?;
+        let sixth = ExecuteMethod::ExecuteStream.execute(&mut node, request(&session, 6, "add x 1")).await?;
         ensure!(sixth.response == "6", "{sixth:?}");
         cluster.verify().await?;
         Ok(())
@@ -199,7 +208,7 @@ fn retry_after_session_expiry_is_never_executed() {
         let mut node = cluster.node(0).await?;
         // On a busy machine, a session may expire before its first request.
         let session = wait_until("a request is executed", async || {
-            let session = node.session(0).await?;
+            let session = node.session_retrying().await?;
             node.execute(request(&session, 1, "add x 1")).await?;
             Ok(session)
         })
@@ -220,7 +229,7 @@ fn retry_after_session_expiry_is_never_executed() {
                 for method in METHODS {
                     // Sequence number 1 was answered, 2 was never used, and 9 is out of order.
                     for sequence in [1, 2, 9] {
-                        let told = method.send(&mut node, request(&session, sequence, "add x 1")).await?;
+                        let told = method.send_until_known(&mut node, request(&session, sequence, "add x 1")).await?;
                         ensure!(
                             told.as_ref().err() == Some(&expired),
                             "{sequence} through {method:?} came to {told:?}"
@@ -248,7 +257,7 @@ fn concurrent_copies_of_a_request_through_all_interfaces_execute_once() {
     scenario(async |s| {
         const REQUESTS: u64 = 100;
         let cluster = s.cluster(3, &module("counter")).await?;
-        let session = cluster.node(0).await?.session(0).await?;
+        let session = cluster.node(0).await?.session_retrying().await?;
         let mut nodes = Vec::new();
         for index in 0..3 {
             nodes.push((index, cluster.node(index).await?));
@@ -259,13 +268,19 @@ fn concurrent_copies_of_a_request_through_all_interfaces_execute_once() {
                 for (index, node) in &nodes {
                     let (mut node, index) = (node.clone(), *index);
                     let message = request(&session, sequence, "add x 1");
-                    copies.push(tokio::spawn(async move { (index, method.send(&mut node, message).await) }));
+                    copies.push(tokio::spawn(async move { (index, method, method.send(&mut node, message).await) }));
                 }
             }
             let mut first = None;
             for copy in copies {
-                let (index, answer) = copy.await?;
-                let answer = answer?.map_err(|refused| anyhow::anyhow!("{sequence} was refused: {refused:?}"))?;
+                let (index, method, answer) = copy.await?;
+                let answer = match answer {
+                    Ok(Ok(answer)) => answer,
+                    Ok(Err(Refused(Code::Unavailable, _))) => {
+                        method.execute(&mut nodes[index].1, request(&session, sequence, "add x 1")).await?
+                    }
+                    failure => bail!("{sequence} has failed: {failure:?}"),
+                };
                 ensure!(answer.response == sequence.to_string(), "{answer:?} is the answer to {sequence}");
                 ensure!(
                     answer.node_id == cluster[index].name,
