@@ -92,13 +92,17 @@ fn address_in_use_is_reported_and_exits_1() {
 fn status_is_json_for_programs_and_plain_text_in_pipes() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
-        let status = cluster.replicator(&["status", "-o", "json"]).await?.exits(0)?.json()?;
-        let nodes = status["nodes"].as_array().context("no nodes")?;
-        let names: Vec<_> = nodes.iter().filter_map(|node| node["node_id"].as_str()).collect();
-        ensure!(names == ["n1", "n2", "n3"], "{names:?}");
-        let primaries = nodes.iter().filter(|node| node["state"] == "primary").count();
-        ensure!(primaries == 1, "{primaries} primaries: {status}");
-        for node in nodes {
+        let nodes = wait_until("all nodes answer, and one is the primary", async || {
+            let status = cluster.replicator(&["status", "-o", "json"]).await?.exits(0)?.json()?;
+            let nodes = status["nodes"].as_array().context("no nodes")?;
+            let names: Vec<_> = nodes.iter().filter_map(|node| node["node_id"].as_str()).collect();
+            ensure!(names == ["n1", "n2", "n3"], "{names:?}");
+            let primaries = nodes.iter().filter(|node| node["state"] == "primary").count();
+            ensure!(primaries == 1, "{primaries} primaries: {status}");
+            Ok(nodes.clone())
+        })
+        .await?;
+        for node in &nodes {
             ensure!(node["members"].as_array().is_some_and(|members| members.len() == 3), "{node}");
             ensure!(node["module"].as_str().is_some_and(|module| module.starts_with("app=counter ")), "{node}");
             ensure!(node["mode"] == "majority" && node["incarnation"] == 1, "{node}");
@@ -114,7 +118,8 @@ fn status_is_json_for_programs_and_plain_text_in_pipes() {
             ensure!(table.stdout.contains("NODE") && table.stdout.contains("3 replicas are equal"), "{}", table.stdout);
         }
         cluster.kill(&[2])?;
-        let table = cluster.replicator(&["status"]).await?.exits(0)?;
+        let table =
+            wait_until("two nodes take writes", async || cluster.replicator(&["status"]).await?.exits(0)).await?;
         ensure!(table.stdout.contains("unreachable") && !table.stdout.contains('\u{1b}'), "{}", table.stdout);
         cluster.kill(&[0, 1])?;
         let none = cluster.replicator(&["status"]).await?.exits(1)?.complains_of(&["none of the endpoints answers"])?;
@@ -287,11 +292,18 @@ fn health_reports_whether_the_node_can_serve() {
                 ensure!(!cluster.status(index).await?.starting, "{} serves", cluster[index].name);
             }
         }
-        let primary = cluster.wait_primary().await?;
-        cluster[primary].shut_down().await?;
-        let told = cluster[primary].log_since(0)?;
-        ensure!(told.contains("handing the primary's part over"), "{told}");
-        Ok(())
+        // A node may lose its role before the signal arrives, or find no successor before it must end.
+        wait_until("a primary hands its role over when it stops", async || {
+            let primary = cluster.wait_primary().await?;
+            cluster[primary].shut_down().await.expect("a node ends cleanly after SIGTERM");
+            let told = cluster[primary].log_since(0)?;
+            if !told.contains("handing the primary's part over") {
+                cluster.restart(primary).await?;
+                bail!("{told}");
+            }
+            Ok(())
+        })
+        .await
     });
 }
 

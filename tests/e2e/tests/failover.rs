@@ -180,8 +180,13 @@ fn primary_transfer_under_load_fails_no_request() {
         }
         advance(&loads, 50).await?;
         settle(&cluster, loads).await?;
-        let same = cluster.replicator(&["member", "transfer", &cluster[cluster.wait_primary().await?].name]).await?;
-        ensure!(same.exits(0)?.stdout.contains("already"), "a transfer to the primary itself");
+        wait_until("the primary is asked to take over", async || {
+            let same =
+                cluster.replicator(&["member", "transfer", &cluster[cluster.wait_primary().await?].name]).await?;
+            ensure!(same.exits(0)?.stdout.contains("already"), "a transfer to the primary itself");
+            Ok(())
+        })
+        .await?;
         cluster.replicator(&["member", "transfer", "n9"]).await?.exits(1)?.complains_of(&["n9", "n1, n2, n3"])?;
         Ok(())
     });
@@ -202,19 +207,23 @@ fn slow_disks_only_delay_the_next_primary() {
             cluster[index].start(&[])?;
         }
         cluster.wait_all_serve().await?;
+        let logs: Vec<usize> = cluster.iter().map(|node| node.log_bytes()).collect();
         let primary = cluster.wait_primary().await?;
         let others = cluster.others(primary);
         others.iter().try_for_each(|index| fs::write(&delays[*index], "200"))?;
-        let logs: Vec<usize> = others.iter().map(|index| cluster[*index].log_bytes()).collect();
         cluster.kill(&[primary])?;
         let next = cluster.wait_primary_among(&others).await?;
         let mut node = cluster.node(next).await?;
-        let session = node.session(0).await?;
-        node.execute(request(&session, 1, "add x 1")).await?;
-        for (index, since) in others.iter().zip(logs) {
-            let log = cluster[*index].log_since(since)?;
-            let named = log.lines().any(|line| line.contains("new primary") && line.contains(&cluster[next].name));
-            ensure!(named, "{} doesn't name the new primary: {log}", cluster[*index].name);
+        let session = node.session_retrying().await?;
+        node.execute_retrying(request(&session, 1, "add x 1")).await?;
+        for index in others {
+            wait_until("the new primary is logged", async || {
+                let log = cluster[index].log_since(logs[index])?;
+                let named = log.lines().any(|line| line.contains("new primary") && line.contains(&cluster[next].name));
+                ensure!(named, "{} doesn't name the new primary: {log}", cluster[index].name);
+                Ok(())
+            })
+            .await?;
         }
         Ok(())
     });
@@ -233,13 +242,20 @@ fn dead_follower_is_retried_at_a_limited_rate() {
         cluster.wait_all_serve().await?;
         let primary = cluster.wait_primary().await?;
         let victim = cluster.others(primary)[0];
+        // Either of the others may be the primary from now on.
+        let logs: Vec<_> =
+            cluster.others(victim).into_iter().map(|index| (index, cluster[index].log_bytes())).collect();
         cluster.kill(&[victim])?;
-        let before = cluster[primary].log_bytes();
         let load = Load::start(&cluster, "x", 1).await?;
-        load.advance(500).await?;
-        let lines = cluster[primary].log_since(before)?.lines().count();
+        for _ in 0..10 {
+            load.advance(50).await?;
+        }
+        let mut lines = 0;
+        for (index, since) in logs {
+            lines += cluster[index].log_since(since)?.lines().count();
+        }
         // Twenty heartbeats a second fail, too.
-        ensure!((1..2_000).contains(&lines), "{} wrote {lines} lines while a follower was dead", cluster[primary].name);
+        ensure!((1..2_000).contains(&lines), "the nodes wrote {lines} lines while a follower was dead");
         cluster.restart(victim).await?;
         settle(&cluster, vec![load]).await
     });

@@ -16,10 +16,19 @@ fn changes_by_operators_and_elections_are_listed_with_names() {
         cluster.certify()?;
         cluster.start_all().await?;
         cluster.init(&module("counter"), &[]).await?;
-        let before = cluster.wait_primary().await?;
-        let next = (before + 1) % 3;
+        let (before, next) = wait_until("the primary hands its role over", async || {
+            let before = cluster.wait_primary().await?;
+            let next = (before + 1) % 3;
+            let transfer = ["member", "transfer", &cluster[next].name, "-o", "json"];
+            let moved = cluster.replicator(&transfer).await?.exits(0)?.json()?;
+            ensure!(
+                moved["from_node_id"] == cluster[before].name && moved["to_node_id"] == cluster[next].name,
+                "{moved}"
+            );
+            Ok((before, next))
+        })
+        .await?;
         let name = cluster[next].name.clone();
-        cluster.replicator(&["member", "transfer", &name]).await?.exits(0)?;
         cluster.replicator(&["limits", "--sessions", "70000"]).await?.exits(0)?;
         let has = |listed: &[Value], user: &str, node: &str, change: &str| {
             listed.iter().any(|listed| {

@@ -12,22 +12,28 @@ async fn wait_for_outage(cluster: &Cluster, words: &[&str]) -> Result<()> {
     .await
 }
 
+/// Waits until a write succeeds, and `status` exits with 0 right after it.
+async fn wait_for_writes(cluster: &Cluster) -> Result<()> {
+    wait_until("status succeeds after a write", async || {
+        cluster.replicator(&["call", "add x 1"]).await?.exits(0)?;
+        cluster.replicator(&["status"]).await?.exits(0).map(drop)
+    })
+    .await
+}
+
 #[test]
 fn status_fails_while_a_chain_is_too_short() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(2, 1, "mode = \"chain\"\n[chain]\nleast_length = 2\n").await?;
         cluster.start_all().await?;
         cluster.init(&module("counter"), &[]).await?;
-        cluster.replicator(&["call", "add x 1"]).await?.exits(0)?;
-        cluster.replicator(&["status"]).await?.exits(0)?;
+        wait_for_writes(&cluster).await?;
         cluster.kill(&[1])?;
         wait_for_outage(&cluster, &["takes no writes"]).await?;
         cluster.replicator(&["call", "--deadline", "2", "add x 1"]).await?.exits(1)?;
         wait_for_outage(&cluster, &["takes no writes"]).await?;
         cluster[1].start(&[])?;
-        cluster.replicator(&["call", "--deadline", "30", "add x 1"]).await?.exits(0)?;
-        cluster.replicator(&["status"]).await?.exits(0)?;
-        Ok(())
+        wait_for_writes(&cluster).await
     });
 }
 

@@ -92,16 +92,15 @@ fn mails_to_a_limited_host_survive_two_failovers() {
         cluster.init(&module("mailer"), &[]).await?;
 
         let began = Instant::now();
-        server.send_modify(|inbox| inbox.withhold_after.push(count / 4));
-        let mut primary = cluster.wait_primary().await?;
+        server.send_modify(|inbox| inbox.withhold_after = vec![count / 2, count / 4]);
         let url = format!("http://{host}/send");
         cluster.replicator(&["call", "send", &url, &count.to_string(), TEXT]).await?.exits(0)?;
-        inbox.wait_for(|inbox| inbox.withheld.len() == 1).await?;
+        inbox.wait_for(|inbox| !inbox.withheld.is_empty()).await?;
+        let primary = cluster.wait_primary().await?;
         cluster[primary].kill()?;
-        server.send_modify(|inbox| inbox.withhold_after.push(count / 2));
         cluster.restart(primary).await?;
         inbox.wait_for(|inbox| inbox.withheld.len() == 2).await?;
-        primary = cluster.wait_primary().await?;
+        let primary = cluster.wait_primary().await?;
         cluster[primary].kill()?;
         cluster.restart(primary).await?;
         inbox.wait_for(|inbox| inbox.taken.len() + 2 * PARALLEL_MAX >= count).await?;
