@@ -82,7 +82,7 @@ fn address_in_use_is_reported_and_exits_1() {
     scenario(async |s| {
         let cluster = s.blank(1).await?;
         let taken = &cluster[0].client_address;
-        let config = config(s).replace("127.0.0.1:7101", taken).replace("7201", "0");
+        let config = config(s).replace("127.0.0.1:7201", "127.0.0.1:0").replace("127.0.0.1:7101", taken);
         node_with(s, &config).await?.exits(1)?.complains_of(&[taken, "client_address", "another process has it"])?;
         Ok(())
     });
@@ -160,9 +160,13 @@ fn bad_addresses_and_command_lines_exit_2_and_errors_are_json_for_programs() {
         }
         // The JSON has the error's reason as well as its message. Here a node without a cluster can't serve.
         let cluster = s.blank(1).await?;
-        let told = cluster.replicator(&["call", "--deadline", "1", "x", "-o", "json"]).await?.exits(1)?;
-        let json: serde_json::Value = serde_json::from_str(&told.stderr).context("no JSON")?;
-        ensure!(json["error"]["reason"] == "NOT_READY", "{json}");
+        wait_until("the refusal arrives before the deadline", async || {
+            let told = cluster.replicator(&["call", "--deadline", "1", "x", "-o", "json"]).await?.exits(1)?;
+            let json: serde_json::Value = serde_json::from_str(&told.stderr).context("no JSON")?;
+            ensure!(json["error"]["reason"] == "NOT_READY", "{json}");
+            Ok(())
+        })
+        .await?;
         Ok(())
     });
 }

@@ -25,6 +25,8 @@ async fn shop_without_its_customer(s: &Scenario, mode: &str, settings: &str) -> 
     let register = ["call", "register", "--name", NAME, "--email", "z@example.org", "--country", "CH"];
     let customer = cluster.replicator(&register).await?.exits(0)?.stdout;
     cluster.replicator(&["call", "erase", "--customer", customer.trim()]).await?.exits(0)?;
+    // A backup has only what its node has applied.
+    cluster.verify().await?;
     Ok(cluster)
 }
 
@@ -47,7 +49,7 @@ fn erased_customer_is_in_no_new_image_or_backup() {
             .await?;
             ensure!(!backup_has_name(s, &cluster, &["--newest"]).await?, "the newest image has the name");
             ensure!(cluster.replicator(&["query", "count"]).await?.exits(0)?.stdout.contains("500"));
-            cluster.replicator(&["status", "--verify"]).await?.exits(0)?;
+            cluster.verify().await?;
         }
         Ok(())
     });
@@ -67,6 +69,7 @@ fn erasure_after_a_large_deletion_shrinks_the_backup_of_a_replica_that_was_down(
             let replayed = cluster.replicator(&["replay", &file, "-o", "json"]).await?.exits(0)?.json()?;
             anyhow::Ok((replayed["memory_bytes"].as_u64().context("no size")?, fs::metadata(&file)?.len()))
         };
+        cluster.verify().await?; // n3 may lag.
         let before = memory_and_file_bytes(&cluster, "before").await?;
 
         cluster.kill(&[2])?;

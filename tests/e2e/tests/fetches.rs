@@ -147,8 +147,12 @@ fn method_gets_one_answer_however_often_the_primary_dies() {
         println!("{} tickets, {requests} requests, {} keys", keys.len(), distinct.len());
 
         order_ticket(&cluster, &server, Phase::During, "100-1").await?;
-        let fetches = cluster.replicator(&["fetches", "-o", "json"]).await?.exits(0)?.json()?;
-        ensure!(fetches["fetches"][0]["url"] == server.url, "the request isn't listed: {fetches}");
+        let fetches = wait_until("the request is listed", async || {
+            let fetches = cluster.replicator(&["fetches", "-o", "json"]).await?.exits(0)?.json()?;
+            ensure!(fetches["fetches"][0]["url"] == server.url, "the request isn't listed: {fetches}");
+            Ok(fetches)
+        })
+        .await?;
         let id = fetches["fetches"][0]["fetch_id"].as_str().context("no id")?;
         cluster.replicator(&["fetches", "--give-up", id]).await?.exits(0)?;
         wait_until("no request is pending", async || {

@@ -346,9 +346,13 @@ fn node_with_peers_of_another_cluster_does_not_join_and_says_why() {
         ours.verify().await?;
         // A client with addresses of both clusters refuses to start, and a session stays with its own cluster.
         let addresses = [&ours[0], &theirs[0], &ours[1]].map(|node| node.client_address.clone());
-        let both = Client::builder().endpoints(addresses.clone()).build()?;
-        let refused = both.open_session(None).await;
-        ensure!(matches!(refused, Err(Error::SeveralClusters { .. })), "{refused:?}");
+        let both = wait_until("both clusters answer a new client in time", async || {
+            let both = Client::builder().endpoints(addresses.clone()).build()?;
+            let refused = both.open_session(None).await;
+            ensure!(matches!(refused, Err(Error::SeveralClusters { .. })), "{refused:?}");
+            Ok(both)
+        })
+        .await?;
         let session = Session::resume(&both, ours.client()?.open_session(None).await?.saved());
         session.execute("add x 1").await?;
         let endpoints = addresses.join(",");

@@ -231,8 +231,11 @@ fn images_are_created_by_command_and_listed_offline() {
         let mut cluster = cluster(s, "majority", "").await?;
         let loads = Load::several(&cluster, 1).await?;
         advance(&loads, 50).await?;
+        // The reads wait until n2 has applied the new entries, so that its two images differ.
+        cluster.counter_at(1, "x").await?;
         cluster.replicator(&["snapshot", "take", "n2"]).await?.exits(0)?;
         advance(&loads, 50).await?;
+        cluster.counter_at(1, "x").await?;
         let taken = cluster.replicator(&["snapshot", "take", "n2", "-o", "json"]).await?.exits(0)?.json()?;
         let status = cluster.status(1).await?;
         ensure!(taken["log_index"] == status.snapshot_log_index, "{taken}, {status:?}");

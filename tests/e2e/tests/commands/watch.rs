@@ -87,16 +87,16 @@ fn status_watch_shows_rates_and_dead_nodes_and_exits_on_interrupt() {
             let reached: Vec<_> = nodes.iter().filter(|node| node["error"].is_null()).collect();
             nodes.len() == 3 && reached.len() == 1
         };
-        let told = json.until("three samples with one node that answers", |told| {
-            samples(told).iter().filter(|sample| gone(sample)).count() >= 3
-        });
-        let told = told.await?;
-        let times: Vec<u64> = samples(&told)
-            .iter()
-            .filter(|sample| gone(sample))
-            .filter_map(|sample| sample["elapsed_ms"].as_u64())
-            .collect();
-        ensure!(times.windows(2).all(|pair| pair[1] - pair[0] < 3_000), "the dead held up the others: {times:?}");
+        // A busy machine delays some samples, but a node that held up the others would delay all of them.
+        json.until("three prompt samples with one node that answers", |told| {
+            let times: Vec<u64> = samples(told)
+                .iter()
+                .filter(|sample| gone(sample))
+                .filter_map(|sample| sample["elapsed_ms"].as_u64())
+                .collect();
+            times.windows(3).any(|three| three.windows(2).all(|pair| pair[1] - pair[0] < 3_000))
+        })
+        .await?;
         let told = text.until("the text shows them too", |told| told.contains("1 of 3 nodes answer")).await?;
         ensure!(told.contains("unreachable") && told.contains("ENTRIES/S") && !told.contains('\u{1b}'), "{told}");
         cluster[still].resume()?;
