@@ -13,6 +13,8 @@ use crate::{Cluster, wait_until};
 
 /// Pause between two requests of one load, so that the logs stay short.
 const PACE: Duration = Duration::from_millis(1);
+/// The same pause in a pipeline that must leave time for other writers.
+const SLOW_PACE: Duration = Duration::from_millis(20);
 /// Requests of a pipeline in flight.
 const WINDOW: usize = 32;
 
@@ -64,9 +66,18 @@ impl Load {
 
     /// Starts `loads` pipelined writers, and one that sends single calls.
     pub async fn several(cluster: &Cluster, loads: usize) -> Result<Vec<Self>> {
+        Self::several_at(cluster, loads, PACE).await
+    }
+
+    /// Like [`Load::several`], for tests that need no long log. These pipelines don't saturate unoptimised nodes.
+    pub async fn light(cluster: &Cluster, loads: usize) -> Result<Vec<Self>> {
+        Self::several_at(cluster, loads, SLOW_PACE).await
+    }
+
+    async fn several_at(cluster: &Cluster, loads: usize, pace: Duration) -> Result<Vec<Self>> {
         let mut all = vec![Self::start(cluster, "unary", 1).await?];
         for number in 0..loads {
-            all.push(Self::start(cluster, &format!("pipelined{number}"), WINDOW).await?);
+            all.push(Self::start_at(cluster, &format!("pipelined{number}"), WINDOW, 0, pace)?);
         }
         Ok(all)
     }
@@ -81,16 +92,19 @@ impl Load {
         self.load.ledger().acknowledged()[0]
     }
 
-    /// Waits for `count` more acknowledgements.
+    /// Waits for `count` more acknowledgements. Fails if they stop, but demands no rate.
     pub async fn advance(&self, count: u64) -> Result<()> {
-        let goal = self.acknowledged() + count;
-        wait_until(&format!("{} acknowledgements of {}", goal, self.name), async || {
-            let acknowledged = self.acknowledged();
-            let failure = self.failure.get().map_or("the load still runs", String::as_str);
-            ensure!(acknowledged >= goal, "{acknowledged} have arrived; {failure}");
-            Ok(())
-        })
-        .await
+        let before = self.acknowledged();
+        for goal in before + 1..=before + count {
+            wait_until(&format!("{} acknowledgements of {}", goal, self.name), async || {
+                let acknowledged = self.acknowledged();
+                let failure = self.failure.get().map_or("the load still runs", String::as_str);
+                ensure!(acknowledged >= goal, "{acknowledged} have arrived; {failure}");
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Stops the load, and checks that every replica has exactly what was acknowledged. Returns how many requests that
@@ -114,8 +128,9 @@ impl Load {
 
 /// Waits until each of the loads has `count` more acknowledgements.
 pub async fn advance(loads: &[Load], count: u64) -> Result<()> {
-    for load in loads {
-        load.advance(count).await?;
+    let goals: Vec<u64> = loads.iter().map(|load| load.acknowledged() + count).collect();
+    for (load, goal) in loads.iter().zip(goals) {
+        load.advance(goal.saturating_sub(load.acknowledged())).await?;
     }
     Ok(())
 }

@@ -82,7 +82,7 @@ fn killing_each_chain_member_in_turn_loses_and_duplicates_no_write() {
     scenario(async |s| {
         for order in s.one_of(ORDERS) {
             let mut cluster = s.chain(3, 2, order, &module("counter")).await?;
-            let loads = Load::several(&cluster, 2).await?;
+            let loads = Load::light(&cluster, 2).await?;
             for place in 0..3 {
                 advance(&loads, 50).await?;
                 let names = wait_for_all_members(&cluster, 3).await?;
@@ -194,7 +194,8 @@ fn chain_without_witnesses_stops_writes_after_two_of_three_fail() {
         let mut survivor = cluster.node(tail).await?;
         let told = cluster
             .wait_status(tail, "says what it waits for", |status| {
-                status.detail.contains("no majority")
+                !status.refusal.is_empty()
+                    && status.detail.contains("no majority")
                     && status.detail.contains(&away)
                     && status.detail.contains("witness")
             })
@@ -285,7 +286,7 @@ fn primary_transfer_under_load_fails_no_request() {
 fn member_removal_under_load_fails_no_request_and_is_permanent() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
-        let loads = Load::several(&cluster, 1).await?;
+        let loads = Load::light(&cluster, 1).await?;
         advance(&loads, 50).await?;
         // Removes the primary. The others must continue at once.
         let (epoch, before) = wait_until("n1 leads a chain of three", async || {

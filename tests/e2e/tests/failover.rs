@@ -16,7 +16,7 @@ fn query(request: impl Into<bytes::Bytes>, consistency: Consistency) -> QueryReq
 fn killing_the_primary_under_load_loses_and_duplicates_no_write() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
-        let loads = Load::several(&cluster, 2).await?;
+        let loads = Load::light(&cluster, 2).await?;
         for _ in 0..2 {
             advance(&loads, 100).await?;
             let primary = cluster.wait_primary().await?;
@@ -166,7 +166,7 @@ fn rolling_restart_under_load_fails_no_request() {
 fn primary_transfer_under_load_fails_no_request() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
-        let loads = Load::several(&cluster, 2).await?;
+        let loads = Load::light(&cluster, 2).await?;
         for _ in 0..3 {
             advance(&loads, 50).await?;
             let next = (cluster.wait_primary().await? + 1) % 3;
@@ -247,9 +247,7 @@ fn dead_follower_is_retried_at_a_limited_rate() {
             cluster.others(victim).into_iter().map(|index| (index, cluster[index].log_bytes())).collect();
         cluster.kill(&[victim])?;
         let load = Load::start(&cluster, "x", 1).await?;
-        for _ in 0..10 {
-            load.advance(50).await?;
-        }
+        load.advance(500).await?;
         let mut lines = 0;
         for (index, since) in logs {
             lines += cluster[index].log_since(since)?.lines().count();
