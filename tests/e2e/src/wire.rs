@@ -1,20 +1,14 @@
 //! Raw gRPC calls, like those of clients in other languages, and their typed errors.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use replicator_client::{
     ErrorReason,
-    proto::{
-        Error, ExecuteRequest, ExecuteResponse, OpenSessionRequest, QueryRequest, QueryResponse,
-        replicator_service_client::ReplicatorServiceClient,
-    },
+    proto::{Error, ExecuteRequest, OpenSessionRequest, replicator_service_client::ReplicatorServiceClient},
 };
-use replicator_cluster::PATIENCE;
-use tonic::{Code, Request, Response, Status, transport::Channel};
+use tonic::{Request, Status, transport::Channel};
 use tonic_types::StatusExt as _;
-
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A request with a deadline, sent as `grpc-timeout`.
 pub fn within<T>(limit: Duration, message: T) -> Request<T> {
@@ -48,43 +42,10 @@ pub fn last_sequence(status: &Status) -> Option<u64> {
 pub trait Requests {
     /// Opens a session with this time to live. 0 means the default.
     async fn session(&mut self, ttl_ms: u64) -> Result<Bytes, Status>;
-
-    /// Opens a session. Retries while the node is unavailable, as in a long election.
-    async fn session_retrying(&mut self) -> Result<Bytes, Status>;
-
-    /// Executes a request. Retries while the node is unavailable, as in a long election.
-    async fn execute_retrying(&mut self, message: ExecuteRequest) -> Result<Response<ExecuteResponse>, Status>;
-
-    /// Sends a query. Retries while the node is unavailable, as in a long election.
-    async fn query_retrying(&mut self, message: QueryRequest) -> Result<Response<QueryResponse>, Status>;
 }
 
 impl Requests for ReplicatorServiceClient<Channel> {
     async fn session(&mut self, ttl_ms: u64) -> Result<Bytes, Status> {
         Ok(self.open_session(OpenSessionRequest { ttl_ms }).await?.into_inner().session_id)
-    }
-
-    async fn session_retrying(&mut self) -> Result<Bytes, Status> {
-        retry_unavailable(async || self.session(0).await).await
-    }
-
-    async fn execute_retrying(&mut self, message: ExecuteRequest) -> Result<Response<ExecuteResponse>, Status> {
-        retry_unavailable(async || self.execute(message.clone()).await).await
-    }
-
-    async fn query_retrying(&mut self, message: QueryRequest) -> Result<Response<QueryResponse>, Status> {
-        retry_unavailable(async || self.query(message.clone()).await).await
-    }
-}
-
-/// Repeats `call` while it fails with `UNAVAILABLE`, for at most [`PATIENCE`].
-async fn retry_unavailable<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
-    let began = Instant::now();
-    loop {
-        match call().await {
-            Err(status) if status.code() == Code::Unavailable && began.elapsed() < PATIENCE => {}
-            answer => return answer,
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

@@ -12,8 +12,8 @@ use replicator_client::{
     proto::{Chain, Consistency, NodeState, QueryRequest},
 };
 use replicator_tests::{
-    Cluster, Load, PATIENCE, Proxy, Requests as _, advance, module, reason, replicator, request, run, scenario, settle,
-    wait_until, within,
+    Cluster, Load, PATIENCE, PatientNode, Proxy, Requests as _, advance, module, reason, replicator, request, run,
+    scenario, settle, wait_until, within,
 };
 use tonic::Code;
 
@@ -184,9 +184,9 @@ fn witness_forwards_init_to_a_replica_and_keeps_its_role() {
 fn chain_without_witnesses_stops_writes_after_two_of_three_fail() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 0, "backups-first", &module("counter")).await?;
-        let mut node = cluster.node(2).await?;
-        let session = node.session_retrying().await?;
-        node.execute_retrying(request(&session, 1, "add x 1")).await?;
+        let mut node = PatientNode::connect(&cluster, 2).await?;
+        let session = node.session(0).await?;
+        node.execute(request(&session, 1, "add x 1")).await?;
         let tail = index_of(&cluster, &wait_for_all_members(&cluster, 3).await?[2])?;
         let killed = cluster.others(tail);
         cluster.kill(&killed)?;
@@ -366,19 +366,19 @@ fn every_chain_replica_answers_votes_and_all_kinds_of_reads() {
         ensure!(told.stderr.contains("AGREED 3/3"), "{told:?}");
         let written = cluster.client()?.open_session(None).await?.execute("add x 1").await?;
         for index in cluster.replicas() {
-            let mut node = cluster.node(index).await?;
+            let mut node = PatientNode::connect(&cluster, index).await?;
             for consistency in [Consistency::Linearizable, Consistency::Session] {
                 let read = QueryRequest {
                     consistency: consistency.into(),
                     min_log_index: written.log_index.0,
                     ..query("get x")
                 };
-                let answer = node.query_retrying(read).await?.into_inner();
+                let answer = node.query(read).await?.into_inner();
                 ensure!(answer.response == "2" && answer.node_id == cluster[index].name, "{consistency:?}: {answer:?}");
             }
             wait_until("the replica has applied it", async || {
                 let local = QueryRequest { consistency: Consistency::Local.into(), ..query("get x") };
-                let answer = node.query(local).await?.into_inner();
+                let answer = node.raw.query(local).await?.into_inner();
                 ensure!(answer.response == "2", "{answer:?}");
                 Ok(())
             })

@@ -5,7 +5,9 @@ use std::{fs, time::Duration};
 
 use anyhow::ensure;
 use replicator_client::proto::{Consistency, ExecuteResponse, QueryRequest};
-use replicator_tests::{Load, Requests as _, advance, module, request, scenario, settle, wait_until, within};
+use replicator_tests::{
+    Load, PatientNode, Requests as _, advance, module, request, scenario, settle, wait_until, within,
+};
 use tonic::Code;
 
 fn query(request: impl Into<bytes::Bytes>, consistency: Consistency) -> QueryRequest {
@@ -213,9 +215,9 @@ fn slow_disks_only_delay_the_next_primary() {
         others.iter().try_for_each(|index| fs::write(&delays[*index], "200"))?;
         cluster.kill(&[primary])?;
         let next = cluster.wait_primary_among(&others).await?;
-        let mut node = cluster.node(next).await?;
-        let session = node.session_retrying().await?;
-        node.execute_retrying(request(&session, 1, "add x 1")).await?;
+        let mut node = PatientNode::connect(&cluster, next).await?;
+        let session = node.session(0).await?;
+        node.execute(request(&session, 1, "add x 1")).await?;
         for index in others {
             wait_until("the new primary is logged", async || {
                 let log = cluster[index].log_since(logs[index])?;

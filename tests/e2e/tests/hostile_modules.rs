@@ -10,7 +10,7 @@ use replicator_client::{
     proto::{Consistency, NodeState, QueryRequest},
 };
 use replicator_tests::{
-    Cluster, Requests as _, Scenario, metadata, module, reason, request, scenario, wait_until, within,
+    Cluster, PatientNode, Requests as _, Scenario, metadata, module, reason, request, scenario, wait_until, within,
     without_userfaultfd,
 };
 use tokio::task::JoinSet;
@@ -42,8 +42,8 @@ struct TrapReport {
 async fn trapped_everywhere(cluster: &Cluster, session: &Bytes, sequence: u64, evil: &[u8]) -> Result<TrapReport> {
     let mut told: Option<TrapReport> = None;
     for index in 0..cluster.len() {
-        let mut node = cluster.node(index).await?;
-        let answer = node.execute_retrying(request(session, sequence, evil.to_vec())).await;
+        let mut node = PatientNode::connect(cluster, index).await?;
+        let answer = node.execute(request(session, sequence, evil.to_vec())).await;
         let status = answer.err().with_context(|| format!("{evil:?} did not trap"))?;
         ensure!((status.code(), reason(&status)) == (Code::Aborted, Some(Reason::ModuleTrapped)), "{status:?}");
         let trapped = TrapReport {
@@ -77,14 +77,12 @@ const EVIL: [(&[u8], &str); 9] = [
 fn traps_are_equal_at_every_node_and_the_next_request_works() {
     scenario(async |s| {
         let mut cluster = hostile_cluster(s).await?;
-        let mut node = cluster.node(0).await?;
-        let session = node.session_retrying().await?;
-        let count =
-            async |node: &mut replicator_client::proto::replicator_service_client::ReplicatorServiceClient<_>,
-                   sequence: u64| {
-                let answer = node.execute_retrying(request(&session, sequence, "c")).await?.into_inner().response;
-                anyhow::Ok(u64::from_le_bytes(answer[..].try_into()?))
-            };
+        let mut node = PatientNode::connect(&cluster, 0).await?;
+        let session = node.session(0).await?;
+        let count = async |node: &mut PatientNode, sequence: u64| {
+            let answer = node.execute(request(&session, sequence, "c")).await?.into_inner().response;
+            anyhow::Ok(u64::from_le_bytes(answer[..].try_into()?))
+        };
         let mut sequence = 1;
         let mut counted = count(&mut node, sequence).await?;
         let first = counted;
@@ -96,7 +94,7 @@ fn traps_are_equal_at_every_node_and_the_next_request_works() {
             let now = count(&mut node, sequence).await.with_context(|| format!("after {evil:?}"))?;
             ensure!(now > counted, "{counted} calls, then {now}");
             counted = now;
-            let echo = node.execute_retrying(request(&session, sequence + 1, "ehello")).await?.into_inner();
+            let echo = node.execute(request(&session, sequence + 1, "ehello")).await?.into_inner();
             sequence += 1;
             ensure!(echo.response == "hello", "{echo:?}");
         }
@@ -107,7 +105,7 @@ fn traps_are_equal_at_every_node_and_the_next_request_works() {
             "{first} calls, then {counted} after {calls} that counted: traps were not taken back"
         );
         // Reaching the memory limit is no trap: the module gets -1, and reports how much memory it got.
-        let grown = node.execute_retrying(request(&session, sequence + 1, "m")).await?.into_inner();
+        let grown = node.execute(request(&session, sequence + 1, "m")).await?.into_inner();
         ensure!(grown.response[..] == 64_u32.to_le_bytes(), "{grown:?}");
         cluster.verify().await?;
 
@@ -130,7 +128,7 @@ async fn call_counts(cluster: &Cluster) -> Result<Vec<Bytes>> {
     let mut counts = Vec::new();
     for index in 0..cluster.len() {
         let query = QueryRequest { request: "c".into(), ..QueryRequest::default() };
-        counts.push(cluster.node(index).await?.query_retrying(query).await?.into_inner().response);
+        counts.push(PatientNode::connect(cluster, index).await?.query(query).await?.into_inner().response);
     }
     Ok(counts)
 }
@@ -139,8 +137,8 @@ async fn call_counts(cluster: &Cluster) -> Result<Vec<Bytes>> {
 fn replaying_a_trap_gives_the_same_digest() {
     scenario(async |s| {
         let mut cluster = hostile_cluster(s).await?;
-        let mut node = cluster.node(0).await?;
-        let session = node.session_retrying().await?;
+        let mut node = PatientNode::connect(&cluster, 0).await?;
+        let session = node.session(0).await?;
         for (sequence, (evil, _)) in (1..).zip(EVIL) {
             trapped_everywhere(&cluster, &session, sequence, evil).await?;
         }
@@ -150,7 +148,7 @@ fn replaying_a_trap_gives_the_same_digest() {
         let since = cluster[follower].log_bytes();
         cluster.restart(follower).await?;
         let sequence = EVIL.len() as u64;
-        node.execute_retrying(request(&session, sequence + 1, "ehello")).await?;
+        node.execute(request(&session, sequence + 1, "ehello")).await?;
         cluster.verify().await?;
         // Replayed traps are no news.
         let (traps, log) = (cluster.status(follower).await?.traps, cluster[follower].log_since(since)?);
@@ -165,8 +163,8 @@ fn node_in_a_container_stays_equal_to_the_others() {
         let mut cluster = hostile_cluster(s).await?;
         let primary = cluster.wait_primary().await?;
         let contained = cluster.others(primary)[0];
-        let mut node = cluster.node(primary).await?;
-        let (session, mut sequence) = (node.session_retrying().await?, 0);
+        let mut node = PatientNode::connect(&cluster, primary).await?;
+        let (session, mut sequence) = (node.session(0).await?, 0);
         // The restricted node restarts twice: first from its log, then from an image that it took while restricted.
         for _ in 0..2 {
             cluster.kill(&[contained])?;
@@ -174,7 +172,7 @@ fn node_in_a_container_stays_equal_to_the_others() {
             without_userfaultfd(|| process.start(&[]))?;
             cluster.wait_serves(contained).await?;
             for (evil, _) in EVIL {
-                node.execute_retrying(request(&session, sequence + 1, "c")).await?;
+                node.execute(request(&session, sequence + 1, "c")).await?;
                 sequence += 2;
                 trapped_everywhere(&cluster, &session, sequence, evil).await?;
                 let counts = call_counts(&cluster).await?;
@@ -198,10 +196,10 @@ fn query_that_traps_or_writes_has_no_effect() {
         loop {
             let before = cluster.verify().await?;
             for index in 0..3 {
-                let mut node = cluster.node(index).await?;
+                let mut node = PatientNode::connect(&cluster, index).await?;
                 for evil in ["l", "u", "p"] {
                     let query = QueryRequest { request: evil.into(), ..QueryRequest::default() };
-                    let status = node.query_retrying(query).await.expect_err("it was answered");
+                    let status = node.query(query).await.expect_err("it was answered");
                     ensure!(
                         (status.code(), reason(&status)) == (Code::Aborted, Some(Reason::ModuleTrapped)),
                         "{status:?}"
@@ -209,7 +207,9 @@ fn query_that_traps_or_writes_has_no_effect() {
                 }
                 for writes in ["g", "z"] {
                     let consistency = Consistency::Local.into();
-                    node.query(QueryRequest { request: writes.into(), consistency, ..QueryRequest::default() }).await?;
+                    node.raw
+                        .query(QueryRequest { request: writes.into(), consistency, ..QueryRequest::default() })
+                        .await?;
                 }
             }
             let after = cluster.verify().await?;

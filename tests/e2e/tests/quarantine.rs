@@ -10,12 +10,10 @@ use replicator_client::{
     proto::{self, Divergence, ExecuteResponse, NodeState, QueryRequest, StatusResponse, SubscribeRequest},
 };
 use replicator_tests::{
-    Cluster, Load, MODES, Requests as _, Scenario, advance, module, reason, request, scenario, settle, wait_until,
-    wrong_replicator,
+    Cluster, Load, MODES, PatientNode, Requests as _, Scenario, advance, module, reason, request, scenario, settle,
+    wait_until, wrong_replicator,
 };
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
-
-use crate::sessions::patient::PatientNode;
 
 /// The request in the log, and the one that the faulty replica executes instead.
 const ASKED: &str = "add z 7";

@@ -14,12 +14,13 @@ use replicator_client::{
     },
 };
 use replicator_proto::chat::v1 as chat;
-use replicator_tests::{Load, Requests as _, module, reason, request, scenario, wait_until, within};
+use replicator_tests::{
+    BACKOFF, Load, PatientNode, Requests as _, is_transient, module, reason, repeat, request, scenario, wait_until,
+    within,
+};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
-
-use crate::sessions::patient::{BACKOFF, PatientNode, is_transient, repeat};
 
 const SECOND: Duration = Duration::from_secs(1);
 

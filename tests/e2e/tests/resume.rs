@@ -9,10 +9,8 @@ use replicator_client::{
     Error, ErrorReason as Reason,
     proto::{Cursor, SubscribeRequest, SubscribeResponse, subscribe_response::Item},
 };
-use replicator_tests::{Cluster, Load, MODES, Scenario, module, reason, scenario, wait_until};
+use replicator_tests::{Cluster, Load, MODES, PatientNode, Scenario, module, reason, scenario, wait_until};
 use tonic::{Code, Status, Streaming};
-
-use crate::sessions::patient::PatientNode;
 
 /// Three replicas that take an image after some hundred requests, with additional image settings.
 async fn cluster(s: &Scenario, mode: &str, images: &str, flags: &[&str]) -> Result<Cluster> {

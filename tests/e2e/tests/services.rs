@@ -8,7 +8,7 @@ mod timers;
 use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, CommandOutput, module, replicator, run, scenario, source, wait_until};
+use replicator_tests::{Cluster, CommandOutput, module, repeat_http, replicator, run, scenario, source, wait_until};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -16,7 +16,6 @@ use tokio::{
 };
 
 use self::hall_client::{CallError, Event, Hall, Refusal, Service};
-use crate::sessions::patient::repeat_http;
 
 async fn shell(cluster: &Cluster, args: &[&str]) -> Result<CommandOutput> {
     run(&replicator(), args, &[("REPLICATOR_ENDPOINTS", &cluster.replica_endpoints().join(","))]).await

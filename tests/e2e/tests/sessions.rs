@@ -1,8 +1,6 @@
 //! Tests exactly-once execution over raw gRPC: the guarantees for clients in all languages, and the errors that they
 //! get.
 
-pub(crate) mod patient;
-
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     future::Future,
@@ -18,12 +16,13 @@ use replicator_client::{
         execute_result::Result as Executed, replicator_service_client::ReplicatorServiceClient,
     },
 };
-use replicator_tests::{Cluster, Requests as _, last_sequence, module, reason, request, scenario, wait_until};
+use replicator_tests::{
+    BACKOFF, Cluster, PatientNode, REPEAT_MAX, Requests as _, is_transient, last_sequence, module, reason, request,
+    scenario, wait_until,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
-
-use self::patient::{BACKOFF, PatientNode, REPEAT_MAX, is_transient};
 
 async fn nodes(cluster: &Cluster) -> Result<Vec<PatientNode>> {
     let mut nodes = Vec::new();

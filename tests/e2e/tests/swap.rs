@@ -16,14 +16,12 @@ use replicator_client::{
     },
 };
 use replicator_tests::{
-    Cluster, Load, MODES, Requests as _, Scenario, advance, metadata, module, reason, replicator, request, run,
-    scenario, settle, wait_until,
+    Cluster, Load, MODES, PatientNode, Requests as _, Scenario, advance, metadata, module, reason, repeat, replicator,
+    request, run, scenario, settle, wait_until,
 };
 use replicator_types::ModuleHash;
 use serde_json::Value;
 use tonic::Code;
-
-use crate::sessions::patient::{PatientNode, repeat};
 
 /// Takes an image after some hundred requests.
 const OFTEN: &str = "[images]\nlog_bytes = 65536\n";

@@ -10,7 +10,9 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use replicator_proto::replicator::v1::{
     self as pb, admin_service_client::AdminServiceClient, replicator_service_client::ReplicatorServiceClient,
 };
-use replicator_tests::{Browser, Cluster, Habits, PATIENCE, Provider, Scenario, Way, module, scenario, wait_until};
+use replicator_tests::{
+    Browser, Cluster, Habits, PATIENCE, Provider, Scenario, Way, module, repeat_http, scenario, wait_until,
+};
 use replicator_tls::Tls;
 use serde_json::{Value, json};
 use tokio::{
@@ -18,8 +20,6 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 use tonic::{Code, transport::Endpoint};
-
-use crate::sessions::patient::repeat_http;
 
 /// An HTTP answer: its status, new cookies, redirect target, and body as JSON or HTML.
 struct Answer {

@@ -9,30 +9,31 @@ use replicator_client::{
     ErrorReason,
     proto::{self as pb, replicator_service_client::ReplicatorServiceClient},
 };
-use replicator_tests::{Cluster, Requests, reason};
 use tonic::{Response, Status, Streaming, transport::Channel};
 
+use crate::{Cluster, Requests, reason};
+
 /// How long a call is repeated. This is a node's default deadline, so a call that the node loses isn't repeated.
-pub(crate) const REPEAT_MAX: Duration = Duration::from_secs(10);
+pub const REPEAT_MAX: Duration = Duration::from_secs(10);
 /// The pause before a call is repeated.
-pub(crate) const BACKOFF: Duration = Duration::from_millis(20);
+pub const BACKOFF: Duration = Duration::from_millis(20);
 
 /// A gRPC client that repeats calls like [`repeat`]. Unlike the Rust client, it never moves to another node.
-#[derive(Clone)]
-pub(crate) struct PatientNode {
-    pub(crate) raw: ReplicatorServiceClient<Channel>,
+#[derive(Debug, Clone)]
+pub struct PatientNode {
+    pub raw: ReplicatorServiceClient<Channel>,
 }
 
 macro_rules! repeated {
     ($method:ident, $request:ty, $response:ty) => {
-        pub(crate) async fn $method(&mut self, message: $request) -> Result<Response<$response>, Status> {
+        pub async fn $method(&mut self, message: $request) -> Result<Response<$response>, Status> {
             repeat(self.raw.clone(), message, |mut raw, message| async move { raw.$method(message).await }).await
         }
     };
 }
 
 impl PatientNode {
-    pub(crate) async fn connect(cluster: &Cluster, index: usize) -> anyhow::Result<Self> {
+    pub async fn connect(cluster: &Cluster, index: usize) -> anyhow::Result<Self> {
         Ok(Self { raw: cluster.node(index).await? })
     }
 
@@ -52,12 +53,12 @@ impl Requests for PatientNode {
 }
 
 /// Whether a change of the primary can cause this error.
-pub(crate) fn is_transient(reason: ErrorReason) -> bool {
+pub fn is_transient(reason: ErrorReason) -> bool {
     matches!(reason, ErrorReason::NotReady | ErrorReason::OutcomeUnknown)
 }
 
 /// Repeats a gRPC call while its error is transient.
-pub(crate) async fn repeat<C: Clone, M: Clone, T, F: Future<Output = Result<T, Status>>>(
+pub async fn repeat<C: Clone, M: Clone, T, F: Future<Output = Result<T, Status>>>(
     client: C,
     message: M,
     call: impl Fn(C, M) -> F,
@@ -73,7 +74,7 @@ pub(crate) async fn repeat<C: Clone, M: Clone, T, F: Future<Output = Result<T, S
 }
 
 /// Repeats an HTTP request while `is_not_ready` holds for its answer.
-pub(crate) async fn repeat_http<T>(
+pub async fn repeat_http<T>(
     mut call: impl AsyncFnMut() -> anyhow::Result<T>,
     is_not_ready: impl Fn(&T) -> bool,
 ) -> anyhow::Result<T> {
