@@ -3,21 +3,21 @@
 use std::{
     ops::{Deref, DerefMut},
     path::Path,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use forgetful::Disk;
 use replicator_client::{
-    Client, Consistency,
-    proto::{StatusResponse, replicator_service_client::ReplicatorServiceClient},
+    Client,
+    proto::{Consistency, QueryRequest, StatusResponse, replicator_service_client::ReplicatorServiceClient},
 };
 use replicator_cluster::{PATIENCE, wait_until};
 use replicator_types::FEATURE_LEVEL;
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use crate::{CommandOutput, Links, programs, run};
+use crate::{BACKOFF, CommandOutput, Links, is_transient, programs, reason, run};
 
 /// The node processes, with helpers for tests.
 #[derive(Debug)]
@@ -156,24 +156,49 @@ impl Cluster {
 
     /// [`Cluster::verify`] when only this number of replicas runs.
     pub async fn verify_some(&self, replicas: usize) -> Result<Value> {
-        // A slow replica or an election prevents the comparison for a while. A difference is final.
-        let compared = wait_until("all replicas are compared", async || {
+        let logs: Vec<usize> = self.iter().map(|node| node.log_bytes()).collect();
+        let (began, mut is_repeated) = (Instant::now(), false);
+        loop {
             let ran = self.replicator(&["status", "--verify", "-o", "json"]).await?;
-            let verified = ran.json()?["verified"].clone();
-            if verified["result"] != "differ" {
-                ran.exits(0)?;
-                ensure!(verified["replicas"] == replicas, "{replicas} should answer: {verified}");
+            let told = ran.json()?;
+            for node in told["nodes"].as_array().context("no nodes")? {
+                ensure!(node["state"] != "quarantined", "a replica is quarantined: {node}");
             }
-            Ok(verified)
-        });
-        let verified = compared.await?;
-        ensure!(verified["result"] == "equal", "not all are equal: {verified}");
-        Ok(verified)
+            if is_repeated {
+                for (node, since) in self.iter().zip(&logs).filter(|(node, _)| node.pid().is_some()) {
+                    let log = node.log_since(*since)?;
+                    ensure!(!log.contains("this node answers again"), "{} was quarantined: {log}", node.name);
+                }
+            }
+            // Only a comparison that a slow replica or an election has prevented is repeated.
+            let verified = &told["verified"];
+            let is_incomplete = ran.code == Some(1) || (ran.code == Some(0) && verified["replicas"] != replicas);
+            if !is_incomplete || began.elapsed() > PATIENCE {
+                ran.exits(0)?;
+                ensure!(verified["result"] == "equal", "not all are equal: {verified}");
+                ensure!(verified["replicas"] == replicas, "{replicas} should answer: {verified}");
+                return Ok(verified.clone());
+            }
+            is_repeated = true;
+            tokio::time::sleep(BACKOFF).await;
+        }
     }
 
     /// Reads a counter of the counter module at one node, linearizably.
     pub async fn counter_at(&self, index: usize, name: &str) -> Result<u64> {
-        let answer = self.client_of(index)?.query(format!("get {name}"), Consistency::Linearizable, None).await?;
+        let consistency = Consistency::Linearizable.into();
+        let query = QueryRequest { request: format!("get {name}").into(), consistency, ..QueryRequest::default() };
+        // The Rust client would move to another node while this one starts or catches up.
+        let answer = wait_until(&format!("{} answers a read", self[index].name), async || {
+            match self.node(index).await?.query(query.clone()).await {
+                Err(status) if reason(&status).is_none_or(is_transient) => {
+                    bail!("{status:?}")
+                }
+                answer => Ok(answer),
+            }
+        })
+        .await??
+        .into_inner();
         let text = String::from_utf8(answer.response.to_vec())?;
         text.parse().with_context(|| format!("the counter module answered {text:?}"))
     }
