@@ -127,7 +127,9 @@ mod tests {
         });
         runtime.block_on(futures::future::join_all(started));
         // The pool may have created more threads, which found no task.
+        let began = std::time::Instant::now();
         while RUNNING.load(Relaxed) + outside_pool < count_threads() {
+            assert!(began.elapsed().as_secs() < 60, "a thread of the pool never starts");
             thread::yield_now();
         }
         // From here on no more memory can be mapped, so a new thread gets no stack.

@@ -8,6 +8,7 @@
 //!
 //! Tests wait for conditions ([`wait_until`]) and never for a certain time.
 
+mod attempts;
 mod browser;
 mod cluster;
 mod command;
@@ -23,6 +24,7 @@ mod scenario;
 mod street;
 mod wire;
 
+pub use attempts::until_reached;
 pub use browser::{Browser, Device, Tab};
 pub use cluster::Cluster;
 pub use command::{CommandOutput, command_with, run, run_command, run_with};

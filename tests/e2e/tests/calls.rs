@@ -12,7 +12,9 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, CommandOutput, command_with, module, replicator, run_with, scenario, wait_until};
+use replicator_tests::{
+    Cluster, CommandOutput, command_with, module, replicator, run_with, scenario, until_reached, wait_until,
+};
 use serde_json::Value;
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
@@ -275,20 +277,22 @@ fn call_with_an_unknown_outcome_is_completed_later() {
         cluster.replicator(&["call", "--session", &file, "add x 1"]).await?.exits(0)?;
         let args = ["call", "--session", &file, "--deadline", "2", "-o", "json", "add x 1"];
         // A call that starts late is refused without an effect, because the primary has noticed that it is alone.
-        let (primary, told) = loop {
+        let (primary, told) = until_reached("a call has an unknown outcome", async || {
             let primary = cluster.wait_primary().await?;
             for follower in cluster.others(primary) {
                 cluster[follower].pause()?;
             }
             let told = error(&cluster.replicator(&args).await?.exits(1)?)?;
             if told["reason"] == "OUTCOME_UNKNOWN" {
-                break (primary, told);
+                return Ok(Some((primary, told)));
             }
             ensure!(fs::read_to_string(&file)?.contains("\"unanswered\": []"), "the request is kept after {told}");
             for follower in cluster.others(primary) {
                 cluster[follower].resume()?;
             }
-        };
+            Ok(None)
+        })
+        .await?;
         ensure!(told["message"].as_str().is_some_and(|told| told.contains("give the same command again")), "{told}");
         // The request is still unfinished, because no node can answer.
         cluster.replicator(&args).await?.exits(1)?.complains_of(&["interrupted earlier, has to be finished first"])?;
@@ -303,10 +307,9 @@ fn call_with_an_unknown_outcome_is_completed_later() {
         cluster.expect_counter("x", 2).await?;
         // Without a session file, the result can't be asked for later, and the message says so.
         cluster.kill(&[0, 1, 2])?;
-        wait_until("a call tries to connect before its deadline", async || {
+        until_reached("a call tries to connect before its deadline", async || {
             let none = cluster.replicator(&["call", "--deadline", "1", "-o", "json", "add x 1"]).await?.exits(1)?;
-            ensure!(error(&none)?["message"].as_str().is_some_and(|told| told.contains("cannot connect")), "{none:?}");
-            Ok(())
+            Ok(error(&none)?["message"].as_str().is_some_and(|told| told.contains("cannot connect")).then_some(()))
         })
         .await?;
         Ok(())

@@ -13,7 +13,7 @@ use replicator_client::{
 };
 use replicator_tests::{
     Cluster, Load, PATIENCE, PatientNode, Proxy, Requests as _, advance, module, reason, replicator, request, run,
-    scenario, settle, wait_until, within,
+    scenario, settle, until_reached, wait_until, within,
 };
 use tonic::Code;
 
@@ -62,14 +62,16 @@ fn chain_starts_at_the_lowest_port_and_status_shows_it() {
     scenario(async |s| {
         // A node that stands still ends the first epoch, and only a new cluster has that again.
         let settings = "[timing]\nheartbeat_ms = 200\n";
-        let (names, told) = loop {
+        let (names, told) = until_reached("a chain stays in its first epoch", async || {
             let cluster = s.cluster_by("chain", settings, &module("counter"), &[]).await?;
             let names = wait_for_all_members(&cluster, 3).await?;
             let told = cluster.replicator(&["status"]).await?;
             if chain(&cluster).await?.0 == 1 {
-                break (names, told.exits(0)?.stdout);
+                return Ok(Some((names, told.exits(0)?.stdout)));
             }
-        };
+            Ok(None)
+        })
+        .await?;
         ensure!(names == ["n1", "n2", "n3"], "{names:?}");
         ensure!(told.contains("client → n1(primary) → n2 → n3(tail)  epoch 1"), "{told}");
         ensure!(told.contains("n1 → n2: sent") && told.contains("witness"), "{told}");

@@ -17,8 +17,8 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use replicator_client::{ErrorReason, proto::QueryRequest};
 use replicator_tests::{
-    Cluster, CommandOutput, Scenario, free_ports, module, reason, replicator, run, scenario, source, wait_until,
-    wait_until_within,
+    Cluster, CommandOutput, Scenario, free_ports, module, reason, replicator, run, scenario, source, until_reached,
+    wait_until, wait_until_within,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -160,11 +160,10 @@ fn bad_addresses_and_command_lines_exit_2_and_errors_are_json_for_programs() {
         }
         // The JSON has the error's reason as well as its message. Here a node without a cluster can't serve.
         let cluster = s.blank(1).await?;
-        wait_until("the refusal arrives before the deadline", async || {
+        until_reached("the refusal arrives before the deadline", async || {
             let told = cluster.replicator(&["call", "--deadline", "1", "x", "-o", "json"]).await?.exits(1)?;
             let json: serde_json::Value = serde_json::from_str(&told.stderr).context("no JSON")?;
-            ensure!(json["error"]["reason"] == "NOT_READY", "{json}");
-            Ok(())
+            Ok((json["error"]["reason"] == "NOT_READY").then_some(()))
         })
         .await?;
         Ok(())
@@ -297,15 +296,14 @@ fn health_reports_whether_the_node_can_serve() {
             }
         }
         // A node may lose its role before the signal arrives, or find no successor before it must end.
-        wait_until("a primary hands its role over when it stops", async || {
+        until_reached("a primary hands its role over when it stops", async || {
             let primary = cluster.wait_primary().await?;
-            cluster[primary].shut_down().await.expect("a node ends cleanly after SIGTERM");
-            let told = cluster[primary].log_since(0)?;
-            if !told.contains("handing the primary's part over") {
-                cluster.restart(primary).await?;
-                bail!("{told}");
+            cluster[primary].shut_down().await?;
+            if cluster[primary].log_since(0)?.contains("handing the primary's part over") {
+                return Ok(Some(()));
             }
-            Ok(())
+            cluster.restart(primary).await?;
+            Ok(None)
         })
         .await
     });

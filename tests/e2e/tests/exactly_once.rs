@@ -123,13 +123,15 @@ fn request_retried_at_another_node_after_a_crash_is_executed_once() {
             (ExecuteMethod::Execute, true),
             (ExecuteMethod::ExecuteStream, true),
         ] {
-            let mut untested = METHODS.to_vec();
+            let (mut untested, mut misses) = (METHODS.to_vec(), 0);
             while let Some(sent_through) = untested.pop() {
                 let session = PatientNode::connect(&cluster, 0).await?.session(0).await?;
                 let message = request(&session, 1, "add x 1");
                 let (primary, was_logged) =
                     kill_client_after_proposal(&mut cluster, sent_through, message.clone()).await?;
                 if !was_logged {
+                    misses += 1;
+                    ensure!(misses < 10, "the primary never logs a request from {sent_through:?}");
                     untested.push(sent_through);
                 }
                 // The only log with the request is lost with the primary, so the repeated request is executed.

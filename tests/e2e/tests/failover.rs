@@ -6,7 +6,7 @@ use std::{fs, time::Duration};
 use anyhow::ensure;
 use replicator_client::proto::{Consistency, ExecuteResponse, QueryRequest};
 use replicator_tests::{
-    Load, PatientNode, Requests as _, advance, module, request, scenario, settle, wait_until, within,
+    Load, PatientNode, Requests as _, advance, module, request, scenario, settle, until_reached, wait_until, within,
 };
 use tonic::Code;
 
@@ -182,11 +182,10 @@ fn primary_transfer_under_load_fails_no_request() {
         }
         advance(&loads, 50).await?;
         settle(&cluster, loads).await?;
-        wait_until("the primary is asked to take over", async || {
+        until_reached("the primary is asked to take over", async || {
             let same =
                 cluster.replicator(&["member", "transfer", &cluster[cluster.wait_primary().await?].name]).await?;
-            ensure!(same.exits(0)?.stdout.contains("already"), "a transfer to the primary itself");
-            Ok(())
+            Ok(same.exits(0)?.stdout.contains("already").then_some(()))
         })
         .await?;
         cluster.replicator(&["member", "transfer", "n9"]).await?.exits(1)?.complains_of(&["n9", "n1, n2, n3"])?;

@@ -10,8 +10,8 @@ use replicator_client::{
     proto::{Consistency, NodeState, QueryRequest},
 };
 use replicator_tests::{
-    Cluster, PatientNode, Requests as _, Scenario, metadata, module, reason, request, scenario, wait_until, within,
-    without_userfaultfd,
+    Cluster, PatientNode, Requests as _, Scenario, metadata, module, reason, request, scenario, until_reached,
+    wait_until, within, without_userfaultfd,
 };
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -193,7 +193,7 @@ fn node_in_a_container_stays_equal_to_the_others() {
 fn query_that_traps_or_writes_has_no_effect() {
     scenario(async |s| {
         let cluster = hostile_cluster(s).await?;
-        loop {
+        until_reached("the log doesn't grow during the queries", async || {
             let before = cluster.verify().await?;
             for index in 0..3 {
                 let mut node = PatientNode::connect(&cluster, index).await?;
@@ -216,10 +216,11 @@ fn query_that_traps_or_writes_has_no_effect() {
             // An election adds an entry.
             if before["log_index"] == after["log_index"] {
                 ensure!(before["state_hash"] == after["state_hash"], "{after} after {before}");
-                break;
+                return Ok(Some(()));
             }
-        }
-        Ok(())
+            Ok(None)
+        })
+        .await
     });
 }
 

@@ -9,7 +9,8 @@ use replicator_client::{
     proto::{NodeState, QueryRequest, StatusResponse},
 };
 use replicator_tests::{
-    Cluster, Load, MODES, NodeProcess, Scenario, free_ports, module, reason, replicator, run, scenario, wait_until,
+    Cluster, Load, MODES, NodeProcess, Scenario, free_ports, module, reason, replicator, run, scenario, until_reached,
+    wait_until,
 };
 
 /// A counter cluster with some executed requests.
@@ -346,11 +347,10 @@ fn node_with_peers_of_another_cluster_does_not_join_and_says_why() {
         ours.verify().await?;
         // A client with addresses of both clusters refuses to start, and a session stays with its own cluster.
         let addresses = [&ours[0], &theirs[0], &ours[1]].map(|node| node.client_address.clone());
-        let both = wait_until("both clusters answer a new client in time", async || {
+        let both = until_reached("both clusters answer a new client in time", async || {
             let both = Client::builder().endpoints(addresses.clone()).build()?;
             let refused = both.open_session(None).await;
-            ensure!(matches!(refused, Err(Error::SeveralClusters { .. })), "{refused:?}");
-            Ok(both)
+            Ok(matches!(refused, Err(Error::SeveralClusters { .. })).then_some(both))
         })
         .await?;
         let session = Session::resume(&both, ours.client()?.open_session(None).await?.saved());

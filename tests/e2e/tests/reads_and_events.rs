@@ -15,8 +15,8 @@ use replicator_client::{
 };
 use replicator_proto::chat::v1 as chat;
 use replicator_tests::{
-    BACKOFF, Load, PatientNode, Requests as _, is_transient, module, reason, repeat, request, scenario, wait_until,
-    within,
+    BACKOFF, Load, PatientNode, REPEAT_MAX, Requests as _, is_transient, module, reason, repeat, request, scenario,
+    until_reached, wait_until, within,
 };
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -153,11 +153,10 @@ fn session_read_waits_for_its_index_and_local_read_does_not() {
         }
         // The replica waits for a log index that doesn't exist yet, until the caller's deadline.
         let last = cluster.status(lag).await?.applied_log_index;
-        let status = wait_until("the node's error arrives before the client's own timeout", async || {
+        let status = until_reached("the node's error arrives before the client's own timeout", async || {
             let read = reader.query(within(SECOND, at_least(last + 1_000))).await;
             let status = read.expect_err("it read the future");
-            ensure!(reason(&status).is_some(), "{status:?}");
-            Ok(status)
+            Ok(reason(&status).is_some().then_some(status))
         })
         .await?;
         ensure!((status.code(), reason(&status)) == (Code::Unavailable, Some(Reason::NotReady)), "{status:?}");
@@ -216,6 +215,7 @@ fn queries_of_one_stream_are_answered_independently() {
                 ];
                 queries.send(QueryStreamRequest { queries: group.clone() }).await?;
                 let mut found = BTreeMap::new();
+                let began = std::time::Instant::now();
                 while found.len() < 7 {
                     let message = tokio::time::timeout(5 * SECOND, answers.message()).await?;
                     for result in message?.context("the answers ended")?.results {
@@ -228,6 +228,7 @@ fn queries_of_one_stream_are_answered_independently() {
                             );
                             // The waiting query of an earlier round isn't in the group. It has reached its deadline.
                             if let Some(query) = group.iter().find(|query| query.number == result.number) {
+                                ensure!(began.elapsed() < REPEAT_MAX, "it is still refused: {result:?}");
                                 tokio::time::sleep(BACKOFF).await;
                                 queries.send(QueryStreamRequest { queries: vec![query.clone()] }).await?;
                             }

@@ -8,7 +8,9 @@ mod timers;
 use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, CommandOutput, module, repeat_http, replicator, run, scenario, source, wait_until};
+use replicator_tests::{
+    Cluster, CommandOutput, module, repeat_http, replicator, run, scenario, source, until_reached, wait_until,
+};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -76,10 +78,9 @@ fn service_methods_are_callable_from_the_shell() {
         let raw = shell(&cluster, &["query", r#"{"free": {}}"#]).await?.exits(0)?;
         ensure!(raw.stdout == "{\"ok\":999}\n", "{raw:?}");
         // The help lists no methods if the cluster doesn't answer at once.
-        wait_until("the help lists the methods", async || {
+        until_reached("the help lists the methods", async || {
             let help = shell(&cluster, &["call", "--help"]).await?.exits(0)?.stdout;
-            ensure!(help.contains("book --seat SEAT --name NAME\n      Holds a seat until it is paid for."), "{help}");
-            Ok(())
+            Ok(help.contains("book --seat SEAT --name NAME\n      Holds a seat until it is paid for.").then_some(()))
         })
         .await?;
         // A refusal by the service is no trap, and changes no replica's state.

@@ -16,7 +16,7 @@ use replicator_client::{
 };
 use replicator_tests::{
     Cluster, CommandOutput, Load, MODES, OldHistory, Scenario, advance, chat, command_with, module, replicator, run,
-    scenario, settle, wait_until,
+    scenario, settle, until_reached, wait_until,
 };
 use serde_json::{Value, json};
 
@@ -39,17 +39,19 @@ async fn save(cluster: &Cluster, file: &Path, flags: &[&str]) -> Result<Value> {
 
 /// Saves a snapshot, and checks that it is up to date and from a follower. Only a new epoch excuses another result.
 async fn save_at_follower(cluster: &Cluster, file: &Path) -> Result<Value> {
-    loop {
+    until_reached("a follower saves a confirmed state", async || {
         let before = cluster.wait_answers(cluster.wait_primary().await?).await?;
         let saved = save(cluster, file, &[]).await?;
         if saved["up_to_date"] == true && saved["node_id"].as_str().context("no node")? != before.primary_node_id {
-            return Ok(saved);
+            return Ok(Some(saved));
         }
         cluster.wait_all_serve().await?;
         let after = cluster.wait_answers(cluster.wait_primary().await?).await?;
         ensure!(after.epoch != before.epoch, "the primary was asked, or has not confirmed the state: {saved}");
         fs::remove_file(file)?;
-    }
+        Ok(None)
+    })
+    .await
 }
 
 /// Runs `replicator snapshot restore` for a node.

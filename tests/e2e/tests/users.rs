@@ -11,7 +11,8 @@ use replicator_proto::replicator::v1::{
     self as pb, admin_service_client::AdminServiceClient, replicator_service_client::ReplicatorServiceClient,
 };
 use replicator_tests::{
-    Browser, Cluster, Habits, PATIENCE, Provider, Scenario, Way, module, repeat_http, scenario, wait_until,
+    Browser, Cluster, Habits, PATIENCE, Provider, Scenario, Way, module, repeat_http, scenario, until_reached,
+    wait_until,
 };
 use replicator_tls::Tls;
 use serde_json::{Value, json};
@@ -98,7 +99,7 @@ impl Visitor {
             [format!("host: {address}"), format!("origin: http://{}", cluster[0].client_address), self.cookie_header()];
         let headers = [&own[..], headers].concat();
         let call = async || send(TcpStream::connect(address).await?, request, &headers, body).await;
-        repeat_http(call, |answer: &Answer| answer.status == 503).await
+        repeat_http(call, |answer: &Answer| answer.status == 503 && answer.body.to_string().contains("NOT_READY")).await
     }
 
     fn cookie_header(&self) -> String {
@@ -262,13 +263,12 @@ fn the_public_calls_methods_and_nothing_else() {
         ensure!(opened.ttl_ms == 15 * 60_000, "a stranger's session lives for {} ms", opened.ttl_ms);
 
         // In four seconds the node admits 12 calls, and a burst of 6.
-        let limited = wait_until("20 calls exceed the rate", async || {
+        let limited = until_reached("20 calls exceed the rate", async || {
             let (began, mut limited) = (Instant::now(), false);
             for _ in 0..20 {
                 limited |= call("GET /v1/query/get?name=visits", "").await?.status == 429;
             }
-            ensure!(limited || began.elapsed() < Duration::from_secs(4), "the calls were too slow");
-            Ok(limited)
+            Ok((limited || began.elapsed() < Duration::from_secs(4)).then_some(limited))
         })
         .await?;
         ensure!(limited, "20 calls in a moment were answered, at 3 a second");

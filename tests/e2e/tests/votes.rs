@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, Scenario, module, replicator, scenario, wait_until, wrong_replicator};
+use replicator_tests::{Cluster, Scenario, module, replicator, scenario, until_reached, wrong_replicator};
 use serde_json::Value;
 
 /// A counter cluster whose replicas append these texts to their answers. None means correct answers.
@@ -83,10 +83,9 @@ fn single_wrong_replica_is_outvoted_in_any_role() {
         // Only two of three replicas answer, one correctly and one wrongly, so there is no majority.
         cluster.kill(&[0])?;
         cluster.wait_primary_among(&[1, 2]).await?;
-        let told = wait_until("both replicas answer before the deadline", async || {
+        let told = until_reached("both replicas answer before the deadline", async || {
             let told = cluster.replicator(&["query", "--vote", "--deadline", "3", "get x"]).await?;
-            ensure!(told.code != Some(1), "{told:?}");
-            Ok(told)
+            Ok((told.code != Some(1)).then_some(told))
         })
         .await?;
         ensure!(told.code == Some(3) && told.stderr.contains("DISAGREE"), "{told:?}");
@@ -136,11 +135,10 @@ fn dead_replica_counts_as_a_missing_vote() {
         ensure!(told.stdout == "1\n" && told.stderr.trim() == "MAJORITY 2/3", "{told:?}");
         // One answer of three confirms nothing.
         cluster.kill(&[1])?;
-        let told = wait_until("the replica answers before the deadline", async || {
+        let told = until_reached("the replica answers before the deadline", async || {
             let args = ["query", "--vote", "--consistency", "local", "--deadline", "3", "get x"];
             let told = cluster.replicator(&args).await?;
-            ensure!(!told.stdout.is_empty(), "{told:?}");
-            Ok(told)
+            Ok((told.code != Some(1) || !told.stdout.is_empty()).then_some(told))
         })
         .await?;
         let told = told.exits(1)?.complains_of(&["UNCONFIRMED 1/3"])?;

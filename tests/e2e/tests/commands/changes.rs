@@ -1,7 +1,7 @@
 //! Tests `replicator log changes`.
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, module, scenario, wait_until};
+use replicator_tests::{Cluster, module, scenario, until_reached, wait_until};
 use serde_json::Value;
 
 async fn changes(cluster: &Cluster) -> Result<Vec<Value>> {
@@ -16,16 +16,13 @@ fn changes_by_operators_and_elections_are_listed_with_names() {
         cluster.certify()?;
         cluster.start_all().await?;
         cluster.init(&module("counter"), &[]).await?;
-        let (before, next) = wait_until("the primary hands its role over", async || {
+        let (before, next) = until_reached("the primary hands its role over", async || {
             let before = cluster.wait_primary().await?;
             let next = (before + 1) % 3;
             let transfer = ["member", "transfer", &cluster[next].name, "-o", "json"];
             let moved = cluster.replicator(&transfer).await?.exits(0)?.json()?;
-            ensure!(
-                moved["from_node_id"] == cluster[before].name && moved["to_node_id"] == cluster[next].name,
-                "{moved}"
-            );
-            Ok((before, next))
+            ensure!(moved["to_node_id"] == cluster[next].name, "{moved}");
+            Ok((moved["from_node_id"] == cluster[before].name).then_some((before, next)))
         })
         .await?;
         let name = cluster[next].name.clone();

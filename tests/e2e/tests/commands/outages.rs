@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use replicator_client::proto::CloseSessionRequest;
-use replicator_tests::{Cluster, Requests as _, module, scenario, wait_until};
+use replicator_tests::{Cluster, Requests as _, module, scenario, until_reached, wait_until};
 
 /// Waits until `status` exits with 1 and gives a reason with these words.
 async fn wait_for_outage(cluster: &Cluster, words: &[&str]) -> Result<()> {
@@ -12,11 +12,15 @@ async fn wait_for_outage(cluster: &Cluster, words: &[&str]) -> Result<()> {
     .await
 }
 
-/// Waits until a write succeeds, and `status` exits with 0 right after it.
-async fn wait_for_writes(cluster: &Cluster) -> Result<()> {
-    wait_until("status succeeds after a write", async || {
-        cluster.replicator(&["call", "add x 1"]).await?.exits(0)?;
-        cluster.replicator(&["status"]).await?.exits(0).map(drop)
+/// Checks that a write succeeds, and that `status` exits with 0 right after it.
+async fn check_writes(cluster: &Cluster, deadline_s: &str) -> Result<()> {
+    until_reached("status succeeds after a write", async || {
+        cluster.replicator(&["call", "--deadline", deadline_s, "add x 1"]).await?.exits(0)?;
+        let status = cluster.replicator(&["status"]).await?;
+        if status.stderr.contains("takes no writes") {
+            return Ok(None);
+        }
+        status.exits(0).map(|_| Some(()))
     })
     .await
 }
@@ -27,13 +31,13 @@ fn status_fails_while_a_chain_is_too_short() {
         let mut cluster = s.prepare_with(2, 1, "mode = \"chain\"\n[chain]\nleast_length = 2\n").await?;
         cluster.start_all().await?;
         cluster.init(&module("counter"), &[]).await?;
-        wait_for_writes(&cluster).await?;
+        check_writes(&cluster, "10").await?;
         cluster.kill(&[1])?;
         wait_for_outage(&cluster, &["takes no writes"]).await?;
         cluster.replicator(&["call", "--deadline", "2", "add x 1"]).await?.exits(1)?;
         wait_for_outage(&cluster, &["takes no writes"]).await?;
         cluster[1].start(&[])?;
-        wait_for_writes(&cluster).await
+        check_writes(&cluster, "30").await
     });
 }
 
