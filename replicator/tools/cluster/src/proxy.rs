@@ -357,8 +357,10 @@ mod tests {
     #[tokio::test]
     async fn lost_connection_forwards_nothing_and_stays_open() {
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stopped = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let targets = vec![stopped.to_string(), node.local_addr().unwrap().to_string()];
+        // A socket that doesn't listen refuses connections, and keeps other tests from its port.
+        let stopped = TcpSocket::new_v4().unwrap();
+        stopped.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let targets = vec![stopped.local_addr().unwrap().to_string(), node.local_addr().unwrap().to_string()];
         let proxy = Proxy::to_any(Ipv4Addr::LOCALHOST.into(), targets, None).await.unwrap();
         let mut connections = Vec::new();
         for _ in 0..2 {

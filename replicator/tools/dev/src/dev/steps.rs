@@ -51,7 +51,9 @@ mod tests {
 
     #[test]
     fn steps_are_listed_with_their_seconds() {
-        let mut steps = Steps { began: Instant::now(), done: vec![("checking", Duration::from_millis(1_300))] };
+        // No time has elapsed since an instant in the future.
+        let began = Instant::now() + Duration::from_hours(24);
+        let mut steps = Steps { began, done: vec![("checking", Duration::from_millis(1_300))] };
         steps.split_last("compiling", Duration::from_secs(1));
         assert_eq!(steps.to_string(), "0.0 s (compiling 1.0, checking 0.3)");
         steps.split_last("waiting", Duration::from_secs(9));
