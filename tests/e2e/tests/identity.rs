@@ -12,6 +12,10 @@ use replicator_tests::{
     Cluster, Load, MODES, NodeProcess, Scenario, free_ports, module, reason, replicator, run, scenario, until_reached,
     wait_until,
 };
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
 
 /// A counter cluster with some executed requests.
 async fn used_cluster(s: &Scenario) -> Result<Cluster> {
@@ -403,5 +407,37 @@ fn new_node_without_peers_waits_and_refuses_calls() {
         cluster.init(&module("counter"), &[]).await?;
         cluster.verify().await?;
         Ok(())
+    });
+}
+
+#[test]
+fn init_succeeds_although_one_hello_gets_no_answer() {
+    scenario(async |s| {
+        let mut cluster = s.blank_by("majority", "").await?;
+        // n1 reaches n3 through a relay.
+        let (relay, target) = (TcpListener::bind("127.0.0.1:0").await?, cluster[2].peer_address.clone());
+        let config = fs::read_to_string(&cluster[0].config)?;
+        fs::write(&cluster[0].config, config.replace(&target, &relay.local_addr()?.to_string()))?;
+        for index in [2, 1, 0] {
+            cluster.start(index).await?;
+        }
+        let forward = move |mut caller: TcpStream| {
+            let target = target.clone();
+            tokio::spawn(async move {
+                let mut node = TcpStream::connect(target).await?;
+                caller.set_nodelay(true)?;
+                node.set_nodelay(true)?;
+                copy_bidirectional(&mut caller, &mut node).await
+            });
+        };
+        // The blank node asks to join over its first connection. The check of `init` opens the second one.
+        forward(relay.accept().await?.0);
+        tokio::spawn(async move {
+            let _unanswered = relay.accept().await;
+            while let Ok((caller, _)) = relay.accept().await {
+                forward(caller);
+            }
+        });
+        cluster.init(&module("counter"), &[]).await
     });
 }

@@ -6,9 +6,23 @@ use replicator_replication::{Member, transport::FoundingNode};
 use super::NodeIdentity;
 use crate::{addresses::KnownPeer, config::NODES_MAX};
 
+/// How often the connections are tried. In a single round, a node that stands still looks like a port that drops
+/// packets. A round takes at most three times [`NodeIdentity::answer_max`].
+const ROUNDS_MAX: u32 = 3;
+
 impl NodeIdentity {
-    /// Describes every connection between these nodes that fails.
+    /// Describes every connection between these nodes that still fails in the last round.
     pub(crate) async fn find_failed_connections(&self, members: &[Member]) -> Vec<String> {
+        for _ in 1..ROUNDS_MAX {
+            if self.try_connections(members).await.is_empty() {
+                return Vec::new();
+            }
+        }
+        self.try_connections(members).await
+    }
+
+    /// Tries every connection between these nodes once, and describes those that fail.
+    async fn try_connections(&self, members: &[Member]) -> Vec<String> {
         let founder = |member: &Member| FoundingNode { node: member.node.clone(), disk: member.disk };
         let nodes: Vec<FoundingNode> = members.iter().map(founder).collect();
         let mut parted = self.find_unreachable_nodes(&nodes).await;
