@@ -1,0 +1,115 @@
+#!/usr/bin/env bash
+# Upgrades a cluster with TLS node by node to this build, while a client of the release writes: upgrade.sh MODE
+# [FOLDER]. The release is the last one, from build.sh, or that in a folder COMMIT/ with replicator.xz and counter.wasm.
+#
+# Until every member runs the new program, and while an operator holds the upgrade, the feature level stays, and a
+# downgrade works. If this build has a higher level, it is then raised, and the old program refuses the folder with an
+# error that says what to do. Otherwise the old program can still return.
+set -euo pipefail
+mode=${1:?usage: upgrade.sh majority|chain [FOLDER]} folder=${2:+$(realpath "$2")}
+cd "$(dirname "$0")/../.."
+commit=$(basename "${folder:-$(<tests/released/last/commit)}")
+. tests/released/cluster.sh "upgrade from $commit, $mode"
+new=$replicator
+if [ -n "$folder" ]; then
+  old=$dir/old module=$folder/counter.wasm
+  xz -dc "$folder/replicator.xz" >"$old"
+  chmod +x "$old"
+else
+  old=$target/released/$commit/replicator module=$dir/counter.wasm
+  [ -x "$old" ] || fail "there is no $old; tests/released/build.sh builds it"
+  tar -xOf "tests/released/stored/$commit-majority.tar.xz" --wildcards 'nodes/n1/modules/*.wasm' >"$module"
+fi
+old_level=$(source_level "$commit")
+new_level=$(source_level)
+
+answered() { wc -l <"$dir/answers"; }
+has_more_answers() { # has_more_answers COUNT
+  kill -0 "${pid[load]}" 2>/dev/null || fail "calls have failed: $(tail -n 3 "$dir/load.log")"
+  [ "$(answered)" -gt "$1" ]
+}
+replace() { # replace NODE PROGRAM: restarts the node with the program, and waits until it is ready and calls succeed
+  stop TERM "$1"
+  start "$2" "$1"
+  wait_until_ready "$1"
+  eventually has_more_answers "$(answered)" || fail "no call is answered after the restart of $1"
+}
+write_calls() {
+  until [ -e "$dir/stop" ]; do
+    [ -e "$dir/pause" ] || { echo >>"$dir/calls"; echo "add load 1"; }
+    sleep 0.02
+  done
+}
+is_all_answered() { [ "$(answered)" = "$(wc -l <"$dir/calls")" ]; }
+replicas_are_equal() { # replicas_are_equal PROGRAM: pauses the load, as a state that changes can't be hashed
+  touch "$dir/pause"
+  eventually is_all_answered || fail "calls have no answer: $(tail -n 3 "$dir/load.log")"
+  "$1" status --verify >/dev/null && rm "$dir/pause"
+}
+level_stays() {
+  [ "$old_level" = "$new_level" ] || sleep 2 # Longer than the primary would need to raise the level.
+  has_level "$old_level"
+}
+limits_are_refused() { # limits_are_refused REASON: checks that limits can't be changed, if that needs a higher level
+  local refused
+  [ "$old_level" = 1 ] || return 0
+  refused=$("$new" limits --sessions 70000 2>&1) && fail "limits were changed at feature level 1"
+  [[ $refused == *"$1"* ]] || fail "the refusal doesn't say that $1: $refused"
+}
+
+configure "$mode"
+(cd "$dir" && "$old" certificates node "${nodes[@]}" && "$old" certificates operator me) >/dev/null
+export REPLICATOR_TLS=$dir/certificates/me.pem
+for node in "${nodes[@]}"; do printf '[tls]\nidentity = "%s"\n' "$dir/certificates/$node.pem" >>"$dir/$node.toml"; done
+create "$old" "$module"
+[ "$old_level" = 1 ] || eventually has_level "$old_level" || fail "the release doesn't reach feature level $old_level"
+touch "$dir/answers"
+mkfifo "$dir/input"
+write_calls >"$dir/input" &
+pid["writer"]=$!
+"$old" call --window 8 --deadline 30 --stdin <"$dir/input" >"$dir/answers" 2>"$dir/load.log" &
+pid["load"]=$!
+eventually has_more_answers 0 || fail "the release answers no call"
+
+last=${nodes[-1]}
+for node in "${nodes[@]}"; do
+  [ "$node" = "$last" ] || replace "$node" "$new"
+done
+level_stays || fail "the level was raised before $last had the new program"
+limits_are_refused "$last runs an older program"
+replicas_are_equal "$old" || fail "replicas of both programs differ"
+"$new" upgrade --hold >/dev/null || fail "the upgrade can't be held"
+replace "$last" "$new"
+level_stays || fail "the level was raised though the upgrade is held"
+limits_are_refused "holds the upgrade"
+[[ $("$new" status) == *"held at feature level $old_level by n1, n2"* ]] || fail "status doesn't show the hold"
+# The old program can still return, and the hold outlasts the restarts.
+replace n1 "$old"
+replicas_are_equal "$new" || fail "the replicas differ after a downgrade"
+replace n1 "$new"
+level_stays || fail "the level was raised after a restart though the upgrade is held"
+"$new" upgrade --finish >/dev/null || fail "the upgrade can't be finished"
+eventually has_level "$new_level" || fail "the level isn't $new_level though all members run the new program"
+"$new" limits --sessions 70000 >/dev/null || fail "limits can't be changed though all members know how"
+replicas_are_equal "$new" || fail "the replicas differ"
+
+if [ "$old_level" = "$new_level" ]; then
+  "$new" snapshot take n1 >/dev/null
+  replace n1 "$old"
+else
+  remedy="start this node with the program that the other nodes run"
+  [ "$old_level" != 1 ] || remedy="format version 3, this program reads 2; use the program that wrote it"
+  stop TERM n1
+  start "$old" n1
+  eventually grep -q "$remedy" "$dir/n1.log" || fail "the old program doesn't name the cure"
+  replace n1 "$new"
+fi
+
+touch "$dir/stop"
+wait "${pid[load]}" || fail "calls have failed: $(tail -n 3 "$dir/load.log")"
+unset "pid[load]" "pid[writer]"
+calls=$(wc -l <"$dir/calls")
+seq "$calls" | cmp - "$dir/answers" || fail "a call was lost, or executed twice"
+[ "$("$new" call "add load 1")" = $((calls + 1)) ] || fail "the counter isn't at $calls"
+replicas_are_equal "$new" || fail "the replicas differ in the end"
+echo "$title: feature level $old_level to $new_level; $calls calls, each executed once"
