@@ -10,7 +10,7 @@ export PATH=$tools/bin:$PATH:/usr/sbin DEBIAN_FRONTEND=noninteractive
 # Programs, and the packages that have them.
 declare -A packages=(
   [chromium]=chromium [firefox-esr]=firefox-esr [nginx]=nginx-light [caddy]=caddy [haproxy]=haproxy
-  [clang]=clang [wasm-ld]=lld [llvm-ar]=llvm [sqlite3]=sqlite3 [shellcheck]=shellcheck
+  [clang]=clang [wasm-ld]=lld [llvm-ar]=llvm [sqlite3]=sqlite3 [shellcheck]=shellcheck [ip]=iproute2 [xz]=xz-utils
   [nft]=nftables [mkfs.ext4]=e2fsprogs [mkfs.btrfs]=btrfs-progs [debootstrap]=debootstrap [systemd-nspawn]=systemd-container
 )
 missing=()
@@ -49,6 +49,11 @@ if ! go version 2>/dev/null | grep -qE 'go1\.(2[4-9]|[3-9][0-9])'; then
   command -v micromamba >/dev/null || { echo "install Go 1.24 or later, or micromamba"; exit 1; }
   micromamba create --quiet --yes --prefix "$(realpath "$tools")/go" --channel conda-forge 'go-nocgo>=1.24'
   ln -sf ../go/bin/go ../go/bin/gofmt "$tools/bin/"
+fi
+if ! command -v actionlint >/dev/null; then
+  command -v micromamba >/dev/null || { echo "install actionlint, or micromamba"; exit 1; }
+  micromamba create --quiet --yes --prefix "$(realpath "$tools")/actionlint" --channel conda-forge actionlint
+  ln -sf ../actionlint/bin/actionlint "$tools/bin/"
 fi
 rustup target list --installed | grep -qx wasm32-wasip1 || rustup target add wasm32-wasip1
 

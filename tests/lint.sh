@@ -5,7 +5,8 @@ set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 BEFORE=8d513a82
 root=$PWD
-PATH=$PATH:$root/tests/tools/node_modules/.bin:$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools/python/bin
+tools=$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools
+PATH=$PATH:$root/tests/tools/node_modules/.bin:$tools/bin:$tools/python/bin
 failed=0
 
 added=$(git diff --find-renames -l0 --diff-filter=A --name-only $BEFORE && git ls-files --others --exclude-standard) ||
@@ -35,6 +36,7 @@ scripts='\.([cm]?[jt]s|[jt]sx)$'
 # These scripts run in the engine for TypeScript, which has other globals than Node.js.
 in_engine='^statemachine/(typescript/(runtime|tests|tools)|examples/auction-ts)/'
 check shellcheck < <(new '\.sh$')
+check actionlint < <(new '^\.github/workflows/.*\.ya?ml$')
 check ruff check --quiet --no-cache --config tests/tools/ruff.toml < <(new '\.py$')
 check mypy --strict --no-error-summary --cache-dir=/dev/null < <(new '\.py$' | without_tests)
 check eslint --config tests/tools/eslint.config.mjs < <(new "$scripts")
