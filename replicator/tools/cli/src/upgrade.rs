@@ -30,7 +30,7 @@ pub struct UpgradeArgs {
     /// The engine to change to, as shown by `status -o json` of a node that has it. Default: this program's
     #[arg(long, value_name = "ENGINE")]
     to: Option<String>,
-    /// Don't ask for confirmation
+    /// Change the engine if the programs have different ones. All replicas then stop
     #[arg(long)]
     yes: bool,
     /// Keep the cluster's feature level although all nodes run a newer program, so that the old one can return. Run
