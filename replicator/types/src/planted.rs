@@ -9,10 +9,10 @@ pub fn plant(bug: &str) {
     let _ = PLANTED.set(bug.to_owned()); // A process has at most one.
 }
 
-/// Whether the code that asks shall contain this deliberate fault. The constant `false`, unless the program is
-/// unoptimised or has the feature `planted-bugs`. Only the simulation calls [`plant`].
+/// Whether the code that asks shall contain this deliberate fault. The constant `false`, unless the program has
+/// the feature `planted-bugs`. Only the simulation calls [`plant`].
 #[inline]
 #[must_use]
 pub fn is_planted(bug: &str) -> bool {
-    cfg!(any(debug_assertions, feature = "planted-bugs")) && PLANTED.get().is_some_and(|planted| planted == bug)
+    cfg!(feature = "planted-bugs") && PLANTED.get().is_some_and(|planted| planted == bug)
 }

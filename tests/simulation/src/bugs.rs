@@ -95,7 +95,7 @@ static PLANTED: OnceLock<String> = OnceLock::new();
 
 /// Returns the names of the faults that this program can plant.
 pub(crate) fn names() -> Vec<&'static str> {
-    match cfg!(any(debug_assertions, feature = "planted-bugs")) {
+    match cfg!(feature = "planted-bugs") {
         true => [&OWN[..], &IN_STRATEGIES, &IN_NODES].concat(),
         false => OWN.to_vec(),
     }
@@ -107,6 +107,15 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
         // Few seeds have a replica that must join its chain while all disks are slow.
         "busy-meta" => &[("--mode", "chain"), ("--script", "SlowDisks,Crash")],
         _ => &[],
+    }
+}
+
+/// Returns a seed that has found this fault. After a change of the nodes it may miss, which only costs a search.
+pub(crate) fn known_seed(bug: &str) -> u64 {
+    match bug {
+        "slow-disk-kept-out" => 154,
+        "replaced-leader" => 31,
+        _ => 1,
     }
 }
 

@@ -68,6 +68,10 @@ fn main() {
         run::simulate(&run);
     }
     if all_bugs {
+        if !cfg!(feature = "planted-bugs") {
+            eprintln!("this build lacks the faults that are planted in the nodes; run `make sim BUGS=all`");
+            process::exit(2);
+        }
         search.seeds.get_or_insert(1..1_001);
     }
     if search.seeds.is_none() {

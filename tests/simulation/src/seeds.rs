@@ -157,7 +157,8 @@ impl Search {
         true
     }
 
-    /// Looks for each planted fault, and prints how many seeds that takes. Returns whether all were found.
+    /// Looks for each planted fault, first with the seed that has found it before, and prints how many seeds that takes.
+    /// Returns whether all were found.
     pub(crate) fn find_all_bugs(&self, kind: &Run) -> bool {
         let mut are_all_found = true;
         for bug in bugs::names_for(kind.are_real) {
@@ -165,7 +166,11 @@ impl Search {
             for (name, value) in bugs::options_for(bug) {
                 planted.scenario.choose(name, value);
             }
-            let (count, found) = self.run(&planted, |_| ());
+            let known = Run { seed: bugs::known_seed(bug), ..planted.clone() };
+            let (count, found) = match Failure::of(&start(&known)) {
+                Some(failure) => (1, Some((known, failure))),
+                None => self.run(&planted, |_| ()),
+            };
             let (is_found, what) = match found {
                 None => (false, "NOT FOUND".to_owned()),
                 Some((run, failure)) => match failure_without_bug(&run) {
