@@ -173,8 +173,7 @@ fn engine_passes_its_own_tests() {
 }
 
 #[test]
-#[ignore = "compiles the engine for TypeScript: make test-all"]
-fn timers_live_queries_and_topics_outlast_a_swap_and_a_failover() {
+fn tables_timers_live_queries_and_topics_outlast_a_swap_and_a_failover() {
     scenario(async |s| {
         s.may_take(4);
         let module = s.dir().join("first.wasm");

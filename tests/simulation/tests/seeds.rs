@@ -1,9 +1,18 @@
 //! Runs the simulation with fixed seeds, and with planted faults that it must find.
 
-use std::process::{Command, Output};
+use std::{
+    env,
+    path::PathBuf,
+    process::{Command, Output},
+};
 
+/// Runs the simulation of this test's profile, or of the one that the variable `PROGRAMS` names.
 fn simulate(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_simulation")).args(arguments).output().expect("the program starts")
+    let mut program = PathBuf::from(env!("CARGO_BIN_EXE_simulation"));
+    if let Some(profile) = env::var_os("PROGRAMS") {
+        program = program.with_file_name("..").join(profile).join("simulation");
+    }
+    Command::new(program).args(arguments).output().expect("the program is built")
 }
 
 #[test]
@@ -14,10 +23,12 @@ fn clusters_keep_their_promises_with_fixed_seeds() {
 
 /// In seed 92 the primary is removed while it is cut off, and goes on as if it were one. In seed 13832023 a removal is
 /// interrupted. In seed 100018 an attempt to add a learner to a chain is given up after the learner's promise. In
-/// seed 265 a disk joins after the replacement of another one was interrupted.
+/// seed 265 a disk joins after the replacement of another one was interrupted. In seed 312195236 a primary resumes
+/// replicating entries that it has purged.
 #[test]
+#[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
-    for seed in ["92", "13832023", "100018", "265"] {
+    for seed in ["92", "13832023", "100018", "265", "312195236"] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }
@@ -56,6 +67,7 @@ fn real_nodes_run_a_service_through_tight_limits_power_failures_and_damage() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn real_nodes_finish_a_held_upgrade_in_the_same_way_each_time() {
     let [first, second] =
         [(); 2].map(|()| run_real_nodes("witnesses", "Image,PowerLossOfAll,FinishedUpgrade,Activation"));
@@ -85,6 +97,7 @@ fn claims_about_time_hold_in_a_chain() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn overload_is_refused_quickly_and_the_rest_is_served() {
     check_claims("majority", &["overload"]);
 }
@@ -96,6 +109,7 @@ fn overload_of_a_chain_is_refused_quickly_and_the_rest_is_served() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn writes_that_an_overloaded_chain_refuses_have_no_effect() {
     assert_counted(&run_real_nodes("chain", "Overload"), "overload_refusals imported_writes");
 }

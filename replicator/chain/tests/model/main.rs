@@ -2,8 +2,8 @@
 //! code; "The model" there says what is left out. The checker visits every state within the bounds, breadth first, and
 //! checks the invariants in each. `without.rs` shows why each rule is needed.
 //!
-//! `MODEL_DEPTH=11 cargo test -p replicator-chain --test model -- all_faults --nocapture` searches up to this
-//! number of steps from the initial state.
+//! `MODEL_DEPTH=11 cargo test -p replicator-chain --test model -- --ignored all_faults --nocapture` searches up to
+//! this number of steps from the initial state.
 
 mod chain;
 mod disks;
@@ -130,12 +130,14 @@ fn open(steps: u8) -> u8 {
 }
 
 #[test]
+#[ignore = "searches deeply: make test-all"]
 fn two_attempts_and_a_restart_keep_committed_entries() {
     let bounds = Bounds { attempts: 2, restarts: 1, ..SMALL };
     holds("two attempts, a restart", bounds, &[ONE_COMMITS, LOSES, SURVIVES, TWO_PRIMARIES]);
 }
 
 #[test]
+#[ignore = "searches deeply: make test-all"]
 fn two_entries_and_a_restart_keep_committed_entries() {
     holds(
         "two entries, a restart",
@@ -150,21 +152,25 @@ fn three_epochs_keep_committed_entries() {
 }
 
 #[test]
+#[ignore = "searches deeply: make test-all"]
 fn cold_restart_keeps_committed_entries() {
     holds("cold restart", Bounds { restarts: 3, ..SMALL }, &[COLD, ONE_COMMITS, SURVIVES]);
 }
 
 #[test]
+#[ignore = "searches deeply: make test-all"]
 fn wiped_disk_and_old_copy_lose_no_committed_entry() {
     holds("lost disks", Bounds { wipes: 1, copies: 1, ..SMALL }, &[WIPED_RETURNS, ONE_COMMITS, SURVIVES]);
 }
 
 #[test]
+#[ignore = "searches deeply: make test-all"]
 fn reads_are_linearizable() {
     holds("reads", Bounds { restarts: 1, reads: true, ..SMALL }, &[READ, TWO_PRIMARIES]);
 }
 
 #[test]
+#[ignore = "searches deeply: make test-all"]
 fn three_disks_with_all_faults_keep_committed_entries() {
     let bounds = Bounds { epochs: 3, attempts: 2, entries: 2, restarts: 1, wipes: 1, copies: 1, reads: true, ..SMALL };
     let examples = [LOSES, SURVIVES, WIPED_RETURNS, READ, TWO_PRIMARIES];
@@ -172,18 +178,21 @@ fn three_disks_with_all_faults_keep_committed_entries() {
 }
 
 #[test]
+#[ignore = "searches deeply: make test-all"]
 fn three_disks_in_three_epochs_keep_committed_entries() {
     let bounds = Bounds { epochs: 3, attempts: 2, restarts: 1, depth: open(14), ..SMALL };
     holds("three disks, three epochs", bounds, &[ONE_COMMITS, RETURNS, LOSES, SURVIVES, COLD, TWO_PRIMARIES]);
 }
 
 #[test]
+#[ignore = "searches deeply: make test-all"]
 fn three_members_and_a_learner_keep_committed_entries() {
     let bounds = Bounds { disks: 4, epochs: 3, attempts: 2, restarts: 1, depth: open(12), ..SMALL };
     holds("four disks, one a learner", bounds, &[ONE_COMMITS, RETURNS, JOINS, LOSES, SURVIVES, TWO_PRIMARIES]);
 }
 
 #[test]
+#[ignore = "searches deeply: make test-all"]
 fn four_members_keep_committed_entries() {
     let bounds = Bounds { disks: 4, chain: 4, epochs: 3, attempts: 2, restarts: 1, wipes: 1, reads: true, ..SMALL };
     let examples = [ONE_COMMITS, LOSES, SURVIVES, WIPED_RETURNS, READ, TWO_PRIMARIES];

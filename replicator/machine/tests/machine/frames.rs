@@ -160,6 +160,7 @@ fn adversaries() -> Vec<(&'static str, String, String)> {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn no_frame_uses_more_stack_than_calculated_and_the_deepest_recursion_fits() {
     let (mut worst, mut worst_module) = (0.0f64, None);
     for (name, text, call) in adversaries() {

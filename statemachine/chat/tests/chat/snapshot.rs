@@ -122,6 +122,7 @@ fn truncated_snapshot_is_refused() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
 fn flipped_bit_never_panics() {
     let stream = full().harness.snapshot().concat();
     for bit in 0..8 * stream.len() {
