@@ -9,32 +9,35 @@ unexport CARGO
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 WASM := wasm32-unknown-unknown
 # The package NAME-module builds the module NAME. chat-v1 and journal-v2 are other versions of chat and journal, to test
-# swaps of modules.
-PLAIN_MODULES := chat chat-v1 echo counter hall tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb workload mailer
-# `make test` leaves these out, as unoptimised nodes take long to compile SQLite.
+# swaps of modules. Cargo unites the features of all packages in one call, so each list here has the modules that can
+# share a build of `service`.
+PLAIN_MODULES := echo counter tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb
+SESSIONLESS_MODULES := hall workload mailer
 TABLE_MODULES := shop-tables bank journal-tables
-MODULES := $(PLAIN_MODULES) $(TABLE_MODULES)
+# The chat modules that the program `replicator` embeds.
+CARRIED_DIR := replicator/tools/dev/generated
 WASM_DIR := $(TARGET_DIR)/$(WASM)/release
 MODULES_DIR := $(TARGET_DIR)/modules
 # Panic messages contain paths of source files, but a module must have the same hash wherever it is built. If the
 # sources of the standard library are installed (rustup component rust-src), the compiler uses their folder instead of
 # /rustc/COMMIT, and this maps it back. .cargo/module-rustc replaces the paths of dependencies.
 RUST_SOURCE = $$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$$(rustc -vV | sed -n 's/^commit-hash: //p')
-MODULE_FLAGS = --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(RUST_SOURCE) -C codegen-units=1 -C embed-bitcode=yes
-# Builds one module. The recipe adds link-time optimisation, which makes modules small, as a compiler flag: with a
-# separate Cargo profile, all build tools would be compiled a second time.
-MODULE := $(CARGO) rustc --locked --release --target $(WASM) --lib --crate-type cdylib
+MODULE_FLAGS = --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(RUST_SOURCE) -C codegen-units=1 -C embed-bitcode=yes -C strip=symbols
+# $(call build_modules,NAMES,CARGO COMMAND,LAST ARGUMENTS) builds modules by one call of Cargo, into MODULES_DIR.
+build_modules = CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS="$(MODULE_FLAGS)" \
+  MODULE_RUSTC_WRAPPER="$${RUSTC_WRAPPER:-}" RUSTC_WRAPPER="$(CURDIR)/.cargo/module-rustc" \
+  $(CARGO) $(2) --locked --release --target $(WASM) --lib $(1:%=-p %-module) $(3); mkdir -p $(MODULES_DIR); \
+  for m in $(1); do cp $(WASM_DIR)/$${m//-/_}_module.wasm $(MODULES_DIR)/$$m.wasm; done
 # Unoptimised programs are built with --workspace, as the tests are. Both then share all compiled dependencies.
 DEV := $(CARGO) build --locked --workspace
-# The optimised programs of `make test-all` and `make sim`. They share all compiled crates, so all of them contain the
-# planted faults, which only the simulation can switch on.
-TESTED := $(CARGO) build --locked --release -p replicator -p chat -p replicator-wrong -p simulation --features simulation/planted-bugs
+# Optimised programs for tests name the packages of `make` too, so that they share all compiled dependencies.
+RELEASE := $(CARGO) build --locked --release -p replicator -p chat
 # The TypeScript engine is a workspace of its own.
 ENGINE := --manifest-path statemachine/typescript/Cargo.toml
 # tests/install.sh puts tools here that the system lacks, or has in a version that is too old.
 export PATH := $(abspath $(TARGET_DIR))/tools/bin:$(PATH)
 # For `make test-all`: selects browsers, proxies, replication modes and seeds, where not all combinations fit. RELEASED
-# is the folder with released programs and their data.
+# is an optional folder with released programs and more of their data.
 test-all: export CHOICE ?= $(shell echo $$((0x$$(git rev-parse --short=6 HEAD 2>/dev/null || echo 0) % 1009)))
 ROUNDS ?= 50
 # For `make faults`: how often to run each test, the first seed, a pattern for the names of the tests, and the kinds of
@@ -58,7 +61,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target modules page screenshots carried sqlite engine build demo test end-to-end-tests other-tests test-all street package torture faults sim fuzz verify fix bench clean
+.PHONY: all help target chat-modules small-modules test-modules modules page screenshots carried sqlite engine build simulation demo test end-to-end-tests other-tests test-all street package released torture faults sim fuzz docs verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -74,12 +77,20 @@ target:
 	  echo "this Rust can't build $(WASM); install rustup, or your distribution's wasm target for Rust"; exit 1; \
 	fi
 
-modules: target ## Build the wasm modules into target/modules
-	$(call timed,modules,export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS="$(MODULE_FLAGS)"; \
-	  export MODULE_RUSTC_WRAPPER="$${RUSTC_WRAPPER:-}" RUSTC_WRAPPER="$(CURDIR)/.cargo/module-rustc"; \
-	  for m in $(MODULES); do $(MODULE) -p $$m-module -- -C lto=fat -C strip=symbols; done)
-	@mkdir -p $(MODULES_DIR)
-	@for m in $(MODULES); do cp $(WASM_DIR)/$${m//-/_}_module.wasm $(MODULES_DIR)/$$m.wasm; done
+# Link-time optimisation makes the embedded modules small. It is a compiler flag here: with a separate Cargo profile, all
+# build tools would be compiled a second time.
+chat-modules: target
+	$(call timed,chat modules,for chat in chat chat-v1; do $(call build_modules,$$chat,rustc,--crate-type cdylib -- -C lto=fat); done)
+
+small-modules: target
+	$(call timed,small modules,$(call build_modules,$(PLAIN_MODULES),build); $(call build_modules,$(SESSIONLESS_MODULES),build))
+
+# The modules of `make test`. The chat takes longest to build, so its committed modules serve while they are up to date.
+test-modules: small-modules
+	@if tests/prebuilt.sh check chat; then cp $(CARRIED_DIR)/*.wasm $(MODULES_DIR); else $(MAKE) --no-print-directory chat-modules; fi
+
+modules: chat-modules small-modules ## Build the wasm modules into target/modules
+	$(call timed,modules with tables,$(call build_modules,$(TABLE_MODULES),build))
 	@! grep -lF -e "$(CURDIR)/" -e "$${CARGO_HOME:-$$HOME/.cargo}/" $(MODULES_DIR)/*.wasm || { echo "these modules hold paths of this machine"; exit 1; }
 
 page: ## Build the web pages of the chat and the console from their sources, with Node.js 20
@@ -90,17 +101,24 @@ screenshots: build ## Take screenshots of the chat and the console for the READM
 	cd statemachine/chat/web && npm ci --silent && node screenshots.mjs $(abspath $(TARGET_DIR))/release/replicator
 	cd replicator/tools/console/web && npm ci --silent && node screenshots.mjs $(abspath $(TARGET_DIR))/release/replicator
 
-carried: modules ## Update the chat modules that are embedded in the program `replicator`
-	@cp $(MODULES_DIR)/chat.wasm $(MODULES_DIR)/chat-v1.wasm replicator/tools/dev/generated/
+carried: chat-modules ## Update the chat modules that are embedded in the program `replicator`
+	@cp $(MODULES_DIR)/chat.wasm $(MODULES_DIR)/chat-v1.wasm $(CARRIED_DIR)
+	@tests/prebuilt.sh record chat
 
 sqlite: ## Build the SQLite that modules with tables link, with the clang and wasi-libc of Debian 12
 	$(call timed,sqlite,statemachine/service/sqlite/build.sh)
+	@tests/prebuilt.sh record sqlite
 
 engine: target ## Build the TypeScript engine that is embedded in the program `replicator`, with the same clang and Node.js 20
 	$(call timed,engine,statemachine/typescript/build.sh)
+	@tests/prebuilt.sh record engine
 
 build:
-	$(call timed,programs,$(CARGO) build --locked --release -p replicator -p chat)
+	$(call timed,programs,$(RELEASE))
+
+# The only program with planted faults. Cargo keeps its copies of the kernel's crates apart from those of `make`.
+simulation:
+	$(call timed,simulation,$(RELEASE) -p simulation --features simulation/planted-bugs --bin simulation)
 
 demo: ## Run a replicated chat, kill its primary and swap its module
 	$(call timed,programs,$(DEV) --bin replicator --bin chat)
@@ -108,8 +126,8 @@ demo: ## Run a replicated chat, kill its primary and swap its module
 	@if [ -t 0 ]; then stay=--stay; else stay=; fi; $(TARGET_DIR)/debug/replicator demo --script $$stay
 
 test: ## Run the tests that need only Rust: unit, property and golden tests, simulations, and real processes
-	@# The modules are built one after the other, mostly on one core, so the programs are built beside them.
-	$(call timed,all builds,$(MAKE) --no-print-directory modules MODULES="$(PLAIN_MODULES)" & modules=$$!; trap wait EXIT; \
+	@# Each of the two builds leaves a core idle at times, so they run side by side.
+	$(call timed,all builds,$(MAKE) --no-print-directory test-modules & modules=$$!; trap wait EXIT; \
 	  $(DEV) --bins; $(CARGO) test --locked --workspace --no-run --quiet; wait $$modules)
 	@CARGO="$(CARGO)" tests/run.sh
 
@@ -119,17 +137,19 @@ end-to-end-tests:
 other-tests:
 	@$(CARGO) test --locked --workspace --exclude replicator-tests --no-fail-fast
 
-test-all: test modules ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
-	$(call timed,optimised programs,$(TESTED))
+test-all: test all ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
+	@$(RELEASE) -p replicator-wrong --bin wrong-replicator
 	@CARGO="$(CARGO)" tests/all.sh
 
 street: modules build ## Test pages, logins and clients behind each proxy and on each line that people have, and print what they see: WAYS="nginx slow" for some
 	@CARGO="$(CARGO)" PROGRAMS=release MEASURE="$(MEASURE)" tests/street.sh $(WAYS)
 
-# Optimisation across codegen units; see Cargo.toml.
-package: export CARGO_PROFILE_RELEASE_LTO := false
 package: modules build ## Build a tar file and a Debian package with the programs, modules, manual pages and systemd units, in target/packages
 	@replicator/package/build.sh $(TARGET_DIR) $(TARGET_DIR)/packages
+
+released: build ## Build the last release from its commit, and upgrade its clusters to this build under load
+	$(call timed,last release,CARGO="$(CARGO)" tests/released/build.sh)
+	@for mode in majority chain; do tests/released/upgrade.sh $$mode; done
 
 torture: modules build ## Kill, stop and wipe nodes under load, and check every request: ROUNDS=50 with random seeds. As root, also fill their disks
 	@for nodes in 3 3 3 5; do $(TARGET_DIR)/release/replicator torture --rounds $(ROUNDS) --nodes $$nodes; done
@@ -141,15 +161,17 @@ torture: modules build ## Kill, stop and wipe nodes under load, and check every 
 faults: modules build ## Test failures of links, power, disks and transfers, as root: RUNS=20 times each, FAULTS=power or TEST=primary for some
 	@CARGO="$(CARGO)" PROGRAMS=release RUNS=$(RUNS) SEED=$(SEED) TEST="$(TEST)" tests/faults.sh $(FAULTS)
 
-sim: $(if $(NODES),modules) ## Simulate clusters with random seeds for a minute, or for SECONDS=N or HOURS=N. SEED=N repeats one. NODES=real: real nodes. BUGS=all: look for planted faults
-	@$(TESTED) --bin simulation --quiet
+sim: simulation $(if $(NODES),modules) ## Simulate clusters with random seeds for a minute, or for SECONDS=N or HOURS=N. SEED=N repeats one. NODES=real: real nodes. BUGS=all: look for planted faults
 	@$(TARGET_DIR)/release/simulation $(if $(NODES),--nodes $(NODES)) \
 	  $(if $(BUGS),--bugs,$(if $(GIVEN_SEED),--seeds $(GIVEN_SEED),--seconds $(if $(HOURS),$$((3600 * $(HOURS))),$(SECONDS_EACH))))
 
 fuzz: ## Test random and damaged modules and output lists: SECONDS=60 for each. SEED=, TARGET=loader and CASE= repeat a case
 	@FUZZ_SECONDS=$(SECONDS_EACH) FUZZ_SEED=$(GIVEN_SEED) FUZZ_TARGET=$(TARGET) FUZZ_CASE=$(CASE) $(CARGO) test --locked --release --workspace --test fuzz -- --nocapture
 
-verify: target ## Check formatting, lints, types, layers, generated files, alerts and licences; changes nothing
+docs: ## Build the API documentation of the SDK, `service` and the Rust client into target/doc
+	$(call timed,docs,RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features -p statemachine -p service -p replicator-client)
+
+verify: target docs ## Check formatting, lints, types, API documentation, layers, generated files, alerts and licences; changes nothing
 	$(CARGO) fmt --all --check
 	$(CARGO) fmt $(ENGINE) --check
 	$(call timed,clippy,$(CARGO) clippy --locked --workspace --all-targets -- -D warnings)

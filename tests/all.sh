@@ -13,22 +13,25 @@ step_embedded() { # The committed chat modules are what the sources give. `make 
   cmp {"$target/modules",replicator/tools/dev/generated}/chat.wasm &&
     cmp {"$target/modules",replicator/tools/dev/generated}/chat-v1.wasm
 }
-step_prebuilt() { # The committed SQLite and engine are what the sources give. `make sqlite engine` updates them.
-  local out=$target/prebuilt
-  statemachine/service/sqlite/build.sh "$out/sqlite" && cmp {"$out/sqlite",statemachine/service/generated}/libsqlite3.a &&
-    statemachine/typescript/build.sh "$out/engine" && diff -rq "$out/engine" statemachine/typescript/generated
+step_sqlite() { # The committed SQLite is what the sources give. `make sqlite` updates it.
+  local out=$target/prebuilt/sqlite
+  tests/prebuilt.sh check sqlite ||
+    { statemachine/service/sqlite/build.sh "$out" && cmp {"$out",statemachine/service/generated}/libsqlite3.a; }
 }
-step_components() { # Unit tests that need root, a recent kernel or a C compiler.
-  "${test[@]}" --exclude replicator-tests --tests -- --ignored --skip ::child_
+step_engine() { # The committed engine for TypeScript is what the sources give. `make engine` updates it.
+  local out=$target/prebuilt/engine
+  tests/prebuilt.sh check engine ||
+    { statemachine/typescript/build.sh "$out" && diff -rq "$out" statemachine/typescript/generated; }
+}
+searches=(--test model --test machine --test chat)
+step_searches() { "${test[@]}" "${searches[@]}" -- --ignored; } # Tests that compute for long.
+step_components() { # All other ignored tests without a cluster. They need root, or a recent kernel.
+  "${test[@]}" "${searches[@]}" --test seeds -- --ignored --list | sed -n 's/\(.*\): test$/--skip \1/p' |
+    xargs "${test[@]}" --exclude replicator-tests --tests -- --ignored --skip ::child_
 }
 step_clusters() { # End-to-end tests that need browsers, proxies or other languages, or take long.
-  # Compiled in advance, SQLite and the engine don't use up the patience of tests that run beside others.
-  for module in "$target"/modules/{shop-tables,bank}.wasm statemachine/typescript/tests/app.ts; do
-    CACHE_DIRECTORY=$PWD/target/tmp/cache "$release/replicator" module check --requests 10 "$module" >/dev/null
-  done
-  local names
-  names=$(tests/ignored.sh end_to_end -v '(cuts|power|disks|transfer|street)::') || return
-  xargs env RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored --exact <<<"$names"
+  tests/precompile.sh "$target"/modules/{shop-tables,bank}.wasm statemachine/typescript/tests/app.ts || return
+  RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored --skip={cuts,power,disks,transfer,street}::
 }
 step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
 step_torture() {
@@ -38,16 +41,22 @@ step_torture() {
     "$release/replicator" torture --seed "$CHOICE" --rounds 5 --mode "${modes[CHOICE % 2]}" --tables --swap
 }
 step_fuzz() { FUZZ_TARGET=loader FUZZ_CASES=300 "${test[@]}" --test fuzz; }
-step_simulation() { # In the single seed, a primary resumes replicating entries that it has purged.
-  local seeds=1..201
-  [ -z "${HALF:-}" ] || seeds=$((1 + CHOICE % 2 * 100))..$((101 + CHOICE % 2 * 100))
-  "$release/simulation" --seed 312195236 && "$release/simulation" --seeds "$seeds" && "$release/simulation" --seeds 1..9 --nodes real
+step_simulation() {
+  # Each commit also gets seeds that have never run.
+  local first=$((0x$(git rev-parse --short=8 HEAD 2>/dev/null || echo ffff)))
+  make --no-print-directory simulation && "${test[@]}" --test seeds -- --ignored &&
+    "$release/simulation" --seeds 1..201 && "$release/simulation" --seeds 1..9 --nodes real &&
+    "$release/simulation" --seeds $first..$((first + 20)) && "$release/simulation" --seeds $first..$((first + 2)) --nodes real
 }
-step_planted_faults() { "$release/simulation" --bugs && "$release/simulation" --bugs --nodes real; }
+step_planted_faults() {
+  make --no-print-directory simulation && "$release/simulation" --bugs && "$release/simulation" --bugs --nodes real
+}
 step_package() {
-  DPKG_DEB_COMPRESSOR_TYPE=none replicator/package/build.sh "$target" "$target/packages" && tests/package.sh "$target"/packages/*.deb
+  # Everything is built, and Cargo would wait for the build of the simulation.
+  DPKG_DEB_COMPRESSOR_TYPE=none make --no-print-directory --assume-old={modules,build} package &&
+    tests/package.sh "$target"/packages/*.deb
 }
-step_released() { tests/released.sh "$RELEASED"; }
+step_released() { tests/released.sh ${RELEASED:+"$RELEASED"}; }
 
 run() { # run STEP…: keeps each step's output and time, and adds the steps that fail to the file $failed.
   local step began
@@ -57,6 +66,10 @@ run() { # run STEP…: keeps each step's output and time, and adds the steps tha
     echo "$step: $((SECONDS - began)) s" | tee -a "$times"
   done
 }
+
+# run_when_idle STEP…: for steps that only compute, and use no real clock. They get the time in which the others wait,
+# as for elections. If they are interrupted, they count as failed.
+run_when_idle() { (renice -n 19 -p $BASHPID >/dev/null; run "$@") || printf '%s\n' "$@" >>"$failed"; }
 
 explain() { # explain STEP: prints the first errors of a step, and the end of its output.
   echo "--- from $output/$1.txt"
@@ -69,20 +82,17 @@ truncate -s 0 "$failed" "$times"
 if [ $# != 0 ]; then
   run "$@"
 else
-  waiting=(faults torture package)
-  if [ -n "${RELEASED:-}" ]; then waiting+=(released); else echo "not run: the comparison with releases; RELEASED=FOLDER names them"; fi
-  run embedded components fuzz clusters
-  # These steps only compute, and use no real clock. They get the time in which the others wait, as for elections.
-  (renice -n 19 -p $BASHPID >/dev/null; run simulation planted_faults prebuilt) >"$output/computing.txt" 2>&1 &
-  run "${waiting[@]}"
-  wait $! || printf '%s\n' simulation planted_faults prebuilt >>"$failed"
-  cat "$output/computing.txt"
+  run_when_idle simulation planted_faults >"$output/idle-1.txt" 2>&1 &
+  run_when_idle searches fuzz sqlite engine >"$output/idle-2.txt" 2>&1 &
+  run embedded components clusters faults torture package released
+  wait
+  cat "$output"/idle-[12].txt
 fi
 # CI may show only the end of the output, so the times and the causes of failures come last.
 paste -sd ';' "$times" | sed 's/;/; /g'
 if [ -s "$failed" ]; then
   while read -r step; do explain "$step"; done <"$failed"
-  echo "FAILED: $(xargs <"$failed"). To repeat: CHOICE=$CHOICE ${HALF:+HALF=1 }${RELEASED:+RELEASED=$RELEASED }tests/all.sh $(xargs <"$failed")"
+  echo "FAILED: $(xargs <"$failed"). To repeat: CHOICE=$CHOICE ${RELEASED:+RELEASED=$RELEASED }tests/all.sh $(xargs <"$failed")"
   exit 1
 fi
-echo "passed with CHOICE=$CHOICE${HALF:+ HALF=1}: ${*:-all steps}"
+echo "passed with CHOICE=$CHOICE: ${*:-all steps}"

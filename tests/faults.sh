@@ -39,10 +39,10 @@ missing() {
 }
 
 run() { # run PROGRAM MODULE: runs the program's ignored tests in this module that match TEST. An empty MODULE means all
-  local names
-  names=$(tests/ignored.sh "$1" "^$2.*${TEST:-}") || return
   # Build with --workspace, like `make test`. With --package, dependencies would be compiled again with other features.
-  [ -z "$names" ] || ${CARGO:-cargo} test --locked --workspace --test "$1" -- --ignored --nocapture --test-threads 1 --exact $names
+  local names test=("${CARGO:-cargo}" test --locked --workspace --test "$1" -- --ignored)
+  names=$("${test[@]}" --list | sed -nE "/^$2.*${TEST:-}/s/: test$//p") || return
+  [ -z "$names" ] || "${test[@]}" --nocapture --test-threads 1 --exact $names
 }
 
 failed=()

@@ -1,38 +1,29 @@
 #!/usr/bin/env bash
-# Runs the tests of `make test`, which must be built. The last line says how many have passed, and which ones were left
-# out, why, and which command runs them: all that comes from the text of their `#[ignore = "WHY: COMMAND"]`.
+# Runs the tests of `make test`, which must be built. The last lines name the tests that have failed, and count those
+# that were left out by the command in their `#[ignore = "WHY: COMMAND"]`.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-output=${CARGO_TARGET_DIR:-target}/test-output
+target=${CARGO_TARGET_DIR:-target}
+output=$target/test-output
 mkdir -p "$output"
 test=("${CARGO:-cargo}" test --locked --workspace --no-fail-fast)
-# More tests than cores run in parallel, because end-to-end tests mostly wait, for example for elections.
-export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(getconf _NPROCESSORS_ONLN)))}
 
+# The other tests use the time in which the end-to-end tests wait, for example for elections.
 failed=0
-"${test[@]}" --exclude replicator-tests --config 'target."cfg(unix)".runner="tests/priority.sh"' >"$output/other.txt" 2>&1 &
+"${test[@]}" --exclude replicator-tests >"$output/other.txt" 2>&1 &
 others=$!
+tests/precompile.sh "$target"/modules/{chat,chat-v1,auction,hall,mailer,shop,tally}.wasm statemachine/typescript/tests/app.ts || failed=1
 "${test[@]}" --test end_to_end | tee "$output/end-to-end.txt" || failed=1
-wait "$others" || failed=1
-cat "$output/other.txt"
+wait "$others" || { failed=1; grep -avE '^(test .* \.\.\. (ok|ignored.*)|test result: ok.*|running [0-9]+ tests?|)$' "$output/other.txt"; }
 
-cat "$output/end-to-end.txt" "$output/other.txt" | sort | awk -v broken=$failed '
+echo "The tests took $SECONDS s. Their output is in $output."
+awk -v broken=$failed '
   /^test result: / { passed += $4; failed += $6 }
-  /^test .* \.\.\. FAILED$/ { print }
-  /^test .* \.\.\. ignored, .*: / {
-    sub(/.* \.\.\. ignored, /, ""); split($0, part, ": "); left++
-    if (!(part[2] in reasons)) commands[++count] = part[2]
-    if (!tests[part[2], part[1]]++) reason[part[2], ++reasons[part[2]]] = part[1]
-  }
+  /^test .* \.\.\. FAILED$/ { names = names "FAILED: " $2 "\n" }
+  /^test .* \.\.\. ignored, .*: / { sub(/.*: /, ""); left[$0]++ }
   END {
-    line = passed " passed, " failed " failed" (broken && !failed ? ", but a test program has failed" : "") "; " left " not run."
-    for (c = 1; c <= count; c++) {
-      line = line " By `" commands[c] "`:"
-      for (r = 1; r <= reasons[commands[c]]; r++) {
-        why = reason[commands[c], r]
-        line = line " " why " (" tests[commands[c], why] ")" (r < reasons[commands[c]] ? "," : ".")
-      }
-    }
-    print line
-  }'
+    for (command in left) print "Not run: " left[command] " tests of `" command "`" | "sort -k 3nr"
+    close("sort -k 3nr")
+    printf "%s%d passed, %d failed%s\n", names, passed, failed, broken && !failed ? ", but a test program has FAILED" : ""
+  }' "$output/end-to-end.txt" "$output/other.txt"
 exit "$failed"
