@@ -291,11 +291,11 @@ fn member_removal_under_load_fails_no_request_and_is_permanent() {
         let loads = Load::light(&cluster, 1).await?;
         advance(&loads, 50).await?;
         // Removes the primary. The others must continue at once.
-        let (epoch, before) = wait_until("n1 leads a chain of three", async || {
+        let (epoch, before) = until_reached("n1 leads a chain of three", async || {
+            wait_for_all_members(&cluster, 3).await?;
             cluster.replicator(&["member", "transfer", "n1"]).await?.exits(0)?;
             let (epoch, names) = chain(&cluster).await?;
-            ensure!(names.len() == 3 && names[0] == "n1", "{names:?}");
-            Ok((epoch, names))
+            Ok((names.len() == 3 && names[0] == "n1").then_some((epoch, names)))
         })
         .await?;
         cluster.replicator(&["member", "remove", "n1"]).await?.exits(0)?;
