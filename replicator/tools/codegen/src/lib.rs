@@ -17,8 +17,10 @@ use std::{
 use anyhow::Context as _;
 use replicator_web::interface::Interface;
 
-/// Returns a file that `files` would overwrite, unless the folder has a generated client. It has one if it contains a
-/// generated first file, the second of `files` if that is the library, or the files of an earlier release.
+/// Returns a file that `files` would overwrite, unless the folder has a generated client.
+///
+/// A client is recognised by the mark in `files[0]`, by the files of an earlier release, or by its library. The library
+/// is `files[1]`, except in a gRPC client, which has none.
 pub fn foreign_file(dir: &Path, files: &[(String, String)]) -> Option<PathBuf> {
     let is_there = |name: &str| dir.join(name).exists();
     let has_library = files[1].0 != "Cargo.toml" && is_there(&files[1].0);
