@@ -9,8 +9,8 @@ unexport CARGO
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 WASM := wasm32-unknown-unknown
 # The package NAME-module builds the module NAME. chat-v1 and journal-v2 are other versions of chat and journal, to test
-# swaps of modules. Cargo unites the features of all packages in one call, so each list here has the modules that can
-# share a build of `service`.
+# swaps of modules. Cargo unites the features of all packages in one call, so modules that need the feature
+# `sessionless` or `sql` of `service` have lists of their own.
 PLAIN_MODULES := echo counter tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb
 SESSIONLESS_MODULES := hall workload mailer
 TABLE_MODULES := shop-tables bank journal-tables
@@ -22,9 +22,10 @@ MODULES_DIR := $(TARGET_DIR)/modules
 # sources of the standard library are installed (rustup component rust-src), the compiler uses their folder instead of
 # /rustc/COMMIT, and this maps it back. .cargo/module-rustc replaces the paths of dependencies.
 RUST_SOURCE = $$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$$(rustc -vV | sed -n 's/^commit-hash: //p')
-MODULE_FLAGS = --remap-path-prefix=$(CURDIR)=. --remap-path-prefix=$(RUST_SOURCE) -C codegen-units=1 -C embed-bitcode=yes -C strip=symbols
-# $(call build_modules,NAMES,CARGO COMMAND,LAST ARGUMENTS) builds modules by one call of Cargo, into MODULES_DIR.
-build_modules = CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS="$(MODULE_FLAGS)" \
+MODULE_FLAGS = --remap-path-prefix="$(CURDIR)=." --remap-path-prefix="$(RUST_SOURCE)" -C codegen-units=1 -C embed-bitcode=yes -C strip=symbols
+# $(call build_modules,NAMES,CARGO COMMAND,LAST ARGUMENTS) builds modules by one call of Cargo, into MODULES_DIR. The
+# flags are encoded, because their paths may have spaces.
+build_modules = flags=($(MODULE_FLAGS)); CARGO_ENCODED_RUSTFLAGS=$$(IFS=$$'\x1f'; echo "$${flags[*]}") \
   MODULE_RUSTC_WRAPPER="$${RUSTC_WRAPPER:-}" RUSTC_WRAPPER="$(CURDIR)/.cargo/module-rustc" \
   $(CARGO) $(2) --locked --release --target $(WASM) --lib $(1:%=-p %-module) $(3); mkdir -p $(MODULES_DIR); \
   for m in $(1); do cp $(WASM_DIR)/$${m//-/_}_module.wasm $(MODULES_DIR)/$$m.wasm; done

@@ -67,8 +67,8 @@ run() { # run STEP…: keeps each step's output and time, and adds the steps tha
   done
 }
 
-# run_when_idle STEP…: for steps that only compute, and use no real clock. They get the time in which the others wait,
-# as for elections. If they are interrupted, they count as failed.
+# run_when_idle STEP…: for steps that only compute, and don't depend on speed. They get the time in which the others
+# wait, as for elections. If they are interrupted, they count as failed.
 run_when_idle() { (renice -n 19 -p $BASHPID >/dev/null; run "$@") || printf '%s\n' "$@" >>"$failed"; }
 
 explain() { # explain STEP: prints the first errors of a step, and the end of its output.

@@ -12,7 +12,7 @@ hash_files() { # hash_files PATH…: prints a hash of each file. Tests, and what
   find "$@" \( -name tests -o -name target -o -name node_modules \) -prune -o -type f -print0 | sort -z | xargs -0 sha256sum
 }
 
-inputs_of_chat() {
+inputs_of_chat() { # Without the compiler's flags: only `make test` relies on this, and `make test-all` builds the chat.
   hash_files replicator/tools/dev/generated statemachine/{sdk,service/macros/src/pack.rs} \
     statemachine/chat/{Cargo.toml,build.rs,src,v1,web/generated} proto/{Cargo.toml,build.rs,chat,src/lib.rs}
   # The dependencies with their versions and features, but without this checkout's path.
@@ -23,8 +23,12 @@ inputs_of_sqlite() {
   hash_files statemachine/service/{sqlite,generated}
   grep -A 1 -x 'name = "libsqlite3-sys"' Cargo.lock
 }
-inputs_of_engine() { hash_files .cargo/module-rustc statemachine/{sdk,service,typescript}; }
+inputs_of_engine() {
+  hash_files .cargo/module-rustc statemachine/{sdk,service,typescript}
+  sed -n '/^\[workspace.package\]/,/^$/p' Cargo.toml # What the SDK and `service` inherit.
+}
 
+[ $# = 2 ] || { echo "usage: prebuilt.sh record|check chat|sqlite|engine"; exit 2; }
 hash=$("inputs_of_$2" | sha256sum | cut -d ' ' -f 1)
 case $1 in
   record) echo "$hash" >"tests/prebuilt/$2.sha256" ;;

@@ -18,8 +18,7 @@ quickjs/build.sh "$RQUICKJS_SYS" "$target/quickjs"
 
 # As in `make modules`, panic messages get paths that don't depend on the machine.
 library=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')
-flags="--remap-path-prefix=$root=. --remap-path-prefix=$library"
-export CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS=$flags
+export CARGO_ENCODED_RUSTFLAGS=--remap-path-prefix=$root=.$'\x1f'--remap-path-prefix=$library
 export MODULE_RUSTC_WRAPPER=${RUSTC_WRAPPER:-} RUSTC_WRAPPER=$PWD/rustc.sh
 touch src/lib.rs # Cargo doesn't know that the C library is new.
 cargo rustc --locked --release --target $wasm --target-dir "$target" -- -C strip=symbols \
