@@ -23,6 +23,8 @@ MODULES_DIR := $(TARGET_DIR)/modules
 # /rustc/COMMIT, and this maps it back. .cargo/module-rustc replaces the paths of dependencies.
 RUST_SOURCE = $$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$$(rustc -vV | sed -n 's/^commit-hash: //p')
 MODULE_FLAGS = --remap-path-prefix="$(CURDIR)=." --remap-path-prefix="$(RUST_SOURCE)" -C codegen-units=1 -C embed-bitcode=yes -C strip=symbols
+# Generated sources are in the target folder.
+MODULE_FLAGS += $(if $(CARGO_TARGET_DIR),--remap-path-prefix="$$(realpath -ms "$(TARGET_DIR)")=./target")
 # $(call build_modules,NAMES,CARGO COMMAND,LAST ARGUMENTS) builds modules by one call of Cargo, into MODULES_DIR. The
 # flags are encoded, because their paths may have spaces.
 build_modules = flags=($(MODULE_FLAGS)); CARGO_ENCODED_RUSTFLAGS=$$(IFS=$$'\x1f'; echo "$${flags[*]}") \
