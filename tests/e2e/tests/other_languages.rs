@@ -87,9 +87,10 @@ async fn count_and_swap_with_rust(cluster: &Cluster, own: &Path) -> Result<()> {
 async fn visits() -> Result<PathBuf> {
     let mut cargo = tokio::process::Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--release", "--target", "wasm32-wasip1", "--package", "visits-module"]);
-    cargo.current_dir(source());
+    // In the usual folder, Cargo would wait for any other optimised build, such as that of the simulation.
+    cargo.arg("--target-dir").arg(cache_dir("wasi")).current_dir(source());
     run_command(cargo, Duration::from_secs(600)).await?.exits(0)?;
-    Ok(cache_dir("wasm32-wasip1/release/visits_module.wasm"))
+    Ok(cache_dir("wasi/wasm32-wasip1/release/visits_module.wasm"))
 }
 
 #[test]
