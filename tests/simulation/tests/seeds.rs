@@ -111,7 +111,11 @@ fn overload_of_a_chain_is_refused_quickly_and_the_rest_is_served() {
 #[test]
 #[ignore = "takes long: make test-all"]
 fn writes_that_an_overloaded_chain_refuses_have_no_effect() {
-    assert_counted(&run_real_nodes("chain", "Overload"), "overload_refusals imported_writes");
+    // Whether a single run has a refusal depends on its seed, and on the module's bytes.
+    let output = simulate(&["--nodes", "real", "--seeds", "1..5", "--mode", "chain", "--script", "Overload"]);
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{printed}");
+    assert_counted(&printed, "overload_refusals imported_writes");
 }
 
 #[test]
