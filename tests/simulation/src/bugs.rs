@@ -106,6 +106,8 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
     match bug {
         // Few seeds have a replica that must join its chain while all disks are slow.
         "busy-meta" => &[("--mode", "chain"), ("--script", "SlowDisks,Crash")],
+        // Only every fourth seed holds an upgrade.
+        "ignored-hold" => &[("--script", "Image,FinishedUpgrade")],
         _ => &[],
     }
 }
@@ -113,7 +115,13 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 /// Returns a seed that has found this fault. After a change of the nodes it may miss, which only costs a search.
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
-        "slow-disk-kept-out" => 154,
+        "busy-meta" | "slow-disk-kept-out" | "unequal-member" => 2,
+        "early-answer" | "resumed-term" => 3,
+        "impatient-candidate" | "repeated-activation" | "skipped-image" => 5,
+        "lost-proposal" => 6,
+        "endless-transfer" | "heartbeat-waits-for-disk" | "lease-read" | "stale-read" | "transfer-to-itself" => 7,
+        "stubborn-voter" => 10,
+        "hasty-elections" => 15,
         "replaced-leader" => 31,
         _ => 1,
     }
