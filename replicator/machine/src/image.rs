@@ -35,8 +35,8 @@ pub(crate) mod reading;
 use frames::{FrameKind, FrameWriter};
 pub use reading::ImageChecker;
 
-/// The newest format version of an image and its head that this program reads. It is written from feature level 5 on.
-pub const IMAGE_VERSION: u8 = 6;
+/// The newest format version of an image and its head that this program reads. It is written from feature level 6 on.
+pub const IMAGE_VERSION: u8 = 7;
 /// The oldest format version of an image that this program reads. It has no field for the feature level, which is 1.
 pub(crate) const IMAGE_VERSION_MIN: u8 = 2;
 

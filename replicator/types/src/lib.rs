@@ -22,4 +22,4 @@ pub use user::{USER_BYTES_MAX, User, UserTooLong};
 /// The releases before there were levels have level 1. Raise it once per release that adds a kind of message or log
 /// entry, or a rule that changes results. Messages begin with the level of their sender, so every node knows its peers'
 /// levels. The cluster's level is a part of the machine's state.
-pub const FEATURE_LEVEL: u8 = 5;
+pub const FEATURE_LEVEL: u8 = 6;
