@@ -147,7 +147,7 @@ impl History {
         if self.modules.first() != Some(&first) || self.modules.len() > SPANS_MAX {
             return Err("modules that don't begin with that of the genesis, or too many");
         }
-        let forgotten = self.modules.len() == SPANS_MAX;
+        let forgotten = self.modules.len() >= SPANS_MAX - 1; // `set_active` may have removed the last span.
         let follows = |pair: &[ModuleSpan]| {
             pair[0].from.index < pair[1].from.index
                 && pair[0].from.epoch <= pair[1].from.epoch
@@ -205,6 +205,17 @@ impl History {
                 self.applied_seeds.remove(0);
             }
             self.applied_seeds.push(seed);
+        }
+    }
+
+    /// Makes `module` the active one from `from` on. Tools replace a module without an entry, possibly at the position
+    /// of the last activation. The module of that activation has then executed nothing, and is forgotten.
+    pub(crate) fn set_active(&mut self, from: Position, module: ModuleHash) {
+        if self.modules.len() > 1 {
+            self.modules.pop_if(|span| span.from == from);
+        }
+        if self.active() != module {
+            self.record_activation(from, module);
         }
     }
 

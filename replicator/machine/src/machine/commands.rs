@@ -144,9 +144,7 @@ impl State {
     pub(super) fn replace(&mut self, at: Position, incoming: Arc<CompiledModule>, level: u8) -> Result<u64, SwapError> {
         let module = incoming.hash;
         let state_bytes = self.application.activate(Swap::new(incoming, &self.metadata.genesis, level))?;
-        if self.metadata.history.active() != module {
-            self.metadata.history.record_activation(at, module);
-        }
+        self.metadata.history.set_active(at, module);
         Ok(state_bytes)
     }
 

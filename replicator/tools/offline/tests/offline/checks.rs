@@ -1,11 +1,15 @@
 //! Tests that `module check` accepts good modules, and finds each planted fault.
 
 use bytes::Bytes;
-use replicator_offline::check::{CheckResult, Finding, Report, Workload, check};
+use replicator_machine::Command;
+use replicator_offline::{
+    Modules,
+    check::{CheckResult, Finding, Report, Workload, check},
+};
 
 use crate::{
     memory::{Memory, limits},
-    notes::{Notes, PANIC, V1},
+    notes::{Notes, PANIC, V1, V2},
 };
 
 const GENERATED: Workload<'_> = Workload::Generated { requests: 400, given: Vec::new(), config: Bytes::new() };
@@ -110,6 +114,21 @@ fn module_that_refuses_its_own_state_is_reported() {
     let other_schema = report(Notes { description: "app=notes version=1 schema=3 accepts_from=1,2", ..V1 });
     assert_eq!(result(&other_schema, "compile").finding, Finding::Refused);
     assert!(result(&other_schema, "compile").message.contains("own schema 3"), "{other_schema:#?}");
+}
+
+#[test]
+fn modules_are_checked_with_a_backup_that_ends_at_an_activation() {
+    let mut log = Memory::new(&[&V1.wasm(), &V2.wasm()], limits());
+    let mut client = log.open();
+    log.send(&mut client, b"atext");
+    let (module, expected) = (Modules::default().add(V2.wasm().into()), log.machine.active_module().unwrap());
+    log.apply(Command::Activate { module, expected });
+    log.take_image();
+    for module in [V1, V2, Notes { step: 100, ..V2 }] {
+        let report = check(&module.wasm().into(), &Workload::Log(&log), &mut |_| {}).unwrap();
+        // Another memory layout can be tried only from the genesis entry on.
+        assert_eq!(wrong(&report), [("layout", Finding::Warn)], "{report:#?}");
+    }
 }
 
 #[test]
