@@ -65,6 +65,12 @@ fn good_module_passes_every_check() {
 }
 
 #[test]
+fn echo_of_the_manual_passes_every_check() {
+    let report = checked(&wat::parse_str(include_str!("../../../../../docs/reference/echo.wat")).unwrap().into());
+    assert_eq!(wrong(&report), [], "{report:#?}");
+}
+
+#[test]
 fn order_by_address_is_found_by_another_memory_layout() {
     // In this module the order of a hash map depends on addresses.
     let report = checked(&hazards("(i32.shr_u (global.get $end) (i32.const 4))", "", ""));
