@@ -59,8 +59,8 @@ impl From<Call> for Kind {
     }
 }
 
-/// What the machine learns about a call: its reason, log index, client, time and random seed. This is the machine's
-/// only source of time and randomness.
+/// What the machine learns about a call: its reason, log index, client, time and random seed. Besides
+/// [`setup`](crate::setup), this is the machine's only source of time and randomness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Context {
@@ -74,7 +74,7 @@ pub struct Context {
     /// session](crate::StateMachine::SESSIONLESS).
     pub session: SessionId,
     /// The time of the entry, in microseconds since 1970, on which the cluster's clocks agree. It never decreases,
-    /// unless an operator or the cluster has corrected a wrong time. For a query, the time of the last entry.
+    /// unless an operator or the cluster has corrected a wrong time. For a query, it is at most two seconds old.
     pub time_us: i64,
     /// The request's number in its session, from 1. For a timer, its number in the entry, from 1. 0 for all other
     /// calls, and for requests without a session.

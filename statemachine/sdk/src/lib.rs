@@ -77,6 +77,7 @@ mod output;
 pub mod parts;
 mod piped;
 mod refusing;
+pub mod setup;
 mod sha256;
 #[cfg_attr(not(target_arch = "wasm32"), allow(dead_code))]
 mod shown;
@@ -143,6 +144,7 @@ pub trait StateMachine: Sized + 'static {
     /// Creates the machine in its initial state, from the cluster's application configuration.
     ///
     /// It is also called before a [`restore`](Self::restore), so a snapshot needn't contain the configuration.
+    /// Both get time and randomness from [`setup`].
     ///
     /// # Errors
     /// If the configuration is invalid. Operators see the reason.

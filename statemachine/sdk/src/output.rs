@@ -42,7 +42,8 @@ impl TopicId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reply {
     Open,
-    Given,
+    /// The reply begins at this offset of the list.
+    Given(usize),
     /// There is no client to reply to, as in a tick, a connect or a disconnect.
     Forbidden,
 }
@@ -112,8 +113,8 @@ impl Output {
     #[inline]
     fn reply_to(&mut self, to: &[u8; 16], write: impl FnOnce(&mut Vec<u8>)) {
         match self.reply {
-            Reply::Open => self.reply = Reply::Given,
-            Reply::Given => panic!("a call replies once"),
+            Reply::Open => self.reply = Reply::Given(self.list.len()),
+            Reply::Given(_) => panic!("a call replies once"),
             Reply::Forbidden => panic!("only requests and queries have somebody to reply to"),
         }
         self.record(TAG_REPLY, to, write);
@@ -165,6 +166,13 @@ impl Output {
     /// and only if all nodes know fetches. Otherwise the call is undone like a panic.
     pub fn fetch(&mut self, fetch: [u8; 16], request: &[u8]) {
         self.record(TAG_FETCH, &fetch, |list| list.extend_from_slice(request));
+    }
+
+    /// States that the query would give the same reply at any other time, by the second byte of the reply's `to`.
+    pub(crate) fn mark_reply_timeless(&mut self) {
+        if let Reply::Given(start) = self.reply {
+            self.list[start + 9] = 1;
+        }
     }
 
     /// Names a part of the state that the call has changed or read.

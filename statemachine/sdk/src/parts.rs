@@ -20,6 +20,8 @@ struct Mentions {
     is_declared: bool,
     /// Whether the query has read something that any entry can change.
     reads_everything: bool,
+    /// Whether the query is known not to have read the time.
+    ignores_time: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,7 +32,7 @@ pub(crate) enum CallKind {
 
 impl Mentions {
     const fn new(call: Option<CallKind>) -> Self {
-        Self { call, parts: Vec::new(), is_declared: false, reads_everything: false }
+        Self { call, parts: Vec::new(), is_declared: false, reads_everything: false, ignores_time: false }
     }
 }
 
@@ -68,6 +70,18 @@ pub fn depends_on_everything() {
     MENTIONS.with_borrow_mut(|mentions| mentions.reads_everything = mentions.call == Some(CallKind::Query));
 }
 
+/// Promises that the current query calls [`depends_on_time`] if it reads the time from now on. That spares an idle node
+/// the evaluations by which it finds out whether the answer changes as time passes.
+pub fn track_time() {
+    MENTIONS.with_borrow_mut(|mentions| mentions.ignores_time = mentions.call == Some(CallKind::Query));
+}
+
+/// Makes nodes evaluate the current query again as time passes, whatever parts it names.
+pub fn depends_on_time() {
+    depends_on_everything();
+    MENTIONS.with_borrow_mut(|mentions| mentions.ignores_time = false);
+}
+
 fn mention(call: CallKind, part: &str, is_declared: bool) {
     MENTIONS.with_borrow_mut(|mentions| {
         if mentions.call == Some(call) {
@@ -88,13 +102,50 @@ pub(crate) fn begin(call: CallKind) {
     MENTIONS.with_borrow_mut(|mentions| *mentions = Mentions::new(Some(call)));
 }
 
+/// Whether a query or a call for a log entry is running.
+pub(crate) fn is_in_call() -> bool {
+    MENTIONS.with_borrow(|mentions| mentions.call.is_some())
+}
+
+/// Forgets a call that a panic has ended. In a cluster, the host undoes it.
+#[cfg(not(target_arch = "wasm32"))]
+pub(crate) fn abandon_call() {
+    MENTIONS.set(Mentions::new(None));
+}
+
 /// Appends the parts of the call to its output, each once.
 #[inline]
 pub(crate) fn end(output: &mut Output) {
-    let Mentions { mut parts, is_declared, reads_everything, .. } = MENTIONS.replace(Mentions::new(None));
+    let Mentions { mut parts, is_declared, reads_everything, ignores_time, .. } = MENTIONS.replace(Mentions::new(None));
+    if ignores_time {
+        output.mark_reply_timeless();
+    }
     if is_declared && !reads_everything {
         parts.sort_unstable();
         parts.dedup();
         parts.into_iter().for_each(|part| output.name_part(part));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::{TAG_REPLY, records};
+
+    #[test]
+    fn reply_is_timeless_only_if_the_query_tracks_the_time_and_has_not_read_it() {
+        let is_timeless = |steps: &[fn()]| {
+            let mut output = Output::new();
+            output.begin(true);
+            begin(CallKind::Query);
+            steps.iter().for_each(|step| step());
+            output.log("before the reply");
+            output.reply_to_all(b"7");
+            end(&mut output);
+            records(output.list()).any(|(tag, to, _)| tag == TAG_REPLY && to[..2] == [1, 1])
+        };
+        assert!(is_timeless(&[track_time, depends_on_everything]));
+        assert!(!is_timeless(&[track_time, depends_on_time]));
+        assert!(!is_timeless(&[]));
     }
 }

@@ -15,6 +15,7 @@ use crate::{
     guest::Guest,
     output::{TAG_FETCH, TAG_LOG, TAG_PUSH, TAG_REPLY, records as output_records},
     parts::PREFIX,
+    setup,
     stream::{RestoreStream, SnapshotStream},
 };
 
@@ -38,8 +39,7 @@ const TIMERS_MAX: u64 = 1_000;
 /// none of these parts.
 pub struct Harness<M> {
     guest: Guest<M>,
-    /// The machine's initial state: the configuration, and the schema and chunks of a snapshot.
-    initial: (Vec<u8>, u32, Vec<Vec<u8>>),
+    initial: InitialState,
     /// All inputs since the initial state, to rebuild the machine after a refused call.
     applied: Vec<Vec<u8>>,
     /// Log index of the last entry.
@@ -56,6 +56,18 @@ pub struct Harness<M> {
     fetches: Vec<Fetch>,
     /// The latest queries that have named their parts, oldest first.
     watched: Vec<WatchedQuery>,
+}
+
+/// Everything from which a machine is set up.
+struct InitialState {
+    config: Vec<u8>,
+    /// The format of the snapshot.
+    schema: u32,
+    /// The snapshot. Empty for a new machine.
+    chunks: Vec<Vec<u8>>,
+    time_us: i64,
+    /// The seed of the setup, which is another one after each swap.
+    seed: u64,
 }
 
 /// A fetch of the machine, whose answer is awaited.
@@ -178,13 +190,23 @@ impl<M: StateMachine> Harness<M> {
     /// # Errors
     /// If the machine refuses the configuration or the snapshot, with its reason.
     pub fn restored(config: &[u8], schema: u32, chunks: &[Vec<u8>]) -> Result<Self, String> {
-        let initial = (config.to_vec(), schema, chunks.to_vec());
+        let seed = u64::from(!chunks.is_empty());
+        Self::set_up(InitialState {
+            config: config.to_vec(),
+            schema,
+            chunks: chunks.to_vec(),
+            time_us: START_TIME_US,
+            seed,
+        })
+    }
+
+    fn set_up(initial: InitialState) -> Result<Self, String> {
         Ok(Self {
             guest: begin(&initial)?,
+            time_us: initial.time_us,
             initial,
             applied: Vec::new(),
             index: 0,
-            time_us: START_TIME_US,
             sequences: BTreeMap::new(),
             users: BTreeMap::new(),
             opened: 0,
@@ -199,9 +221,9 @@ impl<M: StateMachine> Harness<M> {
     /// # Errors
     /// If the new machine refuses the configuration or the snapshot, with its reason.
     pub fn swap<N: StateMachine>(mut self, config: &[u8]) -> Result<Harness<N>, String> {
-        let mut swapped = Harness::restored(config, M::SCHEMA, &self.snapshot())?;
+        let (config, chunks, time_us, seed) = (config.to_vec(), self.snapshot(), self.time_us, self.initial.seed + 1);
+        let mut swapped = Harness::set_up(InitialState { config, schema: M::SCHEMA, chunks, time_us, seed })?;
         swapped.index = self.index;
-        swapped.time_us = self.time_us;
         swapped.sequences = self.sequences;
         swapped.users = self.users;
         swapped.opened = self.opened;
@@ -408,7 +430,9 @@ impl<M: StateMachine> Harness<M> {
 }
 
 /// Creates a guest with this configuration, and restores the snapshot if there is one.
-fn begin<M: StateMachine>((config, schema, chunks): &(Vec<u8>, u32, Vec<Vec<u8>>)) -> Result<Guest<M>, String> {
+fn begin<M: StateMachine>(initial: &InitialState) -> Result<Guest<M>, String> {
+    let InitialState { config, schema, chunks, time_us, seed } = initial;
+    setup::begin([1, *time_us as u64, *seed, 0]);
     let mut guest = Guest::new();
     guest.allocate_input(INPUT_BYTES_MAX);
     guest.input()[..config.len()].copy_from_slice(config);

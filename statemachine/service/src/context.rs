@@ -157,11 +157,11 @@ impl<'a> Context<'a> {
         hex(&TopicId::of_name(&hex(&self.entry.session.0)).0)
     }
 
-    /// Returns the time of the log entry, in milliseconds since 1970. In a query, the time of the last entry, so
-    /// every entry outdates the query.
+    /// Returns the time of the log entry, in milliseconds since 1970. In a query, it is at most two seconds old,
+    /// and a live query follows it.
     #[must_use]
     pub fn now_ms(&self) -> i64 {
-        statemachine::parts::depends_on_everything();
+        statemachine::parts::depends_on_time();
         self.entry.time_us.div_euclid(1_000)
     }
 

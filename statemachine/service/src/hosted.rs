@@ -87,7 +87,7 @@ impl<S: Service> Hosted<S> {
         if let (true, Some(methods)) = (S::TIMERS, S::timer_methods()) {
             self.framework.timers.find_outdated(methods, S::convert_timer);
         }
-        self.state = self.tables.take_over(self.framework.timers.last_call_us, || S::restored(schema, saved))?;
+        self.state = self.tables.take_over(|| S::restored(schema, saved))?;
         Ok(())
     }
 
@@ -156,6 +156,10 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn query(&self, entry: &Entry, request: &[u8], output: &mut Output) {
+        // With WASI, a method can read the clock without its context.
+        if cfg!(not(target_os = "wasi")) {
+            statemachine::parts::track_time();
+        }
         if S::TIMERS && entry.user() == Some(OPERATOR) {
             return output.reply(self.framework.timers.list(request).as_bytes());
         }

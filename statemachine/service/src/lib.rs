@@ -108,6 +108,7 @@ mod placeholders;
 mod requests;
 mod returned;
 mod saved;
+pub mod setup;
 #[cfg(feature = "sql")]
 pub mod sql;
 #[cfg(not(target_arch = "wasm32"))]

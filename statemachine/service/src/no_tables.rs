@@ -47,7 +47,7 @@ impl Tables {
         Ok(Saved::piped(records))
     }
 
-    pub(crate) fn take_over<S>(&mut self, _: i64, convert: impl FnOnce() -> Result<S, String>) -> Result<S, String> {
+    pub(crate) fn take_over<S>(&mut self, convert: impl FnOnce() -> Result<S, String>) -> Result<S, String> {
         convert()
     }
 }

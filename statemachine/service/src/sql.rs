@@ -33,8 +33,8 @@
 //! if the method handles the error: after `or rollback`, or if the statement has already changed more than 1 MiB of
 //! pages. A violation of a deferred foreign key refuses the request too. Queries can't write.
 //!
-//! Time and `random()` come from the log, and the local time is UTC. Migrations and conversions have no log entry. They
-//! get the time of the last request or timer, at first 1970, and random numbers that can be predicted from it.
+//! Time and `random()` come from the log, and the local time is UTC. Migrations, `#[init]` and conversions get them
+//! from the entry of their [`setup`](crate::setup).
 //!
 //! # Live queries
 //!

@@ -59,8 +59,8 @@ pub(crate) struct Timers {
     /// run after all others.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     failing: BTreeSet<String>,
-    /// Time of the last request or timer, which migrations of tables take as theirs. 0 in a service without tables.
-    /// Versions of a module that were built with earlier releases need a field of this name to take over the state.
+    /// Time of the last request or timer. 0 in a service without tables. Versions of a module that were built with
+    /// earlier releases need a field of this name to take over the state, and run their migrations at this time.
     #[serde(rename = "ticked_us")]
     pub(crate) last_call_us: i64,
 }

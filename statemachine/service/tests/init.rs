@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use service::{Context, service, testing::Harness};
+use service::{Context, service, setup, testing::Harness};
 
 #[derive(Serialize, Deserialize)]
 struct Door {
     open: bool,
+    built_ms: i64,
+    keys: [String; 2],
 }
 
 #[service(app = "door", schema = 1)]
@@ -15,7 +17,7 @@ impl Door {
     /// An initialiser that takes no configuration and returns a `Result`.
     #[init]
     fn new() -> Result<Self, String> {
-        Ok(Self { open: true })
+        Ok(Self { open: true, built_ms: setup::now_ms(), keys: [setup::id(), setup::id()] })
     }
 
     fn is_open(&self) -> bool {
@@ -43,4 +45,13 @@ fn clock_advances_without_timers() {
         door.query::<i64>(r#""time_ms""#).unwrap()
     });
     assert_eq!(after - before, 1_500);
+}
+
+#[test]
+fn init_has_the_time_and_random_ids() {
+    let mut door = Harness::<Door>::new();
+    let now_ms = door.query::<i64>(r#""time_ms""#).unwrap();
+    let Door { built_ms, keys, .. } = door.state();
+    assert!((0..10).contains(&(now_ms - built_ms)), "built at {built_ms}, and it is {now_ms}");
+    assert_ne!(keys[0], keys[1]);
 }

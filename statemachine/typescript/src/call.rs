@@ -6,7 +6,7 @@ use std::{
 };
 
 use rand::Rng as _;
-use service::{Accounts, Context};
+use service::{Accounts, Context, setup};
 
 use crate::{
     binding::Arguments,
@@ -98,7 +98,7 @@ pub(crate) fn take_untimely() -> Option<String> {
 fn note_untimely(what: &str) {
     let error = UNTIMELY.take().or_else(|| {
         let at = faults::location()?;
-        Some(format!("{at}: only methods and timers have {what}, from the log; here it would be a constant"))
+        Some(format!("{at}: only methods, timers and init have {what}, from the log; here it would be a constant"))
     });
     UNTIMELY.set(error);
 }
@@ -107,8 +107,9 @@ fn note_untimely(what: &str) {
 #[unsafe(no_mangle)]
 extern "C" fn __rquickjs_host_now_us() -> f64 {
     match phase() {
-        Phase::Build | Phase::Init if !js::context().is_null() => note_untimely("the time"),
-        _ => statemachine::parts::depends_on_everything(),
+        Phase::Init => return statemachine::setup::time_us() as f64,
+        Phase::Build if !js::context().is_null() => note_untimely("the time"),
+        _ => statemachine::parts::depends_on_time(),
     }
     TIME_US.get() as f64
 }
@@ -122,11 +123,12 @@ fn next_predictable() -> u64 {
 
 /// Implements `Math.random`.
 pub(crate) fn random_number(_: &Arguments<'_>) -> Result<Value> {
-    if matches!(phase(), Phase::Build | Phase::Init) {
+    if phase() == Phase::Build {
         note_untimely("randomness");
     }
     let bits = match phase() {
         Phase::Entry | Phase::Query => with_context(|cx| cx.random().next_u64())?,
+        Phase::Init => setup::random().next_u64(),
         _ => next_predictable(),
     };
     Ok(((bits >> 11) as f64 / (1_u64 << 53) as f64).into())
@@ -136,8 +138,9 @@ pub(crate) fn random_bytes(arguments: &Arguments<'_>) -> Result<Value> {
     let mut bytes = vec![0; arguments.number(0)? as usize];
     match phase() {
         Phase::Entry => with_context(|cx| cx.random().fill_bytes(&mut bytes))?,
+        Phase::Init => setup::random().fill_bytes(&mut bytes),
         Phase::Tool => bytes.fill_with(|| next_predictable() as u8),
-        _ => return Err(Thrown::type_error("only requests and timers have random bytes that nobody can predict")),
+        _ => return Err(Thrown::type_error("only requests and timers, and init, have unpredictable random bytes")),
     }
     Ok(bytes.as_slice().into())
 }

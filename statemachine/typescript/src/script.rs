@@ -133,7 +133,6 @@ impl Service for Script {
         call::begin(Phase::Init, 0);
         let begun = run_to_end(|| runtime::call_hook("begin", &[config.into()]));
         begun.map_err(|thrown| faults::describe(&thrown.take()))?;
-        call::take_untimely().map_or(Ok(()), Err)?;
         runtime::fix_heap();
         runtime::renew_arenas();
         Ok(Self { accounts })

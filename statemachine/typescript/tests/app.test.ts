@@ -115,6 +115,12 @@ test("nodes call webhooks, loggedIn, connected and init", async () => {
   expect(await service.anonymous.notes()).toEqual(notes);
 });
 
+test("init has the time and random numbers", async () => {
+  const [date, dateInSql, ...drawn] = await start(app, { config: { draws: true } }).anonymous.notes();
+  expect([date, dateInSql]).toEqual(["2030-01-01T00:00:00.000Z", "2030-01-01 00:00:00"]);
+  expect(new Set(drawn).size).toBe(6);
+});
+
 test("collections spare what variables hold, and fit a request however much that is", async () => {
   const { churn, hoard_is_whole } = start(app).anonymous;
   for (let round = 1; round <= 60; round++) expect(await churn({ length: 500, kept: 2500 })).toBe(round * 2500);

@@ -2,7 +2,7 @@
 import { Refusal, SqlError, configuration, onAnswer, query, request, service, timer, webhook } from "replicator";
 import { sql, t } from "replicator";
 
-const config = configuration({ greeting: t.string.optional() });
+const config = configuration({ greeting: t.string.optional(), draws: t.boolean.optional() });
 
 const Item = t.object("Item", {
   id: t.int,
@@ -67,7 +67,14 @@ export default service({
   accounts: true,
   events: [Added],
   timers: { remind, answered },
-  init: () => void (config().greeting && note(config().greeting ?? "")),
+  init: () => {
+    const { greeting, draws } = config();
+    if (greeting) note(greeting);
+    if (!draws) return;
+    note(new Date().toISOString());
+    sql`insert into note values (datetime()), (hex(randomblob(16))), (hex(randomblob(16)))`.run();
+    for (const value of [Math.random(), Math.random(), crypto.randomUUID(), crypto.randomUUID()]) note(`${value}`);
+  },
   topics: (cx, topic) => topic === "items" || topic === cx.user,
   loggedIn: (cx, profile) => {
     if (!profile.isEmailVerified) throw new Refusal("verify your address");

@@ -7,7 +7,7 @@ use std::{
 };
 
 use rand::rngs::ChaCha12Rng;
-use statemachine::Context as Entry;
+use statemachine::{Context as Entry, setup};
 
 use super::{
     Error,
@@ -19,8 +19,10 @@ use crate::context::part;
 pub(super) struct Call {
     database: RefCell<Option<Rc<Database>>>,
     pub(super) is_query: Cell<bool>,
-    pub(super) time_us: Cell<i64>,
-    seed: Cell<[u8; 32]>,
+    /// None in a setup, which asks for the time only if a statement needs it: not every cluster provides it.
+    time_us: Cell<Option<i64>>,
+    /// None in a setup, like `time_us`.
+    seed: Cell<Option<[u8; 32]>>,
     /// The generator of `random()`, once it was used.
     random: RefCell<Option<ChaCha12Rng>>,
     /// Who has written the statements that are being prepared.
@@ -42,8 +44,8 @@ thread_local! {
         Call {
             database: RefCell::new(None),
             is_query: Cell::new(false),
-            time_us: Cell::new(0),
-            seed: Cell::new([0; 32]),
+            time_us: Cell::new(None),
+            seed: Cell::new(None),
             random: RefCell::new(None),
             author: Cell::new(Author::Application),
             seen: RefCell::new(None),
@@ -65,21 +67,19 @@ impl Scope {
         seed[..16].copy_from_slice(&entry.seed);
         seed[16..24].copy_from_slice(&(!entry.index).to_le_bytes());
         seed[24..].copy_from_slice(&part(entry.kind, entry.session, entry.sequence).to_le_bytes());
-        Self::begin(false, entry.time_us, seed)
+        Self::begin(false, Some(entry.time_us), Some(seed))
     }
 
     pub(super) fn of_query(time_us: i64) -> Self {
-        Self::begin(true, time_us, [0xff; 32])
+        Self::begin(true, Some(time_us), Some([0xff; 32]))
     }
 
-    /// Begins the creation or the restore of a state, which has no log entry.
-    pub(super) fn without_entry(time_us: i64) -> Self {
-        let mut seed = [0; 32];
-        seed[..8].copy_from_slice(&time_us.to_le_bytes());
-        Self::begin(false, time_us, seed)
+    /// Begins the creation or the restore of a state.
+    pub(super) fn of_setup() -> Self {
+        Self::begin(false, None, None)
     }
 
-    fn begin(is_query: bool, time_us: i64, seed: [u8; 32]) -> Self {
+    fn begin(is_query: bool, time_us: Option<i64>, seed: Option<[u8; 32]>) -> Self {
         CALL.with(|call| {
             call.is_query.set(is_query);
             call.time_us.set(time_us);
@@ -149,16 +149,12 @@ pub(super) fn written_by<T>(author: Author, prepare: impl FnOnce() -> T) -> T {
 pub(super) fn fill_randomly(bytes: &mut [u8]) {
     use rand::{Rng as _, SeedableRng as _};
     CALL.with(|call| {
-        call.random.borrow_mut().get_or_insert_with(|| ChaCha12Rng::from_seed(call.seed.get())).fill_bytes(bytes);
+        let begin = || ChaCha12Rng::from_seed(call.seed.get().unwrap_or_else(setup::next_seed));
+        call.random.borrow_mut().get_or_insert_with(begin).fill_bytes(bytes);
     });
 }
 
-/// Continues with other random numbers for each `number`. Two swaps may have the same time, but run other migrations.
-pub(super) fn vary_random_numbers(number: u64) {
-    CALL.with(|call| {
-        let mut seed = call.seed.get();
-        seed[24..].copy_from_slice(&(!number).to_le_bytes());
-        call.seed.set(seed);
-        *call.random.borrow_mut() = None;
-    });
+/// Returns the time of the call, in microseconds since 1970.
+pub(super) fn time_us() -> i64 {
+    CALL.with(|call| call.time_us.get()).unwrap_or_else(setup::time_us)
 }

@@ -91,7 +91,6 @@ fn text(migration: &Migration) -> String {
 
 /// Runs a migration. Returns why earlier versions can't use the database any more, if they can't.
 fn run(connection: &Connection, migration: &Migration) -> Result<Option<String>> {
-    call::vary_random_numbers(migration.number);
     let (before, text) = (schema::tables(connection)?, text(migration));
     let run_all = || {
         script::statements(&text).try_for_each(|(start, statement)| {

@@ -34,7 +34,7 @@ impl Tables {
         let Some(definition) = S::TABLES else { return Ok((Self(None), begin()?)) };
         let (coming, staging) = Default::default();
         let mut tables = Self(Some(Box::new(Store { definition: definition(), database: None, coming, staging })));
-        let state = tables.take_over(0, begin)?;
+        let state = tables.take_over(begin)?;
         Ok((tables, state))
     }
 
@@ -55,7 +55,7 @@ impl Tables {
     /// Commits a call's transaction and notes its time in `last_call_us`, or else refuses the call.
     pub(crate) fn commit(&mut self, scope: Option<Scope>, last_call_us: &mut i64) {
         let (Some(store), Some(_scope)) = (&mut self.0, scope) else { return };
-        *last_call_us = CALL.with(|call| call.time_us.get());
+        *last_call_us = call::time_us();
         if let Err(error) = store.commit() {
             trap_without_memory(&error);
             invalid(&operator::shortened(&error));
@@ -111,13 +111,9 @@ impl Tables {
     }
 
     /// Migrates the restored database, or a new one if there is none. Then creates the service's state by `convert`.
-    pub(crate) fn take_over<S>(
-        &mut self,
-        time_us: i64,
-        convert: impl FnOnce() -> Result<S, String>,
-    ) -> Result<S, String> {
+    pub(crate) fn take_over<S>(&mut self, convert: impl FnOnce() -> Result<S, String>) -> Result<S, String> {
         let Some(store) = &mut self.0 else { return convert() };
-        let _scope = Scope::without_entry(time_us);
+        let _scope = Scope::of_setup();
         let file = mem::take(&mut store.coming).finish()?;
         store.replace(file, None)?;
         let state = convert()?;

@@ -16,7 +16,7 @@ use rusqlite::{
     ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_vfs},
 };
 
-use super::{call::CALL, journal::Journal, pages::Pages};
+use super::{call, journal::Journal, pages::Pages};
 
 const NAME: &CStr = c"replicator";
 /// The beginning of 1970, in milliseconds since the beginning of the Julian days.
@@ -232,7 +232,7 @@ unsafe extern "C" fn randomness(_: *mut sqlite3_vfs, len: c_int, bytes: *mut c_c
 }
 
 unsafe extern "C" fn current_time(_: *mut sqlite3_vfs, julian_ms: *mut i64) -> c_int {
-    statemachine::parts::depends_on_everything();
-    unsafe { *julian_ms = UNIX_EPOCH_MS + CALL.with(|call| call.time_us.get()).div_euclid(1_000) };
+    statemachine::parts::depends_on_time();
+    unsafe { *julian_ms = UNIX_EPOCH_MS + call::time_us().div_euclid(1_000) };
     SQLITE_OK
 }

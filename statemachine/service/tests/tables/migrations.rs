@@ -174,3 +174,15 @@ fn collections_move_into_tables() {
     let mut moved = old.swap::<Moved>("").unwrap().swap::<Moved>("").unwrap();
     assert_eq!(moved.names(None).unwrap(), ["Anonymous", "Sappho"]);
 }
+
+#[test]
+fn migrations_run_at_the_time_of_their_swap_with_new_random_numbers() {
+    const CREATE: &str = "create table token (value unique default (randomblob(16)), made default (unixepoch()));";
+    const DRAW: &str = "insert into token default values";
+    MIGRATIONS.set(crate::texts(&[CREATE, DRAW, DRAW]));
+    let mut machine = Machine::<Versioned>::new();
+    machine.0.advance(60_000_000);
+    let machine = swap(machine, &[CREATE, DRAW, DRAW, DRAW]).unwrap();
+    let mut machine = swap(machine, &[CREATE, DRAW, DRAW, DRAW, DRAW]).unwrap();
+    assert_eq!(machine.rows("select unixepoch() - made from token order by rowid"), json!([[60], [60], [0], [0]]));
+}

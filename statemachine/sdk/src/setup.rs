@@ -1,0 +1,86 @@
+//! Time and randomness for the *setup* of a machine: [`init`](crate::StateMachine::init), and the restore that follows
+//! it in a swap. These calls have no [`Context`](crate::Context), so the host leaves the time and the seed of their
+//! log entry in a variable of the module.
+//!
+//! A cluster below feature level 6 leaves nothing there. The functions here then panic, so that the cluster refuses the
+//! module instead of storing a wrong date or a secret that others can compute.
+
+use std::cell::Cell;
+
+use crate::parts;
+
+/// What the host writes to `rsm_setup`: 1, the time, and the two halves of the seed. All zeros if it hasn't.
+pub(crate) type Setup = [u64; 4];
+
+#[cfg(target_arch = "wasm32")]
+#[unsafe(export_name = "rsm_setup")]
+static mut SETUP: Setup = [0; 4];
+
+thread_local! {
+    #[cfg(not(target_arch = "wasm32"))]
+    static SETUP: Cell<Setup> = const { Cell::new([0; 4]) };
+    /// How many seeds were drawn in this setup.
+    static DRAWN: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Returns the time of the log entry that founds the cluster or swaps the module, in microseconds since 1970.
+///
+/// # Panics
+/// Below feature level 6, and in a call that has a `Context`.
+pub fn time_us() -> i64 {
+    read("the time")[1] as i64
+}
+
+/// Returns a new seed for a cryptographic generator such as ChaCha. Nobody can predict it, and it is the same on every
+/// replica. The seeds of one setup have bytes in common, so never use one as a token.
+///
+/// # Panics
+/// As [`time_us`].
+pub fn next_seed() -> [u8; 32] {
+    let [_, _, low, high] = read("random numbers");
+    let words = [low, high, u64::from_le_bytes(*b"rsmsetup"), DRAWN.replace(DRAWN.get() + 1)];
+    std::array::from_fn(|at| words[at / 8].to_le_bytes()[at % 8])
+}
+
+fn read(what: &str) -> Setup {
+    assert!(!parts::is_in_call(), "`setup` is for init and migrations; take {what} from the context here");
+    // SAFETY: the module has one thread, and the host writes the variable only before the first call.
+    #[cfg(target_arch = "wasm32")]
+    let setup = unsafe { (&raw const SETUP).read_volatile() };
+    #[cfg(not(target_arch = "wasm32"))]
+    let setup = SETUP.get();
+    assert!(
+        setup[0] == 1,
+        "init or a migration uses {what}, which needs feature level 6: finish the upgrade of all nodes first"
+    );
+    setup
+}
+
+/// Begins a setup in a native test, as the host does.
+#[cfg(not(target_arch = "wasm32"))]
+pub(crate) fn begin(setup: Setup) {
+    parts::abandon_call();
+    SETUP.set(setup);
+    DRAWN.set(0);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "random numbers, which needs feature level 6")]
+    fn host_without_a_seed_gets_a_panic() {
+        begin([0; 4]);
+        next_seed();
+    }
+
+    #[test]
+    #[should_panic(expected = "from the context")]
+    fn request_does_not_get_the_old_time_of_the_setup() {
+        begin([1, 7, 0, 0]);
+        assert_eq!(time_us(), 7);
+        parts::begin(parts::CallKind::Entry);
+        time_us();
+    }
+}
