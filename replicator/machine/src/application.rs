@@ -9,7 +9,7 @@ use crate::{
     decode::Output,
     engine::CompiledModule,
     fetches,
-    guest::{Failure, GlobalBits, Guest, HEADER_BYTES, Input, user_field},
+    guest::{Failure, GlobalBits, Guest, HEADER_BYTES, Input, Setup, user_field},
     halt::Halt,
     history::first_level,
     image::{Head, ImageError},
@@ -122,10 +122,28 @@ impl Application {
 
     /// Initializes the module at genesis, with the largest stack budget. The feature level is still the first, but a
     /// program with a smaller budget either gets the same result, or halts.
-    pub(crate) fn begin(prepared: Arc<CompiledModule>, limits: &Limits, config: &[u8]) -> Result<Self, Halt> {
+    ///
+    /// For the same reason, the module gets `setup` only after it has failed without it. A program that doesn't know
+    /// setups halts at that failure, and the logs of such programs keep their results.
+    pub(crate) fn begin(
+        prepared: Arc<CompiledModule>,
+        limits: &Limits,
+        config: &[u8],
+        setup: Setup,
+    ) -> Result<Self, Halt> {
         prepared.info.fits(limits)?;
-        let mut live = Guest::live(prepared, limits)?;
-        live.begin(config)?;
+        let mut live = Guest::live(Arc::clone(&prepared), limits)?;
+        match live.begin(config) {
+            Err(refusal @ Halt::ModuleRefused(_)) => {
+                drop(live);
+                live = Guest::live(prepared, limits)?;
+                if !live.put_setup(setup) {
+                    return Err(refusal);
+                }
+                live.begin(config)?;
+            }
+            begun => begun?,
+        }
         Self::from_guest(live)
     }
 
@@ -477,7 +495,7 @@ mod tests {
 
     fn begun(memory_pages: u32) -> Application {
         let limits = Limits { request_bytes: 100, memory_pages, ..Limits::default() };
-        Application::begin(prepared(), &limits, b"").unwrap()
+        Application::begin(prepared(), &limits, b"", Setup::default()).unwrap()
     }
 
     const CONTEXT: Context = Context {

@@ -27,6 +27,8 @@ pub(crate) struct Output {
     pub(crate) reply: Bytes,
     /// Whether the module has marked the reply as equal for all users.
     pub(crate) is_for_all: bool,
+    /// Whether the module has marked the reply as equal at all times.
+    pub(crate) is_timeless: bool,
     pub(crate) pushes: Vec<Push>,
     pub(crate) logs: Vec<String>,
     pub(crate) fetches: Vec<NewFetch>,
@@ -64,6 +66,7 @@ pub(crate) fn decode(mut list: &[u8], may_fetch: bool) -> Result<Output, Trap> {
                 replied = true;
                 output.reply = Bytes::copy_from_slice(payload);
                 output.is_for_all = to[0] == 1;
+                output.is_timeless = to[1] == 1;
             }
             TAG_PUSH => output.pushes.push(Push { to, payload: Bytes::copy_from_slice(payload) }),
             TAG_LOG => output.logs.push(String::from_utf8_lossy(payload).into_owned()),

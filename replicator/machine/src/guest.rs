@@ -28,11 +28,13 @@ use crate::{
 mod describing;
 mod instance;
 mod pipe;
+mod setup;
 
 pub(crate) use describing::{describe, interface};
 pub(crate) use instance::{Instance, bits};
 use instance::{engine_failed, unchecked};
 pub(crate) use pipe::{Fuel, Pipe};
+pub(crate) use setup::{SETUP_LEVEL, Setup};
 
 /// Size of the header that precedes each request, without the user field.
 pub(crate) const HEADER_BYTES: usize = 64;

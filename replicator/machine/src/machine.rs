@@ -140,7 +140,7 @@ impl Machine {
         self.check_may_advance(position)?;
         let applied = match (&entry.command, &mut self.state) {
             (Command::Genesis(genesis), None) => {
-                self.state = Some(State::begin(genesis, entry.time_us, self.modules.as_ref())?);
+                self.state = Some(State::begin(genesis, entry, self.modules.as_ref())?);
                 Outcome::Genesis.into()
             }
             (_, None) => RequestRefusal::NoGenesis.into(),

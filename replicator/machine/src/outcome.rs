@@ -333,6 +333,8 @@ pub enum QueryOutcome {
         result: RequestResult,
         /// Whether the module has marked the answer as equal for all users.
         is_for_all: bool,
+        /// Whether the module has marked the answer as equal at all times.
+        is_timeless: bool,
         /// Ephemeral pushes. They are delivered to current subscribers and never retained.
         pushes: Vec<Push>,
         /// Log lines of the module.

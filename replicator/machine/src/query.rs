@@ -168,7 +168,13 @@ pub(crate) fn outcome(called: Called, wants_users: bool) -> Result<QueryOutcome,
         Err(Failure::Halt(halt)) => return Err(halt),
     };
     let is_for_all = output.is_for_all || !wants_users;
-    Ok(QueryOutcome::Answered { result, is_for_all, pushes: output.pushes, logs: output.logs })
+    Ok(QueryOutcome::Answered {
+        result,
+        is_for_all,
+        is_timeless: output.is_timeless,
+        pushes: output.pushes,
+        logs: output.logs,
+    })
 }
 
 /// Returns the outcome of a query that this host can't answer. Only the query fails: the state is intact, and the next
@@ -180,5 +186,5 @@ pub(crate) fn failure(halt: &Halt) -> QueryOutcome {
         _ => TrapKind::Unreachable,
     };
     let result = RequestResult::Trap(Trap::with_message(kind, format!("this node can't answer it: {halt}")));
-    QueryOutcome::Answered { result, is_for_all: false, pushes: Vec::new(), logs: Vec::new() }
+    QueryOutcome::Answered { result, is_for_all: false, is_timeless: false, pushes: Vec::new(), logs: Vec::new() }
 }

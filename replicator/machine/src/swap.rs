@@ -17,7 +17,7 @@ use crate::{
     activation::ActivationRefusal,
     engine::CompiledModule,
     entry::Genesis,
-    guest::{Fuel, Guest},
+    guest::{Fuel, Guest, SETUP_LEVEL, Setup},
     halt::Halt,
     limits::{Limits, PAGE_BYTES},
     load::LoadError,
@@ -94,6 +94,7 @@ pub(crate) struct Swap {
     limits: Limits,
     config: Bytes,
     level: u8,
+    setup: Setup,
     /// Whether the swap fails at once if this host lacks memory. Otherwise it waits for some.
     is_rehearsal: bool,
 }
@@ -109,9 +110,9 @@ pub(crate) struct Successor {
 
 impl Swap {
     /// Describes a swap to `incoming`, with the limits and the configuration of `genesis`, at a feature `level`.
-    pub(crate) fn new(incoming: Arc<CompiledModule>, genesis: &Genesis, level: u8) -> Self {
+    pub(crate) fn new(incoming: Arc<CompiledModule>, genesis: &Genesis, level: u8, setup: Setup) -> Self {
         let (limits, config) = (genesis.limits.clone(), genesis.app_config.clone());
-        Self { incoming, limits, config, level, is_rehearsal: false }
+        Self { incoming, limits, config, level, setup, is_rehearsal: false }
     }
 
     /// Creates an instance of the new module, which takes over the logical state of `fork`, a copy of the running one.
@@ -129,6 +130,9 @@ impl Swap {
         guest.set_stack_budget(stack::budget_bytes(self.level));
         if self.is_rehearsal {
             guest.allow_growth(self.limits.memory_bytes(), room::reserve_spare);
+        }
+        if self.level >= SETUP_LEVEL {
+            guest.put_setup(self.setup);
         }
         match guest.begin(&self.config) {
             Ok(()) => Ok(guest),

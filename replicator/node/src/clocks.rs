@@ -100,6 +100,21 @@ impl Clocks {
         }
     }
 
+    /// Returns the cluster's time as soon as it is known.
+    pub(crate) async fn wait_for_time(&self) -> i64 {
+        loop {
+            match self.now_us() {
+                Some(now_us) => return now_us,
+                None => tokio::time::sleep(PERIOD_AT_FIRST).await,
+            }
+        }
+    }
+
+    /// The cluster's time, or this machine's while that is unknown. It must not get into the log.
+    pub(crate) fn estimate(&self) -> i64 {
+        self.now_us().unwrap_or_else(|| self.clock.now_us())
+    }
+
     /// The time for a new entry. While the time is unknown it is 0, which leaves the log's time unchanged.
     pub(crate) fn stamp(&self) -> i64 {
         self.now_us().unwrap_or(0)

@@ -136,7 +136,10 @@ impl ClusterSettings {
         requests: &Requests,
     ) -> Result<LogIndex, FoundingError> {
         let genesis = self.genesis(running.envelope.cluster, running.envelope.lineage);
-        match requests.submit(genesis, Instant::now() + FOUND_MAX).await {
+        let deadline = Instant::now() + FOUND_MAX;
+        // A node that was restarted before the genesis entry would otherwise run `init` in 1970.
+        requests.cluster_time(deadline).await.map_err(|error| FoundingError::Incomplete(error.to_string()))?;
+        match requests.submit(genesis, deadline).await {
             Ok(done) if done.outcome == Outcome::Genesis => {
                 // The primary raises the feature level immediately. Wait for that, so that even the first requests are
                 // logged with their users. If a node runs an older program, the level stays low.

@@ -14,6 +14,7 @@ use crate::{
     engine::{self, CompiledModule},
     entry::{Command, Entry, Genesis},
     fetches::{FETCH_MARKS_LEVEL, PendingFetches},
+    guest::Setup,
     halt::Halt,
     history::{HistoryMetadata, OVERHEAD_LEVEL},
     logins::Logins,
@@ -24,11 +25,12 @@ use crate::{
 };
 
 impl State {
-    pub(super) fn begin(genesis: &Genesis, time_us: i64, modules: &dyn ModuleSource) -> Result<Self, Halt> {
-        let metadata = HistoryMetadata::begin(genesis.clone(), time_us);
+    pub(super) fn begin(genesis: &Genesis, entry: &Entry, modules: &dyn ModuleSource) -> Result<Self, Halt> {
+        let metadata = HistoryMetadata::begin(genesis.clone(), entry.time_us);
+        let setup = Setup { time_us: entry.time_us, seed: entry.seed };
         let prepared = load_active_module(&metadata, modules)?;
         Ok(Self {
-            application: Application::begin(prepared, &genesis.limits, &genesis.app_config)?,
+            application: Application::begin(prepared, &genesis.limits, &genesis.app_config, setup)?,
             sessions: Sessions::default(),
             logins: Logins::default(),
             fetches: PendingFetches::default(),
@@ -141,9 +143,16 @@ impl State {
 
     /// Replaces the active module from position `at` on, by the rules of the feature `level`. Returns the size of the
     /// logical state.
-    pub(super) fn replace(&mut self, at: Position, incoming: Arc<CompiledModule>, level: u8) -> Result<u64, SwapError> {
+    pub(super) fn replace(
+        &mut self,
+        at: Position,
+        incoming: Arc<CompiledModule>,
+        level: u8,
+        seed: Seed,
+    ) -> Result<u64, SwapError> {
         let module = incoming.hash;
-        let state_bytes = self.application.activate(Swap::new(incoming, &self.metadata.genesis, level))?;
+        let swap = Swap::new(incoming, &self.metadata.genesis, level, self.setup(seed));
+        let state_bytes = self.application.activate(swap)?;
         self.metadata.history.set_active(at, module);
         Ok(state_bytes)
     }
@@ -158,7 +167,7 @@ impl State {
     ) -> Result<Outcome, Halt> {
         self.metadata.time_us = self.metadata.time_us.max(entry.time_us);
         let previous = self.metadata.history.active();
-        let outcome = match incoming.and_then(|incoming| self.replace(at, incoming, self.metadata.level)) {
+        let outcome = match incoming.and_then(|incoming| self.replace(at, incoming, self.metadata.level, entry.seed)) {
             Ok(state_bytes) => Outcome::Activated { module: self.metadata.history.active(), previous, state_bytes },
             Err(SwapError::Refused(refusal)) => Outcome::ActivationRefused(refusal),
             Err(SwapError::Halt(halt)) => return Err(halt),
@@ -360,6 +369,11 @@ impl State {
             }
             output.reply
         }))
+    }
+
+    /// Returns the setup for an instance that the current entry creates.
+    pub(super) const fn setup(&self, seed: Seed) -> Setup {
+        Setup { time_us: self.metadata.time_us, seed }
     }
 
     /// Returns the context of a call at `position` that belongs to no session.

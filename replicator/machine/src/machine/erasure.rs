@@ -23,7 +23,12 @@ impl State {
             return Ok(Outcome::ActivationRefused(ActivationRefusal::Repeated));
         }
         self.metadata.history.record_applied(seed);
-        let swap = Swap::new(self.application.compiled_module(), &self.metadata.genesis, self.metadata.level);
+        let swap = Swap::new(
+            self.application.compiled_module(),
+            &self.metadata.genesis,
+            self.metadata.level,
+            self.setup(seed),
+        );
         match self.application.activate(swap) {
             Ok(_) => {}
             Err(SwapError::Refused(refusal)) => return Ok(Outcome::ActivationRefused(refusal)),

@@ -24,7 +24,7 @@ impl State {
 
     pub(super) fn set_limits(&mut self, seed: Seed, changes: &[(Limit, u64)]) -> Result<Outcome, Halt> {
         let changed = match self.changed_limits(Some(seed), changes) {
-            Ok(changed) => self.apply_limits_change(changed),
+            Ok(changed) => self.apply_limits_change(changed, seed),
             Err(refusal) => Err(refusal.into()),
         };
         self.metadata.history.record_applied(seed);
@@ -69,14 +69,14 @@ impl State {
         Ok(changed)
     }
 
-    fn apply_limits_change(&mut self, changed: HistoryMetadata) -> Result<(), LimitsNotChanged> {
+    fn apply_limits_change(&mut self, changed: HistoryMetadata, seed: Seed) -> Result<(), LimitsNotChanged> {
         let (before, limits) = (&self.metadata.genesis.limits, &changed.genesis.limits);
         if limits.request_bytes == before.request_bytes {
             self.application.set_limits(limits)?;
         } else {
             // An instance can't change its input buffer. So a new instance takes over the state, as at an activation.
             let module = self.application.compiled_module();
-            self.application.activate(Swap::new(module, &changed.genesis, changed.level))?;
+            self.application.activate(Swap::new(module, &changed.genesis, changed.level, self.setup(seed)))?;
         }
         if limits.tick_us > before.tick_us {
             self.sessions.extend_deadlines(limits.tick_us * SESSION_TTL_TICKS_MIN, self.metadata.clock_us);

@@ -28,7 +28,7 @@ impl Machine {
         session: Option<SessionId>,
         request: &[u8],
     ) -> Result<QueryOutcome, Halt> {
-        Ok(self.query_within(user, session, request, u64::MAX)?.expect("no limit allows more fuel"))
+        Ok(self.query_within(user, session, request, i64::MIN, u64::MAX)?.expect("no limit allows more fuel"))
     }
 
     /// Answers a query of an anonymous caller, like [`Machine::query_as`].
@@ -40,7 +40,7 @@ impl Machine {
     }
 
     /// Answers a query like [`Machine::query_as`], unless it computes for more than a millisecond or two. Then returns
-    /// None, and [`Machine::detach_query`] can start it again.
+    /// None, and [`Machine::detach_query`] can start it again. Its time is `earliest_us` if the log's is earlier.
     ///
     /// # Errors
     /// If the machine has halted.
@@ -49,11 +49,13 @@ impl Machine {
         user: Option<&User>,
         session: Option<SessionId>,
         request: &[u8],
+        earliest_us: i64,
     ) -> Result<Option<QueryOutcome>, Halt> {
-        self.query_within(user, session, request, brief_fuel())
+        self.query_within(user, session, request, earliest_us, brief_fuel())
     }
 
-    /// Prepares a query for another thread. Its outcome is the one that [`Machine::query_as`] would have now.
+    /// Prepares a query for another thread. Its outcome is the one that [`Machine::query_as`] would have now, but
+    /// at the time `earliest_us` if the log's is earlier.
     ///
     /// # Errors
     /// If the machine has halted.
@@ -62,9 +64,10 @@ impl Machine {
         user: Option<&User>,
         session: Option<SessionId>,
         request: &[u8],
+        earliest_us: i64,
     ) -> Result<DetachedQuery, Halt> {
         self.check_not_halted()?;
-        Ok(match self.admit_query(session, request) {
+        Ok(match self.admit_query(session, request, earliest_us) {
             Ok((application, context)) => application.detach_query(&context, user, request),
             Err(refusal) => DetachedQuery::failed(QueryOutcome::Refused(refusal)),
         })
@@ -87,10 +90,11 @@ impl Machine {
         user: Option<&User>,
         session: Option<SessionId>,
         request: &[u8],
+        earliest_us: i64,
         fuel_max: u64,
     ) -> Result<Option<QueryOutcome>, Halt> {
         self.check_not_halted()?;
-        Ok(match self.admit_query(session, request) {
+        Ok(match self.admit_query(session, request, earliest_us) {
             Ok((application, context)) => application.query(&context, user, request, fuel_max),
             Err(refusal) => Some(QueryOutcome::Refused(refusal)),
         })
@@ -100,6 +104,7 @@ impl Machine {
         &mut self,
         session: Option<SessionId>,
         request: &[u8],
+        earliest_us: i64,
     ) -> Result<(&mut Application, Context), RequestRefusal> {
         let (Some(state), Some(applied)) = (&mut self.state, self.applied) else {
             return Err(RequestRefusal::NoGenesis);
@@ -108,7 +113,8 @@ impl Machine {
         if bytes > max {
             return Err(RequestRefusal::TooLarge { bytes, max });
         }
-        let context = Context { client: session.unwrap_or_default(), ..state.context(applied, Seed::default()) };
+        let (client, time_us) = (session.unwrap_or_default(), state.metadata.time_us.max(earliest_us));
+        let context = Context { client, time_us, ..state.context(applied, Seed::default()) };
         Ok((&mut state.application, context))
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! All methods here panic before the genesis entry.
 
-use replicator_types::{FEATURE_LEVEL, ModuleHash};
+use replicator_types::{FEATURE_LEVEL, ModuleHash, Seed};
 
 use super::{Machine, State};
 use crate::{
     engine::SharedModule,
+    guest::Setup,
     halt::Halt,
     limits::Limit,
     swap::{Rehearsal, StateReader, Swap, SwapError},
@@ -17,15 +18,28 @@ impl Machine {
         self.state.as_mut().expect("a history that has begun has a state")
     }
 
-    /// Prepares the rehearsal of an activation of `incoming`. This takes some milliseconds, like an image.
+    /// Returns the setup for a swap at `now_us`, or at the log's time if that is later. Its seed can be predicted, so
+    /// the resulting state must never reach a cluster.
+    fn trial_setup(&mut self, now_us: i64) -> Setup {
+        let seed = Seed(u128::from(!self.digest().0).to_le_bytes());
+        Setup { time_us: self.begun().metadata.time_us.max(now_us), seed }
+    }
+
+    /// Lets the log's time pass until `now_us`. Afterwards the machine differs from the cluster's.
+    pub fn skip_time(&mut self, now_us: i64) {
+        let time_us = &mut self.begun().metadata.time_us;
+        *time_us = now_us.max(*time_us);
+    }
+
+    /// Prepares the rehearsal of an activation of `incoming` at `now_us`. This takes some milliseconds, like an image.
     ///
     /// # Errors
     /// If the module is refused by its description, or if this host lacks memory. The machine can go on in any case.
-    pub fn rehearse_activation(&mut self, incoming: SharedModule) -> Result<Rehearsal, SwapError> {
+    pub fn rehearse_activation(&mut self, incoming: SharedModule, now_us: i64) -> Result<Rehearsal, SwapError> {
         self.check_not_halted()?;
-        let state = self.begun();
+        let (setup, state) = (self.trial_setup(now_us), self.begun());
         state.check_replacement(&incoming, state.metadata.level)?;
-        let swap = Swap::new(incoming, &state.metadata.genesis, state.metadata.level);
+        let swap = Swap::new(incoming, &state.metadata.genesis, state.metadata.level, setup);
         Ok(Rehearsal::new(swap, state.application.detached_copy()?))
     }
 
@@ -34,15 +48,15 @@ impl Machine {
     ///
     /// # Errors
     /// If this host lacks memory. The machine can go on.
-    pub fn rehearse_limits(&mut self, changes: &[(Limit, u64)]) -> Result<Option<Rehearsal>, Halt> {
+    pub fn rehearse_limits(&mut self, changes: &[(Limit, u64)], now_us: i64) -> Result<Option<Rehearsal>, Halt> {
         self.check_not_halted()?;
-        let state = self.begun();
+        let (setup, state) = (self.trial_setup(now_us), self.begun());
         let request_bytes = state.metadata.genesis.limits.request_bytes;
         let changed = state.changed_limits(None, changes).ok();
         let Some(changed) = changed.filter(|changed| changed.genesis.limits.request_bytes != request_bytes) else {
             return Ok(None);
         };
-        let swap = Swap::new(state.application.compiled_module(), &changed.genesis, changed.level);
+        let swap = Swap::new(state.application.compiled_module(), &changed.genesis, changed.level, setup);
         Ok(Some(Rehearsal::new(swap, state.application.detached_copy()?)))
     }
 
@@ -77,8 +91,8 @@ impl Machine {
     /// If the module is refused, which changes nothing, or if this node can't continue.
     pub fn replace_module(&mut self, module: ModuleHash) -> Result<u64, SwapError> {
         let (at, modules) = (self.applied.unwrap_or_default(), self.modules.clone());
-        let state = self.begun();
+        let (seed, state) = (self.trial_setup(0).seed, self.begun());
         let incoming = state.load_replacement(module, modules.as_ref(), FEATURE_LEVEL)?;
-        state.replace(at, incoming, FEATURE_LEVEL)
+        state.replace(at, incoming, FEATURE_LEVEL, seed)
     }
 }

@@ -3,7 +3,8 @@
 use super::{Swap, SwapError};
 use crate::{guest::Guest, halt::Halt};
 
-/// A swap that changes nothing. It has the result that a log entry would have had when the rehearsal was created.
+/// A swap that changes nothing. It has the result that a log entry would have had when the rehearsal was created,
+/// but for its random numbers.
 pub struct Rehearsal {
     swap: Swap,
     /// An instance over a pinned view of the memory's file. It takes memory only for the pages that either side writes.

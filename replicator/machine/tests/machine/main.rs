@@ -24,6 +24,7 @@ mod recorded;
 mod rehearsal;
 mod rollback;
 mod sessions;
+mod setup;
 mod swap;
 mod timers;
 mod upgrade;

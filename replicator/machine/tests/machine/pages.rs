@@ -81,7 +81,7 @@ fn result_of(outcome: QueryOutcome) -> RequestResult {
 }
 
 fn detach(node: &mut Node, query: Write) -> DetachedQuery {
-    node.machine.detach_query(None, None, &query.encode()).expect("the node goes on")
+    node.machine.detach_query(None, None, &query.encode(), 0).expect("the node goes on")
 }
 
 /// Most addresses are at the end of a page, and some values change nothing.
@@ -211,9 +211,9 @@ fn only_a_query_that_may_use_more_fuel_counts_as_long() {
         let mut node = Node::with(&hostile(), Limits { query_fuel, ..limits() });
         let whole = node.machine.query(None, b"l").unwrap();
         assert!(matches!(result_of(whole.clone()), RequestResult::Trap(trap) if trap.kind == TrapKind::OutOfFuel));
-        assert_eq!(node.machine.query_briefly(None, None, b"l").unwrap(), (!is_long).then(|| whole.clone()));
-        assert_eq!(node.machine.detach_query(None, None, b"l").unwrap().run(), whole);
-        let brief = node.machine.query_briefly(None, None, b"c").unwrap();
+        assert_eq!(node.machine.query_briefly(None, None, b"l", 0).unwrap(), (!is_long).then(|| whole.clone()));
+        assert_eq!(node.machine.detach_query(None, None, b"l", 0).unwrap().run(), whole);
+        let brief = node.machine.query_briefly(None, None, b"c", 0).unwrap();
         assert_eq!(brief.map(result_of), Some(RequestResult::Reply(vec![0; 8].into())), "the attempt has no effect");
     }
 }

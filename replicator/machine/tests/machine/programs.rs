@@ -50,7 +50,7 @@ fn nest(node: &mut Node, depth: u32) -> Result<u64, TrapKind> {
     let (mut client, request) = (node.open(), depth.to_le_bytes());
     let Outcome::Executed { result, .. } = node.send(&mut client, &request).outcome else { panic!("not executed") };
     assert_eq!(node.query(&request), result);
-    let detached = node.machine.detach_query(None, None, &request).expect("the node goes on").run();
+    let detached = node.machine.detach_query(None, None, &request, 0).expect("the node goes on").run();
     assert!(matches!(&detached, QueryOutcome::Answered { result: same, .. } if *same == result), "{detached:?}");
     depth_of(result)
 }
@@ -120,7 +120,7 @@ fn module_beyond_the_first_limits_is_activated_from_level_5_on() {
     let deep = format!(r#"{INTERPRET} (func (export "_initialize") (drop (call $interpret (i32.const 100))))"#);
     let run = |fields: &str, words: &str| {
         let (large, mut node) = (module(fields), node_at(LARGE_PROGRAMS_LEVEL - 1, &module("")));
-        let rehearsed = node.machine.rehearse_activation(precompile(&large).unwrap()).err();
+        let rehearsed = node.machine.rehearse_activation(precompile(&large).unwrap(), 0).err();
         assert!(matches!(rehearsed, Some(SwapError::Refused(ActivationRefusal::Load { .. }))), "{words}");
         let outcome = activate(&mut node, &large);
         let Outcome::ActivationRefused(ActivationRefusal::Load { reason }) = outcome else { panic!("{outcome:?}") };

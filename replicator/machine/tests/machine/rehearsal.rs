@@ -22,7 +22,7 @@ fn run(rehearsal: Rehearsal) -> Result<u64, SwapError> {
 }
 
 fn rehearse(node: &mut Node, module: Notes) -> Result<Rehearsal, SwapError> {
-    node.machine.rehearse_activation(precompile(&module.wasm()).expect("it is good"))
+    node.machine.rehearse_activation(precompile(&module.wasm()).expect("it is good"), 0)
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn rehearsal_is_refused_like_the_activation() {
 fn only_another_request_size_needs_a_rehearsal() {
     let mut node = Node::with_text(&mut NOBODY.clone(), Notes { restore: REFUSE, ..V1 }, limits());
     node.apply(Command::RaiseLevel { level: 5 });
-    assert!(node.machine.rehearse_limits(&[(Limit::MemoryPages, 9)]).unwrap().is_none());
-    let rehearsal = node.machine.rehearse_limits(&[(Limit::RequestBytes, 1_000)]).unwrap().unwrap();
+    assert!(node.machine.rehearse_limits(&[(Limit::MemoryPages, 9)], 0).unwrap().is_none());
+    let rehearsal = node.machine.rehearse_limits(&[(Limit::RequestBytes, 1_000)], 0).unwrap().unwrap();
     assert!(matches!(run(rehearsal), Err(SwapError::Refused(No::RestoreRefused { .. }))));
 }

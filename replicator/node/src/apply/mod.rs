@@ -31,7 +31,7 @@ pub(crate) use self::{
     handle::{ApplyHandle, Work},
     latency::ExecutionTimes,
     long::{LongExecutions, ReportedEntries},
-    queries::{EvaluatedQuery, QueryWork},
+    queries::{EvaluatedQuery, QueryTime, QueryWork},
     renewal::CommittedLog,
     subscriptions::{Dependency, StateChanges, SubscriptionHub, TakenChanges},
     waiters::{Admissions, EntryKind, EntryOutcome, EntryResult, OutcomesSender, ReplyTo, Waiters},

@@ -25,6 +25,23 @@ pub struct QueryRequest {
     pub request: Bytes,
 }
 
+/// The time at which queries are evaluated, in microseconds since 1970.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct QueryTime {
+    /// Queries run at this time if the log's is earlier.
+    pub(crate) earliest_us: i64,
+    /// The present time, if that of the queries is old. A query that has another outcome then isn't answered.
+    pub(crate) compare_at_us: Option<i64>,
+}
+
+/// What has become of a query on the apply thread.
+enum Attempt<T> {
+    Answered(T),
+    Long,
+    /// The outcome is another one at the present time.
+    Outdated,
+}
+
 /// The module's reply, and the log index whose state it reflects.
 pub type QueryAnswer = Result<(Bytes, LogIndex), NodeError>;
 
@@ -33,6 +50,8 @@ pub(crate) struct EvaluatedQuery {
     pub(crate) result: QueryAnswer,
     /// Whether the result is equal for all users.
     pub(crate) is_for_all: bool,
+    /// Whether the result is known to be equal at all times.
+    pub(crate) is_timeless: bool,
     /// The parts of the state that the query has named.
     pub(crate) parts: Vec<StatePart>,
     /// How long the machine took for the query.
@@ -41,7 +60,7 @@ pub(crate) struct EvaluatedQuery {
 
 impl EvaluatedQuery {
     pub(crate) fn failed(error: NodeError, took: Duration) -> Self {
-        Self { result: Err(error), is_for_all: true, parts: Vec::new(), took }
+        Self { result: Err(error), is_for_all: true, is_timeless: true, parts: Vec::new(), took }
     }
 }
 
@@ -57,21 +76,26 @@ type Detached = Result<(DetachedQuery, QueryOrigin), NodeError>;
 /// What the apply loop does for queries in one step, with the channel for the reply.
 pub(crate) enum QueryWork {
     /// Answers queries that arrived together, or only the first ones if the time is short. None stands for a long one.
-    Answer(Vec<QueryRequest>, oneshot::Sender<Vec<Option<EvaluatedQuery>>>),
-    /// Prepares a long query for another thread.
-    Detach(QueryRequest, oneshot::Sender<Detached>),
+    /// The answers end before the first query that needs a more recent time, so there may be none.
+    Answer(Vec<QueryRequest>, QueryTime, oneshot::Sender<Vec<Option<EvaluatedQuery>>>),
+    /// Prepares a long query for another thread, with its [`QueryTime::earliest_us`].
+    Detach(QueryRequest, i64, oneshot::Sender<Detached>),
     /// Delivers the outcome of a detached query, which took so long.
     Finish(QueryOrigin, Result<QueryOutcome, Panicked>, Duration, oneshot::Sender<EvaluatedQuery>),
 }
 
 /// Each of these returns None if the machine has halted, or its state isn't trusted.
 impl ApplyHandle {
-    pub(crate) async fn answer_brief_queries(&self, reads: Vec<QueryRequest>) -> Option<Vec<Option<EvaluatedQuery>>> {
-        self.ask_for_queries(|reply| QueryWork::Answer(reads, reply)).await
+    pub(crate) async fn answer_brief_queries(
+        &self,
+        reads: Vec<QueryRequest>,
+        time: QueryTime,
+    ) -> Option<Vec<Option<EvaluatedQuery>>> {
+        self.ask_for_queries(|reply| QueryWork::Answer(reads, time, reply)).await
     }
 
-    pub(crate) async fn detach_query(&self, read: QueryRequest) -> Option<Detached> {
-        self.ask_for_queries(|reply| QueryWork::Detach(read, reply)).await
+    pub(crate) async fn detach_query(&self, read: QueryRequest, earliest_us: i64) -> Option<Detached> {
+        self.ask_for_queries(|reply| QueryWork::Detach(read, earliest_us, reply)).await
     }
 
     pub(crate) async fn finish_query(
@@ -98,9 +122,9 @@ impl ApplyLoop {
             return Ok(());
         }
         match work {
-            QueryWork::Answer(reads, reply) => self.answer_group(reads, reply, end)?,
-            QueryWork::Detach(read, reply) => {
-                let detached = self.detach(&read).map_err(|halt| self.publish_halt(halt.to_string()))?;
+            QueryWork::Answer(reads, time, reply) => self.answer_group(reads, time, reply, end)?,
+            QueryWork::Detach(read, earliest_us, reply) => {
+                let detached = self.detach(&read, earliest_us).map_err(|halt| self.publish_halt(halt.to_string()))?;
                 let _ = reply.send(detached);
             }
             QueryWork::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
@@ -112,10 +136,11 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Answers queries in order until `end`, but at least one. Stops if no client waits any more.
+    /// Answers queries in order until `end`, but at least one. Stops at an outdated one, or if no client waits.
     fn answer_group(
         &mut self,
         reads: Vec<QueryRequest>,
+        time: QueryTime,
         answers: oneshot::Sender<Vec<Option<EvaluatedQuery>>>,
         end: Instant,
     ) -> Result<(), Halted> {
@@ -125,7 +150,7 @@ impl ApplyLoop {
             if answers.is_closed() || self.quarantine.is_silent() {
                 return Ok(());
             }
-            let evaluated = self.answer(&read).map_err(|halt| self.publish_halt(halt.to_string()))?;
+            let attempt = self.answer(&read, time).map_err(|halt| self.publish_halt(halt.to_string()))?;
             let now = Instant::now();
             let took = now - began;
             self.times.queried.add(took);
@@ -136,7 +161,11 @@ impl ApplyLoop {
                 index: self.applied_index(),
                 took,
             });
-            answered.push(evaluated.map(|evaluated| EvaluatedQuery { took, ..evaluated }));
+            match attempt {
+                Attempt::Answered(evaluated) => answered.push(Some(EvaluatedQuery { took, ..evaluated })),
+                Attempt::Long => answered.push(None),
+                Attempt::Outdated => break,
+            }
             if now > end {
                 break;
             }
@@ -147,30 +176,45 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Answers one query, unless it is long. A panic ends only the query: otherwise its client could end one node after
-    /// the other.
-    fn answer(&mut self, query: &QueryRequest) -> Result<Option<EvaluatedQuery>, Halt> {
-        let QueryRequest { session, user, request } = query;
-        if let Err(error) = self.check_session(*session) {
-            return Ok(Some(EvaluatedQuery::failed(error, Duration::ZERO)));
+    /// Answers one query, unless it is long or outdated. A panic ends only the query: otherwise its client could end
+    /// one node after the other.
+    fn answer(&mut self, query: &QueryRequest, time: QueryTime) -> Result<Attempt<EvaluatedQuery>, Halt> {
+        if let Err(error) = self.check_session(query.session) {
+            return Ok(Attempt::Answered(EvaluatedQuery::failed(error, Duration::ZERO)));
         }
-        let outcome = match catch_panic(|| self.machine.query_briefly(user.as_ref(), *session, request)) {
-            Ok(outcome) => outcome?.map(Ok),
+        let outcome = match catch_panic(|| self.evaluate(query, time)) {
+            Ok(attempt) => match attempt? {
+                Attempt::Answered(outcome) => Ok(outcome),
+                Attempt::Long => return Ok(Attempt::Long),
+                Attempt::Outdated => return Ok(Attempt::Outdated),
+            },
             Err(panicked) => {
                 self.machine.drop_query_instance();
-                Some(Err(panicked))
+                Err(panicked)
             }
         };
-        Ok(outcome.map(|outcome| self.deliver(outcome, self.applied_index())))
+        Ok(Attempt::Answered(self.deliver(outcome, self.applied_index())))
     }
 
-    fn detach(&mut self, query: &QueryRequest) -> Result<Detached, Halt> {
+    fn evaluate(&mut self, query: &QueryRequest, time: QueryTime) -> Result<Attempt<QueryOutcome>, Halt> {
+        let QueryRequest { session, user, request } = query;
+        let mut evaluate_at = |time_us| self.machine.query_briefly(user.as_ref(), *session, request, time_us);
+        let Some(outcome) = evaluate_at(time.earliest_us)? else { return Ok(Attempt::Long) };
+        if let (Some(now_us), QueryOutcome::Answered { is_timeless: false, .. }) = (time.compare_at_us, &outcome)
+            && evaluate_at(now_us)?.as_ref() != Some(&outcome)
+        {
+            return Ok(Attempt::Outdated);
+        }
+        Ok(Attempt::Answered(outcome))
+    }
+
+    fn detach(&mut self, query: &QueryRequest, earliest_us: i64) -> Result<Detached, Halt> {
         let QueryRequest { session, user, request } = query;
         if let Err(error) = self.check_session(*session) {
             return Ok(Err(error));
         }
         let origin = QueryOrigin { index: self.applied_index(), machine: self.machine.lifetime() };
-        match catch_panic(|| self.machine.detach_query(user.as_ref(), *session, request)) {
+        match catch_panic(|| self.machine.detach_query(user.as_ref(), *session, request, earliest_us)) {
             Ok(detached) => Ok(Ok((detached?, origin))),
             Err(panicked) => {
                 self.machine.drop_query_instance();
@@ -193,8 +237,10 @@ impl ApplyLoop {
     /// caller adds how long it took.
     fn deliver(&mut self, outcome: Result<QueryOutcome, Panicked>, index: LogIndex) -> EvaluatedQuery {
         let took = Duration::ZERO;
-        let (result, is_for_all, mut pushes, logs) = match outcome {
-            Ok(QueryOutcome::Answered { result, is_for_all, pushes, logs }) => (result, is_for_all, pushes, logs),
+        let (result, is_for_all, is_timeless, mut pushes, logs) = match outcome {
+            Ok(QueryOutcome::Answered { result, is_for_all, is_timeless, pushes, logs }) => {
+                (result, is_for_all, is_timeless, pushes, logs)
+            }
             Ok(QueryOutcome::Refused(refusal)) => return EvaluatedQuery::failed(refusal.into(), took),
             Err(panicked) => return EvaluatedQuery::failed(panic_error(&panicked), took),
         };
@@ -216,7 +262,7 @@ impl ApplyLoop {
             }
             RequestResult::Trap(trap) => Err(NodeError::QueryTrapped(trap)),
         };
-        EvaluatedQuery { result, is_for_all, parts, took }
+        EvaluatedQuery { result, is_for_all, is_timeless, parts, took }
     }
 }
 

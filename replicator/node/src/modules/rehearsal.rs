@@ -28,6 +28,8 @@ use crate::{error::NodeError, folder::blocking, requests::Requests, shelf::Modul
 
 /// How long a replica may take to report its free memory.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How long a node that has just started may take to learn the cluster's time.
+const TIME_MAX: Duration = Duration::from_secs(3);
 /// How long the result of a rehearsal is kept if its caller has stopped waiting.
 const RESULT_KEPT: Duration = Duration::from_secs(60);
 const MEMORY_REMEDY: &str = "Nothing was done; restart each such node with more memory, and repeat the command";
@@ -149,14 +151,16 @@ async fn run(node: String, shelf: Arc<ModuleCache>, requests: Arc<Requests>, cha
             RehearsalError::Unable(format!("{node} can't rehearse the swap: {halt}. Nothing was done"))
         }
     };
+    // Waiting also lets a node that has just started date the swap's entry. Otherwise both have the log's time.
+    let now_us = requests.cluster_time(Instant::now() + TIME_MAX).await.unwrap_or_default();
     let prepared = match change {
         Change::Module(hash) => {
             let compile = move || precompile(&shelf.module(&hash).ok_or(Halt::ModuleMissing(hash))?);
             let module = blocking(move || contain_panic(compile)).await.map_err(failed)?;
-            requests.ask_machine(false, |machine, _| machine.rehearse_activation(module).map(Some)).await?
+            requests.ask_machine(false, move |machine, _| machine.rehearse_activation(module, now_us).map(Some)).await?
         }
         Change::Limits(changes) => {
-            requests.ask_machine(false, move |machine, _| Ok(machine.rehearse_limits(&changes)?)).await?
+            requests.ask_machine(false, move |machine, _| Ok(machine.rehearse_limits(&changes, now_us)?)).await?
         }
     };
     let Some(rehearsal) = prepared.map_err(failed)? else { return Ok(0) };

@@ -160,6 +160,7 @@ pub struct Requests {
     /// Reads that arrived one by one, and wait a moment to be answered together.
     singles: std::sync::Mutex<Vec<SingleRead>>,
     long_queries: queries::LongQueries,
+    query_clock: queries::QueryClock,
     live: Arc<LiveQueries>,
     health: watch::Sender<Health>,
 }
@@ -216,6 +217,7 @@ impl Requests {
             reads: OnceLock::new(),
             singles: std::sync::Mutex::default(),
             long_queries: queries::LongQueries::default(),
+            query_clock: queries::QueryClock::default(),
             live,
             health: watch::Sender::new(Health::default()),
         })

@@ -1,6 +1,7 @@
 //! Answers queries, alone or in groups, after making sure that this replica's state is recent enough for them.
 
 mod long;
+mod time;
 
 use std::{
     mem,
@@ -17,7 +18,7 @@ use replicator_machine::RequestRefusal;
 use replicator_types::LogIndex;
 use tokio::sync::oneshot;
 
-pub(super) use self::long::LongQueries;
+pub(super) use self::{long::LongQueries, time::QueryClock};
 use super::Requests;
 use crate::{
     apply::{EvaluatedQuery, QueryAnswer, QueryRequest},
@@ -94,7 +95,7 @@ impl Requests {
             if !is_long && let Some(Some(answered)) = self.answer_first(vec![read.clone()], deadline).await.pop() {
                 return answered;
             }
-            Box::pin(self.answer_long(read, deadline)).await.result
+            Box::pin(self.answer_long(read, true, deadline)).await.result
         };
         tokio::select! {
             () = answer.closed() => {}
@@ -150,7 +151,7 @@ impl Requests {
 
     async fn answer(&self, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
         let answers = self.answer_brief(reads, deadline).await;
-        self.add_long(answers, reads, deadline, |evaluated| evaluated.result).await
+        self.add_long(answers, reads, true, deadline, |evaluated| evaluated.result).await
     }
 
     /// Completes the `answers` to the first of `reads` with those of the long queries, which run at the same time.
@@ -158,11 +159,12 @@ impl Requests {
         &self,
         answers: Vec<Option<T>>,
         reads: &[QueryRequest],
+        may_read_time: bool,
         deadline: Instant,
         convert: impl Fn(EvaluatedQuery) -> T,
     ) -> Vec<T> {
         let long = reads.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
-        let long: Vec<_> = long.map(|(read, _)| self.answer_long(read.clone(), deadline)).collect();
+        let long: Vec<_> = long.map(|(read, _)| self.answer_long(read.clone(), may_read_time, deadline)).collect();
         let mut long = join_all(long).await.into_iter().map(convert);
         answers.into_iter().filter_map(|answer| answer.or_else(|| long.next())).collect()
     }
@@ -194,10 +196,11 @@ impl Requests {
     pub(super) async fn answer_timed(
         &self,
         reads: Vec<QueryRequest>,
+        may_read_time: bool,
         deadline: Instant,
     ) -> Result<Vec<EvaluatedQuery>, NodeError> {
         let answers = self.send_to_machine(reads.clone(), deadline).await?;
-        Ok(self.add_long(answers, &reads, deadline, |evaluated| evaluated).await)
+        Ok(self.add_long(answers, &reads, may_read_time, deadline, |evaluated| evaluated).await)
     }
 
     async fn send_to_machine(
@@ -206,8 +209,20 @@ impl Requests {
         deadline: Instant,
     ) -> Result<Vec<Option<EvaluatedQuery>>, NodeError> {
         self.running_replica()?;
-        let answered = tokio::time::timeout_at(deadline.into(), self.applier.answer_brief_queries(reads)).await;
-        answered.ok().flatten().ok_or_else(|| self.why_no_answer())
+        let send = |reads, time| async move {
+            let answered =
+                tokio::time::timeout_at(deadline.into(), self.applier.answer_brief_queries(reads, time)).await;
+            answered.ok().flatten().ok_or_else(|| self.why_no_answer())
+        };
+        let mut time = self.query_time(self.clocks.estimate());
+        if time.compare_at_us.is_some() {
+            let answers = send(reads.clone(), time).await?;
+            if !answers.is_empty() || reads.is_empty() {
+                return Ok(answers);
+            }
+            time = Box::pin(self.advance_query_time(deadline)).await;
+        }
+        send(reads, time).await
     }
 
     /// Returns the log index that a linearizable read starting now must see. Fails if no primary confirms its role

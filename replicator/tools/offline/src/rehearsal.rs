@@ -2,7 +2,7 @@
 
 use std::{
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -45,6 +45,8 @@ pub fn rehearse(
         return Err(OfflineError::SameModule(hash));
     }
     let written = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
+    // Migrations run at the time of the activation, however long ago the last entry was.
+    machine.skip_time(UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as i64));
     let (kept, _) = take_over(&mut machine, hash, &*modules)?;
     let new = (hash, machine.stats().module_description);
     drop(machine);

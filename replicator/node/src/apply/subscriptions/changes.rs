@@ -17,6 +17,8 @@ const CHANGES_MAX: usize = 16_384;
 pub(crate) enum Dependency {
     /// Every log entry. Queries that name no parts depend on it.
     AnyEntry,
+    /// The time that passes without log entries. Queries that name no parts depend on it, unless they are timeless.
+    Time,
     /// The end of any session. Queries in a session depend on it.
     SessionEnd,
     Part(StatePart),

@@ -5,6 +5,8 @@
 //! if the result depends on the user. The more time a query takes, the less often it is evaluated, so that most of the
 //! machine's time remains for requests. A slow client may miss intermediate results, but never the latest one.
 //!
+//! While the log's time stands still, the queries that may read the time are evaluated periodically.
+//!
 //! A new watcher gets its first result immediately, from an evaluation that doesn't wake the other watchers. So they get
 //! results at the same rate, however many clients connect.
 //!
@@ -42,6 +44,8 @@ use crate::{apply::QueryRequest, error::NodeError};
 const WATCHERS_MAX: usize = 65_536;
 /// How long a group of queries may wait for the machine, which may be busy with an activation.
 const BUSY_MAX: Duration = Duration::from_secs(10);
+/// How often the queries that may read the time are evaluated while the log's time is old.
+const TIME_PERIOD: Duration = Duration::from_millis(600);
 
 /// The live queries of a node.
 pub(super) struct LiveQueries {
@@ -121,15 +125,23 @@ impl Requests {
     /// Evaluates live queries until there are no watchers, or this node can no longer answer.
     async fn evaluate_live_queries(self: Arc<Self>) {
         let mut applied = self.applied();
+        let mut time_due = Instant::now();
         loop {
             let index = applied.borrow_and_update().index().unwrap_or_default();
             let began = Instant::now();
             self.live.queries().outdate(self.applier.changes.take());
+            if began >= time_due {
+                time_due = began + TIME_PERIOD;
+                if self.is_log_time_old(self.clocks.estimate()) {
+                    self.live.queries().outdate_time();
+                }
+            }
             let next = self.live.queries().next(index, began);
             let choosing = began.elapsed();
             match next {
                 Next::End => return,
                 Next::Wait(due) => {
+                    let due = due.into_iter().chain(self.live.queries().depends_on_time().then_some(time_due)).min();
                     let due = OptionFuture::from(due.map(|due| tokio::time::sleep_until(due.into())));
                     tokio::select! {
                         Some(()) = due => {}
@@ -138,7 +150,8 @@ impl Requests {
                     }
                 }
                 Next::Evaluate(group) => {
-                    match self.answer_timed(group.queries.clone(), Instant::now() + BUSY_MAX).await {
+                    let may_read_time = self.live.queries().may_read_time(&group);
+                    match self.answer_timed(group.queries.clone(), may_read_time, Instant::now() + BUSY_MAX).await {
                         Ok(results) => {
                             let evaluating: Duration = results.iter().map(|result| result.took).sum();
                             let (evaluated, is_update) = (Instant::now(), group.is_update);

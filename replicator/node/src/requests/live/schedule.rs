@@ -125,7 +125,8 @@ impl Queries {
         let watched = self.watched.get_mut(&id)?;
         watched.watchers += 1;
         let updates = watched.result.subscribe();
-        if watched.evaluated() >= Some(must_see) {
+        let has_old_time = watched.may_read_time && self.outdated.contains(&(watched.due, id));
+        if watched.evaluated() >= Some(must_see) && !has_old_time {
             return Some(Results { id, first: None, updates });
         }
         let (result, first) = oneshot::channel();
@@ -171,6 +172,22 @@ impl Queries {
         for (dependency, index) in changes.named {
             self.outdate_dependents(dependency, index);
         }
+    }
+
+    /// Outdates the queries that may read the time.
+    pub(super) fn outdate_time(&mut self) {
+        self.outdate_dependents(Dependency::Time, LogIndex(u64::MAX));
+    }
+
+    /// Whether a current query may read the time.
+    pub(super) fn depends_on_time(&self) -> bool {
+        self.current.range((Dependency::Time, 0)..=(Dependency::Time, QueryId::MAX)).next().is_some()
+    }
+
+    /// Whether a query of `group` may read the time. The others must not advance it: two long ones would outdate each
+    /// other for ever by their entries.
+    pub(super) fn may_read_time(&self, group: &Group) -> bool {
+        group.queries.iter().filter_map(|query| self.ids.get(query)).any(|id| self.watched[id].may_read_time)
     }
 
     /// Outdates the queries that depend on something, unless their results include its change at `index`.

@@ -18,7 +18,13 @@ fn query(request: &'static str) -> QueryRequest {
 
 fn reply(reply: &'static str, index: u64, took_ms: u64) -> EvaluatedQuery {
     let result = Ok((Bytes::from_static(reply.as_bytes()), LogIndex(index)));
-    EvaluatedQuery { result, is_for_all: true, took: Duration::from_millis(took_ms), parts: Vec::new() }
+    EvaluatedQuery {
+        result,
+        is_for_all: true,
+        is_timeless: true,
+        took: Duration::from_millis(took_ms),
+        parts: Vec::new(),
+    }
 }
 
 /// Returns the next result of a watcher, if it is available.
@@ -334,4 +340,23 @@ fn query_with_too_many_parts_depends_on_every_entry() {
     node.publish(&[query("all")], false, vec![reply_of_parts("", 1, &parts)], now);
     assert_eq!(node.0.queries().bytes, query_bytes(&query("all")));
     assert_eq!(node.after(part(0), 2), update(&[query("all")]));
+}
+
+#[test]
+fn time_outdates_only_queries_that_may_read_it() {
+    let (node, now) = node();
+    let queries = ["clock", "timeless", "parts"].map(query);
+    let [clock, _timeless, _parts] = queries.clone().map(|query| node.watch(query, 2));
+    let unmarked = |parts| EvaluatedQuery { is_timeless: false, parts, ..reply("7", 2, 0) };
+    let results = vec![unmarked(Vec::new()), reply("7", 2, 0), unmarked(vec![StatePart(1)])];
+    node.publish(&node.introduce(2, now), false, results, now);
+    assert!(node.0.queries().depends_on_time());
+    assert!(!node.0.queries().may_read_time(&Group { queries: queries[1..].to_vec(), is_update: true }));
+
+    node.0.queries().outdate_time();
+    assert_eq!(node.next(2, now + INTERVAL_MIN), update(&queries[..1]));
+    assert_eq!(next(&mut node.watch(query("clock"), 2)), None, "a new watcher gets no result with an old time");
+    node.publish(&queries[..1], true, vec![unmarked(Vec::new())], now);
+    drop(clock);
+    assert!(!node.0.queries().depends_on_time());
 }

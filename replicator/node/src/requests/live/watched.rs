@@ -51,6 +51,8 @@ pub(super) struct Watched {
     pub(super) due: Instant,
     /// The parts that the latest evaluation has named.
     parts: Vec<StatePart>,
+    /// Whether the latest result may change as time passes. True until the first evaluation.
+    pub(super) may_read_time: bool,
 }
 
 /// Returns the memory of a query without its result, in bytes.
@@ -69,6 +71,7 @@ impl Watched {
             is_awaited: false,
             due: Instant::now(),
             parts: Vec::new(),
+            may_read_time: true,
         }
     }
 
@@ -90,13 +93,19 @@ impl Watched {
         } else {
             self.query.session.map(|_| Dependency::SessionEnd)
         };
-        self.parts.iter().copied().map(Dependency::Part).chain(general)
+        self.parts
+            .iter()
+            .copied()
+            .map(Dependency::Part)
+            .chain(general)
+            .chain(self.may_read_time.then_some(Dependency::Time))
     }
 
     /// Passes a result to the new watchers that wait for one. An update also goes to the other watchers, unless they
     /// know the reply. The machine had applied at least the entries up to `applied`.
     pub(super) fn publish(&mut self, evaluated: EvaluatedQuery, applied: LogIndex, is_update: bool, now: Instant) {
-        let EvaluatedQuery { result, is_for_all, took, parts, .. } = evaluated;
+        let EvaluatedQuery { result, is_for_all, is_timeless, took, parts } = evaluated;
+        self.may_read_time = !is_timeless && parts.is_empty();
         self.parts = if result.is_ok() && parts.len() <= PARTS_MAX { parts } else { Vec::new() };
         let (reply, index) = match result {
             Ok((reply, index)) => (Ok(reply), index),

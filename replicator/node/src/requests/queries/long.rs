@@ -56,19 +56,36 @@ impl LongQueries {
 }
 
 impl Requests {
-    /// Answers a query that has turned out to be long.
-    pub(super) async fn answer_long(&self, read: QueryRequest, deadline: Instant) -> EvaluatedQuery {
+    /// Answers a query that has turned out to be long. If it `may_read_time`, the time is advanced first, which costs
+    /// less than a second evaluation.
+    pub(super) async fn answer_long(
+        &self,
+        read: QueryRequest,
+        may_read_time: bool,
+        deadline: Instant,
+    ) -> EvaluatedQuery {
         let began = Instant::now();
-        let answered = self.run_long(read, deadline).await;
+        let answered = self.run_long(read, may_read_time, deadline).await;
         answered.unwrap_or_else(|error| EvaluatedQuery::failed(error, began.elapsed()))
     }
 
-    async fn run_long(&self, read: QueryRequest, deadline: Instant) -> Result<EvaluatedQuery, NodeError> {
+    async fn run_long(
+        &self,
+        read: QueryRequest,
+        may_read_time: bool,
+        deadline: Instant,
+    ) -> Result<EvaluatedQuery, NodeError> {
         let not_ready = |reason: &str| NodeError::NotReady(reason.into());
         let admitted = timeout_at(deadline.into(), self.long_queries.admit()).await.ok().flatten();
         let permit =
             admitted.ok_or_else(|| not_ready("too many long queries are running; try again, or another node"))?;
-        let detached = timeout_at(deadline.into(), self.applier.detach_query(read)).await.ok().flatten();
+        let time = if may_read_time {
+            self.advance_query_time(deadline).await
+        } else {
+            self.query_time(self.clocks.estimate())
+        };
+        let detached =
+            timeout_at(deadline.into(), self.applier.detach_query(read, time.earliest_us)).await.ok().flatten();
         let (query, origin) = detached.ok_or_else(|| self.why_no_answer())??;
 
         let (finish, finished) = oneshot::channel::<(_, Duration)>();

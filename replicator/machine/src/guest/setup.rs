@@ -1,0 +1,30 @@
+//! Gives a new instance the time and the seed of the log entry that creates it (`docs/reference/guest-abi.md`).
+//!
+//! `rsm_init` and the calls of a restore have no header, so the host writes both to the address in the export
+//! `rsm_setup`. A module that needs them and doesn't find them there must fail.
+
+use replicator_types::Seed;
+
+use super::Guest;
+
+/// The feature level from which on the new instance of a swap gets its [`Setup`].
+pub(crate) const SETUP_LEVEL: u8 = 6;
+
+/// The time and the seed for the initialisation and the restore of an instance.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Setup {
+    pub(crate) time_us: i64,
+    pub(crate) seed: Seed,
+}
+
+impl Guest {
+    /// Writes `setup` to an instance that isn't initialized yet. Returns false if the module has no place for it.
+    pub(crate) fn put_setup(&mut self, setup: Setup) -> bool {
+        let bytes = [&1_u64.to_le_bytes()[..], &setup.time_us.to_le_bytes(), &setup.seed.0].concat();
+        let place = self.instance.address("rsm_setup").map(|start| start..start + bytes.len());
+        let Some(place) = place.filter(|place| place.end <= self.memory().len()) else { return false };
+        self.marks().mark(place.clone());
+        self.memory_mut()[place].copy_from_slice(&bytes);
+        true
+    }
+}
