@@ -1,7 +1,7 @@
 //! A request or a query that is sent to all replicas, so that their answers can be compared.
 
 use bytes::Bytes;
-use replicator_proto::replicator::v1::Consistency;
+use replicator_proto::replicator::v1::{Consistency, QueryResponse};
 
 use super::{Ballot, Vote, ask_all, count, is_outcome};
 use crate::{
@@ -81,7 +81,16 @@ impl Client {
             let query = query.clone();
             async move { service(channel).query(query).await }
         };
-        let ballots = ask_all(self, after(self.deadline()), None, ask).await;
+        let deadline = after(self.deadline());
+        let mut ballots = ask_all(self, deadline, None, &ask).await;
+        // In an idle cluster, the query itself makes each replica advance the log's time.
+        if has_answers_of_different_states(&ballots) {
+            let again = ask_all(self, deadline, None, &ask).await;
+            let answered = |ballots: &[Ballot<_>]| ballots.iter().filter(|ballot| ballot.is_answered()).count();
+            if answered(&again) >= answered(&ballots) {
+                ballots = again;
+            }
+        }
         let Some((verdict, winner)) = count(&ballots) else {
             return Err(unanswered(&ballots));
         };
@@ -96,6 +105,12 @@ impl Client {
             answer => Ok(Vote { answer, verdict, ballots }),
         }
     }
+}
+
+/// Whether the responses differ, and the replicas' log indexes can explain that.
+fn has_answers_of_different_states(ballots: &[Ballot<QueryResponse>]) -> bool {
+    let answers = || ballots.iter().filter_map(|ballot| ballot.answer.as_ref().ok());
+    answers().any(|one| answers().any(|other| one.log_index != other.log_index && one.response != other.response))
 }
 
 /// The error for a vote without a result, from the replicas that did not answer: an unknown outcome, if the request may

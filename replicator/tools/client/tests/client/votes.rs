@@ -37,6 +37,14 @@ async fn unanimous_vote_executes_the_request_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn query_is_repeated_if_replicas_have_answered_from_different_states() {
+    let cluster = cluster().await;
+    cluster.state().lags_once = true;
+    let vote = cluster.client().query_vote("q", Consistency::Linearizable, None).await.unwrap();
+    assert_eq!((vote.verdict.to_string(), cluster.state().queries.len()), ("AGREED 3/3".into(), 6));
+}
+
+#[tokio::test(start_paused = true)]
 async fn wrong_replica_is_outvoted() {
     let cluster = cluster().await;
     cluster.state().wrong.insert(0, " wrongly");

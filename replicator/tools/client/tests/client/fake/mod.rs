@@ -90,6 +90,8 @@ pub(crate) struct State {
     pub(crate) messages: Vec<usize>,
     /// Whether results in streams omit the session. Nodes may do that for the session of the first request.
     pub(crate) anonymous: bool,
+    /// Whether the next query gets another response, from the state before the last entry.
+    pub(crate) lags_once: bool,
     /// Text that a faulty node appends to each response, by node.
     pub(crate) wrong: HashMap<usize, &'static str>,
     /// Nodes that refuse every request.
@@ -299,6 +301,9 @@ impl State {
         let wrong = self.wrong.get(&node).copied().unwrap_or_default();
         let response = [&query.request[..], wrong.as_bytes()].concat().into();
         let (log_index, node_id) = (100 + self.log.len() as u64, format!("n{node}"));
+        if std::mem::take(&mut self.lags_once) {
+            return pb::QueryResponse { response: "old".into(), log_index: log_index - 1, node_id, lineage: LINEAGE };
+        }
         pb::QueryResponse { response, log_index, node_id, lineage: LINEAGE }
     }
 
