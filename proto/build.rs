@@ -20,8 +20,9 @@ const HEX: [&str; 12] = [
     "state_digest",
 ];
 /// Serde attributes of fields that the command line prints in JSON under another name, in another form, or not at all.
-const SHOWN: [(&str, &str); 7] = [
+const SHOWN: [(&str, &str); 8] = [
     ("ActivateModuleResponse.description", "rename = \"module\""),
+    ("Change.outcome", "serialize_with = \"crate::json::change_outcome\""),
     ("Module.description", "rename = \"module\""),
     ("NodeModule.state", "serialize_with = \"crate::json::module_state\""),
     ("StatusResponse.module_description", "rename = \"module\""),

@@ -67,7 +67,7 @@ mod cursor {
 mod json {
     use serde::Serializer;
 
-    use super::replicator::v1::{ModuleState, NodeState};
+    use super::replicator::v1::{ChangeOutcome, ModuleState, NodeState};
 
     pub(super) fn hex<S: Serializer>(value: &impl std::fmt::LowerHex, out: S) -> Result<S::Ok, S::Error> {
         out.collect_str(&format_args!("{value:016x}"))
@@ -79,6 +79,11 @@ mod json {
 
     pub(super) fn module_state<S: Serializer>(state: &i32, out: S) -> Result<S::Ok, S::Error> {
         out.serialize_str(&ModuleState::try_from(*state).unwrap_or_default().word())
+    }
+
+    pub(super) fn change_outcome<S: Serializer>(outcome: &i32, out: S) -> Result<S::Ok, S::Error> {
+        let name = ChangeOutcome::try_from(*outcome).unwrap_or_default().as_str_name();
+        out.serialize_str(&name.trim_start_matches("CHANGE_OUTCOME_").to_lowercase())
     }
 
     impl NodeState {

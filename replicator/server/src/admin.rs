@@ -485,7 +485,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<pb::ListChangesResponse>, Status> {
         let listed = self.node.changes.list().await.map_err(|error| Status::internal(error.to_string()))?;
         let changes = listed.into_iter().map(operator_change::message).collect();
-        Ok(Response::new(pb::ListChangesResponse { changes }))
+        Ok(Response::new(pb::ListChangesResponse { changes, dropped: Vec::new() }))
     }
 
     async fn remove_node(

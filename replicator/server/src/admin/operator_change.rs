@@ -98,7 +98,7 @@ pub(super) fn describe_request(user: &User, request: &[u8]) -> String {
 }
 
 pub(super) fn message(RecordedChange { time_us, epoch, node, user, what }: RecordedChange) -> pb::Change {
-    pb::Change { time_us, node_id: node, user, change: what, epoch }
+    pb::Change { time_us, node_id: node, user, change: what, epoch, ..pb::Change::default() }
 }
 
 #[cfg(test)]

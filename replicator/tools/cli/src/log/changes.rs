@@ -27,7 +27,7 @@ pub(super) async fn run(cluster: &ClusterArgs) -> Result<(), Failure> {
     let changes = merge(recorded);
     cluster.print(json!({ "changes": changes }), || {
         let mut table = output::table(&["time", "who", "node", "change"]);
-        for Change { time_us, node_id, user, change, epoch } in &changes {
+        for Change { time_us, node_id, user, change, epoch, .. } in &changes {
             let (who, change) = match epoch {
                 0 => (user.as_str(), change.clone()),
                 epoch => ("election", format!("{change} in epoch {epoch}")),
@@ -65,8 +65,8 @@ mod tests {
             time_us,
             node_id: node.into(),
             user: user.into(),
-            change: String::new(),
             epoch,
+            ..Change::default()
         };
         let (n1, n2) = ([change(1, "n1", "", 1), change(5, "n1", "ann", 0)], [change(2, "n1", "", 1)]);
         let n3 = [change(3, "n3", "ann", 0), change(4, "n1", "", 2), change(5, "n3", "ann", 0)];
