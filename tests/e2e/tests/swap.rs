@@ -222,10 +222,12 @@ fn failed_activation_keeps_the_active_module_and_says_why() {
             let cluster = cluster_with(s, mode, "", &["--restore-fuel", "50000000"]).await?;
             let loads = Load::several(&cluster, 2).await?;
             let v1 = active(&cluster).await?;
+            // The budget also grows with the memory. These instructions cost fuel, but compile to nothing.
+            let endless = format!("(loop $l {} (br $l)) (i32.const 0)", "(drop (i32.const 0))".repeat(200));
             let bad = [
                 ("traps", "app=counter version=9 schema=2 accepts_from=1,2", "unreachable", "rsm_restore"),
                 ("says-no", "app=counter version=9 schema=2 accepts_from=1,2", "(i32.const 7)", "code 7"),
-                ("loops", "app=counter version=9 schema=2 accepts_from=1,2", "(loop $l (br $l)) (i32.const 0)", "fuel"),
+                ("loops", "app=counter version=9 schema=2 accepts_from=1,2", endless.as_str(), "fuel"),
                 ("other-app", "app=other version=9 schema=1 accepts_from=1", "(i32.const 0)", "app"),
                 ("wrong-schema", "app=counter version=9 schema=7 accepts_from=6,7", "(i32.const 0)", "schema"),
             ];
