@@ -57,7 +57,7 @@ pub use self::{
         AppliedState, LATENCY_BOUNDS_US, LONG_EXECUTION, LatencyHistogram, LongExecution, PushTarget, QueryAnswer,
         QueryRequest, RequestMetrics, Subscription, SubscriptionEvent,
     },
-    changes::Changes,
+    changes::{BegunCall, CallKind, Changes, OperatorCall},
     error::{EnvelopeError, NodeError},
     fetches::FetchQueue,
     folder::StartError,

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use replicator_environment::{ClientMemory, Environment};
+use replicator_machine::Erasure;
 use replicator_replication::{
     Strategy,
     chain::{self, Chain},
@@ -16,6 +17,7 @@ use replicator_replication::{
 use replicator_storage::{Log as _, NodeDir};
 use replicator_types::{ClusterId, Lineage, LogIndex};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio_stream::wrappers::WatchStream;
 
 use crate::{
     Node,
@@ -143,7 +145,7 @@ pub(crate) async fn start(
     }
     tokio::spawn(forward_pushes(replica, addresses, pushed));
     let (foundings, founded) = mpsc::channel(1);
-    let changes = Changes::new(&folder, identity.config.name.as_str(), environment.clock.clone());
+    let changes = start_recording(dir, &identity.config, &applier, &environment);
     let node = Arc::new(Node {
         environment,
         group,
@@ -167,6 +169,24 @@ pub(crate) async fn start(
         }
     });
     Ok(node)
+}
+
+/// Opens the records of operators' changes, and lets them follow the erasures that the node applies.
+fn start_recording(
+    dir: NodeDir,
+    config: &NodeConfig,
+    applier: &ApplyHandle,
+    environment: &Environment,
+) -> Arc<Changes> {
+    // A witness learns of no erasure, so its records never get users' data.
+    let of_witness = config.witness.then_some(Erasure { index: LogIndex(u64::MAX), time_us: i64::MAX });
+    let state = applier.state.clone();
+    let changes = Changes::new(dir, config.name.as_str(), environment.clock.clone(), move || {
+        let state = state.borrow();
+        (state.index().unwrap_or_default(), of_witness.unwrap_or(state.last_erasure))
+    });
+    tokio::spawn(changes.clone().follow_erasures(WatchStream::new(applier.slow_state.clone())));
+    changes
 }
 
 /// Returns the cluster that this disk belongs to. A disk without log entries and without a vote has made no promise, so

@@ -1,5 +1,6 @@
 //! `AdminService`: the API of operators' tools.
 
+mod change_list;
 mod limits;
 mod operator_change;
 
@@ -10,11 +11,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, future::BoxFuture, stream};
 use replicator_environment::{ConnectionSlots, SlotHolder};
 use replicator_machine::{Limits, LogOut};
 use replicator_node::{
-    ActivateError, ActivationResult, ClusterSettings, EraseError, Node, ReadLogError, SetLimitsError, UpgradeError,
+    ActivateError, ActivationResult, AdmissionError, ClusterSettings, EraseError, FoundingError, Node, ReadLogError,
+    SetLimitsError, UpgradeError,
 };
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
 use replicator_replication::{ChangeError, Member, ReplicaRole};
@@ -24,7 +26,7 @@ use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, User};
 use replicator_web::fetches::ListedFetch;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::operator_change::OperatorChange;
+use self::operator_change::{OperatorChange, call, call_about, request_as};
 use super::{
     Answers, Fetches, admission, deadline, errors, grpc_timeout, http::Sessions, metrics::MetricsHistory, micros,
     millis, modules, query, status,
@@ -119,24 +121,22 @@ fn founding_limits(given: Option<pb::Limits>) -> Limits {
 }
 
 impl AdminApi {
-    /// Describes a change that this node begins to carry out for an operator, with a verb first.
-    fn change<T>(&self, request: &Request<T>, what: impl Into<String>) -> OperatorChange {
-        OperatorChange::begin(&self.node, request, what)
+    /// Records a change of the cluster that this node begins to carry out for an operator, with a verb first.
+    fn change<T>(&self, request: &Request<T>, what: impl Into<String>) -> BoxFuture<'_, OperatorChange> {
+        Box::pin(OperatorChange::begin(&self.node, call(request, ChangeList::Cluster, what)))
     }
 
     /// Records an activation, and converts its result to the response for the operator.
     async fn end_activation(
         &self,
-        mut change: OperatorChange,
+        change: OperatorChange,
         activated: Result<ActivationResult, ActivateError>,
     ) -> Result<Response<pb::ActivateModuleResponse>, Status> {
         let response = modules::activation_response(&self.node, activated);
-        match response.as_ref().map(Response::get_ref) {
-            Ok(activated) if activated.already => change.cancel(),
-            Ok(pb::ActivateModuleResponse { sha256, description, .. }) => {
-                change.describe(format!("activate module {} ({description})", short(sha256)));
-            }
-            Err(_) => {}
+        if let Ok(activated) = response.as_ref().map(Response::get_ref) {
+            let pb::ActivateModuleResponse { sha256, description, already, .. } = activated;
+            let remark = if *already { ", which was active already" } else { "" };
+            change.describe(format!("activate module {} ({description}){remark}", short(sha256)));
         }
         change.end(response).await
     }
@@ -195,7 +195,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<Streaming<pb::UploadModuleRequest>>,
     ) -> Result<Response<pb::UploadModuleResponse>, Status> {
-        let mut change = self.change(&request, "upload a module");
+        let change = self.change(&request, "upload a module").await;
         let uploaded = modules::upload(&self.node, request).await;
         if let Ok(uploaded) = &uploaded {
             let pb::UploadModuleResponse { sha256, description } = uploaded.get_ref();
@@ -219,7 +219,7 @@ impl AdminService for AdminApi {
         let deadline = deadline(&request);
         let module = modules::hash(&request.get_ref().sha256, "sha256")?;
         let expected = modules::hash_if_any(&request.get_ref().expected_sha256, "expected_sha256")?;
-        let change = self.change(&request, format!("activate module {}", short(&module.0)));
+        let change = self.change(&request, format!("activate module {}", short(&module.0))).await;
         self.end_activation(change, self.node.modules.activate(module, expected, deadline).await).await
     }
 
@@ -229,7 +229,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<pb::ActivateModuleResponse>, Status> {
         let deadline = deadline(&request);
         let expected = modules::hash_if_any(&request.get_ref().expected_sha256, "expected_sha256")?;
-        let change = self.change(&request, "activate the module before");
+        let change = self.change(&request, "activate the module before").await;
         self.end_activation(change, self.node.modules.roll_back(expected, deadline).await).await
     }
 
@@ -238,7 +238,7 @@ impl AdminService for AdminApi {
         request: Request<pb::RemoveModuleRequest>,
     ) -> Result<Response<pb::RemoveModuleResponse>, Status> {
         let module = modules::hash(&request.get_ref().sha256, "sha256")?;
-        let change = self.change(&request, format!("remove module {}", short(&module.0)));
+        let change = self.change(&request, format!("remove module {}", short(&module.0))).await;
         let removed = self.node.modules.remove(module).await;
         let existed = change.end(removed.map_err(|error| errors::of_removal(&self.node, error))).await?;
         Ok(Response::new(pb::RemoveModuleResponse { existed }))
@@ -249,7 +249,7 @@ impl AdminService for AdminApi {
         request: Request<pb::UpgradeEngineRequest>,
     ) -> Result<Response<pb::UpgradeEngineResponse>, Status> {
         let deadline = deadline(&request);
-        let change = self.change(&request, format!("change the engine to {}", request.get_ref().to_engine));
+        let change = self.change(&request, format!("change the engine to {}", request.get_ref().to_engine)).await;
         let pb::UpgradeEngineRequest { from_engine, to_engine } = request.into_inner();
         let index = self.node.requests.upgrade_engine(from_engine, to_engine, deadline).await;
         let index = index.map_err(|error| match error {
@@ -266,7 +266,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<pb::HoldUpgradeResponse>, Status> {
         let hold = request.get_ref().hold;
         if hold != self.node.status().upgrade_held {
-            let change = self.change(&request, if hold { "hold the upgrade" } else { "finish the upgrade" });
+            let change = self.change(&request, if hold { "hold the upgrade" } else { "finish the upgrade" }).await;
             let stored = self.node.modules.hold_upgrade(hold).await;
             change.end(stored.map_err(|error| Status::internal(error.to_string()))).await?;
         }
@@ -289,9 +289,9 @@ impl AdminService for AdminApi {
     ) -> Result<Response<pb::SetLimitsResponse>, Status> {
         let deadline = deadline(&request);
         let given = &request.get_ref().limits;
-        let changes = limits::changes(given.clone()).map_err(invalid_argument)?;
-        let named = given.iter().map(|limit| format!("{} {}", limit.name, limit.value));
-        let change = self.change(&request, format!("set limits: {}", named.collect::<Vec<_>>().join(", ")));
+        let named = given.iter().map(|limit| format!("{} {}", limit.name, limit.value)).collect::<Vec<_>>();
+        let change = self.change(&request, format!("set limits: {}", named.join(", "))).await;
+        let (change, changes) = change.check(limits::changes(given.clone()).map_err(invalid_argument)).await?;
         let set = self.node.modules.set_limits(changes, deadline).await;
         let index = set.map_err(|error| match error {
             SetLimitsError::Node(error) => errors::error_with_details(&self.node, error).into(),
@@ -301,7 +301,7 @@ impl AdminService for AdminApi {
     }
 
     async fn erase(&self, request: Request<pb::EraseRequest>) -> Result<Response<pb::EraseResponse>, Status> {
-        let change = self.change(&request, "erase deleted data");
+        let change = self.change(&request, "erase deleted data").await;
         let index = self.node.modules.erase(deadline(&request)).await.map_err(|error| match error {
             EraseError::Node(error) => errors::error_with_details(&self.node, error).into(),
             error => refused(error),
@@ -319,7 +319,8 @@ impl AdminService for AdminApi {
             return Err(invalid_argument(why));
         }
         let user = User::try_from(name).map_err(|error| invalid_argument(error.to_string()))?;
-        let change = self.change(&request, format!("log out {user}"));
+        let change =
+            OperatorChange::begin(&self.node, call_about(&request, ChangeList::Requests, "log out", &user)).await;
         let ended = self.node.requests.log_out(LogOut::AllOf(user), deadline).await;
         let ended = ended.map_err(|error| errors::error_with_details(&self.node, error));
         Ok(Response::new(pb::EndLoginsResponse { ended: change.end(ended).await? }))
@@ -348,10 +349,10 @@ impl AdminService for AdminApi {
     ) -> Result<Response<pb::GiveUpFetchResponse>, Status> {
         let id = FetchId::try_from(&request.get_ref().fetch_id[..]);
         let id = id.map_err(|_| invalid_argument("fetch_id must have 16 bytes"))?;
-        let mut change = self.change(&request, format!("give up the request {id} of the module"));
+        let change = self.change(&request, format!("give up the request {id} of the module")).await;
         let given_up = self.fetches.give_up(id).await;
         if matches!(given_up, Ok(false)) {
-            change.cancel();
+            change.describe(format!("give up the request {id} of the module, which wasn't pending"));
         }
         let given_up = given_up.map_err(|error| errors::error_with_details(&self.node, error));
         Ok(Response::new(pb::GiveUpFetchResponse { given_up: change.end(given_up).await? }))
@@ -371,8 +372,12 @@ impl AdminService for AdminApi {
             limits: founding_limits(given.limits),
         };
         let names: Vec<&str> = founding.members.iter().map(|member| member.node.as_str()).collect();
-        let change = self.change(&request, format!("create the cluster of {}", names.join(", ")));
-        let index = change.end(self.node.found_cluster(founding).await.map_err(refused)).await?;
+        let change = self.change(&request, format!("create the cluster of {}", names.join(", "))).await;
+        let index = match self.node.found_cluster(founding).await {
+            // The first entry may still be committed, so the outcome stays unknown.
+            Err(error @ (FoundingError::Incomplete(_) | FoundingError::Stopping)) => return Err(refused(error)),
+            founded => change.end(founded.map_err(refused)).await?,
+        };
         Ok(Response::new(pb::BootstrapResponse { log_index: index.0 }))
     }
 
@@ -380,7 +385,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<pb::TakeSnapshotRequest>,
     ) -> Result<Response<pb::TakeSnapshotResponse>, Status> {
-        let change = self.change(&request, "take an image of the state");
+        let change =
+            OperatorChange::begin(&self.node, call(&request, ChangeList::Snapshots, "take an image of the state"))
+                .await;
         let taken = change.end(self.node.take_image().await.map_err(refused)).await?;
         Ok(Response::new(pb::TakeSnapshotResponse {
             log_index: taken.position.index.0,
@@ -399,7 +406,7 @@ impl AdminService for AdminApi {
         request: Request<pb::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         let Node { images, requests, .. } = &*self.node;
-        let change = self.change(&request, "save a snapshot");
+        let change = OperatorChange::begin(&self.node, call(&request, ChangeList::Snapshots, "save a snapshot")).await;
         let pb::SaveSnapshotRequest { newest, oldest, latest_log_index, latest_time_us } = request.into_inner();
         let is_old_enough =
             |index: LogIndex, time_us| Some(index.0) <= latest_log_index || Some(time_us) <= latest_time_us;
@@ -407,18 +414,22 @@ impl AdminService for AdminApi {
             true => images.save_older(requests, self.node.config().mode, is_old_enough).await,
             false => images.save(requests, self.node.config().mode, newest).await,
         };
-        let (saving, up_to_date) = change.end(saved.map_err(refused)).await?;
+        let (change, (saving, up_to_date)) = change.check(saved.map_err(refused)).await?;
         let first = pb::SaveSnapshotResponse {
             total_bytes: saving.bytes,
             log_index: saving.manifest.position().index.0,
             up_to_date,
             ..pb::SaveSnapshotResponse::default()
         };
-        let pieces = stream::try_unfold(saving, async |mut saving| {
+        let pieces = stream::try_unfold((saving, Some(change)), async |(mut saving, mut change)| {
             let piece = saving.next().await.map_err(|error| Status::internal(error.to_string()))?;
+            let is_last = piece.as_ref().is_none_or(|piece| piece.offset + piece.bytes.len() as u64 >= saving.bytes);
+            if let Some(change) = change.take_if(|_| is_last) {
+                change.end(Ok::<_, Status>(())).await?;
+            }
             Ok(piece.map(|ImagePiece { offset, bytes, checksum }| {
                 let piece = pb::SaveSnapshotResponse { offset, piece: bytes, checksum, ..Default::default() };
-                (piece, saving)
+                (piece, (saving, change))
             }))
         });
         Ok(Response::new(Box::pin(stream::iter([Ok(first)]).chain(pieces))))
@@ -436,10 +447,10 @@ impl AdminService for AdminApi {
 
     async fn query_as(&self, request: Request<pb::QueryAsRequest>) -> Result<Response<pb::QueryAsResponse>, Status> {
         let deadline = long_deadline(&request);
-        let operator = operator_change::operator(&request);
-        let pb::QueryAsRequest { user, request } = request.into_inner();
-        let user = User::try_from(user).map_err(|error| invalid_argument(error.to_string()))?;
-        self.node.changes.record_query(&operator, user.as_str()).await;
+        let user = User::try_from(request.get_ref().user.clone());
+        let user = user.map_err(|error| invalid_argument(error.to_string()))?;
+        self.node.changes.record_query(call_about(&request, ChangeList::Queries, "send queries as", &user)).await;
+        let request = request.into_inner().request;
         let query = pb::QueryRequest { request, ..pb::QueryRequest::default() };
         let pb::QueryResponse { response, log_index, node_id, .. } =
             query::query(&self.node, Some(user), query, deadline).await?;
@@ -453,10 +464,9 @@ impl AdminService for AdminApi {
         let time_max = long_deadline(&request).saturating_duration_since(Instant::now());
         let user = User::try_from(request.get_ref().user.clone());
         let user = user.map_err(|error| invalid_argument(error.to_string()))?;
-        let what = operator_change::describe_request(&user, &request.get_ref().request);
-        let change = self.change(&request, what).in_list(ChangeList::Requests);
+        let change = OperatorChange::begin(&self.node, request_as(&request, &user)).await;
         let executed = self.sessions.execute_as(user, request.into_inner().request, time_max).await;
-        let pb::ExecuteResponse { response, log_index, node_id, .. } = change.end(executed).await?;
+        let pb::ExecuteResponse { response, log_index, node_id, .. } = change.end_request(executed).await?;
         Ok(Response::new(pb::ExecuteAsResponse { response, log_index, node_id }))
     }
 
@@ -483,9 +493,7 @@ impl AdminService for AdminApi {
         &self,
         _: Request<pb::ListChangesRequest>,
     ) -> Result<Response<pb::ListChangesResponse>, Status> {
-        let listed = self.node.changes.list().await.map_err(|error| Status::internal(error.to_string()))?;
-        let changes = listed.into_iter().map(operator_change::message).collect();
-        Ok(Response::new(pb::ListChangesResponse { changes, dropped: Vec::new() }))
+        change_list::list(&self.node).await.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
 
     async fn remove_node(
@@ -494,11 +502,12 @@ impl AdminService for AdminApi {
     ) -> Result<Response<pb::RemoveNodeResponse>, Status> {
         let name = &request.get_ref().node_id;
         let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
-        let disk = find_member(name, "member", running.strategy.view().borrow().members.iter())?;
-        let change = self.change(&request, format!("remove {name}"));
+        let disk = find_member(name, "member", running.strategy.view().borrow().members.iter());
+        let change = self.change(&request, format!("remove {name}")).await;
+        let (change, disk) = change.check(disk).await?;
         let removed = running.strategy.remove(disk).await;
         if let Err(error @ (ChangeError::TimedOut | ChangeError::Stopping)) = removed {
-            return Err(refused(error)); // The group may still remove the node, so the change is recorded.
+            return Err(refused(error)); // The group may still remove the node, so the outcome stays unknown.
         }
         change.end(removed.map_err(refused)).await?;
         Ok(Response::new(pb::RemoveNodeResponse {}))
@@ -509,8 +518,12 @@ impl AdminService for AdminApi {
         if node.node_id.is_empty() || node.disk_id == 0 || node.peer_address.is_empty() {
             return Err(invalid_argument("node lacks its name, its disk or its peer address"));
         }
-        let change = self.change(&request, format!("add {} at {}", node.node_id, node.client_address));
-        change.end(self.node.invite(&member(node)).await.map_err(refused)).await?;
+        let change = self.change(&request, format!("add {} at {}", node.node_id, node.client_address)).await;
+        match self.node.invite(&member(node)).await {
+            // Only the primary's answer may have been lost, so the outcome stays unknown.
+            Err(error @ AdmissionError::NoPrimary) => return Err(refused(error)),
+            invited => change.end(invited.map_err(refused)).await?,
+        }
         Ok(Response::new(pb::AddNodeResponse {}))
     }
 
@@ -528,20 +541,21 @@ impl AdminService for AdminApi {
             let primary = now.primary().map_or_else(|| "unknown".to_owned(), at);
             return Err(Status::failed_precondition(format!("this node isn't the primary; ask it: {primary}")));
         }
-        let target = find_member(&name, "voter", now.members.iter().filter(|member| member.voter && !member.witness))?;
-        if now.primary == Some(target) {
+        let target = find_member(&name, "voter", now.members.iter().filter(|member| member.voter && !member.witness));
+        if target.as_ref().is_ok_and(|target| now.primary == Some(*target)) {
             return Ok(Response::new(pb::TransferPrimaryResponse { primary_node_id: name }));
         }
         let refused = |why| Status::unavailable(format!("can't make {name} the primary: {why}"));
-        let change = self.change(&request, format!("make {name} the primary"));
-        change.end(running.strategy.transfer(target).await.map_err(refused)).await?;
-        let moved = view.wait_for(|view| view.primary == Some(target));
+        let change = self.change(&request, format!("make {name} the primary")).await;
+        let (change, target) = change.check(target).await?;
+        let (change, _) = change.check(running.strategy.transfer(target).await.map_err(refused)).await?;
+        let moved = async { view.wait_for(|view| view.primary == Some(target)).await.is_ok() };
         let within = deadline.saturating_duration_since(Instant::now()).min(Duration::from_secs(5));
         match tokio::time::timeout(within, moved).await {
-            Ok(Ok(view)) => {
-                let primary_node_id = view.primary().map(|primary| primary.node.clone()).unwrap_or_default();
-                Ok(Response::new(pb::TransferPrimaryResponse { primary_node_id }))
+            Ok(true) => {
+                change.end(Ok::<_, Status>(Response::new(pb::TransferPrimaryResponse { primary_node_id: name }))).await
             }
+            // The other node may still take over, so the outcome stays unknown.
             _ => Err(Status::unavailable(format!(
                 "{name} did not take over in time; `replicator status` shows the primary"
             ))),

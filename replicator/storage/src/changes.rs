@@ -1,123 +1,151 @@
 //! Lists changes of the cluster: what operators have changed through this node, and the primaries that it has seen. The
-//! list is for people. The node itself never uses it.
+//! lists are for people. The node itself never uses them.
+//!
+//! A record is updated by appending it again. Each append begins with a line feed, so that it can't continue a torn
+//! line. Only a file whose oldest records were dropped begins without one, as in all releases.
+
+mod record;
 
 use std::{
+    collections::BTreeMap,
     fs::OpenOptions,
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
 };
 
+use replicator_types::LogIndex;
+
+use self::record::LINE_BYTES_MAX;
+pub use self::record::RecordedChange;
 use crate::{NodeDir, StorageError, atomic_file, node_dir::FileKind};
 
 /// How many changes each list keeps.
 const LISTED_MAX: usize = 1_000;
-/// Maximum length of a line in the file, in bytes. The end of a longer one is cut off.
-const LINE_BYTES_MAX: usize = 1_000;
 /// At this size the file is replaced by one with the listed changes only.
 const FILE_BYTES_MAX: u64 = 2 * (LISTED_MAX * LINE_BYTES_MAX) as u64;
 
 /// A list of changes. Each has a file and a limit of its own, so that frequent records don't push out rare ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeList {
-    /// Operators' changes of the cluster itself, and elections.
+    /// Operators' changes of the cluster itself.
     Cluster,
-    /// Requests that operators have sent as users.
+    Elections,
+    /// Images that operators have taken or saved.
+    Snapshots,
+    /// Requests of operators' tools, such as `sql` and `import`.
+    Tools,
+    /// Requests that operators have sent as users, and the users whom they have logged out.
     Requests,
     /// Queries that operators have sent as users.
     Queries,
 }
 
 impl ChangeList {
+    pub const ALL: [Self; 6] =
+        [Self::Cluster, Self::Elections, Self::Snapshots, Self::Tools, Self::Requests, Self::Queries];
+
     const fn file(self) -> &'static str {
         match self {
             Self::Cluster => "changes",
+            Self::Elections => "elections",
+            Self::Snapshots => "snapshots-taken",
+            Self::Tools => "requests-of-tools",
             Self::Requests => "requests-as-users",
             Self::Queries => "queries-as-users",
         }
     }
 }
 
-/// A change of the cluster by an operator, or an election.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecordedChange {
-    /// Time of the change, in microseconds since 1970 on this node's clock.
-    pub time_us: i64,
-    /// The term or epoch that began with the election. 0 for an operator's change.
-    pub epoch: u64,
-    /// Name of the node that carried out the change, or became the primary.
-    pub node: String,
-    /// Name of the operator. Empty for an election.
-    pub user: String,
-    /// Description of the change.
-    pub what: String,
+/// The last thousand records of a list.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct KeptChanges {
+    /// The records, oldest first.
+    pub records: Vec<RecordedChange>,
+    /// Whether older records were dropped.
+    pub is_cut: bool,
 }
 
-impl RecordedChange {
-    /// Formats the change as a line of five fields, separated by tabs.
-    fn line(&self) -> String {
-        let Self { time_us, epoch, node, user, what } = self;
-        let plain = |text: &str| text.replace(char::is_control, " ");
-        let mut line = format!("{time_us}\t{epoch}\t{}\t{}\t{}", plain(node), plain(user), plain(what));
-        line.truncate(line.floor_char_boundary(LINE_BYTES_MAX));
-        line
+impl KeptChanges {
+    fn parse(file: &[u8]) -> Self {
+        let is_cut = matches!(file.first(), Some(b'#' | b'0'..=b'9'));
+        Self::of(String::from_utf8_lossy(file).lines().filter_map(RecordedChange::parse), is_cut)
     }
 
-    /// Parses a line. None if a crash has torn it.
-    fn parse(line: &str) -> Option<Self> {
-        let mut fields = line.splitn(5, '\t');
-        let (time_us, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-        let mut text = || fields.next().map(str::to_owned);
-        Some(Self { time_us, epoch, node: text()?, user: text()?, what: text()? })
+    /// Keeps the last version of each of the last thousand records.
+    pub fn of(versions: impl Iterator<Item = RecordedChange>, is_cut: bool) -> Self {
+        let (mut records, mut places) = (Vec::new(), BTreeMap::new());
+        for record in versions {
+            let place = *places.entry((record.time_us, record.number)).or_insert(records.len());
+            match records.get_mut(place).filter(|_| record.number != 0) {
+                Some(earlier) => *earlier = record,
+                None => records.push(record),
+            }
+        }
+        let dropped = records.drain(..records.len().saturating_sub(LISTED_MAX)).count();
+        Self { records, is_cut: is_cut || dropped > 0 }
     }
+
+    fn encode(&self) -> Vec<u8> {
+        lines(&self.records).bytes().skip(self.is_cut.into()).collect()
+    }
+}
+
+fn lines(records: &[RecordedChange]) -> String {
+    records.iter().flat_map(|record| ["\n".to_owned(), record.line()]).collect()
 }
 
 impl NodeDir {
-    /// Adds a change to a list. An operator's change is durable on return. An election isn't, since an fsync could
-    /// delay the first writes after it, and the other nodes record it too.
+    /// Adds records to a list, or updates them. Operators' changes are durable on return. Elections aren't, since an
+    /// fsync could delay the first writes after them, and the other nodes record them too.
     ///
     /// # Errors
     /// If the file can't be written. This does no harm to the node.
-    pub fn record_change(&self, list: ChangeList, change: &RecordedChange) -> Result<(), StorageError> {
+    pub fn record_changes(&self, list: ChangeList, records: &[RecordedChange]) -> Result<(), StorageError> {
         let _changing = self.lock_files(FileKind::Repairs); // All these lists change rarely, so they share a lock.
-        let path = self.path().join(list.file());
+        let (path, is_durable) = (self.path().join(list.file()), list != ChangeList::Elections);
         let append = || -> io::Result<u64> {
             let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
-            // A line that a crash has torn must not continue with this one.
-            file.write_all(format!("\n{}", change.line()).as_bytes())?;
-            if change.epoch == 0 {
+            let bytes_before = file.metadata()?.len();
+            file.write_all(lines(records).as_bytes())?;
+            if is_durable {
                 file.sync_data()?;
             }
-            Ok(file.metadata()?.len())
+            Ok(bytes_before)
         };
-        let bytes = append().map_err(StorageError::io("append to", &path))?;
-        if bytes > FILE_BYTES_MAX {
-            let listed: Vec<String> = self.read_changes(list)?.iter().map(RecordedChange::line).collect();
-            atomic_file::replace(&path, listed.join("\n").as_bytes())?;
-        } else if change.epoch == 0 {
-            atomic_file::sync_dir(self.path())?; // The file may be new.
+        match append().map_err(StorageError::io("append to", &path))? {
+            0 if is_durable => atomic_file::sync_dir(self.path()),
+            FILE_BYTES_MAX.. => atomic_file::replace(&path, &self.changes(list)?.encode()),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
-    /// Returns the last thousand changes of each list, oldest first.
+    /// Reads a list.
     ///
     /// # Errors
-    /// If a file can't be read.
-    pub fn changes(&self) -> Result<Vec<RecordedChange>, StorageError> {
-        let mut changes = self.read_changes(ChangeList::Cluster)?;
-        for list in [ChangeList::Requests, ChangeList::Queries] {
-            changes.extend(self.read_changes(list)?);
-        }
-        changes.sort_by_key(|change| change.time_us);
-        Ok(changes)
+    /// If its file can't be read.
+    pub fn changes(&self, list: ChangeList) -> Result<KeptChanges, StorageError> {
+        Ok(KeptChanges::parse(&atomic_file::read(&self.path().join(list.file()))?.unwrap_or_default()))
     }
 
-    fn read_changes(&self, list: ChangeList) -> Result<Vec<RecordedChange>, StorageError> {
-        let text = atomic_file::read(&self.path().join(list.file()))?.unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let mut changes: Vec<_> = text.lines().filter_map(RecordedChange::parse).collect();
-        changes.drain(..changes.len().saturating_sub(LISTED_MAX));
-        Ok(changes)
+    /// Removes users' data from the records before the erasure at this log index and log time, durably. Lines that
+    /// aren't listed any more are removed as a whole.
+    ///
+    /// # Errors
+    /// If a file can't be read or replaced.
+    pub fn erase_changes(&self, index: LogIndex, time_us: i64) -> Result<(), StorageError> {
+        let _changing = self.lock_files(FileKind::Repairs);
+        for list in ChangeList::ALL {
+            let path = self.path().join(list.file());
+            atomic_file::remove(&atomic_file::temporary_name(&path))?; // A crash may have left a copy.
+            let file = atomic_file::read(&path)?.unwrap_or_default();
+            let mut kept = KeptChanges::parse(&file);
+            kept.records.iter_mut().for_each(|record| record.erase_before(index, time_us));
+            let erased = kept.encode();
+            if erased != file {
+                atomic_file::replace(&path, &erased)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -125,49 +153,77 @@ impl NodeDir {
 mod tests {
     use std::fs;
 
-    use super::*;
+    use super::{ChangeList::Cluster, *};
 
-    fn change(number: i64, what: &str) -> RecordedChange {
-        let (node, user) = ("n1".to_owned(), "ann".to_owned());
-        RecordedChange { time_us: number, epoch: 0, node, user, what: what.to_owned() }
+    fn change(time_us: i64, what: &str) -> RecordedChange {
+        RecordedChange { time_us, number: 1, user: "ann".into(), what: what.into(), ..RecordedChange::default() }
+    }
+
+    fn folder() -> (tempfile::TempDir, NodeDir) {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = NodeDir::open(scratch.path(), "n1").unwrap();
+        (scratch, dir)
+    }
+
+    #[test]
+    fn torn_update_leaves_the_outcome_unknown() {
+        let begun = RecordedChange { unknown: 1, ..change(1, "remove n3") };
+        let done = RecordedChange { done: 1, ..change(1, "remove n3") };
+        let (update, next) = (done.line(), change(2, "add n4\nand more").line());
+        for bytes in 0..=update.len() {
+            let file = format!("\n{}\n{}\n{next}", begun.line(), &update[..bytes]);
+            let first = if bytes == update.len() { &done } else { &begun };
+            let records = vec![first.clone(), change(2, "add n4 and more")];
+            assert_eq!(KeptChanges::parse(file.as_bytes()), KeptChanges { records, is_cut: false });
+        }
     }
 
     #[test]
     fn last_thousand_changes_are_listed_and_the_file_stays_small() {
-        let scratch = tempfile::tempdir().expect("a folder");
-        let dir = NodeDir::open(scratch.path(), "n1").expect("it opens");
-        assert_eq!(dir.changes().expect("it is read"), []);
-        let election = RecordedChange { epoch: 7, user: String::new(), ..change(1, "became the primary") };
-        dir.record_change(ChangeList::Cluster, &election).expect("it is written");
-        // A power failure has torn the last line.
-        let path = scratch.path().join(ChangeList::Cluster.file());
-        let torn = fs::read_to_string(&path).expect("a file") + "\n17\t0\tn";
-        fs::write(&path, torn).expect("a file");
-        dir.record_change(ChangeList::Cluster, &change(2, "remove n3\nand more")).expect("it is written");
-        assert_eq!(dir.changes().expect("it is read"), [election, change(2, "remove n3 and more")]);
-
-        let long = "é".repeat(LINE_BYTES_MAX);
-        let filler: Vec<String> = (3..2_100).map(|number| change(number, &long).line()).collect();
-        assert!(filler.iter().all(|line| line.len() <= LINE_BYTES_MAX));
-        fs::write(&path, filler.join("\n")).expect("a file");
-        dir.record_change(ChangeList::Cluster, &change(2_100, "last")).expect("it is written");
-        let listed = dir.changes().expect("it is read");
-        assert_eq!((listed.len(), listed[0].time_us, listed[999].what.as_str()), (1_000, 1_101, "last"));
-        assert!(fs::metadata(&path).expect("a file").len() < FILE_BYTES_MAX / 2 + 1_000);
+        let (scratch, dir) = folder();
+        assert_eq!(dir.changes(Cluster).unwrap(), KeptChanges::default());
+        let [node, user, import_id, what, data, error] = [(); 6].map(|()| "𝄞".repeat(300));
+        let long = RecordedChange { node, user, import_id, what, data, error, ..change(0, "") };
+        assert!(long.line().len() <= LINE_BYTES_MAX);
+        let filler: Vec<_> = (0..2_300).map(|time_us| RecordedChange { time_us, ..long.clone() }).collect();
+        dir.record_changes(Cluster, &filler).unwrap();
+        dir.record_changes(Cluster, &[change(2_300, "last")]).unwrap();
+        let KeptChanges { records, is_cut } = dir.changes(Cluster).unwrap();
+        assert_eq!((records.len(), records[0].time_us, &*records[999].what, is_cut), (1_000, 1_301, "last", true));
+        assert!(fs::metadata(scratch.path().join("changes")).unwrap().len() < FILE_BYTES_MAX / 2);
     }
 
     #[test]
-    fn requests_and_queries_as_users_push_out_only_their_own_kind() {
-        let scratch = tempfile::tempdir().expect("a folder");
-        let dir = NodeDir::open(scratch.path(), "n1").expect("it opens");
-        dir.record_change(ChangeList::Cluster, &change(1, "activate")).expect("it is written");
-        for (list, what) in [(ChangeList::Requests, "request"), (ChangeList::Queries, "query")] {
-            let lines: Vec<String> = (2..1_500).map(|number| change(number, what).line()).collect();
-            fs::write(scratch.path().join(list.file()), lines.join("\n")).expect("a file");
-            dir.record_change(list, &change(1_500, what)).expect("it is written");
+    fn records_push_out_only_their_own_kind_and_the_list_says_so() {
+        let (_scratch, dir) = folder();
+        let many: Vec<_> = (0..1_000).map(|time_us| change(time_us, "a")).collect();
+        for list in ChangeList::ALL {
+            dir.record_changes(list, &many).unwrap();
         }
-        let listed = dir.changes().expect("it is read");
-        assert_eq!((listed.len(), &listed[0], &listed[1]), (2_001, &change(1, "activate"), &change(501, "request")));
-        assert_eq!(listed[2_000], change(1_500, "query"));
+        dir.record_changes(ChangeList::Requests, &[change(1_000, "a")]).unwrap();
+        for _ in 0..2 {
+            for list in ChangeList::ALL {
+                let (kept, is_cut) = (dir.changes(list).unwrap(), list == ChangeList::Requests);
+                assert_eq!((kept.records.len(), kept.records[0].time_us, kept.is_cut), (1_000, is_cut.into(), is_cut));
+            }
+            dir.erase_changes(LogIndex(1), 0).unwrap();
+        }
+    }
+
+    #[test]
+    fn erasure_finds_users_data_in_the_lines_of_release_0_5() {
+        let (scratch, dir) = folder();
+        let path = scratch.path().join("changes");
+        let old = "\n1\t0\tn1\tann\tsend a request as operator:sql: {bob: 1} (it isn't known whether this happened)\
+                   \n1\t0\tn1\tann\tsend queries as account:bob\n3\t0\tn1\tann\tset limits: sessions 7\n17\t0\tbob\
+                   \n9000000000\t0\tn1\tann\tlog out openid:later";
+        fs::write(&path, old).unwrap();
+        dir.erase_changes(LogIndex(5), 10).unwrap();
+        assert!(!fs::read_to_string(&path).unwrap().contains("bob"));
+        let records = dir.changes(Cluster).unwrap().records;
+        let texts: Vec<_> = records.iter().map(|record| record.what.clone() + &record.data).collect();
+        let erased = ["send a request as operator:sql: (erased)", "send queries as account:(erased)"];
+        assert_eq!(texts, [erased, ["set limits: sessions 7", "log out openid:later"]].concat());
+        assert_eq!((&*records[0].user, records[0].time_us, records[0].unknown), ("ann", 1, 1));
     }
 }

@@ -28,7 +28,7 @@ mod stopped_node;
 mod upgrade_hold;
 mod verify;
 
-pub use changes::{ChangeList, RecordedChange};
+pub use changes::{ChangeList, KeptChanges, RecordedChange};
 pub use disk_log::{
     AnchoredEntries, DamagedLog, DiskLog, DiskLogOptions, DumpedRecord, EntriesUnavailable, EntrySource, FlushCheck,
     FlushLatency, LogDump, LogReport, OpenReport, PeerEntries, RecordKind, RepairError, SegmentReport, StoppedLog,

@@ -146,5 +146,10 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
     let found = rows(cluster, &["select count(*) from people"]).await?;
     ensure!(found == json!([[6_004]]), "{found}");
     ensure!(fs::read(&file).context("the file is gone")? == original, "the file has changed");
+
+    let listed = cluster.replicator(&["log", "changes", "-o", "json"]).await?.exits(0)?.json()?;
+    let imports = listed["changes"].as_array().context("no changes")?.iter().filter(|it| it["import_id"] != "");
+    let outcomes: Value = imports.map(|import| import["outcome"].clone()).collect();
+    ensure!(outcomes == json!(["refused", "refused", "done", "done", "refused", "done"]), "{listed}");
     Ok(())
 }

@@ -37,7 +37,10 @@ pub use self::{
     rejoining::set_folder_aside,
     restoring::{Restore, RestoreError},
 };
-use crate::folder::{GROUP_LOG, IMAGES, LOG};
+use crate::{
+    changes::record_offline,
+    folder::{GROUP_LOG, IMAGES, LOG},
+};
 
 /// Why a folder can't be recovered. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -75,6 +78,8 @@ pub struct Recovery {
     /// The description of the folder. None if an interrupted recovery will be continued.
     account: Option<FolderSummary>,
     plan: Plan,
+    /// When the folder was opened, in microseconds since 1970.
+    opened_us: i64,
 }
 
 /// The result of a recovery or a restore.
@@ -102,12 +107,13 @@ impl Recovery {
     /// If the folder is in use, damaged, not a node's, or contains nothing to continue from.
     pub fn open(path: &Path, environment: &Environment) -> Result<Self, RecoveryError> {
         let dir = NodeDir::open_for_recovery(path)?;
+        let opened_us = environment.clock.now_us();
         let meta = dir.meta();
         if let Some(begun) = &meta.recovery {
             let begun = codec::decode(begun)
                 .map_err(|source| RecoveryError::Unreadable { what: "interrupted recovery", source })?;
             return match begun {
-                PendingOperation::Recovery(plan) => Ok(Self { dir, account: None, plan }),
+                PendingOperation::Recovery(plan) => Ok(Self { dir, account: None, plan, opened_us }),
                 PendingOperation::Restore(_) | PendingOperation::RestoreWithLimits(..) => {
                     Err(RecoveryError::Refused(format!(
                         "{}: a restore of a saved snapshot was begun here and has not ended; run `replicator snapshot restore` with the same file and folder \
@@ -119,7 +125,7 @@ impl Recovery {
         }
         let found = Findings::of(&dir, &meta)?;
         let plan = Plan::make(&meta, &found, environment)?;
-        Ok(Self { dir, account: Some(FolderSummary::of(&meta, &found)), plan })
+        Ok(Self { dir, account: Some(FolderSummary::of(&meta, &found)), plan, opened_us })
     }
 
     /// Describes the folder. None if an earlier recovery will be continued.
@@ -134,7 +140,8 @@ impl Recovery {
     /// # Errors
     /// If the disk fails. Then no node can start with the folder; recover it again.
     pub fn carry_out(self) -> Result<Recovered, RecoveryError> {
-        self.run(&STEPS)?;
+        let what = "recover the cluster from this node alone".to_owned();
+        record_offline(&self.dir, self.opened_us, what, || self.run(&STEPS))?;
         Ok(self.plan.outcome(&self.dir.meta(), self.account.is_none()))
     }
 

@@ -1,81 +1,93 @@
-//! Logs and records each change of the cluster with the name of the operator who made it.
-
-use std::sync::Arc;
+//! Describes operators' calls and their results for the node's records ([`replicator_node::Changes`]).
 
 use replicator_environment::ConnectionOrigin;
-use replicator_node::Node;
+use replicator_node::{BegunCall, CallKind, Node, OperatorCall};
 use replicator_proto::replicator::v1::{self as pb, ErrorReason};
-use replicator_storage::{ChangeList, RecordedChange};
+use replicator_storage::ChangeList;
 use replicator_tls::Caller;
-use replicator_types::User;
-use tonic::{Request, Status, codegen::http::header::AUTHORIZATION};
+use replicator_types::{LogIndex, User};
+use serde_json::Value;
+use tonic::{Code, Request, Status, codegen::http::header::AUTHORIZATION};
 
 use crate::users::AdmittedCaller;
 
-/// How much of a request is quoted in its record, which has at most 1,000 bytes.
+/// How much of a request or of an error is quoted in its record.
 const QUOTED_BYTES_MAX: usize = 700;
 
 /// A change that this node is carrying out for an operator. If the caller goes away before it has ended, the change may
-/// still happen, so dropping this records it with an unknown outcome.
+/// still happen, so dropping this leaves its outcome unknown.
 pub(super) struct OperatorChange {
-    node: Arc<Node>,
-    list: ChangeList,
-    user: String,
-    /// The change, beginning with a verb, such as `remove n3`. None once it has ended.
-    what: Option<String>,
+    begun: BegunCall,
+    /// Whether the module's errors are recorded. They may repeat a part of the request.
+    is_quoted: bool,
 }
 
 impl OperatorChange {
-    pub(super) fn begin<T>(node: &Arc<Node>, request: &Request<T>, what: impl Into<String>) -> Self {
-        Self { node: node.clone(), list: ChangeList::Cluster, user: operator(request), what: Some(what.into()) }
-    }
-
-    /// Records the change in another list than that of the cluster's own changes.
-    pub(super) fn in_list(mut self, list: ChangeList) -> Self {
-        self.list = list;
-        self
+    pub(super) async fn begin(node: &Node, call: OperatorCall) -> Self {
+        Self { is_quoted: call.list == ChangeList::Tools, begun: node.changes.clone().begin(call).await }
     }
 
     /// Describes the change more exactly than was possible at its beginning.
-    pub(super) fn describe(&mut self, what: String) {
-        self.what = Some(what);
+    pub(super) fn describe(&self, what: String) {
+        self.begun.describe(what);
     }
 
-    /// Records the change, durably, unless `result` says that it didn't happen. Returns the result for the operator.
-    pub(super) async fn end<T>(mut self, result: Result<T, impl Into<Status>>) -> Result<T, Status> {
-        let result = result.map_err(Into::into);
-        let is_unknown =
-            |error| pb::Error::of(error).is_some_and(|error| error.reason() == ErrorReason::OutcomeUnknown);
-        if result.as_ref().is_err_and(is_unknown) {
-            return result; // Dropping this records the change.
-        }
-        let what = self.what.take();
-        if let Some(what) = what.filter(|_| result.is_ok()) {
-            let _ = self.node.changes.record_change(self.list, &self.user, what).await; // Fails only when the node ends.
-        }
-        result
+    /// Records the result, durably, and returns it for the operator.
+    pub(super) async fn end<T>(self, result: Result<T, impl Into<Status>>) -> Result<T, Status> {
+        let (change, value) = self.check(result).await?;
+        change.begun.end(Ok(()), None).await;
+        Ok(value)
     }
 
-    /// Prevents a record, because there was nothing to change.
-    pub(super) fn cancel(&mut self) {
-        self.what = None;
+    /// Ends the change if one of its steps has failed.
+    pub(super) async fn check<T>(self, step: Result<T, impl Into<Status>>) -> Result<(Self, T), Status> {
+        let status: Status = match step {
+            Ok(value) => return Ok((self, value)),
+            Err(error) => error.into(),
+        };
+        let why = match pb::Error::of(&status).map(|error| error.reason()) {
+            Some(ErrorReason::OutcomeUnknown | ErrorReason::NodeHalted) => return Err(status),
+            _ if status.code() == Code::Internal => return Err(status),
+            Some(ErrorReason::ModuleTrapped) if !self.is_quoted => "the module trapped",
+            _ => status.message(),
+        };
+        self.begun.end(Err(quote(why.as_bytes())), None).await;
+        Err(status)
+    }
+
+    /// Like [`Self::end`] for a request, which a service refuses by its answer.
+    pub(super) async fn end_request(
+        self,
+        executed: Result<pb::ExecuteResponse, Status>,
+    ) -> Result<pb::ExecuteResponse, Status> {
+        let (change, executed) = self.check(executed).await?;
+        let refusals = [&br#"{"error":"#[..], br#"{"invalid":"#];
+        let result = match refusals.into_iter().find_map(|start| executed.response.strip_prefix(start)) {
+            Some(why) if change.is_quoted => Err(quote(why.strip_suffix(b"}").unwrap_or(why))),
+            Some(_) => Err(String::new()),
+            None => Ok(()),
+        };
+        change.begun.end(result, Some(LogIndex(executed.log_index))).await;
+        Ok(executed)
     }
 }
 
-impl Drop for OperatorChange {
-    fn drop(&mut self) {
-        if let Some(what) = self.what.take() {
-            self.node.changes.record_change(
-                self.list,
-                &self.user,
-                format!("{what} (it isn't known whether this happened)"),
-            );
-        }
-    }
+/// Describes a call, with a verb first. `what` must have no data of users.
+pub(super) fn call<T>(request: &Request<T>, list: ChangeList, what: impl Into<String>) -> OperatorCall {
+    let connection = request.extensions().get::<ConnectionOrigin>().map_or(0, |origin| origin.number);
+    let (operator, what) = (operator(request), what.into());
+    OperatorCall { list, operator, connection, kind: CallKind::Attempt, what, data: String::new() }
+}
+
+/// Describes a call by a verb and a user. After an erasure only the kind of user is left, such as `account:`.
+pub(super) fn call_about<T>(request: &Request<T>, list: ChangeList, verb: &str, user: &User) -> OperatorCall {
+    let name = user.as_str();
+    let kept = if user.is_operator() { name.len() } else { name.find(':').map_or(0, |colon| colon + 1) };
+    OperatorCall { data: name[kept..].to_owned(), ..call(request, list, format!("{verb} {}", &name[..kept])) }
 }
 
 /// Returns the caller's name from the certificate, token or login, or "anybody" if there is none, as without TLS.
-pub(super) fn operator<T>(request: &Request<T>) -> String {
+fn operator<T>(request: &Request<T>) -> String {
     let authorization = request.metadata().get(AUTHORIZATION.as_str()).and_then(|given| given.to_str().ok());
     let caller = request.extensions().get::<ConnectionOrigin>().map(|origin| origin.caller(authorization));
     if let Some(Caller::Known(subject)) = caller.as_deref() {
@@ -87,18 +99,35 @@ pub(super) fn operator<T>(request: &Request<T>) -> String {
 
 /// Describes a request that an operator sends as `user`. The requests of operators' tools are quoted, up to the end of
 /// their first line. Those of other users aren't, since they may contain passwords.
-pub(super) fn describe_request(user: &User, request: &[u8]) -> String {
+pub(super) fn request_as(request: &Request<pb::ExecuteAsRequest>, user: &User) -> OperatorCall {
+    let ordinary = CallKind::Request { user: user.to_string() };
     if !user.is_operator() {
-        return format!("send a request as {user}");
+        return OperatorCall { kind: ordinary, ..call_about(request, ChangeList::Requests, "send a request as", user) };
     }
-    let request = request.trim_ascii();
-    let line = request[..request.len().min(QUOTED_BYTES_MAX)].split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let rest = if line.len() < request.len() { " …" } else { "" };
-    format!("send a request as {user}: {}{rest}", String::from_utf8_lossy(line))
+    let text = request.get_ref().request.trim_ascii();
+    let (verb, kind, data) = match import_step(text) {
+        Some(upload @ CallKind::Upload { .. }) => ("import data", upload, String::new()),
+        Some(import) => ("import data", import, quote(text)),
+        None if text.starts_with(br#"{"$"#) => ("send a request", CallKind::Statement, quote(text)),
+        None => ("send a request", ordinary, quote(text)),
+    };
+    OperatorCall { kind, data, ..call(request, ChangeList::Tools, format!("{verb} as {user}: ")) }
 }
 
-pub(super) fn message(RecordedChange { time_us, epoch, node, user, what }: RecordedChange) -> pb::Change {
-    pb::Change { time_us, node_id: node, user, change: what, epoch, ..pb::Change::default() }
+/// Recognises the requests of an import (docs/reference/guest-abi.md).
+fn import_step(request: &[u8]) -> Option<CallKind> {
+    let start = request.strip_prefix(br#"{""#)?;
+    let name =
+        ["$stage", "$import_file", "$import_rows"].into_iter().find(|name| start.starts_with(name.as_bytes()))?;
+    let head: Value = serde_json::from_slice(request.split(|byte| *byte == b'\n').next()?).ok()?;
+    let id = head[name]["id"].as_str().filter(|id| (1..=64).contains(&id.len()))?.to_owned();
+    Some(if name == "$stage" { CallKind::Upload { id } } else { CallKind::Import { id } })
+}
+
+fn quote(text: &[u8]) -> String {
+    let line = text[..text.len().min(QUOTED_BYTES_MAX)].split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let rest = if line.len() < text.len() { " …" } else { "" };
+    format!("{}{rest}", String::from_utf8_lossy(line))
 }
 
 #[cfg(test)]
@@ -109,8 +138,12 @@ mod tests {
 
     #[test]
     fn only_the_first_line_of_a_tools_request_is_quoted() {
-        let described =
-            |user: &str, request: &str| describe_request(&user.to_owned().try_into().unwrap(), request.as_bytes());
+        let described = |user: &str, request: &str| {
+            let request = Request::new(pb::ExecuteAsRequest { user: user.into(), request: request.to_owned().into() });
+            let call = request_as(&request, &user.to_owned().try_into().unwrap());
+            call.what + &call.data
+        };
+        assert_eq!(described("operator:x", "{\"$stage\":{\"id\":\"7\"}}\nrows"), "import data as operator:x: ");
         assert_eq!(described("account:operator:x", "secret"), "send a request as account:operator:x");
         assert_eq!(described("operator:x", "\nhead\ndata"), "send a request as operator:x: head …");
         assert!(described("operator:x", &"a".repeat(5_000)).len() < 800);

@@ -1,7 +1,8 @@
 //! Tests `replicator log changes`.
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, module, scenario, until_reached, wait_until};
+use replicator_client::proto::ExecuteAsRequest;
+use replicator_tests::{Cluster, module, replicator, run_with, scenario, until_reached, wait_until};
 use serde_json::Value;
 
 async fn changes(cluster: &Cluster) -> Result<Vec<Value>> {
@@ -50,6 +51,13 @@ fn changes_by_operators_and_elections_are_listed_with_names() {
         let line = told.lines().find(|line| line.contains(&transfer)).context("the transfer isn't logged")?;
         ensure!(line.contains("INFO") && line.contains("operator"), "{line}");
 
+        // Only the node that will be away has this record.
+        let request = ExecuteAsRequest { user: "account:bob@example.org".into(), request: "get".into() };
+        let client = cluster.builder().endpoints(cluster.endpoints()).build()?;
+        let _any_outcome = client.admin(&cluster[next].client_address).await?.execute_as(request).await;
+        let file = cluster[next].data_dir.join("requests-as-users");
+        ensure!(std::fs::read_to_string(&file)?.contains("bob@"));
+
         // The records outlast a restart, and a node that is away takes only its own ones along.
         cluster.kill(&[0, 1, 2])?;
         for index in [before, (before + 2) % 3] {
@@ -59,6 +67,18 @@ fn changes_by_operators_and_elections_are_listed_with_names() {
         let table = cluster.replicator(&["log", "changes"]).await?.exits(0)?.stdout;
         ensure!(table.contains(&transfer) && table.contains("election"), "{table}");
         ensure!(table.contains(&cluster[next].client_address) && table.contains("are missing"), "{table}");
+        let told = cluster.replicator(&["log", "changes", "-o", "json"]).await?.exits(0)?.json()?;
+        ensure!(told["missing"][0]["node_id"] == name && told["missing"][0]["reason"] == "no_answer", "{told}");
+
+        wait_until("two replicas erase", async || cluster.replicator(&["erase"]).await?.exits(0)).await?;
+        cluster.start(next).await?;
+        wait_until("the node that was away has erased the user's name", async || {
+            ensure!(!std::fs::read_to_string(&file)?.contains("bob@"));
+            ensure!(has(&changes(&cluster).await?, "operator", &name, "send a request as account:(erased)"));
+            Ok(())
+        })
+        .await?;
+        ensure!(!cluster[next].log_since(0)?.contains("bob@"), "the node's own log has the name");
         Ok(())
     });
 }
@@ -71,9 +91,17 @@ fn requests_and_queries_as_a_user_are_listed() {
         for _ in 0..3 {
             cluster.replicator(&["query", "--user", "account:bob", "free"]).await?.exits(0)?;
         }
+        cluster.replicator(&["call", "--user", "account:ann", "book", "1-1", "eve"]).await?.exits(1)?;
+        let lines: String = (1..=5).map(|seat| format!("{{\"book\": [\"1-{seat}\", \"eve\"]}}\n")).collect();
+        let bulk = ["call", "--stdin", "--user", "account:eve", "--endpoints", &cluster.endpoints()[0]];
+        run_with(&replicator(), bulk, &[], lines.as_bytes()).await?;
         let listed = changes(&cluster).await?;
+        let bulk: Vec<_> = listed.iter().map(Value::to_string).filter(|text| text.contains("account:eve")).collect();
+        let expected = ["(5 requests in ", "; 1 refused)", "\"partial\""];
+        ensure!(bulk.len() == 1 && expected.iter().all(|part| bulk[0].contains(part)), "{bulk:?}");
         let count = |change: &str| listed.iter().filter(|listed| listed["change"] == change).count();
         ensure!(count("send a request as account:ann") == 1, "{listed:?}");
+        ensure!(count("send a request as account:ann (refused)") == 1, "{listed:?}");
         // A new period for queries may have begun between them.
         ensure!((1..=2).contains(&count("send queries as account:bob")), "{listed:?}");
         let own_list = std::fs::read_to_string(cluster[0].data_dir.join("changes"))?;

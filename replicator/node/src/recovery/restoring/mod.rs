@@ -30,6 +30,7 @@ pub(super) use self::plan::RestorePlan;
 use self::plan::{RestoreChoices, Step};
 use super::{Recovered, plan::PendingOperation};
 use crate::{
+    changes::record_offline,
     config::{Mode, NodeConfig},
     modules::LIMITS_LEVEL,
 };
@@ -202,9 +203,10 @@ impl Restore {
                 "give the same name, addresses, peers, mode and limits, or another folder",
             );
         }
-        for step in steps {
-            plan.carry_out(*step, &dir, &self.saved, &self.modules, progress)?;
-        }
+        let what = "restore a saved snapshot as a new cluster".to_owned();
+        record_offline(&dir, environment.clock.now_us(), what, || {
+            steps.iter().try_for_each(|step| plan.carry_out(*step, &dir, &self.saved, &self.modules, progress))
+        })?;
         Ok(plan.plan.outcome(&dir.meta(), carried_on))
     }
 }

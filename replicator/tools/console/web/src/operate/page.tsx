@@ -85,11 +85,17 @@ interface Change {
   change: string;
 }
 
+/** Records that the list lacks. */
+interface Gap {
+  node_id: string;
+  message: string;
+}
+
 function Changes() {
-  const { value, error, reload } = useAnswer<{ changes: Change[] }>(["log", "changes"]);
+  const { value, error, reload } = useAnswer<{ changes: Change[]; missing: Gap[] }>(["log", "changes"]);
   const newest = value?.changes.toReversed() ?? [];
   // Each kind has its own limit, so that requests in users' names don't hide the changes of the cluster.
-  const isAsUser = ({ change }: Change) => /^send (a request|queries) as /.test(change);
+  const isAsUser = ({ change }: Change) => /^send (a request as (?!operator:)|queries as )/.test(change);
   const shown = [...newest.filter((change) => !isAsUser(change)).slice(0, 30), ...newest.filter(isAsUser).slice(0, 10)];
   return (
     <section aria-label="Changes">
@@ -112,6 +118,11 @@ function Changes() {
         ))}
       </ul>
       {newest.length > shown.length && <p class="hint">{count(newest.length - shown.length)} earlier changes aren't shown.</p>}
+      {value?.missing.map(({ node_id, message }, place) => (
+        <p key={place} class="hint">
+          {node_id}: {message}
+        </p>
+      ))}
     </section>
   );
 }
