@@ -138,6 +138,12 @@ fn admit<B>(
         AccessLevel::Everybody => users.limit(origin, request.headers())?,
         AccessLevel::Public if users.is_signed_webhook(request) => {}
         AccessLevel::Public if users.admits_public() && !has_unknown_token => users.limit(origin, request.headers())?,
+        _ if method == "/v1/webhook" => {
+            let wrong = users.wrong_signatures(Some(origin), request.headers());
+            wrong.check()?;
+            wrong.count();
+            return Err(Status::unauthenticated(why));
+        }
         _ => return Err(Status::unauthenticated(why)),
     }
     Ok(AdmittedCaller { user, is_anonymous: true, is_operator: false })

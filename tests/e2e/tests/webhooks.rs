@@ -3,10 +3,11 @@
 use std::{
     fs,
     path::Path,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
 use anyhow::{Context as _, Result, ensure};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use replicator_tests::{Cluster, Scenario, Way, find_program, free_ports, module, run, scenario, source};
 use ring::hmac;
 use serde_json::json;
@@ -45,12 +46,28 @@ async fn proxied(cluster: &Cluster, request: &str, headers: &str, body: &str) ->
     Ok((head.split(' ').nth(1).context("no status")?.parse()?, body.to_owned()))
 }
 
+/// Sends a request forty times, four at once.
+async fn flood(cluster: &Cluster, request: &str, headers: &str, body: &str) -> Result<Vec<(u16, String)>> {
+    let (send, mut answers) = (|| proxied(cluster, request, headers, body), Vec::new());
+    for _ in 0..10 {
+        answers.extend(<[_; 4]>::from(tokio::try_join!(send(), send(), send(), send())?));
+    }
+    Ok(answers)
+}
+
 fn slack_headers(secret: &str, body: &str) -> Result<String> {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let tag =
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), format!("v0:{now_s}:{body}").as_bytes());
     let tag: String = tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(format!("x-slack-request-timestamp: {now_s}\r\nx-slack-signature: v0={tag}\r\n"))
+}
+
+fn svix_headers(body: &str) -> Result<String> {
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64_STANDARD.decode(&SECRET["whsec_".len()..])?);
+    let tag = BASE64_STANDARD.encode(hmac::sign(&key, format!("msg_1.{now_s}.{body}").as_bytes()));
+    Ok(format!("svix-id: msg_1\r\nsvix-timestamp: {now_s}\r\nsvix-signature: v1,{tag}\r\n"))
 }
 
 /// Whether a file, or any file below a folder, contains a text.
@@ -64,7 +81,8 @@ fn contains(path: &Path, text: &str) -> Result<bool> {
 #[test]
 fn signature_admits_a_webhook_to_a_private_application_and_stays_out_of_the_log() {
     scenario(async |s| {
-        let cluster = shop(s, "public = false\n", &[("slack-command", "slack"), ("picked_up", "token")], &[]).await?;
+        let webhooks = [("slack-command", "slack"), ("slack-command", "standard"), ("picked_up", "token")];
+        let cluster = shop(s, "public = false\npublic_calls_per_sec = 3\n", &webhooks, &[]).await?;
         for call in ["register ann a@example.org CH", "place 0 Ulm []", "pay 0 pi_1"] {
             cluster.replicator(&format!("call {call}").split(' ').collect::<Vec<_>>()).await?.exits(0)?;
         }
@@ -83,6 +101,17 @@ fn signature_admits_a_webhook_to_a_private_application_and_stays_out_of_the_log(
             let answer = proxied(&cluster, request, &headers, "text=refused").await?;
             ensure!(answer.0 == 401, "{request} {headers}: {answer:?}");
         }
+        for wrong in [slack_headers("guessed", text)?, svix_headers(text)?, String::new()] {
+            let began = Instant::now();
+            let answers = flood(&cluster, command, &wrong, "text=refused").await?;
+            let checked = answers.iter().filter(|answer| answer.0 != 429).count();
+            ensure!(checked as u64 <= 16 + 3 * began.elapsed().as_secs(), "{wrong}: {answers:?}");
+        }
+        let right = svix_headers(text)?;
+        let answers = flood(&cluster, command, &right, text).await?;
+        ensure!(answers.iter().all(|answer| answer.0 == 200), "{answers:?}");
+        let answer = proxied(&cluster, command, "webhook-challenge: abc\r\n", "text=refused").await?;
+        ensure!(answer.0 == 204, "{answer:?}");
         for expected in [(200, ""), (409, "\"wrong_status\"")] {
             let answer = proxied(&cluster, "PUT /v1/webhook/picked-up", &token, "0").await?;
             ensure!((answer.0, &*answer.1) == expected, "{answer:?}");
@@ -93,7 +122,7 @@ fn signature_admits_a_webhook_to_a_private_application_and_stays_out_of_the_log(
 
         let logged = cluster.replicator(&["log", "requests", "-o", "json"]).await?.exits(0)?.stdout;
         ensure!(logged.contains("webhook:token#picked_up") && logged.contains("x-slack-request-timestamp"), "{logged}");
-        for unwanted in [SECRET, "v0=", "text=refused"] {
+        for unwanted in [SECRET, "v0=", "v1,", "text=refused"] {
             ensure!(!logged.contains(unwanted), "the log has {unwanted}: {logged}");
         }
         let backup = cluster.dir().join("backup");

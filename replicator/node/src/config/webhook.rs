@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use http::HeaderName;
+use http::{HeaderMap, HeaderName};
 use serde::Deserialize;
 
 use super::{ConfigError, read_secret_file, read_secret_variable};
@@ -15,6 +15,8 @@ pub enum SignatureScheme {
     Slack,
     Github,
     Twilio,
+    /// The specification Standard Webhooks.
+    Standard,
     /// A header has the body's HMAC-SHA256, in hexadecimal digits or base64.
     Hmac,
     /// A header has the secret itself.
@@ -30,6 +32,7 @@ impl SignatureScheme {
             Self::Slack => "slack",
             Self::Github => "github",
             Self::Twilio => "twilio",
+            Self::Standard => "standard",
             Self::Hmac => "hmac",
             Self::Token => "token",
         }
@@ -42,6 +45,7 @@ impl SignatureScheme {
             Self::Slack => Some("x-slack-signature"),
             Self::Github => Some("x-hub-signature-256"),
             Self::Twilio => Some("x-twilio-signature"),
+            Self::Standard => Some("webhook-signature"),
             Self::Hmac => None,
             Self::Token => Some("authorization"),
         }
@@ -57,6 +61,8 @@ pub struct WebhookConfig {
     pub scheme: SignatureScheme,
     /// The header with the signature.
     pub header: HeaderName,
+    /// The id that a sender of Standard Webhooks has given this endpoint, together with its public key.
+    pub endpoint_id: Option<String>,
     secret: SecretSource,
 }
 
@@ -73,6 +79,7 @@ struct Table {
     method: String,
     signature: SignatureScheme,
     header: Option<String>,
+    endpoint_id: Option<String>,
     secret_file: Option<PathBuf>,
     secret_variable: Option<String>,
 }
@@ -88,16 +95,44 @@ impl TryFrom<Table> for WebhookConfig {
         }
         let header = table.header.as_deref().or(table.signature.usual_header()).and_then(|name| name.parse().ok());
         let header = header.ok_or_else(|| refused("needs the name of the header with the signature in `header`"))?;
+        match table.endpoint_id.as_deref() {
+            Some(_) if table.signature != SignatureScheme::Standard => {
+                return Err(refused("has an `endpoint_id`, which is only for the signature \"standard\""));
+            }
+            Some(id) if id.is_empty() || id.contains('.') => {
+                return Err(refused("has an `endpoint_id` that is empty or has a dot"));
+            }
+            _ => {}
+        }
         let secret = match (table.secret_file, table.secret_variable) {
             (Some(path), None) => SecretSource::File(path),
             (None, Some(name)) => SecretSource::Variable(name),
             _ => return Err(refused("needs either `secret_file` or `secret_variable`")),
         };
-        Ok(Self { method, scheme: table.signature, header, secret })
+        Ok(Self { method, scheme: table.signature, header, endpoint_id: table.endpoint_id, secret })
     }
 }
 
 impl WebhookConfig {
+    /// Returns the headers that may have the signature. Svix sends Standard Webhooks under its own name.
+    pub fn signature_headers(&self) -> impl Iterator<Item = HeaderName> {
+        let svix = (self.scheme == SignatureScheme::Standard).then(|| HeaderName::from_static("svix-signature"));
+        [self.header.clone()].into_iter().chain(svix)
+    }
+
+    /// Returns the challenge by which a sender of Standard Webhooks checks that the node has the secret.
+    #[must_use]
+    pub fn challenge<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
+        let challenge = headers.get("webhook-challenge")?.as_bytes();
+        (self.scheme == SignatureScheme::Standard && !challenge.is_empty()).then_some(challenge)
+    }
+
+    /// Whether a request has a signature or a challenge for this table.
+    #[must_use]
+    pub fn applies_to(&self, headers: &HeaderMap) -> bool {
+        self.signature_headers().any(|name| headers.contains_key(name)) || self.challenge(headers).is_some()
+    }
+
     /// Reads the secret from its file or environment variable.
     ///
     /// # Errors
@@ -122,6 +157,8 @@ mod tests {
             ("method = 'paid'\nsignature = 'hmac'\nsecret_file = 'a'", "in `header`"),
             ("method = '/v1/webhook/paid'\nsignature = 'slack'\nsecret_file = 'a'", "without /v1/webhook/"),
             ("method = 'paid'\nsignature = 'paypal'\nsecret_file = 'a'", "`stripe`, `slack`"),
+            ("method = 'paid'\nsignature = 'slack'\nendpoint_id = 'a'", "only for the signature"),
+            ("method = 'paid'\nsignature = 'standard'\nendpoint_id = 'a.b'", "has a dot"),
         ] {
             let error = toml::from_str::<WebhookConfig>(table).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

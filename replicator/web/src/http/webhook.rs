@@ -4,11 +4,13 @@
 //! Callers can't choose their user, so no other route can claim a checked signature.
 
 mod message;
+mod secrets;
 mod signature;
+mod standard;
 
 use std::time::Duration;
 
-use replicator_node::config::WebhookConfig;
+use replicator_node::config::{SignatureScheme, WebhookConfig};
 use replicator_types::User;
 use tonic::{
     Status,
@@ -21,17 +23,17 @@ use tonic::{
     },
 };
 
-use self::signature::Signed;
+use self::{secrets::Secrets, signature::Signed};
 use super::{
     HttpApi,
-    answer::{Answer, HttpError, module_answer},
+    answer::{Answer, HttpError, json_answer, module_answer},
     arguments::{pairs, read, text_of},
 };
 use crate::{
     DEADLINE_MAX,
     interface::Interface,
     memory::memory_of,
-    users::{AdmittedCaller, bearer_token},
+    users::{AdmittedCaller, WrongSignatures, bearer_token},
 };
 
 impl HttpApi {
@@ -50,28 +52,45 @@ impl HttpApi {
         if marked.is_none() && parts.method != Method::POST {
             return Err(HttpError::method_not_allowed("POST"));
         }
+        let wrong = self.users.wrong_signatures(parts.extensions.get(), &parts.headers);
+        let tables: Vec<_> = self.users.webhooks_of(&name).filter(|table| table.applies_to(&parts.headers)).collect();
+        let is_signed = !tables.is_empty();
+        if !is_signed && !marked.is_some_and(|webhook| webhook.unsigned) {
+            let missing =
+                self.users.webhooks_of(&name).next().map(|table| format!("the header {} is missing", table.header));
+            let unknown = || marked.map(|_| format!("the node's configuration has no [[webhook]] for {name}"));
+            if let Some(why) = missing.or_else(unknown) {
+                wrong.check()?;
+                return Err(refuse(&wrong, &name, why));
+            }
+        }
+        let is_challenge = tables.iter().any(|table| table.challenge(&parts.headers).is_some());
+        let secrets = Secrets::read(tables).await;
+        if is_signed && !secrets.has_long() {
+            wrong.check()?; // Saves reading the body.
+        }
         let body = read(body, DEADLINE_MAX, &memory_of(&parts.extensions)).await?;
+        if is_challenge {
+            return answer_challenge(&secrets, &wrong, &name, &parts.headers);
+        }
         let mut caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
         let mut headers = parts.headers.clone();
         if marked.is_some() {
             remove_credentials(&mut headers, caller.user.take().as_ref());
         }
-        match self.check_signature(&name, parts, &body).await? {
-            Some(webhook) => {
-                // With the signature, a reader of the log could send the webhook again. The header stays, because a
-                // method may require it as an argument.
-                headers.insert(&webhook.header, HeaderValue::from_static(""));
-                let user = User::of_webhook(webhook.scheme.name(), &name);
-                caller = AdmittedCaller { user: user.ok(), ..AdmittedCaller::default() };
+        if is_signed {
+            let webhook = self.check_signature(&secrets, &wrong, &name, parts, &body)?;
+            // With a signature, a reader of the log could send the webhook again. The header stays, because a method
+            // may require it as an argument.
+            let signatures = self.users.webhooks_of(&name).flat_map(WebhookConfig::signature_headers);
+            for header in signatures.filter(|header| parts.headers.contains_key(header)) {
+                headers.insert(header, HeaderValue::from_static(""));
             }
-            None if marked.is_some_and(|webhook| webhook.unsigned) => {}
-            None => match self.users.webhooks_of(&name).next() {
-                Some(webhook) => return Err(refuse(&name, format!("the header {} is missing", webhook.header))),
-                None if marked.is_some() => {
-                    return Err(refuse(&name, format!("the node's configuration has no [[webhook]] for {name}")));
-                }
-                None => {}
-            },
+            if webhook.scheme == SignatureScheme::Standard {
+                standard::unify_headers(&mut headers);
+            }
+            let user = User::of_webhook(webhook.scheme.name(), &name);
+            caller = AdmittedCaller { user: user.ok(), ..AdmittedCaller::default() };
         }
         let query = parts.uri.query().unwrap_or_default();
         let call = match marked {
@@ -87,49 +106,54 @@ impl HttpApi {
         Ok(self.with_position(answer, executed.log_index))
     }
 
-    /// Returns the `[[webhook]]` whose secret has signed a request. None if the request has no signature.
+    /// Returns the `[[webhook]]` whose secret has signed a request. This doesn't wait between checking the limit and
+    /// counting a wrong signature, so concurrent requests get no more guesses than others.
     ///
     /// # Errors
-    /// If the request has a signature that isn't valid. Access control has left this decision to the signature.
-    async fn check_signature<'a>(
-        &'a self,
-        name: &'a str,
+    /// If the signature isn't valid. Access control has left this decision to the signature.
+    fn check_signature<'a>(
+        &self,
+        secrets: &Secrets<'a>,
+        wrong: &WrongSignatures<'_>,
+        name: &str,
         parts: &Parts,
         body: &[u8],
-    ) -> Result<Option<&'a WebhookConfig>, HttpError> {
-        let (site, headers) = (self.users.site(&parts.headers), &parts.headers);
+    ) -> Result<&'a WebhookConfig, HttpError> {
+        let (site, headers) = (&self.users.site(&parts.headers), &parts.headers);
         let target = parts.uri.path_and_query().map_or("", PathAndQuery::as_str);
-        let (mut refusal, mut is_unreadable) = (None, false);
-        for webhook in self.users.webhooks_of(name) {
-            let Some(signature) = headers.get(&webhook.header).map(text_of) else { continue };
-            let config = webhook.clone();
-            let secret = tokio::task::spawn_blocking(move || config.read_secret()).await;
-            let now_s = self.node.environment.clock.now_us() / 1_000_000;
-            match secret.unwrap_or_else(|error| Err(error.into())) {
-                Ok(secret) => match (Signed { site: &site, target, headers, body }).check(
-                    webhook.scheme,
-                    &signature,
-                    &secret,
-                    now_s,
-                ) {
-                    Ok(()) => return Ok(Some(webhook)),
-                    Err(why) => refusal = Some(why),
-                },
-                Err(error) => {
-                    tracing::error!(method = name, %error, "can't read the secret of a [[webhook]]");
-                    is_unreadable = true;
-                }
+        let (limit, now_s) = (wrong.check(), self.node.environment.clock.now_us() / 1_000_000);
+        let request = Signed { site, target, endpoint_id: None, headers, body };
+        secrets.find_signer(&request, limit.is_ok(), now_s).or_else(|why| {
+            limit?;
+            if secrets.has_unreadable {
+                wrong.count();
+                return Err(Status::unavailable("the node can't read this webhook's secret; its log says why").into());
             }
-        }
-        if is_unreadable {
-            return Err(Status::unavailable("the node can't read this webhook's secret; its log says why").into());
-        }
-        refusal.map_or(Ok(None), |why| Err(refuse(name, why)))
+            Err(refuse(wrong, name, why))
+        })
     }
 }
 
-/// Refuses a webhook, and logs why: its sender rarely tells the operator.
-fn refuse(method: &str, why: String) -> HttpError {
+/// Answers the challenge by which a sender checks the endpoint. It needs no signature, and doesn't reach the module.
+fn answer_challenge(
+    secrets: &Secrets<'_>,
+    wrong: &WrongSignatures<'_>,
+    method: &str,
+    headers: &HeaderMap,
+) -> Result<Answer, HttpError> {
+    let Some(response) = secrets.respond(headers) else {
+        wrong.check()?;
+        let why = "a challenge needs a secret of 24 bytes, or a public key with an `endpoint_id`";
+        return Err(refuse(wrong, method, why.to_owned()));
+    };
+    let mut answer = json_answer(StatusCode::NO_CONTENT, "");
+    answer.headers_mut().insert("webhook-challenge-response", response);
+    Ok(answer)
+}
+
+/// Refuses a webhook, counts it, and logs why: its sender rarely tells the operator.
+fn refuse(wrong: &WrongSignatures<'_>, method: &str, why: String) -> HttpError {
+    wrong.count();
     tracing::warn!(method, "refused a webhook: {why}");
     Status::unauthenticated(why).into()
 }

@@ -55,9 +55,9 @@ impl Users {
     }
 
     /// Whether a request is a webhook with a signature that the node checks. Such a request needs no other admission,
-    /// because the HTTP API refuses it unless the signature is valid.
+    /// because the HTTP API passes it on only if the signature is valid.
     pub fn is_signed_webhook<B>(&self, request: &Request<B>) -> bool {
-        let has_header = |webhook: &WebhookConfig| request.headers().contains_key(&webhook.header);
+        let has_header = |webhook: &WebhookConfig| webhook.applies_to(request.headers());
         webhook_method(request).is_some_and(|method| self.webhooks_of(&method).any(has_header))
     }
 

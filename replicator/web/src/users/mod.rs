@@ -26,7 +26,7 @@ use tonic::{Status, codegen::http::HeaderMap};
 
 pub use self::{
     identified::AdmittedCaller, identified::bearer_token, identified::user_of, identified::webhook_method,
-    topics::Subscriber,
+    rate::WrongSignatures, topics::Subscriber,
 };
 pub(crate) use self::{
     logins::PresentedLogin, redirect::FailedLogin, redirect::LoginLink, redirect::ProviderAnswer, redirect::form,
@@ -49,6 +49,7 @@ struct Rules {
     config: AccessConfig,
     has_tls: bool,
     anonymous: RateLimit,
+    wrong_signatures: RateLimit,
     /// The node whose cluster stores logins. None if no browser can log in.
     node: Option<Arc<Node>>,
     /// The sessions in which `node` reports logins to the module.
@@ -82,9 +83,18 @@ impl Users {
     fn with_node(config: &AccessConfig, has_tls: bool, node: Option<Arc<Node>>) -> Self {
         signatures::install();
         let providers = config.logins.iter().map(|login| Arc::new(Provider::new(login.clone()))).collect();
-        let anonymous = RateLimit::new(config.public_calls_per_sec);
+        let [anonymous, wrong_signatures] = [config.public_calls_per_sec; 2].map(RateLimit::new);
         let (sessions, application) = (node.clone().map(Sessions::new), Application::default());
-        Self(Arc::new(Rules { providers, config: config.clone(), has_tls, anonymous, node, sessions, application }))
+        Self(Arc::new(Rules {
+            providers,
+            config: config.clone(),
+            has_tls,
+            anonymous,
+            wrong_signatures,
+            node,
+            sessions,
+            application,
+        }))
     }
 
     /// Returns the address at which a browser has opened the application.
@@ -121,6 +131,12 @@ impl Users {
     pub fn network(&self, origin: &ConnectionOrigin, headers: &HeaderMap) -> Option<IpAddr> {
         let from = origin.address?;
         Some(rate::network_of(rate::caller_address(from, headers, &self.0.config.trusted_proxies)))
+    }
+
+    /// Returns the limit on a caller's webhooks with wrong or missing signatures. It applies to every kind of caller.
+    pub fn wrong_signatures(&self, origin: Option<&ConnectionOrigin>, headers: &HeaderMap) -> WrongSignatures<'_> {
+        let address = origin.and_then(|origin| self.network(origin, headers));
+        WrongSignatures { limit: &self.0.wrong_signatures, address }
     }
 
     /// Counts a call of an anonymous caller.

@@ -1,4 +1,4 @@
-//! Limits how often anonymous callers may call, by their addresses.
+//! Limits how often anonymous callers may call, and how many wrong signatures anybody may send, by their addresses.
 
 use std::{
     collections::HashMap,
@@ -8,7 +8,7 @@ use std::{
 };
 
 use replicator_node::config::IpRange;
-use tonic::codegen::http::HeaderMap;
+use tonic::{Status, codegen::http::HeaderMap};
 
 /// Maximum number of addresses whose calls are counted. If there are more, all counts start again, because a caller
 /// with so many addresses would otherwise lock out everybody else.
@@ -32,6 +32,11 @@ impl RateLimit {
 
     /// Counts a call. Returns false if the address has made too many.
     pub(super) fn admits(&self, address: IpAddr, now: Instant) -> bool {
+        self.update(address, now, |is_admitted| is_admitted)
+    }
+
+    /// Returns whether the address may make a call. Given that, `counts` decides whether the call is counted.
+    fn update(&self, address: IpAddr, now: Instant, counts: impl FnOnce(bool) -> bool) -> bool {
         let mut used_until = self.used_until.lock().unwrap_or_else(PoisonError::into_inner);
         if used_until.len() >= ADDRESSES_MAX {
             used_until.retain(|_, until| *until > now);
@@ -42,10 +47,39 @@ impl RateLimit {
         let until = used_until.entry(network_of(address)).or_insert(now);
         let next = (*until).max(now) + self.interval;
         let is_admitted = next <= now + BURST.max(self.interval);
-        if is_admitted {
+        if counts(is_admitted) {
             *until = next;
         }
         is_admitted
+    }
+}
+
+/// The limit on one caller's webhooks with wrong or missing signatures.
+pub struct WrongSignatures<'a> {
+    pub(super) limit: &'a RateLimit,
+    /// The caller's address. Without one there is no limit.
+    pub(super) address: Option<IpAddr>,
+}
+
+impl WrongSignatures<'_> {
+    /// Checks the limit without counting, so that right signatures cost nothing.
+    ///
+    /// # Errors
+    /// If the caller's address has sent too many wrong ones.
+    pub fn check(&self) -> Result<(), Status> {
+        match self.address.filter(|address| !self.limit.update(*address, Instant::now(), |_| false)) {
+            Some(address) => {
+                Err(Status::resource_exhausted(format!("{address} sends too many wrong signatures: wait")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Counts a wrong signature. If several threads have passed [`Self::check`] at once, the address waits for each.
+    pub fn count(&self) {
+        if let Some(address) = self.address {
+            self.limit.update(address, Instant::now(), |_| true);
+        }
     }
 }
 
@@ -68,7 +102,9 @@ pub(super) fn caller_address(from: SocketAddr, headers: &HeaderMap, trusted: &[I
     if !is_trusted(from) {
         return from;
     }
-    let lines: Vec<&str> = headers.get_all(FORWARDED_FOR).iter().filter_map(|line| line.to_str().ok()).collect();
+    // Skipping a line that isn't ASCII would let the caller hide the address that the proxy has appended to it.
+    let lines: Vec<_> =
+        headers.get_all(FORWARDED_FOR).iter().map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
     let told = lines.iter().flat_map(|line| line.split(',')).map(|address| parse(address.trim()));
     let mut caller = from;
     for address in told.rev() {
@@ -90,6 +126,17 @@ fn parse(address: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn checks_are_free_and_calls_beyond_the_limit_are_owed() {
+        let (limit, start, address) = (RateLimit::new(1), Instant::now(), IpAddr::from([192, 0, 2, 1]));
+        let has_room = |seconds| limit.update(address, start + Duration::from_secs(seconds), |_| false);
+        assert!((0..100).all(|_| has_room(0)));
+        for _ in 0..5 {
+            limit.update(address, start, |_| true);
+        }
+        assert_eq!([3, 4].map(has_room), [false, true]);
+    }
 
     #[test]
     fn each_address_has_its_own_rate() {
@@ -123,6 +170,7 @@ mod tests {
             ("10.0.0.1:5", "1.1.1.1, 198.51.100.7:80, 10.2.3.4", "198.51.100.7"),
             ("10.0.0.1:5", "x, 10.2.3.4", "10.2.3.4"),
             ("10.0.0.1:5", "[2001:db8::1]:80", "2001:db8::1"),
+            ("10.0.0.1:5", "ü, 198.51.100.7", "198.51.100.7"),
             ("10.0.0.1:5", "", "10.0.0.1"),
             ("[::ffff:10.0.0.1]:5", "198.51.100.7", "198.51.100.7"),
         ] {

@@ -8,12 +8,14 @@ use ring::hmac::{self, HMAC_SHA1_FOR_LEGACY_USE_ONLY, HMAC_SHA256, Key};
 use sha2::{Digest as _, Sha256};
 use tonic::codegen::http::HeaderMap;
 
+use super::standard::StandardKey;
 use crate::{http::arguments::pairs, site::Site};
 
 /// How far the time in a signature may be from this node's clock. Stripe and Slack recommend five minutes.
 const TIME_DIFFERENCE_MAX_S: u64 = 300;
 /// Maximum number of fields in a form of Twilio. They are sorted before anything is known about the sender.
 const FIELDS_MAX: usize = 1_000;
+pub(super) const WRONG_SIGNATURE: &str = "the signature doesn't fit the request and the node's secret";
 
 /// The parts of a request that a signature may cover.
 pub(super) struct Signed<'a> {
@@ -21,6 +23,8 @@ pub(super) struct Signed<'a> {
     pub(super) site: &'a Site,
     /// The path and the query, as the node has received them.
     pub(super) target: &'a str,
+    /// The configured id of the endpoint, for Standard Webhooks.
+    pub(super) endpoint_id: Option<&'a str>,
     pub(super) headers: &'a HeaderMap,
     pub(super) body: &'a [u8],
 }
@@ -58,6 +62,9 @@ impl Signed<'_> {
                 (signs("", from_hex(tag).or_else(|| BASE64_STANDARD.decode(tag).ok())), None)
             }
             SignatureScheme::Twilio => return self.check_twilio(signature, secret),
+            SignatureScheme::Standard => {
+                return StandardKey::parse(secret, self.endpoint_id)?.check(signature, self.headers, self.body, now_s);
+            }
             SignatureScheme::Token => {
                 let is_secret = |given: &str| {
                     hmac::verify(&key, given.as_bytes(), hmac::sign(&key, secret.as_bytes()).as_ref()).is_ok()
@@ -66,14 +73,9 @@ impl Signed<'_> {
             }
         };
         if !is_right {
-            return Err("the signature doesn't fit the request and the node's secret".to_owned());
+            return Err(WRONG_SIGNATURE.to_owned());
         }
-        match time.map(|time| time.parse().map_or(u64::MAX, |time: i64| time.abs_diff(now_s))) {
-            Some(apart_s) if apart_s > TIME_DIFFERENCE_MAX_S => Err(format!(
-                "the signature's time is {apart_s} s from the node's clock; the limit is {TIME_DIFFERENCE_MAX_S} s"
-            )),
-            _ => Ok(()),
-        }
+        time.map_or(Ok(()), |time| check_time(time, now_s))
     }
 
     /// Twilio signs the URL, followed by the sorted fields of a form. For any other body, the URL has its hash.
@@ -112,6 +114,16 @@ impl Signed<'_> {
             "the signature doesn't fit the request and the node's secret. If Twilio calls another address than \
              {origin}{path}, set public_url"
         ))
+    }
+}
+
+/// Checks that a signed time, in seconds since 1970, is near the present.
+pub(super) fn check_time(time: &str, now_s: i64) -> Result<(), String> {
+    match time.parse().map_or(u64::MAX, |time: i64| time.abs_diff(now_s)) {
+        ..=TIME_DIFFERENCE_MAX_S => Ok(()),
+        apart_s => Err(format!(
+            "the signature's time is {apart_s} s from the node's clock; the limit is {TIME_DIFFERENCE_MAX_S} s"
+        )),
     }
 }
 

@@ -22,7 +22,8 @@ fn check(scheme: SignatureScheme, signature: &str, sent: &Sent<'_>) -> Result<()
     let site = Site { origin: "https://shop.example".to_owned(), path: "/eu".to_owned(), always_has_tls: true };
     let mut headers = HeaderMap::new();
     headers.insert("x-slack-request-timestamp", SIGNED_AT_S.into());
-    let signed = Signed { site: &site, target: sent.target, headers: &headers, body: sent.body.as_bytes() };
+    let signed =
+        Signed { site: &site, target: sent.target, endpoint_id: None, headers: &headers, body: sent.body.as_bytes() };
     signed.check(scheme, signature, sent.secret, sent.now_s)
 }
 
