@@ -424,7 +424,10 @@ fn new_service_sends_secrets_only_where_its_author_has_put_them() {
         impl Notifier {
             fn notify(&mut self, cx: &mut Context, server: String, text: String) {
                 let on_stack: [u8; 10] = text.as_bytes().try_into().unwrap();
-                let request = Request::get(&format!("http://{server}/{text}?q={text}&key={{secret:k}}"))
+                let request = Request::get(&format!("http://{server}/{text}?q={text}"))
+                    .query(&[("key", "{secret:k}")])
+                    .header("x-announced", &format!("{} {{secret:k}}", text.len()))
+                    .secrets_in("x-announced")
                     .header("x-literal", "{secret:k}")
                     .header("x-heap", &text)
                     .header("x-stack", std::str::from_utf8(&on_stack).unwrap());
@@ -450,7 +453,9 @@ fn new_service_sends_secrets_only_where_its_author_has_put_them() {
         cluster.replicator(&["call", "notify", &host, "{secret:k}"]).await?.exits(0)?;
         let (head, _) = replicator_tests::read_http_request(&mut server.accept().await?.0).await?;
         let url = "GET /%7Bsecret:k%7D?q=%7Bsecret:k}&key=s3cret HTTP/1.1";
-        for expected in [url, "x-literal: s3cret", "x-heap: {secret:k}", "x-stack: {secret:k}"] {
+        for expected in
+            [url, "x-literal: s3cret", "x-announced: 10 s3cret", "x-heap: {secret:k}", "x-stack: {secret:k}"]
+        {
             ensure!(head.lines().any(|line| line == expected), "{expected} is missing: {head}");
         }
         Ok(())

@@ -15,13 +15,13 @@ const ESCAPED_IN_JSON: &str = "\\u007bsecret:";
 pub(crate) struct Field {
     pub(crate) name: String,
     pub(crate) value: String,
-    /// Whether the value was a string literal, which no user can have written.
-    pub(crate) is_literal: bool,
+    /// Whether the placeholders in the value are known to be the author's.
+    pub(crate) is_trusted: bool,
 }
 
 impl Field {
     pub(crate) fn new(name: &str, value: &str) -> Self {
-        Self { name: name.to_owned(), value: value.to_owned(), is_literal: is_literal(value) }
+        Self { name: name.to_owned(), value: value.to_owned(), is_trusted: is_literal(value) }
     }
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Json {
     /// The JSON, with a NUL before each placeholder in a value. JSON itself never has that character.
     text: String,
     /// For each NUL, the string that contains it.
-    fields: Vec<Field>,
+    pub(crate) fields: Vec<Field>,
 }
 
 impl Json {
@@ -109,6 +109,10 @@ impl Formatter for PlaceholderFinder<'_> {
     fn end_object_value<W: ?Sized + io::Write>(&mut self, _: &mut W) -> io::Result<()> {
         self.key.clear();
         Ok(())
+    }
+
+    fn write_raw_fragment<W: ?Sized + io::Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
+        self.write_string_fragment(writer, fragment)
     }
 
     fn write_string_fragment<W: ?Sized + io::Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
