@@ -156,7 +156,7 @@ declare module "replicator" {
     /** Calls a timer by the calendar, such as `Mon-Fri 09:00 Europe/Berlin`. */
     at<A>(schedule: string, timer: Timer<A>, args: NoInfer<A>): string;
     /** Sends an HTTP request after this call has succeeded, and calls `then` with the answer. */
-    fetch<A>(request: FetchRequest, then: AnswerTimer<A>, args: NoInfer<A>): string;
+    fetch<A>(request: FetchInit, then: AnswerTimer<A>, args: NoInfer<A>): string;
     /** Returns false if the timer has already been called or cancelled. */
     cancel(timerId: string): boolean;
     readonly accounts: QueryContext["accounts"] & {
@@ -221,7 +221,12 @@ declare module "replicator" {
     run: (cx: Context, args: Shape<F>, answer: Answer) => void,
   ): AnswerTimer<Shape<F>>;
 
-  /** The node fills in `{secret:NAME}` in places for credentials, such as the header `authorization`. */
+  /** A list repeats its field, and `undefined` leaves it out. */
+  export type FormValue = string | number | bigint | boolean | undefined | readonly (string | number | bigint)[];
+  /** An object, or pairs of a name and a value, as in `URLSearchParams` or a `Map`. */
+  export type FormFields = Record<string, FormValue> | Iterable<readonly FormValue[]>;
+
+  /** The node fills in `{secret:NAME}` in string literals that are the whole URL, the whole body or a whole value. */
   export interface FetchRequest {
     url: string;
     /** Default: POST with a body, else GET. */
@@ -237,8 +242,16 @@ declare module "replicator" {
     timeoutMs?: number;
     /** Never repeats the request once it may have arrived. */
     atMostOnce?: boolean;
-    /** Further headers, parameters and fields with secrets, or `:url` or `:body`. Never name one with a user's text. */
+    /** For each placeholder that you put into a computed text: its header, parameter or field, `:url` or `:body`. */
     secretsIn?: string[];
+  }
+
+  /** What `cx.fetch` takes: a `FetchRequest`, whose parts may also have other forms. */
+  export interface FetchInit extends Omit<FetchRequest, "url" | "query" | "form" | "body"> {
+    url: string | URL;
+    query?: FormFields;
+    form?: FormFields;
+    body?: string | Uint8Array | URLSearchParams;
   }
 
   /** The body of an answer or of a webhook. */

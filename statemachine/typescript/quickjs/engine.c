@@ -1,9 +1,27 @@
 // QuickJS, and the few functions that need its private types. build.sh compiles this file with the source from the
 // crate rquickjs-sys.
 
+#include "quickjs.h"
+
+// Puts `push_constant` between the compiler and its function `emit_push_const`. The first token of the arguments tells
+// that function's definition from its calls.
+struct JSParseState;
+static int push_constant(struct JSParseState *s, JSValue value, bool as_atom);
+#define emit_push_const(...) EMIT_PUSH_CONST_##__VA_ARGS__)
+#define EMIT_PUSH_CONST_JSParseState original_push_constant(JSParseState
+#define EMIT_PUSH_CONST_s push_constant(s
+
 #include "quickjs.c"
 
 #include "collector.c"
+
+// src/literals.rs
+bool engine_keep_literal(JSValue value);
+
+// Compiles a constant. A literal with a placeholder for a secret isn't interned, so no other string has its address.
+static int push_constant(JSParseState *s, JSValue value, bool as_atom) {
+    return original_push_constant(s, value, as_atom && !(s->is_module && engine_keep_literal(js_dup(value))));
+}
 
 // Returns the top-level variables of all evaluated modules, as a flat array: file, name, value, file, name, value, …
 JSValue engine_module_variables(JSContext *ctx) {

@@ -19,6 +19,7 @@
  * @property {(periodMs: number, call: string) => string} every
  * @property {(schedule: string, call: string) => string} at
  * @property {(request: object, call: string) => string} fetch
+ * @property {(text: unknown) => boolean} isSecretLiteral
  * @property {(timerId: string) => boolean} cancel
  * @property {(name: string) => string | null} answerHeader
  * @property {(body: Uint8Array, name: string) => string | null} formField

@@ -2,10 +2,11 @@
 
 import { engine } from "./engine.js";
 import { Refusal, checkOptions } from "./errors.js";
+import { URL, URLSearchParams } from "./globals/url.js";
 import { native } from "./native.js";
 import { t } from "./types.js";
 
-/** @typedef {import("replicator").FetchRequest} FetchRequest */
+/** @typedef {import("replicator").FetchInit} FetchInit */
 /** @typedef {import("replicator").WebhookResponse} WebhookResponse */
 /** @typedef {[string, string][]} Pairs */
 
@@ -18,21 +19,78 @@ function bytesOf(body) {
   throw new TypeError("`body` must be a string or a Uint8Array: use `json` for other values");
 }
 
-/** @type {(request: FetchRequest) => object} */
+/**
+ * Lists the fields of a form, a query or the headers. A list repeats its field, and `undefined` leaves it out.
+ * @type {(option: string, given: unknown) => Pairs}
+ */
+function pairsOf(option, given) {
+  const fields = typeof given === "string" && option !== "headers" ? new URLSearchParams(given) : (given ?? []);
+  const wrong = () => new TypeError(`\`${option}\` must be an object, or a list of pairs of a name and a value`);
+  if (typeof fields !== "object") throw wrong();
+  const entries = Symbol.iterator in fields ? [.../** @type {Iterable<unknown>} */ (fields)] : Object.entries(fields);
+  return entries.flatMap((entry) => {
+    if (!Array.isArray(entry) || entry.length !== 2) throw wrong();
+    const [name, values] = [String(entry[0]), [entry[1]].flat().filter((value) => value !== undefined)];
+    if (!values.every(hasText)) {
+      throw new TypeError(`${name} in \`${option}\` is no text: use JSON.stringify, or names such as "${name}[key]"`);
+    }
+    return values.map((value) => /** @type {[string, string]} */ ([name, String(value)]));
+  });
+}
+
+/** @type {(value: unknown) => boolean} */
+function hasText(value) {
+  if (typeof value !== "object" || value === null) return typeof value !== "function";
+  return ![undefined, Object.prototype.toString, Array.prototype.toString].includes(value.toString);
+}
+
+/**
+ * Joins the values of a repeated header, as the node would send only the last.
+ * @type {(headers: Pairs) => Pairs}
+ */
+function joinRepeated(headers) {
+  /** @type {Map<string, string>} */
+  const joined = new Map();
+  for (const [name, value] of headers) joined.set(name, joined.has(name) ? `${joined.get(name)}, ${value}` : value);
+  return [...joined];
+}
+
+/** @type {(request: FetchInit) => object} */
 export function completeRequest(request) {
   checkOptions("the request of cx.fetch", request, FETCH_OPTIONS);
   const { url, json, form, body } = request;
-  if (typeof url !== "string") throw new TypeError("the request of cx.fetch needs a string as its `url`");
+  if (typeof url !== "string" && !(url instanceof URL)) {
+    throw new TypeError("the request of cx.fetch needs a string as its `url`");
+  }
   const bodies = [json, form, body].filter((given) => given !== undefined).length;
   if (bodies > 1) throw new TypeError("a request has only one of `json`, `form` and `body`");
+  const fields = body instanceof URLSearchParams ? body : form;
   return {
     ...request,
     method: request.method?.toUpperCase() ?? (bodies > 0 ? "POST" : "GET"),
-    json: json === undefined ? undefined : t.json.stringify(json),
-    body: bytesOf(body),
-    secretsIn: request.secretsIn ?? [],
+    headers: joinRepeated(pairsOf("headers", request.headers)),
+    query: pairsOf("query", request.query),
+    form: fields === undefined || fields === null ? undefined : pairsOf("form", fields),
+    jsonText: json === undefined ? undefined : t.json.stringify(json),
+    bytes: fields ? undefined : bytesOf(body),
+    secretsIn: [request.secretsIn ?? []].flat(),
   };
 }
+
+const HIDDEN_SECRET =
+  "btoa hides a placeholder, so the node can't fill in the secret. For basic authentication, " +
+  "write the URL as https://USER:{secret:NAME}@HOST/; otherwise encode the secret in its file";
+
+Object.assign(globalThis, {
+  btoa: new Proxy(btoa, {
+    apply(encode, self, given) {
+      if (engine.isSecretLiteral(given[0])) throw new TypeError(HIDDEN_SECRET);
+      // This may be a user's text, which must not make the call fail.
+      if (typeof given[0] === "string" && given[0].includes("{secret:")) native.log(HIDDEN_SECRET);
+      return Reflect.apply(encode, self, given);
+    },
+  }),
+});
 
 class Body {
   #bytes;

@@ -13,6 +13,7 @@ use crate::{
     call::{self, Phase},
     definition, faults,
     js::{self, Kind, Thrown, Value},
+    literals,
     loader::{self, Module},
     natives,
     quickjs::JS_EVAL_TYPE_GLOBAL,
@@ -81,6 +82,7 @@ impl Command {
             Self::Clock(time_ms) => call::begin(Phase::Tool, (time_ms * 1_000.0) as i64),
             Self::Finish(tables) => {
                 let summary = definition::finish(tables)?;
+                literals::keep_variables().map_err(described)?;
                 runtime::call_hook("rememberVariables", &[]).map_err(described)?;
                 call::take_untimely();
                 loader::drop_runtime();

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
-use service::{Answer, Context, Later, Profile, Request, Response, TimerId, User, Webhook};
+use service::{Answer, Context, Later, Profile, Response, TimerId, User, Webhook};
 
 use crate::{
     binding::{Arguments, add_functions},
     call::{with_accounts, with_context, with_entry},
     js::{Kind, Result, Thrown, Value},
+    literals,
+    request::request,
 };
 
 /// A timer's call: `{"METHOD": ARGUMENTS}`.
@@ -31,6 +33,7 @@ pub(crate) fn install(native: &Value) {
             (c"every", every),
             (c"at", at),
             (c"fetch", fetch),
+            (c"isSecretLiteral", |arguments| Ok(literals::find(arguments.get(0)).is_some().into())),
             (c"cancel", cancel),
             (c"answerHeader", answer_header),
             (c"formField", form_field),
@@ -98,39 +101,6 @@ fn pairs(object: &Value) -> Result<Vec<(String, String)>> {
     let entries = if object.is_nullish() { Vec::new() } else { object.entries()? };
     let defined = entries.into_iter().filter(|(_, value)| value.kind() != Kind::Undefined);
     defined.map(|(name, value)| Ok((name, value.to_text()?.into_owned()))).collect()
-}
-
-fn borrowed(pairs: &[(String, String)]) -> Vec<(&str, &str)> {
-    pairs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
-}
-
-/// Converts a `FetchRequest` that `runtime/context.js` has completed. Its `json` is text.
-fn request(given: &Value) -> Result<Request> {
-    let mut request = Request::new(&given.get("method")?.to_text()?, &given.get("url")?.to_text()?);
-    for (name, value) in pairs(&given.get("headers")?)? {
-        request = request.header(&name, &value);
-    }
-    request = request.query(&borrowed(&pairs(&given.get("query")?)?));
-    let (json, form) = (given.get("json")?, given.get("form")?);
-    if !json.is_nullish() {
-        // A `RawValue` would bypass the search for placeholders.
-        let json = serde_json::from_str::<serde_json::Value>(&json.to_text()?);
-        request = request.json(&json.map_err(|error| Thrown::type_error(error.to_string()))?);
-    } else if !form.is_nullish() {
-        request = request.form(&borrowed(&pairs(&form)?));
-    } else if let Some(body) = given.get("body")?.as_bytes() {
-        request = request.body(body);
-    }
-    if let Some(timeout_ms) = given.get("timeoutMs")?.as_number() {
-        request = request.timeout(Duration::from_millis(timeout_ms as u64));
-    }
-    for place in given.get("secretsIn")?.elements()? {
-        request = match &*place.to_text()? {
-            ":body" => request.secrets_in_body(),
-            place => request.secrets_in(place),
-        };
-    }
-    Ok(if given.get("atMostOnce")?.is_true() { request.at_most_once() } else { request })
 }
 
 fn object<const N: usize>(properties: [(&str, Value); N]) -> Value {

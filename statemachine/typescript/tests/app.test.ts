@@ -103,6 +103,37 @@ test("a fetch has only the author's secrets, and its timer gets the answer", asy
   expect(await service.anonymous.notes()).toEqual([`mail ${2n ** 60n} 7`, "mail timeout null"]);
 });
 
+/** Returns the path and the body of one of the service's `REQUESTS`, or why it isn't sent. */
+async function sent(how: string, text = "{secret:key}") {
+  const service = start(app);
+  try {
+    await service.anonymous.send_as({ how, text });
+    const [fetch] = await service.fetches();
+    return fetch.url.replace("https://mail.example/", "") + fetch.text();
+  } catch (error) {
+    return String(error);
+  }
+}
+
+test("a user's copy of the author's literal gets no secret", async () => {
+  expect(await sent("constant")).toBe("bot{secret:key}");
+  expect(await sent("url", "https://mail.example/bot{secret:key}")).toContain('secretsIn: [":url"]');
+  expect(await sent("header")).toContain('secretsIn: ["authorization"]');
+  expect(await sent("announced", "send")).toBe("bot{secret:key}/send");
+  expect(await sent("announced")).toContain("2 placeholders");
+  expect(await sent("json")).toBe('[{"key":"{secret:key}"},{"key":"\\u007bsecret:key}"}]');
+  expect(await sent("interned")).toBe("to={secret:key}&to=%7Bsecret%3Akey%7D");
+  expect(await sent("btoa")).toContain("https://USER:{secret:NAME}@HOST/");
+});
+
+test("forms and queries are sent as meant, or not at all", async () => {
+  for (const how of ["list", "pairs"]) expect(await sent(how, "a b")).toBe("to={secret:key}&to=a+b");
+  expect(await sent("parameters")).toBe("key={secret:key}&text=%7Bsecret%3Akey%7D");
+  expect(await sent("query", "b=1&a=%26&b=2")).toBe("?b=1&a=%26&b=2");
+  expect(await sent("parsed", '{"a":{"b":1}}')).toContain('"a[key]"');
+  expect(await sent("parsed", '["ab"]')).toContain("a list of pairs");
+});
+
 test("nodes call webhooks, loggedIn, connected and init", async () => {
   const service = start(app, { config: { greeting: "hello" } });
   expect((await service.webhook("paid", { form: { sum: "3 €" } })).json()).toEqual({ method: "POST" });

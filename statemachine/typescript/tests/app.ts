@@ -1,6 +1,6 @@
 // A service that uses every part of the engine, for app.test.ts and the end-to-end tests.
 import { Refusal, SqlError, configuration, onAnswer, query, request, service, timer, webhook } from "replicator";
-import { sql, t } from "replicator";
+import { type FetchInit, sql, t } from "replicator";
 
 const config = configuration({ greeting: t.string.optional(), draws: t.boolean.optional() });
 
@@ -135,6 +135,9 @@ export default service({
       const headers = { authorization: "Bearer {secret:key}", title: text };
       cx.fetch({ url: "https://mail.example/send", headers, json: { text } }, answered, { tag: "mail" });
     }),
+    send_as: request({ how: t.string, text: t.string }, (cx, { how, text }) => {
+      cx.fetch(REQUESTS[how](text), answered, { tag: how });
+    }),
     /** Makes a cycle that dies with the call, one that dies with the next call, and `kept` that never die. */
     churn: request({ length: t.int.min(1).max(10_000), kept: t.int.max(10_000) }, t.int, (_, { length, kept }) => {
       ring(length);
@@ -152,3 +155,23 @@ export default service({
     ),
   },
 });
+
+const KEY = "{secret:key}";
+const MAIL = "https://mail.example/";
+const BOT = `${MAIL}bot${KEY}`;
+
+/** Requests to other servers with a user's text. */
+const REQUESTS: Record<string, (text: string) => FetchInit> = {
+  url: (url) => ({ url }),
+  constant: () => ({ url: BOT }),
+  announced: (text) => ({ url: `${BOT}/${text}`, secretsIn: [":url"] }),
+  header: (text) => ({ url: MAIL, headers: { authorization: `Bearer ${text}` } }),
+  interned: (text) => ({ url: MAIL, form: { to: [KEY, ...Object.keys({ [KEY]: 1, [text]: 2 })] } }),
+  json: (text) => ({ url: MAIL, json: [{ key: KEY }, { key: text }], secretsIn: ["key"] }),
+  list: (text) => ({ url: MAIL, form: { to: [KEY, text], cc: undefined } }),
+  pairs: (text) => ({ url: MAIL, form: [KEY, text].map((value) => ["to", value]) }),
+  parameters: (text) => ({ url: MAIL, body: new URLSearchParams({ key: KEY, text }) }),
+  query: (text) => ({ url: new URL(MAIL), query: new URLSearchParams(text) }),
+  parsed: (text) => ({ url: MAIL, form: JSON.parse(text) }),
+  btoa: () => ({ url: MAIL, headers: { authorization: `Basic ${btoa("api:{secret:key}")}` } }),
+};

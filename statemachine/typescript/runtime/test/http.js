@@ -32,7 +32,8 @@ export function decodeFetch(request) {
   const end = request.findIndex((byte, at) => byte === 10 && request[at + 1] === 10);
   const lines = new TextDecoder().decode(Uint8Array.from(request.slice(0, end))).split("\n");
   const fields = lines.map((line) => /^(.+?): ?(.*)$/s.exec(line)?.slice(1) ?? [line, ""]);
-  const { ":method": method = "GET", ":url": url } = Object.fromEntries(fields);
+  const { ":method": method = "GET", ":url": url, ":error": error } = Object.fromEntries(fields);
+  if (error) throw new Error(`a request of the service can't be sent: ${error}`);
   const headers = fields.filter(([name]) => !name.startsWith(":"));
   return { method, url, ...message(headers, Uint8Array.from(request.slice(end + 2))) };
 }
