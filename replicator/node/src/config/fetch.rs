@@ -31,6 +31,9 @@ pub struct FetchHost {
     pub secret_variables: BTreeMap<String, String>,
     /// The only places of a request in which secrets are filled in. None allows all.
     pub secret_places: Option<Vec<SecretPlace>>,
+    /// Whether secrets are also sent without TLS.
+    #[serde(default)]
+    pub secrets_over_http: bool,
     #[serde(default)]
     pub proxy: Proxy,
 }
@@ -71,9 +74,36 @@ pub enum SecretError {
     Unknown { name: String, host: String },
     #[error("can't read the secret {name:?}: {source}")]
     Unreadable { name: String, source: io::Error },
+    #[error(
+        "a secret isn't sent to {host} over plain HTTP; use https://, or write `secrets_over_http = true` into this \
+         [[fetch_host]]"
+    )]
+    Unencrypted { host: String },
 }
 
 impl FetchHost {
+    /// Refuses secrets for a pattern, because a user may own one of its hosts.
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
+        match self.secret_files.keys().chain(self.secret_variables.keys()).next() {
+            Some(name) if !self.host.is_exact() => Err(ConfigError::Settings(format!(
+                "every host that matches \"{}\" could get the secret {name:?}; move secret_files and secret_variables \
+                 into a [[fetch_host]] with an exact host, such as host = \"api.example.org\", above this one",
+                self.host
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the operator has chosen plain HTTP for secrets, or has named a host for which they stay on this machine.
+    #[must_use]
+    pub fn allows_secrets_over_http(&self) -> bool {
+        let HostPattern { name, port } = &self.host;
+        let is_loopback = name == "localhost" || name.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        self.secrets_over_http
+            || *port == Some(80)
+            || is_loopback && port.is_some() && !matches!(self.proxy, Proxy::At(_))
+    }
+
     /// Whether a request to this host may connect to `address`.
     #[must_use]
     pub fn may_connect(&self, address: IpAddr) -> bool {
@@ -145,6 +175,12 @@ impl HostPattern {
             }
     }
 
+    /// Whether the pattern names one host.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        !self.name.starts_with('*')
+    }
+
     /// Whether the pattern itself is this address. `localhost` stands for all loopback addresses.
     fn names_address(&self, address: IpAddr) -> bool {
         self.name.parse() == Ok(address) || self.name == "localhost" && address.is_loopback()
@@ -174,6 +210,7 @@ impl TryFrom<String> for HostPattern {
             Some(address) => address.parse::<IpAddr>().ok().map(|address| address.to_string()),
             None if name == "*" => Some(name.to_owned()),
             None => {
+                let name = name.strip_suffix('.').unwrap_or(name);
                 let host = name.strip_prefix("*.").unwrap_or(name);
                 (!host.is_empty() && is_name(host)).then(|| name.to_ascii_lowercase())
             }
@@ -230,6 +267,7 @@ mod tests {
     #[test]
     fn patterns_include_their_hosts() {
         for (pattern, name, port, expected) in [
+            ("sms.example.", "sms.example", 443, true),
             ("SMS.example", "sms.example", 443, true),
             ("sms.example", "sms.example", 8443, false),
             ("sms.example:8443", "sms.example", 8443, true),
@@ -295,6 +333,28 @@ mod tests {
         assert_eq!(sms.read_secret("sms").unwrap(), "s3cret");
         assert!(matches!(sms.read_secret("gone"), Err(SecretError::Unreadable { .. })));
         assert!(matches!(host("\"mail.example\"").read_secret("sms"), Err(SecretError::Unknown { .. })));
+    }
+
+    #[test]
+    fn secrets_need_an_exact_host() {
+        for secrets in ["secret_files = { k = '/k' }", "secret_variables = { k = 'K' }"] {
+            for pattern in ["'*'", "'*:8443'", "'*.example.org'"] {
+                host(pattern).check().unwrap();
+                let error = host(&format!("{pattern}\n{secrets}")).check().unwrap_err();
+                assert!(error.to_string().contains("with an exact host"), "{error}");
+            }
+            host(&format!("'example.org'\n{secrets}")).check().unwrap();
+        }
+    }
+
+    #[test]
+    fn plain_http_for_secrets_is_the_choice_of_the_operator() {
+        for allowed in ["'a.example'\nsecrets_over_http = true", "'a.example:80'", "'localhost:81'", "'[::1]:81'"] {
+            assert!(host(allowed).allows_secrets_over_http(), "{allowed}");
+        }
+        for refused in ["'a.example'", "'a.example:8443'", "'10.0.0.1:81'", "'127.0.0.1:81'\nproxy = 'p.example:1'"] {
+            assert!(!host(refused).allows_secrets_over_http(), "{refused}");
+        }
     }
 
     #[test]

@@ -241,6 +241,7 @@ impl NodeConfig {
                 return refused(format!("two nodes have the peer address {}", peer.peer_address));
             }
         }
+        self.fetch_hosts.iter().try_for_each(FetchHost::check)?;
         self.access.check(self.tls.is_some())?;
         match (self.mode, names.len()) {
             (Mode::Majority, _) if self.witness => {

@@ -66,7 +66,8 @@ impl Connector {
             None => self.network.connect_to_web(host, port, &*self.may_connect).await?,
             Some(proxy) => {
                 // The proxy resolves names, so only a host that is an address can be checked here.
-                let address = if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() };
+                let is_local = host.trim_end_matches('.') == "localhost";
+                let address = if is_local { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() };
                 if let Some(address) = address.filter(|address| !(self.may_connect)(*address)) {
                     return Err(ConnectError::ForbiddenAddress { host: host.to_owned(), address }.into());
                 }

@@ -12,7 +12,7 @@ use replicator_node::config::FetchHost;
 use tokio::time::Instant;
 use url::Url;
 
-use super::message::FetchRequest;
+use super::{filling::FilledSecrets, message::FetchRequest};
 use crate::client::{WebClient, WebError, parse_url};
 
 /// How many redirects of one request are followed.
@@ -69,8 +69,8 @@ impl Hosts {
 
 /// Returns the host and port of a URL, as the configuration names them.
 pub(super) fn host_of(url: &Url) -> (&str, u16) {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).trim_end_matches('.');
-    (host, url.port_or_known_default().unwrap_or_default())
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    (host.strip_suffix('.').unwrap_or(host), url.port_or_known_default().unwrap_or_default())
 }
 
 /// Makes `request` follow a redirect to `location`, and returns its new URL. Another host gets no secrets, no cookies
@@ -80,6 +80,10 @@ fn redirect(request: &mut Request<Bytes>, location: &str) -> Result<Url, WebErro
     let url = parse_url(location, Some(&before))?;
     *request.uri_mut() = url.as_str().parse().map_err(|_| WebError::invalid("a redirect has an invalid URL"))?;
     if url.origin() != before.origin() {
+        // Many servers copy the path and the parameters into their redirects.
+        if request.extensions().get::<FilledSecrets>().is_some_and(|secrets| secrets.appear_in(location)) {
+            return Err(WebError::invalid("a redirect would take a secret to another server, or to plain HTTP"));
+        }
         let headers = request.headers().iter();
         let public = headers.filter(|(name, value)| *name != AUTHORIZATION && *name != COOKIE && !value.is_sensitive());
         *request.headers_mut() = public.map(|(name, value)| (name.clone(), value.clone())).collect();
@@ -91,6 +95,20 @@ fn redirect(request: &mut Request<Bytes>, location: &str) -> Result<Url, WebErro
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn redirect_that_repeats_a_secret_stays_at_its_origin() {
+        for (location, is_followed) in [
+            ("/z?k=a%2Bb", true),
+            ("//b.example/z", true),
+            ("//b.example/a+b", false),
+            ("http://a.example/?k=a%2bb", false),
+            ("//b.example/?from=%3Fk%3Da%252Bb", false),
+        ] {
+            let request = Request::get("https://a.example/?k=a%2Bb").extension(FilledSecrets(vec!["a+b".to_owned()]));
+            assert_eq!(redirect(&mut request.body(Bytes::new()).unwrap(), location).is_ok(), is_followed, "{location}");
+        }
+    }
 
     #[test]
     fn only_the_same_origin_keeps_credentials() {

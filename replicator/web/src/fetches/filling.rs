@@ -1,8 +1,6 @@
 //! Makes the HTTP request that is sent from the one that a module has written: fills in the secrets of the host, and the
 //! key that stays the same over all attempts.
 
-use std::borrow::Cow;
-
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use hyper::{
@@ -31,23 +29,49 @@ impl From<SecretError> for WebError {
     }
 }
 
-/// Takes the user and the password out of a URL: `https://ann:pw@a.example/` becomes `https://a.example/` and `ann:pw`.
-fn take_user(url: &str) -> (Cow<'_, str>, Option<&str>) {
-    let start = url.find("://").map_or(0, |at| at + 3);
-    let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |length| start + length);
-    match url[start..end].rfind('@') {
-        Some(length) => {
-            let (user, host) = (start + length, start + length + 1);
-            (Cow::Owned(format!("{}{}", &url[..start], &url[host..])), Some(&url[start..user]))
-        }
-        None => (Cow::Borrowed(url), None),
+/// The secrets that a request contains, as its extension.
+#[derive(Clone, Default)]
+pub(super) struct FilledSecrets(pub(super) Vec<String>);
+
+impl FilledSecrets {
+    /// Whether a URL contains one of the secrets, also as a part of another URL in a parameter.
+    pub(super) fn appear_in(&self, url: &str) -> bool {
+        let decode = |text: &String| Some(percent_decode_str(text).decode_utf8_lossy().into_owned());
+        let mut forms = std::iter::successors(Some(url.to_owned()), decode).take(4);
+        forms.any(|text| self.0.iter().any(|secret| !secret.is_empty() && text.contains(secret)))
     }
+}
+
+/// Takes the user and the password out of a URL: `https://ann:pw@a.example/` becomes `https://a.example/` and `ann:pw`.
+///
+/// It finds them where the URL Standard does. [`Url`] would encode them, and then a placeholder would look like a text
+/// that the module has escaped.
+fn take_user(url: &str) -> (String, &str) {
+    let rest = url.split_once(':').map_or("", |(_, rest)| rest).trim_start_matches(['/', '\\', '\t', '\r']);
+    match rest.split(['/', '\\', '?', '#']).next().unwrap_or_default().rfind('@') {
+        Some(at) => ([&url[..url.len() - rest.len()], &rest[at + 1..]].concat(), &rest[..at]),
+        None => (url.to_owned(), ""),
+    }
+}
+
+/// Whether the value of `Authorization` has a placeholder inside the Base64 of basic authentication.
+fn hides_placeholder(authorization: &str) -> bool {
+    let decoded = BASE64_STANDARD.decode(authorization.rsplit(' ').next().unwrap_or_default());
+    decoded.is_ok_and(|user| String::from_utf8_lossy(&user).contains(PLACEHOLDER))
+}
+
+/// An encoded placeholder isn't filled in, as no module would have recognised it in a user's text.
+fn hidden_placeholder() -> WebError {
+    WebError::invalid(
+        "the user or password has an encoded placeholder, which gets no secret; write the URL as \
+         https://USER:{secret:NAME}@HOST/",
+    )
 }
 
 impl FetchRequest {
     /// Returns the URL without secrets, which says where the request goes.
     pub(super) fn server(&self) -> Result<Url, WebError> {
-        parse_url(&take_user(&self.url).0, None)
+        parse_url(&self.url, None)
     }
 
     /// Fills in the secrets of `host`, and marks the headers that have one as sensitive. `key` tells the server that
@@ -57,20 +81,25 @@ impl FetchRequest {
         let invalid = || WebError::invalid("the URL or a header isn't valid HTTP");
         let header = |name| self.headers.iter().find(|(own, _)| *own == name).map(|(_, value)| value.as_str());
         let (url, user) = take_user(&self.url);
-        let url = parse_url(&fill_url(&url, host)?, None)?;
-        if url.origin() != self.server()?.origin() {
+        let server = self.server()?;
+        let mut filler = Filler { host, has_tls: server.scheme() == "https", filled: FilledSecrets::default() };
+        let url = parse_url(&filler.fill_url(&url)?, None)?;
+        if url.origin() != server.origin() {
             return Err(invalid());
         }
         let mut request = Request::builder().method(&self.method).uri(url.as_str());
         for (name, text) in &self.headers {
-            let value = fill(text, host, &SecretPlace::Header(name.clone()), str::to_owned)?;
+            let value = filler.fill(text, &SecretPlace::Header(name.clone()), str::to_owned)?;
             let mut value = HeaderValue::try_from(value).map_err(|_| invalid())?;
             value.set_sensitive(text.contains(PLACEHOLDER));
             request = request.header(name, value);
         }
-        if let Some(user) = user.filter(|_| header(AUTHORIZATION).is_none()) {
-            let user = percent_decode_str(user).decode_utf8_lossy();
-            let user = fill(&user, host, &SecretPlace::Header(AUTHORIZATION), str::to_owned)?;
+        if header(AUTHORIZATION).is_some_and(hides_placeholder) {
+            return Err(hidden_placeholder());
+        }
+        if header(AUTHORIZATION).is_none()
+            && let Some(user) = filler.fill_user(user)?
+        {
             request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(user)));
         }
         if !matches!(self.method, Method::GET | Method::HEAD) && header(KEY_HEADER).is_none() {
@@ -78,11 +107,11 @@ impl FetchRequest {
         }
         let body = match std::str::from_utf8(&self.body) {
             Ok(text) if self.has_secrets_in_body => {
-                fill(text, host, &SecretPlace::Body, escaping_for(header(CONTENT_TYPE).unwrap_or_default()))?.into()
+                filler.fill(text, &SecretPlace::Body, escaping_for(header(CONTENT_TYPE).unwrap_or_default()))?.into()
             }
             _ => self.body.clone(),
         };
-        request.body(body).map_err(|_| invalid())
+        request.extension(filler.filled).body(body).map_err(|_| invalid())
     }
 }
 
@@ -102,33 +131,64 @@ fn encode(secret: &str) -> String {
     utf8_percent_encode(secret, ENCODED).to_string()
 }
 
-/// Fills in the path and the parameters of a URL.
-fn fill_url(url: &str, host: &FetchHost) -> Result<String, SecretError> {
-    let (path, query) = url.split_at(url.find('?').map_or(url.len(), |at| at + 1));
-    let mut filled = fill(path, host, &SecretPlace::Path, encode)?;
-    for parameter in query.split_inclusive('&') {
-        let name = parameter.split_once('=').map_or("", |(name, _)| name);
-        filled += &fill(parameter, host, &SecretPlace::Parameter(name.to_owned()), encode)?;
-    }
-    Ok(filled)
+/// Fills the secrets of a host into the parts of one request.
+struct Filler<'a> {
+    host: &'a FetchHost,
+    has_tls: bool,
+    filled: FilledSecrets,
 }
 
-/// Replaces each placeholder by the host's secret of this name, if the host allows secrets in `place`. A placeholder
-/// without a name stands for the text `{secret:`.
-fn fill(text: &str, host: &FetchHost, place: &SecretPlace, encode: fn(&str) -> String) -> Result<String, SecretError> {
-    let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
-    while let Some((before, after)) = rest.split_once(PLACEHOLDER)
-        && let Some((name, after)) = after.split_once('}')
-    {
-        filled += before;
-        filled += &match name {
-            "" => PLACEHOLDER.to_owned(),
-            name if host.allows_secrets_in(place) => encode(&host.read_secret(name)?),
-            name => format!("{PLACEHOLDER}{name}}}"),
-        };
-        rest = after;
+impl Filler<'_> {
+    /// Fills in the path and the parameters of a URL.
+    fn fill_url(&mut self, url: &str) -> Result<String, SecretError> {
+        let (path, query) = url.split_at(url.find('?').map_or(url.len(), |at| at + 1));
+        let mut filled = self.fill(path, &SecretPlace::Path, encode)?;
+        for parameter in query.split_inclusive('&') {
+            let name = parameter.split_once('=').map_or("", |(name, _)| name);
+            filled += &self.fill(parameter, &SecretPlace::Parameter(name.to_owned()), encode)?;
+        }
+        Ok(filled)
     }
-    Ok(filled + rest)
+
+    /// Returns `USER:PASSWORD` for this part of a URL. None if both are empty.
+    fn fill_user(&mut self, user: &str) -> Result<Option<Vec<u8>>, WebError> {
+        let decode = |text: &str| percent_decode_str(&text.replace(['\t', '\r'], "")).collect::<Vec<u8>>();
+        if String::from_utf8_lossy(&decode(user)).matches(PLACEHOLDER).count() > user.matches(PLACEHOLDER).count() {
+            return Err(hidden_placeholder());
+        }
+        let mut filled = decode(&self.fill(user, &SecretPlace::Header(AUTHORIZATION), encode)?);
+        if !filled.contains(&b':') {
+            filled.push(b':');
+        }
+        Ok((filled != b":").then_some(filled))
+    }
+
+    /// Replaces each placeholder by the host's secret of this name, if the host allows secrets in `place`. A
+    /// placeholder without a name stands for the text `{secret:`.
+    fn fill(&mut self, text: &str, place: &SecretPlace, encode: fn(&str) -> String) -> Result<String, SecretError> {
+        let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
+        while let Some((before, after)) = rest.split_once(PLACEHOLDER)
+            && let Some((name, after)) = after.split_once('}')
+        {
+            filled += before;
+            filled += &match name {
+                "" => PLACEHOLDER.to_owned(),
+                name if self.host.allows_secrets_in(place) => encode(&self.read_secret(name)?),
+                name => format!("{PLACEHOLDER}{name}}}"),
+            };
+            rest = after;
+        }
+        Ok(filled + rest)
+    }
+
+    fn read_secret(&mut self, name: &str) -> Result<String, SecretError> {
+        let secret = self.host.read_secret(name)?;
+        if !self.has_tls && !self.host.allows_secrets_over_http() {
+            return Err(SecretError::Unencrypted { host: self.host.host.to_string() });
+        }
+        self.filled.0.push(secret.clone());
+        Ok(secret)
+    }
 }
 
 #[cfg(test)]
@@ -177,6 +237,68 @@ mod tests {
             assert_eq!(serde_json::from_str::<String>(&quoted).unwrap(), secret);
         }
         assert_eq!(escaping_for("Application/X-WWW-Form-Urlencoded ; a=b")(secret), "a%22b%5Cc%0A%26%C3%A4");
+    }
+
+    /// The expected URLs, users and passwords are those of `new URL` in Node.js 20.
+    #[test]
+    fn url_is_read_as_by_node_js() {
+        for (url, expected) in [
+            ("http://a\\@b/", "http://a/@b/"),
+            ("http://u:p@a\\@b/", "http://a/@b/ u:p"),
+            ("http://u@x:p@a@b/", "http://b/ u@x:p@a"),
+            ("http:\\\\u:p@a\\x", "http://a/x u:p"),
+            ("http:u:p@a/?x=://y@b", "http://a/?x=://y@b u:p"),
+            ("http:/\t/\\/u\t:p\r@a\t.b/", "http://a.b/ u:p"),
+            ("\u{1} HTTP://U:P@A.B:80/ ", "http://a.b/ U:P"),
+            ("http://a#@b/", "http://a/"),
+            ("http://a?@b/", "http://a/?@b/"),
+            ("http://a%5C%40@%62/", "http://b/ a\\@:"),
+            ("http://a%40b/", "invalid"),
+            ("http://:@a/", "http://a/"),
+            ("http://0x7f.1./", "http://127.0.0.1/"),
+            ("http://2130706433/", "http://127.0.0.1/"),
+            ("http://017.0.0.1/", "http://15.0.0.1/"),
+            ("http://1.2.3.256/", "invalid"),
+            ("http://[::FFFF:1.2.3.4]/", "http://[::ffff:102:304]/"),
+            ("http://Ä。b./x/%2e%2E/y", "http://xn--4ca.b./y"),
+            ("http://a/x\u{a0}", "http://a/x%C2%A0"),
+            ("\u{a0}http://a/", "invalid"),
+            ("http://u:%FF@a/", "http://a/ u:ÿ"),
+            ("http://u@/b", "invalid"),
+        ] {
+            let read = filled(&format!(":url: {url}\n\n")).map(|request| {
+                let basic = request.headers().get(AUTHORIZATION).map_or(&[][..], |value| &value.as_bytes()[6..]);
+                let user: String = BASE64_STANDARD.decode(basic).unwrap().into_iter().map(char::from).collect();
+                format!("{} {user}", request.uri())
+            });
+            assert_eq!(read.as_deref().unwrap_or("invalid").trim_end(), expected, "{url:?}");
+        }
+    }
+
+    #[test]
+    fn secret_needs_tls_unless_the_operator_says_otherwise() {
+        for rest in [
+            "u:{secret:sms}@sms.example\n\n",
+            "sms.example:443/{secret:sms}\n\n",
+            "sms.example?k={secret:sms}\n\n",
+            "sms.example\nx-key: {secret:sms}\n\n",
+            "sms.example\n:secrets: body\n\n{secret:sms}",
+        ] {
+            let request = format!(":url: HTTP://{rest}");
+            let error = filled(&request).unwrap_err();
+            assert!(error.is_final && error.why.contains("`secrets_over_http = true`"), "{error}");
+            let sent = filled_with("secrets_over_http = true", &request).unwrap();
+            assert_eq!(sent.extensions().get::<FilledSecrets>().unwrap().0, ["a+b/c"]);
+        }
+    }
+
+    #[test]
+    fn encoded_placeholder_in_a_password_is_an_error() {
+        let basic = format!("sms.example\nauthorization: Basic {}", BASE64_STANDARD.encode("u:{secret:sms}"));
+        for rest in ["u:%7Bsecret:sms%7D@sms.example", "{%73ecret:sms}@sms.example", "{sec\tret:sms}@a", &basic] {
+            let error = filled(&format!(":url: https://{rest}\n\n")).unwrap_err();
+            assert!(error.why.contains("https://USER:{secret:NAME}@HOST/"), "{rest}: {error}");
+        }
     }
 
     #[test]

@@ -52,7 +52,9 @@ impl FetchRequest {
             let wrong = || format!("{name}: {value:?} isn't valid");
             match name {
                 ":method" => parsed.method = value.parse().map_err(|_| wrong())?,
-                ":url" => value.clone_into(&mut parsed.url),
+                // For the URL Standard, the spaces of Unicode are a part of the URL.
+                ":url" => line[name.len() + 1..].trim_ascii().clone_into(&mut parsed.url),
+                ":error" => return Err(value.to_owned()),
                 ":timeout-ms" => parsed.timeout = Duration::from_millis(value.parse().map_err(|_| wrong())?),
                 ":secrets" if value == "body" => parsed.has_secrets_in_body = true,
                 ":attempts" if value == "at-most-once" => parsed.is_at_most_once = true,
@@ -123,6 +125,7 @@ mod tests {
             (":url: x\nnonsense\n\n", "no colon"),
             (":method: P T\n\n", ":method: \"P T\""),
             (":timeout-ms: soon\n\n", ":timeout-ms"),
+            (":error: write a literal\n\n", "write a literal"),
             (":secrets: all\n\n", "\":secrets\" is no name"),
             ("Host: evil.example\n\n", "sets the header host"),
         ] {
