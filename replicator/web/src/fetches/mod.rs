@@ -14,6 +14,7 @@ mod message;
 mod queue;
 mod retry;
 mod sending;
+mod slots;
 
 use std::{
     collections::HashMap,

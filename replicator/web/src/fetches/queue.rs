@@ -1,4 +1,4 @@
-//! Decides when it is a request's turn: limits how many are sent at once, and paces those to a host that answers 429.
+//! Decides when it is a request's turn: waits for a slot, and paces the requests to a host that answers 429.
 //!
 //! After a 429, no request to that host starts until `Retry-After` is over. Then they start evenly, a little slower
 //! than the host has taken them in the second before. As in TCP's CUBIC, the rate stays there for a while, and then
@@ -10,17 +10,13 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
-    time::{Instant, sleep_until},
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    lock,
+    slots::{HostShare, Slot, Slots},
 };
 
-use super::lock;
-
-/// How many requests are sent at once.
-const PARALLEL_MAX: usize = 128;
-/// How many requests are sent to one host at once, so that slow hosts don't delay requests to others.
-const HOST_PARALLEL_MAX: usize = 16;
 /// How long a 429 stops the other requests to its host at most. The limit may apply to one recipient only.
 const PAUSE_MAX: Duration = Duration::from_mins(1);
 /// The time over which the rate of a host is measured, and the shortest pause.
@@ -34,12 +30,12 @@ const RATE_MAX: f64 = 10_000.0;
 
 /// The queues of all hosts.
 pub(super) struct Queues {
-    slots: Semaphore,
+    slots: Slots,
     hosts: Mutex<HashMap<(String, u16), Arc<HostQueue>>>,
 }
 
 struct HostQueue {
-    slots: Arc<Semaphore>,
+    share: Arc<HostShare>,
     /// Held by the request that starts next. The others wait for it, in their order.
     front: tokio::sync::Mutex<()>,
     pace: Mutex<Pace>,
@@ -48,36 +44,42 @@ struct HostQueue {
 /// Permits one request to be sent.
 pub(super) struct Turn<'a> {
     host: Arc<HostQueue>,
-    _slots: (OwnedSemaphorePermit, SemaphorePermit<'a>),
+    pub(super) slot: Slot<'a>,
 }
 
 impl Queues {
     pub(super) fn new() -> Self {
-        Self { slots: Semaphore::new(PARALLEL_MAX), hosts: Mutex::default() }
+        Self { slots: Slots::default(), hosts: Mutex::default() }
     }
 
-    pub(super) async fn wait_for_turn(&self, (name, port): (&str, u16)) -> Turn<'_> {
-        let (host, open) = (self.host((name.to_owned(), port)), "it is never closed");
-        let host_slot = host.slots.clone().acquire_owned().await.expect(open);
+    /// Waits until a request may be sent. `is_named` says that the configuration has the host's name, not a pattern.
+    pub(super) async fn wait_for_turn(&self, (name, port): (&str, u16), is_named: bool) -> Turn<'_> {
+        let host = self.host((name.to_owned(), port), is_named);
         let _front = host.front.lock().await;
-        // Another 429 may arrive during the sleep.
+        // Another 429 may arrive during the sleep, or during the wait for a slot.
         let next_start = || lock(&host.pace).next_start(Instant::now());
-        while let Some(start) = next_start() {
-            sleep_until(start).await;
+        loop {
+            while let Some(start) = next_start() {
+                sleep_until(start).await;
+            }
+            let slot = self.slots.acquire(&host.share).await;
+            if next_start().is_none() {
+                lock(&host.pace).record_start(Instant::now());
+                return Turn { host: host.clone(), slot };
+            }
         }
-        let slot = self.slots.acquire().await.expect(open);
-        lock(&host.pace).record_start(Instant::now());
-        Turn { host: host.clone(), _slots: (host_slot, slot) }
     }
 
-    /// Returns the queue of a host. Forgets hosts that have neither requests nor a limit.
-    fn host(&self, key: (String, u16)) -> Arc<HostQueue> {
-        let mut hosts = lock(&self.hosts);
+    /// Returns the queue of a host. Forgets hosts that have no requests, no limit and no recent eviction.
+    fn host(&self, key: (String, u16), is_named: bool) -> Arc<HostQueue> {
+        let (mut hosts, now) = (lock(&self.hosts), Instant::now());
         if !hosts.contains_key(&key) {
-            hosts.retain(|_, host| Arc::strong_count(host) > 1 || lock(&host.pace).rate(Instant::now()).is_some());
+            hosts.retain(|_, host| {
+                Arc::strong_count(host) > 1 || lock(&host.pace).rate(now).is_some() || host.share.was_evicted(now)
+            });
         }
-        let slots = || Arc::new(Semaphore::new(HOST_PARALLEL_MAX));
-        let new = || Arc::new(HostQueue { slots: slots(), front: tokio::sync::Mutex::new(()), pace: Mutex::default() });
+        let share = || HostShare::new(is_named);
+        let new = || Arc::new(HostQueue { share: share(), front: tokio::sync::Mutex::new(()), pace: Mutex::default() });
         hosts.entry(key).or_insert_with(new).clone()
     }
 }
@@ -149,31 +151,31 @@ mod tests {
     use futures::{future::join_all, poll};
     use tokio::time::sleep;
 
-    use super::*;
+    use super::{super::slots::HOST_PARALLEL_MAX, *};
 
     const HOST: (&str, u16) = ("mail.example", 443);
 
     #[tokio::test]
     async fn slow_host_does_not_delay_others() {
         let queues = Queues::new();
-        let taken = join_all((0..HOST_PARALLEL_MAX).map(|_| queues.wait_for_turn(HOST))).await;
-        assert!(poll!(pin!(queues.wait_for_turn(HOST))).is_pending());
-        assert!(poll!(pin!(queues.wait_for_turn(("other.example", 443)))).is_ready());
+        let taken = join_all((0..HOST_PARALLEL_MAX).map(|_| queues.wait_for_turn(HOST, true))).await;
+        assert!(poll!(pin!(queues.wait_for_turn(HOST, true))).is_pending());
+        assert!(poll!(pin!(queues.wait_for_turn(("other.example", 443), true))).is_ready());
         drop(taken);
-        drop(queues.wait_for_turn(("third.example", 443)).await);
+        drop(queues.wait_for_turn(("third.example", 443), true).await);
         assert_eq!(lock(&queues.hosts).len(), 1, "unused hosts are forgotten");
     }
 
     #[tokio::test(start_paused = true)]
     async fn refusal_pauses_its_host_for_a_limited_time() {
         let (queues, began) = (Queues::new(), Instant::now());
-        queues.wait_for_turn(HOST).await.slow_down(Some(Duration::MAX));
-        drop(queues.wait_for_turn(("other.example", 443)).await);
+        queues.wait_for_turn(HOST, true).await.slow_down(Some(Duration::MAX));
+        drop(queues.wait_for_turn(("other.example", 443), true).await);
         assert_eq!(began.elapsed(), Duration::ZERO);
-        drop(queues.wait_for_turn(HOST).await);
+        drop(queues.wait_for_turn(HOST, true).await);
         assert_eq!(began.elapsed().as_secs(), PAUSE_MAX.as_secs());
         sleep(Duration::from_secs(15)).await;
-        assert_eq!(lock(&queues.host((HOST.0.to_owned(), HOST.1)).pace).rate(Instant::now()), None);
+        assert_eq!(lock(&queues.host((HOST.0.to_owned(), HOST.1), true).pace).rate(Instant::now()), None);
     }
 
     #[tokio::test(start_paused = true)]
@@ -182,7 +184,7 @@ mod tests {
         let (taken, refused) = (RefCell::new(Vec::<Instant>::new()), RefCell::new(0));
         let send = async || {
             while taken.borrow().len() < 5_000 {
-                let turn = queues.wait_for_turn(HOST).await;
+                let turn = queues.wait_for_turn(HOST, true).await;
                 let is_full = taken.borrow().iter().nth_back(49).is_some_and(|time| time.elapsed() < SECOND);
                 taken.borrow_mut().extend((!is_full).then(Instant::now));
                 sleep(Duration::from_millis(30)).await;

@@ -26,6 +26,11 @@ use crate::client::WebError;
 
 /// How much of a request's time must be left for another attempt.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
+/// How long an attempt keeps its slot although other hosts get none.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Replaces [`PATIENCE`] for a request that can't be repeated after an eviction. By then an attempt without a
+/// connection has ended, and is known not to have arrived.
+const PATIENCE_AT_MOST_ONCE: Duration = Duration::from_secs(31);
 /// How often the log reports failures of the hosts of one `[[fetch_host]]`, or hosts without one. The module chooses the
 /// hosts, so without a limit it could fill the log.
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
@@ -116,14 +121,14 @@ impl Sender {
         let (mut attempts, mut left) = (Attempts { may_have_arrived, ..Attempts::default() }, request.timeout);
         let _progress = ProgressGuard { id, sender: self };
         while !request.is_at_most_once || !attempts.may_have_arrived {
-            let turn = self.queues.wait_for_turn(host_of(&url)).await;
+            let turn = self.queues.wait_for_turn(host_of(&url), self.hosts.0[index].0.host.is_exact()).await;
             if request.is_at_most_once && !mark_sent(true).await {
                 break;
             }
             let began = Instant::now();
             let pause = {
                 // Many requests may wait for their turn. So only those that are sent have memory for it.
-                let attempted = Box::pin(self.hosts.attempt(request, id.to_string(), left, body_bytes_max)).await;
+                let attempted = Box::pin(self.attempt(id, request, &turn, left, body_bytes_max)).await;
                 self.record_attempt(index, host_of(&url).0, began.elapsed(), &attempted);
                 let is_passing = attempts.record(&attempted);
                 let pause = self.choose_pause(&attempts, &attempted, &turn);
@@ -146,6 +151,26 @@ impl Sender {
             sleep(pause).await;
         }
         (encode_error("the primary has changed, or the cluster was recovered, before there was an answer", true), None)
+    }
+
+    /// Makes one attempt, which ends early if other hosts need its slot.
+    async fn attempt(
+        &self,
+        id: FetchId,
+        request: &FetchRequest,
+        turn: &Turn<'_>,
+        time_max: Duration,
+        body_bytes_max: usize,
+    ) -> Attempted {
+        let patience = if request.is_at_most_once { PATIENCE_AT_MOST_ONCE } else { PATIENCE };
+        tokio::select! {
+            biased;
+            attempted = self.hosts.attempt(request, id.to_string(), time_max, body_bytes_max) => attempted,
+            () = turn.slot.wait_for_eviction(patience) => {
+                let why = "there was no answer yet, and requests to other hosts were waiting".to_owned();
+                Err(WebError { why, is_final: false, may_have_arrived: true })
+            }
+        }
     }
 
     /// Returns the pause before a request's next attempt. After a 429, also slows the other requests to the host.

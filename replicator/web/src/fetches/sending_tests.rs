@@ -68,7 +68,7 @@ async fn last_response_is_the_answer_if_the_next_attempt_would_be_too_late() {
 async fn waiting_for_a_turn_does_not_count_as_trying() {
     let server = Server::start(&[OK]).await;
     let sender = sender(&allow("127.0.0.1", server.port));
-    sender.queues.wait_for_turn(("127.0.0.1", server.port)).await.slow_down(Some(Duration::from_mins(1)));
+    sender.queues.wait_for_turn(("127.0.0.1", server.port), true).await.slow_down(Some(Duration::from_mins(1)));
     let mut sending = std::pin::pin!(send(&sender, post(&server, ":timeout-ms: 30000\n"), false));
     assert!(futures::poll!(&mut sending).is_pending());
     tokio::time::pause();
