@@ -29,7 +29,11 @@ impl StateMachine for WithEmptyAnswers {
     const SESSIONLESS: bool = Inner::SESSIONLESS;
 
     fn interface() -> String {
-        Inner::interface()
+        let mut text = Inner::interface();
+        if crate::is_open() {
+            text = text.replace(r#""topics":"#, r#""no_topics":"#).replace(r#""logged_in":"#, r#""no_logged_in":"#);
+        }
+        text
     }
 
     fn init(config: &[u8]) -> Result<Self, String> {

@@ -19,6 +19,14 @@ const NOTE_BYTES: usize = 500;
 /// How long the cluster tries to get the answer to a fetch: longer than wrong clocks are ahead.
 const FETCH_MAX: Duration = Duration::from_hours(48);
 
+/// The version of the access rules. The simulation makes version 2 by changing this text in the built module.
+static RULES: [u8; 14] = *b"access rules 1";
+
+/// Whether this is version 1, which admits everybody and names no rules in its interface.
+fn is_open() -> bool {
+    black_box(&RULES).ends_with(b"1")
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Workload {
     values: [u64; 2],
@@ -140,6 +148,17 @@ impl Workload {
             && self.notes.iter().map(|note| note.changes).sum::<u64>() == writes
             && self.notes.iter().all(|note| note.text == text_of(note.id));
         Audit { values: self.values, events: self.events, is_intact }
+    }
+
+    /// Whether the caller may follow a topic.
+    #[topics]
+    fn may_follow(&self, cx: &Context, topic: String) -> bool {
+        is_open() || topic != "effects" || cx.user().is_some()
+    }
+
+    #[logged_in]
+    fn admit(&mut self, profile: Profile) -> Result<(), String> {
+        profile.name.map(drop).ok_or_else(|| "only for users with a name".to_owned())
     }
 
     #[timer]
