@@ -12,9 +12,9 @@ pub mod subscribe;
 
 use std::time::{Duration, Instant};
 
-use replicator_node::NodeError;
+use replicator_node::{CurrentState, Node, NodeError};
 use replicator_types::SessionId;
-use tonic::codegen::http::HeaderMap;
+use tonic::{Status, codegen::http::HeaderMap};
 
 /// The largest message from a client: a request of the maximum size, a batch of smaller ones, or the founding of a
 /// cluster.
@@ -23,6 +23,11 @@ pub const CLIENT_MESSAGE_BYTES_MAX: usize = 16 << 20;
 pub const DEADLINE: Duration = Duration::from_secs(10);
 /// The longest time limit that a caller can set.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
+
+/// Returns the state for a decision about a caller, once the node has caught up.
+pub async fn current_state(node: &Node, deadline: Instant) -> Result<CurrentState, Status> {
+    node.requests.current(deadline).await.map_err(|error| errors::error_with_details(node, error).into())
+}
 
 /// Returns the deadline of a call: the caller's `grpc-timeout` from now, but at most [`DEADLINE_MAX`], or [`DEADLINE`]
 /// if the caller sets none.

@@ -135,7 +135,7 @@ fn groups(
     memory: &CallMemory,
     queries: Vec<pb::NumberedQuery>,
 ) -> (Vec<(ReadConsistency, Group)>, Vec<pb::QueryResult>) {
-    let applied = node.requests.applied().borrow().index().unwrap_or_default();
+    let applied = node.requests.applied_index().get();
     let (mut acknowledged, mut at_once) = (Vec::new(), Vec::new());
     let (mut groups, mut failed) = (Vec::new(), Vec::new());
     for pb::NumberedQuery { number, query } in queries {

@@ -118,7 +118,7 @@ pub fn execute_all(
                             Err(error) => results.push(result(tag, Err(error))),
                         }
                     }
-                    let failed: Vec<PipelineResult<Tag>> = pipeline.begin(good.into_iter(), Instant::now() + DEADLINE).await;
+                    let failed: Vec<PipelineResult<Tag>> = pipeline.begin(good, Instant::now() + DEADLINE).await;
                     results.extend(failed.into_iter().map(|(tag, error)| result(tag, errors::response(&node, error))));
                 }
                 message = requests.message(), if open && queue.is_empty() => match message {

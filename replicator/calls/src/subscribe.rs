@@ -135,7 +135,7 @@ impl SubscriptionStream {
     async fn run(self, mut begun: Subscription) -> Option<()> {
         let mut seen = begun.from;
         self.send_progress(seen).await?;
-        let mut applied = self.node.requests.applied();
+        let mut applied = self.node.requests.applied_index();
         let cut_off = cut_off(&self.node);
         tokio::pin!(cut_off);
         // Events don't reset this timer. Ephemeral ones don't move the cursor, so they must not suppress progress
@@ -150,7 +150,7 @@ impl SubscriptionStream {
         loop {
             // The applied index must be read before the queue is emptied. Then every event up to this index has been
             // delivered.
-            let reached = applied.borrow_and_update().index();
+            let reached = applied.get();
             loop {
                 match begun.take(BATCH_BYTES) {
                     Some(events) if events.is_empty() => break,
@@ -171,7 +171,7 @@ impl SubscriptionStream {
                 // All events that were pushed to the session before it expired have been delivered.
                 return self.send_error(RequestRefusal::SessionExpired.into()).await;
             }
-            let caught_up = PushCursor::end_of(reached.unwrap_or_default());
+            let caught_up = PushCursor::end_of(reached);
             tokio::select! {
                 () = self.events.closed() => return None,
                 () = &mut cut_off => {
@@ -188,7 +188,7 @@ impl SubscriptionStream {
                 _ = heartbeats.tick(), if caught_up <= seen => {
                     self.send_progress(seen).await?;
                 }
-                _ = applied.changed(), if caught_up <= seen => {}
+                () = applied.changed(), if caught_up <= seen => {}
                 _ = session_checks.tick() => if let Some(session) = self.session {
                     expired = matches!(self.node.requests.has_session(session).await, Ok(false));
                 },

@@ -79,8 +79,9 @@ pub use self::{
     repair::{DamagedLogs, NodeLogs},
     replica::RunningReplica,
     requests::{
-        CallerId, ExecutedRequest, FindMethod, Health, LiveQuery, LiveResult, MachineLoad, MethodLabels, MethodTime,
-        Pipeline, PipelineResult, ReadConsistency, Request, Requests, ResultTag, UpgradeError,
+        AppliedIndex, CallerId, CurrentState, ExecutedRequest, FindMethod, Health, LiveQuery, LiveResult, MachineLoad,
+        MethodLabels, MethodTime, Pipeline, PipelineResult, ReadConsistency, Request, Requests, ResultTag,
+        RulesVersion, UpgradeError,
     },
     restart::StartReport,
     shelf::MODULE_BYTES_MAX,

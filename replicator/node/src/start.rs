@@ -94,6 +94,7 @@ pub(crate) async fn start(
         applier.clone(),
         clocks.clone(),
         log.clone(),
+        config.timing.round_trip_max(),
     );
     let fetches = FetchQueue::new(requests.clone(), applier.clone(), clocks.clone());
     let images = NodeImages::open(
@@ -137,7 +138,7 @@ pub(crate) async fn start(
         images: images.clone(),
         report: watch::Sender::new(StartReport::default()),
     };
-    tokio::spawn(requests.clone().watch_health(identity.config.timing.round_trip_max()));
+    tokio::spawn(requests.clone().watch_health());
     tokio::spawn(modules.clone().spread_uploads(uploaded));
     let erase_every = identity.config.images.erase_every;
     if !erase_every.is_zero() {

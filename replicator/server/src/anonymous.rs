@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use replicator_node::Node;
+use replicator_node::{CurrentState, Node};
 use replicator_types::SessionId;
 use tonic::Status;
 
@@ -31,10 +31,9 @@ struct InUse {
 }
 
 /// Returns how many anonymous sessions each node admits. All nodes together admit less than the cluster's limit.
-pub(super) fn sessions_max(node: &Node) -> usize {
-    let sessions = node.requests.applied().borrow().genesis.as_ref().map_or(0, |genesis| genesis.limits.sessions);
+pub(super) fn sessions_max(node: &Node, state: &CurrentState) -> usize {
     let nodes = node.running().map_or(1, |running| running.members().len());
-    (sessions as usize / (nodes + 1)).max(1)
+    (state.sessions_max as usize / (nodes + 1)).max(1)
 }
 
 impl AnonymousSessions {

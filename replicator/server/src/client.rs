@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_calls::current_state;
 use replicator_environment::ConnectionOrigin;
 use replicator_machine::Command;
 use replicator_node::{CallerId, Node, NodeError};
@@ -95,7 +96,7 @@ impl ClientApi {
     ) -> Result<pb::ExecuteResponse, Status> {
         let mut request = parse(&self.node, call.user, call.caller, request)?;
         if let Some(network) = call.network {
-            self.admit_anonymous_use(request.session, network)?;
+            self.admit_anonymous_use(request.session, network, call.deadline).await?;
             // Anonymous sessions keep a single answer, so that they leave room for the answers of others.
             request.acked_below = request.sequence;
         }
@@ -113,10 +114,11 @@ impl ClientApi {
     }
 
     /// Admits the use of a session by an anonymous caller, who may have opened it at another node.
-    fn admit_anonymous_use(&self, session: SessionId, network: IpAddr) -> Result<(), Status> {
+    async fn admit_anonymous_use(&self, session: SessionId, network: IpAddr, deadline: Instant) -> Result<(), Status> {
         let now = Instant::now();
         if !self.anonymous.renew(&session, now) {
-            self.anonymous.check_room(network, anonymous::sessions_max(&self.node), now)?;
+            let state = current_state(&self.node, deadline).await?;
+            self.anonymous.check_room(network, anonymous::sessions_max(&self.node, &state), now)?;
             self.anonymous.add(session, network, now);
         }
         Ok(())
@@ -146,8 +148,9 @@ impl ReplicatorService for ClientApi {
     ) -> Result<Response<pb::OpenSessionResponse>, Status> {
         let (deadline, network) = (deadline(&request), self.anonymous_network(&request));
         let mut ttl_us = request.into_inner().ttl_ms.saturating_mul(1_000);
+        let state = current_state(&self.node, deadline).await?;
         if let Some(network) = network {
-            self.anonymous.check_room(network, anonymous::sessions_max(&self.node), Instant::now())?;
+            self.anonymous.check_room(network, anonymous::sessions_max(&self.node, &state), Instant::now())?;
             let ttl_max_us = micros(anonymous::TTL_MAX);
             ttl_us = if ttl_us == 0 { ttl_max_us } else { ttl_us.min(ttl_max_us) };
         }
@@ -162,7 +165,7 @@ impl ReplicatorService for ClientApi {
                 window,
                 lineage: self.node.requests.lineage()?.0,
                 log_index: index.0,
-                request_bytes_max: self.node.requests.request_bytes_max(),
+                request_bytes_max: self.node.requests.try_current().unwrap_or(state).request_bytes_max,
                 node_addresses: self.node_addresses(),
             })
         };
@@ -190,7 +193,7 @@ impl ReplicatorService for ClientApi {
         let deadline = deadline(&request);
         let session = session(&request.get_ref().session_id);
         if let (Some(network), Ok(session)) = (self.anonymous_network(&request), &session) {
-            self.admit_anonymous_use(*session, network)?;
+            self.admit_anonymous_use(*session, network, deadline).await?;
         }
         let kept = async {
             let index = self.node.requests.end_or_keep(Command::KeepAlive { session: session? }, deadline).await?;
@@ -231,10 +234,11 @@ impl ReplicatorService for ClientApi {
 
     async fn describe_application(
         &self,
-        _: Request<pb::DescribeApplicationRequest>,
+        request: Request<pb::DescribeApplicationRequest>,
     ) -> Result<Response<pb::DescribeApplicationResponse>, Status> {
-        let (module, described) = self.application.active_description(&self.node).await?;
-        let interface = described.text.clone();
+        let module = self.node.requests.module_for_local_reads(deadline(&request)).await;
+        let module = module.map_err(|error| errors::error_with_details(&self.node, error))?;
+        let interface = self.application.description(&self.node, module).await?.text.clone();
         let serves = self.node.requests.health().borrow().serves();
         let lineage = self.node.requests.lineage().ok().filter(|_| serves).unwrap_or_default().0;
         Ok(Response::new(pb::DescribeApplicationResponse { module_sha256: bytes_of(module), interface, lineage }))
@@ -259,8 +263,9 @@ impl ReplicatorService for ClientApi {
             (self.node.clone(), self.application.clone(), request.get_ref().topics.clone());
         let memory = memory_of(request.extensions());
         let subscriber = Subscriber { node, application, user, topics, memory: memory.clone() };
-        subscriber.check().await?;
+        let rules = subscriber.check().await?;
         let events = subscribe::subscribe(self.node.clone(), memory, request.into_inner(), deadline).await;
-        self.respond(events.map(|events| Box::pin(subscribe::responses(subscriber.watch_permission(events))) as _))
+        let events = events.map(|events| subscriber.watch_permission(rules, events));
+        self.respond(events.map(|events| Box::pin(subscribe::responses(events)) as _))
     }
 }

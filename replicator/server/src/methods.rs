@@ -13,8 +13,8 @@ pub(super) async fn label_methods(node: Arc<Node>, application: Application) {
     while let Some(module) = node.requests.next_module(known).await {
         known = Some(module);
         // Without a description, all requests count as one method.
-        let described = application.active_description(&node).await.ok();
-        let methods = described.iter().filter_map(|(_, described)| described.interface.as_ref());
+        let described = application.description(&node, module).await.ok();
+        let methods = described.iter().filter_map(|described| described.interface.as_ref());
         let requests = methods.flat_map(|interface| &interface.methods).filter(|method| method.kind != Kind::Query);
         node.requests.label_methods(labels_of(requests.map(|method| method.name.clone()).collect()));
     }

@@ -13,7 +13,7 @@ use super::{errors, micros, millis, modules::bytes_of};
 pub(super) async fn status(node: &Node, state_hash_wanted: bool) -> Result<pb::StatusResponse, Status> {
     let mut status = node.status();
     let mut state_hash = 0;
-    if state_hash_wanted && status.applied.genesis.is_some() {
+    if state_hash_wanted && status.applied.active_module().is_some() {
         let hashed = node.requests.state_hash().await.map_err(|error| errors::error_with_details(node, error))?;
         status = node.status();
         // The response must contain the digest and index of the hashed state, but more entries may have been applied

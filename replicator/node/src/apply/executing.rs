@@ -31,7 +31,9 @@ impl ApplyLoop {
         self.entry_began = Instant::now();
         let mut publish_at = self.entry_began + RESULTS_DELAY_MAX;
         for (position, encoded) in batch {
-            if self.entry_began >= publish_at && results.is_live && !self.quarantine.is_silent() {
+            // Subscribers must learn of a new module before they get its first event (safety rule 24).
+            let is_due = self.entry_began >= publish_at || self.machine.modules().last() != self.state.modules.last();
+            if is_due && results.is_live && !self.quarantine.is_silent() {
                 self.publish_results(results);
                 self.end_entry();
                 publish_at = self.entry_began + RESULTS_DELAY_MAX;

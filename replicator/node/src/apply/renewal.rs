@@ -58,7 +58,7 @@ impl ApplyLoop {
         self.machine_dropped = false;
         self.old_traps = machine.traps();
         self.machine = machine;
-        self.state = AppliedState::default();
+        self.state = AppliedState { replacements: self.state.replacements + 1, ..AppliedState::default() };
         self.drop_clients();
         self.quarantine.on_machine_replaced(self.machine.applied().map(|at| (at.index, self.machine.digest())));
         self.publish();

@@ -17,19 +17,19 @@ pub struct AppliedState {
     pub position: Option<Position>,
     pub digest: Digest,
     /// The genesis entry with the current limits. None until it is applied.
-    pub genesis: Option<Arc<Genesis>>,
+    pub(crate) genesis: Option<Arc<Genesis>>,
     /// All lineages so far, oldest first.
     pub lineages: Arc<[Lineage]>,
     /// The log's time. None before the genesis entry.
     pub time: Option<LogTime>,
     pub wants_ticks: bool,
-    /// Whether log entries for requests should contain the user.
-    pub wants_users: bool,
+    /// How often the machine was replaced, by one from an image or a rebuilt one.
+    pub(crate) replacements: u64,
     /// Whether sessions that many callers share are hidden from the module.
-    pub hides_shared_sessions: bool,
+    pub(crate) hides_shared_sessions: bool,
     pub sessions: u64,
     /// The logins of browsers. Empty before feature level 3.
-    pub logins: LoginTable,
+    pub(crate) logins: LoginTable,
     /// The module's HTTP requests that have no answer yet.
     pub fetches: PendingFetches,
     /// Number of the module's timers that keep failing.
@@ -184,7 +184,6 @@ impl ApplyLoop {
         state.digest = machine.digest();
         state.time = machine.time();
         state.wants_ticks = machine.wants_ticks();
-        state.wants_users = machine.wants_users();
         state.hides_shared_sessions = machine.hides_shared_sessions();
         state.sessions = stats.sessions;
         state.logins = machine.logins();

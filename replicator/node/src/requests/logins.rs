@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 use replicator_machine::{Command, LogOut, Outcome};
 use replicator_types::{LoginHash, User};
 
-use super::{ReadConsistency, Requests};
+use super::Requests;
 use crate::error::NodeError;
 
 /// The feature level from which on the cluster stores logins.
 const LOGINS_LEVEL: u8 = 3;
-/// How long the look-up of an unknown login may wait until this replica has caught up.
-const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 
 impl Requests {
     /// Whether the cluster can store logins. It can't while a member runs an older program, or an operator holds the
     /// upgrade.
-    #[must_use]
-    pub fn supports_logins(&self) -> bool {
-        self.applier.state.borrow().level >= LOGINS_LEVEL
+    ///
+    /// # Errors
+    /// As [`Self::latest`].
+    pub async fn supports_logins(&self, deadline: Instant) -> Result<bool, NodeError> {
+        self.has_level(LOGINS_LEVEL, deadline).await
     }
 
     /// Stores that a user has logged in. `login` is the SHA-256 of a new random secret that only the user's browser
@@ -49,7 +49,7 @@ impl Requests {
 
     /// Executes a command for logins. Returns how many logins it has ended at a user's or an operator's request.
     async fn change_logins(&self, command: Command, deadline: Instant) -> Result<u32, NodeError> {
-        if !self.supports_logins() {
+        if !self.supports_logins(deadline).await? {
             let why = "logins can't be stored before every member runs a program that knows them; try again later";
             return Err(NodeError::NotReady(why.into()));
         }
@@ -65,17 +65,16 @@ impl Requests {
     ///
     /// Normally this reads only this replica's memory, which takes less than a microsecond. If the login is unknown
     /// here, this replica first catches up with the cluster, because the user may have logged in at another node a
-    /// moment ago. After a start it always does, because its state may be old: logins in it may have ended since.
+    /// moment ago.
     ///
     /// # Errors
-    /// If the login is unknown and this replica can't catch up in time, or if the node can't serve clients.
-    pub async fn user_of_login(&self, login: &LoginHash) -> Result<Option<User>, NodeError> {
-        self.check_halted()?;
-        let has_caught_up = self.health.borrow().started;
-        if let Some(known) = self.find_login(login).filter(|_| has_caught_up) {
+    /// As [`Self::current`].
+    pub async fn user_of_login(&self, login: &LoginHash, deadline: Instant) -> Result<Option<User>, NodeError> {
+        self.current(deadline).await?;
+        if let Some(known) = self.find_login(login) {
             return Ok(known);
         }
-        self.wait_for_consistency(ReadConsistency::Acknowledged, Instant::now() + CATCH_UP_MAX).await?;
+        self.latest(deadline).await?;
         Ok(self.find_login(login).flatten())
     }
 

@@ -14,17 +14,7 @@ async fn login_belongs_to_its_user_until_the_log_out() {
     for (login, user, lasts) in [(0, &ann, hour), (1, &ann, hour), (2, &bob, hour), (3, &bob, Duration::ZERO)] {
         node.requests.log_in(logins[login], user.clone(), lasts, soon()).await.expect("the level is raised");
     }
-    // A lookup gives up after `CATCH_UP_MAX`, for example if one of the node's threads gets no core.
-    let user_of = async |login: LoginHash| {
-        let deadline = soon();
-        loop {
-            let began = Instant::now();
-            match node.requests.user_of_login(&login).await {
-                Err(_) if began.elapsed() >= CATCH_UP_MAX && began < deadline => {}
-                found => break found.expect("it serves"),
-            }
-        }
-    };
+    let user_of = async |login: LoginHash| node.requests.user_of_login(&login, soon()).await.expect("it serves");
     let users = async || {
         [user_of(logins[0]).await, user_of(logins[1]).await, user_of(logins[2]).await, user_of(logins[3]).await]
     };

@@ -3,8 +3,9 @@
 //! A request becomes a log entry with a random seed, for which the client's call waits ([`crate::apply`]). Once the
 //! machine has time for it ([`gate`]), the entry is sent to the current primary ([`proposer`]), and the client gets the
 //! result of this replica's own machine. A read first waits for its log index ([`reads`]), and is answered between
-//! batches of entries ([`queries`]).
+//! batches of entries ([`queries`]). Decisions about a caller wait until this replica has caught up ([`current`]).
 
+mod current;
 mod ephemerals;
 mod gate;
 mod given;
@@ -32,13 +33,14 @@ use replicator_environment::{ClientMemory, Environment, HeldMemory, catch_panic}
 use replicator_machine::{Command, Entry, Machine, Outcome, PushCursor, RequestRefusal, RequestResult};
 use replicator_replication::ReplicaRole;
 use replicator_storage::Log;
-use replicator_types::{Digest, Lineage, LogIndex, Position, Seed, Sequence, SessionId, User};
+use replicator_types::{Digest, Lineage, LogIndex, Position, Seed, Sequence, SessionId, User, is_planted};
 use tokio::{
     runtime::Handle,
     sync::{Mutex, mpsc, oneshot, watch},
 };
 
 use self::{
+    current::Contact,
     gate::Ticket,
     live::LiveQueries,
     proposals::{Closed, Proposal, Proposals},
@@ -47,6 +49,7 @@ use self::{
     reads::ReadWaiter,
 };
 pub use self::{
+    current::{AppliedIndex, CurrentState, RulesVersion},
     live::{LiveQuery, LiveResult, ResultTag},
     methods::{FindMethod, MachineLoad, MethodLabels, MethodTime},
     pipeline::{Pipeline, PipelineResult},
@@ -81,6 +84,8 @@ const HEALTH_TIMEOUT: Duration = Duration::from_millis(750);
 const ASK_MAX: Duration = Duration::from_secs(10);
 /// Live queries may take one part in this many of the memory for clients.
 const LIVE_SHARE: usize = 4;
+/// The feature level from which on entries name the user.
+const USERS_LEVEL: u8 = 2;
 /// The largest encoded entry. It must fit a log record.
 pub(crate) const ENTRY_BYTES_MAX: usize = 12 << 20;
 
@@ -127,7 +132,9 @@ struct RequestBatch<'a> {
     deadline: Instant,
     /// The limit on the size of a request. 0 if it isn't known yet.
     request_bytes_max: u64,
-    wants_users: bool,
+    /// Whether entries name their user. They do so even if the active module ignores users, because another module may
+    /// be active when they are executed.
+    names_users: bool,
     labels: RwLockReadGuard<'a, MethodLabels>,
 }
 
@@ -163,6 +170,9 @@ pub struct Requests {
     query_clock: queries::QueryClock,
     live: Arc<LiveQueries>,
     health: watch::Sender<Health>,
+    /// How long a health check may take.
+    health_timeout: Duration,
+    contact: std::sync::Mutex<Contact>,
 }
 
 /// Whether this node can serve clients.
@@ -201,7 +211,9 @@ impl Requests {
         applier: ApplyHandle,
         clocks: Arc<Clocks>,
         log: Arc<dyn Log>,
+        round_trip_max: Duration,
     ) -> Arc<Self> {
+        let health_timeout = HEALTH_TIMEOUT.max(8 * round_trip_max);
         let live = Arc::new(LiveQueries::new(applier.client_memory.max() / LIVE_SHARE));
         Arc::new(Self {
             is_witness,
@@ -220,6 +232,8 @@ impl Requests {
             query_clock: queries::QueryClock::default(),
             live,
             health: watch::Sender::new(Health::default()),
+            health_timeout,
+            contact: Contact::new(HEALTH_PERIOD + health_timeout).into(),
         })
     }
 
@@ -246,8 +260,8 @@ impl Requests {
         group.spawn(reads::run(replica, running.clone(), addresses.clone(), waiters, self.applied(), readers));
     }
 
-    #[must_use]
-    pub fn applied(&self) -> watch::Receiver<AppliedState> {
+    /// Watches the applied state, which may be old. Decisions about callers need [`Self::current`].
+    pub(crate) fn applied(&self) -> watch::Receiver<AppliedState> {
         self.applier.state.clone()
     }
 
@@ -275,10 +289,8 @@ impl Requests {
         self.health.subscribe()
     }
 
-    /// Checks periodically whether this node can serve clients. `round_trip_max` is the longest round trip between
-    /// nodes.
-    pub(crate) async fn watch_health(self: Arc<Self>, round_trip_max: Duration) {
-        let within = HEALTH_TIMEOUT.max(8 * round_trip_max);
+    /// Checks periodically whether this node can serve clients.
+    pub(crate) async fn watch_health(self: Arc<Self>) {
         loop {
             let mut view = self.replica.running().ok().map(|running| running.strategy.view());
             view.iter_mut().for_each(watch::Receiver::mark_unchanged);
@@ -289,7 +301,7 @@ impl Requests {
             // A witness, or a node that waits for a module, can't serve clients. It asks the primary anyway, because
             // the answer shows whether the cluster still counts it as a member.
             let must_see = match self.is_witness || self.check_halted().is_ok() {
-                true => self.read_index(Instant::now() + within).await.ok().filter(|_| goes_on),
+                true => self.read_index(Instant::now() + self.health_timeout).await.ok().filter(|_| goes_on),
                 false => None,
             };
             let applied = self.applier.state.borrow().index();
@@ -342,26 +354,40 @@ impl Requests {
         if session.is_of(self.lineage()?) { Ok(()) } else { Err(RequestRefusal::LineageMismatch.into()) }
     }
 
-    #[must_use]
-    pub fn request_bytes_max(&self) -> u64 {
-        self.applier.state.borrow().genesis.as_ref().map_or(0, |genesis| genesis.limits.request_bytes.into())
-    }
-
     /// Executes a request at most once, and returns this replica's own outcome.
     ///
     /// # Errors
     /// A refusal by the machine is final. Other errors say whether the request may have been executed.
     pub async fn execute(&self, request: Request, deadline: Instant) -> Result<ExecutedRequest, NodeError> {
         self.running_replica()?;
-        let proposal = self.entry_of(request, &self.begin_batch(deadline))?;
+        let proposal = {
+            let batch = self.begin_batch(request.user.is_some(), request.request.len(), deadline).await?;
+            self.entry_of(request, &batch)?
+        };
         outcome_of(self.propose_and_wait(proposal.kind(), proposal, deadline).await?)
     }
 
-    fn begin_batch(&self, deadline: Instant) -> RequestBatch<'_> {
-        let (time_us, request_bytes_max) = (self.clocks.stamp(), self.request_bytes_max());
-        let wants_users = self.applier.state.borrow().wants_users;
+    /// Prepares for requests of up to `bytes`. The machine decides about a request when it executes it, so an old state
+    /// is enough to pass one on unchanged. Only refusing it or dropping its user needs the latest state.
+    async fn begin_batch(
+        &self,
+        has_user: bool,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<RequestBatch<'_>, NodeError> {
+        let read = || {
+            let state = self.applier.state.borrow();
+            let bytes_max = state.genesis.as_ref().map_or(0, |genesis| u64::from(genesis.limits.request_bytes));
+            (state.level >= USERS_LEVEL, bytes_max)
+        };
+        let (mut names_users, mut request_bytes_max) = read();
+        if (has_user && !names_users || bytes as u64 > request_bytes_max) && !is_planted("lost-user") {
+            self.replica.check_primary()?;
+            Box::pin(self.latest(deadline)).await?;
+            (names_users, request_bytes_max) = read();
+        }
         let labels = self.labels.read().unwrap_or_else(PoisonError::into_inner);
-        RequestBatch { time_us, deadline, request_bytes_max, wants_users, labels }
+        Ok(RequestBatch { time_us: self.clocks.stamp(), deadline, request_bytes_max, names_users, labels })
     }
 
     /// Creates the log entry for a request, with a ticket, unless the request is too long.
@@ -372,7 +398,7 @@ impl Requests {
             return Err(RequestRefusal::TooLarge { bytes, max }.into());
         }
         let ticket = Some(Ticket { caller, session, method: batch.labels.label(&request), deadline: batch.deadline });
-        let command = match user.filter(|_| batch.wants_users) {
+        let command = match user.filter(|_| batch.names_users) {
             Some(user) => Command::UserRequest { user, session, sequence, acked_below, request },
             None => Command::Request { session, sequence, acked_below, request },
         };

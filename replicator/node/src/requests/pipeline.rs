@@ -70,18 +70,19 @@ impl<T> Pipeline<T> {
     /// Starts requests in order. On return, they are queued for the proposer. Returns those that couldn't be started.
     ///
     /// Deadlines must not decrease from call to call.
-    pub async fn begin(
-        &mut self,
-        requests: impl Iterator<Item = (T, Request)>,
-        deadline: Instant,
-    ) -> Vec<PipelineResult<T>> {
+    pub async fn begin(&mut self, requests: Vec<(T, Request)>, deadline: Instant) -> Vec<PipelineResult<T>> {
         if let Err(error) = self.requests.running_replica().and_then(|_| self.requests.replica.check_primary()) {
-            return requests.map(|(tag, _)| (tag, Err(error.clone()))).collect();
+            return refuse_all(requests, &error);
         }
-        let (mut failed, mut proposals) = (Vec::new(), Vec::with_capacity(requests.size_hint().0));
+        let (mut failed, mut proposals) = (Vec::new(), Vec::with_capacity(requests.len()));
         let from = self.first + self.pending.len() as u64;
         {
-            let batch = self.requests.begin_batch(deadline);
+            let has_user = requests.iter().any(|(_, request)| request.user.is_some());
+            let bytes = requests.iter().map(|(_, request)| request.request.len()).max().unwrap_or(0);
+            let batch = match self.requests.begin_batch(has_user, bytes, deadline).await {
+                Ok(batch) => batch,
+                Err(error) => return refuse_all(requests, &error),
+            };
             for (tag, request) in requests {
                 match self.requests.entry_of(request, &batch) {
                     Ok(proposal) => {
@@ -160,6 +161,10 @@ impl<T> Pipeline<T> {
         }
         Some(request)
     }
+}
+
+fn refuse_all<T>(requests: Vec<(T, Request)>, error: &NodeError) -> Vec<PipelineResult<T>> {
+    requests.into_iter().map(|(tag, _)| (tag, Err(error.clone()))).collect()
 }
 
 impl<T> Drop for Pipeline<T> {

@@ -106,6 +106,9 @@ impl Requests {
     /// Answers each of the reads from this replica's current state. [`Self::wait_for_consistency`] makes sure in
     /// advance that the state is recent enough. Reads that can't be answered in time get an error.
     pub async fn query(&self, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
+        if let Err(error) = self.wait_for_replay(deadline).await {
+            return vec![Err(error); reads.len()];
+        }
         let mut answers = self.answer(reads, deadline).await;
         // Maybe this replica just doesn't know a new session yet. So repeat these reads after it has caught up.
         let is_unknown =
@@ -229,12 +232,15 @@ impl Requests {
     /// before `deadline`, or none has for some seconds.
     pub(super) async fn read_index(&self, deadline: Instant) -> Result<LogIndex, NodeError> {
         self.replica.running()?;
+        let asked_at = Instant::now();
         let (reader, index) = oneshot::channel();
         let asked = async {
             self.reads.get()?.send(reader).await.ok()?;
             index.await.ok()
         };
         let index = tokio::time::timeout_at(deadline.into(), asked).await;
-        index.ok().flatten().ok_or_else(|| NodeError::NotReady(self.replica.why_no_primary()))
+        let index = index.ok().flatten().ok_or_else(|| NodeError::NotReady(self.replica.why_no_primary()))?;
+        self.record_confirmation(index, asked_at);
+        Ok(index)
     }
 }

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use replicator_machine::{Command, Outcome, RequestRefusal};
 use replicator_types::{LogIndex, SessionId};
 
-use super::Requests;
+use super::{CurrentState, Requests};
 use crate::error::NodeError;
 
 /// At the limit on sessions, abandoned ones are closed together: up to the limit divided by this. Closing them one by
@@ -44,22 +44,16 @@ impl Requests {
     }
 
     /// Opens a session in which this node executes requests of many callers. The module doesn't learn of it if
-    /// [`Self::hides_shared_sessions`] is true.
+    /// `state` hides shared sessions.
     ///
     /// # Errors
     /// As [`Self::execute`].
-    pub async fn open_shared_session(&self, deadline: Instant) -> Result<SessionId, NodeError> {
-        let command = match self.hides_shared_sessions() {
+    pub async fn open_shared_session(&self, state: &CurrentState, deadline: Instant) -> Result<SessionId, NodeError> {
+        let command = match state.hides_shared_sessions {
             true => Command::OpenSharedSession,
             false => Command::OpenSession { ttl_us: 0 },
         };
         self.open(command, deadline).await.map(|opened| opened.0)
-    }
-
-    /// Whether the active module accepts requests without a session, and the cluster's feature level is high enough.
-    #[must_use]
-    pub fn hides_shared_sessions(&self) -> bool {
-        self.applier.state.borrow().hides_shared_sessions
     }
 
     async fn open(&self, command: Command, deadline: Instant) -> Result<OpenedSession, NodeError> {

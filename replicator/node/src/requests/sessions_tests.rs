@@ -53,7 +53,10 @@ async fn only_module_that_accepts_calls_without_a_session_gets_them() {
         let RequestResult::Reply(header) = executed.result else { panic!("{executed:?}") };
         SessionId(header[16..32].try_into().expect("16 bytes"))
     };
-    let open_shared = async || node.requests.open_shared_session(soon()).await.expect("room");
+    let open_shared = async || {
+        let state = node.requests.current(soon()).await.expect("it serves");
+        node.requests.open_shared_session(&state, soon()).await.expect("room")
+    };
     let shared = open_shared().await;
     assert_eq!(session_seen_in(shared).await, shared, "a module from before there were such calls");
 

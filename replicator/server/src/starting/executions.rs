@@ -24,8 +24,9 @@ pub(super) fn log_long_executions(node: &Arc<Node>) {
 async fn log(node: &Node, application: &Application, execution: LongExecution) {
     let LongExecution { is_query, request, user, index, took } = execution;
     // Without a description, the log has the rest.
-    let described = application.active_description(node).await.ok();
-    let interface = described.and_then(|(_, described)| Interface::read(&described.text).ok()?);
+    let Some(module) = node.requests.next_module(None).await else { return };
+    let described = application.description(node, module).await.ok();
+    let interface = described.and_then(|described| Interface::read(&described.text).ok()?);
     let method = interface.and_then(|interface| method_of(&interface, request.as_ref()?));
     let what = match (is_query, &request) {
         (true, _) => "a query",

@@ -147,7 +147,13 @@ impl Fetches {
         let may_have_arrived = if request.is_at_most_once { fetch.mark.is_sent() } else { is_taken_over };
         let mark = Mutex::new(fetch.mark);
         let mark_sent = |is_sent| self.log_mark(id, &mark, is_sent).boxed();
-        let body_bytes_max = usize::try_from(self.requests.request_bytes_max()).unwrap_or(usize::MAX);
+        let state = loop {
+            match self.requests.current(Instant::now() + crate::DEADLINE).await {
+                Ok(state) => break state,
+                Err(_) => tokio::time::sleep(LOG_AGAIN).await,
+            }
+        };
+        let body_bytes_max = usize::try_from(state.request_bytes_max).unwrap_or(usize::MAX);
         self.sender.send(id, &request, may_have_arrived, &mark_sent, body_bytes_max).await
     }
 

@@ -55,6 +55,10 @@ impl HttpError {
 
 impl From<Status> for HttpError {
     fn from(status: Status) -> Self {
+        // The reason tells a client that its call had no effect.
+        if let Some(error) = pb::Error::of(&status).filter(|_| status.code() == Code::Unavailable) {
+            return error.into();
+        }
         let why = match status.code() {
             Code::Unauthenticated if status.message().ends_with("certificate was shown") => {
                 format!("{}; a bearer token will do, too", status.message())

@@ -1,13 +1,16 @@
 //! The active module's description of itself, read once for each module.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::{
+    sync::{Arc, PoisonError, RwLock},
+    time::Instant,
+};
 
-use replicator_node::{Node, NodeError};
-use replicator_proto::replicator::v1 as pb;
+use replicator_calls::current_state;
+use replicator_node::Node;
 use replicator_types::ModuleHash;
 use tonic::Status;
 
-use crate::{errors, interface::Interface};
+use crate::interface::Interface;
 
 /// Caches the active module's description of its methods. Clones share the cache.
 #[derive(Clone, Default)]
@@ -37,28 +40,27 @@ impl ModuleDescription {
     }
 }
 
-/// The active module, or an error if there is none.
-pub(super) fn active_module(node: &Node) -> Result<ModuleHash, pb::Error> {
-    let active = node.requests.applied().borrow().active_module();
-    let none = || NodeError::NotReady("this node runs no module now".to_owned());
-    active.ok_or_else(|| errors::error_with_details(node, node.requests.lineage().err().unwrap_or_else(none)))
-}
-
 impl Application {
-    /// Returns the active module with its description, which it reads only once.
-    pub async fn active_description(&self, node: &Node) -> Result<DescribedModule, Status> {
-        let active = active_module(node)?;
+    /// Returns the description of the active module, once the node has caught up.
+    pub async fn active_description(&self, node: &Node, deadline: Instant) -> Result<Arc<ModuleDescription>, Status> {
+        self.description(node, current_state(node, deadline).await?.module).await
+    }
+
+    /// Returns the description of a module, and keeps it for the next call.
+    pub async fn description(&self, node: &Node, module: ModuleHash) -> Result<Arc<ModuleDescription>, Status> {
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(known) = known.filter(|(module, _)| *module == active) {
+        if let Some((_, known)) = known.filter(|(known, _)| *known == module) {
             return Ok(known);
         }
-        let described = node.modules.interface(active).await.map_err(|error| Status::internal(error.to_string()))?;
-        let text = described.unwrap_or_default();
+        let described = node.modules.interface(module).await.map_err(|error| Status::internal(error.to_string()))?;
+        // A missing file must not pass for a module without access rules.
+        let text =
+            described.ok_or_else(|| Status::unavailable("this node lacks the module's file; try another node"))?;
         let interface = Interface::read(&text).map_err(|error| Status::internal(format!("{error:#}")))?;
         // In JSON schemas, schemars gives 128-bit integers the format `int128` or `uint128`.
         let has_int128 = text.contains("int128\"");
-        let known = (active, Arc::new(ModuleDescription { text, interface, has_int128 }));
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(known.clone());
+        let known = Arc::new(ModuleDescription { text, interface, has_int128 });
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some((module, known.clone()));
         Ok(known)
     }
 }

@@ -1,7 +1,10 @@
 //! Answers `POST /v1/call/METHOD`. Plain calls come here directly from their connection, without the server's router
 //! and layers. Calls with a login or from a web page take the general way, with the same results.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -135,7 +138,7 @@ impl HttpApi {
         body: Bytes,
         memory: &HeldMemory,
     ) -> Result<Answer, HttpError> {
-        let (_, described) = self.application.active_description(&self.node).await?;
+        let described = self.application.active_description(&self.node, Instant::now() + time_max(headers)).await?;
         require_interface(&described)?;
         let once = idempotency_field(headers.get(IDEMPOTENCY_KEY).map(text_of))?;
         let arguments = arguments_in(&body, described.has_int128, memory)?;

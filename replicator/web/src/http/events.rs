@@ -69,7 +69,7 @@ pub(super) async fn subscribe_events(
     subscriber: Subscriber,
     last: Option<String>,
 ) -> Result<impl Stream<Item = Message> + Send + use<>, HttpError> {
-    subscriber.check().await?;
+    let rules = subscriber.check().await?;
     let (node, topics) = (subscriber.node.clone(), subscriber.topics.clone());
     let after = last.map(|last| {
         let foreign = format!("the Last-Event-ID {last:?} doesn't come from this cluster");
@@ -79,7 +79,7 @@ pub(super) async fn subscribe_events(
     let events =
         subscribe::subscribe(node.clone(), subscriber.memory.clone(), request, Instant::now() + DEADLINE).await;
     let events = events.map_err(|error| errors::error_with_details(&node, error))?;
-    Ok(subscriber.watch_permission(events))
+    Ok(subscriber.watch_permission(rules, events))
 }
 
 /// Answers with a stream.

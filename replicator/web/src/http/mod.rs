@@ -232,19 +232,19 @@ impl HttpApi {
         let (parts, body) = request.into_parts();
         let route = Route::of(&parts.method, parts.uri.path())?;
         let (query, memory) = (parts.uri.query().unwrap_or_default(), memory_of(&parts.extensions));
+        let time_max = calls::time_max(&parts.headers);
+        let describe = || self.application.active_description(&self.node, Instant::now() + time_max);
         match route {
             Route::Events(topics) => {
                 let mut topics = topics_in(topics);
                 // If the path has several topics, [`topics_in`] adds the whole text as another one, for clients of
                 // earlier versions. A module that controls access to topics may refuse it, so drop it.
-                if topics.len() > 1
-                    && self
-                        .application
-                        .active_description(&self.node)
-                        .await
-                        .is_ok_and(|(_, app)| app.topics().is_some())
-                {
-                    topics.pop();
+                if topics.len() > 1 {
+                    match describe().await {
+                        Ok(described) if described.topics().is_some() => drop(topics.pop()),
+                        Ok(_) => {}
+                        Err(status) => return reconnect_answer(&parts.headers, status.into()),
+                    }
                 }
                 return events(self.subscriber(&parts.extensions, topics), &parts.headers).await;
             }
@@ -268,13 +268,13 @@ impl HttpApi {
             Route::User => return Ok(login::user_answer(user_of(&parts.extensions).as_ref())),
             Route::Interface | Route::Call(_) | Route::Query(_) | Route::Webhook(_) => {}
         }
-        let described = match self.application.active_description(&self.node).await {
-            Ok((_, described)) => described,
+        let described = match describe().await {
+            Ok(described) => described,
             Err(status) if is_live(&parts.headers) => return reconnect_answer(&parts.headers, status.into()),
             Err(status) => return Err(status.into()),
         };
         let interface = require_interface(&described)?;
-        let (time_max, has_int128) = (calls::time_max(&parts.headers), described.has_int128);
+        let has_int128 = described.has_int128;
         match route {
             Route::Call(method) => {
                 let body = read(body, DEADLINE_MAX, &memory).await?;

@@ -2,12 +2,16 @@
 
 mod part;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Instant,
+};
 
 use bytes::Bytes;
 use http_body_util::Full;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use replicator_node::Node;
+use replicator_calls::current_state;
+use replicator_node::{CurrentState, Node};
 use replicator_types::ModuleHash;
 use serde_json::json;
 use tonic::{
@@ -24,12 +28,12 @@ use tonic::{
 use self::part::Part;
 use super::{
     answer::{Answer, HttpError},
-    application::active_module,
     arguments::decoded,
     compression::accepts_gzip,
     notice::prefers_html,
 };
 use crate::{
+    DEADLINE,
     memory::BodyMemory,
     origins::Members,
     page::{File, Found, Page},
@@ -71,11 +75,11 @@ impl Pages {
     }
 
     /// The page of the active module.
-    pub(super) async fn active_module_page(&self) -> Result<Option<Arc<Page>>, HttpError> {
-        Ok(self.page_of(active_module(&self.node)?).await)
+    pub(super) async fn active_module_page(&self, state: &CurrentState) -> Option<Arc<Page>> {
+        self.page_of(state.module, state).await
     }
 
-    async fn page_of(&self, module: ModuleHash) -> Option<Arc<Page>> {
+    async fn page_of(&self, module: ModuleHash, state: &CurrentState) -> Option<Arc<Page>> {
         let known =
             |known: &[KnownPage]| known.iter().find(|(known, _)| *known == module).map(|(_, page)| page.clone());
         if let Some(page) = known(&self.known.lock().unwrap_or_else(PoisonError::into_inner)) {
@@ -94,11 +98,7 @@ impl Pages {
             None
         });
         let page = page.map(Arc::new);
-        let needed = {
-            let applied = self.node.requests.applied();
-            let applied = applied.borrow();
-            [applied.active_module(), applied.previous_module()]
-        };
+        let needed = [Some(state.module), state.previous_module];
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|(known, _)| *known != module && needed.contains(&Some(*known)));
         known.push((module, page.clone()));
@@ -110,7 +110,8 @@ impl Pages {
     /// files.
     pub(super) async fn answer(&self, uri: &Uri, headers: &HeaderMap) -> Result<Answer, HttpError> {
         let missing = |why: &str| HttpError::invalid(StatusCode::NOT_FOUND, why);
-        let page = self.active_module_page().await?;
+        let state = current_state(&self.node, Instant::now() + DEADLINE).await?;
+        let page = self.active_module_page(&state).await;
         let page = page.ok_or_else(|| {
             missing("this application has no web page; there are /v1/call/METHOD, /v1/query/METHOD, /v1/events/TOPIC and /v1/interface")
         })?;
@@ -127,9 +128,9 @@ impl Pages {
             }
             None => {}
         }
-        let previous = self.node.requests.applied().borrow().previous_module().filter(|_| !prefers_html(headers));
+        let previous = state.previous_module.filter(|_| !prefers_html(headers));
         if let Some(previous) = previous
-            && let Some(previous) = self.page_of(previous).await
+            && let Some(previous) = self.page_of(previous, &state).await
             && let Some(file) = previous.file(path)
         {
             return self.file(&previous, file, StatusCode::OK, &request);

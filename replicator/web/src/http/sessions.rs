@@ -143,14 +143,16 @@ impl SessionPool {
     ) -> Result<pb::ExecuteResponse, pb::Error> {
         let failed = |error: NodeError| errors::error_with_details(&self.node, error);
         loop {
-            let idle = self.take_idle();
+            let state = self.node.requests.current(deadline).await.map_err(failed)?;
+            let idle = self.take_idle(state.hides_shared_sessions);
             let is_new = idle.is_none();
             let IdleSession { id: session, next: sequence, is_hidden, .. } = match idle {
                 Some(idle) => idle,
                 None => {
-                    let is_hidden = self.node.requests.hides_shared_sessions();
+                    let is_hidden = state.hides_shared_sessions;
                     // Boxed because it is rare and large, so that not every call has to reserve its size.
-                    let id = Box::pin(self.node.requests.open_shared_session(deadline)).await.map_err(failed)?;
+                    let id =
+                        Box::pin(self.node.requests.open_shared_session(&state, deadline)).await.map_err(failed)?;
                     IdleSession { id, next: Sequence(1), since: Instant::now(), is_hidden }
                 }
             };
@@ -177,9 +179,8 @@ impl SessionPool {
     }
 
     /// Takes the session that was used last, and closes those that were idle for too long or don't fit the module.
-    fn take_idle(&self) -> Option<IdleSession> {
+    fn take_idle(&self, hides_sessions: bool) -> Option<IdleSession> {
         let (requests, now) = (&self.node.requests, Instant::now());
-        let hides_sessions = requests.hides_shared_sessions();
         let mut idle = self.idle();
         while let Some(oldest) = idle.pop_front_if(|oldest| now.saturating_duration_since(oldest.since) >= IDLE_MAX) {
             requests.close_later(oldest.id);

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, mem, time::Instant};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, future::Either, stream};
+use futures::{Stream, StreamExt as _, stream};
 use replicator_machine::PushCursor;
 use replicator_node::{Node, NodeError};
 use replicator_proto::replicator::v1 as pb;
@@ -18,7 +18,7 @@ use super::{
 use crate::{
     DEADLINE, errors,
     subscribe::{TOPICS_MAX, push_cursor, subscribe},
-    users::Subscriber,
+    users::{Guarded, Subscriber, Verdict},
 };
 
 /// The topics of a stream, each with the position after which its events are sent. None means only new events.
@@ -55,7 +55,8 @@ pub(super) async fn follow(
     for topic in subscriber.topics.split_off(subscriber.topics.len().min(TOPICS_MAX)) {
         refuse(topic, &over_limit(TOPICS_MAX));
     }
-    for (topic, status) in subscriber.refused_topics().await? {
+    let Verdict { rules, refused } = subscriber.judge().await?;
+    for (topic, status) in refused {
         subscriber.topics.retain(|other| *other != topic);
         refuse(topic, &status.into());
     }
@@ -86,16 +87,15 @@ pub(super) async fn follow(
     };
     // New topics begin here, even if the stream begins earlier for others. The page has read nothing from the stream
     // yet, so it can't miss an event that it relies on.
-    let now = PushCursor::end_of(node.requests.applied().borrow().index().unwrap_or_default());
+    let now = PushCursor::end_of(node.requests.applied_index().get());
     followed.0.values_mut().for_each(|after| *after = after.or(Some(now)));
     subscriber.topics = followed.0.keys().cloned().collect();
 
-    let messages = stream::select(with_end(events).map(Either::Left), subscriber.later_refusals().map(Either::Right));
-    let texts = messages.flat_map(move |message| match message {
-        Either::Left(message) => {
+    let texts = subscriber.guard(rules, with_end(events)).flat_map(move |message| match message {
+        Guarded::Message(message) => {
             texts_of(message, Form::Watched, |event| followed.wants(event.topic(), event.cursor())).left_stream()
         }
-        Either::Right((topic, status)) => {
+        Guarded::Refused(topic, status) => {
             followed.0.remove(&topic);
             stream::iter([Ok(refusal_text("topic", topic.into(), &status.into()))]).right_stream()
         }

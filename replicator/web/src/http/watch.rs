@@ -3,14 +3,13 @@
 //! The field `event` names the kind of each message: `topic` (an event), `result` (of a live query), `refused` (a topic
 //! or query that the stream doesn't deliver), or `cluster` (the active module and the nodes).
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use replicator_environment::HeldMemory;
-use replicator_node::Node;
+use replicator_node::{CurrentState, Node};
 use replicator_proto::replicator::v1::{self as pb, subscribe_response::Item};
-use replicator_types::ModuleHash;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tonic::{
@@ -34,6 +33,7 @@ use super::{
     topics::follow,
 };
 use crate::{
+    DEADLINE,
     live::QUERIES_MAX,
     memory::{WATCHED_ITEM_BYTES, overloaded},
     users::Subscriber,
@@ -144,17 +144,24 @@ fn add_cluster_changes(
         let (node, pages) = (node.clone(), pages.clone());
         async move {
             let text = messages.next().await?;
-            let active = node.requests.applied().borrow().active_module();
-            let news = if active == last_module { String::new() } else { cluster_text(&pages, active).await };
-            Some((text.map(|text| news + &text), (messages, active)))
+            // Later messages don't wait, because they include the heartbeats.
+            let state = match last_module {
+                None => node.requests.current(Instant::now() + DEADLINE).await.ok(),
+                Some(_) => node.requests.try_current(),
+            };
+            let Some(state) = state.filter(|state| Some(state.module) != last_module) else {
+                return Some((text, (messages, last_module)));
+            };
+            let news = cluster_text(&pages, &state).await;
+            Some((text.map(|text| news + &text), (messages, Some(state.module))))
         }
     })
 }
 
 /// Formats a message for pages: the id of the active module's page, and the URLs of all nodes.
-async fn cluster_text(pages: &Pages, active: Option<ModuleHash>) -> String {
-    let page = pages.active_module_page().await.ok().flatten().map(|page| page.id.clone());
-    let told = json!({ "module": active.map(|module| module.to_string()), "page": page, "nodes": pages.nodes() });
+async fn cluster_text(pages: &Pages, state: &CurrentState) -> String {
+    let page = pages.active_module_page(state).await.map(|page| page.id.clone());
+    let told = json!({ "module": state.module.to_string(), "page": page, "nodes": pages.nodes() });
     format!("event: cluster\n{}\n", data(&told.to_string()))
 }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{StreamExt as _, stream};
 use http_body_util::{BodyStream, StreamBody};
 use replicator_machine::LogOut;
 use replicator_node::{Node, NodeError};
@@ -35,7 +35,7 @@ use crate::{DEADLINE, errors, site::Site};
 
 /// The beginning of a cookie with a login that the cluster stores.
 const STORED: &str = "stored:";
-/// How often a stream checks whether the user's login has ended.
+/// How often an idle stream checks whether the user's login has ended.
 const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// How long browsers keep a login that the cluster doesn't store. They allow at most 400 days.
 const UNSTORED_AGE: Duration = Duration::from_secs(400 * 24 * 3_600);
@@ -69,8 +69,9 @@ impl PresentedLogin {
 
 impl Users {
     /// Whether the cluster stores logins. If not, some of its nodes may run an earlier version.
-    pub(super) fn stores_logins(&self) -> bool {
-        self.0.node.as_ref().is_some_and(|node| node.requests.supports_logins())
+    pub(super) async fn stores_logins(&self) -> Result<bool, Status> {
+        let Some(node) = &self.0.node else { return Ok(false) };
+        node.requests.supports_logins(Instant::now() + DEADLINE).await.map_err(|error| status(node, error))
     }
 
     /// Returns the provider of a token. None if this isn't a token of OpenID Connect.
@@ -109,8 +110,8 @@ impl Users {
         let Some(secret) = login.strip_prefix(STORED) else { return self.verify(login).await };
         let Some(node) = &self.0.node else { return Ok(None) };
         let login = hash(secret);
-        let user = node.requests.user_of_login(&login).await.map_err(|error| status(node, error))?;
-        match user {
+        let user = node.requests.user_of_login(&login, Instant::now() + DEADLINE).await;
+        match user.map_err(|error| status(node, error))? {
             Some(user) if self.still_admits(&user, secret).await => {
                 Ok(Some(LoggedIn { user, is_vouched: true, stored: Some(login) }))
             }
@@ -127,17 +128,20 @@ impl Users {
     }
 
     /// Ends a stream when the user's login ends. The browser then connects again, as a stranger.
+    ///
+    /// Each part is checked, because a node that catches up applies a logout and later changes at once.
     pub fn end_with_login(&self, login: LoginHash, stream: Body) -> Body {
         let Some(node) = self.0.node.clone() else { return stream };
-        let ended = async move {
+        let parts = stream::unfold((node, BodyStream::new(stream)), move |(node, mut parts)| async move {
             loop {
-                tokio::time::sleep(LOGIN_CHECK_INTERVAL).await;
-                if matches!(node.requests.user_of_login(&login).await, Ok(None)) {
-                    return;
+                let part = tokio::time::timeout(LOGIN_CHECK_INTERVAL, parts.next()).await;
+                node.requests.user_of_login(&login, Instant::now() + DEADLINE).await.ok().flatten()?;
+                if let Ok(part) = part {
+                    return Some((part?, (node, parts)));
                 }
             }
-        };
-        Body::new(StreamBody::new(BodyStream::new(stream).take_until(ended.boxed())))
+        });
+        Body::new(StreamBody::new(parts.fuse()))
     }
 
     /// Returns whether a browser is logged in.
@@ -182,7 +186,8 @@ impl Users {
     ) -> Result<Vec<HeaderValue>, Status> {
         let profile = Profile::of_admitted(claims, &provider.config).map_err(Status::permission_denied)?;
         self.report_login(&user, &profile).await?;
-        let Some(node) = self.0.node.as_ref().filter(|_| self.stores_logins()) else {
+        let is_stored = self.stores_logins().await?;
+        let Some(node) = self.0.node.as_ref().filter(|_| is_stored) else {
             return cookies(token, UNSTORED_AGE, site);
         };
         let secret = BASE64_URL_SAFE_NO_PAD.encode(random) + &rules_suffix(&provider.config);

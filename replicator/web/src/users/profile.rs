@@ -1,5 +1,7 @@
 //! What a provider says about a user besides the id, whether that admits the user, and how the module learns of it.
 
+use std::time::Instant;
+
 use replicator_node::config::LoginConfig;
 use replicator_types::User;
 use serde::Serialize;
@@ -8,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 use tonic::Status;
 
 use super::Users;
-use crate::DEADLINE;
+use crate::{DEADLINE, errors};
 
 const GOOGLE: &str = "https://accounts.google.com";
 
@@ -110,7 +112,9 @@ impl Users {
     /// If the method refuses the user, or can't be called.
     pub(super) async fn report_login(&self, user: &User, profile: &Profile) -> Result<(), Status> {
         let (Some(node), Some(sessions)) = (&self.0.node, &self.0.sessions) else { return Ok(()) };
-        let (_, described) = self.0.application.active_description(node).await?;
+        let state = node.requests.latest(Instant::now() + DEADLINE).await;
+        let state = state.map_err(|error| errors::error_with_details(node, error))?;
+        let described = self.0.application.description(node, state.module).await?;
         let Some(method) = described.logged_in() else { return Ok(()) };
         let request = json!({ method: { "profile": profile } }).to_string();
         let executed = sessions.execute_as(user.as_claims(), request.into(), DEADLINE).await?;

@@ -176,14 +176,14 @@ impl Users {
         fields.extend(prompt.map(|prompt| ("prompt", prompt)));
         let separator = if endpoint.contains('?') { '&' } else { '?' };
         let to = format!("{endpoint}{separator}{}", form(&fields));
-        Ok(Redirect { to, cookies: self.remember(&login, headers, site) })
+        Ok(Redirect { to, cookies: Self::remember(&login, self.stores_logins().await?, headers, site) })
     }
 
     /// Returns the cookies that store an unfinished login in the browser, beside those of other tabs.
-    fn remember(&self, login: &PendingLogin, headers: &HeaderMap, site: &Site) -> Vec<HeaderValue> {
+    fn remember(login: &PendingLogin, has_suffix: bool, headers: &HeaderMap, site: &Site) -> Vec<HeaderValue> {
         let value = BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(login).unwrap_or_default());
         // Nodes of earlier versions find only a cookie without a suffix.
-        let suffix = if self.stores_logins() { format!("-{}", &login.proof("state")[..8]) } else { String::new() };
+        let suffix = if has_suffix { format!("-{}", &login.proof("state")[..8]) } else { String::new() };
         let mut cookies: Vec<HeaderValue> =
             Cookie::PendingLogin.set(&suffix, &value, PENDING_MAX, site).into_iter().collect();
         let mut bytes = value.len();

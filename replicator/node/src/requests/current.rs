@@ -1,0 +1,159 @@
+//! The one place at which decisions about callers wait until this replica has caught up (safety rule 24).
+//!
+//! The applied state may be very old: while a starting node replays its log, after it has loaded an image, and during
+//! and after a cut. So the servers get the active module and the limits only as a [`CurrentState`], which only this
+//! file can create.
+//!
+//! [`Requests::latest`] is a linearizable read, for rare decisions that last: subscriptions and logins.
+//! [`Requests::current`] is for the decisions of each call. It needs no round trip while the node is in [`Contact`]
+//! with a primary. Its time limits only choose between these two ways, so a slow network makes no call fail.
+
+mod contact;
+
+use std::{
+    sync::{MutexGuard, PoisonError},
+    time::Instant,
+};
+
+use replicator_types::{LogIndex, ModuleHash, Position, is_planted};
+use tokio::sync::watch;
+
+pub(super) use self::contact::Contact;
+use super::{ReadConsistency, Requests};
+use crate::{apply::AppliedState, error::NodeError};
+
+/// What the servers may know of the state of a replica that has caught up. Get a new one for each decision.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct CurrentState {
+    pub module: ModuleHash,
+    /// The module that was active before `module`.
+    pub previous_module: Option<ModuleHash>,
+    pub request_bytes_max: u64,
+    pub sessions_max: u64,
+    /// Whether the module doesn't learn of sessions that many callers share.
+    pub hides_shared_sessions: bool,
+    pub rules: RulesVersion,
+}
+
+/// Changes with each activation, and whenever the node had to catch up. A lasting decision must then be made again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RulesVersion {
+    activation: Position,
+    contacts: u64,
+}
+
+impl CurrentState {
+    /// Returns None before the genesis entry.
+    fn of(state: &AppliedState, contact: &Contact) -> Option<Self> {
+        let (active, limits) = (state.modules.last()?, &state.genesis.as_ref()?.limits);
+        Some(Self {
+            module: active.module,
+            previous_module: state.previous_module(),
+            request_bytes_max: limits.request_bytes.into(),
+            sessions_max: limits.sessions.into(),
+            hides_shared_sessions: state.hides_shared_sessions,
+            rules: RulesVersion { activation: active.from, contacts: contact.count() },
+        })
+    }
+}
+
+/// Watches how far this replica has applied its log, without showing its state.
+pub struct AppliedIndex(watch::Receiver<AppliedState>);
+
+impl AppliedIndex {
+    pub fn get(&mut self) -> LogIndex {
+        self.0.borrow_and_update().index().unwrap_or_default()
+    }
+
+    /// Waits until the index may differ from the last result of [`Self::get`].
+    pub async fn changed(&mut self) {
+        let _ = self.0.changed().await; // Fails only when the node ends.
+    }
+}
+
+impl Requests {
+    /// Returns the state, once this replica has caught up.
+    ///
+    /// # Errors
+    /// If the node can't serve clients, has no primary, or is still behind at `deadline`.
+    pub async fn current(&self, deadline: Instant) -> Result<CurrentState, NodeError> {
+        if let Some(state) = self.try_current() {
+            return Ok(state);
+        }
+        self.running_replica()?;
+        self.replica.check_primary()?;
+        Box::pin(self.latest(deadline)).await // Boxed, so that not every call has to reserve its size.
+    }
+
+    /// Returns the state, or None if this replica must catch up first.
+    #[must_use]
+    pub fn try_current(&self) -> Option<CurrentState> {
+        self.applier.quarantine.check().ok()?;
+        let (state, contact) = (self.applier.state.borrow(), self.contact());
+        let is_current = contact.is_current(&state, Instant::now()) || is_planted("old-rules");
+        CurrentState::of(&state, &contact).filter(|_| is_current)
+    }
+
+    /// Returns the state, once it includes every write that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// As [`Self::current`].
+    pub async fn latest(&self, deadline: Instant) -> Result<CurrentState, NodeError> {
+        self.running_replica()?;
+        if !is_planted("old-rules") {
+            self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
+        }
+        let state = self.applier.state.borrow();
+        let current = CurrentState::of(&state, &self.contact());
+        current.ok_or_else(|| NodeError::NotReady("this node runs no module now".to_owned()))
+    }
+
+    /// Whether the cluster has reached a feature level. Levels only rise, so only a no needs the latest state.
+    pub(super) async fn has_level(&self, level: u8, deadline: Instant) -> Result<bool, NodeError> {
+        if self.applier.state.borrow().level < level {
+            self.latest(deadline).await?;
+        }
+        Ok(self.applier.state.borrow().level >= level)
+    }
+
+    /// Waits until this replica has caught up once since its start. That is enough for reads that accept an old state:
+    /// they need no primary, but must not be answered by a module that the node only replays.
+    pub(super) async fn wait_for_replay(&self, deadline: Instant) -> Result<(), NodeError> {
+        if !self.has_replayed() {
+            Box::pin(self.current(deadline)).await?;
+        }
+        Ok(())
+    }
+
+    fn has_replayed(&self) -> bool {
+        let applied = self.applier.state.borrow().index();
+        self.contact().has_replayed(applied)
+    }
+
+    /// Returns the module that answers local reads, so that clients can encode them even while this node is cut off.
+    ///
+    /// # Errors
+    /// As [`Self::current`], but only until this replica has caught up once.
+    pub async fn module_for_local_reads(&self, deadline: Instant) -> Result<ModuleHash, NodeError> {
+        self.current(deadline).await.map(|state| state.module).or_else(|error| {
+            self.has_replayed().then(|| self.applier.state.borrow().active_module()).flatten().ok_or(error)
+        })
+    }
+
+    #[must_use]
+    pub fn applied_index(&self) -> AppliedIndex {
+        AppliedIndex(self.applied())
+    }
+
+    /// Records the read index that a primary has confirmed for a read that began at `asked_at`.
+    pub(super) fn record_confirmation(&self, index: LogIndex, asked_at: Instant) {
+        let replacements = self.applier.state.borrow().replacements;
+        self.contact().confirm(index, replacements, asked_at, Instant::now());
+    }
+
+    /// Don't borrow the applied state while holding this lock: others take the two in the opposite order.
+    fn contact(&self) -> MutexGuard<'_, Contact> {
+        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
