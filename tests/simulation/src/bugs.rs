@@ -66,7 +66,7 @@ const IN_STRATEGIES: [&str; 19] = [
 ];
 
 /// Faults that only real nodes can have.
-const IN_NODES: [&str; 11] = [
+const IN_NODES: [&str; 14] = [
     // A session executes a repeated request again.
     "repeated-request",
     // A machine that continues from an image has no sessions.
@@ -89,6 +89,12 @@ const IN_NODES: [&str; 11] = [
     "strict-image-reader",
     // A node reports a refusal while another copy of the request may follow.
     "refused-but-executed",
+    // A starting node logs a request without its user.
+    "lost-user",
+    // A node decides about topics and logins by the module that it has reached so far.
+    "old-rules",
+    // A subscription delivers the events of a new module before that module was asked.
+    "kept-subscription",
 ];
 
 static PLANTED: OnceLock<String> = OnceLock::new();
@@ -108,6 +114,8 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
         "busy-meta" => &[("--mode", "chain"), ("--script", "SlowDisks,Crash")],
         // Only every fourth seed holds an upgrade.
         "ignored-hold" => &[("--script", "Image,FinishedUpgrade")],
+        // Only this claim has two versions of the access rules.
+        "kept-subscription" | "lost-user" | "old-rules" => &[("--claim", "access")],
         _ => &[],
     }
 }

@@ -75,6 +75,20 @@ fn real_nodes_finish_a_held_upgrade_in_the_same_way_each_time() {
     assert_eq!(first, second);
 }
 
+fn check_access(mode: &str, seeds: &str) {
+    let output = simulate(&["--nodes", "real", "--seeds", seeds, "--mode", mode, "--claim", "access"]);
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{printed}");
+    assert_counted(&printed, "writes_of_users refused_topics refused_logins refused_reads http_calls");
+}
+
+#[test]
+#[ignore = "takes long: make test-all"]
+fn no_node_decides_about_a_caller_from_an_old_state() {
+    check_access("majority", "1..3");
+    check_access("chain", "1..3");
+}
+
 fn check_claims(mode: &str, claims: &[&str]) {
     for claim in claims {
         let output = simulate(&["--nodes", "real", "--seed", "1", "--mode", mode, "--claim", claim]);

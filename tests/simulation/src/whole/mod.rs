@@ -1,6 +1,7 @@
 //! Runs clusters of real nodes from a seed: their programs are unchanged, with all their threads, on real files. Only
 //! the clock, the network and waiting are simulated.
 
+mod access;
 mod browser;
 mod calls;
 mod clients;
@@ -103,8 +104,10 @@ fn make_folder() -> &'static Path {
 pub(crate) fn run(run: &Run) -> ! {
     let _ = replicator_environment::raise_files_max(); // Programs that have crashed leave some files open.
     let claim = run.scenario.claim;
+    let checks_access = claim.is_some_and(|(name, _)| name == "access");
     let (folder, (module, _compiled)) =
-        (make_folder(), module::load(if claim.is_some() { "counter" } else { "workload" }));
+        (make_folder(), module::load(if claim.is_some() && !checks_access { "counter" } else { "workload" }));
+    let _strict = checks_access.then(|| access::prepare(&module));
     system::start_simulation(run.seed); // Compiling uses other random numbers than loading the code.
     threads::begin();
     let settings = run.scenario.draw_settings();

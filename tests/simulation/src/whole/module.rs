@@ -15,9 +15,15 @@ pub(super) fn load(name: &str) -> (Bytes, SharedModule) {
     let module =
         fs::read(&file).unwrap_or_else(|error| fail(&format!("{}: {error}; run `make modules` first", file.display())));
     Compiler { is_parallel: false, store: Some(Box::new(CodeFolder(folder.join("simulation-code")))) }.install();
+    let compiled = compile(&module);
+    (module.into(), compiled)
+}
+
+/// Compiles a module for all nodes, for as long as the result is kept.
+pub(super) fn compile(module: &[u8]) -> SharedModule {
     // On another thread, as each hash map that a thread creates changes the order in its next ones.
-    match thread::scope(|scope| scope.spawn(|| replicator_machine::precompile(&module)).join()) {
-        Ok(Ok(compiled)) => (module.into(), compiled),
+    match thread::scope(|scope| scope.spawn(|| replicator_machine::precompile(module)).join()) {
+        Ok(Ok(compiled)) => compiled,
         other => fail(&format!("the module can't run: {other:?}")),
     }
 }

@@ -112,7 +112,7 @@ pub(super) async fn found_cluster(client: &Client, settings: Settings, module: B
 }
 
 /// Uploads a module to one node. Returns its hash.
-async fn upload(client: &Client, node: &str, module: Bytes) -> Result<Bytes> {
+pub(super) async fn upload(client: &Client, node: &str, module: Bytes) -> Result<Bytes> {
     let request = pb::UploadModuleRequest { chunk: module, sha256: Bytes::new() };
     let stored = client.admin(node).await?.upload_module(stream::iter([request])).await?;
     Ok(stored.into_inner().sha256)

@@ -43,6 +43,11 @@ const FLOOD_PAUSE: Duration = Duration::from_millis(200);
 /// Until when the machines are slow.
 static SLOW_UNTIL_NS: AtomicU64 = AtomicU64::new(0);
 
+/// Lets each request take [`COST`] for a while.
+pub(super) fn slow_down_for(time: Duration) {
+    SLOW_UNTIL_NS.store(now_ns() + ns(time), Relaxed);
+}
+
 /// Lets virtual time pass for each request during an overload.
 pub(super) struct SlowModule;
 
@@ -67,7 +72,7 @@ impl Faults for SlowModule {
 pub(super) async fn flood(client: &Client, at: usize) -> Result<()> {
     let writers = join_all((0..SINGLE_WRITES).map(|_| RawSession::open(client, at))).await;
     tell(format!("each request takes {COST:?} for {DURATION:?}"));
-    SLOW_UNTIL_NS.store(now_ns() + ns(DURATION), Relaxed);
+    slow_down_for(DURATION);
     let write = async |writer| {
         sleep(random_ms(0..=300)).await;
         crowd::write(writer, at, 0).await;
@@ -180,7 +185,7 @@ pub(super) async fn check_late_call(client: &Client) -> Result<()> {
     let before = sessions().await?;
     execute(DURATION).await?;
     assert_eq!(sessions().await?, before + 1, "the session is kept for the next call");
-    SLOW_UNTIL_NS.store(now_ns() + ns(Duration::from_secs(1)), Relaxed);
+    slow_down_for(Duration::from_secs(1));
     assert!(execute(COST).await.is_err());
     sleep(Duration::from_secs(1)).await;
     assert_eq!(sessions().await?, before, "the session is closed");

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Request, Status, transport::Channel};
 
 use super::{
-    clients,
+    access, clients,
     cluster::Cluster,
     host::{Settings, client_address},
     operator::{self, Result},
@@ -26,11 +26,12 @@ use super::{
 };
 use crate::{events::fail, node::name, run::World as _, system::lock};
 
-/// Checks a claim on a new cluster that runs the module `counter`.
+/// Checks a claim on a new cluster that runs the module `counter`, or `workload` for the claim `access`.
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 7] = [
+pub(super) const CLAIMS: [(&str, Claim); 8] = [
+    ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
     ("removal", removal_refuses_no_call_at_other_nodes),
@@ -52,8 +53,8 @@ static PINNED_CALLS: AtomicU64 = AtomicU64::new(0);
 
 /// The cluster on which a claim is checked.
 pub(super) struct Stage {
-    cluster: Cluster,
-    settings: Settings,
+    pub(super) cluster: Cluster,
+    pub(super) settings: Settings,
 }
 
 /// Founds the cluster, and checks a claim. Fails the run if it doesn't hold.
@@ -181,7 +182,10 @@ fn overload_is_refused_and_the_rest_is_served(stage: &mut Stage) {
 
 impl Stage {
     /// Runs `work` with a new client, and returns its result. An error fails the run.
-    fn call<T: Send + 'static>(&mut self, work: impl AsyncFnOnce(Client) -> Result<T> + Send + 'static) -> T {
+    pub(super) fn call<T: Send + 'static>(
+        &mut self,
+        work: impl AsyncFnOnce(Client) -> Result<T> + Send + 'static,
+    ) -> T {
         let result = Arc::new(Mutex::new(None));
         let (settings, shared) = (self.settings, result.clone());
         clients::spawn(async move || {
@@ -193,7 +197,7 @@ impl Stage {
         done.unwrap_or_else(|| fail("a call doesn't end"))
     }
 
-    fn wait_ready(&mut self) {
+    pub(super) fn wait_ready(&mut self) {
         let hosts = self.settings.hosts();
         self.call(async move |client| {
             while operator::find_unready(&client, hosts).await.is_some() {
@@ -204,7 +208,7 @@ impl Stage {
     }
 
     /// Returns the host of the primary, and its epoch.
-    fn primary(&mut self) -> (usize, u64) {
+    pub(super) fn primary(&mut self) -> (usize, u64) {
         let status = self.call(async |client| Ok(client.status(&client_address(0), false).await?));
         let primary = (0..self.settings.replicas).find(|host| name(*host) == status.primary_node_id);
         (primary.unwrap_or_else(|| fail("there is no primary")), status.epoch)
