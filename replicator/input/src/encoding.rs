@@ -1,6 +1,8 @@
 //! Decodes text files in UTF-8, and in the other encodings that editors and shells on Windows and macOS use.
+//!
+//! The crate `service-macros` has a link to this file, and `module new` copies it. So it uses only the standard library.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, error::Error, fmt, fs, io, path::Path};
 
 /// Letters that can be recognised in every common code page. Their bytes are the same in Latin-1 and in the Windows
 /// code pages 1252, 1250 and 1254. In the code pages of DOS, which `cmd` still uses, and of the classic Mac OS, these
@@ -8,18 +10,46 @@ use std::borrow::Cow;
 const SAME_EVERYWHERE: &str = "ÁÂÄÇÉËÍÎÓÔÖÚÜßâçéëíîóôöúü";
 
 /// Why the bytes of a file can't be read as text.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotText {
     /// The file has a byte that means different letters in different code pages.
-    #[error(
-        "line {line} isn't UTF-8, and which letter it has depends on the computer that wrote it; save the file as UTF-8"
-    )]
     Ambiguous { line: usize },
     /// The rest of the file doesn't have the encoding of the byte order mark.
-    #[error("the file is damaged: it begins as {encoding}, and goes on otherwise")]
     Damaged { encoding: &'static str },
-    #[error("the file is no text")]
+    /// The file has zero bytes, and isn't UTF-16.
     Binary,
+}
+
+impl fmt::Display for NotText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ambiguous { line } => write!(
+                f,
+                "line {line} isn't UTF-8, and which letter it has depends on the computer that wrote it; \
+                 save the file as UTF-8"
+            ),
+            Self::Damaged { encoding } => {
+                write!(f, "the file is damaged: it begins as {encoding}, and goes on otherwise")
+            }
+            Self::Binary => f.write_str("the file is no text"),
+        }
+    }
+}
+
+impl Error for NotText {}
+
+impl From<NotText> for io::Error {
+    fn from(error: NotText) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+/// Reads a text file in any encoding that [`decode`] knows.
+///
+/// # Errors
+/// If the file can't be read or decoded.
+pub fn read_text(file: &Path) -> io::Result<String> {
+    Ok(decode(&fs::read(file)?)?.into_owned())
 }
 
 /// Decodes text in UTF-8, UTF-16 or UTF-32, with or without a byte order mark. Text in an older code page is decoded
@@ -31,15 +61,11 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     if let Some(rest) = bytes.strip_prefix(b"\xef\xbb\xbf") {
         return std::str::from_utf8(rest).map(Cow::Borrowed).map_err(|_| NotText::Damaged { encoding: "UTF-8" });
     }
-    // Check UTF-32 first, because its byte order mark begins with the one of UTF-16.
-    if let Some(rest) = bytes.strip_prefix(b"\xff\xfe\0\0") {
-        return utf32(rest).map(Cow::Owned).ok_or(NotText::Damaged { encoding: "UTF-32" });
-    }
-    if let Some(order) = ByteOrder::from_mark(bytes) {
-        return order.decode(&bytes[2..]).map(Cow::Owned).ok_or(NotText::Damaged { encoding: "UTF-16" });
+    if let Some(encoding) = WideEncoding::from_mark(bytes) {
+        return encoding.decode(&bytes[encoding.line_feed().len()..]).map(Cow::Owned);
     }
     if bytes.contains(&0) {
-        let text = ByteOrder::from_zeros(bytes).and_then(|order| order.decode(bytes));
+        let text = WideEncoding::from_zeros(bytes).and_then(|encoding| encoding.decode(bytes).ok());
         return text.map(Cow::Owned).ok_or(NotText::Binary);
     }
     match std::str::from_utf8(bytes) {
@@ -48,54 +74,84 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     }
 }
 
-/// The byte order of text in UTF-16.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum ByteOrder {
-    Little,
-    Big,
+/// Returns the name of the encoding, if the bytes begin with a byte order mark.
+#[must_use]
+pub fn marked_encoding(bytes: &[u8]) -> Option<&'static str> {
+    WideEncoding::from_mark(bytes).map(WideEncoding::name).or(bytes.starts_with(b"\xef\xbb\xbf").then_some("UTF-8"))
 }
 
-impl ByteOrder {
-    /// Detects UTF-16 by its byte order mark.
+/// An encoding whose code units have several bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum WideEncoding {
+    Utf16Little,
+    Utf16Big,
+    Utf32Little,
+    Utf32Big,
+}
+
+impl WideEncoding {
     pub(crate) const fn from_mark(bytes: &[u8]) -> Option<Self> {
         match bytes {
-            [0xff, 0xfe, ..] => Some(Self::Little),
-            [0xfe, 0xff, ..] => Some(Self::Big),
+            [0xff, 0xfe, 0, 0, ..] => Some(Self::Utf32Little),
+            [0, 0, 0xfe, 0xff, ..] => Some(Self::Utf32Big),
+            [0xff, 0xfe, ..] => Some(Self::Utf16Little),
+            [0xfe, 0xff, ..] => Some(Self::Utf16Big),
             _ => None,
         }
     }
 
     /// Detects UTF-16 without a byte order mark by its ASCII characters, whose upper byte is 0. Nearly every text has
-    /// some, such as spaces, digits or line ends.
+    /// some, such as spaces, digits or line ends. Far fewer characters have 0 as their lower byte.
     pub(crate) fn from_zeros(bytes: &[u8]) -> Option<Self> {
-        let has_zero = |at: usize| bytes.iter().skip(at).step_by(2).any(|byte| *byte == 0);
-        match (has_zero(0), has_zero(1)) {
-            (false, true) => Some(Self::Little),
-            (true, false) => Some(Self::Big),
+        // UTF-8 with a stray zero is mostly valid UTF-16 too, and would become Chinese characters.
+        let controls = bytes.iter().filter(|byte| byte.is_ascii_control() && !b"\r\n".contains(byte)).count();
+        if controls < bytes.len() / 8 && std::str::from_utf8(bytes).is_ok() {
+            return None;
+        }
+        let zeros = |at: usize| bytes.iter().skip(at).step_by(2).filter(|byte| **byte == 0).count();
+        match (zeros(0), zeros(1)) {
+            (even, odd) if odd > 4 * even => Some(Self::Utf16Little),
+            (even, odd) if even > 4 * odd => Some(Self::Utf16Big),
             _ => None,
         }
     }
 
-    /// Decodes one UTF-16 code unit.
-    pub(crate) const fn unit(self, bytes: [u8; 2]) -> u16 {
+    const fn name(self) -> &'static str {
         match self {
-            Self::Little => u16::from_le_bytes(bytes),
-            Self::Big => u16::from_be_bytes(bytes),
+            Self::Utf16Little | Self::Utf16Big => "UTF-16",
+            Self::Utf32Little | Self::Utf32Big => "UTF-32",
         }
     }
 
-    /// Decodes a whole text. None if it isn't valid UTF-16.
-    fn decode(self, bytes: &[u8]) -> Option<String> {
-        let (pairs, rest) = bytes.as_chunks();
-        let units: Vec<u16> = pairs.iter().map(|pair| self.unit(*pair)).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+    /// The code unit that ends a line.
+    pub(crate) const fn line_feed(self) -> &'static [u8] {
+        match self {
+            Self::Utf16Little => b"\n\0",
+            Self::Utf16Big => b"\0\n",
+            Self::Utf32Little => b"\n\0\0\0",
+            Self::Utf32Big => b"\0\0\0\n",
+        }
+    }
+
+    pub(crate) fn decode(self, bytes: &[u8]) -> Result<String, NotText> {
+        let text = match self {
+            Self::Utf16Little => utf16(bytes, u16::from_le_bytes),
+            Self::Utf16Big => utf16(bytes, u16::from_be_bytes),
+            Self::Utf32Little => utf32(bytes, u32::from_le_bytes),
+            Self::Utf32Big => utf32(bytes, u32::from_be_bytes),
+        };
+        text.ok_or(NotText::Damaged { encoding: self.name() })
     }
 }
 
-fn utf32(bytes: &[u8]) -> Option<String> {
-    let (units, rest) = bytes.as_chunks();
-    let chars = units.iter().map(|unit| char::from_u32(u32::from_le_bytes(*unit)));
-    chars.collect::<Option<String>>().filter(|_| rest.is_empty())
+fn utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Option<String> {
+    let (units, []) = bytes.as_chunks() else { return None };
+    char::decode_utf16(units.iter().copied().map(unit)).map(Result::ok).collect()
+}
+
+fn utf32(bytes: &[u8], unit: impl Fn([u8; 4]) -> u32) -> Option<String> {
+    let (units, []) = bytes.as_chunks() else { return None };
+    units.iter().copied().map(unit).map(char::from_u32).collect()
 }
 
 /// Decodes text in an older code page, if all of its non-ASCII letters are in [`SAME_EVERYWHERE`], and at most half of
@@ -117,7 +173,7 @@ fn decode_code_page(bytes: &[u8]) -> Result<String, NotText> {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "name = \"Zoë 名前\"\r\n";
+    const TEXT: &str = "name = \"Zoë 名前 😀\"\r\n";
 
     fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         text.encode_utf16().flat_map(bytes).collect()
@@ -136,6 +192,7 @@ mod tests {
             utf16(&marked, le),
             utf16(&marked, be),
             utf32,
+            marked.chars().flat_map(|c| u32::from(c).to_be_bytes()).collect(),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(TEXT), "{bytes:x?}");
         }
@@ -160,6 +217,7 @@ mod tests {
     #[test]
     fn what_is_no_text_is_refused() {
         assert_eq!(decode(b"\0asm\x01\0\0\0"), Err(NotText::Binary));
+        assert_eq!(decode(b"const separator = '\0';"), Err(NotText::Binary));
         assert_eq!(decode(b"\xff\xfea"), Err(NotText::Damaged { encoding: "UTF-16" }));
         assert_eq!(decode(b"\xef\xbb\xbf\xff"), Err(NotText::Damaged { encoding: "UTF-8" }));
     }

@@ -10,7 +10,7 @@ mod list;
 mod quantity;
 
 pub use self::{
-    encoding::{NotText, decode},
+    encoding::{NotText, decode, marked_encoding, read_text},
     host::host,
     lines::Lines,
     list::{list, unquoted},

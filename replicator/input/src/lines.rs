@@ -1,23 +1,33 @@
 //! Reads text line by line, for example from a pipe.
 
-use std::io::{self, BufRead, Read as _};
+use std::io::{self, BufRead, Chain, Cursor, Read as _};
 
-use crate::encoding::ByteOrder;
+use crate::encoding::WideEncoding;
 
-/// Reads the lines of an input, without their line ends. Converts UTF-16, which PowerShell writes, to UTF-8. Other
-/// bytes stay unchanged.
+/// Length of the longest byte order mark.
+const MARK_BYTES_MAX: usize = 4;
+
+/// Reads the lines of an input, without their line ends. Never waits for more input than the line that it returns.
 #[derive(Debug)]
 pub struct Lines<R> {
-    input: R,
+    /// The bytes that were taken to detect the encoding, and the rest of the input.
+    input: Chain<Cursor<Vec<u8>>, R>,
     /// Maximum length of a line in bytes.
     bytes_max: usize,
-    /// The byte order, if the input is UTF-16. The outer value is None until the first line is read.
-    utf16: Option<Option<ByteOrder>>,
+    /// The encoding from which lines are converted, if any. The outer value is None until it is detected.
+    encoding: Option<Option<WideEncoding>>,
 }
 
 impl<R: BufRead> Lines<R> {
-    pub const fn new(input: R, bytes_max: usize) -> Self {
-        Self { input, bytes_max, utf16: None }
+    /// Converts UTF-16, which PowerShell writes, and UTF-32 to UTF-8. Other bytes stay unchanged, so that the caller
+    /// can [`decode`](crate::decode) each line, and go on after one that is ambiguous.
+    pub fn new(input: R, bytes_max: usize) -> Self {
+        Self { input: Cursor::new(Vec::new()).chain(input), bytes_max, encoding: None }
+    }
+
+    /// Converts nothing.
+    pub fn of_bytes(input: R, bytes_max: usize) -> Self {
+        Self { encoding: Some(None), ..Self::new(input, bytes_max) }
     }
 
     /// Reads the next line. None at the end of the input.
@@ -25,12 +35,15 @@ impl<R: BufRead> Lines<R> {
     /// # Errors
     /// If the input can't be read, a line is too long, or UTF-16 is damaged.
     pub fn next_line(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let utf16 = match self.utf16 {
-            Some(known) => known,
-            None => *self.utf16.insert(byte_order(self.input.fill_buf()?)),
-        };
-        let line = match utf16 {
-            Some(order) => self.utf16_line(order)?.map(String::into_bytes),
+        if self.encoding.is_none() {
+            // A terminal reports the end of its input only once.
+            if self.input.get_mut().1.fill_buf()?.is_empty() {
+                return Ok(None);
+            }
+            self.encoding = Some(self.detect_encoding()?);
+        }
+        let line = match self.encoding.flatten() {
+            Some(encoding) => self.wide_line(encoding)?.map(String::into_bytes),
             None => self.line()?,
         };
         let Some(mut line) = line else { return Ok(None) };
@@ -40,6 +53,19 @@ impl<R: BufRead> Lines<R> {
         Ok(Some(line))
     }
 
+    /// Looks only at the first character, because the rest of the input may not have arrived.
+    fn detect_encoding(&mut self) -> io::Result<Option<WideEncoding>> {
+        let detect =
+            |start: &[u8]| WideEncoding::from_mark(start).or_else(|| WideEncoding::from_zeros(start.get(..2)?));
+        let (taken, rest) = self.input.get_mut();
+        let arrived = rest.fill_buf()?;
+        if arrived.len() >= MARK_BYTES_MAX {
+            return Ok(detect(arrived));
+        }
+        rest.take(MARK_BYTES_MAX as u64).read_until(b'\n', taken.get_mut())?;
+        Ok(detect(taken.get_ref()))
+    }
+
     fn line(&mut self) -> io::Result<Option<Vec<u8>>> {
         let (mut line, limit) = (Vec::new(), self.bytes_max as u64 + 1);
         let read = (&mut self.input).take(limit).read_until(b'\n', &mut line)?;
@@ -47,28 +73,18 @@ impl<R: BufRead> Lines<R> {
         Ok(Some(line).filter(|_| read > 0))
     }
 
-    fn utf16_line(&mut self, order: ByteOrder) -> io::Result<Option<String>> {
-        let mut units = Vec::new();
-        while !self.input.fill_buf()?.is_empty() && units.last() != Some(&u16::from(b'\n')) {
-            let mut unit = [0; 2];
-            self.input.read_exact(&mut unit)?;
-            units.push(order.unit(unit));
-            self.check(2 * units.len())?;
+    fn wide_line(&mut self, encoding: WideEncoding) -> io::Result<Option<String>> {
+        let (mut line, end) = (Vec::new(), encoding.line_feed());
+        while !line.ends_with(end) && (&mut self.input).take(end.len() as u64).read_to_end(&mut line)? > 0 {
+            self.check(line.len())?;
         }
-        let text = String::from_utf16(&units).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        Ok(Some(text.trim_start_matches('\u{feff}').to_owned()).filter(|_| !units.is_empty()))
+        Ok(Some(encoding.decode(&line)?.trim_start_matches('\u{feff}').to_owned()).filter(|_| !line.is_empty()))
     }
 
     fn check(&self, bytes: usize) -> io::Result<()> {
         let why = || format!("a line of the input is longer than {} KiB", self.bytes_max >> 10);
         if bytes > self.bytes_max { Err(io::Error::new(io::ErrorKind::InvalidData, why())) } else { Ok(()) }
     }
-}
-
-/// Detects UTF-16 by the first character, because the rest of the input may not have arrived.
-fn byte_order(start: &[u8]) -> Option<ByteOrder> {
-    let first = start.get(..2)?;
-    ByteOrder::from_mark(first).or_else(|| ByteOrder::from_zeros(first))
 }
 
 #[cfg(test)]
@@ -96,6 +112,21 @@ mod tests {
             let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
             assert_eq!((lines(&little), lines(&big)), (expected.clone(), expected));
         }
+    }
+
+    #[test]
+    fn line_that_arrives_in_pieces_is_returned_without_reading_on() {
+        for input in [&b"a\n"[..], b"a\0\n\0", b"\xff\xfea\0\n\0", b"\xff\xfe\0\0a\0\0\0\n\0\0\0"] {
+            let mut rest = &[input, b"later"].concat()[..];
+            let line = Lines::new(io::BufReader::with_capacity(1, &mut rest), 100).next_line().unwrap();
+            assert_eq!((line.as_deref(), rest), (Some(&b"a"[..]), &b"later"[..]), "{input:x?}");
+        }
+    }
+
+    #[test]
+    fn cut_character_is_an_error_that_names_the_encoding() {
+        let error = Lines::new(&b"\xff\xfea\0b"[..], 100).next_line().unwrap_err();
+        assert!(error.to_string().contains("UTF-16"), "{error}");
     }
 
     #[test]

@@ -11,7 +11,9 @@ mod text;
 mod variables;
 mod vote;
 
-pub use replicator_input::{Lines, decode, duration, host, list, milliseconds, seconds, size, unquoted};
+pub use replicator_input::{
+    Lines, decode, duration, host, list, marked_encoding, milliseconds, read_text, seconds, size, unquoted,
+};
 
 pub use self::{
     arguments::{Format, wants_json},
