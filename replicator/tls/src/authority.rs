@@ -13,6 +13,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
 };
+use replicator_input::read_text;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject as _};
 use x509_parser::{
     prelude::{FromDer as _, GeneralName, X509Certificate},
@@ -87,7 +88,7 @@ impl Authority {
     /// If its files can't be read or used.
     pub fn open(dir: &Path) -> Result<Self, TlsError> {
         let (file, key) = (dir.join(CERTIFICATE), dir.join(KEY));
-        let certificate = fs::read_to_string(&file).map_err(TlsError::at(&file))?;
+        let certificate = read_text(&file).map_err(TlsError::at(&file))?;
         let own = pem::certificate(&file)?;
         let pair = KeyPair::try_from(&pem::key(&key)?).map_err(TlsError::at(&key))?;
         let issuer = Issuer::from_ca_cert_der(&own, pair).map_err(TlsError::at(&file))?;
@@ -226,7 +227,7 @@ fn serial(certificate: &CertificateDer<'_>) -> Result<String, String> {
 /// The serial numbers of all certificates that were written to `file`.
 fn serials(file: &Path) -> Result<Vec<String>, TlsError> {
     let list = file.with_extension(ISSUED);
-    let listed = if list.exists() { fs::read_to_string(&list).map_err(TlsError::at(&list))? } else { String::new() };
+    let listed = if list.exists() { read_text(&list).map_err(TlsError::at(&list))? } else { String::new() };
     let mut serials: Vec<String> = listed.lines().map(str::to_owned).collect();
     if file.exists() {
         // The newest certificate may be missing in the list, as programs that kept no list have issued certificates

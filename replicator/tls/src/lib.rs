@@ -469,6 +469,17 @@ mod tests {
         assert!(matches!(read(&dir, "n1.pem").bearer(&token()), Caller::Known(_)));
     }
 
+    #[test]
+    fn authority_in_utf16_issues_certificates() {
+        let (dir, _) = authority(&[("ann", Role::Client)]);
+        for file in fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()) {
+            let text = format!("\u{feff}{}", fs::read_to_string(&file).unwrap().replace('\n', "\r\n"));
+            fs::write(file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+        }
+        let issued = Authority::open(dir.path()).unwrap().issue("ann", Role::Client, &[], 1).unwrap();
+        Tls::read(&issued.file).unwrap();
+    }
+
     #[tokio::test]
     async fn authority_can_be_replaced_without_downtime() {
         let nodes = [("n1", Role::Node), ("n2", Role::Node)];
