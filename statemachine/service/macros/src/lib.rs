@@ -3,6 +3,8 @@
 
 mod arguments;
 mod calls;
+#[allow(dead_code, unreachable_pub, reason = "the file is shared with the crate `replicator-input`")]
+mod encoding;
 mod methods;
 mod node_calls;
 mod pack;
@@ -16,6 +18,7 @@ use syn::{Ident, ItemImpl, Result, Type, parse_macro_input};
 
 use crate::{
     arguments::Arguments,
+    encoding::decode,
     methods::{Kind, Method, methods},
 };
 

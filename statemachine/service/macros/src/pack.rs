@@ -9,6 +9,8 @@ use std::{
 
 use flate2::{Compression, write::GzEncoder};
 
+use super::decode;
+
 /// Format version: the first byte of the content.
 const FORMAT: u8 = 1;
 /// Maximum depth of nested folders. A link to a parent folder would otherwise never end.
@@ -55,11 +57,25 @@ fn add_folder(packed: &mut Packed, folder: &Path, prefix: &str, depth: usize) ->
             add_folder(packed, &path, &format!("{name}/"), deeper)?;
         } else {
             let content = fs::read(&path).map_err(|error| format!("can't read {}: {error}", path.display()))?;
-            add_file(&mut packed.bytes, &name, &content)?;
+            add_file(&mut packed.bytes, &name, &to_utf8(&name, content))?;
             packed.files.push(path);
         }
     }
     Ok(())
+}
+
+/// Converts the source files of a page to UTF-8, which nodes declare, and browsers expect of modules and JSON. Other
+/// files, such as downloads, stay unchanged. So do files that are UTF-8 already, as a page may check their hashes.
+fn to_utf8(name: &str, content: Vec<u8>) -> Vec<u8> {
+    let extension = name.rsplit_once('.').unwrap_or_default().1.to_ascii_lowercase();
+    let is_source = ["html", "htm", "js", "mjs", "css", "json", "webmanifest"].contains(&&*extension);
+    let is_utf8 = || str::from_utf8(&content).is_ok_and(|text| !text.chars().take(2).any(|c| c == '\0'));
+    if (name == "content-security-policy.txt" || (is_source && !is_utf8()))
+        && let Ok(text) = decode(&content)
+    {
+        return text.into_owned().into_bytes();
+    }
+    content
 }
 
 /// Adds a file, compressed unless that makes it longer.
@@ -76,4 +92,20 @@ fn add_file(bytes: &mut Vec<u8>, name: &str, content: &[u8]) -> Result<(), Strin
     bytes.extend(u32::try_from(stored.len()).map_err(too_long)?.to_le_bytes());
     bytes.extend(stored);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sources_become_utf8_and_downloads_stay() {
+        let (wide, marked) = (b"\xff\xfe\xe4\0", "\u{feff}ä".as_bytes());
+        for name in ["index.HTML", "app/main.js", "content-security-policy.txt"] {
+            assert_eq!(to_utf8(name, wide.into()), "ä".as_bytes(), "{name}");
+        }
+        assert_eq!(to_utf8("content-security-policy.txt", marked.into()), "ä".as_bytes());
+        assert_eq!(to_utf8("library.js", marked.into()), marked);
+        assert_eq!(to_utf8("prices.csv", wide.into()), wide);
+    }
 }

@@ -10,15 +10,22 @@ use proc_macro2::{TokenStream as Tokens, TokenTree};
 use quote::quote;
 use syn::{Error, LitStr, Result};
 
+use crate::encoding::read_text;
+
 /// Generates the constant `TABLES`. The compiler builds the module again when one of the files changes. It can't watch
 /// the folder for new ones: that takes a build script.
 pub(crate) fn definition(folder: &LitStr) -> Result<Tokens> {
     let path = Path::new(&env::var("CARGO_MANIFEST_DIR").unwrap_or_default()).join(folder.value());
     let migrations = list(&path).map_err(|why| Error::new(folder.span(), why))?;
     let migrations = migrations.iter().map(|(number, (name, path))| {
+        let sql = read_text(path).map_err(|why| Error::new(folder.span(), format!("can't read {name}: {why}")))?;
         let path = path.display().to_string();
-        quote!((#number, #name, ::core::include_str!(#path)))
+        Ok(quote!({
+            const _: &[u8] = ::core::include_bytes!(#path);
+            (#number, #name, #sql)
+        }))
     });
+    let migrations = migrations.collect::<Result<Vec<_>>>()?;
     Ok(quote! {
         const TABLES: ::core::option::Option<fn() -> ::service::sql::Definition> =
             ::core::option::Option::Some(|| ::service::sql::Definition::embedded(&[#(#migrations),*]));
@@ -86,6 +93,12 @@ mod tests {
     fn two_migrations_with_one_number_are_refused() {
         let error = list(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/migrations/twice")).unwrap_err();
         assert!(error.contains("01_a.sql") && error.contains("1_b.sql"), "{error}");
+    }
+
+    #[test]
+    fn migration_in_utf16_is_decoded() {
+        let code = definition(&syn::parse_quote!("../tests/migrations/utf16")).unwrap().to_string();
+        assert!(code.contains(r#""create table städte (name text);\r\n""#), "{code}");
     }
 
     #[test]

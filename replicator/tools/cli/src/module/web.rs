@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
+use replicator_terminal::decode;
 use replicator_web::page;
 use serde_json::json;
 

@@ -1,0 +1,1 @@
+../../../../replicator/input/src/encoding.rs
