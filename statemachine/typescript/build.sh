@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the engine, the tool that strips types, and the licences of all that is in them. Then lints the engine.
+# Builds the engine, and the tool that strips types with the licences of its packages. Then lints the engine.
 #
 # Usage: build.sh [FOLDER]    The default is generated/.
 # Needs clang, llvm-ar and Node.js. With the same compilers, the files are the same wherever they are built.
@@ -30,11 +30,7 @@ if grep -qF -e "$root/" -e "${CARGO_HOME:-$HOME/.cargo}/" "$engine"; then
 fi
 gzip -9n <"$engine" >"$out/engine.wasm.gz"
 
-cargo tree --locked --target $wasm --edges normal,no-proc-macro --prefix none --format '{p}' >"$target/linked.txt"
-{
-  node licenses.mjs "$target/packages.json" "$target/linked.txt"
-  tools/build.sh "$out"
-} >"$out/LICENSES.md"
+tools/build.sh "$out" >"$out/sucrase-licenses.md"
 
 # Clippy needs the bindings of QuickJS too, so `make verify` doesn't run it.
 cargo clippy --locked --release --target $wasm --target-dir "$target" -- -D warnings
