@@ -191,13 +191,18 @@ impl Cluster {
         Ok(disk)
     }
 
-    /// Starts all nodes, and waits until each answers status requests.
+    /// Starts all nodes, and waits until each answers status requests. Fails at once if one ends instead.
     pub async fn start_all(&mut self) -> Result<()> {
         for node in &mut self.nodes {
             node.start(&[])?;
         }
         for index in 0..self.len() {
-            self.wait_answers(index).await?;
+            let what = format!("{} answers", self[index].name);
+            let answered = wait_until(&what, async || match self.check_none_ended() {
+                Ok(()) => self.status(index).await.map(Ok),
+                Err(ended) => Ok(Err(ended)),
+            });
+            answered.await.with_context(|| self.describe_log_end(index))??;
         }
         Ok(())
     }
@@ -283,6 +288,19 @@ impl Cluster {
         self.nodes.iter_mut().filter_map(fallen).collect()
     }
 
+    /// Fails with the node's last words if one has ended by itself.
+    pub fn check_none_ended(&mut self) -> Result<()> {
+        match self.nodes.iter_mut().position(|node| node.exit_status().is_some()) {
+            Some(index) => bail!("a node has ended: {}", self.describe_log_end(index)),
+            None => Ok(()),
+        }
+    }
+
+    fn describe_log_end(&self, index: usize) -> String {
+        let log = self[index].log_since(0).unwrap_or_default();
+        format!("{}'s log ends with: {}", self[index].name, log.lines().next_back().unwrap_or_default())
+    }
+
     /// Waits until a node ends by itself. Returns its index and exit status.
     pub async fn wait_for_death(&mut self) -> (usize, ExitStatus) {
         loop {
@@ -327,10 +345,7 @@ impl Cluster {
             ensure!(wanted(&status), "{:?} {} {status:?}", status.state(), status.detail);
             Ok(status)
         });
-        reached.await.with_context(|| {
-            let log = self[index].log_since(0).unwrap_or_default();
-            format!("{}'s log ends with: {}", self[index].name, log.lines().next_back().unwrap_or_default())
-        })
+        reached.await.with_context(|| self.describe_log_end(index))
     }
 
     /// Waits until a node has received the whole state from a peer, and its state machine continues from there.
@@ -472,6 +487,15 @@ mod tests {
                 assert_eq!(cluster.iter().filter_map(says).collect::<Vec<_>>(), who_says);
             }
         }
+    }
+
+    #[tokio::test]
+    async fn start_fails_with_the_last_words_of_a_node_that_ends() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut cluster = Cluster::prepare(Path::new("false"), folder.path(), 1, 0, "").unwrap();
+        fs::write(&cluster[0].log, "starting\nno such file\n").unwrap();
+        let error = cluster.start_all().await.unwrap_err().to_string();
+        assert_eq!(error, "a node has ended: n1's log ends with: no such file");
     }
 
     #[test]

@@ -4,3 +4,4 @@
 
 pub mod cluster_layout;
 pub mod local_cluster;
+pub mod node_settings;

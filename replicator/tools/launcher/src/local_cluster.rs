@@ -18,7 +18,7 @@ use replicator_client::Client;
 use replicator_cluster::Cluster;
 use replicator_proto::replicator::v1::{self as pb, NodeState};
 
-use crate::cluster_layout::ClusterLayout;
+use crate::{cluster_layout::ClusterLayout, node_settings};
 
 /// Web pages from this machine may call the nodes, because only this machine can reach them.
 pub const PAGE_SETTINGS: &str = "allowed_origins = [\"localhost\"]\n";
@@ -33,7 +33,7 @@ pub fn prepare(layout: &ClusterLayout, settings: &str, dir: &Path) -> anyhow::Re
 
 /// Like [`prepare`], for nodes that run `program`.
 pub fn prepare_program(program: &Path, layout: &ClusterLayout, settings: &str, dir: &Path) -> anyhow::Result<Cluster> {
-    let settings = PAGE_SETTINGS.to_owned() + &layout.settings() + settings;
+    let settings = node_settings::combine(&(PAGE_SETTINGS.to_owned() + &layout.settings()), settings);
     let mut cluster = Cluster::prepare(program, dir, layout.replicas, layout.witnesses, &settings)?;
     if layout.tls {
         cluster.certify()?;
