@@ -446,6 +446,12 @@ fn lines_that_a_service_cannot_read_are_named_and_fail_the_command() {
             run_with_input(&cluster, &["query", "--stdin", "-o", "json"], "\"free\"\n\"what\"\n").await?.exits(1)?;
         ensure!(error(&told)?["message"] == "the service couldn't read line 2", "{told:?}");
         ensure!(told.stdout.contains("998"), "the good lines weren't executed: {told:?}");
+        // PowerShell writes UTF-16.
+        let wide =
+            |text: &str| format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+        run_with_input(&cluster, &["call", "--stdin"], wide(&book("1-3"))).await?.exits(0)?;
+        let told = run_with_input(&cluster, &["query", "--file", "-"], wide("\"free\"")).await?.exits(0)?;
+        ensure!(told.stdout.contains("997"), "{told:?}");
         // A method that refuses a request has read it.
         run_with_input(&cluster, &["call", "--stdin"], book("1-1") + "\n\n").await?.exits(0)?;
         let sessions = cluster.status(0).await?.sessions;

@@ -176,7 +176,9 @@ fn query_is_live_for_whoever_wants_events() {
 #[test]
 fn timer_releases_an_unpaid_seat_once_despite_failover() {
     scenario(async |s| {
-        let config = s.file("hall.json", r#"{"hold_seconds": 2}"#)?.display().to_string();
+        // In UTF-16, as PowerShell writes it.
+        let config: Vec<u8> = "\u{feff}{\"hold_seconds\": 2}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let config = s.file("hall.json", config)?.display().to_string();
         let mut cluster = s.prepare(3).await?;
         cluster.start_all().await?;
         cluster.init(&module("hall"), &["--app-config", &config]).await?;

@@ -340,7 +340,10 @@ fn bench_replay_applies_the_whole_log_and_soak_limits_disk_usage() {
 
 #[test]
 fn impossible_arguments_are_refused_with_a_reason() {
-    scenario(async |_| {
+    scenario(async |s| {
+        let settings = s.file("more.toml", b"\xff\xfex\0=\x001\0")?.display().to_string();
+        let told = run(&replicator(), ["demo", "--node-config", &settings], &[]).await?;
+        told.exits(1)?.complains_of(&["more.toml", "line 1", "unknown field `x`"])?;
         check_refused(&["torture", "--mode", "ring"], &["ring", "majority", "chain"]).await?;
         check_refused(&["bench", "--witnesses", "1"], &["only a chain", "--mode chain"]).await?;
         check_refused(&["torture", "--nodes", "4"], &["1, 3 or 5"]).await?;

@@ -132,7 +132,7 @@ impl From<LimitFlags> for pb::Limits {
 
 pub async fn run(args: InitArgs) -> Result<(), Failure> {
     let module = read_module(&args.module, args.cluster.format())?;
-    let app_config = args.app_config.as_deref().map(read_app_config).transpose()?.unwrap_or_default();
+    let app_config = crate::app_config::read(args.app_config.as_deref(), &module, args.cluster.format())?;
     // The size limit of requests also applies to the application's configuration.
     let (bytes, max) = (app_config.len(), args.limits.request_bytes.unwrap_or(Limits::default().request_bytes));
     if bytes as u64 > max.into() {
@@ -145,8 +145,7 @@ pub async fn run(args: InitArgs) -> Result<(), Failure> {
     if client.endpoints().len() < args.cluster.endpoints().count() {
         return Err(anyhow!("two of the endpoints are the same: name each node once").into());
     }
-    let (made, description) =
-        make_cluster(&client, module.into(), app_config.into(), args.limits.into(), &tell).await?;
+    let (made, description) = make_cluster(&client, module.into(), app_config, args.limits.into(), &tell).await?;
     let (cluster, module) = (output::hex(&made.cluster_id), output::hex(&made.module_sha256));
     let nodes: Vec<&str> = made.members.iter().map(|member| member.node_id.as_str()).collect();
     let json = json!({ "cluster_id": cluster, "module_sha256": module, "module": description, "nodes": nodes });
@@ -182,20 +181,6 @@ pub fn link_wasi(path: &Path, module: &[u8]) -> anyhow::Result<Option<Vec<u8>>> 
 pub fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let name = path.display().to_string();
     read_all(fs::File::open(path).with_context(|| format!("can't read {name}"))?, &name)
-}
-
-/// Reads the application's configuration. Leaves out the byte order mark with which Windows editors begin a text.
-pub fn read_app_config(path: &Path) -> anyhow::Result<Vec<u8>> {
-    Ok(without_byte_order_mark(read(path)?))
-}
-
-fn without_byte_order_mark(mut bytes: Vec<u8>) -> Vec<u8> {
-    const MARK: &[u8] = b"\xef\xbb\xbf";
-    // A configuration can also be binary, and then these bytes belong to it.
-    if bytes.starts_with(MARK) && std::str::from_utf8(&bytes).is_ok() {
-        bytes.drain(..MARK.len());
-    }
-    bytes
 }
 
 /// Reads everything from `source`, unless it is too long. `name` is for error messages.
@@ -327,13 +312,5 @@ mod tests {
         modes.insert("chain".to_owned(), vec!["n3".to_owned()]);
         let told = check_modes(&modes).unwrap_err().to_string();
         assert!(told.contains("n3 with mode = \"chain\"; n1, n2 with mode = \"majority\""), "{told}");
-    }
-
-    #[test]
-    fn text_loses_its_byte_order_mark_and_binary_data_does_not() {
-        assert_eq!(without_byte_order_mark(b"\xef\xbb\xbfmax = 1".to_vec()), b"max = 1");
-        for other in [&b"max = 1"[..], b"\xef\xbb\xbf\xff"] {
-            assert_eq!(without_byte_order_mark(other.to_vec()), other);
-        }
     }
 }

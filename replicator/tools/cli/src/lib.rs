@@ -2,6 +2,7 @@
 
 #![warn(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the output is closed")]
 
+pub mod app_config;
 mod call;
 mod certificates;
 pub mod chain;

@@ -22,6 +22,7 @@ use replicator_cluster::{Cluster, clear_environment};
 use replicator_launcher::{
     cluster_layout::ClusterLayout,
     local_cluster::{self, ClusterRunResult, temporary_dir},
+    node_settings,
 };
 use tokio::process::Command;
 
@@ -81,6 +82,7 @@ pub(crate) async fn run(args: DevArgs) -> Result<(), Failure> {
         let _ = fs::remove_dir_all(&dir); // An earlier process with this id may have crashed.
     }
     let mut cluster = args.prepare(&dir)?;
+    args.settings.check_node_config(&cluster, args.data_dir.is_none())?;
     if args.from.is_some() && has_data(&cluster) {
         let told = format!("{} has data already: leave out --from, or choose another --data-dir", dir.display());
         return Err(Failure::Usage(told));
@@ -105,7 +107,8 @@ impl DevArgs {
     /// stay valid.
     fn prepare(&self, dir: &Path) -> anyhow::Result<Cluster> {
         let layout = ClusterLayout::majority(3);
-        let settings = [local_cluster::PAGE_SETTINGS, &layout.settings(), LOG, &self.settings.node_config()?].concat();
+        let defaults = [local_cluster::PAGE_SETTINGS, LOG, &layout.settings()].concat();
+        let settings = node_settings::combine(&defaults, &self.settings.node_config()?);
         Cluster::prepare_stable(&std::env::current_exe()?, dir, layout.replicas, &settings)
     }
 
@@ -118,22 +121,20 @@ impl DevArgs {
             }
             let end = Instant::now() + ANSWER_MAX;
             let fallen = loop {
-                let fallen = cluster.describe_unexpected_exits();
+                let fallen = cluster.check_none_ended().err();
                 let answers = join_all((0..cluster.len()).map(|index| cluster.status(index))).await;
-                if !fallen.is_empty() || answers.iter().all(Result::is_ok) || Instant::now() > end {
+                if fallen.is_some() || answers.iter().all(Result::is_ok) || Instant::now() > end {
                     break fallen;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             };
-            if fallen.is_empty() {
-                return Ok(());
-            }
+            let Some(fallen) = fallen else { return Ok(()) };
             let is_port_taken =
                 cluster.iter().any(|node| node.log_since(0).is_ok_and(|log| log.contains("another process has it")));
             cluster.stop().await;
             // The members of an existing cluster know each other by their ports.
             if !is_port_taken || self.data_dir.is_some() || self.from.is_some() {
-                bail!("{}", fallen.join("; "));
+                return Err(fallen);
             }
             let dir = cluster.dir().to_owned();
             fs::remove_dir_all(&dir)?;

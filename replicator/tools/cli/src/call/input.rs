@@ -1,19 +1,18 @@
 //! Reads the requests of `call` and `query`.
 
 use std::{
-    env, io,
+    env,
+    io::{self, BufRead},
     path::{Path, PathBuf},
+    thread,
 };
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 use replicator_client::Client;
-use replicator_terminal::decode;
-use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
-    sync::mpsc,
-};
+use replicator_terminal::{Lines, decode};
+use tokio::sync::mpsc;
 
 use crate::{
     Failure,
@@ -33,7 +32,8 @@ pub(crate) struct RequestArgs {
     /// The method's arguments. Everything after the first word that isn't a flag of this command belongs to the method
     #[arg(value_name = "ARGUMENT", trailing_var_arg = true, allow_hyphen_values = true, requires = "request")]
     arguments: Vec<String>,
-    /// Read the request from this file, and send its bytes unchanged. - stands for standard input
+    /// Read the request from this file: JSON for a service, otherwise bytes that are sent unchanged. - stands for
+    /// standard input
     #[arg(long, value_name = "PATH", conflicts_with = "stdin")]
     file: Option<PathBuf>,
     /// Execute each line of standard input as a request, except blank ones. Results are printed in the same order
@@ -57,22 +57,12 @@ pub(super) enum Input {
 /// The number of a line, starting from 1, and its request. An error ends the input.
 pub(super) type Line = anyhow::Result<(u64, Bytes)>;
 
-impl Input {
-    /// Converts the request to UTF-8 if the application is a service with typed methods, because services expect JSON.
-    /// Also returns whether the application is one. `file` is the name of the request's file, for errors.
-    pub(super) async fn for_service(self, client: &Client, file: Option<&str>) -> Result<(Self, bool), Failure> {
-        let Self::One(request) = &self else {
-            return Ok((self, interface::fetch_interface(client).await?.is_some()));
-        };
-        // A service expects a JSON object. Any other request is sent unchanged, without asking the cluster for its
-        // interface.
-        if !request.contains(&b'{') || interface::fetch_interface(client).await?.is_none() {
-            return Ok((self, false));
-        }
-        let place = file.map(|file| format!("{file}: ")).unwrap_or_default();
-        let text = decode(request).map_err(|error| Failure::Usage(format!("{place}{error}")))?;
-        Ok((Self::One(text.trim().to_owned().into()), true))
-    }
+/// How the request in a line is written.
+#[derive(Debug, Clone, Copy)]
+enum LineFormat {
+    Bytes,
+    Json,
+    Hex,
 }
 
 impl RequestArgs {
@@ -118,11 +108,18 @@ impl RequestArgs {
     }
 
     /// Reads the request. With --stdin, starts to read one request per line instead.
-    pub(super) fn open(&self) -> Result<Input, Failure> {
+    /// Also returns whether the answers are to be read as those of a service.
+    pub(super) async fn open(&self, client: &Client) -> Result<(Input, bool), Failure> {
         if self.stdin {
+            let is_service = interface::fetch_interface(client).await?.is_some();
+            let format = match (self.hex, is_service) {
+                (true, _) => LineFormat::Hex,
+                (false, true) => LineFormat::Json,
+                (false, false) => LineFormat::Bytes,
+            };
             let (lines, input) = mpsc::channel(LINES_AHEAD);
-            tokio::spawn(read_lines(lines, self.hex));
-            return Ok(Input::Lines(input));
+            thread::spawn(move || read_lines(io::stdin().lock(), format, &lines));
+            return Ok((Input::Lines(input), is_service));
         }
         let bytes = match (&self.request, &self.file) {
             (Some(request), _) => request.as_bytes().to_vec(),
@@ -130,7 +127,15 @@ impl RequestArgs {
             (None, Some(path)) => init::read(path)?,
             (None, None) => unreachable!("clap wants one of them"),
         };
-        Ok(Input::One(decode_request(bytes, self.hex)?))
+        let request = decode_request(bytes, self.hex)?;
+        // A service expects a JSON object, or a method's name as a string. Any other request is sent unchanged, without
+        // asking the cluster for its interface.
+        let is_object = request.contains(&b'{');
+        let is_name_in_file = self.file.is_some() && request.contains(&b'"');
+        if (is_object || is_name_in_file) && interface::fetch_interface(client).await?.is_some() {
+            return Ok((Input::One(decode_json(&request, self.file_name().as_deref())?), is_object));
+        }
+        Ok((Input::One(request), false))
     }
 }
 
@@ -159,43 +164,48 @@ pub(crate) fn decode_request(written: Vec<u8>, hex: bool) -> Result<Bytes, Failu
     Ok(bytes.into())
 }
 
-async fn read_lines(lines: mpsc::Sender<Line>, hex: bool) {
-    let mut input = BufReader::new(tokio::io::stdin());
+/// Converts the request of a service to UTF-8. `file` is the name of the request's file, for errors.
+pub(crate) fn decode_json(request: &[u8], file: Option<&str>) -> Result<Bytes, Failure> {
+    let place = file.map(|file| format!("{file}: ")).unwrap_or_default();
+    let text = decode(request).map_err(|error| Failure::Usage(format!("{place}{error}")))?;
+    Ok(text.trim().to_owned().into())
+}
+
+fn read_lines(input: impl BufRead, format: LineFormat, lines: &mpsc::Sender<Line>) {
+    let mut input = match format {
+        LineFormat::Bytes => Lines::of_bytes(input, READ_BYTES_MAX as usize),
+        LineFormat::Json | LineFormat::Hex => Lines::new(input, READ_BYTES_MAX as usize),
+    };
     for number in 1.. {
-        let mut line = Vec::new();
-        let read = (&mut input).take(READ_BYTES_MAX + 1).read_until(b'\n', &mut line).await;
-        let item = match read {
-            Ok(0) => return,
-            Ok(_) if line.len() as u64 > READ_BYTES_MAX => {
-                Err(anyhow!("line {number} is longer than {} MiB", READ_BYTES_MAX >> 20))
-            }
-            Ok(_) if line.trim_ascii().is_empty() => continue,
-            Ok(_) => request(line, hex).map(|request| (number, request)).with_context(|| format!("line {number}")),
-            Err(error) => Err(anyhow::Error::new(error).context("can't read standard input")),
-        };
+        let Some(line) = input.next_line().context("can't read standard input").transpose() else { return };
+        let Some(request) = line.and_then(|line| request(line, format)).transpose() else { continue };
+        let item = request.map(|request| (number, request)).with_context(|| format!("line {number}"));
         let last = item.is_err();
-        if lines.send(item).await.is_err() || last {
+        if lines.blocking_send(item).is_err() || last {
             return;
         }
     }
 }
 
-/// Returns the request in a line, without the line break.
-fn request(mut line: Vec<u8>, hex: bool) -> anyhow::Result<Bytes> {
-    if hex {
-        return Ok(unhex(&line)?.into());
-    }
-    if line.last() == Some(&b'\n') {
-        line.pop();
-        if line.last() == Some(&b'\r') {
-            line.pop();
+/// Returns the request in a line. None if the line is blank.
+fn request(line: Vec<u8>, format: LineFormat) -> anyhow::Result<Option<Bytes>> {
+    let line = match format {
+        LineFormat::Bytes => line,
+        LineFormat::Json | LineFormat::Hex => {
+            decode(&line).map_err(|_| anyhow!("its encoding is unknown; save the input as UTF-8"))?.as_bytes().to_vec()
         }
+    };
+    match format {
+        _ if line.trim_ascii().is_empty() => Ok(None),
+        LineFormat::Hex => Ok(Some(unhex(&line)?.into())),
+        LineFormat::Bytes | LineFormat::Json => Ok(Some(line.into())),
     }
-    Ok(line.into())
 }
 
-/// Decodes hexadecimal digits.
+/// Decodes hexadecimal digits, in any encoding of text.
 pub(crate) fn unhex(text: &[u8]) -> anyhow::Result<Vec<u8>> {
+    let decoded = decode(text);
+    let text = decoded.as_ref().map_or(text, |text| text.as_bytes());
     let digit = |byte: &u8| {
         let digit = char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
         digit.with_context(|| format!("{:?} is not a hexadecimal digit", char::from(*byte)))
@@ -215,6 +225,7 @@ mod tests {
     #[test]
     fn hexadecimal_digits_are_bytes() {
         assert_eq!(unhex(b"00fF a1\n").unwrap(), [0, 0xff, 0xa1]);
+        assert_eq!(unhex(b"\xff\xfea\0b\0\r\0\n\0").unwrap(), [0xab]);
         assert_eq!(unhex(b"").unwrap(), [0_u8; 0]);
         for bad in [&b"0"[..], b"0g", b"0x00", b"\xff\xff"] {
             assert!(unhex(bad).is_err(), "{bad:?} was taken");
@@ -247,9 +258,30 @@ mod tests {
         }
     }
 
+    fn lines(input: &[u8], format: LineFormat) -> Vec<Result<(u64, Bytes), String>> {
+        let (sender, mut lines) = mpsc::channel(LINES_AHEAD);
+        read_lines(input, format, &sender);
+        std::iter::from_fn(|| lines.try_recv().ok()).map(|line| line.map_err(|error| format!("{error:#}"))).collect()
+    }
+
+    #[test]
+    fn lines_of_text_are_decoded() {
+        for (format, text) in [(LineFormat::Json, "\u{feff}\r\nਅ\r\n"), (LineFormat::Hex, "\u{feff}\r\ne0a885")] {
+            let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for input in [text.as_bytes(), &wide] {
+                assert_eq!(lines(input, format), [Ok((2, "ਅ".into()))], "{input:x?}");
+            }
+        }
+        let unknown = "line 2: its encoding is unknown; save the input as UTF-8".to_owned();
+        assert_eq!(lines(b"K\xf6ln\nStra\xe1e\nlast", LineFormat::Json), [Ok((1, "Köln".into())), Err(unknown)]);
+    }
+
     #[test]
     fn request_is_the_line_without_its_line_break() {
-        let request = |line: &[u8]| request(line.to_vec(), false).unwrap();
+        let request = |line: &[u8]| lines(line, LineFormat::Bytes).remove(0).unwrap().1;
+        for like_text in [&b"\xff\xfea\0"[..], b"\xef\xbb\xbfa", b"\x01\0", b"K\xf6ln"] {
+            assert_eq!(request(like_text), like_text);
+        }
         assert_eq!(request(b"add x 1\n"), "add x 1");
         assert_eq!(request(b" \xff \r\n"), &b" \xff "[..]);
         assert_eq!(request(b"last"), "last");

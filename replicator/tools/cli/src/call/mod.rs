@@ -82,7 +82,7 @@ impl AnswerArgs {
         let typed = method.is_some();
         let (input, is_service) = match method {
             Some(request) => (Input::One(request), true),
-            None => request.open()?.for_service(&client, file.as_deref()).await?,
+            None => request.open(&client).await?,
         };
         let printer = Printer {
             format,

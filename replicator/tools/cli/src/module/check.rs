@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
 use replicator_offline::check::{CheckResult, Example, Finding, Report, Workload, check};
-use replicator_terminal::decode;
+use replicator_terminal::{decode, marked_encoding};
 use replicator_types::LogIndex;
 use serde_json::{Deserializer, Value, json};
 
@@ -71,11 +71,14 @@ fn parse_request_source(text: &str) -> Result<RequestSource, String> {
 /// Parses the example requests in a file: JSON objects, which may span several lines, or otherwise one request per
 /// line.
 fn examples(file: &[u8]) -> Result<Vec<Example>, Failure> {
-    // A file that isn't text contains binary requests, which stay unchanged.
-    let text = decode(file).map_or_else(|_| file.to_vec(), |text| text.into_owned().into_bytes());
-    if let Some(objects) = json_objects(&text)? {
+    let decoded = decode(file);
+    let text = decoded.as_ref().map_or(file, |text| text.as_bytes());
+    if let Some(objects) = json_objects(text)? {
         return Ok(objects);
     }
+    // Binary requests may look like UTF-16 or Latin-1, and stay unchanged.
+    let is_text = marked_encoding(file).is_some() || text.trim_ascii_start().starts_with(b"{\"");
+    let text = if is_text { text } else { file };
     let lines = text.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line)).zip(1..);
     let given = lines.filter(|(request, _)| !request.is_empty());
     let example = |(request, line)| Example { line, request: Bytes::copy_from_slice(request), user: None };
@@ -111,7 +114,7 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
         true => init::read_module(&args.module, args.output.output)?.into(),
         false => init::read(&args.module)?.into(),
     };
-    let config = args.app_config.as_deref().map(init::read_app_config).transpose()?.unwrap_or_default();
+    let config = crate::app_config::read(args.app_config.as_deref(), &module, args.output.output)?;
     let source = args.log.as_deref().map(|log| Source::open(log, args.output.output)).transpose()?;
     let workload = match &source {
         None => {
@@ -119,7 +122,7 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
                 RequestSource::Generated(requests) => (*requests, Vec::new()),
                 RequestSource::Examples(file) => (REQUESTS, init::read(file)?),
             };
-            Workload::Generated { requests, given: examples(&given)?, config: config.into() }
+            Workload::Generated { requests, given: examples(&given)?, config }
         }
         Some(source) => Workload::Log(source.history()),
     };
@@ -206,6 +209,8 @@ mod tests {
         let expected =
             |all: &[(usize, &str)]| all.iter().map(|(line, text)| (*line, (*text).to_owned())).collect::<Vec<_>>();
         assert_eq!(found(b"add x 1\r\n\nget x"), expected(&[(1, "add x 1"), (3, "get x")]));
+        assert_eq!(found(b"\x01\0\x02\0"), expected(&[(1, "\x01\0\x02\0")]));
+        assert_eq!(found(b"\xff\xfea\0"), expected(&[(1, "a")]));
         let objects = expected(&[(1, "{\n  \"free\": {}\n}"), (4, "{\"book\": {}}")]);
         let text = "{\n  \"free\": {}\n}\n{\"book\": {}}\n";
         assert_eq!(found(text.as_bytes()), objects);

@@ -12,6 +12,7 @@ use anyhow::Context as _;
 use clap::Args;
 use include_dir::{Dir, include_dir};
 use replicator_codegen::{self as codegen, rust::KEYWORDS};
+use replicator_terminal::read_text;
 use serde_json::json;
 
 use super::quoted;
@@ -199,7 +200,7 @@ fn name(folder: &Path) -> Result<String, String> {
 
 /// Returns the absolute path of an existing SDK.
 fn checked_sdk(sdk: &Path) -> Result<PathBuf, Failure> {
-    let manifest = fs::read_to_string(sdk.join("Cargo.toml")).unwrap_or_default();
+    let manifest = read_text(&sdk.join("Cargo.toml")).unwrap_or_default();
     let manifest: toml::Table = manifest.parse().unwrap_or_default();
     let package = manifest.get("package").and_then(|package| package.get("name")).and_then(toml::Value::as_str);
     if package != Some("statemachine") {

@@ -8,6 +8,7 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use replicator_machine::{QueryOutcome, RequestResult};
 use replicator_offline::{History, OfflineError, Recording, Replay, client_response};
+use replicator_terminal::read_text;
 use replicator_types::LogIndex;
 use serde_json::{Value, json};
 
@@ -108,7 +109,7 @@ impl MachineType {
         })?;
         // A new crate has no folder for tests.
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let read = |path: PathBuf| fs::read_to_string(&path).with_context(|| format!("can't read {}", path.display()));
+        let read = |path: PathBuf| read_text(&path).with_context(|| format!("can't read {}", path.display()));
         let manifest: toml::Table = read(crate_folder.join("Cargo.toml"))?.parse().context("Cargo.toml")?;
         let text = |table: &str, key: &str| Some(manifest.get(table)?.get(key)?.as_str()?.to_owned());
         let krate = text("lib", "name").or_else(|| text("package", "name")).unwrap_or_default().replace('-', "_");

@@ -21,7 +21,7 @@ use replicator_types::{LogIndex, User};
 use self::source::{Source, on_machine_thread};
 use super::{
     ClusterArgs, Failure,
-    call::input::decode_request,
+    call::input::{decode_json, decode_request},
     init,
     interface::Interface,
     module::{
@@ -229,7 +229,8 @@ fn parse_queries(args: &ReplayArgs, machine: &Machine, history: &dyn History) ->
 
 fn parse_query(text: &str, hex: bool, interface: Option<&Interface>) -> Result<Bytes, Failure> {
     if let Some(path) = text.strip_prefix('@') {
-        return decode_request(init::read(Path::new(path))?, hex);
+        let request = decode_request(init::read(Path::new(path))?, hex)?;
+        return if interface.is_some() && !hex { decode_json(&request, Some(path)) } else { Ok(request) };
     }
     match interface {
         Some(interface) if !hex && !text.trim_start().starts_with(['{', '"']) => {

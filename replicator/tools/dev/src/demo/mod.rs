@@ -19,7 +19,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
 use replicator_cli::{
-    Failure,
+    Failure, app_config,
     init::{self, LimitFlags},
     interface::{self, Interface, Kind},
     module::{Page, nodes::word, quoted, upload},
@@ -31,7 +31,9 @@ use replicator_console::{Console, ConsoleSettings, FaultCall};
 use replicator_launcher::{
     cluster_layout::ModeFlags,
     local_cluster::{self, ClusterRunResult, survey, temporary_dir},
+    node_settings,
 };
+use replicator_terminal::read_text;
 use tokio::sync::mpsc;
 
 use self::{
@@ -81,17 +83,26 @@ impl Settings {
     /// Returns the text of `--node-config`.
     pub(crate) fn node_config(&self) -> anyhow::Result<String> {
         let Some(file) = &self.node_config else { return Ok(String::new()) };
-        fs::read_to_string(file).with_context(|| format!("can't read {}", file.display()))
+        read_text(file).with_context(|| format!("can't read {}", file.display()))
     }
 
-    /// Returns the content of `--app-config`.
-    pub(crate) fn app_config(&self) -> anyhow::Result<Bytes> {
-        Ok(self.app_config.as_deref().map(init::read_app_config).transpose()?.unwrap_or_default().into())
+    /// Fails if the nodes would refuse `--node-config`. Their folder is then removed, if it `is_temporary`.
+    pub(crate) fn check_node_config(&self, cluster: &Cluster, is_temporary: bool) -> anyhow::Result<()> {
+        let checked = self.node_config.as_ref().map_or(Ok(()), |file| node_settings::check(cluster, file));
+        if checked.is_err() && is_temporary {
+            let _ = fs::remove_dir_all(cluster.dir());
+        }
+        checked
+    }
+
+    /// Returns the content of `--app-config`, as `module` gets it.
+    pub(crate) fn app_config(&self, module: &[u8]) -> anyhow::Result<Bytes> {
+        app_config::read(self.app_config.as_deref(), module, Format::Table)
     }
 
     /// Creates the cluster unless the folders of the running nodes contain one.
     pub(crate) async fn found_running(&self, cluster: &Cluster, module: &Bytes) -> anyhow::Result<()> {
-        local_cluster::found_running(cluster, module, self.app_config()?, self.limits.clone().into()).await
+        local_cluster::found_running(cluster, module, self.app_config(module)?, self.limits.clone().into()).await
     }
 }
 
@@ -110,6 +121,7 @@ pub(crate) async fn run(args: DemoArgs) -> Result<(), Failure> {
     }
     let dir = args.data_dir.clone().unwrap_or_else(|| temporary_dir(None, "demo"));
     let mut cluster = local_cluster::prepare(&layout, &args.settings.node_config()?, &dir)?;
+    args.settings.check_node_config(&cluster, args.data_dir.is_none())?;
     // Through proxies, the nodes have new addresses at each start, and data that is kept has the old ones.
     if args.data_dir.is_none() && (args.stay || !args.script) {
         faults::prepare(&mut cluster).await?;

@@ -159,7 +159,7 @@ async fn activate_and_save(cluster: &Cluster, hash: &[u8]) -> anyhow::Result<(u6
 
 /// Checks a module like `module check`, and prints the problems.
 pub(super) async fn check_module(module: &Bytes, settings: &Settings, steps: &mut Steps) -> anyhow::Result<()> {
-    let check = trial::check(module.clone(), CHECKED_REQUESTS, settings.app_config()?);
+    let check = trial::check(module.clone(), CHECKED_REQUESTS, settings.app_config(module)?);
     let report = steps.time("checking", check).await.map_err(to_error)?;
     steps.split_last("compiling", report.compile_time.unwrap_or_default());
     for result in report.results.iter().filter(|result| result.finding != Finding::Ok) {
