@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Checks the layers of ARCHITECTURE.md by the dependencies of the crates.
+# shellcheck disable=SC2016 # The programs of awk are in single quotes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 failed=0
@@ -35,7 +36,7 @@ only() { # only PATTERN DESCRIPTION FOLDER...
 }
 only '\bopenraft::' openraft replication/src/majority
 # Only some folders may open files. Imports may span several lines: `use std::{fs, …};`.
-may_open='storage|tools|src|tls|environment/src/clock_ahead|node/src/config|web/src/users/fetch'
+may_open='input/src/encoding|storage|tools|src|tls|environment/src/clock_ahead|node/src/config|web/src/users/fetch'
 files=$(git ls-files 'replicator/*.rs' | grep -vE "tests|/benches/|^replicator/($may_open)[/.]" | xargs awk '
   FNR == 1 { import = ""; tested = 0 }
   /^mod tests [{]$/ { tested = 1 }
@@ -48,6 +49,28 @@ files=$(git ls-files 'replicator/*.rs' | grep -vE "tests|/benches/|^replicator/(
 if [ -n "$files" ]; then
   echo "$files"
   echo "layers: files may be opened only in replicator/($may_open)"
+  failed=1
+fi
+# Text that people write goes through replicator-input. So a file that reads input uses the decoder too, unless all that
+# it reads is binary, written by a program, or typed at a terminal. `read_to_string` is never right for such text.
+reads_no_text='^replicator/(input|storage|environment|tools/(cluster|codegen|console|laboratory))/'
+reads_no_text+='|/cli/src/(code_cache|init|new_file|node|recover|import/sqlite|module/(build|losses)|replay/source)[.]rs'
+reads_no_text+='|/(terminal/src/private_file|launcher/src/local_cluster|typescript/src/engine)[.]rs'
+reads_no_text+='|^statemachine/chat/cli/src/(device|files|state|talk/(login|terminal))[.]rs'
+decoded_later='/cli/src/import/mod[.]rs'
+undecoded=$(git ls-files 'replicator/*.rs' 'statemachine/chat/cli/*.rs' 'statemachine/service/macros/*.rs' |
+  grep -vE "tests|/benches/|$reads_no_text|$decoded_later" | xargs awk '
+  FNR == 1 { tested = 0 }
+  /^mod tests [{]$/ { tested = 1 }
+  tested || /^ *\/\// { next }
+  /(fs::|io::|[.])read_to_string/ { print FILENAME ":" FNR ": " $0 }
+  /(fs|init)::read[()]|init::read_all|[^a-z]File::open|stdin[(][)]/ { reads[FILENAME] = FNR ": " $0 }
+  /(input|terminal)::decode|[^a-z_:.](decode|decode_json|read_text)[(]/ { decodes[FILENAME] = 1 }
+  END { for (file in reads) if (!(file in decodes)) print file ":" reads[file] }
+')
+if [ -n "$undecoded" ]; then
+  echo "$undecoded"
+  echo "layers: use read_text, decode or Lines of replicator-input; if no person writes this input, list the file in $0"
   failed=1
 fi
 # The components of the node crate, lowest layer first. Each may import only earlier ones. lib.rs, start.rs and
