@@ -64,7 +64,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target chat-modules small-modules test-modules modules page screenshots carried sqlite engine build simulation demo test end-to-end-tests other-tests test-all street package released torture faults sim fuzz docs verify fix bench clean
+.PHONY: all help target chat-modules small-modules test-modules modules page screenshots carried sqlite engine licenses build simulation demo test end-to-end-tests other-tests test-all street package released torture faults sim fuzz docs verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -115,6 +115,9 @@ sqlite: ## Build the SQLite that modules with tables link, with the clang and wa
 engine: target ## Build the TypeScript engine that is embedded in the program `replicator`, with the same clang and Node.js 20
 	$(call timed,engine,statemachine/typescript/build.sh)
 	@tests/prebuilt.sh record engine
+
+licenses: target ## Collect the licence notices of the programs and modules after a change of dependencies, with Node.js 20
+	node replicator/licenses/collect.mjs
 
 build:
 	$(call timed,programs,$(RELEASE))
@@ -181,6 +184,7 @@ verify: target docs ## Check formatting, lints, types, API documentation, layers
 	tests/layers.sh
 	tests/lint.sh
 	tests/pages.sh
+	@if command -v node >/dev/null; then node replicator/licenses/collect.mjs --check; else tests/missing.sh node; fi
 	@if command -v promtool >/dev/null; then \
 	  promtool check rules docs/monitoring/alerts.yml && promtool test rules docs/monitoring/alerts.test.yml; \
 	else tests/missing.sh promtool; fi

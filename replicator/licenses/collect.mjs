@@ -1,39 +1,67 @@
-// node licenses.mjs PACKAGES LINKED: prints the licences of the engine's parts as Markdown, each text once.
-// PACKAGES is the output of `cargo metadata`, and LINKED that of `cargo tree`.
+// Writes the licence notices of the programs and of each kind of module into generated/. With --check, only compares.
+//
+// Cargo says which crates are linked, and the bundlers have listed their npm packages. The notices are the files that
+// these packages ship, also those of code that they bundle. A part without a notice is an error; parts.mjs has what
+// can't be found automatically.
 
-import { readFileSync, readdirSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { writeFileSync } from "node:fs";
+import process from "node:process";
 
-/** @typedef {{name: string, version: string, license: string, source: string | null, manifest_path: string}} Package */
+import { crates, read } from "./crates.mjs";
+import { bundled, engine, sqlite, standardLibrary, vite } from "./parts.mjs";
 
-/** @type {(...path: string[]) => string} */
-const read = (...path) => readFileSync(join(...path), "utf8").replaceAll("\r\n", "\n").trim();
+/** @typedef {import("./crates.mjs").Notice} Notice */
 
-/** @type {Package[]} */
-const packages = JSON.parse(read(process.argv[2])).packages;
-const linked = new Set(read(process.argv[3]).split("\n").map((line) => line.split(" ", 2).join(" ")));
+const LINUX = "--target x86_64-unknown-linux-gnu --target aarch64-unknown-linux-gnu";
+const WASM = "--target wasm32-unknown-unknown";
 
-/** The parts that have each text. @type {Map<string, string[]>} */
-const parts = new Map();
-/** @type {(part: string, text: string) => void} */
-const add = (part, text) => void parts.set(text, [...(parts.get(text) ?? []), part]);
+const everywhere = [{ part: "replicator (MIT OR Apache-2.0)", text: read("LICENSE-MIT") }, ...standardLibrary()];
+const typescript = [...crates(`${WASM} --manifest-path statemachine/typescript/Cargo.toml`), ...engine(), sqlite()];
 
-for (const { name, version, license, source, manifest_path } of packages) {
-  const folder = dirname(manifest_path);
-  if (name === "rquickjs-sys") {
-    add(`QuickJS-ng, from ${name} ${version}`, read(folder, "quickjs/LICENSE"));
-    add(`wasi-libc and the bindings, from ${name} ${version} (${license})`, read(folder, "vendor/wasi-libc/NOTICE.md"));
-  } else if (name === "service") {
-    add("SQLite", read(folder, "generated/NOTICE"));
-  } else if (source && linked.has(`${name} v${version}`)) {
-    const files = readdirSync(folder).filter((file) => /^(licen[cs]e|copying)/i.test(file)).sort();
-    // Where a crate offers a choice, we take the MIT licence.
-    const mit = license.includes(" AND ") ? [] : files.filter((file) => /mit/i.test(file));
-    const texts = (mit.length > 0 ? mit : files).map((file) => read(folder, file));
-    add(`${name} ${version}`, texts.join("\n\n") || `Licence: ${license}`);
+/** What each file is about, and its notices. @type {Record<string, [string, Notice[]]>} */
+const files = {
+  all: ["the programs replicator and chat, and the modules that come with them", [
+    ...crates(`${LINUX} -p replicator -p chat`),
+    ...crates(`${WASM} -p *-module`),
+    ...typescript,
+    ...bundled("statemachine/typescript/generated/sucrase-licenses.md"),
+    ...bundled("statemachine/chat/web/generated/licenses.md"),
+    ...bundled("replicator/tools/console/web/generated/licenses.md"),
+    vite(),
+  ]],
+  chat: ["the program chat", crates(`${LINUX} -p chat`)],
+  bytes: ["a module of bytes in Rust", crates(`${WASM} -p statemachine --all-features`)],
+  service: ["a service in Rust", crates(`${WASM} -p service --features accounts,calendar`)],
+  sql: ["a service in Rust with tables", [...crates(`${WASM} -p service --all-features`), sqlite()]],
+  typescript: ["a service in TypeScript", typescript],
+};
+
+for (const [name, [subject, notices]] of Object.entries(files)) {
+  const file = `replicator/licenses/generated/${name}.txt`;
+  const text = format(subject, [...everywhere, ...notices]);
+  if (!process.argv.includes("--check")) {
+    writeFileSync(file, `${text}\n`);
+  } else if (read(file) !== text) {
+    console.error(`${file} is outdated: run \`make licenses\`, and commit the result`);
+    process.exitCode = 1;
   }
 }
 
-console.log("# Licences of the engine for TypeScript\n");
-console.log("Every module that is built from TypeScript contains these parts, except sucrase and its packages.\n");
-for (const [text, names] of parts) console.log(`## ${names.join(", ")}\n\n\`\`\`\`text\n${text}\n\`\`\`\`\n`);
+/**
+ * Prints each text once, below the parts that have it.
+ * @param {string} subject
+ * @param {Notice[]} notices
+ */
+function format(subject, notices) {
+  /** @type {Map<string, {parts: Set<string>, text: string}>} */
+  const sections = new Map();
+  for (const { part, text } of notices) {
+    const words = text.replace(/\s+/g, " ");
+    const section = sections.get(words) ?? { parts: new Set(), text };
+    section.parts.add(part);
+    sections.set(words, section);
+  }
+  const [thick, thin] = ["=", "-"].map((line) => line.repeat(80));
+  const printed = [...sections.values()].map(({ parts, text }) => [thick, ...parts, thin, text].join("\n"));
+  return [`Licence notices of ${subject}.\nPass them on with every copy.`, ...printed].join("\n\n");
+}
