@@ -20,7 +20,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &["status", "console", "metrics", "log", "member", "limits", "snapshot", "upgrade", "recover"],
     ),
     ("measure and test replicator", &["bench", "torture"]),
-    ("get help", &["completions", "help"]),
+    ("get help", &["completions", "licenses", "help"]),
 ];
 
 /// Description of `help`. clap adds that command only when it parses a command line.

@@ -4,6 +4,7 @@
 //! disagreement between replicas or runs, or damage.
 
 mod help;
+mod licenses;
 
 use std::{
     env,
@@ -53,6 +54,8 @@ enum Command {
         /// The folder, which is created if necessary
         dir: PathBuf,
     },
+    /// Print the licence notices of this program, or of a module
+    Licenses(licenses::LicensesArgs),
     /// Print a completion script for a shell
     #[command(display_order = 200)]
     Completions {
@@ -95,6 +98,7 @@ pub fn main(environment: Environment) -> ExitCode {
             Command::Operate(command) => command.run(environment).await,
             Command::Console(args) => replicator_console::run(args).await,
             Command::Completions { shell } => completions(shell),
+            Command::Licenses(args) => licenses::run(&args),
             Command::Manual { dir } => manual(&dir),
         }
     });

@@ -101,7 +101,8 @@ first_boot() {
   systemctl enable --now replicator-backup@a.timer
   check "a service in TypeScript, without Rust or Node.js" \
     sh -c 'cd /root && replicator module new --typescript app && replicator test app && replicator module build app'
-  check "the licences of its engine" grep -q -i quickjs /usr/share/doc/replicator/LICENSES-ENGINE.md
+  check "the licences of its engine" grep -q -i quickjs /usr/share/doc/replicator/copyright
+  check "the program has the same notices" sh -c 'replicator licenses | cmp - /usr/share/doc/replicator/copyright'
   two_applications
   public_node
   # Only one of these three nodes starts at the next boot.

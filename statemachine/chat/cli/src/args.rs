@@ -321,6 +321,8 @@ pub(crate) enum Command {
         #[arg(long, requires = "name")]
         off: bool,
     },
+    /// Print the licence notices of this program.
+    Licenses,
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {

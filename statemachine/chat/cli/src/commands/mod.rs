@@ -10,9 +10,13 @@ mod security;
 mod send;
 mod settings;
 
+use std::io::{self, Write as _};
+
 use anyhow::Result;
 
 use crate::args::{Command, Global};
+
+const LICENSES: &[u8] = include_bytes!("../../../../../replicator/licenses/generated/chat.txt");
 
 pub(crate) async fn run(global: &Global, command: Command) -> Result<()> {
     match command {
@@ -50,5 +54,6 @@ pub(crate) async fn run(global: &Global, command: Command) -> Result<()> {
         Command::Block { name: Some(name), off } => settings::block(global, &name, !off).await,
         Command::Block { name: None, .. } => settings::list_blocked(global).await,
         Command::Listen { count, timeout } => listen::listen(global, count, timeout).await,
+        Command::Licenses => Ok(io::stdout().write_all(LICENSES)?),
     }
 }
