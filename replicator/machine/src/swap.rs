@@ -40,6 +40,8 @@ pub(crate) const FUEL_PER_BYTE: u64 = 64;
 /// Fuel that each byte of the state adds from [`PIPE_LEVEL`] on, and each byte of the active module's memory too. A
 /// module may work through all of its memory before it writes the first byte, or after it has read the last one.
 const GROWING_FUEL_PER_BYTE: u64 = 256;
+/// Further fuel for the snapshot of an erasure, for each byte of the memory. The module may rewrite compressed indexes.
+const ERASURE_FUEL_PER_BYTE: u64 = 2_048;
 /// How many times as large as the module's memory a snapshot may be. Names of fields can outweigh their values.
 const SNAPSHOT_GROWTH_MAX: u64 = 16;
 /// The largest memory that a limit can allow.
@@ -95,6 +97,7 @@ pub(crate) struct Swap {
     config: Bytes,
     level: u8,
     setup: Setup,
+    is_erasure: bool,
     /// Whether the swap fails at once if this host lacks memory. Otherwise it waits for some.
     is_rehearsal: bool,
 }
@@ -112,7 +115,12 @@ impl Swap {
     /// Describes a swap to `incoming`, with the limits and the configuration of `genesis`, at a feature `level`.
     pub(crate) fn new(incoming: Arc<CompiledModule>, genesis: &Genesis, level: u8, setup: Setup) -> Self {
         let (limits, config) = (genesis.limits.clone(), genesis.app_config.clone());
-        Self { incoming, limits, config, level, setup, is_rehearsal: false }
+        Self { incoming, limits, config, level, setup, is_erasure: false, is_rehearsal: false }
+    }
+
+    /// Makes this swap an erasure.
+    pub(crate) fn erasing(self) -> Self {
+        Self { is_erasure: true, ..self }
     }
 
     /// Creates an instance of the new module, which takes over the logical state of `fork`, a copy of the running one.
@@ -120,7 +128,12 @@ impl Swap {
         let mut guest = self.create_instance()?;
         let reserve = if self.is_rehearsal { room::reserve_spare } else { room::wait_for };
         let (schema, allowance) = (fork.info().schema(), Allowance::grant(&mut fork, self.level, reserve));
-        let export = restore::restore(&mut guest, Export::start(fork, allowance)?, schema, allowance)?;
+        let mut export_allowance = allowance;
+        if self.is_erasure && self.level >= SETUP_LEVEL {
+            fork.put_erasure(self.setup.time_us);
+            export_allowance.fuel += ERASURE_FUEL_PER_BYTE * fork.memory().len() as u64;
+        }
+        let export = restore::restore(&mut guest, Export::start(fork, export_allowance)?, schema, allowance)?;
         Ok(Successor { guest, state_bytes: export.consumed_bytes, export_memory_bytes: export.memory_bytes })
     }
 

@@ -4,12 +4,15 @@
 //!
 //! A cluster below feature level 6 leaves nothing there. The functions here then panic, so that the cluster refuses the
 //! module instead of storing a wrong date or a secret that others can compute.
+//!
+//! The same variable tells the old machine of a swap that its snapshot is for an [`erasure`].
 
 use std::cell::Cell;
 
 use crate::parts;
 
-/// What the host writes to `rsm_setup`: 1, the time, and the two halves of the seed. All zeros if it hasn't.
+/// What the host writes to `rsm_setup`: 1, the time, and the two halves of the seed. All zeros if it hasn't. For an
+/// [`Erasure`]: 2, the time, and zeros.
 pub(crate) type Setup = [u64; 4];
 
 #[cfg(target_arch = "wasm32")]
@@ -42,13 +45,33 @@ pub fn next_seed() -> [u8; 32] {
     std::array::from_fn(|at| words[at / 8].to_le_bytes()[at % 8])
 }
 
+/// A swap to the same module by `replicator erase`.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Erasure {
+    /// Time of the erasure's log entry, in microseconds since 1970.
+    pub time_us: i64,
+}
+
+/// Returns the erasure for which the snapshot is being written, if any. That snapshot should leave out whatever may
+/// hold deleted data, such as caches. Dropping it in the restore is too late: it would stay in freed memory.
+#[must_use]
+pub fn erasure() -> Option<Erasure> {
+    let [kind, time_us, ..] = written();
+    (kind == 2).then_some(Erasure { time_us: time_us as i64 })
+}
+
+fn written() -> Setup {
+    // SAFETY: the module has one thread, and the host never writes the variable during a call.
+    #[cfg(target_arch = "wasm32")]
+    return unsafe { (&raw const SETUP).read_volatile() };
+    #[cfg(not(target_arch = "wasm32"))]
+    SETUP.get()
+}
+
 fn read(what: &str) -> Setup {
     assert!(!parts::is_in_call(), "`setup` is for init and migrations; take {what} from the context here");
-    // SAFETY: the module has one thread, and the host writes the variable only before the first call.
-    #[cfg(target_arch = "wasm32")]
-    let setup = unsafe { (&raw const SETUP).read_volatile() };
-    #[cfg(not(target_arch = "wasm32"))]
-    let setup = SETUP.get();
+    let setup = written();
     assert!(
         setup[0] == 1,
         "init or a migration uses {what}, which needs feature level 6: finish the upgrade of all nodes first"

@@ -231,6 +231,16 @@ impl<M: StateMachine> Harness<M> {
         Ok(swapped)
     }
 
+    /// Replaces the machine by a new instance of itself, as `replicator erase` does.
+    ///
+    /// # Errors
+    /// If the machine refuses its own snapshot, with its reason.
+    pub fn erase(self) -> Result<Self, String> {
+        let config = self.initial.config.clone();
+        setup::begin([2, self.time_us as u64, 0, 0]);
+        self.swap(&config)
+    }
+
     /// Returns the machine, to inspect its state.
     pub fn machine(&self) -> &M {
         self.guest.machine()

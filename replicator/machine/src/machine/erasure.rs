@@ -29,7 +29,7 @@ impl State {
             self.metadata.level,
             self.setup(seed),
         );
-        match self.application.activate(swap) {
+        match self.application.activate(swap.erasing()) {
             Ok(_) => {}
             Err(SwapError::Refused(refusal)) => return Ok(Outcome::ActivationRefused(refusal)),
             Err(SwapError::Halt(halt)) => return Err(halt),

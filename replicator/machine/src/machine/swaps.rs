@@ -43,6 +43,17 @@ impl Machine {
         Ok(Rehearsal::new(swap, state.application.detached_copy()?))
     }
 
+    /// Prepares the rehearsal of an erasure at `now_us`.
+    ///
+    /// # Errors
+    /// If this host lacks memory. The machine can go on.
+    pub fn rehearse_erasure(&mut self, now_us: i64) -> Result<Rehearsal, Halt> {
+        self.check_not_halted()?;
+        let (setup, state) = (self.trial_setup(now_us), self.begun());
+        let swap = Swap::new(state.application.compiled_module(), &state.metadata.genesis, state.metadata.level, setup);
+        Ok(Rehearsal::new(swap.erasing(), state.application.detached_copy()?))
+    }
+
     /// Prepares the rehearsal of the swap that these changes of limits need. None if they need none, or would be
     /// refused before it.
     ///

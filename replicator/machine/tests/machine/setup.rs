@@ -10,6 +10,11 @@ const REPLY: u32 = 1_048;
 
 /// Returns a module that takes its setup at `address`, and refuses to begin at a time before `earliest_us`.
 fn module(address: u32, earliest_us: i64) -> Vec<u8> {
+    module_with(address, earliest_us, "")
+}
+
+/// Like [`module`], with instructions that its snapshot executes in an erasure.
+fn module_with(address: u32, earliest_us: i64, in_erasure: &str) -> Vec<u8> {
     let text = format!(
         r#"(module
           (memory (export "memory") 2)
@@ -23,7 +28,9 @@ fn module(address: u32, earliest_us: i64) -> Vec<u8> {
             (i64.lt_s (i64.load offset=8 (i32.const {REPLY})) (i64.const {earliest_us})))
           (func (export "rsm_apply") (param i32 i32) (result i64) (i64.const 0))
           (func (export "rsm_query") (param i32 i32) (result i64) (i64.const 0x0000040000000038))
-          (func (export "rsm_snapshot") (param i32) (result i64) (i64.const 0))
+          (func (export "rsm_snapshot") (param i32) (result i64)
+            (if (i64.eq (i64.load (i32.const {REPLY})) (i64.const 2)) (then {in_erasure}))
+            (i64.const 0))
           (func (export "rsm_restore") (param i32 i32 i32 i32) (result i32) (i32.const 0)))"#
     );
     wat::parse_str(text).expect("the guest is valid")
@@ -88,4 +95,17 @@ fn rehearsals_run_at_the_present_time() {
         node.machine.skip_time(time_us);
         assert_eq!(node.machine.replace_module(node.modules.add(&next)).is_ok(), succeeds);
     }
+}
+
+#[test]
+fn snapshot_learns_of_an_erasure_and_its_rehearsal_from_level_6_on() {
+    let mut node = Node::with(&module_with(REPLY, 0, "unreachable"), limits());
+    for (level, is_told) in [(5, false), (6, true)] {
+        node.apply(Command::RaiseLevel { level });
+        assert_eq!(node.machine.rehearse_erasure(0).unwrap().run().is_err(), is_told);
+        let outcome = node.apply(Command::Erase { before: LogIndex(1) }).outcome;
+        assert_eq!(matches!(outcome, Outcome::ActivationRefused(_)), is_told, "{outcome:?}");
+        assert_eq!(setup_of(&mut node), [0; 32], "only the copy is told");
+    }
+    assert!(activate(&mut node, &module(REPLY, 1)));
 }

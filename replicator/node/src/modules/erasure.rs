@@ -49,15 +49,11 @@ impl Modules {
     }
 
     async fn erase_before(&self, before: LogIndex, deadline: Instant) -> Result<LogIndex, EraseError> {
-        let (level, active) = {
-            let applied = self.applier.state.borrow();
-            (applied.level, applied.active_module())
-        };
-        let Some(active) = active.filter(|_| level >= ERASURE_LEVEL) else {
+        if self.applier.state.borrow().level < ERASURE_LEVEL {
             let running = self.replica.running()?;
             return Err(EraseError::Unsupported(self.lacking_level(&running, ERASURE_LEVEL).await));
-        };
-        self.rehearse(Change::Module(active), deadline).await.map_err(|error| match error {
+        }
+        self.rehearse(Change::Erasure, deadline).await.map_err(|error| match error {
             RehearsalError::Node(error) => error.into(),
             RehearsalError::Refused(refusal) => EraseError::Refused(refusal),
             RehearsalError::Unable(why) => EraseError::Unable(why),

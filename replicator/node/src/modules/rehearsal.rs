@@ -39,6 +39,7 @@ const MEMORY_REMEDY: &str = "Nothing was done; restart each such node with more 
 pub(super) enum Change {
     Module(ModuleHash),
     Limits(Vec<(Limit, u64)>),
+    Erasure,
 }
 
 /// Why a change isn't proposed.
@@ -158,6 +159,9 @@ async fn run(node: String, shelf: Arc<ModuleCache>, requests: Arc<Requests>, cha
             let compile = move || precompile(&shelf.module(&hash).ok_or(Halt::ModuleMissing(hash))?);
             let module = blocking(move || contain_panic(compile)).await.map_err(failed)?;
             requests.ask_machine(false, move |machine, _| machine.rehearse_activation(module, now_us).map(Some)).await?
+        }
+        Change::Erasure => {
+            requests.ask_machine(false, move |machine, _| Ok(Some(machine.rehearse_erasure(now_us)?))).await?
         }
         Change::Limits(changes) => {
             requests.ask_machine(false, move |machine, _| Ok(machine.rehearse_limits(&changes, now_us)?)).await?
