@@ -1,6 +1,6 @@
 //! Adapts a service to the SDK.
 
-use statemachine::{Context as Entry, Output, Piped, RecordReader, StateMachine};
+use statemachine::{Context as Entry, Output, Piped, RecordReader, StateMachine, setup};
 
 use crate::{
     Context, Interface, Saved, Service, Tables, User,
@@ -54,7 +54,8 @@ impl<S> Hosted<S> {
 impl FrameworkState {
     fn write(&self, writer: &mut StateWriter<'_>) {
         writer.write(&self.timers);
-        writer.write(&self.once);
+        let unexpired = setup::erasure().map(|erasure| self.once.unexpired(erasure.time_us));
+        writer.write(unexpired.as_ref().unwrap_or(&self.once));
     }
 
     fn restore(&mut self, saved: &mut Saved, methods: Option<TimerMethods>) -> Result<(), String> {

@@ -79,6 +79,15 @@ impl StoredAnswers {
         }
     }
 
+    /// Returns the answers that an erasure at `now_us` saves. Younger ones than a day are promised to their callers.
+    pub(crate) fn unexpired(&self, now_us: i64) -> Self {
+        let mut ring = Ring::default();
+        for record in self.ring.records().filter(|record| now_us - record.since_us <= KEPT_US) {
+            ring.append(&record);
+        }
+        Self { ring, vouched: self.vouched.as_ref().map(|vouched| Box::new(vouched.unexpired(now_us))) }
+    }
+
     /// Finds an answer from a version in which all callers shared their keys. Such answers are older than all others.
     fn find_without_owner(&self, key: &str) -> Option<Record<'_>> {
         self.ring.oldest().filter(|oldest| !oldest.has_owner)?;

@@ -169,3 +169,16 @@ fn answers_survive_swaps_from_and_to_released_modules() {
         assert!(taken_over::<Released>(&next) == released);
     }
 }
+
+#[test]
+fn erasure_drops_only_expired_answers() {
+    for user in [None, Some("certificate:shop#ann")] {
+        let mut once = StoredAnswers::default();
+        answer_to(&mut once, user, "old", b"x", 1).unwrap();
+        answer_to(&mut once, user, "new", b"x", 2).unwrap();
+        let now_us = KEPT_US + 2;
+        let mut erased: StoredAnswers = taken_over(&once.unexpired(now_us));
+        assert_eq!(answer_to(&mut erased, user, "new", b"x", now_us), Ok("2".to_owned()));
+        assert_eq!(answer_to(&mut erased, user, "old", b"x", now_us), Ok(now_us.to_string()));
+    }
+}
