@@ -45,7 +45,9 @@
 mod call;
 mod database;
 mod dependencies;
+mod erasure;
 mod error;
+mod full_text;
 mod functions;
 mod import;
 mod journal;
@@ -63,6 +65,8 @@ mod script;
 mod statements;
 mod stream;
 mod tables;
+mod traces;
+mod varint;
 mod vfs;
 
 use std::borrow::Cow;

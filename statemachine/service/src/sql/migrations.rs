@@ -8,6 +8,7 @@ use statemachine::TopicId;
 use super::{
     Error, Migration, Result, call,
     database::Database,
+    full_text,
     rules::{Author, Seen},
     schema::{self, Table},
     script,
@@ -35,15 +36,15 @@ pub(super) fn migrate(database: &Database, migrations: &[Migration], assumed: Op
     let applied = applied(connection)?;
     check_history(&applied, migrations)?;
     for migration in migrations.iter().filter(|migration| !applied.contains_key(&migration.number)) {
-        database.begin()?;
+        let named = |error: Error| error.at(&migration.name);
+        database.begin().map_err(named)?;
         let is_assumed = assumed.is_some_and(|assumed| migration.number <= assumed);
         let breaks = if is_assumed { Some("was applied before an import".into()) } else { run(connection, migration)? };
         let row = params![migration.number as i64, migration.name, checksum(migration), breaks];
-        call::written_by(Author::Framework, || {
-            connection.execute("insert into rsm_migrations values (?, ?, ?, ?)", row)
-        })?;
-        schema::delete_words_securely(connection)?;
-        database.commit().map_err(|error| error.at(&migration.name))?;
+        let list = || connection.execute("insert into rsm_migrations values (?, ?, ?, ?)", row).map_err(Error::from);
+        call::written_by(Author::Framework, list).map_err(named)?;
+        full_text::delete_words_securely(connection).map_err(named)?;
+        database.commit().map_err(named)?;
     }
     Ok(())
 }
@@ -91,7 +92,8 @@ fn text(migration: &Migration) -> String {
 
 /// Runs a migration. Returns why earlier versions can't use the database any more, if they can't.
 fn run(connection: &Connection, migration: &Migration) -> Result<Option<String>> {
-    let (before, text) = (schema::tables(connection)?, text(migration));
+    let named = |error: Error| error.at(&migration.name);
+    let (before, text) = (schema::tables(connection).map_err(named)?, text(migration));
     let run_all = || {
         script::statements(&text).try_for_each(|(start, statement)| {
             connection.prepare(statement).and_then(|mut statement| run_to_end(&mut statement)).map_err(|error| {
@@ -106,8 +108,8 @@ fn run(connection: &Connection, migration: &Migration) -> Result<Option<String>>
     };
     let (result, seen) = call::written_by(Author::Migration, || Seen::during(run_all));
     result?;
-    let after = schema::tables(connection)?;
-    check_foreign_keys(connection, &before, &after, &seen).map_err(|error| error.at(&migration.name))?;
+    let after = schema::tables(connection).map_err(named)?;
+    check_foreign_keys(connection, &before, &after, &seen).map_err(named)?;
     Ok(before.iter().find_map(|table| damage(table, find(&after, &table.name), &seen)))
 }
 

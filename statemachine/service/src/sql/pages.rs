@@ -13,6 +13,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Memory that a growing database leaves free, besides a 64th of its size. Reading and deleting need some.
 const HEADROOM_BYTES: usize = 3 << 20;
 
+pub(super) type Page = [u8; PAGE_BYTES];
+
 #[repr(C, align(4096))]
 struct Chunk([u8; CHUNK_BYTES]);
 
@@ -61,6 +63,13 @@ impl Pages {
         let is_whole = offset.checked_add(len)? <= self.len && offset % CHUNK_BYTES + len <= CHUNK_BYTES;
         let chunk = self.chunks.get(offset / CHUNK_BYTES)?.filter(|_| is_whole)?;
         Some(chunk.as_ptr().wrapping_add(offset % CHUNK_BYTES))
+    }
+
+    /// Returns a page, counted from 0. None if it is beyond the end, or was never written.
+    pub(super) fn page(&self, index: usize) -> Option<&Page> {
+        let address = self.address(index.checked_mul(PAGE_BYTES)?, PAGE_BYTES)?;
+        // SAFETY: the bytes are initialised, and change only through `&mut self`.
+        Some(unsafe { &*address.cast() })
     }
 
     /// Copies the bytes at `offset` to `buffer`. Returns how many there were.

@@ -90,18 +90,6 @@ pub(super) fn virtual_tables(connection: &Connection) -> Result<Vec<VirtualTable
     tables.collect()
 }
 
-/// Makes full-text indexes remove the words of deleted rows at once, unless the application has chosen otherwise.
-/// By default, they keep these words until they merge their segments.
-pub(super) fn delete_words_securely(connection: &Connection) -> Result<()> {
-    for table in virtual_tables(connection)?.iter().filter(|table| table.module == "fts5") {
-        let (name, config) = (quoted(&table.name), quoted(&format!("{}_config", table.name)));
-        if !connection.prepare(&format!("select 1 from {config} where k = 'secure-delete'"))?.exists([])? {
-            connection.execute(&format!("insert into {name} ({name}, rank) values ('secure-delete', 1)"), [])?;
-        }
-    }
-    Ok(())
-}
-
 pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -2,35 +2,48 @@
 
 use std::iter;
 
+use statemachine::setup;
+
 use super::{
-    Error, Result,
+    Error, Result, erasure,
     pages::{PAGE_BYTES, Pages},
+    traces::{HEADER_BYTES, Traces},
     vfs::File,
 };
 
 const MAGIC: &[u8; 8] = b"rsm-sql1";
 const RECORD_BYTES: usize = 16 * PAGE_BYTES;
-/// Size of the file's header, at the beginning of its first page. <https://sqlite.org/fileformat2.html> has the layout.
-const HEADER_BYTES: usize = 100;
 
 /// Passes the records of a database to `write`.
-pub(super) fn write(file: &Pages, write: &mut dyn FnMut(&[u8])) {
+pub(super) fn write(file: &File, write: &mut dyn FnMut(&[u8])) {
+    let traces = prepare(file);
+    let file = &*file.borrow();
     write(&first_record(file));
     let mut record = Vec::new();
     for offset in (0..file.len()).step_by(RECORD_BYTES) {
-        fill_record(file, offset, &mut record);
+        fill_record(file, &traces, offset, &mut record);
         write(&record);
     }
 }
 
 /// Returns the same records as [`write()`], one at a time.
 pub(super) fn records(file: File) -> impl Iterator<Item = Vec<u8>> {
+    let traces = prepare(&file);
     let (first, len) = (first_record(&file.borrow()), file.borrow().len());
     iter::once(first).chain((0..len).step_by(RECORD_BYTES).map(move |offset| {
         let mut record = Vec::new();
-        fill_record(&file.borrow(), offset, &mut record);
+        fill_record(&file.borrow(), &traces, offset, &mut record);
         record
     }))
+}
+
+/// Finds the traces of deleted rows. In an erasure, first removes those that only statements can remove.
+fn prepare(file: &File) -> Traces {
+    let is_erasure = setup::erasure().is_some();
+    if is_erasure && let Err(error) = erasure::clean(file) {
+        panic!("deleted data can't be erased: {error}");
+    }
+    Traces::find(&file.borrow(), is_erasure)
 }
 
 fn first_record(file: &Pages) -> Vec<u8> {
@@ -38,20 +51,14 @@ fn first_record(file: &Pages) -> Vec<u8> {
 }
 
 /// Copies the pages at `offset`, without what depends on the connection's history, and without traces of deleted rows.
-fn fill_record(file: &Pages, offset: usize, record: &mut Vec<u8>) {
+fn fill_record(file: &Pages, traces: &Traces, offset: usize, record: &mut Vec<u8>) {
     record.resize(RECORD_BYTES.min(file.len() - offset), 0);
     file.read(offset, record);
-    let mut header = [0; HEADER_BYTES];
-    file.read(0, &mut header);
-    // An imported file with `auto_vacuum` has pointer maps at this distance, which can look like pages of a tree.
-    let map_distance = (header[52..56] != [0; 4]).then(|| (PAGE_BYTES - usize::from(header[20])) / 5 + 1);
     for (index, page) in (offset / PAGE_BYTES..).zip(record.as_chunks_mut().0) {
         if index == 0 {
             reset_counters(page, file.len() / PAGE_BYTES);
-            clear_gap(page, HEADER_BYTES);
-        } else if map_distance.is_none_or(|distance| !(index - 1).is_multiple_of(distance)) {
-            clear_gap(page, 0);
         }
+        traces.clear(file, index, page);
     }
 }
 
@@ -59,21 +66,6 @@ fn fill_record(file: &Pages, offset: usize, record: &mut Vec<u8>) {
 fn reset_counters(header: &mut [u8; PAGE_BYTES], page_count: usize) {
     for (at, value) in [(24, 1), (28, page_count as u32), (92, 1), (96, rusqlite::version_number() as u32)] {
         header[at..at + 4].copy_from_slice(&value.to_be_bytes());
-    }
-}
-
-/// Clears the unused middle of a tree's page, whose header is at `start`. When SQLite moves rows to another page, it
-/// may leave copies there, which `secure_delete` doesn't find later. Overflow pages and free ones begin with a zero.
-fn clear_gap(page: &mut [u8; PAGE_BYTES], start: usize) {
-    let header_bytes = match page[start] {
-        2 | 5 => 12,
-        10 | 13 => 8,
-        _ => return,
-    };
-    let field = |at: usize| usize::from(u16::from_be_bytes([page[start + at], page[start + at + 1]]));
-    let gap = start + header_bytes + 2 * field(3)..field(5);
-    if let Some(gap) = page.get_mut(gap) {
-        gap.fill(0);
     }
 }
 

@@ -8,11 +8,11 @@ use super::{
     Definition, Result,
     call::{self, CALL, Scope},
     database::{Database, trap_without_memory},
-    dependencies,
+    dependencies, full_text,
     import::Staging,
     migrations, operator,
     pages::Pages,
-    schema, stream,
+    stream,
     vfs::File,
 };
 use crate::{Saved, Service, context::invalid};
@@ -92,7 +92,7 @@ impl Tables {
 
     pub(crate) fn write(&self, write: &mut dyn FnMut(&[u8])) {
         if let Some(store) = &self.0 {
-            stream::write(&store.database().file.borrow(), write);
+            stream::write(&store.database().file, write);
         }
     }
 
@@ -156,7 +156,7 @@ impl Store {
         self.disconnect();
         let database = Database::open(file)?;
         database.begin()?;
-        schema::delete_words_securely(&database.connection)?;
+        full_text::delete_words_securely(&database.connection)?;
         database.commit()?;
         database.statements.prepare_known(&self.definition.statements);
         self.database = Some(database);

@@ -1,6 +1,7 @@
 //! Tests services with tables. This file has the service that most of them use.
 #![allow(clippy::unwrap_used)]
 
+mod erasure;
 mod live;
 mod migrations;
 mod operator;

@@ -107,6 +107,7 @@ fn failure_names_file_and_line() {
         ("select 1;\r\n-- a\r\nselect\r\n  nme from parent", "2.sql:4: no such column: nme"),
         ("\n\ncreate unique index i on parent (name)", "2.sql:3: UNIQUE constraint failed: parent.name"),
         ("delete from parent", "2.sql: FOREIGN KEY constraint failed: the row 1 of child refers to no row of parent"),
+        ("create table t (a); create virtual table f using fts5 (a, contentless_delete = 1)", "2.sql:1: contentless"),
         ("update child set parent = 9", "2.sql: FOREIGN KEY constraint failed"),
     ];
     for (migration, expected) in failures {

@@ -1,0 +1,39 @@
+//! SQLite's integers of variable length: up to eight bytes with seven bits each, the highest first, and a ninth with
+//! eight bits.
+
+/// Takes an integer from the beginning of `bytes`. None if they end before it does.
+pub(super) fn take(bytes: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for _ in 0..8 {
+        let byte = *bytes.split_off_first()?;
+        value = (value << 7) | u64::from(byte & 0x7f);
+        if byte < 0x80 {
+            return Some(value);
+        }
+    }
+    Some((value << 8) | u64::from(*bytes.split_off_first()?))
+}
+
+/// Appends `value` in its shortest form.
+pub(super) fn push(bytes: &mut Vec<u8>, value: u64) {
+    let start = bytes.len();
+    bytes.resize(start + len(value), 0);
+    fill(&mut bytes[start..], value);
+}
+
+/// Returns the length of the shortest form of `value`.
+pub(super) fn len(value: u64) -> usize {
+    (u64::BITS - value.leading_zeros()).div_ceil(7).clamp(1, 9) as usize
+}
+
+/// Writes `value` so that it takes all of `place`, which has between [`len`] and 9 bytes.
+pub(super) fn fill(place: &mut [u8], mut value: u64) {
+    let last = place.len() - 1;
+    for (at, byte) in place.iter_mut().enumerate().rev() {
+        (*byte, value) = match at {
+            8 => (value as u8, value >> 8),
+            _ if at == last => (value as u8 & 0x7f, value >> 7),
+            _ => (value as u8 | 0x80, value >> 7),
+        };
+    }
+}
