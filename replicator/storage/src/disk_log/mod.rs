@@ -32,6 +32,7 @@ mod segment_writer;
 mod state;
 mod stopped;
 mod tear;
+mod trim;
 mod walk;
 mod watermark;
 mod window;
@@ -177,16 +178,13 @@ impl DiskLog {
         self.shared.lock().bytes_from(index)
     }
 
-    /// Reads the entries of `plan`. None if they were purged in the meantime.
+    /// Reads the entries of `plan`. None if a segment was purged or trimmed in the meantime.
     fn read_planned(&self, plan: ReadPlan, tag: LogTag) -> Result<Option<Vec<LogRecord>>, StorageError> {
         let Some(first) = plan.segments.first() else { return Ok(Some(plan.in_memory)) };
         match reader::read(&plan.on_disk, &plan.segments, tag) {
+            Err(_) if !self.shared.lock().segments.contains(first) => Ok(None),
             Err(StorageError::Io { path, source, .. }) if source.kind() == ErrorKind::NotFound => {
-                // If the segment was purged in the meantime, the caller plans the read again.
-                if self.shared.lock().segments.contains(first) {
-                    return Err(StorageError::damaged(path, None, "the segment is missing"));
-                }
-                Ok(None)
+                Err(StorageError::damaged(path, None, "the segment is missing"))
             }
             read => {
                 let mut records = read?;

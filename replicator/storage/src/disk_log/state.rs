@@ -38,6 +38,8 @@ pub(crate) struct State {
     pub(crate) durable: Option<Position>,
     /// Global offset up to which the log is durable.
     durable_end: u64,
+    /// Global offset before which all entries are durably purged.
+    pub(crate) durable_needed_from: u64,
     pub(crate) failed: Option<FirstFailure>,
     /// Whether the writer thread should write the pending records and run the callbacks.
     pub(crate) write_requested: bool,
@@ -88,7 +90,7 @@ pub(crate) struct ReadPlan {
 impl State {
     /// Creates the state of a log that is durable to its end.
     pub(crate) fn new(tag: LogTag, ends: Ends, index: Index, segments: Vec<Arc<Segment>>, end: u64) -> Self {
-        Self {
+        let state = Self {
             tag,
             ends,
             index,
@@ -97,7 +99,19 @@ impl State {
             durable: ends.last,
             durable_end: end,
             ..Self::default()
-        }
+        };
+        Self { durable_needed_from: state.needed_from(), ..state }
+    }
+
+    /// Returns the global offset before which all entries are purged.
+    pub(crate) fn needed_from(&self) -> u64 {
+        // Without a purge, the first segment is kept: it proves that the log is complete from its beginning.
+        self.ends.purged.map_or(0, |_| self.index.first_offset().unwrap_or(self.end))
+    }
+
+    /// Adds a record that changes nothing.
+    pub(crate) fn write_filler(&mut self) {
+        self.write(Change::TruncateAfter(self.ends.last), &[]);
     }
 
     /// Returns an error if the log has failed.
@@ -215,10 +229,7 @@ impl State {
         let callbacks = mem::take(&mut self.callbacks);
         self.in_flight = Some(FlushInProgress { callbacks, kept: self.ends.last });
         let records = mem::replace(&mut self.pending, mem::take(&mut self.spare));
-        let (end, ends) = (self.end, self.ends);
-        // Without a purge, the first segment is kept: it proves that the log is complete from its beginning.
-        let needed_from = ends.purged.map_or(0, |_| self.index.first_offset().unwrap_or(end));
-        Batch { records, end, ends, needed_from }
+        Batch { records, end: self.end, ends: self.ends, needed_from: self.needed_from() }
     }
 
     /// Updates the state after the writer has made `batch` durable. `begun` are the segments that were started for the
@@ -231,7 +242,7 @@ impl State {
     ) -> BatchCleanup {
         let Batch { mut records, end, needed_from, .. } = batch;
         self.segments.extend(begun);
-        self.durable_end = end;
+        (self.durable_end, self.durable_needed_from) = (end, needed_from);
         let mut callbacks = Vec::new();
         if let Some(flight) = self.in_flight.take() {
             self.durable = flight.kept;

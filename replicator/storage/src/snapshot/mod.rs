@@ -166,6 +166,15 @@ impl ImageStore {
         fs::metadata(self.path.join(receiver::IMAGE_FILE)).map_or(0, |file| file.len())
     }
 
+    /// Removes the partly received image, if there is one.
+    ///
+    /// # Errors
+    /// [`StorageError::Busy`] if its receiver still exists.
+    pub fn remove_received(&self) -> Result<(), StorageError> {
+        let _claim = self.claim(&self.path.join(receiver::IMAGE_FILE), "received")?;
+        receiver::delete_partial_image(&self.path)
+    }
+
     /// Removes an image, durably. The caller must know that the log or another image replaces it.
     pub fn remove(&self, position: Position) -> Result<(), StorageError> {
         let _changing = self.dir.lock_files(FileKind::Snapshots);

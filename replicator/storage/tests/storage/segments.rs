@@ -69,6 +69,47 @@ fn segment_that_is_ended_early_can_be_purged_and_the_next_one_stays_small() {
 }
 
 #[test]
+fn trimmed_log_has_no_purged_or_earlier_truncated_entry_in_its_files() {
+    let entry = |epoch, index, word: &str| LogRecord {
+        position: Position::new(epoch, index),
+        payload: word.repeat(42).into_bytes().into(),
+    };
+    // The last purge is that of an image from a peer, beyond the end of the log.
+    for through in 0..=20 {
+        let scratch = folder();
+        let dir = NodeDir::open(scratch.path(), NODE).unwrap();
+        let reopen = || open(&dir).unwrap().0;
+        let has = |word: &str| {
+            let read = |file: std::io::Result<fs::DirEntry>| fs::read(file.unwrap().path()).unwrap();
+            let mut files = fs::read_dir(scratch.path().join(LOG)).unwrap().map(read);
+            files.any(|bytes| String::from_utf8_lossy(&bytes).contains(word))
+        };
+        let mut log = reopen();
+        append(&log, (0..3).map(|index| entry(1, index, "secret")).collect());
+        log.truncate_after(None).unwrap();
+        let word = |index| if index <= through { "secret" } else { "public" };
+        append(&log, (0..20).map(|index| entry(2, index, word(index))).collect());
+        log.purge_through(Position::new(2, through)).unwrap();
+        let mut kept = read_all(&log);
+        if through % 2 == 1 {
+            drop(log);
+            log = reopen();
+        }
+        while !log.trim().unwrap() {
+            flush(&log);
+        }
+        assert_eq!(read_all(&log), kept);
+        kept.push(entry(2, through.max(19) + 1, "public"));
+        append(&log, kept[kept.len() - 1..].to_vec());
+        drop(log);
+        assert!(has("public") && !has("secret"), "{through}");
+        log = reopen();
+        assert!(log.trim().unwrap());
+        assert_eq!(read_all(&log), kept);
+    }
+}
+
+#[test]
 fn oversized_record_gets_a_segment_of_its_size() {
     let scratch = folder();
     let dir = NodeDir::open(scratch.path(), NODE).unwrap();
