@@ -4,12 +4,14 @@
 //! Images are taken while the machine runs ([`taking`]), fetched from peers if their logs don't go back far enough
 //! ([`fetching`]), sent to peers ([`serving`]), and saved to a file for operators ([`saving`]). Two images are kept,
 //! with the log from the older one on. So a follower that was away for a while needs only the log, and a damaged image
-//! only makes the next replay longer. An operator can have more of them kept ([`history`]).
+//! only makes the next replay longer. An operator can have more of them kept ([`history`]). After an erasure, there
+//! may be only one ([`erasing`]).
 //!
 //! *Invariant:* an image is deleted, and the log before it purged, only when this program has read a replacement
 //! (safety rule 22).
 
 mod catalog;
+mod erasing;
 mod fetching;
 mod history;
 mod keeping_log;

@@ -8,7 +8,7 @@ use std::{
 use replicator_machine::{Halt, ImageChecker, ImageError, ImageUnavailable};
 use replicator_replication::{Image, Images as _};
 use replicator_storage::{ImageInfo, ImageReader, StorageError};
-use replicator_types::{LogIndex, Position, is_planted};
+use replicator_types::{Position, is_planted};
 
 use super::{KEPT, NodeImages};
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 /// The shortest time between two images, however small `log_bytes` is. A node that has fetched an image also needs the
 /// log after it. If newer images let this log be purged before the node asks for it, the node would need a newer image,
 /// and so on for ever.
-const BETWEEN: Duration = Duration::from_secs(1);
+pub(super) const BETWEEN: Duration = Duration::from_secs(1);
 /// The delay between attempts to take the image from which programs with a new wasm engine will continue.
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -96,28 +96,17 @@ impl NodeImages {
     pub(crate) async fn take_images_periodically(self: Arc<Self>, running: Arc<RunningReplica>) {
         self.runtime.spawn(self.clone().keep_purging(running.clone()));
         self.runtime.spawn(self.clone().keep_reserving(running.clone()));
+        self.runtime.spawn(self.clone().follow_erasures(running.clone()));
         let mut slow_state = self.applier.slow_state.clone();
         self.due_at.store(self.first_due(self.config.log_bytes), Ordering::Relaxed);
         let mut not_before = tokio::time::Instant::now();
-        // The last erasure after which an image was attempted. The newest image shouldn't have erased data.
-        let mut erased = LogIndex(0);
-        loop {
-            let lacks_image = |index| index > erased && self.newest().is_none_or(|image| image.position.index < index);
-            let due =
-                slow_state.wait_for(|now| self.is_due(now.bytes_since_image) || lacks_image(now.last_erasure.index));
-            let Ok(last_erasure) = due.await.map(|now| now.last_erasure) else { return };
-            if lacks_image(last_erasure.index) {
-                // In a quiet log, the file with the erased requests would stay in use for years.
-                self.log.end_segment();
-            }
-            erased = last_erasure.index;
+        while slow_state.wait_for(|now| self.is_due(now.bytes_since_image)).await.is_ok() {
             tokio::time::sleep_until(not_before).await;
             not_before = tokio::time::Instant::now() + BETWEEN;
             match self.take_image_and_purge(&running).await {
                 Ok(_) => {}
                 Err(TakeImageError::Halted) => return,
-                // Another image is being written, which may be from before the erasure.
-                Err(error) if error.is_busy() => erased = LogIndex(0),
+                Err(error) if error.is_busy() => {}
                 Err(error) => tracing::warn!(%error, "failed to take an image; the log isn't purged, and grows"),
             }
         }
