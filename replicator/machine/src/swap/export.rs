@@ -174,7 +174,9 @@ fn export(mut fork: Guest, allowance: Allowance, chunks: SyncSender<Vec<u8>>) ->
         _ if bytes > max => Err(ActivationRefusal::SnapshotTooLong { max }.into()),
         Ok(()) => {
             writer.flush();
-            Ok(fork.memory().len() as u64 - size + free_bytes.min(bytes))
+            // The host copies each page that the module changes. In an erasure, that may be a whole index.
+            let changed_bytes: usize = fork.marks().ranges(size as usize).iter().map(|range| range.len()).sum();
+            Ok(fork.memory().len() as u64 - size + free_bytes.min(bytes).max(changed_bytes as u64))
         }
         Err(Failure::Trap(Trap { kind: TrapKind::OutOfFuel, .. })) => {
             Err(ActivationRefusal::SnapshotOutOfFuel { bytes, fuel: limit }.into())
