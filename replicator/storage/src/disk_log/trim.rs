@@ -15,7 +15,7 @@ use std::{
 use super::{
     DiskLog,
     record::Change,
-    segment::{Header, SEGMENT_HEADER_BYTES, Segment, SegmentFile},
+    segment::{self, Header, SEGMENT_HEADER_BYTES, Segment, SegmentFile},
     walk::{SegmentReader, Step},
 };
 use crate::{StorageError, atomic_file, disk_room};
@@ -35,6 +35,10 @@ impl DiskLog {
             let end = state.segments.get(1).map(|next| next.start);
             (first, end, state.durable_needed_from, state.durable_needed_from == state.needed_from())
         };
+        if segment::files(&self.shared.dir)?.first().is_some_and(|(sequence, _)| *sequence < first.sequence) {
+            // The writer thread is still deleting purged segments. A crash now must not find a gap after them.
+            return Ok(false);
+        }
         if end.is_some_and(|end| end <= cut) {
             // A crash has prevented the segment's deletion, which the next flush makes up for.
             return self.write_filler().map(|()| false);
@@ -66,6 +70,8 @@ impl DiskLog {
         let (path, unfinished) = (&first.path, atomic_file::temporary_name(&first.path));
         let capacity = (SEGMENT_HEADER_BYTES + end - header.start).next_multiple_of(SEGMENT_HEADER_BYTES);
         disk_room::require(&self.shared.dir, capacity + self.shared.options.reserve_bytes)?;
+        // No deleted segment may come back after a power failure.
+        atomic_file::sync_dir(&self.shared.dir)?;
         // While the old file is open, the rename doesn't free its blocks, and so holds the lock only briefly.
         let old = File::open(path).map_err(StorageError::io("open", path))?;
         let replace = || {

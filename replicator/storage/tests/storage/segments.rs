@@ -1,6 +1,6 @@
 //! Tests records at the borders of segments, sizes of segments, and which segments are removed.
 
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
+use std::{fs, os::unix::fs::MetadataExt, path::Path, sync::mpsc};
 
 use replicator_storage::{DiskLog, DiskLogOptions, Log, LogRecord, NodeDir};
 use replicator_types::{LogIndex, Position};
@@ -107,6 +107,35 @@ fn trimmed_log_has_no_purged_or_earlier_truncated_entry_in_its_files() {
         assert!(log.trim().unwrap());
         assert_eq!(read_all(&log), kept);
     }
+}
+
+#[test]
+fn trimming_leaves_no_gap_after_segments_that_are_not_deleted_yet() {
+    let scratch = folder();
+    let dir = NodeDir::open(scratch.path(), NODE).unwrap();
+    let (log, _) = open(&dir).unwrap();
+    let file = |sequence: u64| fs::read(scratch.path().join(LOG).join(format!("{sequence:010}.seg"))).ok();
+    // Each segment takes 16 of these records.
+    append(&log, (0..40).map(|index| sized(index, 256 - 41)).collect());
+    let (on_hold, is_held) = mpsc::channel();
+    // The writer thread runs the callbacks of a flush before it deletes segments.
+    let hold_writer = || {
+        let (on_hold, (hold, released)) = (on_hold.clone(), mpsc::channel::<()>());
+        log.append(Vec::new(), Box::new(move |_| _ = (on_hold.send(()), released.recv()))).unwrap();
+        hold
+    };
+    let before_purge = hold_writer();
+    is_held.recv().unwrap();
+    log.purge_through(Position::new(1, 20)).unwrap();
+    let (after_purge, whole) = (hold_writer(), file(1));
+    drop(before_purge);
+    is_held.recv().unwrap();
+    assert!(!log.trim().unwrap());
+    assert!(file(0).is_some() && file(1) == whole);
+    drop(after_purge);
+    flush(&log);
+    assert!(log.trim().unwrap());
+    assert!(file(0).is_none() && file(1) != whole);
 }
 
 #[test]
