@@ -219,7 +219,8 @@ mod tests {
                    \n9000000000\t0\tn1\tann\tlog out openid:later";
         fs::write(&path, old).unwrap();
         dir.erase_changes(LogIndex(5), 10).unwrap();
-        assert!(!fs::read_to_string(&path).unwrap().contains("bob"));
+        let file = fs::read_to_string(&path).unwrap();
+        assert!(!file.contains("bob") && file.contains("\n3\t0\tn1\tann\tset limits: sessions 7\n"), "{file}");
         let records = dir.changes(Cluster).unwrap().records;
         let texts: Vec<_> = records.iter().map(|record| record.what.clone() + &record.data).collect();
         let erased = ["send a request as operator:sql: (erased)", "send queries as account:(erased)"];

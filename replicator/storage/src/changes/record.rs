@@ -9,6 +9,8 @@ use replicator_types::LogIndex;
 pub(super) const LINE_BYTES_MAX: usize = 2_500;
 /// Replaces the data of a record after an erasure.
 const ERASED: &str = "(erased)";
+/// Ends the text of a record with an unknown outcome, in releases before 0.6.
+const OLD_UNKNOWN: &str = " (it isn't known whether this happened)";
 /// Records of releases before 0.6 have only their node's time, which may have been this far ahead of the log's.
 const CLOCK_AHEAD_MAX_US: i64 = 3_600 * 1_000_000;
 
@@ -71,6 +73,12 @@ impl RecordedChange {
             (&self.error, 300),
         ];
         let texts = texts.map(|(text, max)| text[..text.floor_char_boundary(max)].replace(char::is_control, " "));
+        if *number == 0 {
+            // The node may go back to the release that wrote this record.
+            let [node, user, _, what, data, _] = texts;
+            let remark = if *unknown > 0 { OLD_UNKNOWN } else { "" };
+            return format!("{time_us}\t{epoch}\t{node}\t{user}\t{what}{data}{remark}");
+        }
         let texts = texts.join("\t");
         format!("#{time_us}\t{number}\t{epoch}\t{index}\t{done}\t{refused}\t{unknown}\t{bulk_s}\t{texts}\t.")
     }
@@ -104,8 +112,7 @@ impl RecordedChange {
         let mut fields = line.splitn(5, '\t');
         let (time_us, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         let (node, user, text) = (fields.next()?.to_owned(), fields.next()?.to_owned(), fields.next()?);
-        let (text, unknown) =
-            text.strip_suffix(" (it isn't known whether this happened)").map_or((text, 0), |text| (text, 1));
+        let (text, unknown) = text.strip_suffix(OLD_UNKNOWN).map_or((text, 0), |text| (text, 1));
         let verbs = ["send a request as ", "send queries as ", "log out "];
         let data = match verbs.iter().find_map(|verb| text.strip_prefix(verb)) {
             Some(tool) if tool.starts_with("operator:") => tool.split_once(": ").map_or("", |(_, request)| request),
