@@ -49,7 +49,7 @@ struct ServerState {
 impl TicketServer {
     async fn start() -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let url = format!("http://{}/tickets", listener.local_addr()?);
+        let url = format!("http://{}/tickets?key={{secret:mail}}", listener.local_addr()?);
         let (state, phase) = (Arc::<Mutex<ServerState>>::default(), watch::Sender::new(Phase::After));
         let (served, phases) = (state.clone(), phase.subscribe());
         tokio::spawn(async move {
@@ -81,6 +81,7 @@ async fn answer(
         return Ok(());
     }
     let (head, body) = read_http_request(&mut stream).await?;
+    ensure!(head.starts_with("POST /tickets?key=s3cret "), "the secret is missing: {head}");
     let ticket: Value = serde_json::from_str(&body)?;
     let key = head.lines().find_map(|line| line.strip_prefix("idempotency-key: ")).context("no key")?.to_owned();
     let seat = ticket["seat"].as_str().context("no seat")?.to_owned();
@@ -120,8 +121,9 @@ fn method_gets_one_answer_however_often_the_primary_dies() {
         s.may_take(rounds);
         let deaths = 3 * rounds as usize;
         let server = TicketServer::start().await?;
-        let host = server.url.trim_start_matches("http://").trim_end_matches("/tickets");
-        let mut cluster = s.prepare_with(3, 0, &format!("[[fetch_host]]\nhost = \"{host}\"\n")).await?;
+        let (host, secret) = (server.url.split('/').nth(2).context("no host")?, s.file("secret", "s3cret")?);
+        let settings = format!("[[fetch_host]]\nhost = \"{host}\"\nsecret_files = {{ mail = {secret:?} }}\n");
+        let mut cluster = s.prepare_with(3, 0, &settings).await?;
         cluster.start_all().await?;
         let config = s.file("hall.json", json!({ "ticket_url": server.url }).to_string())?.display().to_string();
         cluster.init(&module("hall"), &["--app-config", &config]).await?;

@@ -128,7 +128,10 @@ impl Auction {
 impl Auction {
     fn mail(&self, cx: &mut Context, user: &User, text: &str) -> Result<(), String> {
         let to = self.addresses.get(user).ok_or("this account has no e-mail address")?;
-        cx.fetch(Request::post(&self.config.mail_url).json(&Mail { to, text }), Timer::Mailed {});
+        // The operator has written this URL, so its placeholders count. Never do this with a user's.
+        let url = &self.config.mail_url;
+        let mail = url.matches("{secret:").fold(Request::post(url), |mail, _| mail.secrets_in(":url"));
+        cx.fetch(mail.json(&Mail { to, text }), Timer::Mailed {});
         Ok(())
     }
 }

@@ -115,6 +115,8 @@ impl Hall {
         }
         if let Some(url) = &self.ticket_url {
             let ticket = Request::post(url).json(&Ticket { seat: &seat, name: &booking.name });
+            // The operator has written this URL, so its placeholders count. Never do this with a user's.
+            let ticket = url.matches("{secret:").fold(ticket, |ticket, _| ticket.secrets_in(":url"));
             cx.fetch(ticket, Timer::Sent { seat });
         }
         Ok(())
