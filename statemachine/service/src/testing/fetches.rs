@@ -13,6 +13,14 @@ pub struct Fetch {
 }
 
 impl Fetch {
+    fn new(id: [u8; 16], request: &[u8]) -> Self {
+        let request = Message::parse(request);
+        if let Some(why) = request.get(":error") {
+            panic!("a request of the service can't be sent: {why}");
+        }
+        Self { id, request }
+    }
+
     /// Returns the HTTP method.
     #[must_use]
     pub fn method(&self) -> &str {
@@ -55,10 +63,12 @@ impl Fetch {
 
 impl<S: Service> Harness<S> {
     /// Returns the HTTP requests that wait for their answers, oldest first.
+    ///
+    /// # Panics
+    /// If a node wouldn't send one of them, because it has more placeholders than were announced.
     #[must_use]
     pub fn fetches(&self) -> Vec<Fetch> {
-        let pending = self.machine.fetches().iter();
-        pending.map(|fetch| Fetch { id: fetch.id, request: Message::parse(&fetch.request) }).collect()
+        self.machine.fetches().iter().map(|fetch| Fetch::new(fetch.id, &fetch.request)).collect()
     }
 
     /// Answers a request. The service's timer runs at once.
@@ -68,5 +78,16 @@ impl<S: Service> Harness<S> {
     pub fn answer(&mut self, fetch: &Fetch, answer: &Answer) {
         let outcome = self.machine.answer(fetch.id, &answer.encode());
         self.events.extend(outcome.pushes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "can't be sent: write a literal")]
+    fn refused_request_fails_the_test_with_its_reason() {
+        let _ = Fetch::new([0; 16], b":error: write a literal\n\n");
     }
 }
