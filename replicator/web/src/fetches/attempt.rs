@@ -80,8 +80,10 @@ fn redirect(request: &mut Request<Bytes>, location: &str) -> Result<Url, WebErro
     let url = parse_url(location, Some(&before))?;
     *request.uri_mut() = url.as_str().parse().map_err(|_| WebError::invalid("a redirect has an invalid URL"))?;
     if url.origin() != before.origin() {
+        let only_adds_tls = url.scheme() == "https" && url.host() == before.host() && url.port() == before.port();
         // Many servers copy the path and the parameters into their redirects.
-        if request.extensions().get::<FilledSecrets>().is_some_and(|secrets| secrets.appear_in(location)) {
+        let secrets = request.extensions().get::<FilledSecrets>();
+        if !only_adds_tls && secrets.is_some_and(|secrets| secrets.appear_in(location)) {
             return Err(WebError::invalid("a redirect would take a secret to another server, or to plain HTTP"));
         }
         let headers = request.headers().iter();
@@ -107,6 +109,15 @@ mod tests {
         ] {
             let request = Request::get("https://a.example/?k=a%2Bb").extension(FilledSecrets(vec!["a+b".to_owned()]));
             assert_eq!(redirect(&mut request.body(Bytes::new()).unwrap(), location).is_ok(), is_followed, "{location}");
+        }
+    }
+
+    #[test]
+    fn redirect_to_https_of_the_same_server_may_repeat_a_secret() {
+        for (server, is_followed) in [("a.example", true), ("a.example:8443", false), ("b.example", false)] {
+            let request = Request::get("http://a.example/key").extension(FilledSecrets(vec!["key".to_owned()]));
+            let followed = redirect(&mut request.body(Bytes::new()).unwrap(), &format!("https://{server}/key"));
+            assert_eq!(followed.is_ok(), is_followed, "{server}");
         }
     }
 
