@@ -13,7 +13,7 @@ use std::{borrow::Cow, convert::Infallible};
 
 use replicator_machine::LoadError;
 use wasm_encoder::{
-    CodeSection, CustomSection, DataSection, Encode, ExportKind, ExportSection, Function, FunctionSection,
+    CodeSection, ConstExpr, CustomSection, DataSection, Encode, ExportKind, ExportSection, Function, FunctionSection,
     GlobalSection, Instruction, MemorySection, Module, RawSection, SectionId, TypeSection,
     reencode::{Error, Reencode, RoundtripReencoder},
 };
@@ -23,8 +23,10 @@ use super::{LinkError, MARK, data, outline::Outline};
 
 /// The most pages that a 32-bit memory can have.
 const PAGES_MAX: u64 = 1 << 16;
-/// The only export that the shim adds if the guest lacks it.
+/// The function that the shim exports if the guest doesn't.
 const PANIC_BUFFER: &str = "rsm_panic_buf";
+/// The global that the shim exports if the guest doesn't (`shim/setup.wat`).
+const SETUP: &str = "rsm_setup";
 
 /// The ids of all but custom sections, in the order that they have in a module.
 const SECTIONS: [SectionId; 13] = {
@@ -131,10 +133,23 @@ impl Linker<'_> {
         for global in &self.guest.globals {
             RoundtripReencoder.parse_global(&mut section, global.clone())?;
         }
-        for global in &self.shim.globals {
-            self.parse_global(&mut section, global.clone())?;
+        for (index, global) in (0..).zip(&self.shim.globals) {
+            if Some(index) == self.shim.exported_global(SETUP) {
+                section.global(self.global_type(global.ty)?, &self.setup_address()?);
+            } else {
+                self.parse_global(&mut section, global.clone())?;
+            }
         }
         Ok(section)
+    }
+
+    /// Returns the address at which the guest takes its setup, or else that of the hidden page.
+    fn setup_address(&self) -> Result<ConstExpr, Error> {
+        let own = self.guest.exported_global(SETUP).and_then(|index| self.guest.globals.get(index as usize));
+        match own.filter(|global| global.ty.content_type == ValType::I32) {
+            Some(global) => RoundtripReencoder.const_expr(global.init_expr.clone()),
+            None => Ok(ConstExpr::i32_const((self.guest.memories[0].initial << 16) as i32)),
+        }
     }
 
     /// Returns the guest's export `name`, if the shim wraps it. One of a wrong type stays, for the load checks to name.
@@ -159,6 +174,10 @@ impl Linker<'_> {
         }
         if self.guest.exports.iter().all(|export| export.name != PANIC_BUFFER) {
             section.export(PANIC_BUFFER, ExportKind::Func, self.shim_function(PANIC_BUFFER)?);
+        }
+        if self.guest.exports.iter().all(|export| export.name != SETUP) {
+            let index = self.shim.exported_global(SETUP).expect("the shim exports it");
+            section.export(SETUP, ExportKind::Global, self.global_index(index)?);
         }
         Ok(section)
     }

@@ -75,8 +75,15 @@ impl<'a> Outline<'a> {
     }
 
     pub(super) fn exported_function(&self, name: &str) -> Option<u32> {
-        let export = self.exports.iter().find(|export| export.name == name && export.kind == ExternalKind::Func);
-        export.map(|export| export.index)
+        self.exported(ExternalKind::Func, name)
+    }
+
+    pub(super) fn exported_global(&self, name: &str) -> Option<u32> {
+        self.exported(ExternalKind::Global, name)
+    }
+
+    fn exported(&self, kind: ExternalKind, name: &str) -> Option<u32> {
+        self.exports.iter().find(|export| export.name == name && export.kind == kind).map(|export| export.index)
     }
 
     pub(super) fn type_of(&self, function: u32) -> Option<&FuncType> {

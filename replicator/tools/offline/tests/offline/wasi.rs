@@ -1,5 +1,6 @@
 //! Tests the linker of WASI: what it keeps, what it refuses, and what `module check` says of its results.
 
+mod setup;
 mod shim;
 
 use std::{env, fs, path::Path};
@@ -28,7 +29,7 @@ fn payloads(module: &[u8]) -> impl Iterator<Item = Payload<'_>> {
 #[test]
 fn committed_shim_is_what_its_source_gives() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/wasi");
-    let files = ["calls", "clock", "files", "memory", "message", "output", "random"];
+    let files = ["calls", "clock", "files", "memory", "message", "output", "random", "setup"];
     let source = files.map(|name| fs::read_to_string(folder.join(format!("shim/{name}.wat"))).unwrap());
     let (built, file) = (wat::parse_str(source.concat()).unwrap(), folder.join("generated/shim.wasm"));
     if env::var_os("UPDATE_SHIM").is_some() {

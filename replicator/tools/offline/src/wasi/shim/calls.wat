@@ -6,6 +6,7 @@
 
 (import "guest" "memory" (memory 0))
 (import "guest" "rsm_input" (func $guest_input (param i32) (result i32)))
+(import "guest" "rsm_init" (func $guest_init (param i32 i32) (result i32)))
 (import "guest" "rsm_apply" (func $guest_apply (param i32 i32) (result i64)))
 (import "guest" "rsm_query" (func $guest_query (param i32 i32) (result i64)))
 (import "guest" "rsm_panic_buf" (func $guest_panic_buf (result i32)))

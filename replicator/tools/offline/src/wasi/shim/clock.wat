@@ -1,6 +1,6 @@
 ;; The clocks, in nanoseconds. They stand still during a call, except that sleeping moves them at once.
 
-;; Time of the current entry, or 0 before the first one.
+;; Time of the current entry, or 0 if the instance has had neither a setup nor a header.
 (global $entry_time (mut i64) (i64.const 0))
 ;; Clock 0: `entry_time` plus what this call has slept.
 (global $real_time (mut i64) (i64.const 0))
@@ -30,11 +30,13 @@
   (select (local.get $a) (local.get $b) (i64.lt_u (local.get $a) (local.get $b))))
 
 (func $now (param $clock i32) (result i64)
+  (call $read_setup)
   (select (global.get $monotonic_time) (global.get $real_time) (local.get $clock)))
 
 ;; The clocks 2 and 3 would measure CPU time. They give EINVAL.
 (func (export "clock_time_get") (param $clock i32) (param $precision i64) (param $time i32) (result i32)
   (if (i32.gt_u (local.get $clock) (i32.const 1)) (then (return (i32.const 28))))
+  (if (i32.eqz (local.get $clock)) (then (call $require_setup)))
   (i64.store (local.get $time) (call $now (local.get $clock)))
   (i32.const 0))
 

@@ -3,7 +3,7 @@
 ;; Go's, for example, takes all of the initial memory, and assumes that nobody else grows it.
 ;;
 ;;   offset   bytes  content
-;;        0     128  random.wat: the input and the output of ChaCha20
+;;        0     128  random.wat: the input and the output of ChaCha20. At first, setup.wat: the setup
 ;;      128   4,096  message.wat: the panic buffer
 ;;    4,224  16,400  output.wat: the text that the guest has printed
 ;;   20,624    rest  output.wat: the output list with log lines
@@ -20,6 +20,7 @@
 ;; Gives the guest the pages after its own, cleared, and moves the buffers to the new end of the memory.
 (func (export "memory.grow") (param $pages i32) (result i32)
   (local $before i32) (local $from i32) (local $given i32) (local $cleared i32)
+  (call $read_setup)
   (local.set $before (call $guest_pages))
   (if (i32.eq (memory.grow (local.get $pages)) (i32.const -1))
     (then (global.set $is_memory_full (i32.const 1)) (return (i32.const -1))))

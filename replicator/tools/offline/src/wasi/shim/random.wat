@@ -1,5 +1,5 @@
 ;; Random bytes are the key stream of ChaCha20 (RFC 8439), so that the bytes which a client sees reveal no others.
-;; Key and nonce come from the header of the call alone. Before the first call with a header, both are zero.
+;; Key and nonce come from the header of the call alone. Before the first header, all but the setup's seed is zero.
 
 ;; The key: the entry's seed, and the session.
 (global $seed_low (mut i64) (i64.const 0))
@@ -25,6 +25,8 @@
 
 (func (export "random_get") (param $to i32) (param $len i32) (result i32)
   (local $taken i32)
+  (call $read_setup)
+  (call $require_setup)
   (loop $more
     (if (local.get $len)
       (then
