@@ -31,6 +31,8 @@ case $kind in
     exit ;;
   majority | chain)
     configure "$kind"
+    # Otherwise nodes delete the log and the image before an erasure.
+    [ "$level" -lt 6 ] || printf '[images]\nhistory = "1d"\n' | tee -a "$dir"/n?.toml >/dev/null
     create "$replicator" "$target/modules/counter.wasm"
     for n in {1..200}; do echo "add counter$((n % 37)) $n"; done | "$replicator" call --stdin >/dev/null ;;
   tables)

@@ -1,5 +1,8 @@
 //! Tests what stays of deleted data, and how far back the log reaches.
 
+mod every_route;
+mod search;
+
 use std::{fs, path::Path};
 
 use anyhow::{Context as _, Result, ensure};
@@ -47,6 +50,13 @@ fn erased_customer_is_in_no_new_image_or_backup() {
                 Ok(())
             })
             .await?;
+            for node in cluster.iter() {
+                wait_until("no file has the name", async || {
+                    ensure!(search::find(&[&node.data_dir], &[&NAME[12..]]).await?.is_empty(), "at {}", node.name);
+                    Ok(())
+                })
+                .await?;
+            }
             ensure!(!backup_has_name(s, &cluster, &["--newest"]).await?, "the newest image has the name");
             ensure!(cluster.replicator(&["query", "count"]).await?.exits(0)?.stdout.contains("500"));
             cluster.verify().await?;
