@@ -24,15 +24,23 @@ pub(super) fn clean(file: &File) -> Result<()> {
     for table in schema::virtual_tables(connection)? {
         let cleaned = match table.module.as_str() {
             "fts5" => full_text::rewrite(connection, &table.name),
+            // An imported index of this kind can be neither searched nor updated. One over another table keeps the
+            // words of that table's deleted rows, and sqlite3 can rebuild it. Others may be the only copy of their text.
+            "fts4" if table.content.is_some() => empty(connection, &table.name, &["_segdir", "_segments"]),
             "rtree" | "rtree_i32" => clear_unused_cells(connection, &table.name),
             _ => Ok(()),
         };
         cleaned.map_err(|error| error.at(&table.name))?;
     }
     // An imported file may have samples of its indexes' keys. A module's SQLite neither reads nor updates them.
-    for samples in ["sqlite_stat2", "sqlite_stat3", "sqlite_stat4"] {
-        if connection.prepare("select 1 from sqlite_schema where name = ?")?.exists([samples])? {
-            connection.execute(&format!("delete from {samples}"), [])?;
+    empty(connection, "sqlite_stat", &["2", "3", "4"])
+}
+
+/// Deletes all rows of the tables with these names, as far as they exist.
+fn empty(connection: &Connection, prefix: &str, suffixes: &[&str]) -> Result<()> {
+    for table in suffixes.iter().map(|suffix| format!("{prefix}{suffix}")) {
+        if connection.prepare("select 1 from sqlite_schema where lower(name) = ?")?.exists([&table])? {
+            connection.execute(&format!("delete from {}", quoted(&table)), [])?;
         }
     }
     Ok(())

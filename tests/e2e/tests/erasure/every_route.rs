@@ -136,11 +136,15 @@ async fn import(cluster: &Cluster, marks: &[Mark]) -> Result<()> {
     for mark in of("file") {
         database.execute("insert into note (route, text) values ('file', ?)", [&mark.text])?;
     }
-    database.execute_batch("analyze; insert into no_content (no_content) values ('optimize')")?;
+    database.execute_batch(
+        "analyze; insert into no_content (no_content) values ('optimize');
+         create virtual table legacy using fts4 (text, content=note)",
+    )?;
     for mark in of("file").filter(|mark| !mark.is_kept).take(3) {
         database.execute("delete from note where text = ?", [&mark.text])?;
         database.execute("insert into note (route, text) values ('row', ?)", [&mark.text])?;
     }
+    database.execute_batch("insert into legacy (legacy) values ('rebuild')")?;
     command(cluster, &["import", &file, "--applied", "1"]).await?;
     fs::write(&csv, of("csv").fold("route,text\n".to_owned(), |lines, mark| lines + "csv," + &mark.text + "\n"))?;
     command(cluster, &["import", &csv]).await.map(drop)
