@@ -18,7 +18,8 @@ Data that the module has deleted stays in its freed memory, in stored answers an
 command removes it there, and gives unused memory back. Writes pause for as long as when a module is activated. Subscribers that \
 return with an older cursor must read the state again.
 
-Older backups, images and the log still have the data: see docs/operations/backup.md, \"Erasing deleted data\".")]
+Each node deletes its log and images from before the erasure once its `history` has passed, by default at once. \
+Older backups still have the data: see docs/operations/backup.md, \"Erasing deleted data\".")]
 pub struct EraseArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
