@@ -62,6 +62,9 @@ export function completeRequest(request) {
   if (typeof url !== "string" && !(url instanceof URL)) {
     throw new TypeError("the request of cx.fetch needs a string as its `url`");
   }
+  if (url instanceof URL && /%7Bsecret(:|%3A)/.test(url.href)) {
+    native.log("`URL` has encoded a placeholder, which gets no secret. Write your own into `query`, or into a string");
+  }
   const bodies = [json, form, body].filter((given) => given !== undefined).length;
   if (bodies > 1) throw new TypeError("a request has only one of `json`, `form` and `body`");
   const fields = body instanceof URLSearchParams ? body : form;

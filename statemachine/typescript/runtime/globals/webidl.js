@@ -5,7 +5,8 @@
  * @param {unknown} value
  */
 export function toText(value) {
-  return `${value}`.toWellFormed();
+  // A copy of a literal would get no secret.
+  return typeof value === "string" && value.isWellFormed() ? value : `${value}`.toWellFormed();
 }
 
 /**
