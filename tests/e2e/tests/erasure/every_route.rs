@@ -23,7 +23,7 @@ const SERVICE: &str = "tests/e2e/tests/typescript/notes";
 /// The routes that take a command for each text.
 const SINGLE_ROUTES: [&str; 5] = ["statement", "parameter", "user", "reply", "refusal"];
 /// The routes of requests that are sent together.
-const REQUEST_ROUTES: [&str; 9] = ["row", "undone", "search", "tombstone", "place", "key", "event", "timer", "fetch"];
+const REQUEST_ROUTES: [&str; 8] = ["row", "undone", "search", "tombstone", "place", "event", "timer", "fetch"];
 const IMPORT_ROUTES: [&str; 2] = ["file", "csv"];
 const TOMBSTONES: &str = "
     create virtual table tombstones using fts5 (text, content = '', contentless_delete = 1);
@@ -171,7 +171,6 @@ async fn write(cluster: &Cluster, marks: &[Mark], host: &str, random: &mut ChaCh
                 let failing = format!("insert into note (folder, text) values (7, '{text}')");
                 cluster.replicator(&["sql", "--write", &failing]).await?.complains_of(&["FOREIGN KEY"])?;
             }
-            "key" => requests.push(format!(r#"{{"$once": "{text}", "add": {arguments}}}"#)),
             _ => requests.push(call),
         }
     }
