@@ -193,17 +193,25 @@ fn node_in_a_container_stays_equal_to_the_others() {
 fn query_that_traps_or_writes_has_no_effect() {
     scenario(async |s| {
         let cluster = hostile_cluster(s).await?;
+        let expect_trap = async |node: &mut PatientNode, evil: &'static str| {
+            let query = QueryRequest { request: evil.into(), ..QueryRequest::default() };
+            let status = node.query(query).await.expect_err("it was answered");
+            ensure!((status.code(), reason(&status)) == (Code::Aborted, Some(Reason::ModuleTrapped)), "{status:?}");
+            anyhow::Ok(())
+        };
+        // A long query may log the time first. So its replica is compared with the others, which haven't run it.
+        let calls = call_counts(&cluster).await?;
+        for index in 0..3 {
+            expect_trap(&mut PatientNode::connect(&cluster, index).await?, "l").await?;
+            cluster.verify().await?;
+        }
+        ensure!(call_counts(&cluster).await? == calls, "a query has led to a call of the module");
         until_reached("the log doesn't grow during the queries", async || {
             let before = cluster.verify().await?;
             for index in 0..3 {
                 let mut node = PatientNode::connect(&cluster, index).await?;
-                for evil in ["l", "u", "p"] {
-                    let query = QueryRequest { request: evil.into(), ..QueryRequest::default() };
-                    let status = node.query(query).await.expect_err("it was answered");
-                    ensure!(
-                        (status.code(), reason(&status)) == (Code::Aborted, Some(Reason::ModuleTrapped)),
-                        "{status:?}"
-                    );
+                for evil in ["u", "p"] {
+                    expect_trap(&mut node, evil).await?;
                 }
                 for writes in ["g", "z"] {
                     let consistency = Consistency::Local.into();
