@@ -1,5 +1,5 @@
-// A service worker that keeps a page reachable if its own node is dead: it gets the page from another node. It stores
-// nothing, so nobody sees an old version. A page may import this file into its own service worker.
+// A service worker that keeps a page reachable if its own node is dead or cut off: it gets the page from another node.
+// It stores nothing, so nobody sees an old version. A page may import this file into its own service worker.
 //
 // The node inserts `nodes`: the URLs of all nodes, or none if people reach them by one common address.
 
@@ -7,7 +7,7 @@
 const PATIENCE_MS = 3_000;
 
 const others = nodes.filter((node) => node !== location.origin);
-/** Whether the page's own node hasn't answered. */
+/** Whether the page's own node hasn't answered, or can't serve. */
 let isDead = false;
 /** The other node that has answered last. */
 let current = "";
@@ -40,8 +40,8 @@ async function open(event, path) {
   const own = preloaded(event);
   const silence = new Promise((resolve) => setTimeout(resolve, PATIENCE_MS));
   const response = await Promise.race([own, silence]).catch(() => undefined);
-  isDead = response === undefined;
-  if (isDead) return Promise.any([own, elsewhere(path, "text/html")]);
+  isDead = response === undefined || isUnavailable(response);
+  if (isDead) return Promise.any([own.then(served), elsewhere(path, "text/html")]).catch(() => own);
   // If something else has this address now, or the application has no page any more, this worker ends. It stays if the
   // node or a proxy can't serve the page for a moment, and says so by another page.
   const isDocument = response.status === 404 || (response.ok && response.headers.get("content-type")?.startsWith("text/html"));
@@ -52,10 +52,20 @@ async function open(event, path) {
 /** Gets a file for an open page. */
 function load(request, path) {
   if (isDead) return elsewhere(path).catch(() => fetch(request));
-  return fetch(request).catch((error) => {
+  const own = fetch(request);
+  return own.then(served).catch((error) => {
     if (request.signal.aborted) throw error; // The page no longer needs the file.
-    return elsewhere(path);
+    return elsewhere(path).catch(() => own);
   });
+}
+
+/** Whether the node is starting, or is cut off from the others. */
+const isUnavailable = (response) => response.status === 503;
+
+/** Returns the response of a node that can serve, and throws otherwise. */
+function served(response) {
+  if (isUnavailable(response)) throw new Error("the node can't serve now");
+  return response;
 }
 
 /** Gets a file from another node. With `accept: text/html`, every path of the page's own routes leads to the page. */

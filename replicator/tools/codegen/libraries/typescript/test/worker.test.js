@@ -17,8 +17,8 @@ function startWorker(answer) {
     setTimeout: () => {},
     Response,
   });
-  worker.open = (path) => {
-    const request = { method: "GET", url: `https://n1/${path}`, headers: new Headers(), mode: "navigate" };
+  worker.open = (path, mode = "navigate") => {
+    const request = { method: "GET", url: `https://n1/${path}`, headers: new Headers(), mode, signal: {} };
     return new Promise((resolve) => listeners.fetch({ request, respondWith: resolve }));
   };
   return worker;
@@ -28,7 +28,7 @@ const html = (status, headers = {}) => new Response("<p>", { status, headers: { 
 
 test("worker stays while its node is starting, and ends when the address has another page", async () => {
   const responses = [html(200, { "server-timing": 'page;desc="1f"' }), html(503), html(200)];
-  const worker = startWorker(() => responses.shift());
+  const worker = startWorker((url) => (url.startsWith("https://n1") ? responses.shift() : html(503)));
   for (const [status, hasEnded] of [[200, false], [503, false], [200, true]]) {
     assert.equal((await worker.open("")).status, status);
     assert.equal(worker.hasEnded, hasEnded);
@@ -41,4 +41,12 @@ test("each route of a page opens at another node", async () => {
     return options.headers.accept === "text/html" ? html(200, { "server-timing": "page;" }) : new Response("", { status: 404 });
   });
   assert.equal((await worker.open("people/ann.smith")).status, 200);
+});
+
+test("files and pages of a node that is cut off come from another one", async () => {
+  const worker = startWorker((url) =>
+    url.startsWith("https://n1") ? html(503) : html(200, { "server-timing": "page;" }),
+  );
+  assert.equal((await worker.open("part.html", "cors")).status, 200);
+  assert.equal((await worker.open("")).status, 200);
 });
