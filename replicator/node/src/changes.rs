@@ -92,7 +92,7 @@ impl BegunCall {
             }
             self.changes.writer.enqueue(self.list, &record);
         }
-        self.changes.flush().await;
+        self.changes.wait_until_recorded(self.list).await;
     }
 }
 
@@ -131,10 +131,7 @@ impl Changes {
         // Only the first upload of an import changes its record.
         if !is_upload || lock(&record).number == number {
             self.writer.enqueue(list, &lock(&record));
-            match list {
-                ChangeList::Cluster => _ = tokio::time::timeout(DISK_WAIT_MAX, self.flush()).await,
-                _ => self.flush().await,
-            }
+            self.wait_until_recorded(list).await;
         }
         BegunCall { changes: self, list, is_upload, has_ended: false, record }
     }
@@ -163,6 +160,13 @@ impl Changes {
             log_index: (self.applied)().0,
             node: self.node.clone(),
             ..RecordedChange::default()
+        }
+    }
+
+    async fn wait_until_recorded(self: &Arc<Self>, list: ChangeList) {
+        match list {
+            ChangeList::Cluster => _ = tokio::time::timeout(DISK_WAIT_MAX, self.flush()).await,
+            _ => self.flush().await,
         }
     }
 
