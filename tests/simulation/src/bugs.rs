@@ -123,12 +123,13 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 /// Returns a seed that has found this fault. After a change of the nodes it may miss, which only costs a search.
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
-        "busy-meta" | "slow-disk-kept-out" | "unequal-member" => 2,
+        "slow-disk-kept-out" | "unequal-member" => 2,
         "early-answer" | "resumed-term" => 3,
-        "impatient-candidate" | "repeated-activation" | "skipped-image" => 5,
-        "lost-proposal" => 6,
+        "impatient-candidate" | "refused-but-executed" | "repeated-activation" | "skipped-image" => 5,
+        "lost-proposal" | "strict-image-reader" => 6,
         "endless-transfer" | "heartbeat-waits-for-disk" | "lease-read" | "stale-read" | "transfer-to-itself" => 7,
         "stubborn-voter" => 10,
+        "busy-meta" => 12,
         "hasty-elections" => 15,
         "replaced-leader" => 31,
         _ => 1,
