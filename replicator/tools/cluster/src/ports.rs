@@ -49,7 +49,8 @@ impl ReservedPorts {
         let found = starts.find_map(|start| Some((start, UdpSocket::bind((Ipv4Addr::LOCALHOST, start)).ok()?)));
         let (start, lock) = found.context("too many ports of 127.0.0.1 are taken")?;
         self.locks.push(lock);
-        self.unused = start..start + BLOCK_PORTS;
+        // A server with HTTP/3 also needs its port for UDP, so nobody gets the port of the lock.
+        self.unused = start + 1..start + BLOCK_PORTS;
         Ok(())
     }
 }
