@@ -234,12 +234,12 @@ impl Node {
         self.identity.request_admission(&join).await.map(drop)
     }
 
-    /// Takes an image now, which is durable on return.
+    /// Takes an image, which is durable on return. Waits if another image is being taken.
     ///
     /// # Errors
-    /// If the node isn't a running member yet, another image is being taken, or the image can't be written.
+    /// If the node isn't a running member yet, the other image takes over a minute, or the image can't be written.
     pub async fn take_image(&self) -> Result<TakenImage, TakeImageError> {
-        self.images.take_image_and_purge(&self.running()?).await
+        self.images.take_image_in_turn(&self.running()?).await
     }
 
     /// Starts reading the entries of this replica's log, from index `from` to the last one that it has applied.

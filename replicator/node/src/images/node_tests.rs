@@ -90,6 +90,31 @@ async fn image_of_a_wrong_state_is_removed_and_soon_replaced() {
     assert!(!images.is_due(0) && images.is_due(log_bytes));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn operators_image_waits_for_the_one_being_written() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (node, running, mut writes) = alone(dir.path()).await;
+    let images = &node.images;
+    let write_first = tokio::select! {
+        _ = images.take_image_and_purge(&running) => panic!("it isn't written yet"),
+        write = writes.recv() => write.expect("the node runs"),
+    };
+    let open = (Seed([0; 16]), Command::OpenSession { ttl_us: 0 });
+    assert_eq!(propose(&running, vec![open]).await.await, ProposalOutcome::Applied);
+    let write_both = async {
+        // An attempt that finds the node busy makes the next image due earlier.
+        while !images.is_due(images.config.log_bytes / 2) {
+            tokio::task::yield_now().await;
+        }
+        write_first();
+        let first = images.newest().expect("it is written").position;
+        writes.recv().await.expect("the node runs")();
+        first
+    };
+    let (second, first) = tokio::join!(async { node.take_image().await.expect("it waits") }, write_both);
+    assert!(second.position > first, "the operator's image has the latest entry");
+}
+
 /// Takes an image after a new entry. Returns its index, and the indexes of all images of the node.
 async fn take_next(
     node: &Node,

@@ -19,9 +19,6 @@ use crate::{
 
 /// How long this replica may take to catch up with all acknowledged writes.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
-/// How long to wait while another image is being taken.
-const IN_THE_WAY_MAX: Duration = Duration::from_secs(60);
-const RETRY: Duration = Duration::from_millis(100);
 
 impl NodeImages {
     /// Creates a saved snapshot of this replica from a new image, or with `newest` from the newest existing one. A new
@@ -43,14 +40,7 @@ impl NodeImages {
         }
         let deadline = Instant::now() + CATCH_UP_MAX;
         let up_to_date = requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await.is_ok();
-        let given_up = Instant::now() + IN_THE_WAY_MAX;
-        let position = loop {
-            match self.take_image_and_purge(&running).await {
-                Ok(taken) => break taken.position,
-                Err(error) if error.is_busy() && Instant::now() < given_up => tokio::time::sleep(RETRY).await,
-                Err(error) => return Err(error),
-            }
-        };
+        let position = self.take_image_in_turn(&running).await?.position;
         let (images, saved_us) = (self.clone(), self.environment.clock.now_us());
         let file = self.send(self.clone().source(position, mode).await?, || ());
         Ok((file.when_sent(move || images.record_backup(saved_us)), up_to_date))

@@ -24,6 +24,10 @@ use crate::{
 pub(super) const BETWEEN: Duration = Duration::from_secs(1);
 /// The delay between attempts to take the image from which programs with a new wasm engine will continue.
 const RETRY: Duration = Duration::from_millis(200);
+/// How long an operator's command waits while another image is being taken.
+const BUSY_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The delay between the attempts of an operator's command.
+const BUSY_RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TakenImage {
@@ -126,6 +130,21 @@ impl NodeImages {
         let before = self.addresses.configured().filter(|peer| *peer < &*meta.node).count() as u64;
         let share = log_bytes / (self.addresses.configured().count() as u64 + 1);
         log_bytes - before * share
+    }
+
+    /// Like [`Self::take_image_and_purge`], but first waits for an image that is being taken. That image is no
+    /// substitute, because it may lack the latest writes.
+    pub(crate) async fn take_image_in_turn(
+        self: &Arc<Self>,
+        running: &Arc<RunningReplica>,
+    ) -> Result<TakenImage, TakeImageError> {
+        let deadline = Instant::now() + BUSY_WAIT_MAX;
+        loop {
+            match self.take_image_and_purge(running).await {
+                Err(error) if error.is_busy() && Instant::now() < deadline => tokio::time::sleep(BUSY_RETRY).await,
+                result => return result,
+            }
+        }
     }
 
     /// Takes an image now and purges the log before the previous one. Completes even if the caller gives up.

@@ -101,7 +101,7 @@ pub(super) fn no_decision_comes_from_an_old_state(stage: &mut Stage) {
     }
 }
 
-/// Takes an image. That fails only if the node is taking one by itself.
+/// Asks a replica for an image, and ignores a refusal.
 fn take_image(stage: &mut Stage, at: usize) {
     stage.call(async move |client| Ok(operator::take_image(&client, at).await.is_ok()));
 }
