@@ -13,7 +13,7 @@ pub(crate) struct LicensesArgs {
     module: Option<ModuleKind>,
 }
 
-/// The kinds that `module new` creates.
+/// The kinds of module that `module new` creates.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum ModuleKind {
     /// A service in Rust

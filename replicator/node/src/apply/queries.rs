@@ -28,17 +28,17 @@ pub struct QueryRequest {
 /// The time at which queries are evaluated, in microseconds since 1970.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueryTime {
-    /// Queries run at this time if the log's is earlier.
+    /// The earliest time at which queries run. It applies if the log's time is earlier.
     pub(crate) earliest_us: i64,
-    /// The present time, if that of the queries is old. A query that has another outcome then isn't answered.
+    /// The present time, if the queries' time is old. A query whose outcome differs at the two times isn't answered.
     pub(crate) compare_at_us: Option<i64>,
 }
 
-/// What has become of a query on the apply thread.
+/// The result of running a query on the apply thread.
 enum Attempt<T> {
     Answered(T),
     Long,
-    /// The outcome is another one at the present time.
+    /// The query has a different outcome at the present time.
     Outdated,
 }
 

@@ -18,12 +18,12 @@ use crate::replica::RunningReplica;
 /// The pause after a failure, and the longest one while `history` passes: the clock may be set meanwhile.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// What has outlasted `history`.
+/// The boundary between the images that have outlasted `history` and the images that stay.
 #[derive(Debug, PartialEq, Eq)]
 struct Expiry {
     /// The oldest image that stays. None if everything stays.
     floor: Option<Position>,
-    /// How long it is until more expires. None if `floor` is from after the last erasure.
+    /// The time until the next image expires. None if `floor` is from after the last erasure.
     next_in: Option<Duration>,
 }
 

@@ -22,7 +22,7 @@ pub(super) use self::contact::Contact;
 use super::{ReadConsistency, Requests};
 use crate::{apply::AppliedState, error::NodeError};
 
-/// What the servers may know of the state of a replica that has caught up. Get a new one for each decision.
+/// The servers' view of a replica that has caught up. Get a new view for each decision.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct CurrentState {
@@ -36,7 +36,8 @@ pub struct CurrentState {
     pub rules: RulesVersion,
 }
 
-/// Changes with each activation, and whenever the node had to catch up. A lasting decision must then be made again.
+/// The version of the access rules. It changes with each activation, and whenever the node had to catch up.
+/// A lasting decision must then be made again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RulesVersion {
     activation: Position,

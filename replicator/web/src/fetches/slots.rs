@@ -36,7 +36,7 @@ const CHECK_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Slots(Mutex<State>);
 
-/// What decides a host's claim to slots. It changes only under the lock of [`Slots`].
+/// The facts that rank a host's claim to slots. They change only under the lock of [`Slots`].
 pub(super) struct HostShare {
     /// Whether the configuration has the host's name. Other hosts may be the choice of users, and come second.
     is_named: bool,

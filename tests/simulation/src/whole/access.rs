@@ -53,7 +53,7 @@ use crate::{
 const NOTICE_MAX: Duration = Duration::from_secs(2);
 /// How long the callers may take to get their last events.
 const DELIVERY_MAX: Duration = Duration::from_secs(30);
-/// Longer than a run.
+/// A duration that is longer than any run.
 const FOR_EVER: Duration = Duration::from_hours(1);
 
 /// The module with version 2 of the rules.

@@ -17,14 +17,14 @@ use crate::{
     status::{NodeSurvey, names},
 };
 
-/// Records that the list lacks.
+/// A gap in the list of changes: some or all records of one node are missing.
 #[derive(Serialize)]
 struct Gap {
     /// Name of the node that had the records, or its address if no other node knows it.
     node_id: String,
-    /// `dropped`, `no_answer` or `removed`.
+    /// Why the records are missing: `dropped`, `no_answer` or `removed`.
     reason: &'static str,
-    /// The time before which records are missing. None if any may be.
+    /// The time before which records are missing. None if records of any time may be missing.
     before_us: Option<i64>,
     message: String,
 }
