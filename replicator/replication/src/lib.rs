@@ -167,7 +167,7 @@ impl GroupView {
 pub struct ReplicationProgress {
     /// The last index known to be committed.
     pub committed: Option<LogIndex>,
-    /// On the primary, the time since a quorum last answered.
+    /// On the primary, how long a quorum has owed an answer.
     pub quorum_silent_for: Option<Duration>,
     /// On the primary, the last index known to be durable on each member.
     pub matched: Vec<(DiskId, LogIndex)>,

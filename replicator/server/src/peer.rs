@@ -19,8 +19,8 @@ use replicator_node::{DamagedLogs, EnvelopeError, Node};
 use replicator_replication::{
     PeerMessageError,
     transport::{
-        self, Frame, Frames, Hello, ImagePart, Join, LogEntries, PEER_MESSAGE_BYTES_MAX, Payload, PeerRequest,
-        TransportError,
+        self, AppendSender, Arrivals, Frame, Frames, Hello, ImagePart, Join, LogEntries, PEER_MESSAGE_BYTES_MAX,
+        Payload, PeerRequest, TransportError,
     },
 };
 use replicator_storage::AnchoredEntries;
@@ -68,7 +68,10 @@ impl Service<http::Request<Body>> for PeerApi {
         async move {
             let grpc = Grpc::new(Frames).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
             let asked = tower::service_fn(|request| handle_request(api.clone(), request));
-            Ok(grpc.max_encoding_message_size(PEER_MESSAGE_BYTES_MAX).streaming(asked, request).await)
+            Ok(grpc
+                .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+                .streaming(asked, Arrivals::watch_request(request))
+                .await)
         }
         .boxed()
     }
@@ -77,8 +80,10 @@ impl Service<http::Request<Body>> for PeerApi {
 /// Answers a peer's request, after checking that the sender's name is the one in its certificate.
 async fn handle_request(api: PeerApi, request: Request<Streaming<Bytes>>) -> Result<Response<Answers<Frame>>, Status> {
     let caller = request.extensions().get::<ConnectionOrigin>().map(|origin| origin.caller.clone());
+    let arrivals = request.extensions().get::<Arrivals>().cloned().unwrap_or_default();
     let mut messages = request.into_inner();
     let question = messages.message().await?.ok_or_else(|| Status::invalid_argument("there is no question"))?;
+    let version = question.first().copied().unwrap_or_default();
     let question = transport::decode(&question).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let node = match api {
         PeerApi::Node(node) => node,
@@ -91,7 +96,7 @@ async fn handle_request(api: PeerApi, request: Request<Streaming<Bytes>>) -> Res
         tracing::warn!("refused: {why}");
         return Err(Status::permission_denied(why));
     }
-    answer(node, question, messages).await.map(Response::new)
+    answer(node, question, messages, version, arrivals).await.map(Response::new)
 }
 
 /// Returns the name that a request gives for its sender if this differs from `caller`, the name in the certificate. A
@@ -109,10 +114,13 @@ fn is_member(node: &Node, name: &str) -> bool {
     node.running().is_ok_and(|running| running.members().iter().any(|member| member.node == name))
 }
 
+/// Answers a request from a peer with this protocol `version`. `arrivals` are those of its further `messages`.
 async fn answer(
     node: Arc<Node>,
     question: PeerRequest,
     mut messages: Streaming<Bytes>,
+    version: u8,
+    arrivals: Arrivals,
 ) -> Result<Answers<Frame>, Status> {
     if !matches!(question, PeerRequest::Append(_) | PeerRequest::Messages(_)) {
         messages.trailers().await?; // This kind of request is a single message.
@@ -123,7 +131,8 @@ async fn answer(
         PeerRequest::Reach(nodes) => single_answer(node.identity.find_unreachable_nodes(&nodes).await),
         PeerRequest::Append(envelope) => {
             let running = node.identity.check_envelope(&envelope).map_err(envelope_error)?;
-            running.strategy.group().on_append(readable(messages)).map_err(message_error).boxed()
+            let sender = AppendSender { disk: envelope.from, version, arrivals };
+            running.strategy.group().on_append(sender, readable(messages)).map_err(message_error).boxed()
         }
         PeerRequest::Messages(envelope) => {
             let running = node.identity.check_envelope(&envelope).map_err(envelope_error)?;

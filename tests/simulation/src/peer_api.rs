@@ -15,7 +15,7 @@ use futures::{
 };
 use replicator_replication::{
     PeerMessageError, Strategy,
-    transport::{self, Frame, Frames, Payload, PeerRequest, TransportError},
+    transport::{self, AppendSender, Arrivals, Frame, Frames, PROTOCOL_VERSION, Payload, PeerRequest, TransportError},
 };
 use tonic::{
     Request, Response, Status, Streaming,
@@ -62,13 +62,14 @@ impl Service<http::Request<Body>> for PeerApi {
         let node = self.0.clone();
         async move {
             let asked = tower::service_fn(|request| answer(node.clone(), request));
-            Ok(Grpc::new(Frames).streaming(asked, request).await)
+            Ok(Grpc::new(Frames).streaming(asked, Arrivals::watch_request(request)).await)
         }
         .boxed()
     }
 }
 
 async fn answer(node: Arc<Node>, request: Request<Streaming<Bytes>>) -> Result<Response<Answers>, Status> {
+    let arrivals = request.extensions().get::<Arrivals>().cloned().unwrap_or_default();
     let mut messages = request.into_inner();
     let question = messages.message().await?.ok_or_else(|| Status::invalid_argument("there is no question"))?;
     let question: PeerRequest =
@@ -83,7 +84,11 @@ async fn answer(node: Arc<Node>, request: Request<Streaming<Bytes>>) -> Result<R
     }
     let answers = match question {
         PeerRequest::Join(join) => stream::iter([Ok(Frame::new(strategy.group().join(join).await))]).boxed(),
-        PeerRequest::Append(_) => strategy.group().on_append(readable(messages)).map_err(message_error).boxed(),
+        PeerRequest::Clock => stream::iter([Ok(Frame::new(0_i64))]).boxed(),
+        PeerRequest::Append(envelope) => {
+            let sender = AppendSender { disk: envelope.from, version: PROTOCOL_VERSION, arrivals };
+            strategy.group().on_append(sender, readable(messages)).map_err(message_error).boxed()
+        }
         PeerRequest::Messages(envelope) => {
             let taken = tokio::spawn(strategy.on_messages(envelope.from, readable(messages)));
             let refused =

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::Input;
 use crate::{
     Member,
-    transport::{Envelope, Frame, Peers, TransportError},
+    transport::{Envelope, Frame, Lane, Peers, TransportError},
 };
 
 /// How many messages may be queued for a connection. Further ones are dropped.
@@ -138,14 +138,15 @@ impl Keeper {
     /// `reached` says whether the last attempt was successful, and is updated.
     async fn connect(&self, reached: &mut bool) -> TransportError {
         let [(entries, entries_sent), (others, others_sent)] = [(); 2].map(|()| mpsc::channel(QUEUE_MESSAGES_MAX));
-        let open = async |peers: &Peers, messages| {
+        let open = async |peers: &Peers, lane, messages| {
             let channel = peers.member(self.envelope.to, &self.address)?;
-            channel.messages(self.envelope, ReceiverStream::new(messages), CONNECT_MAX).await
+            channel.messages(self.envelope, lane, ReceiverStream::new(messages), CONNECT_MAX).await
         };
         // Always open a new connection for entries. An old one may be dead, which its long ping time-out hides for a
         // minute.
-        let entry_peers = self.peers.with_patient_connections();
-        let opened = try_join(open(&entry_peers, entries_sent), open(&self.peers, others_sent));
+        let entry_peers = self.peers.with_own_connections();
+        let opened =
+            try_join(open(&entry_peers, Lane::Bulk, entries_sent), open(&self.peers, Lane::Control, others_sent));
         let (entries_ended, others_ended) = match opened.await {
             Ok(ended) => ended,
             Err(error) => return error,

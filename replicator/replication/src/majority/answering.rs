@@ -2,31 +2,76 @@
 //!
 //! openraft answers each append when everything before it is durable, even if the append has no entries. With a slow
 //! disk, heartbeats would be answered too late, so the leader would refuse writes and then pause its heartbeats, and
-//! the followers would elect another one. So an append without entries is answered earlier: when openraft has accepted
-//! it, and the entry before it is durable.
+//! the followers would elect another one. So heartbeats are answered earlier: when openraft has accepted
+//! the leader, and the entry before them is durable. They have a stream of their own, which differs from the others
+//! only in that it never has entries.
 
-use futures::{Stream, StreamExt, future::BoxFuture, stream};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use std::sync::Arc;
+
+use futures::{
+    StreamExt, TryStreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use openraft::{RaftState, errors::RaftError, raft::StreamAppendResult};
 use replicator_storage::Log;
-use replicator_types::Position;
-use tokio::sync::mpsc::UnboundedReceiver;
+use replicator_types::{Position, is_planted};
+use tokio::sync::oneshot;
 
-use super::types::{LogId, TypeConfig, Vote};
+use super::{
+    MajorityRaft,
+    notices::Append,
+    types::{TypeConfig, position},
+};
 
-/// An append without entries.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Heartbeat {
-    /// The leader's vote, which the follower must have accepted.
-    pub(super) vote: Vote,
-    /// The entry that the follower must have durably.
-    pub(super) previous: Option<LogId>,
+type Answer = Result<StreamAppendResult<TypeConfig>, RaftError<TypeConfig>>;
+type Appends = BoxStream<'static, Append>;
+
+/// Answers a stream of appends in order, up to the first error.
+pub(super) fn answer(raft: MajorityRaft, log: Arc<dyn Log>, appends: Appends) -> BoxStream<'static, Answer> {
+    let pipeline = raft.clone();
+    dispatch(
+        appends,
+        move |heartbeat| Box::pin(answer_heartbeat(raft.clone(), log.clone(), heartbeat)),
+        move |rest| pipeline.stream_append(rest).map_err(RaftError::Fatal).boxed(),
+    )
 }
 
-impl Heartbeat {
-    /// Returns None if the append has entries.
-    pub(super) fn of(append: &AppendEntriesRequest<TypeConfig>) -> Option<Self> {
-        let heartbeat = Self { vote: append.vote, previous: append.prev_log_id };
-        append.entries.is_empty().then_some(heartbeat)
+/// Passes the appends to `heartbeat` one by one, until one has entries. That and all later ones go to `pipeline`.
+fn dispatch(
+    appends: Appends,
+    heartbeat: impl Fn(Append) -> BoxFuture<'static, Answer> + Send + 'static,
+    pipeline: impl FnOnce(Appends) -> BoxStream<'static, Answer> + Send + 'static,
+) -> BoxStream<'static, Answer> {
+    let answers = stream::unfold(Some((appends, heartbeat, pipeline)), |state| async move {
+        let (mut appends, heartbeat, pipeline) = state?;
+        let append = appends.next().await?;
+        if !append.entries.is_empty() {
+            return Some((pipeline(stream::iter([append]).chain(appends).boxed()), None));
+        }
+        let answer = heartbeat(append).await;
+        let state = matches!(answer, Ok(Ok(_))).then_some((appends, heartbeat, pipeline));
+        Some((stream::iter([answer]).boxed(), state))
+    });
+    answers.flatten().boxed()
+}
+
+async fn answer_heartbeat(raft: MajorityRaft, log: Arc<dyn Log>, heartbeat: Append) -> Answer {
+    let (vote, previous) = (heartbeat.vote, heartbeat.prev_log_id);
+    let is_accepted = async {
+        // openraft handles requests in order, so it has handled the heartbeat before this one. Its method
+        // `with_raft_state` would log an error whenever it answers the heartbeat first, which drops this future.
+        let (answer, answered) = oneshot::channel();
+        let check = move |state: &RaftState<TypeConfig>| {
+            let _ = answer.send(*state.vote_ref() == vote); // Fails if openraft has answered meanwhile.
+        };
+        let follows = raft.external_request(check).await.is_ok() && answered.await.unwrap_or(false);
+        follows && previous.is_none_or(|previous| has_durably(&*log, position(&previous)))
+    };
+    tokio::select! {
+        biased;
+        answer = raft.append_entries(heartbeat) => Ok(answer?.into_stream_result(previous, previous)),
+        true = is_accepted, if !is_planted("heartbeat-waits-for-disk") => Ok(Ok(previous)),
     }
 }
 
@@ -34,74 +79,22 @@ impl Heartbeat {
 ///
 /// Comparing `previous` with the end of the log isn't enough: the log may end with later entries that were never
 /// committed, and lack `previous`. If this follower confirmed it, the leader could commit entries that no majority has.
-pub(super) fn has_durably(log: &dyn Log, previous: Position) -> bool {
+fn has_durably(log: &dyn Log, previous: Position) -> bool {
     log.ends().durable >= Some(previous) && log.holds(previous).unwrap_or(false)
-}
-
-/// Passes on openraft's `answers` to a stream of appends, but answers heartbeats earlier if necessary. `requests` has a
-/// heartbeat or None for each append. `is_accepted` returns a future that completes when the heartbeat may be answered.
-pub(super) fn answer_heartbeats<A, E, F>(
-    answers: A,
-    requests: UnboundedReceiver<Option<Heartbeat>>,
-    is_accepted: F,
-) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>> + Send + 'static
-where
-    A: Stream<Item = Result<StreamAppendResult<TypeConfig>, E>> + Send + Unpin + 'static,
-    F: Fn(Heartbeat) -> BoxFuture<'static, ()> + Send + 'static,
-    E: Send + 'static,
-{
-    let answers = Answers { answers, requests, is_accepted, superfluous: 0 };
-    stream::unfold(answers, async |mut answers| Some((answers.next().await?, answers)))
-}
-
-struct Answers<A, F> {
-    answers: A,
-    requests: UnboundedReceiver<Option<Heartbeat>>,
-    is_accepted: F,
-    /// How many of openraft's next answers belong to heartbeats that were already answered.
-    superfluous: usize,
-}
-
-impl<A, E, F> Answers<A, F>
-where
-    A: Stream<Item = Result<StreamAppendResult<TypeConfig>, E>> + Unpin,
-    F: Fn(Heartbeat) -> BoxFuture<'static, ()>,
-{
-    async fn next(&mut self) -> Option<A::Item> {
-        let heartbeat = self.requests.recv().await?;
-        let mut accepted = heartbeat.map(&self.is_accepted);
-        loop {
-            tokio::select! {
-                biased;
-                answer = self.answers.next() => match answer {
-                    Some(Ok(Ok(_))) if self.superfluous > 0 => self.superfluous -= 1,
-                    answer => {
-                        if !matches!(answer, Some(Ok(Ok(_)))) {
-                            self.requests.close(); // openraft answers nothing after an error.
-                        }
-                        return answer;
-                    }
-                },
-                () = async { accepted.as_mut().expect("it is a heartbeat").await }, if heartbeat.is_some() => {
-                    self.superfluous += 1;
-                    return Some(Ok(Ok(heartbeat.and_then(|heartbeat| heartbeat.previous))));
-                }
-            }
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
     use futures::FutureExt;
-    use openraft::raft::StreamAppendError;
+    use openraft::{EntryPayload, raft::StreamAppendError};
     use replicator_storage::{LogEnds, LogRecord, OnDurable, StorageError};
     use replicator_types::{DiskId, LogIndex};
-    use tokio::sync::mpsc;
-    use tokio_stream::wrappers::UnboundedReceiverStream;
 
-    use super::{super::types::log_id, *};
+    use super::{
+        super::types::{Entry, Vote, log_id},
+        *,
+    };
 
     /// A log with these entries. The last one isn't durable yet.
     struct UnflushedLog(Vec<Position>);
@@ -140,44 +133,30 @@ mod tests {
         assert!(!has_durably(&log, at(3, 6)), "the log has another entry there");
     }
 
+    /// Sends appends with these numbers of entries on a stream that stays open, to a follower whose disk hangs.
+    fn answers(entries: &'static [u64], heartbeat: StreamAppendResult<TypeConfig>) -> BoxStream<'static, Answer> {
+        let entry = |index| Entry { log_id: log_id(Position::new(1, index)), payload: EntryPayload::Blank };
+        let append = move |count: u64| Append {
+            vote: Vote::new(1, DiskId(1)),
+            prev_log_id: None,
+            entries: (0..count).map(entry).collect(),
+            leader_commit: None,
+        };
+        let appends: Vec<_> = entries.iter().copied().map(append).collect();
+        let appends = stream::iter(appends).chain(stream::pending()).boxed();
+        dispatch(appends, move |_| std::future::ready(Ok(heartbeat.clone())).boxed(), |_| stream::pending().boxed())
+    }
+
     #[test]
     fn stream_ends_after_an_error_though_the_leader_keeps_it_open() {
-        let (disk, answers) = mpsc::unbounded_channel::<Result<StreamAppendResult<TypeConfig>, ()>>();
-        let (leader, requests) = mpsc::unbounded_channel();
-        let never = |_| futures::future::pending().boxed();
-        let mut answers = answer_heartbeats(UnboundedReceiverStream::new(answers), requests, never).boxed();
-        leader.send(None).unwrap();
-        disk.send(Ok(Err(StreamAppendError::HigherVote(Vote::new(2, DiskId(2)))))).unwrap();
+        let mut answers = answers(&[0, 0], Err(StreamAppendError::HigherVote(Vote::new(2, DiskId(2)))));
         assert!(matches!(answers.next().now_or_never(), Some(Some(Ok(Err(_))))));
         assert!(matches!(answers.next().now_or_never(), Some(None)));
     }
 
     #[test]
     fn only_heartbeats_are_answered_before_the_disk_is_ready() {
-        let (disk, answers) = mpsc::unbounded_channel::<Result<StreamAppendResult<TypeConfig>, ()>>();
-        let (leader, requests) = mpsc::unbounded_channel();
-        let accepted = |heartbeat: Heartbeat| match heartbeat.previous {
-            Some(_) => futures::future::ready(()).boxed(),
-            None => futures::future::pending().boxed(),
-        };
-        let answers = answer_heartbeats(UnboundedReceiverStream::new(answers), requests, accepted);
-        let mut answers = answers.map(|answer| answer.unwrap().unwrap().map(|id| id.index)).boxed();
-        let mut next = || answers.next().now_or_never().flatten();
-        let at = |index| Some(log_id(Position::new(1, index)));
-        let heartbeat = |previous| Some(Heartbeat { vote: Vote::new(1, DiskId(1)), previous });
-        leader.send(heartbeat(at(3))).unwrap();
-        leader.send(heartbeat(at(4))).unwrap();
-        assert_eq!((next(), next(), next()), (Some(Some(3)), Some(Some(4)), None));
-        leader.send(None).unwrap();
-        assert_eq!(next(), None, "entries must be durable");
-        disk.send(Ok(Ok(at(3)))).unwrap();
-        disk.send(Ok(Ok(at(4)))).unwrap();
-        assert_eq!(next(), None, "these answers belong to the heartbeats");
-        disk.send(Ok(Ok(at(5)))).unwrap();
-        assert_eq!(next(), Some(Some(5)));
-        leader.send(heartbeat(None)).unwrap();
-        assert_eq!(next(), None, "openraft hasn't accepted it");
-        disk.send(Ok(Ok(at(6)))).unwrap();
-        assert_eq!(next(), Some(Some(6)), "openraft's own answer comes first");
+        let mut answers = answers(&[0, 0, 1, 0], Ok(None));
+        assert_eq!([(); 3].map(|()| answers.next().now_or_never().is_some()), [true, true, false]);
     }
 }

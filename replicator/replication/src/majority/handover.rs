@@ -1,131 +1,189 @@
 //! Transfers leadership to a voter that can take it.
 //!
-//! openraft doesn't check whether the voter can take over. The leader immediately stops accepting entries, and if the
-//! voter is dead or far behind, the group has no leader until another one is elected. So the leader first checks how
-//! far the voter is, and when it last answered. If the voter then doesn't take over, the leader must end its
-//! leadership, because openraft never does: it would refuse all writes for ever.
+//! openraft doesn't check whether the voter can take over, and can't call a transfer off. So the leader first lets the
+//! successor catch up, then holds back new entries until the successor has stored all, and only then tells openraft.
+//! Each wait lasts as long as the successor makes progress. If the successor then doesn't take over, the leader must
+//! end its leadership, because openraft never does: it would refuse all writes for ever.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use openraft::{
-    RaftMetrics, ServerState, async_runtime::watch::WatchReceiver as _, metrics::RaftServerMetrics, raft::VoteRequest,
-};
-use replicator_types::DiskId;
+use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, raft::VoteRequest};
+use replicator_types::{DiskId, is_planted};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{
-    MajorityRaft,
-    membership::silence,
-    types::{TypeConfig, Vote},
-};
+use super::{Majority, MajorityRaft, elections::VOTE_MAX, network::Links, types::Vote};
 use crate::ChangeError;
 
-/// How long the next leader may take to receive all current entries before it takes over.
-const CATCH_UP_MAX: Duration = Duration::from_millis(500);
+/// How long a successor that answers heartbeats may store nothing. Two round trips and two of the leader's flushes are
+/// added.
+const STALL_MAX: Duration = Duration::from_secs(5);
+/// How often the leader looks for new answers to its heartbeats.
+pub(super) const POLL: Duration = Duration::from_millis(5);
 
-/// What a leader knows about a voter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct VoterProgress {
-    /// How long ago the last heartbeat was sent that the voter has answered. None if it has answered none.
-    heard: Option<Duration>,
-    /// The number of entries that the voter is known to have.
-    entries: u64,
+/// What a leader knows about its successor.
+#[derive(Debug, Clone, Copy)]
+struct Successor {
+    is_in_contact: bool,
+    /// Whether the successor has answered a heartbeat since the transfer began.
+    has_answered: bool,
+    /// How many of the required entries the successor isn't known to have.
+    lacks: u64,
+    /// Whether the successor has stored nothing for too long.
+    is_stalled: bool,
 }
 
-impl VoterProgress {
-    fn of(metrics: &RaftMetrics<TypeConfig>, voter: DiskId) -> Option<Self> {
-        let is_voter = metrics.membership_config.membership().voter_ids().any(|disk| disk == voter);
-        let matched = metrics.replication.as_ref()?.get(&voter).filter(|_| is_voter)?;
-        Some(Self { heard: silence(metrics, voter), entries: matched.as_ref().map_or(0, |id| id.index + 1) })
+impl Successor {
+    /// Returns whether the successor has caught up, or why the leader waits no longer.
+    fn has_caught_up(self) -> Result<bool, String> {
+        if !self.is_in_contact || self.is_stalled && !self.has_answered {
+            return Err("it doesn't answer".into());
+        }
+        if self.is_stalled && self.lacks > 0 {
+            return Err(format!("it is {} entries behind, and stores no more: check its disk", self.lacks));
+        }
+        Ok(self.has_answered && self.lacks == 0)
     }
+}
 
-    /// Explains why the voter can't lead: it lacks some of the `entries`, or hasn't answered for longer than
-    /// `silence_max`. None if it can lead.
-    fn why_unfit(self, entries: u64, silence_max: Duration) -> Option<String> {
-        match self.heard {
-            None => Some("it doesn't answer".into()),
-            Some(silence) if silence > silence_max => {
-                Some(format!("it has not answered for {} ms", silence.as_millis()))
+impl Majority {
+    /// Transfers leadership. Returns when the voter was asked to take over.
+    ///
+    /// # Errors
+    /// If this replica isn't the leader, or the voter can't lead. Nothing has changed then.
+    pub(super) async fn hand_over(&self, to: DiskId) -> Result<(), ChangeError> {
+        let (began, mut last_round) = (Instant::now(), Duration::MAX);
+        self.raft.trigger().heartbeat().await.map_err(|_| ChangeError::Stopping)?;
+        // Entries that arrive during one round are left for the next. Writes wait for the last round, so it must be
+        // short.
+        while last_round > self.stall_max(to) {
+            let round_began = Instant::now();
+            self.catch_up(to, began).await?;
+            if round_began.elapsed() >= last_round {
+                return Err(ChangeError::Refused("it stores entries more slowly than they arrive".into()));
             }
-            Some(_) if self.entries < entries => Some(format!("it is {} entries behind", entries - self.entries)),
-            Some(_) => None,
+            last_round = round_began.elapsed();
         }
+        let _held_back = self.proposing.write().await;
+        self.catch_up(to, began).await?;
+        let term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
+        self.raft.trigger().transfer_leader(to).await.map_err(|_| ChangeError::Stopping)?;
+        if !is_planted("endless-transfer") {
+            self.runtime.spawn(end_leadership(self.raft.clone(), self.links.clone(), term, to));
+        }
+        Ok(())
     }
-}
 
-/// Transfers leadership. Returns when the voter was asked to take over.
-///
-/// # Errors
-/// If this replica isn't the leader, or the voter can't lead. Nothing has changed then.
-pub(super) async fn hand_over(raft: &MajorityRaft, to: DiskId, silence_max: Duration) -> Result<(), ChangeError> {
-    let mut metrics = raft.metrics();
-    let (began, entries) = (Instant::now(), metrics.borrow_watched().last_log_index.map_or(0, |last| last + 1));
-    loop {
-        let (progress, changes) = {
-            let now = metrics.borrow_watched();
-            (VoterProgress::of(&now, to), now.membership_config.membership().get_joint_config().len() > 1)
-        };
-        let progress = progress.ok_or_else(|| {
-            ChangeError::Refused("this node isn't the primary any more, or the other one has no vote".to_owned())
-        })?;
-        let left = CATCH_UP_MAX.saturating_sub(began.elapsed());
-        match progress.why_unfit(entries, silence_max) {
-            // Hand over once no membership change is in progress, or when the time is up. The next leader notices an
-            // abandoned change only after a while.
-            None if !changes || left.is_zero() => break,
-            Some(lacks) if left.is_zero() || progress.why_unfit(0, silence_max).is_some() => {
-                return Err(ChangeError::Refused(lacks));
+    fn stall_max(&self, successor: DiskId) -> Duration {
+        STALL_MAX + 2 * (self.links.limits.round_trip(successor) + self.log.flush_time())
+    }
+
+    /// Waits until the voter has answered a heartbeat since `began`, and has all entries that were proposed until now.
+    async fn catch_up(&self, to: DiskId, began: Instant) -> Result<(), ChangeError> {
+        let last = self.raft.with_raft_state(|state| state.log_ids.last().map(|id| id.index)).await;
+        let entries = last.map_err(|_| ChangeError::Stopping)?.map_or(0, |last| last + 1);
+        let (mut metrics, mut least_lack, mut progressed) = (self.raft.metrics(), u64::MAX, Instant::now());
+        loop {
+            let (matched, is_joint) = {
+                let now = metrics.borrow_watched();
+                let members = now.membership_config.membership();
+                let matched = now.replication.as_ref().and_then(|all| all.get(&to).copied());
+                (matched.filter(|_| members.voter_ids().any(|disk| disk == to)), members.get_joint_config().len() > 1)
+            };
+            let matched = matched.ok_or_else(|| {
+                ChangeError::Refused("this node isn't the primary any more, or the other one has no vote".to_owned())
+            })?;
+            if is_planted("transfer-to-itself") && to == self.disk {
+                return Ok(());
             }
-            _ => drop(tokio::time::timeout(left, metrics.changed()).await),
+            let lacks = entries.saturating_sub(matched.map_or(0, |id| id.index + 1));
+            if lacks < least_lack {
+                (least_lack, progressed) = (lacks, Instant::now());
+            }
+            let successor = Successor {
+                is_in_contact: self.links.followers.is_in_contact(to),
+                has_answered: self.links.followers.has_answered(to, began),
+                lacks,
+                is_stalled: progressed.elapsed() > self.stall_max(to),
+            };
+            // The next leader would notice an abandoned change of the voters only after a while.
+            if successor.has_caught_up().map_err(ChangeError::Refused)? && (!is_joint || successor.is_stalled) {
+                return Ok(());
+            }
+            if let Ok(Err(_)) = timeout(POLL, metrics.changed()).await {
+                return Err(ChangeError::Stopping);
+            }
         }
     }
-    raft.trigger().transfer_leader(to).await.map_err(|_| ChangeError::Stopping)
 }
 
-/// Ends this replica's leadership unless the successor `to` takes over within `patience`. The replica gives its vote
-/// for the next term to the successor, as if that had asked for it. So if the successor is only slow, it still wins.
-/// Otherwise the voters elect another leader.
-pub(super) async fn end_leadership(raft: MajorityRaft, to: DiskId, patience: Duration) {
-    let mut metrics = raft.server_metrics();
-    let led = metrics.borrow_watched().vote.leader_id;
-    let leads = |now: &RaftServerMetrics<TypeConfig>| now.state == ServerState::Leader && now.vote.leader_id == led;
-    loop {
-        let taken_over = async {
-            // An error means that the group has stopped.
-            while leads(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {}
-        };
-        if tokio::time::timeout(patience, taken_over).await.is_ok() {
-            return;
+/// Keeps the followers from an election while the successor `to` stores its vote, and ends this replica's leadership of
+/// `term` if the successor doesn't take over. The replica then gives its vote for the next term to the successor, as if
+/// that had asked for it. So if the successor is only slow, it still wins. Otherwise the voters elect another leader.
+async fn end_leadership(raft: MajorityRaft, links: Links, term: u64, to: DiskId) {
+    let (metrics, began) = (raft.server_metrics(), Instant::now());
+    let leads = || {
+        let now = metrics.borrow_watched();
+        now.state == ServerState::Leader && now.vote.leader_id.term == term
+    };
+    let beat = async {
+        while leads() {
+            links.followers.repeat_heartbeats();
+            sleep(links.limits.heartbeat()).await;
         }
-        tracing::warn!(%to, "the next primary hasn't taken over in time; the voters elect one");
-        // With the flag, a leader gives its vote although others still follow it.
-        let last_log_id = raft.data_metrics().borrow_watched().last_log;
-        let request = VoteRequest { vote: Vote::new(led.term + 1, to), last_log_id, leadership_transfer: true };
-        if raft.vote(request).await.is_err() {
-            return; // The group has stopped.
+    };
+    let give_up = async {
+        loop {
+            let patience = links.limits.takeover(to);
+            sleep(patience).await;
+            // A replica that is storing its vote answers other requests, but no heartbeats.
+            let hesitates = links.followers.hesitation(to) > patience / 2 && began.elapsed() < VOTE_MAX;
+            if hesitates && answers(&raft, &links, to, patience).await {
+                continue;
+            }
+            if !leads() {
+                return;
+            }
+            tracing::warn!(%to, "the next primary hasn't taken over in time; the voters elect one");
+            // With the flag, a leader gives its vote although others still follow it.
+            let last_log_id = raft.data_metrics().borrow_watched().last_log;
+            let request = VoteRequest { vote: Vote::new(term + 1, to), last_log_id, leadership_transfer: true };
+            // The heartbeats must end even if this replica's disk hangs.
+            let vote = timeout(patience, raft.vote(request)).await;
+            if !matches!(vote, Ok(Ok(_))) {
+                return;
+            }
         }
+    };
+    tokio::select! {
+        () = beat => {}
+        () = give_up => {}
     }
+}
+
+/// Whether the member's process answers a request.
+async fn answers(raft: &MajorityRaft, links: &Links, disk: DiskId, bound: Duration) -> bool {
+    let address = raft.server_metrics().borrow_watched().membership_config.membership().get_node(&disk).cloned();
+    let Some(Ok(channel)) = address.map(|address| links.peers.member(disk, &address.peer)) else { return false };
+    channel.clock(bound).await.is_ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const MAX: Duration = Duration::from_millis(300);
+    const READY: Successor = Successor { is_in_contact: true, has_answered: true, lacks: 0, is_stalled: false };
 
-    fn why_unfit(heard: Option<u64>, entries: u64) -> Option<String> {
-        VoterProgress { heard: heard.map(Duration::from_millis), entries }.why_unfit(10, MAX)
+    #[test]
+    fn leader_waits_for_a_fresh_answer_and_all_entries() {
+        assert_eq!(READY.has_caught_up(), Ok(true));
+        assert_eq!(Successor { has_answered: false, ..READY }.has_caught_up(), Ok(false));
+        assert_eq!(Successor { lacks: 3, ..READY }.has_caught_up(), Ok(false));
     }
 
     #[test]
-    fn reachable_up_to_date_voter_can_become_leader() {
-        assert_eq!(why_unfit(Some(300), 10), None);
-        assert_eq!(why_unfit(Some(0), 12), None);
-    }
-
-    #[test]
-    fn unreachable_or_lagging_voter_is_refused_with_a_reason() {
-        assert_eq!(why_unfit(None, 10).as_deref(), Some("it doesn't answer"));
-        assert_eq!(why_unfit(Some(301), 10).as_deref(), Some("it has not answered for 301 ms"));
-        assert_eq!(why_unfit(Some(0), 7).as_deref(), Some("it is 3 entries behind"));
+    fn unreachable_or_stalled_voter_is_refused_with_a_reason() {
+        let why = |successor: Successor| successor.has_caught_up().unwrap_err();
+        assert_eq!(why(Successor { is_in_contact: false, ..READY }), "it doesn't answer");
+        assert!(why(Successor { lacks: 3, is_stalled: true, ..READY }).starts_with("it is 3 entries behind"));
     }
 }

@@ -7,19 +7,22 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
 use openraft::{
-    ChangeMembers, Instant as _, Precondition, RaftMetrics,
+    ChangeMembers, Precondition,
     async_runtime::watch::WatchReceiver as _,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
 use replicator_types::{DiskId, is_planted};
+use tokio::time::Instant;
 
 use super::{
     Majority, MajorityRaft,
+    handover::POLL,
+    heartbeats::Followers,
     types::{Address, TypeConfig, members},
 };
 use crate::{
@@ -27,7 +30,8 @@ use crate::{
     transport::{Join, JoinAnswer},
 };
 
-/// How long a disk must have answered no heartbeat before another disk can replace it.
+/// How long a disk must have answered no heartbeat before another disk can replace it. It must be out of
+/// contact too, which takes longer at a distance.
 const SILENCE: Duration = Duration::from_secs(3);
 
 /// The most nodes of a cluster, including witnesses. Each node costs every write a message and an answer.
@@ -38,7 +42,7 @@ const LAG_MAX: u64 = 1_000;
 
 /// Handles a node's request to join, and carries out the next step of the join. The node repeats its request until its
 /// disk is a voter.
-pub(super) async fn join(raft: &MajorityRaft, own: DiskId, join: Join) -> JoinAnswer {
+pub(super) async fn join(raft: &MajorityRaft, followers: &Followers, own: DiskId, join: Join) -> JoinAnswer {
     let metrics = raft.metrics().borrow_watched().clone();
     let members = members(metrics.membership_config.membership());
     if metrics.current_leader != Some(own) {
@@ -72,7 +76,7 @@ pub(super) async fn join(raft: &MajorityRaft, own: DiskId, join: Join) -> JoinAn
             return accepted(format!("learns: {lag} entries behind"));
         }
         let old = old_disks(&members, &join);
-        if let Some(alive) = find_responsive(&metrics, &old) {
+        if let Some(alive) = find_responsive(followers, own, &old) {
             return accepted(format!("waits: disk {alive} of the same name answers again"));
         }
         let votes = |disk: &DiskId| members.iter().any(|member| member.disk == *disk && member.voter);
@@ -83,10 +87,10 @@ pub(super) async fn join(raft: &MajorityRaft, own: DiskId, join: Join) -> JoinAn
             ChangeMembers::RemoveNodes(learners),
         ]);
         // Use a separate task: if the change were dropped with the peer's call, it could stop halfway.
-        let (raft, disk) = (raft.clone(), join.disk);
+        let (raft, followers, disk) = (raft.clone(), followers.clone(), join.disk);
         tokio::spawn(async move {
             if let Err(error) = raft.change_membership(change, false).await {
-                let error = explain(&raft, own, &error);
+                let error = explain(&raft, &followers, own, &error);
                 tracing::warn!(%disk, %error, "making a learner a voter failed; it asks again");
             }
         });
@@ -109,7 +113,7 @@ pub(super) async fn join(raft: &MajorityRaft, own: DiskId, join: Join) -> JoinAn
         let command = if kind.witness { "witness" } else { "node" };
         return refused(format!("{} is one that is run by `replicator {command}`: start it so", join.node));
     }
-    if let Some(alive) = find_responsive(&metrics, &old) {
+    if let Some(alive) = find_responsive(followers, own, &old) {
         return refused(explain_living_disk(&members, alive, &join.node));
     }
     let before = members.iter().find(|member| member.node == join.node);
@@ -118,7 +122,7 @@ pub(super) async fn join(raft: &MajorityRaft, own: DiskId, join: Join) -> JoinAn
     let learner = ChangeMembers::AddNodes(BTreeMap::from([addresses_of(join, before)]));
     match raft.change_membership(learner, false).await {
         Ok(_) => accepted("learns".into()),
-        Err(error) => refused(explain(raft, own, &error).to_string()),
+        Err(error) => refused(explain(raft, followers, own, &error).to_string()),
     }
 }
 
@@ -126,6 +130,7 @@ pub(super) async fn join(raft: &MajorityRaft, own: DiskId, join: Join) -> JoinAn
 /// leader, which is this replica.
 fn explain(
     raft: &MajorityRaft,
+    followers: &Followers,
     own: DiskId,
     error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
 ) -> ChangeError {
@@ -140,7 +145,7 @@ fn explain(
             let metrics = raft.metrics().borrow_watched().clone();
             let members = members(metrics.membership_config.membership());
             let voters = members.iter().filter(|member| member.voter);
-            let answers = |disk| disk == own || silence(&metrics, disk).is_some_and(|ago| ago < SILENCE);
+            let answers = |disk| disk == own || followers.may_be_alive(disk, SILENCE);
             let silent: Vec<String> =
                 voters.clone().filter(|voter| !answers(voter.disk)).map(|voter| voter.node.clone()).collect();
             if 2 * silent.len() >= voters.count() {
@@ -188,9 +193,11 @@ fn record(raft: MajorityRaft, (disk, address): (DiskId, Address), unchanged: Pre
     });
 }
 
-/// Removes a member from the group that `own` leads. Refuses if too few of the other voters answer within `patience`.
+/// Removes a member from the group that `own` leads. Refuses if too few of the other voters answer. Those that are out
+/// of contact get `patience` to return.
 pub(super) async fn remove(
     raft: MajorityRaft,
+    followers: Followers,
     own: DiskId,
     disk: DiskId,
     patience: Duration,
@@ -202,7 +209,7 @@ pub(super) async fn remove(
         if left.is_empty() {
             return Err(ChangeError::Refused("no other node votes; add one first".to_owned()));
         }
-        let silent = find_silent_voters(&raft, own, &left, patience).await;
+        let silent = find_silent_voters(&followers, own, &left, patience).await;
         if silent.len() * 2 >= left.len() {
             let silent = silent.join(", ");
             return Err(ChangeError::Refused(format!(
@@ -212,7 +219,7 @@ pub(super) async fn remove(
         }
         // The current voters decide on the removal, so a majority of them must answer too.
         let voters: Vec<&Member> = members.iter().filter(|member| member.voter).collect();
-        let silent = find_silent_voters(&raft, own, &voters, patience).await;
+        let silent = find_silent_voters(&followers, own, &voters, patience).await;
         if silent.len() * 2 >= voters.len() {
             return Err(ChangeError::NoMajority { silent: silent.into_iter().map(str::to_owned).collect() });
         }
@@ -223,11 +230,11 @@ pub(super) async fn remove(
     let changing = raft.clone();
     let changed = tokio::spawn(async move { changing.change_membership(change, false).await }).await;
     let changed = changed.map_err(|_| ChangeError::Stopping)?;
-    changed.map(drop).map_err(|error| explain(&raft, own, &error))
+    changed.map(drop).map_err(|error| explain(&raft, &followers, own, &error))
 }
 
 /// While this replica is the primary, completes membership changes that a former primary has left halfway.
-pub(super) async fn finish_changes(raft: MajorityRaft) {
+pub(super) async fn finish_changes(raft: MajorityRaft, followers: Followers) {
     let mut metrics = raft.server_metrics();
     loop {
         let (own, leads, joint) = {
@@ -243,7 +250,7 @@ pub(super) async fn finish_changes(raft: MajorityRaft) {
                 let voters = joint.last().cloned().unwrap_or_default();
                 tracing::info!(?voters, "finishing a change of voters");
                 if let Err(error) = raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await {
-                    let error = explain(&raft, own, &error);
+                    let error = explain(&raft, &followers, own, &error);
                     tracing::warn!(%error, "finishing a change of voters failed; trying again");
                 }
             }
@@ -252,25 +259,23 @@ pub(super) async fn finish_changes(raft: MajorityRaft) {
     }
 }
 
-/// Returns the voters that don't answer current heartbeats, as soon as they are a minority, or after `patience`.
+/// Returns the voters that don't answer current heartbeats, as soon as they are a minority, or when they are out of
+/// contact after `patience`.
 async fn find_silent_voters<'a>(
-    raft: &MajorityRaft,
+    followers: &Followers,
     own: DiskId,
     voters: &[&'a Member],
     patience: Duration,
 ) -> Vec<&'a str> {
-    let (mut metrics, began) = (raft.metrics(), Instant::now());
+    let began = Instant::now();
     loop {
-        let answered = |disk: DiskId| {
-            disk == own || silence(&metrics.borrow_watched(), disk).is_some_and(|ago| ago < began.elapsed())
-        };
-        let silent: Vec<&str> =
-            voters.iter().filter(|voter| !answered(voter.disk)).map(|voter| voter.node.as_str()).collect();
-        let left = patience.saturating_sub(began.elapsed());
-        if silent.len() * 2 < voters.len() || left.is_zero() {
-            return silent;
+        let is_silent = |voter: &&Member| voter.disk != own && !followers.has_answered(voter.disk, began);
+        let silent: Vec<&Member> = voters.iter().copied().filter(is_silent).collect();
+        let may_answer = began.elapsed() < patience || silent.iter().any(|voter| followers.is_in_contact(voter.disk));
+        if silent.len() * 2 < voters.len() || !may_answer {
+            return silent.into_iter().map(|voter| voter.node.as_str()).collect();
         }
-        let _ = tokio::time::timeout(left, metrics.changed()).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 
@@ -279,11 +284,9 @@ fn old_disks(members: &[Member], join: &Join) -> Vec<DiskId> {
 }
 
 /// Finds a disk that is alive, and so must not be replaced: the leader's own, or one that has recently answered a
-/// heartbeat.
-fn find_responsive(metrics: &RaftMetrics<TypeConfig>, disks: &[DiskId]) -> Option<DiskId> {
-    let is_alive = |disk| {
-        disk == metrics.id && !is_planted("replaced-leader") || silence(metrics, disk).is_some_and(|ago| ago < SILENCE)
-    };
+/// heartbeat, or hasn't had the time to.
+fn find_responsive(followers: &Followers, own: DiskId, disks: &[DiskId]) -> Option<DiskId> {
+    let is_alive = |disk| disk == own && !is_planted("replaced-leader") || followers.may_be_alive(disk, SILENCE);
     disks.iter().copied().find(|disk| is_alive(*disk))
 }
 
@@ -297,12 +300,6 @@ fn explain_living_disk(members: &[Member], alive: DiskId, node: &str) -> String 
         }
     };
     format!("{node} runs on disk {alive} and has just answered. {remedy}")
-}
-
-/// Returns how long ago the last heartbeat was sent that the disk has answered. None if it has answered none from this
-/// leader.
-pub(super) fn silence(metrics: &RaftMetrics<TypeConfig>, disk: DiskId) -> Option<Duration> {
-    metrics.heartbeat.as_ref()?.get(&disk)?.as_ref().map(|at| at.elapsed())
 }
 
 impl Majority {
@@ -329,13 +326,22 @@ impl Majority {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::sync::Arc;
+
+    use replicator_environment::TcpNetwork;
+
+    use super::{
+        super::timing::{Limits, RaftTiming},
+        *,
+    };
+    use crate::transport::Peers;
 
     #[test]
     fn leader_counts_as_alive_without_followers() {
-        let metrics = RaftMetrics::new_initial(DiskId(1));
-        assert_eq!(find_responsive(&metrics, &[DiskId(1)]), Some(DiskId(1)));
-        assert_eq!(find_responsive(&metrics, &[DiskId(2)]), None);
-        assert_eq!(find_responsive(&metrics, &[]), None);
+        let limits = Limits::new(RaftTiming::default(), Peers::new(Arc::new(TcpNetwork::default())));
+        let (followers, own) = (&Followers::new(limits), DiskId(1));
+        assert_eq!(find_responsive(followers, own, &[DiskId(1)]), Some(DiskId(1)));
+        assert_eq!(find_responsive(followers, own, &[DiskId(2)]), None);
+        assert_eq!(find_responsive(followers, own, &[]), None);
     }
 }

@@ -10,17 +10,36 @@
 //! ([`state_machine`]); reads are confirmed only by answers to later requests ([`confirming`]); elections wait for slow
 //! disks ([`elections`]), and heartbeats don't ([`answering`]); leadership is only transferred to a node that can take
 //! it ([`handover`]); an operator's recovery reads and extends a log without running the group ([`offline`]).
+//!
+//! # Timing
+//!
+//! No timer affects safety, and no answer is too late to count. Timers only decide when a node stops waiting for
+//! another. Below, E is `election_max_ms` (300), and R is the round trip that each replica measures to each member
+//! ([`timing`]).
+//!
+//! 1. The leader sends [`heartbeats`] every 50 ms, without waiting for answers. They share their connection with votes,
+//!    and never with entries. So neither distance, large entries nor slow disks widen the gaps between them.
+//! 2. Each byte from the leader renews a follower's *lease* of E + R/2, during which it grants no pre-vote. After the
+//!    lease and a random 150 to 300 ms, it asks for pre-votes. So the leader is replaced only if a majority misses it.
+//! 3. The pre-vote, the vote and the new leader's first commit take one round trip each ([`probing`]). A candidate
+//!    waits for its voters' disks. Each further attempt comes 2 R and a growing pause later ([`elections`]).
+//! 4. A follower is *in contact* until it has owed an answer for 2 (E + R). A leader without a majority in contact
+//!    refuses reads and, E later, writes. It also pauses its heartbeats, so that the leases of 2 end. The next answer
+//!    undoes this.
+//! 5. Streams of entries and a [`handover`] have no deadline. They end when the follower stops making progress.
 
 mod answering;
 mod confirming;
 mod elections;
 mod encoding;
 mod handover;
+mod heartbeats;
 mod log_store;
 mod membership;
 mod network;
 mod notices;
 pub mod offline;
+mod probing;
 mod receiving;
 mod reserving;
 mod runtime;
@@ -31,6 +50,7 @@ mod types;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    pin::pin,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -42,20 +62,26 @@ use futures::{
     stream::BoxStream,
 };
 use openraft::{
-    Config, Instant as _, Raft, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy,
-    async_runtime::watch::WatchReceiver as _, errors::ClientWriteError,
+    Config, Raft, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy, async_runtime::watch::WatchReceiver as _,
+    errors::ClientWriteError,
 };
 use replicator_storage::{Log, LogRecord};
 use replicator_types::{ClusterId, DiskId, Epoch, LogIndex, Position, codec, is_planted};
-use tokio::{runtime::Handle, sync::watch};
+use tokio::{
+    runtime::Handle,
+    sync::{RwLock, watch},
+};
 
 use self::{
     confirming::Confirmations,
     elections::Elections,
+    heartbeats::Followers,
     log_store::LogStore,
     network::Links,
     notices::ForwardedRequests,
+    probing::VoterLogs,
     state_machine::{Memberships, Snapshots, StateMachine},
+    timing::Limits,
     types::{Address, RaftRequest, TypeConfig, members, position},
 };
 pub use self::{membership::MEMBERS_MAX, reserving::ReservedLog, timing::RaftTiming};
@@ -102,13 +128,11 @@ pub struct Majority {
     raft: MajorityRaft,
     view: watch::Receiver<GroupView>,
     applied: AppliedProgress,
-    forwarded: ForwardedRequests,
-    confirmations: Confirmations,
-    elections: Elections,
+    /// Shared by proposals. A transfer takes it exclusively to hold them back.
+    proposing: RwLock<()>,
     memberships: Memberships,
     snapshots: Snapshots,
     images: Option<Arc<dyn Images>>,
-    timing: RaftTiming,
     links: Links,
     runtime: Handle,
     reserved_log: ReservedLog,
@@ -129,10 +153,17 @@ impl Majority {
         group.spawn(build(parts)).map(|built| built.map_err(io::Error::other)?).boxed()
     }
 
-    /// Returns the longest round trip between two nodes with which the group works reliably.
+    /// Returns the round trip for which time limits should allow now: the longest one to a voter that answers, and at
+    /// least the one that `heartbeat_ms` implies.
     #[must_use]
     pub fn round_trip_max(&self) -> Duration {
-        self.timing.round_trip_max()
+        self.links.limits.farthest_voter().max(self.links.limits.timing.round_trip_max())
+    }
+
+    /// Returns the measured round trips to the other members that answer.
+    #[must_use]
+    pub fn round_trips(&self) -> BTreeMap<DiskId, Duration> {
+        self.links.limits.round_trips(|_| true)
     }
 
     /// Founds the group with these voters. Only for a replica with an empty log.
@@ -173,8 +204,8 @@ impl Majority {
 
     /// Removes another voter from the group by a committed change. This replica must be the leader.
     pub(super) async fn remove_voter(&self, disk: DiskId) -> Result<(), ChangeError> {
-        let patience = Duration::from_millis(self.timing.election_max_ms);
-        membership::remove(self.raft.clone(), self.disk, disk, patience).await
+        let patience = self.links.limits.election_max();
+        membership::remove(self.raft.clone(), self.links.followers.clone(), self.disk, disk, patience).await
     }
 
     /// Whether this disk's machine can't answer clients, although another disk's machine can.
@@ -187,8 +218,8 @@ impl Majority {
 fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
     Config {
         cluster_name: cluster.to_string(),
-        // openraft also uses this as the time-out for heartbeats. They are sent by `timing::beat`.
-        heartbeat_interval: timing.answer_ms(),
+        // `Followers::beat` triggers heartbeats, and pauses them without a majority.
+        heartbeat_interval: 2 * timing.heartbeat_ms,
         enable_heartbeat: false,
         // Elections are started by `elections`.
         enable_tick: is_planted("hasty-elections"),
@@ -196,7 +227,7 @@ fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
-        quorum_loss_probe_interval: Some(timing.quiet_ms()),
+        quorum_loss_probe_interval: None,
         // A voter is its disk, so an empty log under a known id must never be accepted (safety rule 1).
         allow_log_reversion: Some(false),
         // A restarted leader that resumed its term would answer reads at the first index of that term, before it has
@@ -231,21 +262,25 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
     store.prepare_ceiling().await?;
     let applying = ApplyFeeder { log: log.clone(), sink, images: images.clone(), ahead, decode: decode_record };
     let applied = applying.start(committable);
-    let (forwarded, confirmations) = (ForwardedRequests::default(), Confirmations::default());
+    let limits = Limits::new(timing, peers.clone());
     let links = Links {
         peers,
         envelope,
-        forwarded: forwarded.clone(),
-        confirmations: confirmations.clone(),
+        forwarded: ForwardedRequests::default(),
+        confirmations: Confirmations::default(),
         elections: elections.clone(),
+        followers: Followers::new(limits.clone()),
+        limits: limits.clone(),
+        voter_logs: VoterLogs::new(log.clone()),
     };
     let raft = Raft::new(disk, config, links.clone(), store, machine).await.map_err(io::Error::other)?;
-    tokio::spawn(membership::finish_changes(raft.clone()));
-    tokio::spawn(timing::beat(raft.clone(), timing));
+    tokio::spawn(membership::finish_changes(raft.clone(), links.followers.clone()));
+    tokio::spawn(links.followers.clone().beat(raft.clone()));
     if !is_planted("hasty-elections") {
-        tokio::spawn(elections.clone().run(disk, raft.clone()));
+        tokio::spawn(elections.run(disk, raft.clone(), limits.clone()));
     }
     let (publish, view) = watch::channel(view_of(&raft));
+    tokio::spawn(limits.measure(disk, view.clone()));
     // Only the configuration group of a chain has no images.
     let is_chain = images.is_none();
     let watched = raft.clone();
@@ -267,13 +302,10 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
         raft,
         view,
         applied,
-        forwarded,
-        confirmations,
-        elections,
+        proposing: RwLock::default(),
         memberships,
         snapshots,
         images,
-        timing,
         links,
         runtime: Handle::current(),
         reserved_log: ReservedLog::default(),
@@ -328,7 +360,7 @@ impl Strategy for Majority {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let matched = metrics.replication.unwrap_or_default();
         ReplicationProgress {
-            quorum_silent_for: metrics.last_quorum_acked.map(|at| at.elapsed()),
+            quorum_silent_for: self.links.followers.quorum_silence(&self.raft),
             committed: metrics.cluster_committed.map(|id| LogIndex(id.index)),
             matched: matched.into_iter().filter_map(|(disk, id)| Some((disk, LogIndex(id?.index)))).collect(),
         }
@@ -359,6 +391,7 @@ impl Strategy for Majority {
             if !self.raft.is_leader() {
                 return refused("not the primary");
             }
+            let Ok(_proposing) = self.proposing.try_read() else { return refused("the primary is handing over") };
             let mut results = match self.raft.client_write_many(types::commands(&entries)).await {
                 Ok(results) => results,
                 Err(fatal) => return refused(fatal),
@@ -397,21 +430,26 @@ impl Strategy for Majority {
                 let leased = self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await.ok()?;
                 return Some(position(leased.read_log_id().log_id()).index);
             }
-            let (read, committed) = (self.confirmations.add(), self.snapshots.committed());
+            let (read, committed) = (self.links.confirmations.add(), self.snapshots.committed());
             let confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
             let read_from @ Position { epoch, index } = position(confirmed.read_log_id().log_id());
             assert!(committed <= Some(read_from), "a read from {read_from}, below the commit {committed:?} (9)");
             let metrics = self.raft.server_metrics();
             let voters = || metrics.borrow_watched().membership_config.membership().get_joint_config().clone();
-            let confirmed = self.confirmations.confirmed(read, self.disk, epoch.0, voters);
-            tokio::time::timeout(Duration::from_millis(self.timing.election_max_ms), confirmed).await.ok()?;
+            let mut confirmed = pin!(self.links.confirmations.confirmed(read, self.disk, epoch.0, voters));
+            while tokio::time::timeout(self.links.limits.heartbeat(), &mut confirmed).await.is_err() {
+                let term = metrics.borrow_watched().vote.leader_id.term;
+                if term != epoch.0 || !self.links.followers.has_quorum(&self.raft) {
+                    return None;
+                }
+            }
             Some(index)
         }
         .boxed()
     }
 
     fn announce_commits_soon(&self) {
-        self.forwarded.increment();
+        self.links.forwarded.increment();
     }
 
     fn transfer(&self, to: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
@@ -422,15 +460,11 @@ impl Strategy for Majority {
                 ));
             }
             if to == self.disk && !is_planted("transfer-to-itself") {
-                // openraft would pause the leader, and `end_leadership` would let it vote for itself without an election.
+                // openraft would pause the leader, and `end_leadership` would let it vote for itself without an
+                // election.
                 return if self.raft.is_leader() { Ok(()) } else { Err(ChangeError::NotPrimary) };
             }
-            let silence_max = Duration::from_millis(self.timing.election_max_ms);
-            handover::hand_over(&self.raft, to, silence_max).await?;
-            if !is_planted("endless-transfer") {
-                self.runtime.spawn(handover::end_leadership(self.raft.clone(), to, silence_max));
-            }
-            Ok(())
+            self.hand_over(to).await
         }
         .boxed()
     }
@@ -486,7 +520,7 @@ impl Strategy for Majority {
     }
 
     fn set_unfit_primaries(&self, disks: BTreeSet<DiskId>) {
-        self.elections.set_unfit(disks.contains(&self.disk));
+        self.links.elections.set_unfit(disks.contains(&self.disk));
         *self.unable.lock().unwrap_or_else(PoisonError::into_inner) = disks;
     }
 }

@@ -12,23 +12,19 @@ use futures::{
     stream::{self, BoxStream},
 };
 use openraft::{
-    RaftState,
     alias::SnapshotOf,
     raft::{AppendEntriesRequest, SnapshotResponse},
 };
-use replicator_types::{Position, codec, is_planted};
-use tokio::sync::{mpsc, oneshot};
+use replicator_types::{Position, codec};
 
 use super::{
-    Majority,
-    answering::{self, Heartbeat, has_durably},
-    encoding, membership,
+    Majority, answering, encoding, membership,
     state_machine::snapshot_meta,
-    types::{self, RaftRequest, TypeConfig, Vote, members, position},
+    types::{self, RaftRequest, TypeConfig, Vote, members},
 };
 use crate::{
     Member, PeerMessageError,
-    transport::{Frame, Join, JoinAnswer},
+    transport::{AppendSender, Frame, Join, JoinAnswer},
 };
 
 /// How often to check whether a full disk has space again.
@@ -37,18 +33,19 @@ const ROOM_PERIOD: Duration = Duration::from_millis(50);
 impl Majority {
     /// Handles the request of a new disk to join.
     pub fn join(&self, join: Join) -> BoxFuture<'_, JoinAnswer> {
-        membership::join(&self.raft, self.disk, join).boxed()
+        membership::join(&self.raft, &self.links.followers, self.disk, join).boxed()
     }
 
     /// Handles the replication stream from the primary. Returns the stream of answers.
     pub fn on_append(
         &self,
+        sender: AppendSender,
         requests: BoxStream<'static, Bytes>,
     ) -> BoxStream<'static, Result<Frame, PeerMessageError>> {
         let open = Arc::new(());
-        let (heartbeats, answerable) = mpsc::unbounded_channel();
-        let state = (requests, self.log.clone(), heartbeats, Arc::downgrade(&open));
-        let requests = stream::unfold(state, async |(mut requests, log, heartbeats, asked)| {
+        self.links.elections.listen_to(&sender);
+        let state = (requests, self.log.clone(), Arc::downgrade(&open));
+        let requests = stream::unfold(state, async |(mut requests, log, asked)| {
             // An unreadable message ends the stream. The sender opens another one and finds out how far this log is.
             let append = read_append(&requests.next().await?);
             let append = append.inspect_err(|error| tracing::warn!(%error, "dropped a replication stream")).ok()?;
@@ -58,44 +55,23 @@ impl Majority {
                 asked.upgrade()?;
                 tokio::time::sleep(ROOM_PERIOD).await;
             }
-            heartbeats.send(Heartbeat::of(&append)).ok()?;
-            Some((append, (requests, log, heartbeats, asked)))
+            Some((append, (requests, log, asked)))
         });
-        let answers = self.raft.stream_append(requests).boxed();
-        let answers = answering::answer_heartbeats(answers, answerable, self.heartbeat_check());
-        let answers = answers.map(move |answer| {
+        let (answers, log) =
+            (answering::answer(self.raft.clone(), self.log.clone(), requests.boxed()), self.log.clone());
+        let is_flushing = move || {
+            let ends = log.ends();
+            ends.durable != ends.last && !log.is_stalled()
+        };
+        let answers = sender.with_progress_notes(answers, is_flushing).map(move |answer| {
             let _asked = &open;
             match answer {
-                Ok(appended) => Ok(Frame::new(appended)),
-                Err(fatal) => Err(PeerMessageError::Stopped(fatal.to_string())),
+                Some(Ok(appended)) => Ok(Frame::new(appended)),
+                Some(Err(fatal)) => Err(PeerMessageError::Stopped(fatal.to_string())),
+                None => Ok(Frame::new(())),
             }
         });
         answers.boxed()
-    }
-
-    /// Returns a function that waits until openraft has accepted a heartbeat. Normally openraft answers it before that.
-    fn heartbeat_check(&self) -> impl Fn(Heartbeat) -> BoxFuture<'static, ()> + Send + use<> {
-        let (raft, log) = (self.raft.clone(), self.log.clone());
-        let patience = Duration::from_millis(self.timing.heartbeat_ms / 2);
-        move |Heartbeat { vote, previous }| {
-            let (raft, log) = (raft.clone(), log.clone());
-            async move {
-                tokio::time::sleep(patience).await;
-                // openraft handles requests in order, so it has handled the heartbeat before this one. Its method
-                // `with_raft_state` would log an error whenever it answers the heartbeat first, which drops this future.
-                let (answer, answered) = oneshot::channel();
-                let check = move |state: &RaftState<TypeConfig>| {
-                    let _ = answer.send(*state.vote_ref() == vote); // Fails if openraft has answered meanwhile.
-                };
-                let asked = raft.external_request(check).await.is_ok();
-                let previous = previous.as_ref().map(position);
-                let is_accepted = asked && answered.await.unwrap_or(false) && !is_planted("heartbeat-waits-for-disk");
-                if !is_accepted || previous.is_some_and(|previous| !has_durably(&*log, previous)) {
-                    std::future::pending::<()>().await;
-                }
-            }
-            .boxed()
-        }
     }
 
     /// Answers another replica's request ([`PeerChannel::strategy`](crate::transport::PeerChannel::strategy)).
@@ -103,13 +79,13 @@ impl Majority {
         async move {
             Ok(match codec::decode(&question)? {
                 RaftRequest::PreVote(request) => {
-                    let (last, candidate) = (request.last_log_id, request.vote.leader_id.voted_for);
-                    let mut answer = self.raft.pre_vote(request).await.map_err(stopped)?;
-                    answer.vote_granted &= !self.elections.prefers_another_candidate(candidate);
+                    let mut answer = self.raft.pre_vote(request.clone()).await.map_err(stopped)?;
+                    answer.vote_granted = answer.vote_granted
+                        && self.links.elections.grant_pre_vote(&request, &answer, &self.links.limits);
                     // This replica leaves elections to others while its machine can't answer clients. But this
                     // candidate lacks entries that this replica has, so it may get no majority. Then this replica must
                     // become a candidate too.
-                    if last < answer.last_log_id && self.is_unable(self.disk) {
+                    if request.last_log_id < answer.last_log_id && self.is_unable(self.disk) {
                         self.raft.trigger().elect(true).await.map_err(stopped)?;
                     }
                     Frame::new(answer)

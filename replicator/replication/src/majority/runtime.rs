@@ -7,7 +7,8 @@ use replicator_types::is_planted;
 
 use super::elections::VOTE_MAX;
 
-/// tokio, except that [`timeout`](AsyncRuntime::timeout) never ends before [`VOTE_MAX`].
+/// tokio, except that [`timeout`](AsyncRuntime::timeout) leaves a request [`VOTE_MAX`] for the disk, and as
+/// long again for the way.
 ///
 /// openraft gives each request for a vote the shortest election timeout, however long the voter's disk needs, and drops
 /// a vote that arrives later. Apart from waiting for its own end, it uses `timeout` only for requests to peers, and
@@ -29,7 +30,7 @@ impl AsyncRuntime for GroupRuntime {
     type Watch = <TokioRuntime as AsyncRuntime>::Watch;
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        let least = if is_planted("impatient-candidate") { duration } else { VOTE_MAX };
+        let least = if is_planted("impatient-candidate") { duration } else { 2 * VOTE_MAX };
         TokioRuntime::timeout(duration.max(least), future)
     }
 

@@ -1,11 +1,16 @@
-//! Timing of a Raft group, and the leader's heartbeats.
+//! The time limits of a Raft group: a configured part, which suits one room, plus measured round trips.
+//!
+//! The header of [`majority`](super) explains how they fit together.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::time::MissedTickBehavior;
+use replicator_types::DiskId;
+use tokio::sync::watch;
 
-use super::MajorityRaft;
+use crate::{
+    GroupView, Member,
+    transport::{PROBE_PERIOD, Peers},
+};
 
 /// Heartbeat and election times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,22 +24,10 @@ pub struct RaftTiming {
 }
 
 impl RaftTiming {
-    /// The longest round trip between two nodes with which a group works reliably.
+    /// The round trip for which time limits allow even if a shorter one is measured.
     #[must_use]
     pub fn round_trip_max(&self) -> Duration {
-        answer_max(Duration::from_millis(self.answer_ms()))
-    }
-
-    /// How long openraft waits for the answer to a heartbeat, in milliseconds.
-    pub(super) const fn answer_ms(&self) -> u64 {
-        2 * self.heartbeat_ms
-    }
-
-    /// How long a leader without a majority pauses its heartbeats before it sends some again. During the pause, nodes
-    /// that can reach each other elect another leader. That takes them a lease and an election, each at most
-    /// `election_max_ms`.
-    pub(super) const fn quiet_ms(&self) -> u64 {
-        3 * self.election_max_ms
+        Duration::from_millis(self.heartbeat_ms) * 18 / 10
     }
 }
 
@@ -44,25 +37,82 @@ impl Default for RaftTiming {
     }
 }
 
-/// Returns how long this adapter waits for an answer while openraft waits for `bound`. That is slightly less, so that
-/// this adapter can log a late answer, which openraft would drop silently.
-pub(super) fn answer_max(bound: Duration) -> Duration {
-    bound * 9 / 10
+/// Computes the current time limits of this replica.
+#[derive(Clone)]
+pub(super) struct Limits {
+    pub(super) timing: RaftTiming,
+    peers: Peers,
+    /// The other members.
+    others: watch::Sender<Arc<[Member]>>,
 }
 
-/// Sends heartbeats while this replica is the leader. A new leader sends the first one immediately, since no client can
-/// write before it is answered.
-pub(super) async fn beat(raft: MajorityRaft, timing: RaftTiming) {
-    let mut metrics = raft.server_metrics();
-    let mut clock = tokio::time::interval(Duration::from_millis(timing.heartbeat_ms));
-    clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = clock.tick(), if raft.is_leader() => {}
-            changed = metrics.changed() => if changed.is_err() { return },
+impl Limits {
+    pub(super) fn new(timing: RaftTiming, peers: Peers) -> Self {
+        Self { timing, peers, others: watch::Sender::default() }
+    }
+
+    /// Measures the round trips from `own` to the other members, until the group stops.
+    pub(super) async fn measure(self, own: DiskId, mut view: watch::Receiver<GroupView>) {
+        loop {
+            let members = view.borrow_and_update().members.clone();
+            let others: Arc<[Member]> = members.iter().filter(|member| member.disk != own).cloned().collect();
+            for channel in others.iter().flat_map(|member| self.peers.member(member.disk, &member.peer_address)) {
+                channel.keep_warm();
+            }
+            self.others.send_replace(others);
+            if let Ok(Err(_)) = tokio::time::timeout(PROBE_PERIOD, view.changed()).await {
+                return;
+            }
         }
-        if raft.is_leader() && raft.trigger().heartbeat().await.is_err() {
-            return; // The group has stopped.
-        }
+    }
+
+    /// Returns the round trips to the `chosen` members that answer.
+    pub(super) fn round_trips(&self, chosen: impl Fn(&Member) -> bool) -> BTreeMap<DiskId, Duration> {
+        let measured = |member: &Member| Some((member.disk, self.peers.round_trip(member.disk, &member.peer_address)?));
+        self.others.borrow().iter().filter(|member| chosen(member)).filter_map(measured).collect()
+    }
+
+    /// Returns the longest round trip to the `chosen` members, or zero if none of them answers.
+    pub(super) fn farthest(&self, chosen: impl Fn(&Member) -> bool) -> Duration {
+        self.round_trips(chosen).into_values().max().unwrap_or_default()
+    }
+
+    pub(super) fn farthest_voter(&self) -> Duration {
+        self.farthest(|member| member.voter)
+    }
+
+    /// Returns the round trip to a member, or zero if it doesn't answer.
+    pub(super) fn round_trip(&self, disk: DiskId) -> Duration {
+        self.farthest(|member| member.disk == disk)
+    }
+
+    pub(super) const fn heartbeat(&self) -> Duration {
+        Duration::from_millis(self.timing.heartbeat_ms)
+    }
+
+    pub(super) const fn election_max(&self) -> Duration {
+        Duration::from_millis(self.timing.election_max_ms)
+    }
+
+    /// How long a follower supports no other leader after the last byte from this one. Distance doesn't widen the gaps
+    /// between heartbeats, but a lost packet does.
+    pub(super) fn lease(&self, leader: DiskId) -> Duration {
+        self.election_max() + self.round_trip(leader) / 2
+    }
+
+    /// How long a follower at this distance may owe an answer, and still be in contact with the leader.
+    pub(super) fn contact(&self, round_trip: Duration) -> Duration {
+        2 * (self.election_max() + round_trip)
+    }
+
+    /// How long a leader without a majority pauses its heartbeats: enough for a lease, a timeout, a pre-vote and a
+    /// vote.
+    pub(super) fn quiet(&self) -> Duration {
+        3 * self.election_max() + 4 * self.farthest_voter()
+    }
+
+    /// How long a leader waits for a sign that its successor is taking over.
+    pub(super) fn takeover(&self, successor: DiskId) -> Duration {
+        self.election_max() + 2 * self.round_trip(successor)
     }
 }

@@ -1,15 +1,25 @@
 //! Communication between nodes.
 //!
 //! A call consists of a [`PeerRequest`] and one or more answers. Both are plain values in the common codec, sent by
-//! gRPC ([`frame`]). [`Peers`] makes the calls; the service layer answers them.
+//! gRPC ([`frame`]). [`Peers`] has a [`channel`] to each peer, which makes the [`calls`]; the service layer answers
+//! them. Time limits follow the measured [`route`], and count from the last [`arrivals`].
 
+mod appends;
+mod arrivals;
+mod calls;
+mod channel;
 mod frame;
 mod peers;
 mod questions;
-mod watchdog;
+mod route;
 
+pub use appends::AppendSender;
+pub use arrivals::Arrivals;
+pub use calls::ImageStream;
+pub(crate) use channel::PROBE_PERIOD;
+pub use channel::{Lane, PeerChannel};
 pub use frame::{Frame, Frames, PROTOCOL_VERSION, Payload, decode};
-pub use peers::{ImageStream, PeerChannel, Peers, TransportError};
+pub use peers::{Peers, TransportError};
 pub use questions::{
     DigestAt, DigestsAnswer, Envelope, ForwardResult, FoundingNode, Hello, HelloAnswer, ImagePart, Join, JoinAnswer,
     LogEntries, ModuleReadiness, ModuleStatus, NodeModuleStatus, PeerRequest, PreparationStatus,

@@ -7,36 +7,44 @@
 mod pacing;
 
 use std::{
+    collections::BTreeMap,
     hash::{BuildHasher, RandomState},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use openraft::{Instant as _, RaftState, ServerState, raft::VoteRequest};
-use replicator_types::DiskId;
+use openraft::{
+    Instant as _, RaftState, ServerState,
+    raft::{VoteRequest, VoteResponse},
+};
+use replicator_types::{DiskId, is_planted};
 use tokio::time::Instant;
 
 pub(super) use self::pacing::VOTE_MAX;
 use self::pacing::{ElectionPacer, LeaderState};
 use super::{
     MajorityRaft,
-    timing::RaftTiming,
+    timing::{Limits, RaftTiming},
     types::{TypeConfig, Vote},
 };
+use crate::transport::{AppendSender, Arrivals, TransportError};
 
-fn leader_state(state: &RaftState<TypeConfig>, own: DiskId) -> LeaderState {
-    let voters = state.membership_state.effective().membership().get_joint_config();
-    LeaderState {
-        is_leader: state.server_state == ServerState::Leader,
-        is_only_voter: !voters.is_empty() && voters.iter().all(|voters| voters.iter().eq([&own])),
-        has_leader: state.vote_ref().committed,
-        silence: state.vote_last_modified().map_or(Duration::ZERO, |at| at.elapsed()),
-    }
+/// Failed elections are logged after this many in a row, and then each time that their number has doubled.
+const LOGGED_FAILURES_MIN: u32 = 4;
+
+/// This replica's part in elections, shared by the tasks that take part in them.
+#[derive(Clone)]
+pub(super) struct Elections {
+    pacer: Arc<Mutex<ElectionPacer>>,
+    /// The arrivals of appends, by their sender.
+    heard: Arc<Mutex<BTreeMap<DiskId, Arrivals>>>,
+    /// What each voter has answered since the last leader, by name.
+    answers: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
-/// The election pacer of this replica, shared by the tasks that take part in elections.
-#[derive(Clone)]
-pub(super) struct Elections(Arc<Mutex<ElectionPacer>>);
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Keeps the candidate waiting for one peer's vote until this is dropped.
 pub(super) struct AwaitedVote {
@@ -54,11 +62,12 @@ impl Drop for AwaitedVote {
 impl Elections {
     pub(super) fn new(own: DiskId, timing: RaftTiming) -> Self {
         let seed = RandomState::new().hash_one(own.0);
-        Self(Arc::new(Mutex::new(ElectionPacer::new(own, timing, seed))))
+        let pacer = Arc::new(Mutex::new(ElectionPacer::new(own, timing, seed)));
+        Self { pacer, heard: Arc::default(), answers: Arc::default() }
     }
 
     fn pacer(&self) -> MutexGuard<'_, ElectionPacer> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.pacer)
     }
 
     /// Sets whether another replica should become the leader, if one can.
@@ -71,9 +80,44 @@ impl Elections {
         self.pacer().record_vote(vote.leader_id.voted_for, took, Instant::now());
     }
 
-    /// Records that a peer has answered this replica's pre-vote.
-    pub(super) fn record_pre_vote_answer(&self, request: &Vote, peer: DiskId) {
-        self.pacer().record_pre_vote_answer(request.leader_id.term, peer);
+    /// Counts each byte of the stream as a sign of its sender's life.
+    pub(super) fn listen_to(&self, sender: &AppendSender) {
+        if !is_planted("heartbeat-behind-entries") {
+            sender.arrivals.add_to(lock(&self.heard).entry(sender.disk).or_default());
+        }
+    }
+
+    fn silence_of(&self, leader: DiskId) -> Duration {
+        lock(&self.heard).get(&leader).map_or(Duration::MAX, Arrivals::silence)
+    }
+
+    /// Records that this replica asks the node for its pre-vote.
+    pub(super) fn begin_pre_vote(&self, node: &str) {
+        self.pacer().begin_pre_vote();
+        lock(&self.answers).entry(node.to_owned()).or_insert_with(|| "doesn't answer".to_owned());
+    }
+
+    /// Records that a peer has answered this replica's pre-vote. Returns false if this replica has withdrawn.
+    pub(super) fn count_pre_vote(&self, request: &Vote, peer: DiskId) -> bool {
+        self.pacer().record_pre_vote_answer(request.leader_id.term, peer)
+    }
+
+    /// Keeps a node's answer to a vote or a pre-vote for the log.
+    pub(super) fn record_answer(
+        &self,
+        node: &str,
+        request: &VoteRequest<TypeConfig>,
+        answer: &Result<VoteResponse<TypeConfig>, TransportError>,
+    ) {
+        let text = match answer {
+            Err(TransportError::Unreachable(why)) => format!("doesn't answer ({why})"),
+            Err(error) => format!("can't be asked ({error})"),
+            Ok(answer) if answer.vote_granted => "agrees".to_owned(),
+            Ok(answer) if answer.last_log_id > request.last_log_id => "has entries that this node lacks".to_owned(),
+            Ok(answer) if answer.vote.committed => "hears a primary that this node doesn't hear".to_owned(),
+            Ok(_) => "supports another candidate".to_owned(),
+        };
+        lock(&self.answers).insert(node.to_owned(), text);
     }
 
     /// Makes this candidate wait for the peer's vote, if the peer is known to be alive.
@@ -83,30 +127,70 @@ impl Elections {
         awaited.then(|| AwaitedVote { elections: self.clone(), term, peer })
     }
 
-    /// Whether this replica grants no pre-vote to `peer`, as another candidate may still win.
-    pub(super) fn prefers_another_candidate(&self, peer: DiskId) -> bool {
-        self.pacer().prefers_another_candidate(peer, Instant::now())
+    /// Decides about a pre-vote that openraft would grant with `answer`. Refuses it while the leader is heard, or
+    /// another candidate may still win.
+    pub(super) fn grant_pre_vote(
+        &self,
+        request: &VoteRequest<TypeConfig>,
+        answer: &VoteResponse<TypeConfig>,
+        limits: &Limits,
+    ) -> bool {
+        let (peer, leader, now) = (request.vote.leader_id.voted_for, answer.vote.leader_id.voted_for, Instant::now());
+        let hears_leader = answer.vote.committed && leader != peer && self.silence_of(leader) < limits.lease(leader);
+        let mut pacer = self.pacer();
+        if hears_leader || pacer.prefers_another_candidate(peer, now) {
+            return false;
+        }
+        pacer.grant_pre_vote(request.vote.leader_id.term, peer, request.last_log_id > answer.last_log_id, now);
+        true
+    }
+
+    fn leader_state(&self, state: &RaftState<TypeConfig>, own: DiskId, limits: &Limits) -> LeaderState {
+        let voters = state.membership_state.effective().membership().get_joint_config();
+        let leader = Some(state.vote_ref()).filter(|vote| vote.committed).map(|vote| vote.leader_id.voted_for);
+        let silence = state.vote_last_modified().map_or(Duration::ZERO, |at| at.elapsed());
+        LeaderState {
+            is_leader: state.server_state == ServerState::Leader,
+            is_only_voter: !voters.is_empty() && voters.iter().all(|voters| voters.iter().eq([&own])),
+            has_leader: leader.is_some(),
+            silence: leader.map_or(silence, |leader| silence.min(self.silence_of(leader))),
+            lease: leader.map_or(Duration::ZERO, |leader| limits.lease(leader)),
+            round_trip: limits.farthest(|member| member.voter && Some(member.disk) != leader),
+        }
     }
 
     /// Starts elections while the group has no leader.
-    pub(super) async fn run(self, own: DiskId, raft: MajorityRaft) {
+    pub(super) async fn run(self, own: DiskId, raft: MajorityRaft, limits: Limits) {
+        let mut failures = 0_u32;
         loop {
-            let leader = raft.with_raft_state(move |state| leader_state(state, own)).await;
+            let (elections, measured) = (self.clone(), limits.clone());
+            let leader = raft.with_raft_state(move |state| elections.leader_state(state, own, &measured)).await;
             let Ok(leader) = leader else { return }; // The group has stopped.
-            let (next, votes) = {
-                let mut pacer = self.pacer();
-                (pacer.next_step(leader, Instant::now()), pacer.votes_in_vain())
-            };
+            if leader.is_led() {
+                failures = 0;
+                lock(&self.answers).clear();
+            }
+            let next = self.pacer().next_step(leader, Instant::now());
             if let Some(wait) = next {
-                tokio::time::sleep(wait).await;
+                // The wait gets shorter if a leader appears, or a far node dies.
+                tokio::time::sleep(wait.min(limits.election_max())).await;
                 continue;
             }
-            if votes > 0 {
-                tracing::info!(votes, "the last election had no result; starting another one");
+            if failures >= LOGGED_FAILURES_MIN && failures.is_power_of_two() {
+                self.log_failures(failures);
             }
+            failures = failures.saturating_add(1);
             if raft.trigger().elect(true).await.is_err() {
                 return;
             }
+        }
+    }
+
+    fn log_failures(&self, elections: u32) {
+        let answers: Vec<_> = lock(&self.answers).iter().map(|(node, answer)| format!("{node} {answer}")).collect();
+        // A replica without a vote asks nobody.
+        if !answers.is_empty() {
+            tracing::warn!(elections, "this node's elections keep failing: {}", answers.join("; "));
         }
     }
 }

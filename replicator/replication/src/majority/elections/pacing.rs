@@ -4,6 +4,10 @@
 //! leaves its candidate as much time as its own disk took for the vote. During this time both of them grant no
 //! pre-votes to others, as the next election would make the votes of this one useless. After each election without a
 //! result, a replica waits longer before the next one.
+//!
+//! At a distance, the pre-votes of several replicas cross, and all would succeed and split the vote. So a replica that
+//! grants a pre-vote withdraws its own, unless it is the better candidate. It does so once for each peer and term,
+//! because that peer may never reach a majority.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,13 +16,13 @@ use tokio::time::Instant;
 
 use crate::majority::RaftTiming;
 
-/// How long a candidate waits for a vote, and the longest pause between two elections.
+/// How long a voter may take to store its vote, and the longest pause between two elections.
 pub(in super::super) const VOTE_MAX: Duration = Duration::from_secs(10);
 
 /// If another replica should become the leader, this one waits for this many election timeouts more.
 const UNFIT_FACTOR: u32 = 10;
 
-/// What openraft knows about the leader.
+/// What this replica knows about the leader.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderState {
     /// Whether this replica is the leader.
@@ -29,6 +33,17 @@ pub(super) struct LeaderState {
     pub(super) has_leader: bool,
     /// The time since this replica started, heard from the leader, or gave its vote.
     pub(super) silence: Duration,
+    /// How much silence the leader is allowed. Zero without a leader.
+    pub(super) lease: Duration,
+    /// The longest round trip to a voter other than the leader.
+    pub(super) round_trip: Duration,
+}
+
+impl LeaderState {
+    /// Whether the group has a leader that works, as far as this replica knows.
+    pub(super) fn is_led(self) -> bool {
+        self.is_leader || self.silence < self.lease
+    }
 }
 
 #[derive(Debug)]
@@ -51,6 +66,10 @@ pub(super) struct ElectionPacer {
     reachable: BTreeSet<(u64, DiskId)>,
     /// The peers that are storing a vote for this replica, with the term of the vote.
     awaited: BTreeSet<(u64, DiskId)>,
+    /// Whether this replica has asked for pre-votes, and hasn't withdrawn.
+    is_running: bool,
+    /// The peers for which this replica has withdrawn, with the terms of their pre-votes.
+    withdrawn_for: BTreeSet<(u64, DiskId)>,
 }
 
 impl ElectionPacer {
@@ -66,13 +85,11 @@ impl ElectionPacer {
             candidate: None,
             reachable: BTreeSet::new(),
             awaited: BTreeSet::new(),
+            is_running: false,
+            withdrawn_for: BTreeSet::new(),
         };
         pacer.draw_timeout();
         pacer
-    }
-
-    pub(super) const fn votes_in_vain(&self) -> u32 {
-        self.votes_in_vain
     }
 
     pub(super) const fn set_unfit(&mut self, is_unfit: bool) {
@@ -81,13 +98,29 @@ impl ElectionPacer {
 
     pub(super) fn record_vote(&mut self, candidate: DiskId, took: Duration, now: Instant) {
         self.votes_in_vain += 1;
+        self.is_running = false;
         self.last_attempt = Some(now);
         self.candidate = (candidate != self.own).then(|| (candidate, now + took.min(VOTE_MAX)));
     }
 
-    pub(super) fn record_pre_vote_answer(&mut self, term: u64, peer: DiskId) {
+    pub(super) const fn begin_pre_vote(&mut self) {
+        self.is_running = true;
+    }
+
+    /// Returns whether this replica still wants the peer's pre-vote.
+    pub(super) fn record_pre_vote_answer(&mut self, term: u64, peer: DiskId) -> bool {
         self.reachable.retain(|(of, _)| *of >= term);
         self.reachable.insert((term, peer));
+        self.is_running
+    }
+
+    /// Records that this replica grants a pre-vote to `peer`, whose log is at least as long as its own.
+    pub(super) fn grant_pre_vote(&mut self, term: u64, peer: DiskId, has_longer_log: bool, now: Instant) {
+        let comes_first = self.is_running && !has_longer_log && self.own < peer;
+        self.withdrawn_for.retain(|(of, _)| *of >= term);
+        if !comes_first && self.withdrawn_for.insert((term, peer)) {
+            (self.is_running, self.last_attempt) = (false, Some(now));
+        }
     }
 
     /// Returns whether this candidate waits for the peer's vote: if the peer has answered the pre-vote, or if the
@@ -121,8 +154,12 @@ impl ElectionPacer {
         if leader.is_leader || leader.has_leader {
             self.votes_in_vain = 0;
             self.candidate = None;
-            self.reachable.clear();
             self.awaited.clear();
+        }
+        if leader.is_led() {
+            (self.is_running, self.last_attempt) = (false, None);
+            self.reachable.clear();
+            self.withdrawn_for.clear();
         }
         if leader.is_leader {
             return Some(Duration::from_millis(self.timing.election_min_ms));
@@ -130,10 +167,9 @@ impl ElectionPacer {
         if !self.awaited.is_empty() {
             return Some(Duration::from_millis(self.timing.heartbeat_ms / 2));
         }
-        let lease = if leader.has_leader { self.election_max() } else { Duration::ZERO };
-        let lease_end = now.checked_sub(leader.silence).unwrap_or(now) + lease;
-        let candidate_end = self.candidate.map(|(_, until)| until);
-        let since = candidate_end.max(self.last_attempt).map_or(lease_end, |at| at.max(lease_end));
+        let lease_end = now.checked_sub(leader.silence).unwrap_or(now) + leader.lease;
+        let attempt_end = self.candidate.map(|(_, until)| until).max(self.last_attempt);
+        let since = attempt_end.map_or(lease_end, |at| lease_end.max(at + 2 * leader.round_trip));
         let due = since + self.pause();
         // The only voter needs no other votes. Once it has stored its own, it becomes the leader in a moment.
         let wins_at_once = leader.is_only_voter && !leader.has_leader && self.votes_in_vain == 0;
@@ -184,11 +220,18 @@ mod tests {
     }
 
     fn silent_leader(silence_ms: u64) -> LeaderState {
-        LeaderState { is_leader: false, is_only_voter: false, has_leader: true, silence: ms(silence_ms) }
+        LeaderState {
+            is_leader: false,
+            is_only_voter: false,
+            has_leader: true,
+            silence: ms(silence_ms),
+            lease: ms(300),
+            round_trip: ms(0),
+        }
     }
 
     fn no_leader(silence_ms: u64) -> LeaderState {
-        LeaderState { has_leader: false, ..silent_leader(silence_ms) }
+        LeaderState { has_leader: false, lease: ms(0), ..silent_leader(silence_ms) }
     }
 
     #[test]
@@ -225,6 +268,28 @@ mod tests {
         let wait = pacer.next_step(no_leader(2_000), now).expect("the candidate may win");
         assert!((ms(2_150)..ms(2_300)).contains(&wait), "{wait:?}");
         assert!(!pacer.prefers_another_candidate(DiskId(3), now + ms(2_000)));
+    }
+
+    #[test]
+    fn next_election_waits_for_the_answers_of_far_voters() {
+        let (mut pacer, now) = pacer();
+        let far = LeaderState { round_trip: ms(800), ..silent_leader(600) };
+        assert_eq!(pacer.next_step(far, now), None);
+        let wait = pacer.next_step(far, now).expect("the election has just begun");
+        assert!((ms(1_750)..ms(1_900)).contains(&wait), "{wait:?}");
+    }
+
+    #[test]
+    fn worse_candidate_withdraws_once_when_pre_votes_cross() {
+        let (mut pacer, now) = pacer();
+        let mut goes_on = |peer, has_longer_log| {
+            pacer.begin_pre_vote();
+            pacer.grant_pre_vote(5, peer, has_longer_log, now);
+            pacer.record_pre_vote_answer(5, peer)
+        };
+        assert!(goes_on(PEER, false) && !goes_on(DiskId(0), false), "the lower disk comes first");
+        assert!(!goes_on(PEER, true));
+        assert!(goes_on(PEER, true), "the peer has had its chance");
     }
 
     #[test]

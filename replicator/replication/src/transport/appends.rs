@@ -1,0 +1,219 @@
+//! Both ends of a stream of appends, which lasts as long as it makes progress.
+//!
+//! An append is answered when it has crossed the link and is durable. The sender can't know how long that takes. So
+//! while bytes arrive or its disk works, the receiver sends a *progress note* each second, which is a message without a
+//! value. The sender ends a stream that owes it an answer and is silent. Otherwise it could never purge those entries.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Poll, Waker, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{
+    FutureExt, Stream, StreamExt,
+    stream::{self, BoxStream},
+};
+use replicator_types::DiskId;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+
+use super::{Arrivals, Envelope, Frame, Lane, PeerChannel, PeerRequest, TransportError};
+
+/// The interval between two progress notes, and between the sender's checks.
+const PERIOD: Duration = Duration::from_secs(1);
+/// How long the receiver may send neither a due answer nor a progress note. The route's allowance is added.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// A disk that completes no flush for this long hangs, and causes no more progress notes.
+const FLUSH_MAX: Duration = Duration::from_secs(30);
+/// The first protocol version whose senders know progress notes.
+const NOTES_VERSION: u8 = 6;
+
+fn clock() -> Interval {
+    let mut clock = tokio::time::interval_at(Instant::now() + PERIOD, PERIOD);
+    clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    clock
+}
+
+/// The sender of a stream of appends, as the receiver sees it.
+#[derive(Debug)]
+pub struct AppendSender {
+    pub disk: DiskId,
+    /// The sender's protocol version.
+    pub version: u8,
+    /// The arrivals of the stream's bytes.
+    pub arrivals: Arrivals,
+}
+
+impl AppendSender {
+    /// Passes the answers on, with a None wherever a progress note is due.
+    pub(crate) fn with_progress_notes<T>(
+        self,
+        mut answers: impl Stream<Item = T> + Unpin,
+        is_flushing: impl Fn() -> bool,
+    ) -> impl Stream<Item = Option<T>> {
+        let (mut clock, mut has_answered, mut flushing) = (clock(), false, Duration::ZERO);
+        stream::poll_fn(move |context| {
+            if let Poll::Ready(answer) = answers.poll_next_unpin(context) {
+                (has_answered, flushing) = (true, Duration::ZERO);
+                return Poll::Ready(answer.map(Some));
+            }
+            loop {
+                ready!(clock.poll_tick(context));
+                flushing = if is_flushing() { flushing + PERIOD } else { Duration::ZERO };
+                let is_busy =
+                    if flushing.is_zero() { self.arrivals.silence() <= PERIOD } else { flushing <= FLUSH_MAX };
+                if !std::mem::take(&mut has_answered) && is_busy && self.version >= NOTES_VERSION {
+                    return Poll::Ready(Some(None));
+                }
+            }
+        })
+    }
+}
+
+impl PeerChannel {
+    /// Opens a stream of appends. The answers arrive in the order of `requests`, encoded for [`decode`](super::decode).
+    /// The caller must drop them after an error.
+    pub async fn append(
+        &self,
+        envelope: Envelope,
+        lane: Lane,
+        requests: impl Stream<Item = Frame> + Send + 'static,
+    ) -> Result<BoxStream<'static, Result<Bytes, TransportError>>, TransportError> {
+        let (call, (unanswered, requests)) = (Arc::new(self.call(lane)), Unanswered::count(requests.boxed()));
+        let open = async {
+            if lane == Lane::Bulk {
+                call.route().wait_until_open().await; // Each attempt would leave its entries in a dead connection.
+            }
+            call.open(PeerRequest::Append(envelope), requests).await
+        };
+        let answers = call.within(SILENCE_MAX, open).await?.map(|answer| answer.map_err(TransportError::from));
+        let watched = call.clone();
+        let outage = async move { watched.wait_for_outage().await }.boxed();
+        let check = move |silence| (silence > SILENCE_MAX + call.route().allowance()).then(|| call.give_up(silence));
+        Ok(unanswered.watch(answers, outage.fuse(), check).boxed())
+    }
+}
+
+/// Counts the appends without an answer. Dropping it drops their source, which a dead connection would keep for long.
+struct Unanswered(Arc<Mutex<Outgoing>>);
+
+struct Outgoing {
+    requests: Option<BoxStream<'static, Frame>>,
+    unanswered: u64,
+    /// The connection's task, while it waits for a request.
+    waker: Option<Waker>,
+}
+
+fn lock(outgoing: &Mutex<Outgoing>) -> MutexGuard<'_, Outgoing> {
+    outgoing.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Unanswered {
+    fn count(requests: BoxStream<'static, Frame>) -> (Self, BoxStream<'static, Frame>) {
+        let shared = Arc::new(Mutex::new(Outgoing { requests: Some(requests), unanswered: 0, waker: None }));
+        let counter = Self(shared.clone());
+        let counted = stream::poll_fn(move |context| {
+            let mut outgoing = lock(&shared);
+            let next = outgoing.requests.as_mut().map_or(Poll::Ready(None), |all| all.poll_next_unpin(context));
+            match next {
+                Poll::Ready(Some(_)) => outgoing.unanswered += 1,
+                Poll::Ready(None) => outgoing.requests = None,
+                Poll::Pending => outgoing.waker = Some(context.waker().clone()),
+            }
+            next
+        });
+        (counter, counted.boxed())
+    }
+
+    /// Passes the answers on, without progress notes. `check` gets the time for which an answer has been due in
+    /// silence, and may return an error. That time is counted in checks, so that a pause of this process ends no
+    /// stream.
+    fn watch<E>(
+        self,
+        mut answers: impl Stream<Item = Result<Bytes, E>> + Unpin,
+        mut outage: impl Future<Output = E> + Unpin,
+        check: impl Fn(Duration) -> Option<E>,
+    ) -> impl Stream<Item = Result<Bytes, E>> {
+        let (mut clock, mut silence) = (clock(), Duration::ZERO);
+        stream::poll_fn(move |context| {
+            while let Poll::Ready(answer) = answers.poll_next_unpin(context) {
+                silence = Duration::ZERO;
+                if !matches!(&answer, Some(Ok(note)) if note.len() == 1) {
+                    self.count_answer();
+                    return Poll::Ready(answer);
+                }
+            }
+            while clock.poll_tick(context).is_ready() {
+                silence = if lock(&self.0).unanswered > 0 { silence + PERIOD } else { Duration::ZERO };
+                if let Some(error) = check(silence) {
+                    return Poll::Ready(Some(Err(error)));
+                }
+            }
+            outage.poll_unpin(context).map(|error| Some(Err(error)))
+        })
+    }
+
+    fn count_answer(&self) {
+        let mut outgoing = lock(&self.0);
+        outgoing.unanswered = outgoing.unanswered.saturating_sub(1);
+    }
+}
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        let mut outgoing = lock(&self.0);
+        outgoing.requests = None;
+        if let Some(waker) = outgoing.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::pending, pin::pin};
+
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    /// Sends one append, which arrives for `crossing` seconds and is then flushed for `flush` seconds. Returns the
+    /// second in which it is answered, or in which the sender gives up.
+    async fn append(version: u8, crossing: u64, flush: u64) -> Result<u64, u64> {
+        let (began, arrivals) = (Instant::now(), Arrivals::default());
+        let sender = AppendSender { disk: DiskId(1), version, arrivals: arrivals.clone() };
+        let answer = pin!(stream::once(async {
+            for _ in 0..10 * crossing {
+                sleep(PERIOD / 10).await;
+                arrivals.record(Instant::now());
+            }
+            sleep(Duration::from_secs(flush)).await;
+        }));
+        let answers = sender.with_progress_notes(answer, || began.elapsed().as_secs() >= crossing);
+        let answers = answers.map(|answer| Ok(Bytes::from(if answer.is_some() { "answer" } else { "n" })));
+        let (unanswered, requests) = Unanswered::count(stream::iter([Frame::new(())]).boxed());
+        assert_eq!(requests.count().await, 1);
+        let mut answers = unanswered.watch(answers, pending(), |silence| (silence > SILENCE_MAX).then_some(()));
+        let answer = answers.next().await.unwrap();
+        answer.map(|_| began.elapsed().as_secs()).map_err(|()| began.elapsed().as_secs())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stream_lasts_while_bytes_arrive_or_the_disk_works() {
+        assert_eq!(append(NOTES_VERSION, 300, 0).await, Ok(300));
+        assert_eq!(append(NOTES_VERSION, 0, 20).await, Ok(20));
+        assert_eq!(append(NOTES_VERSION, 100, 20).await, Ok(120));
+        assert!(matches!(append(NOTES_VERSION, 0, 999).await, Err(30..40)), "the disk hangs");
+        assert_eq!(append(NOTES_VERSION - 1, 0, 20).await, Err(5), "an older sender can't read notes");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_stream_stays_open_and_its_end_drops_the_requests() {
+        let (unanswered, mut requests) = Unanswered::count(stream::pending().boxed());
+        let mut answers = unanswered.watch(stream::pending(), pending(), |silence| (!silence.is_zero()).then_some(()));
+        assert!(timeout(100 * PERIOD, answers.next()).await.is_err());
+        drop(answers);
+        assert!(requests.next().await.is_none());
+    }
+}
