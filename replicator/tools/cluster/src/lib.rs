@@ -10,6 +10,7 @@ mod links;
 pub mod load;
 mod node;
 mod ports;
+pub mod progress;
 mod proxy;
 mod wait;
 
