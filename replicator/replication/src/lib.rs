@@ -190,6 +190,8 @@ pub struct ChainView {
     /// The change of the chain that this node's coordinator is making, or the reason why the chain can't be changed.
     /// Empty if there is neither.
     pub detail: String,
+    /// What makes a working chain slow, such as a far member that every write waits for. Only the coordinator knows it.
+    pub advice: Vec<String>,
     /// Disk of the node that coordinates changes of the chain.
     pub coordinator: Option<DiskId>,
     /// Why the chain takes no writes now, as far as this node knows. None if it takes them.

@@ -125,6 +125,7 @@ impl Driver {
             link: status.and_then(|status| status.link),
             tick: self.parts.tick,
             detail,
+            advice: Vec::new(),
             write_refusal,
             // The group remembers its last leader long after that has died.
             coordinator: self.leader.filter(|_| self.cut_off_ticks <= CUT_OFF_TICKS),
