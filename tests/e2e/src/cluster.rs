@@ -3,13 +3,13 @@
 use std::{
     ops::{Deref, DerefMut},
     path::Path,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
 use forgetful::Disk;
 use replicator_client::{
-    Client,
+    Client, ErrorReason,
     proto::{Consistency, QueryRequest, StatusResponse, replicator_service_client::ReplicatorServiceClient},
 };
 use replicator_cluster::{PATIENCE, wait_until};
@@ -17,7 +17,7 @@ use replicator_types::FEATURE_LEVEL;
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use crate::{BACKOFF, CommandOutput, Links, is_transient, programs, reason, run};
+use crate::{CommandOutput, Links, programs, reason, run};
 
 /// The node processes, with helpers for tests.
 #[derive(Debug)]
@@ -156,32 +156,13 @@ impl Cluster {
 
     /// [`Cluster::verify`] when only this number of replicas runs.
     pub async fn verify_some(&self, replicas: usize) -> Result<Value> {
-        let logs: Vec<usize> = self.iter().map(|node| node.log_bytes()).collect();
-        let (began, mut is_repeated) = (Instant::now(), false);
-        loop {
-            let ran = self.replicator(&["status", "--verify", "-o", "json"]).await?;
-            let told = ran.json()?;
-            for node in told["nodes"].as_array().context("no nodes")? {
-                ensure!(node["state"] != "quarantined", "a replica is quarantined: {node}");
-            }
-            if is_repeated {
-                for (node, since) in self.iter().zip(&logs).filter(|(node, _)| node.pid().is_some()) {
-                    let log = node.log_since(*since)?;
-                    ensure!(!log.contains("this node answers again"), "{} was quarantined: {log}", node.name);
-                }
-            }
-            // Only a comparison that a slow replica or an election has prevented is repeated.
-            let verified = &told["verified"];
-            let is_incomplete = ran.code == Some(1) || (ran.code == Some(0) && verified["replicas"] != replicas);
-            if !is_incomplete || began.elapsed() > PATIENCE {
-                ran.exits(0)?;
-                ensure!(verified["result"] == "equal", "not all are equal: {verified}");
-                ensure!(verified["replicas"] == replicas, "{replicas} should answer: {verified}");
-                return Ok(verified.clone());
-            }
-            is_repeated = true;
-            tokio::time::sleep(BACKOFF).await;
+        let told = self.replicator(&["status", "--verify", "-o", "json"]).await?.exits(0)?.json()?;
+        for node in told["nodes"].as_array().context("no nodes")? {
+            ensure!(node["state"] != "quarantined", "a replica is quarantined: {node}");
         }
+        let verified = &told["verified"];
+        ensure!(verified["result"] == "equal" && verified["replicas"] == replicas, "not all are equal: {verified}");
+        Ok(verified.clone())
     }
 
     /// Reads a counter of the counter module at one node, linearizably.
@@ -191,7 +172,7 @@ impl Cluster {
         // The Rust client would move to another node while this one starts or catches up.
         let answer = wait_until(&format!("{} answers a read", self[index].name), async || {
             match self.node(index).await?.query(query.clone()).await {
-                Err(status) if reason(&status).is_none_or(is_transient) => {
+                Err(status) if reason(&status).is_none_or(|reason| reason == ErrorReason::NotReady) => {
                     bail!("{status:?}")
                 }
                 answer => Ok(answer),

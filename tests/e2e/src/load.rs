@@ -13,8 +13,6 @@ use crate::{Cluster, wait_until};
 
 /// Pause between two requests of one load, so that the logs stay short.
 const PACE: Duration = Duration::from_millis(1);
-/// The same pause in a pipeline that must leave time for other writers.
-const SLOW_PACE: Duration = Duration::from_millis(20);
 /// Requests of a pipeline in flight.
 const WINDOW: usize = 32;
 
@@ -66,18 +64,9 @@ impl Load {
 
     /// Starts `loads` pipelined writers, and one that sends single calls.
     pub async fn several(cluster: &Cluster, loads: usize) -> Result<Vec<Self>> {
-        Self::several_at(cluster, loads, PACE).await
-    }
-
-    /// Like [`Load::several`], for tests that need no long log. These pipelines don't saturate unoptimised nodes.
-    pub async fn light(cluster: &Cluster, loads: usize) -> Result<Vec<Self>> {
-        Self::several_at(cluster, loads, SLOW_PACE).await
-    }
-
-    async fn several_at(cluster: &Cluster, loads: usize, pace: Duration) -> Result<Vec<Self>> {
         let mut all = vec![Self::start(cluster, "unary", 1).await?];
         for number in 0..loads {
-            all.push(Self::start_at(cluster, &format!("pipelined{number}"), WINDOW, 0, pace)?);
+            all.push(Self::start(cluster, &format!("pipelined{number}"), WINDOW).await?);
         }
         Ok(all)
     }

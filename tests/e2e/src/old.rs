@@ -8,7 +8,7 @@ use replicator_client::{
 };
 use tonic::Status;
 
-use crate::{Cluster, PatientNode, Requests as _, reason, request};
+use crate::{Cluster, Requests as _, reason, request};
 
 /// A session, a log index and a position among the events.
 #[derive(Debug, Clone)]
@@ -24,7 +24,7 @@ pub struct OldHistory {
 impl OldHistory {
     /// Opens a session at a node, and executes a request of the counter module in it.
     pub async fn take(cluster: &Cluster, index: usize) -> Result<Self> {
-        let mut node = PatientNode::connect(cluster, index).await?;
+        let mut node = cluster.node(index).await?;
         let session = node.session(0).await?;
         let executed = node.execute(request(&session, 1, "add old 1")).await?.into_inner();
         Ok(Self { session, lineage: cluster.status(index).await?.lineage, index: executed.log_index })
@@ -32,7 +32,7 @@ impl OldHistory {
 
     /// Checks that the node refuses all of this data.
     pub async fn is_refused(&self, cluster: &Cluster, index: usize) -> Result<()> {
-        let mut node = PatientNode::connect(cluster, index).await?;
+        let mut node = cluster.node(index).await?;
         let session_id = self.session.clone();
         let query = QueryRequest { request: "get x".into(), ..QueryRequest::default() };
         let after = Some(Cursor { lineage: self.lineage, log_index: self.index, ordinal: 0 });

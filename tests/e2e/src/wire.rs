@@ -10,6 +10,9 @@ use replicator_client::{
 use tonic::{Request, Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
+/// A gRPC client of one node, which repeats no call.
+pub type RawNode = ReplicatorServiceClient<Channel>;
+
 /// A request with a deadline, sent as `grpc-timeout`.
 pub fn within<T>(limit: Duration, message: T) -> Request<T> {
     let mut request = Request::new(message);

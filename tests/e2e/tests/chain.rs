@@ -12,8 +12,8 @@ use replicator_client::{
     proto::{Chain, Consistency, NodeState, QueryRequest},
 };
 use replicator_tests::{
-    Cluster, Load, PATIENCE, PatientNode, Proxy, Requests as _, advance, module, reason, replicator, request, run,
-    scenario, settle, until_reached, wait_until, within,
+    Cluster, Load, PATIENCE, Proxy, Requests as _, advance, module, reason, replicator, request, run, scenario, settle,
+    until_reached, wait_until, within,
 };
 use tonic::Code;
 
@@ -61,9 +61,8 @@ fn query(request: impl Into<bytes::Bytes>) -> QueryRequest {
 fn chain_starts_at_the_lowest_port_and_status_shows_it() {
     scenario(async |s| {
         // A node that stands still ends the first epoch, and only a new cluster has that again.
-        let settings = "[timing]\nheartbeat_ms = 200\n";
         let (names, told) = until_reached("a chain stays in its first epoch", async || {
-            let cluster = s.cluster_by("chain", settings, &module("counter"), &[]).await?;
+            let cluster = s.cluster_by("chain", "", &module("counter"), &[]).await?;
             let names = wait_for_all_members(&cluster, 3).await?;
             let told = cluster.replicator(&["status"]).await?;
             if chain(&cluster).await?.0 == 1 {
@@ -84,7 +83,7 @@ fn killing_each_chain_member_in_turn_loses_and_duplicates_no_write() {
     scenario(async |s| {
         for order in s.one_of(ORDERS) {
             let mut cluster = s.chain(3, 2, order, &module("counter")).await?;
-            let loads = Load::light(&cluster, 2).await?;
+            let loads = Load::several(&cluster, 2).await?;
             for place in 0..3 {
                 advance(&loads, 50).await?;
                 let names = wait_for_all_members(&cluster, 3).await?;
@@ -186,7 +185,7 @@ fn witness_forwards_init_to_a_replica_and_keeps_its_role() {
 fn chain_without_witnesses_stops_writes_after_two_of_three_fail() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 0, "backups-first", &module("counter")).await?;
-        let mut node = PatientNode::connect(&cluster, 2).await?;
+        let mut node = cluster.node(2).await?;
         let session = node.session(0).await?;
         node.execute(request(&session, 1, "add x 1")).await?;
         let tail = index_of(&cluster, &wait_for_all_members(&cluster, 3).await?[2])?;
@@ -288,7 +287,7 @@ fn primary_transfer_under_load_fails_no_request() {
 fn member_removal_under_load_fails_no_request_and_is_permanent() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
-        let loads = Load::light(&cluster, 1).await?;
+        let loads = Load::several(&cluster, 1).await?;
         advance(&loads, 50).await?;
         // Removes the primary. The others must continue at once.
         let (epoch, before) = until_reached("n1 leads a chain of three", async || {
@@ -368,7 +367,7 @@ fn every_chain_replica_answers_votes_and_all_kinds_of_reads() {
         ensure!(told.stderr.contains("AGREED 3/3"), "{told:?}");
         let written = cluster.client()?.open_session(None).await?.execute("add x 1").await?;
         for index in cluster.replicas() {
-            let mut node = PatientNode::connect(&cluster, index).await?;
+            let mut node = cluster.node(index).await?;
             for consistency in [Consistency::Linearizable, Consistency::Session] {
                 let read = QueryRequest {
                     consistency: consistency.into(),
@@ -380,7 +379,7 @@ fn every_chain_replica_answers_votes_and_all_kinds_of_reads() {
             }
             wait_until("the replica has applied it", async || {
                 let local = QueryRequest { consistency: Consistency::Local.into(), ..query("get x") };
-                let answer = node.raw.query(local).await?.into_inner();
+                let answer = node.query(local).await?.into_inner();
                 ensure!(answer.response == "2", "{answer:?}");
                 Ok(())
             })
@@ -421,8 +420,7 @@ fn witness_reports_its_role_and_redirects_clients() {
 fn member_behind_slow_link_stays_while_a_large_entry_arrives() {
     scenario(async |s| {
         s.turn()?;
-        // A busy machine delays heartbeats too.
-        let settings = "mode = \"chain\"\n[timing]\nheartbeat_ms = 200\n";
+        let settings = "mode = \"chain\"\n";
         let mut cluster = s.prepare_with(3, 0, settings).await?;
         let listens = cluster[2].peer_address.clone();
         let link = Proxy::start(&listens).await?;

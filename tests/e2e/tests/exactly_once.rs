@@ -12,7 +12,7 @@ use replicator_client::{
         execute_result::Result as Executed, replicator_service_client::ReplicatorServiceClient,
     },
 };
-use replicator_tests::{Cluster, PatientNode, Requests as _, module, reason, request, scenario, wait_until, within};
+use replicator_tests::{Cluster, Requests as _, module, reason, request, scenario, wait_until, within};
 use tonic::{Code, transport::Channel};
 
 type Node = ReplicatorServiceClient<Channel>;
@@ -125,7 +125,7 @@ fn request_retried_at_another_node_after_a_crash_is_executed_once() {
         ] {
             let (mut untested, mut misses) = (METHODS.to_vec(), 0);
             while let Some(sent_through) = untested.pop() {
-                let session = PatientNode::connect(&cluster, 0).await?.session(0).await?;
+                let session = cluster.node(0).await?.session(0).await?;
                 let message = request(&session, 1, "add x 1");
                 let (primary, was_logged) =
                     kill_client_after_proposal(&mut cluster, sent_through, message.clone()).await?;
@@ -168,7 +168,7 @@ fn sequence_errors_are_equal_at_every_node_and_have_no_effect() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
         let mut node = cluster.node(0).await?;
-        let session = PatientNode::connect(&cluster, 0).await?.session(0).await?;
+        let session = cluster.node(0).await?.session(0).await?;
         for sequence in 1..=4 {
             ExecuteMethod::ExecuteStream.execute(&mut node, request(&session, sequence, "add x 1")).await?;
         }
@@ -210,7 +210,7 @@ fn retry_after_session_expiry_is_never_executed() {
         let mut node = cluster.node(0).await?;
         // On a busy machine, a session may expire before its first request.
         let session = wait_until("a request is executed", async || {
-            let session = PatientNode::connect(&cluster, 0).await?.session(0).await?;
+            let session = cluster.node(0).await?.session(0).await?;
             node.execute(request(&session, 1, "add x 1")).await?;
             Ok(session)
         })
@@ -259,7 +259,7 @@ fn concurrent_copies_of_a_request_through_all_interfaces_execute_once() {
     scenario(async |s| {
         const REQUESTS: u64 = 100;
         let cluster = s.cluster(3, &module("counter")).await?;
-        let session = PatientNode::connect(&cluster, 0).await?.session(0).await?;
+        let session = cluster.node(0).await?.session(0).await?;
         let mut nodes = Vec::new();
         for index in 0..3 {
             nodes.push((index, cluster.node(index).await?));

@@ -6,7 +6,7 @@ use std::{fs, time::Duration};
 use anyhow::ensure;
 use replicator_client::proto::{Consistency, ExecuteResponse, QueryRequest};
 use replicator_tests::{
-    Load, PatientNode, Requests as _, advance, module, request, scenario, settle, until_reached, wait_until, within,
+    Load, Requests as _, advance, module, request, scenario, settle, until_reached, wait_until, within,
 };
 use tonic::Code;
 
@@ -18,7 +18,7 @@ fn query(request: impl Into<bytes::Bytes>, consistency: Consistency) -> QueryReq
 fn killing_the_primary_under_load_loses_and_duplicates_no_write() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
-        let loads = Load::light(&cluster, 2).await?;
+        let loads = Load::several(&cluster, 2).await?;
         for _ in 0..2 {
             advance(&loads, 100).await?;
             let primary = cluster.wait_primary().await?;
@@ -168,7 +168,7 @@ fn rolling_restart_under_load_fails_no_request() {
 fn primary_transfer_under_load_fails_no_request() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
-        let loads = Load::light(&cluster, 2).await?;
+        let loads = Load::several(&cluster, 2).await?;
         for _ in 0..3 {
             advance(&loads, 50).await?;
             let next = (cluster.wait_primary().await? + 1) % 3;
@@ -214,7 +214,7 @@ fn slow_disks_only_delay_the_next_primary() {
         others.iter().try_for_each(|index| fs::write(&delays[*index], "200"))?;
         cluster.kill(&[primary])?;
         let next = cluster.wait_primary_among(&others).await?;
-        let mut node = PatientNode::connect(&cluster, next).await?;
+        let mut node = cluster.node(next).await?;
         let session = node.session(0).await?;
         node.execute(request(&session, 1, "add x 1")).await?;
         for index in others {

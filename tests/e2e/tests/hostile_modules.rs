@@ -10,8 +10,8 @@ use replicator_client::{
     proto::{Consistency, NodeState, QueryRequest},
 };
 use replicator_tests::{
-    Cluster, PatientNode, Requests as _, Scenario, metadata, module, reason, request, scenario, until_reached,
-    wait_until, within, without_userfaultfd,
+    Cluster, RawNode, Requests as _, Scenario, metadata, module, reason, request, scenario, until_reached, wait_until,
+    within, without_userfaultfd,
 };
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -42,7 +42,7 @@ struct TrapReport {
 async fn trapped_everywhere(cluster: &Cluster, session: &Bytes, sequence: u64, evil: &[u8]) -> Result<TrapReport> {
     let mut told: Option<TrapReport> = None;
     for index in 0..cluster.len() {
-        let mut node = PatientNode::connect(cluster, index).await?;
+        let mut node = cluster.node(index).await?;
         let answer = node.execute(request(session, sequence, evil.to_vec())).await;
         let status = answer.err().with_context(|| format!("{evil:?} did not trap"))?;
         ensure!((status.code(), reason(&status)) == (Code::Aborted, Some(Reason::ModuleTrapped)), "{status:?}");
@@ -77,9 +77,9 @@ const EVIL: [(&[u8], &str); 9] = [
 fn traps_are_equal_at_every_node_and_the_next_request_works() {
     scenario(async |s| {
         let mut cluster = hostile_cluster(s).await?;
-        let mut node = PatientNode::connect(&cluster, 0).await?;
+        let mut node = cluster.node(0).await?;
         let session = node.session(0).await?;
-        let count = async |node: &mut PatientNode, sequence: u64| {
+        let count = async |node: &mut RawNode, sequence: u64| {
             let answer = node.execute(request(&session, sequence, "c")).await?.into_inner().response;
             anyhow::Ok(u64::from_le_bytes(answer[..].try_into()?))
         };
@@ -128,7 +128,7 @@ async fn call_counts(cluster: &Cluster) -> Result<Vec<Bytes>> {
     let mut counts = Vec::new();
     for index in 0..cluster.len() {
         let query = QueryRequest { request: "c".into(), ..QueryRequest::default() };
-        counts.push(PatientNode::connect(cluster, index).await?.query(query).await?.into_inner().response);
+        counts.push(cluster.node(index).await?.query(query).await?.into_inner().response);
     }
     Ok(counts)
 }
@@ -137,7 +137,7 @@ async fn call_counts(cluster: &Cluster) -> Result<Vec<Bytes>> {
 fn replaying_a_trap_gives_the_same_digest() {
     scenario(async |s| {
         let mut cluster = hostile_cluster(s).await?;
-        let mut node = PatientNode::connect(&cluster, 0).await?;
+        let mut node = cluster.node(0).await?;
         let session = node.session(0).await?;
         for (sequence, (evil, _)) in (1..).zip(EVIL) {
             trapped_everywhere(&cluster, &session, sequence, evil).await?;
@@ -163,7 +163,7 @@ fn node_in_a_container_stays_equal_to_the_others() {
         let mut cluster = hostile_cluster(s).await?;
         let primary = cluster.wait_primary().await?;
         let contained = cluster.others(primary)[0];
-        let mut node = PatientNode::connect(&cluster, primary).await?;
+        let mut node = cluster.node(primary).await?;
         let (session, mut sequence) = (node.session(0).await?, 0);
         // The restricted node restarts twice: first from its log, then from an image that it took while restricted.
         for _ in 0..2 {
@@ -193,7 +193,7 @@ fn node_in_a_container_stays_equal_to_the_others() {
 fn query_that_traps_or_writes_has_no_effect() {
     scenario(async |s| {
         let cluster = hostile_cluster(s).await?;
-        let expect_trap = async |node: &mut PatientNode, evil: &'static str| {
+        let expect_trap = async |node: &mut RawNode, evil: &'static str| {
             let query = QueryRequest { request: evil.into(), ..QueryRequest::default() };
             let status = node.query(query).await.expect_err("it was answered");
             ensure!((status.code(), reason(&status)) == (Code::Aborted, Some(Reason::ModuleTrapped)), "{status:?}");
@@ -202,22 +202,20 @@ fn query_that_traps_or_writes_has_no_effect() {
         // A long query may log the time first. So its replica is compared with the others, which haven't run it.
         let calls = call_counts(&cluster).await?;
         for index in 0..3 {
-            expect_trap(&mut PatientNode::connect(&cluster, index).await?, "l").await?;
+            expect_trap(&mut cluster.node(index).await?, "l").await?;
             cluster.verify().await?;
         }
         ensure!(call_counts(&cluster).await? == calls, "a query has led to a call of the module");
         until_reached("the log doesn't grow during the queries", async || {
             let before = cluster.verify().await?;
             for index in 0..3 {
-                let mut node = PatientNode::connect(&cluster, index).await?;
+                let mut node = cluster.node(index).await?;
                 for evil in ["u", "p"] {
                     expect_trap(&mut node, evil).await?;
                 }
                 for writes in ["g", "z"] {
                     let consistency = Consistency::Local.into();
-                    node.raw
-                        .query(QueryRequest { request: writes.into(), consistency, ..QueryRequest::default() })
-                        .await?;
+                    node.query(QueryRequest { request: writes.into(), consistency, ..QueryRequest::default() }).await?;
                 }
             }
             let after = cluster.verify().await?;

@@ -229,7 +229,7 @@ fn image_transfer_resumes_after_a_kill() {
 fn images_are_created_by_command_and_listed_offline() {
     scenario(async |s| {
         let mut cluster = cluster(s, "majority", "").await?;
-        let loads = Load::light(&cluster, 1).await?;
+        let loads = Load::several(&cluster, 1).await?;
         advance(&loads, 50).await?;
         // The reads wait until n2 has applied the new entries, so that its two images differ.
         cluster.counter_at(1, "x").await?;

@@ -10,7 +10,7 @@ use replicator_client::{
     proto::{self, Divergence, ExecuteResponse, NodeState, QueryRequest, StatusResponse, SubscribeRequest},
 };
 use replicator_tests::{
-    Cluster, Load, MODES, PatientNode, Requests as _, Scenario, advance, module, reason, request, scenario, settle,
+    Cluster, Load, MODES, RawNode, Requests as _, Scenario, advance, module, reason, request, scenario, settle,
     wait_until, wrong_replicator,
 };
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
@@ -34,14 +34,14 @@ async fn cluster(s: &Scenario, mode: &str, settings: &str, wrong: usize, times: 
 
 /// A session at one node. The Rust client would move to the faulty replica if an answer is late.
 struct PinnedSession {
-    node: PatientNode,
+    node: RawNode,
     id: Bytes,
     sequence: u64,
 }
 
 impl PinnedSession {
     async fn open(cluster: &Cluster, at: usize) -> Result<Self> {
-        let mut node = PatientNode::connect(cluster, at).await?;
+        let mut node = cluster.node(at).await?;
         let id = node.session(3_600_000).await?;
         Ok(Self { node, id, sequence: 0 })
     }

@@ -14,10 +14,7 @@ use replicator_client::{
     },
 };
 use replicator_proto::chat::v1 as chat;
-use replicator_tests::{
-    BACKOFF, Load, PatientNode, REPEAT_MAX, Requests as _, is_transient, module, reason, repeat, request, scenario,
-    until_reached, wait_until, within,
-};
+use replicator_tests::{Load, Requests as _, module, reason, request, scenario, until_reached, wait_until, within};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
@@ -34,7 +31,7 @@ fn linearizable_read_sees_a_write_just_acknowledged_elsewhere() {
         let cluster = s.cluster(3, &module("counter")).await?;
         let mut nodes = Vec::new();
         for index in 0..3 {
-            nodes.push(PatientNode::connect(&cluster, index).await?);
+            nodes.push(cluster.node(index).await?);
         }
         let session = nodes[0].session(0).await?;
         for sequence in 1..=150 {
@@ -71,7 +68,7 @@ fn live_query_never_goes_back_in_time_when_its_watcher_moves() {
         let cluster = s.cluster(3, &module("counter")).await?;
         let mut nodes = Vec::new();
         for index in 0..3 {
-            nodes.push(PatientNode::connect(&cluster, index).await?);
+            nodes.push(cluster.node(index).await?);
         }
         let session = nodes[0].session(0).await?;
         let get = |known_tag: Vec<u8>| {
@@ -138,7 +135,7 @@ fn session_read_waits_for_its_index_and_local_read_does_not() {
         let mut cluster = s.cluster(3, &module("counter")).await?;
         let primary = cluster.wait_primary().await?;
         let lag = cluster.others(primary)[0];
-        let mut writer = PatientNode::connect(&cluster, primary).await?;
+        let mut writer = cluster.node(primary).await?;
         let mut reader = cluster.node(lag).await?;
         let session = writer.session(0).await?;
         let at_least = |log_index: u64| QueryRequest {
@@ -183,7 +180,7 @@ fn session_read_waits_for_its_index_and_local_read_does_not() {
 fn queries_of_one_stream_are_answered_independently() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
-        let mut writer = PatientNode::connect(&cluster, 0).await?;
+        let mut writer = cluster.node(0).await?;
         let session = writer.session(0).await?;
         // A session id of this history that was never used.
         let unknown = [&session[..15], &[!session[15]]].concat();
@@ -191,9 +188,9 @@ fn queries_of_one_stream_are_answered_independently() {
         const WAITING: u64 = 100;
         let numbered = |number, query| NumberedQuery { number, query: Some(query) };
         for reader in 0..3 {
-            let mut node = PatientNode::connect(&cluster, reader).await?;
+            let mut node = cluster.node(reader).await?;
             let (queries, outgoing) = tokio::sync::mpsc::channel(16);
-            let mut answers = node.raw.query_stream(ReceiverStream::new(outgoing)).await?.into_inner();
+            let mut answers = node.query_stream(ReceiverStream::new(outgoing)).await?.into_inner();
             for round in 1..=20 {
                 let sequence = reader as u64 * 20 + round;
                 let written = writer.execute(request(&session, sequence, "add x 1")).await?.into_inner();
@@ -213,25 +210,14 @@ fn queries_of_one_stream_are_answered_independently() {
                     numbered(7, QueryRequest { session_id: unknown.clone().into(), ..linearizable("get x") }),
                     numbered(8, QueryRequest { session_id: vec![1; 16].into(), ..linearizable("get x") }),
                 ];
-                queries.send(QueryStreamRequest { queries: group.clone() }).await?;
+                queries.send(QueryStreamRequest { queries: group }).await?;
                 let mut found = BTreeMap::new();
-                let began = std::time::Instant::now();
                 while found.len() < 7 {
                     let message = tokio::time::timeout(5 * SECOND, answers.message()).await?;
                     for result in message?.context("the answers ended")?.results {
-                        if let Some(query_result::Result::Error(error)) = &result.result
-                            && is_transient(error.reason())
-                        {
-                            ensure!(
-                                ![3, 5, WAITING + round].contains(&result.number),
-                                "it needs no primary: {result:?}"
-                            );
-                            // The waiting query of an earlier round isn't in the group. It has reached its deadline.
-                            if let Some(query) = group.iter().find(|query| query.number == result.number) {
-                                ensure!(began.elapsed() < REPEAT_MAX, "it is still refused: {result:?}");
-                                tokio::time::sleep(BACKOFF).await;
-                                queries.send(QueryStreamRequest { queries: vec![query.clone()] }).await?;
-                            }
+                        // The waiting query of an earlier round may have reached its deadline.
+                        if (WAITING..WAITING + round).contains(&result.number) {
+                            ensure!(matches!(result.result, Some(query_result::Result::Error(_))), "{result:?}");
                             continue;
                         }
                         let before = found.insert(result.number, result.result.context("an empty result")?);
@@ -263,7 +249,7 @@ fn queries_of_one_stream_are_answered_independently() {
 fn concurrent_queries_are_answered_independently() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("echo")).await?;
-        let session = PatientNode::connect(&cluster, 0).await?.session(0).await?;
+        let session = cluster.node(0).await?.session(0).await?;
         let unknown = [&session[..15], &[!session[15]]].concat();
         for reader in 0..3 {
             let node = cluster.node(reader).await?;
@@ -272,11 +258,9 @@ fn concurrent_queries_are_answered_independently() {
             for number in 0..600_u32 {
                 let session_id = if number % 7 == 0 { unknown.clone().into() } else { session.clone() };
                 let text = format!("{reader} {number}");
-                let query = QueryRequest { session_id, ..linearizable(&text) };
-                let answer = repeat(node.clone(), query, move |mut node, query| async move {
-                    node.query(within((5 + number % 9) * SECOND, query)).await
-                });
-                asked.spawn(async move { (number, text, answer.await) });
+                let query = within((5 + number % 9) * SECOND, QueryRequest { session_id, ..linearizable(&text) });
+                let mut node = node.clone();
+                asked.spawn(async move { (number, text, node.query(query).await) });
             }
             while let Some(answered) = asked.join_next().await {
                 let (number, text, answer) = answered?;
@@ -297,7 +281,7 @@ fn index_cursor_or_session_of_another_lineage_is_refused() {
         let cluster = s.cluster(3, &module("counter")).await?;
         let lineage = cluster.status(0).await?.lineage;
         for index in 0..3 {
-            let mut node = PatientNode::connect(&cluster, index).await?;
+            let mut node = cluster.node(index).await?;
             for consistency in [Consistency::Linearizable, Consistency::Session, Consistency::Local] {
                 let good = QueryRequest { consistency: consistency.into(), lineage, ..linearizable("get x") };
                 node.query(good.clone()).await?;
@@ -330,12 +314,12 @@ fn every_replica_sends_the_same_events_in_order_and_progress() {
         let cluster = s.cluster(3, &module("counter")).await?;
         let mut streams = Vec::new();
         for index in 0..3 {
-            let mut events = PatientNode::connect(&cluster, index).await?.subscribe(counters(None)).await?.into_inner();
+            let mut events = cluster.node(index).await?.subscribe(counters(None)).await?.into_inner();
             let first = next(&mut events).await?;
             ensure!(matches!(first, Item::Progress(_)), "the first message is {first:?}");
             streams.push(events);
         }
-        let mut writer = PatientNode::connect(&cluster, 1).await?;
+        let mut writer = cluster.node(1).await?;
         let session = writer.session(0).await?;
         let mut written = Vec::new();
         for sequence in 1..=100 {
@@ -369,8 +353,7 @@ fn every_replica_sends_the_same_events_in_order_and_progress() {
         for index in 0..3 {
             let lineage = cluster.status(index).await?.lineage;
             let after = WireCursor { lineage, log_index: written[49], ordinal: 0 };
-            let mut events =
-                PatientNode::connect(&cluster, index).await?.subscribe(counters(Some(after))).await?.into_inner();
+            let mut events = cluster.node(index).await?.subscribe(counters(Some(after))).await?.into_inner();
             ensure!(matches!(next(&mut events).await?, Item::Progress(at) if at == after), "no progress first");
             for log_index in &written[50..] {
                 let item = next(&mut events).await?;
@@ -429,7 +412,7 @@ fn subscription_survives_killed_nodes_without_gaps_or_duplicates() {
 fn cursor_before_the_retained_events_is_expired_at_every_node() {
     scenario(async |s| {
         let cluster = s.cluster_with(3, &module("counter"), &["--retained-push-bytes", "1000"]).await?;
-        let mut writer = PatientNode::connect(&cluster, 0).await?;
+        let mut writer = cluster.node(0).await?;
         let session = writer.session(0).await?;
         let mut written = Vec::new();
         for sequence in 1..=50 {
@@ -437,7 +420,7 @@ fn cursor_before_the_retained_events_is_expired_at_every_node() {
         }
         let lineage = cluster.status(0).await?.lineage;
         for index in 0..3 {
-            let mut node = PatientNode::connect(&cluster, index).await?;
+            let mut node = cluster.node(index).await?;
             wait_until("the replica has applied them", async || {
                 ensure!(cluster.status(index).await?.applied_log_index >= written[49], "it is behind");
                 Ok(())
@@ -469,14 +452,14 @@ fn cursor_before_the_retained_events_is_expired_at_every_node() {
 fn subscription_needs_a_known_session_or_topic() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
-        let mut node = PatientNode::connect(&cluster, 0).await?;
+        let mut node = cluster.node(0).await?;
         let session = node.session(0).await?;
         let status = node.subscribe(SubscribeRequest::default()).await.expect_err("nothing was subscribed to");
         ensure!(reason(&status) == Some(Reason::InvalidRequest), "{status:?}");
         let mut unknown = session.to_vec();
         unknown[15] ^= 1;
         for index in 0..3 {
-            let mut node = PatientNode::connect(&cluster, index).await?;
+            let mut node = cluster.node(index).await?;
             let of =
                 |session_id: Vec<u8>| SubscribeRequest { session_id: session_id.into(), ..SubscribeRequest::default() };
             let status = node.subscribe(of(unknown.clone())).await.expect_err("an unknown session was subscribed to");

@@ -9,7 +9,7 @@ use replicator_client::{
     Error, ErrorReason as Reason,
     proto::{Cursor, SubscribeRequest, SubscribeResponse, subscribe_response::Item},
 };
-use replicator_tests::{Cluster, Load, MODES, PatientNode, Scenario, module, reason, scenario, wait_until};
+use replicator_tests::{Cluster, Load, MODES, Scenario, module, reason, scenario, wait_until};
 use tonic::{Code, Status, Streaming};
 
 /// Three replicas that take an image after some hundred requests, with additional image settings.
@@ -20,12 +20,9 @@ async fn cluster(s: &Scenario, mode: &str, images: &str, flags: &[&str]) -> Resu
 
 type Events = Streaming<SubscribeResponse>;
 
-fn counters(after: Option<Cursor>) -> SubscribeRequest {
-    SubscribeRequest { topics: vec!["counters".into()], after, ..SubscribeRequest::default() }
-}
-
 async fn subscribe(cluster: &Cluster, replica: usize, after: Option<Cursor>) -> Result<Result<Events, Status>> {
-    Ok(PatientNode::connect(cluster, replica).await?.subscribe(counters(after)).await.map(tonic::Response::into_inner))
+    let request = SubscribeRequest { topics: vec!["counters".into()], after, ..SubscribeRequest::default() };
+    Ok(cluster.node(replica).await?.subscribe(request).await.map(tonic::Response::into_inner))
 }
 
 /// The next event: its cursor, and the number in it.
@@ -173,7 +170,7 @@ fn new_subscriber_at_a_lagging_node_gets_no_earlier_events() {
             cluster.wait_answers(2).await?;
             let (acknowledged, mut events) = wait_until("the node takes a subscription", async || {
                 let acknowledged = writes.acknowledged() as usize;
-                Ok((acknowledged, cluster.node(2).await?.subscribe(counters(None)).await?.into_inner()))
+                Ok((acknowledged, subscribe(&cluster, 2, None).await??))
             })
             .await?;
             let first = next_push(&mut events).await?.1;

@@ -8,9 +8,7 @@ mod timers;
 use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{
-    Cluster, CommandOutput, module, repeat_http, replicator, run, scenario, source, until_reached, wait_until,
-};
+use replicator_tests::{Cluster, CommandOutput, module, replicator, run, scenario, source, until_reached, wait_until};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -25,17 +23,6 @@ async fn shell(cluster: &Cluster, args: &[&str]) -> Result<CommandOutput> {
 
 /// Sends an HTTP request, and returns the status and the body of the answer.
 async fn http(cluster: &Cluster, node: usize, request: &str, headers: &[&str], body: &str) -> Result<(u16, String)> {
-    let call = async || http_once(cluster, node, request, headers, body).await;
-    repeat_http(call, |answer: &(u16, String)| answer.1.contains("NOT_READY")).await
-}
-
-async fn http_once(
-    cluster: &Cluster,
-    node: usize,
-    request: &str,
-    headers: &[&str],
-    body: &str,
-) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(&cluster[node].client_address).await?;
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let length = body.len();

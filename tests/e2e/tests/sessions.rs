@@ -2,9 +2,9 @@
 //! get.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     future::Future,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, ensure};
@@ -16,18 +16,17 @@ use replicator_client::{
         execute_result::Result as Executed, replicator_service_client::ReplicatorServiceClient,
     },
 };
-use replicator_tests::{
-    BACKOFF, Cluster, PatientNode, REPEAT_MAX, Requests as _, is_transient, last_sequence, module, reason, request,
-    scenario, wait_until,
-};
+use replicator_tests::{Cluster, Requests as _, last_sequence, module, reason, request, scenario, wait_until};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming, transport::Channel};
 
-async fn nodes(cluster: &Cluster) -> Result<Vec<PatientNode>> {
+type Node = ReplicatorServiceClient<Channel>;
+
+async fn nodes(cluster: &Cluster) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     for index in 0..cluster.len() {
-        nodes.push(PatientNode::connect(cluster, index).await?);
+        nodes.push(cluster.node(index).await?);
     }
     Ok(nodes)
 }
@@ -37,7 +36,7 @@ fn stored(answer: &ExecuteResponse) -> (Bytes, u64, u64, u64) {
     (answer.response.clone(), answer.log_index, answer.epoch, answer.state_digest)
 }
 
-async fn execute(node: &mut PatientNode, request: ExecuteRequest) -> Result<ExecuteResponse> {
+async fn execute(node: &mut Node, request: ExecuteRequest) -> Result<ExecuteResponse> {
     Ok(node.execute(request).await?.into_inner())
 }
 
@@ -87,7 +86,7 @@ fn repeated_request_returns_the_stored_outcome_at_every_node() {
         cluster.start_all().await?;
         cluster.wait_all_serve().await?;
         for index in 0..3 {
-            let mut node = PatientNode::connect(&cluster, index).await?;
+            let mut node = cluster.node(index).await?;
             let again =
                 wait_until("the cluster answers", async || execute(&mut node, request(&session, 1, "add x 1")).await);
             let again = again.await?;
@@ -279,34 +278,16 @@ struct Stream {
     got: VecDeque<ExecuteResult>,
     early: BTreeMap<u64, ExecuteResponse>,
     seen: u64,
-    /// The requests by sequence number, each with the time at which it was first sent.
-    sent: BTreeMap<u64, (ExecuteRequest, Instant)>,
-    /// The sequence numbers of the requests that must be sent again.
-    refused: BTreeSet<u64>,
-    /// Whether a request had a transient error. Only then may later requests find a gap.
-    was_interrupted: bool,
 }
 
 impl Stream {
-    async fn open(node: &mut PatientNode) -> Result<Self> {
+    async fn open(node: &mut Node) -> Result<Self> {
         let (requests, outgoing) = mpsc::channel(64);
-        let results = node.raw.execute_stream(ReceiverStream::new(outgoing)).await?.into_inner();
-        Ok(Self {
-            requests,
-            results,
-            got: VecDeque::new(),
-            early: BTreeMap::new(),
-            seen: 0,
-            sent: BTreeMap::new(),
-            refused: BTreeSet::new(),
-            was_interrupted: false,
-        })
+        let results = node.execute_stream(ReceiverStream::new(outgoing)).await?.into_inner();
+        Ok(Self { requests, results, got: VecDeque::new(), early: BTreeMap::new(), seen: 0 })
     }
 
-    async fn send(&mut self, requests: Vec<ExecuteRequest>) -> Result<()> {
-        for request in &requests {
-            self.sent.entry(request.sequence).or_insert_with(|| (request.clone(), Instant::now()));
-        }
+    async fn send(&self, requests: Vec<ExecuteRequest>) -> Result<()> {
         self.requests.send(ExecuteStreamRequest { requests }).await.context("the stream ended")
     }
 
@@ -319,20 +300,6 @@ impl Stream {
         self.got.pop_front().context("nothing came")
     }
 
-    /// Sends one request, and repeats it while its error is transient.
-    async fn call(&mut self, message: ExecuteRequest) -> Result<ExecuteResult> {
-        let began = Instant::now();
-        loop {
-            self.send(vec![message.clone()]).await?;
-            let result = self.next().await?;
-            let may_repeat = matches!(&result.result, Some(Executed::Error(error)) if is_transient(error.reason()));
-            if !may_repeat || began.elapsed() >= REPEAT_MAX {
-                return Ok(result);
-            }
-            tokio::time::sleep(BACKOFF).await;
-        }
-    }
-
     /// The answer to the next request, counted from 1. Results may arrive out of order.
     async fn in_order(&mut self) -> Result<(u64, ExecuteResponse)> {
         self.seen += 1;
@@ -340,25 +307,11 @@ impl Stream {
             if let Some(answer) = self.early.remove(&self.seen) {
                 return Ok((self.seen, answer));
             }
-            if self.refused.contains(&self.seen) && self.got.is_empty() {
-                ensure!(self.sent[&self.seen].1.elapsed() < REPEAT_MAX, "request {} is still refused", self.seen);
-                tokio::time::sleep(BACKOFF).await;
-                let refused = std::mem::take(&mut self.refused);
-                let again = refused.iter().map(|sequence| self.sent[sequence].0.clone()).collect();
-                self.send(again).await?;
-            }
             let result = self.next().await?;
             match result.result {
                 Some(Executed::Response(answer)) if result.sequence >= self.seen => {
                     let twice = self.early.insert(result.sequence, answer);
                     ensure!(twice.is_none(), "request {} was answered twice", result.sequence);
-                }
-                Some(Executed::Error(error))
-                    if is_transient(error.reason())
-                        || (self.was_interrupted && error.reason() == Reason::SequenceGap) =>
-                {
-                    self.was_interrupted = true;
-                    self.refused.insert(result.sequence);
                 }
                 other => anyhow::bail!("request {} came to {other:?} at {}", result.sequence, self.seen),
             }
@@ -376,7 +329,7 @@ fn stream_of_thousands_of_requests_executes_in_order_at_any_node() {
         let primary = cluster.wait_primary().await?;
         for index in [primary, cluster.others(primary)[0]] {
             let name = format!("stream{index}");
-            let mut node = PatientNode::connect(&cluster, index).await?;
+            let mut node = cluster.node(index).await?;
             let session = node.session(0).await?;
             let mut stream = Stream::open(&mut node).await?;
             let (mut sent, mut seen, mut last_index) = (0, 0, 0);
@@ -403,7 +356,7 @@ fn stream_of_thousands_of_requests_executes_in_order_at_any_node() {
 fn refusals_in_a_stream_do_not_affect_other_results() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
-        let mut node = PatientNode::connect(&cluster, 1).await?;
+        let mut node = cluster.node(1).await?;
         let session = node.session(0).await?;
         let mut stream = Stream::open(&mut node).await?;
         let unknown = unknown(&session);
@@ -420,7 +373,8 @@ fn refusals_in_a_stream_do_not_affect_other_results() {
         ];
         for (message, expected) in cases {
             let what = format!("{message:?}");
-            let result = stream.call(message).await?;
+            stream.send(vec![message]).await?;
+            let result = stream.next().await?;
             let found = match &result.result {
                 Some(Executed::Error(error)) => Some((Code::from_i32(error.code), error.reason())),
                 _ => None,
@@ -444,7 +398,7 @@ fn broken_stream_resumes_at_another_node_without_duplicates() {
             let message = |session: &Bytes, sequence: u64| request(session, sequence, format!("add {name} 1"));
             let at = cluster.others(primary)[round];
             let session = {
-                let mut node = PatientNode { raw: ReplicatorServiceClient::new(cluster.channel(at).await?) };
+                let mut node = ReplicatorServiceClient::new(cluster.channel(at).await?);
                 let session = node.session(0).await?;
                 let mut stream = Stream::open(&mut node).await?;
                 for batch in 0..FIRST / 100 {
@@ -458,7 +412,7 @@ fn broken_stream_resumes_at_another_node_without_duplicates() {
                 }
                 session
             };
-            let mut node = PatientNode::connect(&cluster, primary).await?;
+            let mut node = cluster.node(primary).await?;
             let mut stream = Stream::open(&mut node).await?;
             for batch in 0..ALL / 100 {
                 stream.send((batch * 100 + 1..=batch * 100 + 100).map(|n| message(&session, n)).collect()).await?;

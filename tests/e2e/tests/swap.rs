@@ -16,8 +16,8 @@ use replicator_client::{
     },
 };
 use replicator_tests::{
-    Cluster, Load, MODES, PatientNode, Requests as _, Scenario, advance, metadata, module, reason, repeat, replicator,
-    request, run, scenario, settle, wait_until,
+    Cluster, Load, MODES, Requests as _, Scenario, advance, metadata, module, reason, replicator, request, run,
+    scenario, settle, wait_until,
 };
 use replicator_types::ModuleHash;
 use serde_json::Value;
@@ -106,7 +106,7 @@ fn hex(bytes: &[u8]) -> String {
 async fn check_pushes(cluster: &Cluster, replica: usize, lineage: u64, written: &[u64]) -> Result<()> {
     let after = Some(Cursor { lineage, log_index: written[0], ordinal: 0 });
     let subscribe = SubscribeRequest { topics: vec!["counters".into()], after, ..SubscribeRequest::default() };
-    let mut events = PatientNode::connect(cluster, replica).await?.subscribe(subscribe).await?.into_inner();
+    let mut events = cluster.node(replica).await?.subscribe(subscribe).await?.into_inner();
     let mut pushed = 1;
     while pushed < written.len() {
         let message = events.message().await?.context("the events ended")?;
@@ -132,7 +132,7 @@ fn module_is_replaced_and_rolled_back_under_load() {
             let mut cluster = cluster(s, mode, "").await?;
             let loads = Load::several(&cluster, 2).await?;
             let writes = Load::unpaced(&cluster, 0).await?;
-            let mut node = PatientNode::connect(&cluster, 0).await?;
+            let mut node = cluster.node(0).await?;
             let session = node.session(3_600_000).await?; // Nothing keeps it alive between its requests.
             let first: ExecuteResponse = node.execute(request(&session, 1, "add asked 1")).await?.into_inner();
             writes.advance(50).await?;
@@ -156,7 +156,7 @@ fn module_is_replaced_and_rolled_back_under_load() {
             ensure!(again["already"] == true && again["log_index"] == at, "{mode}: {again}");
             // Every replica still has the stored answer to a request from before the activation.
             for replica in 0..3 {
-                let mut node = PatientNode::connect(&cluster, replica).await?;
+                let mut node = cluster.node(replica).await?;
                 let repeated = node.execute(request(&session, 1, "add asked 1")).await?.into_inner();
                 let same = (&repeated.response, repeated.log_index, repeated.state_digest)
                     == (&first.response, first.log_index, first.state_digest);
@@ -269,9 +269,8 @@ fn shop_that_fills_most_of_its_memory_is_swapped_and_a_refusal_is_not_logged() {
         let refusing = build_described_module(s, "no", "app=shop version=9 schema=1 accepts_from=1", "(i32.const 7)")?;
         let sha256 = upload(&cluster, &refusing).await?.parse::<ModuleHash>()?.0.to_vec().into();
         let request = ActivateModuleRequest { sha256, ..Default::default() };
-        let admin = cluster.client()?.admin(&cluster[0].client_address).await?;
-        let refused = repeat(admin, request, |mut admin, request| async move { admin.activate_module(request).await });
-        let refused = refused.await.err().context("the module was activated")?;
+        let mut admin = cluster.client()?.admin(&cluster[0].client_address).await?;
+        let refused = admin.activate_module(request).await.err().context("the module was activated")?;
         ensure!(reason(&refused) == Some(Reason::ModuleRefused), "{refused:?}");
         ensure!(metadata(&refused, "log_index").is_none_or(|index| index == "0"), "it was logged: {refused:?}");
 

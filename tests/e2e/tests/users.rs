@@ -11,8 +11,7 @@ use replicator_proto::replicator::v1::{
     self as pb, admin_service_client::AdminServiceClient, replicator_service_client::ReplicatorServiceClient,
 };
 use replicator_tests::{
-    Browser, Cluster, Habits, PATIENCE, Provider, Scenario, Way, module, repeat_http, scenario, until_reached,
-    wait_until,
+    Browser, Cluster, Habits, PATIENCE, Provider, Scenario, Way, module, scenario, until_reached, wait_until,
 };
 use replicator_tls::Tls;
 use serde_json::{Value, json};
@@ -97,9 +96,7 @@ impl Visitor {
         // The page is of the first node, whichever it calls.
         let own =
             [format!("host: {address}"), format!("origin: http://{}", cluster[0].client_address), self.cookie_header()];
-        let headers = [&own[..], headers].concat();
-        let call = async || send(TcpStream::connect(address).await?, request, &headers, body).await;
-        repeat_http(call, |answer: &Answer| answer.status == 503 && answer.body.to_string().contains("NOT_READY")).await
+        send(TcpStream::connect(address).await?, request, &[&own[..], headers].concat(), body).await
     }
 
     fn cookie_header(&self) -> String {
