@@ -34,6 +34,27 @@ fn killing_the_primary_under_load_loses_and_duplicates_no_write() {
 }
 
 #[test]
+#[ignore = "depends on speed: make test-all"]
+fn killed_follower_causes_no_election_and_catches_up() {
+    scenario(async |s| {
+        s.turn()?;
+        let mut cluster = s.cluster(3, &module("counter")).await?;
+        let loads = Load::several(&cluster, 1).await?;
+        advance(&loads, 50).await?;
+        let primary = cluster.wait_primary().await?;
+        let epoch = cluster.status(primary).await?.epoch;
+        let follower = cluster.others(primary)[0];
+        cluster.kill(&[follower])?;
+        advance(&loads, 200).await?;
+        cluster.restart(follower).await?;
+        advance(&loads, 50).await?;
+        let after = cluster.status(primary).await?.epoch;
+        ensure!(after == epoch, "the epoch went from {epoch} to {after} because of a follower");
+        settle(&cluster, loads).await
+    });
+}
+
+#[test]
 #[ignore = "repeats the simulation: make test-all"]
 fn five_nodes_survive_two_killed_at_once() {
     scenario(async |s| {

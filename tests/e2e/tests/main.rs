@@ -21,6 +21,7 @@ mod fetches;
 mod full_tables;
 mod growth;
 mod guide;
+mod handover;
 mod hostile_modules;
 mod identity;
 mod images;
