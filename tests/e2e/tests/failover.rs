@@ -1,13 +1,17 @@
 //! Kills, pauses and restarts nodes under load. No acknowledged request is lost, none is executed twice, and no read is
 //! stale.
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use replicator_client::proto::{Consistency, ExecuteResponse, QueryRequest};
 use replicator_tests::{
     Load, Requests as _, advance, module, request, scenario, settle, until_reached, wait_until, within,
 };
+use tokio::net::TcpListener;
 use tonic::Code;
 
 fn query(request: impl Into<bytes::Bytes>, consistency: Consistency) -> QueryRequest {
@@ -269,7 +273,22 @@ fn dead_follower_is_retried_at_a_limited_rate() {
             cluster.others(victim).into_iter().map(|index| (index, cluster[index].log_bytes())).collect();
         cluster.kill(&[victim])?;
         let load = Load::start(&cluster, "x", 1).await?;
-        load.advance(500).await?;
+        let (listener, began) = (TcpListener::bind(&cluster[victim].peer_address).await?, Instant::now());
+        let mut attempts = 0_u32;
+        let closing = async {
+            while listener.accept().await.is_ok() {
+                attempts += 1;
+            }
+        };
+        tokio::select! {
+            advanced = load.advance(500) => advanced?,
+            () = closing => bail!("can't accept connections"),
+        }
+        drop(listener);
+        // Heartbeats and entries are each retried twenty times a second. A busy machine only lowers the rate.
+        let seconds = began.elapsed().as_secs_f64();
+        ensure!(attempts > 0, "no node has tried to reach the follower");
+        ensure!(f64::from(attempts) < 20.0 + 100.0 * seconds, "{attempts} connections in {seconds:.1} s");
         let mut lines = 0;
         for (index, since) in logs {
             lines += cluster[index].log_since(since)?.lines().count();
