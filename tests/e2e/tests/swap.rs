@@ -359,8 +359,7 @@ fn node_wiped_after_an_activation_can_still_roll_back() {
             let loads = Load::several(&cluster, 2).await?;
             let v1 = active(&cluster).await?;
             let v2 = upload(&cluster, &counter_again(s, "v2")?).await?;
-            // The check for losses reads a node's log, and that node would then keep it for a minute.
-            let told = modules(&cluster, &["activate", &v2, "--skip-check"]).await?;
+            let told = modules(&cluster, &["activate", &v2]).await?;
             let at = told["log_index"].as_u64().context("no index")?;
             for replica in 0..3 {
                 cluster.wait_status(replica, "drops its log", |status| status.purged_log_index > at).await?;

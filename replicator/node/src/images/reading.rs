@@ -52,8 +52,12 @@ pub struct LogReading {
 }
 
 impl NodeImages {
-    /// Starts sending this replica's log entries, from `from` to the last applied one.
+    /// Starts sending this replica's log entries, from `from` to the last applied one. With the greatest index,
+    /// a tool says that the log need no longer be kept for it.
     pub(crate) fn read_log(&self, running: Arc<RunningReplica>, from: LogIndex) -> Result<LogReading, ReadLogError> {
+        if from == LogIndex(u64::MAX) {
+            reserve_for_tool(&running, from);
+        }
         let applied = self.applier.state.borrow().index();
         let until = applied.ok_or_else(|| ReadLogError::NotReady("this node has applied nothing yet".into()))?;
         let reading = LogReading {

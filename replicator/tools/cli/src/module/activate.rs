@@ -123,7 +123,9 @@ impl SwitchArgs {
     async fn print_dry_run(&self, incoming: Incoming<'_>, expected: &Bytes) -> Result<(), Failure> {
         let nothing = "nothing would be activated: the module is missing or active already, or --expected names one that \
                        isn't active; see `replicator module list`";
-        self.rehearse(incoming, expected).await?.context(nothing)?.print(&self.cluster)
+        let check = self.rehearse(incoming, expected).await?.context(nothing)?;
+        check.replica.release_log().await;
+        check.print(&self.cluster)
     }
 
     /// Shows what would be lost, and fails if the operator doesn't accept that. None if the losses are unknown.
@@ -152,12 +154,12 @@ impl SwitchArgs {
     }
 
     /// Saves the state from before the activation if data was lost, and prints the result.
-    async fn conclude(&self, done: pb::ActivateModuleResponse, check: Option<LossCheck>) -> Result<(), Failure> {
+    async fn conclude(&self, done: pb::ActivateModuleResponse, mut check: Option<LossCheck>) -> Result<(), Failure> {
         let mut json = serde_json::to_value(&done)?;
         json["losses"] = check.as_ref().map(|check| losses_json(&check.rehearsal.losses)).into();
         json["saved_state"] = Value::Null;
         let mut remark = None;
-        if let Some(check) = check.filter(|check| !check.rehearsal.losses.list.is_empty()) {
+        if let Some(check) = check.as_mut().filter(|check| !check.rehearsal.losses.list.is_empty()) {
             remark = Some(match check.save(LogIndex(done.log_index), self.save_dir.as_deref()).await {
                 Ok(file) => {
                     json["saved_state"] = file.display().to_string().into();
@@ -174,6 +176,9 @@ impl SwitchArgs {
         }
         print_activation(&self.cluster, &done, json)?;
         remark.iter().for_each(|remark| output::print_remark(self.cluster.format(), remark));
+        if let Some(check) = check {
+            check.replica.release_log().await;
+        }
         Ok(())
     }
 }

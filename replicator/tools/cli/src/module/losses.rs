@@ -26,7 +26,7 @@ use crate::{
 
 /// An activation that was tried on this computer, with the data of the cluster.
 pub(super) struct LossCheck {
-    replica: Replica,
+    pub(super) replica: Replica,
     history: DownloadedHistory,
     pub(super) rehearsal: Rehearsal,
 }
@@ -67,7 +67,7 @@ impl LossCheck {
     }
 
     /// Saves the state from just before the entry `activation` in `folder`, and returns the file's path.
-    pub(super) async fn save(mut self, activation: LogIndex, folder: Option<&Path>) -> Result<PathBuf, Failure> {
+    pub(super) async fn save(&mut self, activation: LogIndex, folder: Option<&Path>) -> Result<PathBuf, Failure> {
         let folder = folder.map_or_else(default_folder, |folder| Ok(folder.to_owned()))?;
         fs::create_dir_all(&folder).with_context(|| format!("can't make {}", folder.display()))?;
         let before = LogIndex(activation.0.saturating_sub(1));

@@ -142,6 +142,15 @@ impl Replica {
         Ok(())
     }
 
+    /// Lets the replica purge the log that it keeps for further reads. If this fails, it does so after a minute.
+    pub(crate) async fn release_log(&self) {
+        let releasing = async {
+            let request = pb::ReadLogRequest { from_log_index: u64::MAX };
+            self.client.admin(&self.endpoint).await.ok()?.read_log(request).await.ok()
+        };
+        let _ = tokio::time::timeout(CATCH_UP_MAX, releasing).await;
+    }
+
     /// Appends the entries that the replica has applied to `history`, with the modules that they name.
     async fn read_entries(&self, history: &mut DownloadedHistory) -> Result<(), Failure> {
         let from = LogIndex::after(history.last()).0;
