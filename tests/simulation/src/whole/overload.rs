@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// How long each request takes during an overload.
-const COST: Duration = Duration::from_millis(22);
+const COST: Duration = Duration::from_millis(25);
 /// How long the machines are slow.
 const DURATION: Duration = Duration::from_secs(4);
 /// How many sessions send a single write, and how many writes an import sends in one session.
