@@ -39,7 +39,7 @@ impl AccessLevel {
 }
 
 /// The access levels of gRPC methods. Nobody may use other methods.
-pub const METHODS: [(&str, AccessLevel); 42] = [
+pub const METHODS: [(&str, AccessLevel); 43] = [
     ("/replicator.v1.ReplicatorService/OpenSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/CloseSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/KeepAlive", AccessLevel::Public),
@@ -78,6 +78,7 @@ pub const METHODS: [(&str, AccessLevel); 42] = [
     ("/replicator.v1.AdminService/ListChanges", AccessLevel::Operators),
     ("/replicator.v1.AdminService/RemoveNode", AccessLevel::Operators),
     ("/replicator.v1.AdminService/AddNode", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/PromoteNode", AccessLevel::Operators),
     ("/replicator.peer.PeerService/Ask", AccessLevel::Nodes),
     // Kubernetes calls this without a certificate and without TLS.
     ("/grpc.health.v1.Health/Check", AccessLevel::Everybody),

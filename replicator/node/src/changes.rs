@@ -43,6 +43,8 @@ const RETRY: Duration = Duration::from_secs(10);
 const QUERY_PERIOD_US: i64 = 10 * 60 * 1_000_000;
 /// How many recorded queries are remembered. Beyond that, repetitions are recorded again.
 const QUERIES_MAX: usize = 1_000;
+/// Describes an election in its record.
+const BECAME_PRIMARY: &str = "became the primary";
 
 /// This node's records.
 pub struct Changes {
@@ -153,6 +155,20 @@ impl Changes {
         }
     }
 
+    /// Records a change that this node has made by itself, because of a `setting` in its configuration.
+    pub(crate) async fn record_automatic(self: &Arc<Self>, setting: &str, what: String) {
+        let record = RecordedChange { user: setting.to_owned(), what, done: 1, ..self.blank_record() };
+        self.writer.enqueue(ChangeList::Cluster, &record);
+        self.flush().await;
+    }
+
+    /// Returns how often this node has become the primary in the last `period`, also before its restarts.
+    pub(crate) async fn count_own_elections(self: &Arc<Self>, period: Duration) -> usize {
+        let records = self.list(ChangeList::Elections).await.unwrap_or_default().records;
+        let own = records.iter().filter(|record| record.node == self.node && record.what == BECAME_PRIMARY);
+        own.filter(|record| Duration::from_micros(self.clock.now_us().abs_diff(record.time_us)) < period).count()
+    }
+
     fn blank_record(&self) -> RecordedChange {
         RecordedChange {
             time_us: self.clock.now_us(),
@@ -211,7 +227,7 @@ impl Changes {
                 let is_same_primary = last.as_ref().is_some_and(|last| last.node == node);
                 let what = match is_same_primary && strategy.chain().is_some() {
                     true => "leads a changed chain",
-                    false => "became the primary",
+                    false => BECAME_PRIMARY,
                 };
                 let change = RecordedChange { epoch, node, what: what.to_owned(), ..self.blank_record() };
                 self.writer.enqueue(ChangeList::Elections, &change);

@@ -73,6 +73,12 @@ impl ClusterSettings {
         if !self.members.iter().any(|member| member.disk == identity.disk) {
             return Err(refused(format!("{name} (disk {}) is not among the founding members", identity.disk)));
         }
+        if let Some(Member { node, .. }) = self.members.iter().find(|member| member.never_votes()) {
+            return Err(refused(format!(
+                "{node} has `votes = false`, and only voters found a cluster. Leave it out of --endpoints and of the \
+                 others' `peers`, and add it afterwards with `replicator member add`"
+            )));
+        }
         let names: BTreeSet<&str> = self.members.iter().map(|member| member.node.as_str()).collect();
         let peers = config.peers.iter().map(|peer| peer.name.as_str());
         let configured: BTreeSet<&str> = peers.chain([name.as_str()]).collect();

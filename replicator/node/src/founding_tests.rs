@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use replicator_environment::Environment;
 use replicator_machine::Limits;
-use replicator_replication::Member;
+use replicator_replication::{Member, Placement};
 use replicator_types::{ClusterId, FEATURE_LEVEL};
 
 use crate::{
@@ -32,6 +32,7 @@ pub(crate) async fn alone(data_dir: &Path, limits: Limits, environment: Environm
         peer_address: "127.0.0.1:2".into(),
         voter: true,
         witness: false,
+        placement: Placement::Ordinary,
     };
     // The test module has a small memory, so requests and chunks must be small.
     let limits = Limits { request_bytes: 50_000, chunk_bytes: 64 << 10, ..limits };

@@ -20,6 +20,7 @@ mod full_disk;
 mod identity;
 mod images;
 mod modules;
+mod preference;
 mod quarantine;
 mod recovery;
 mod repair;
@@ -71,6 +72,7 @@ pub use self::{
         ActivateError, ActivationResult, EraseError, ListedModule, Modules, RemoveModuleError, SetLimitsError,
         StoreModuleError,
     },
+    preference::PrimaryPreference,
     quarantine::{DIVERGENCE_MESSAGE, Divergence, DivergentRequest},
     recovery::{
         FolderSummary, KnownChain, Recovered, Recovery, RecoveryError, Restore, RestoreError, clusters_of_peers,
@@ -114,6 +116,7 @@ pub struct Node {
     pub logs: NodeLogs,
     /// Records who has changed the cluster.
     pub changes: Arc<Changes>,
+    pub preference: Arc<PrimaryPreference>,
     commits: Arc<CommitWatch>,
 }
 
@@ -157,6 +160,7 @@ impl Node {
     pub async fn hand_over_and_leave(&self) {
         let Ok(running) = self.running() else { return };
         let retiring = async {
+            self.preference.renounce().await;
             if let Err(error) = running.strategy.leave_group().await {
                 tracing::info!(%error, "this node stops without leaving the chain first");
             }
@@ -216,7 +220,7 @@ impl Node {
         founded.await.unwrap_or(Err(FoundingError::Stopping))
     }
 
-    /// Adds another disk to the cluster. It begins as a learner, and becomes a voter when it has caught up.
+    /// Adds another disk to the cluster. It becomes a voter when it has caught up, unless it never votes.
     ///
     /// # Errors
     /// If this node isn't a running member, the cluster refuses the disk, or its primary doesn't answer.
@@ -228,6 +232,7 @@ impl Node {
             client_address: member.client_address.clone(),
             peer_address: member.peer_address.clone(),
             witness: member.witness,
+            placement: member.placement,
             chain: self.config().mode == Mode::Chain,
             invited: true,
         };

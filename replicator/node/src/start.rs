@@ -34,6 +34,7 @@ use crate::{
     identity::{AdmissionError, NodeIdentity},
     images::NodeImages,
     modules::Modules,
+    preference::PrimaryPreference,
     quarantine::Quarantine,
     repair::{DamagedLogs, NodeLogs, open_log},
     replica::{Replica, ReplicaState, RunningReplica},
@@ -147,6 +148,7 @@ pub(crate) async fn start(
     tokio::spawn(forward_pushes(replica, addresses, pushed));
     let (foundings, founded) = mpsc::channel(1);
     let changes = start_recording(dir, &identity.config, &applier, &environment);
+    let preference = Arc::new(PrimaryPreference::new(identity.clone(), changes.clone()));
     let node = Arc::new(Node {
         environment,
         group,
@@ -161,6 +163,7 @@ pub(crate) async fn start(
         images,
         logs,
         changes,
+        preference,
         commits: Arc::new(CommitWatch::default()),
     });
     let starting = node.clone();
@@ -329,6 +332,7 @@ impl Node {
         tokio::spawn(images.clone().watch_barrier(running.clone()));
         tokio::spawn(self.changes.clone().record_primaries(running.strategy.clone()));
         tokio::spawn(self.commits.clone().run(running.clone(), logs.application.clone()));
+        tokio::spawn(self.preference.clone().run(running.clone()));
         let comparison = Comparison {
             folder: folder.clone(),
             log: logs.application.clone(),

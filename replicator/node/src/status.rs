@@ -111,7 +111,7 @@ impl Node {
             true => self.identity.replica.refusal(),
             false => self.refusal(),
         };
-        let votes = |member: &Member| member.disk == self.identity.disk && member.voter;
+        let votes = |member: &Member| member.disk == self.identity.disk && (member.voter || member.never_votes());
         let (health, role) = (*self.requests.health().borrow(), running.strategy.view().borrow().role);
         let why = match is_witness {
             _ if unable.is_some() => return unable,

@@ -17,6 +17,7 @@ pub use replicator_chain::SLOW_LATENCY;
 use replicator_chain::{LinkStatus, MemberId, Promise};
 use replicator_storage::{LogRecord, StorageError};
 use replicator_types::{DiskId, Epoch, LogIndex, Position, codec::CodecError};
+use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, task::JoinError};
 
 use crate::{
@@ -118,6 +119,38 @@ pub struct Member {
     pub voter: bool,
     /// Whether the member is a witness, which votes in a chain's configuration group and has no application data.
     pub witness: bool,
+    pub placement: Placement,
+}
+
+impl Member {
+    /// Whether the member gets no vote when it has caught up.
+    #[must_use]
+    pub fn never_votes(&self) -> bool {
+        self.placement == Placement::NeverVotes && !self.voter
+    }
+
+    /// Whether the primary role should return to this member.
+    #[must_use]
+    pub fn is_preferred(&self) -> bool {
+        self.placement == Placement::Preferred
+    }
+}
+
+/// Which roles an operator wants a replica to have.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Placement {
+    /// The replica votes, and is the primary if it happens to be elected.
+    #[default]
+    Ordinary,
+    /// The replica serves clients, but no commit or election waits for it. Only in majority mode.
+    NeverVotes,
+    /// The replica votes, and asks for the primary role.
+    Preferred,
+}
+
+impl Placement {
+    /// The feature level from which a member can have another placement than [`Self::Ordinary`].
+    pub const LEVEL: u8 = 6;
 }
 
 /// A replica's role in its group.
@@ -125,7 +158,7 @@ pub struct Member {
 pub enum ReplicaRole {
     /// Still catching up, without a vote.
     Learner,
-    /// Receives entries from the primary.
+    /// Receives entries from the primary, as a voter or as a replica that never votes.
     Follower,
     /// Has started an election to become the primary.
     Candidate,

@@ -19,7 +19,7 @@ use replicator_node::{
     SetLimitsError, UpgradeError,
 };
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
-use replicator_replication::{ChangeError, Member, ReplicaRole};
+use replicator_replication::{ChangeError, Member, Placement, ReplicaRole};
 use replicator_storage::ChangeList;
 use replicator_storage::ImagePiece;
 use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, User};
@@ -73,15 +73,16 @@ fn short(sha256: &[u8]) -> String {
     sha256.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Converts the description of a node that an operator adds to the cluster as a voter.
+/// Converts the description of a node that an operator adds to the cluster. A preferred node says so itself, later.
 fn member(member: pb::Member) -> Member {
     Member {
         node: member.node_id,
         disk: DiskId(member.disk_id),
         client_address: member.client_address,
         peer_address: member.peer_address,
-        voter: true,
+        voter: !member.never_votes,
         witness: member.witness,
+        placement: if member.never_votes { Placement::NeverVotes } else { Placement::Ordinary },
     }
 }
 
@@ -525,6 +526,23 @@ impl AdminService for AdminApi {
             invited => change.end(invited.map_err(refused)).await?,
         }
         Ok(Response::new(pb::AddNodeResponse {}))
+    }
+
+    async fn promote_node(
+        &self,
+        request: Request<pb::PromoteNodeRequest>,
+    ) -> Result<Response<pb::PromoteNodeResponse>, Status> {
+        let name = &request.get_ref().node_id;
+        let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
+        let disk = find_member(name, "member", running.members().iter());
+        let change = self.change(&request, format!("give {name} a vote")).await;
+        let (change, disk) = change.check(disk).await?;
+        match running.strategy.group().promote(disk).await {
+            // The group may still promote the node, so the outcome stays unknown.
+            Err(error @ ChangeError::Stopping) => return Err(refused(error)),
+            promoted => change.end(promoted.map_err(refused)).await?,
+        }
+        Ok(Response::new(pb::PromoteNodeResponse {}))
     }
 
     async fn transfer_primary(

@@ -104,7 +104,9 @@ async fn handle_request(api: PeerApi, request: Request<Streaming<Bytes>>) -> Res
 fn borrowed_name<'a>(question: &'a PeerRequest, caller: &str, is_member: impl FnOnce() -> bool) -> Option<&'a str> {
     let (name, passed_on) = match question {
         PeerRequest::Hello(Hello { node, .. }) => (node, false),
-        PeerRequest::Join(Join { node, invited, .. }) => (node, *invited),
+        PeerRequest::Join(Join { node, invited, .. }) | PeerRequest::PlacedJoin(Join { node, invited, .. }, _) => {
+            (node, *invited)
+        }
         _ => return None,
     };
     (name != caller && !(passed_on && is_member())).then_some(name)
@@ -128,6 +130,13 @@ async fn answer(
     Ok(match question {
         PeerRequest::Hello(hello) => single_answer(node.identity.on_hello(hello).await.map_err(envelope_error)?),
         PeerRequest::Join(join) => single_answer(node.identity.on_join(join).await),
+        PeerRequest::PlacedJoin(join, placement) => {
+            single_answer(node.identity.on_join(Join { placement, ..join }).await)
+        }
+        PeerRequest::ClaimPrimary { envelope, flush_latency } => {
+            let running = node.identity.admit_member(&envelope).map_err(envelope_error)?;
+            single_answer(node.preference.on_claim(&running, envelope.from, flush_latency).await)
+        }
         PeerRequest::Reach(nodes) => single_answer(node.identity.find_unreachable_nodes(&nodes).await),
         PeerRequest::Append(envelope) => {
             let running = node.identity.check_envelope(&envelope).map_err(envelope_error)?;
@@ -284,6 +293,7 @@ mod tests {
                 client_address: String::new(),
                 peer_address: String::new(),
                 witness: false,
+                placement: replicator_replication::Placement::Ordinary,
                 chain: false,
                 invited,
             })

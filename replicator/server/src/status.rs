@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use replicator_node::{Divergence, Node, NodeCondition, StartReport};
 use replicator_proto::replicator::v1 as pb;
-use replicator_replication::{ChainView, Images as _, Member, ReplicaRole};
+use replicator_replication::{ChainView, Images as _, Member, Placement, ReplicaRole};
 use replicator_types::{DiskId, LogIndex};
 use tonic::Status;
 
@@ -75,6 +75,7 @@ pub(super) async fn status(node: &Node, state_hash_wanted: bool) -> Result<pb::S
         peer_address: node.config().peer_address.to_string(),
         chain,
         witness: node.config().witness,
+        joins_without_vote: node.config().placement == Placement::NeverVotes,
         restart: Some(restart_message(node.restarting.start_report())),
         snapshot_log_index: node.images.newest().map_or(0, |image| image.position.index.0),
         purged_log_index: status.purged.unwrap_or_default().0,
@@ -104,6 +105,8 @@ fn member(member: &Member, matched: LogIndex) -> pb::Member {
         peer_address: member.peer_address.clone(),
         voter: member.voter,
         witness: member.witness,
+        never_votes: member.never_votes(),
+        prefer_primary: member.is_preferred(),
         matched_log_index: matched.0,
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use replicator_chain::PersistOrder;
 use replicator_replication::{
-    Member, ReplicaRole, Strategy,
+    Member, Placement, ReplicaRole, Strategy,
     chain::{Chain, ChainSetup},
     majority::{Majority, MajoritySetup, RaftTiming},
     transport::{Envelope, Join, Peers},
@@ -58,6 +58,7 @@ impl Settings {
             peer_address: address(disk.host),
             voter: true,
             witness: disk.host >= self.replicas,
+            placement: Placement::Ordinary,
         }
     }
 
@@ -70,6 +71,7 @@ impl Settings {
             client_address: member.client_address,
             peer_address: member.peer_address,
             witness: member.witness,
+            placement: member.placement,
             chain: self.mode != Mode::Majority,
             invited: true, // An operator may have removed the name.
         }

@@ -198,6 +198,8 @@ pub(super) struct File {
     pub(super) log: Option<String>,
     pub(super) log_format: Option<LogFormat>,
     pub(super) join: Option<HostPort>,
+    pub(super) votes: Option<bool>,
+    pub(super) prefer_primary: Option<bool>,
     pub(super) peers: Vec<ConfiguredPeer>,
     #[serde(deserialize_with = "timing")]
     pub(super) timing: RaftTiming,

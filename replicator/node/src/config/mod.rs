@@ -16,7 +16,10 @@ use std::{
 };
 
 use clap::Args;
-use replicator_replication::majority::{self, RaftTiming};
+use replicator_replication::{
+    Placement,
+    majority::{self, RaftTiming},
+};
 use replicator_storage::NodeKind;
 
 use self::file::File;
@@ -30,6 +33,10 @@ pub use self::{
 
 /// The most nodes in a cluster, including witnesses.
 pub const NODES_MAX: usize = majority::MEMBERS_MAX;
+
+/// Why a chain refuses a replica that never votes.
+pub(crate) const CHAIN_NEEDS_VOTES: &str = "a chain has no replicas with `votes = false`: each write passes through \
+    all of its replicas, and waits for each. Leave the setting out, or use a cluster in majority mode";
 
 /// Why a node's configuration can't be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -96,6 +103,13 @@ pub struct NodeFlags {
     /// Join the cluster of the node at this peer address, as a new member. Only used while the data folder is new
     #[arg(long, env = "REPLICATOR_JOIN", value_name = "HOST:PORT")]
     pub join: Option<HostPort>,
+    /// With false, join as a replica that serves clients, but never votes and delays no write. Only in majority mode
+    #[arg(long, env = "REPLICATOR_VOTES", value_name = "BOOL")]
+    pub votes: Option<bool>,
+    /// Take the primary role whenever this node has been healthy for a while, unless another preferred node has it
+    #[arg(long, env = "REPLICATOR_PREFER_PRIMARY", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    pub prefer_primary: Option<bool>,
     /// Another node of the cluster. Repeat the flag for each one
     #[arg(long = "peer", env = "REPLICATOR_PEERS", value_name = "NAME=HOST:PORT", value_delimiter = ',')]
     pub peers: Vec<ConfiguredPeer>,
@@ -155,6 +169,7 @@ pub struct NodeConfig {
     /// A PEM file or a folder with the certificate for this node's public host names.
     pub tls_public: Option<PathBuf>,
     pub witness: bool,
+    pub placement: Placement,
 }
 
 /// Returns the default of `client_memory_bytes`: a quarter of the container's memory, between 64 MiB and 1 GiB.
@@ -212,6 +227,7 @@ impl NodeConfig {
                 .transpose()?,
             tls_public: tls_public.map(|path| from_home("tls.public_identity", path)).transpose()?,
             witness,
+            placement: placement(flags.votes.or(file.votes), flags.prefer_primary.or(file.prefer_primary))?,
         };
         // Remove this node from `peers`, so that all nodes can have the same list.
         config.peers.retain(|peer| (&peer.name, &peer.peer_address) != (&config.name, &config.peer_address));
@@ -247,6 +263,10 @@ impl NodeConfig {
             (Mode::Majority, _) if self.witness => {
                 refused("only a chain has witnesses; set mode = \"chain\"".to_owned())
             }
+            _ if self.witness && self.placement != Placement::Ordinary => {
+                refused("a witness only votes, and is never the primary; leave out `votes` and `prefer_primary`".into())
+            }
+            (Mode::Chain, _) if self.placement == Placement::NeverVotes => refused(CHAIN_NEEDS_VOTES.to_owned()),
             (_, 1..=NODES_MAX) => Ok(()),
             (_, n) => refused(format!("{n} nodes: a cluster has at most {NODES_MAX}, witnesses among them")),
         }
@@ -261,6 +281,18 @@ impl NodeConfig {
         Err(ConfigError::Settings(format!(
             "chain.least_length = {least}, and there are {replicas} replicas: it would never take a write"
         )))
+    }
+}
+
+/// Combines the settings `votes` and `prefer_primary`.
+fn placement(votes: Option<bool>, prefer_primary: Option<bool>) -> Result<Placement, ConfigError> {
+    match (votes.unwrap_or(true), prefer_primary.unwrap_or(false)) {
+        (true, false) => Ok(Placement::Ordinary),
+        (true, true) => Ok(Placement::Preferred),
+        (false, false) => Ok(Placement::NeverVotes),
+        (false, true) => Err(ConfigError::Settings(
+            "only a voter can be the primary; leave out `votes = false` or `prefer_primary = true`".to_owned(),
+        )),
     }
 }
 

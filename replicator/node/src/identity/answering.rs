@@ -6,15 +6,15 @@ use std::{
 };
 
 use replicator_replication::{
-    Member, ReplicaRole, Strategy as _,
+    Member, Placement, ReplicaRole, Strategy as _,
     transport::{Envelope, Hello, HelloAnswer, Join, JoinAnswer},
 };
 use replicator_storage::{KnownDisk, Log as _, StorageError};
 use replicator_types::{ClusterId, DiskId, Incarnation, Lineage, LogIndex, is_planted};
 
-use super::NodeIdentity;
+use super::{NodeIdentity, joining::explain_low_level};
 use crate::{
-    config::Mode,
+    config::{CHAIN_NEEDS_VOTES, Mode},
     error::EnvelopeError,
     folder::blocking,
     replica::{ReplicaState, RunningReplica},
@@ -197,6 +197,9 @@ impl NodeIdentity {
             self.addresses.on_reported_address(&join.node, &join.peer_address);
         }
         let cluster = Some(running.envelope.history());
+        if let Some(detail) = self.refuses_placement(&running, &join) {
+            return JoinAnswer { cluster, detail, ..JoinAnswer::default() };
+        }
         if join.chain != (self.config.mode == Mode::Chain) {
             let detail = format!("the cluster replicates by {0}: its node needs mode = \"{0}\"", self.config.mode);
             return JoinAnswer { cluster, detail, ..JoinAnswer::default() };
@@ -215,6 +218,18 @@ impl NodeIdentity {
             return JoinAnswer { cluster, detail, ..JoinAnswer::default() };
         }
         JoinAnswer { cluster, ..running.strategy.group().join(join).await }
+    }
+
+    /// Explains why the cluster can't have a replica that never votes, if `join` asks for that.
+    fn refuses_placement(&self, running: &RunningReplica, join: &Join) -> Option<String> {
+        let level = self.requests.applied().borrow().level;
+        match self.config.mode {
+            _ if join.placement != Placement::NeverVotes => None,
+            Mode::Chain => Some(CHAIN_NEEDS_VOTES.to_owned()),
+            Mode::Majority => {
+                (running.is_primary() && level < Placement::LEVEL).then(|| explain_low_level("votes = false"))
+            }
+        }
     }
 
     /// Explains why a new disk can't be a member: its program doesn't know the cluster's feature level. None if the
@@ -264,6 +279,7 @@ mod tests {
             peer_address: String::new(),
             voter: true,
             witness: node.starts_with('w'),
+            placement: Placement::Ordinary,
         };
         let members = [member("n1", 1), member("n2", 2), member("w1", 3)];
         let join = |node: &str, disk| Join {
@@ -272,6 +288,7 @@ mod tests {
             client_address: String::new(),
             peer_address: String::new(),
             witness: false,
+            placement: Placement::Ordinary,
             chain: true,
             invited: true,
         };

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use replicator_replication::{
-    GroupView, Member,
+    GroupView, Member, Placement,
     transport::{Join, JoinAnswer},
 };
 use replicator_storage::{KnownMember, Meta, StorageError};
@@ -19,6 +19,8 @@ use crate::{
 
 /// How long a node waits before it asks again to be accepted as a member.
 const RETRY: Duration = Duration::from_millis(300);
+/// How often a preferred node looks whether the cluster has the feature level for that. A period.
+const LEVEL_PERIOD: Duration = Duration::from_secs(1);
 
 /// Why a disk wasn't accepted as a member.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +47,28 @@ impl NodeIdentity {
             witness: self.config.witness,
             chain: self.config.mode == Mode::Chain,
             invited: self.config.join.is_some(),
+            placement: self.placement(),
         }
+    }
+
+    /// Returns the configured placement, as far as this disk can have it now.
+    fn placement(&self) -> Placement {
+        let members = self.replica.running().map(|running| running.members()).unwrap_or_default();
+        let own = members.iter().find(|member| member.disk == self.disk);
+        // After a start, the membership is known before the machine has reached the cluster's level again.
+        let has_level =
+            own.is_some_and(Member::is_preferred) || self.requests.applied().borrow().level >= Placement::LEVEL;
+        match self.config.placement {
+            Placement::NeverVotes if own.is_some_and(|own| own.voter) => Placement::Ordinary,
+            Placement::Preferred if !has_level => Placement::Ordinary,
+            placement => placement,
+        }
+    }
+
+    /// Whether the node at `address` runs a program that can't decode a request with a placement.
+    async fn predates_placement(&self, address: &str) -> bool {
+        let Ok(channel) = self.addresses.channel(address) else { return false };
+        channel.feature_level(None, RETRY).await.is_ok_and(|level| level < Placement::LEVEL)
     }
 
     /// Waits a moment, and then asks the other nodes to accept this disk as a member.
@@ -70,7 +93,9 @@ impl NodeIdentity {
                 let answer = match asked.await {
                     Ok(answer) => answer,
                     Err(error) => {
-                        if invites.as_ref() == Some(&address) && why.is_none() {
+                        if join.placement == Placement::NeverVotes && self.predates_placement(&address).await {
+                            why = Some(explain_low_level("votes = false"));
+                        } else if invites.as_ref() == Some(&address) && why.is_none() {
                             why = Some(format!("{address} doesn't answer as a member's peer address does: {error}"));
                         }
                         break;
@@ -91,8 +116,8 @@ impl NodeIdentity {
     }
 
     /// Stores the cluster's members in `meta` for the next start, whenever they change, and forgets the disks that have
-    /// left. Asks the cluster to accept this disk as long as it isn't a voter, or the cluster lists other addresses
-    /// than it has now.
+    /// left. Asks the cluster to accept this disk as long as it waits for a vote, or the cluster lists other addresses
+    /// or another placement than it has now.
     pub(crate) async fn remember_members(self: Arc<Self>, running: Arc<RunningReplica>) {
         let mut view = running.strategy.view();
         loop {
@@ -111,12 +136,17 @@ impl NodeIdentity {
                 tokio::time::sleep(RETRY).await;
                 running.strategy.group().committed_members().await
             };
-            let is_behind = |member: &Member| member.disk == self.disk && (!member.voter || join.has_moved(member));
+            let is_behind = |member: &Member| {
+                let is_learner = !member.voter && !member.never_votes();
+                member.disk == self.disk && (is_learner || join.differs_from(member))
+            };
+            let awaits_level = self.config.placement == Placement::Preferred && join.placement != Placement::Preferred;
             tokio::select! {
                 changed = view.changed() => if changed.is_err() {
                     return;
                 },
                 _ = self.ask_to_join(), if now.members.is_empty() || now.members.iter().any(is_behind) => {}
+                () = tokio::time::sleep(LEVEL_PERIOD), if awaits_level && !now.members.iter().any(is_behind) => {}
                 committed = committed, if has_former => {
                     if self.store(move |meta| forget_others(meta, &committed)).await.is_err() {
                         return;
@@ -131,6 +161,15 @@ impl NodeIdentity {
         let folder = self.folder.clone();
         blocking(move || folder.update_promises_when_possible(change)).await
     }
+}
+
+/// Explains that the cluster's feature level is too low for a `setting` of the placement.
+pub(crate) fn explain_low_level(setting: &str) -> String {
+    format!(
+        "`{setting}` needs feature level {}: upgrade all nodes, and end a held upgrade with \
+         `replicator upgrade --finish`",
+        Placement::LEVEL
+    )
 }
 
 /// Drops what `meta` remembers of disks that are neither known nor `committed` members. What it remembers of members

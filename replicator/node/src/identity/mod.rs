@@ -36,6 +36,7 @@ use replicator_types::{ClusterId, DiskId, Incarnation, Lineage, LogIndex};
 use tokio::sync::mpsc;
 
 pub use self::joining::AdmissionError;
+pub(crate) use self::joining::explain_low_level;
 use crate::{
     addresses::{Addresses, KnownPeer, KnownPeers},
     config::NodeConfig,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator_environment::Environment;
 use replicator_machine::Limits;
-use replicator_replication::transport::Join;
+use replicator_replication::{Placement, transport::Join};
 use replicator_storage::{KnownDisk, NodeDir};
 use replicator_types::{DiskId, Incarnation, LogIndex};
 
@@ -24,6 +24,7 @@ async fn only_node_refuses_its_replacement_and_forgets_former_members() {
         client_address: "127.0.0.1:3".into(),
         peer_address: "127.0.0.1:4".into(),
         witness: false,
+        placement: Placement::Ordinary,
         chain: false,
         invited: true,
     };

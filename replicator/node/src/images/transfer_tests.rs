@@ -24,7 +24,7 @@ use replicator_node::{
     DamagedLogs, Node,
     config::{AccessConfig, ConfiguredPeer, HostPort, LogFormat, Mode, NodeConfig},
 };
-use replicator_replication::{majority::RaftTiming, transport::Peers};
+use replicator_replication::{Placement, majority::RaftTiming, transport::Peers};
 use replicator_storage::{DiskLogOptions, ImageInfo, KnownMember, NodeDir};
 use replicator_types::{ClusterId, DiskId, Lineage, ModuleHash};
 use tempfile::TempDir;
@@ -245,6 +245,7 @@ async fn server(
         // Pieces of 16 KiB, so that some transfers are interrupted between two pieces.
         images: replicator_node::config::ImageConfig { piece_bytes: 16 << 10, ..Default::default() },
         witness: false,
+        placement: Placement::Ordinary,
     };
     let manifest = {
         let dir = NodeDir::open(&config.data_dir, name).expect("a folder");

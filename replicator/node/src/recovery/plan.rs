@@ -10,7 +10,7 @@ use bytes::Bytes;
 use replicator_chain::MemberId;
 use replicator_environment::Environment;
 use replicator_machine::{Command, Entry, limits::Limit};
-use replicator_replication::{Member, chain::offline as group, majority::offline};
+use replicator_replication::{Member, Placement, chain::offline as group, majority::offline};
 use replicator_storage::{DiskLog, DiskLogOptions, KnownMember, Log, LogRecord, Meta, NodeDir, NodeKind, StorageError};
 use replicator_types::{
     ClusterId, DiskId, Epoch, Incarnation, Lineage, Position, Seed, SessionId,
@@ -140,7 +140,8 @@ impl Plan {
         // 0 stands for no lineage, and session ids contain only a part of the lineage, so that part must be new too.
         let new = |lineage: &Lineage| lineage.0 != 0 && known().all(|old| !shares_session_ids(*lineage, old));
         let lineage = std::iter::repeat_with(|| Lineage(random())).find(new).expect("random");
-        let own = Member { disk, voter: true, ..own };
+        let placement = if own.never_votes() { Placement::Ordinary } else { own.placement };
+        let own = Member { disk, voter: true, placement, ..own };
         let commands = [Command::Recover { replaces, lineage }].into_iter().chain(commands);
         let entry = |command| Entry { time_us: environment.clock.now_us(), seed: Seed(environment.random()), command };
         let entries: Vec<Vec<u8>> = commands.map(|command| codec::encode(&entry(command))).collect();

@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use replicator_chain::MemberId;
 use replicator_machine::{Genesis, Limits};
-use replicator_replication::chain::offline as chain_log;
+use replicator_replication::{Placement, chain::offline as chain_log};
 use replicator_storage::{KnownDisk, KnownMember, LogRecord, NodeKind};
 use replicator_types::{ClusterId, Epoch, Incarnation, LogIndex, ModuleHash, Position, Seed};
 
@@ -23,6 +23,7 @@ fn member(node: &str, disk: DiskId) -> Member {
         peer_address: format!("127.0.0.2:{node}"),
         voter: true,
         witness: node.starts_with('w'),
+        placement: Placement::Ordinary,
     }
 }
 

@@ -192,6 +192,7 @@ mod tests {
                 peer_address: String::new(),
                 voter: true,
                 witness,
+                placement: replicator_replication::Placement::Ordinary,
             };
             Err(NoReadIndex::Excluded(Exclusion { by, why: "is no member".into() }))
         };

@@ -57,14 +57,14 @@ impl Majority {
         // short.
         while last_round > self.stall_max(to) {
             let round_began = Instant::now();
-            self.catch_up(to, began).await?;
+            self.catch_up(to, began, true).await?;
             if round_began.elapsed() >= last_round {
                 return Err(ChangeError::Refused("it stores entries more slowly than they arrive".into()));
             }
             last_round = round_began.elapsed();
         }
         let _held_back = self.proposing.write().await;
-        self.catch_up(to, began).await?;
+        self.catch_up(to, began, true).await?;
         let term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
         self.raft.trigger().transfer_leader(to).await.map_err(|_| ChangeError::Stopping)?;
         if !is_planted("endless-transfer") {
@@ -77,8 +77,8 @@ impl Majority {
         STALL_MAX + 2 * (self.links.limits.round_trip(successor) + self.log.flush_time())
     }
 
-    /// Waits until the voter has answered a heartbeat since `began`, and has all entries that were proposed until now.
-    async fn catch_up(&self, to: DiskId, began: Instant) -> Result<(), ChangeError> {
+    /// Waits until the member has answered a heartbeat since `began`, and has all entries that were proposed so far.
+    pub(super) async fn catch_up(&self, to: DiskId, began: Instant, must_vote: bool) -> Result<(), ChangeError> {
         let last = self.raft.with_raft_state(|state| state.log_ids.last().map(|id| id.index)).await;
         let entries = last.map_err(|_| ChangeError::Stopping)?.map_or(0, |last| last + 1);
         let (mut metrics, mut least_lack, mut progressed) = (self.raft.metrics(), u64::MAX, Instant::now());
@@ -87,7 +87,10 @@ impl Majority {
                 let now = metrics.borrow_watched();
                 let members = now.membership_config.membership();
                 let matched = now.replication.as_ref().and_then(|all| all.get(&to).copied());
-                (matched.filter(|_| members.voter_ids().any(|disk| disk == to)), members.get_joint_config().len() > 1)
+                (
+                    matched.filter(|_| !must_vote || members.voter_ids().any(|disk| disk == to)),
+                    members.get_joint_config().len() > 1,
+                )
             };
             let matched = matched.ok_or_else(|| {
                 ChangeError::Refused("this node isn't the primary any more, or the other one has no vote".to_owned())

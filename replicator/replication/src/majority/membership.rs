@@ -1,6 +1,6 @@
 //! Changes the group's members. A new disk first joins as a learner, and becomes a voter when it has caught up: as an
 //! additional member if an operator wants that, or in place of the old disk with the same name. A disk that has moved
-//! gets its new addresses.
+//! gets its new addresses. A replica that never votes stays a learner until it is promoted.
 //!
 //! By safety rule 1 a new disk is a new voter. If it counted as the old one, the promises of the old disk would be
 //! lost. The change that makes the new disk a voter also removes the old one, in a single joint step.
@@ -12,7 +12,7 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 use openraft::{
-    ChangeMembers, Precondition,
+    ChangeMembers, Precondition, RaftMetrics,
     async_runtime::watch::WatchReceiver as _,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
@@ -23,10 +23,10 @@ use super::{
     Majority, MajorityRaft,
     handover::POLL,
     heartbeats::Followers,
-    types::{Address, TypeConfig, members},
+    types::{Address, MemberKind, TypeConfig, members},
 };
 use crate::{
-    ChangeError, Member,
+    ChangeError, Member, Placement,
     transport::{Join, JoinAnswer},
 };
 
@@ -41,8 +41,8 @@ pub const MEMBERS_MAX: usize = 9;
 const LAG_MAX: u64 = 1_000;
 
 /// Handles a node's request to join, and carries out the next step of the join. The node repeats its request until its
-/// disk is a voter.
-pub(super) async fn join(raft: &MajorityRaft, followers: &Followers, own: DiskId, join: Join) -> JoinAnswer {
+/// disk is a member as it wants to be.
+pub(super) async fn join(raft: &MajorityRaft, followers: &Followers, own: DiskId, mut join: Join) -> JoinAnswer {
     let metrics = raft.metrics().borrow_watched().clone();
     let members = members(metrics.membership_config.membership());
     if metrics.current_leader != Some(own) {
@@ -56,26 +56,37 @@ pub(super) async fn join(raft: &MajorityRaft, followers: &Followers, own: DiskId
     let refused = |detail: String| JoinAnswer { detail, ..JoinAnswer::default() };
     let accepted = |detail: String| JoinAnswer { accepted: true, detail, ..JoinAnswer::default() };
 
+    let old = old_disks(&members, &join);
+    let is_or_becomes_voter = |disk: &DiskId| metrics.membership_config.membership().voter_ids().any(|id| id == *disk);
+    if join.placement == Placement::NeverVotes {
+        if is_or_becomes_voter(&join.disk) {
+            join.placement = Placement::Ordinary; // It was promoted, and may not know that yet.
+        } else if old.iter().any(is_or_becomes_voter) {
+            return refused(format!(
+                "{0} has a vote, which its new disk must take over: start it without `votes = false`, or first type \
+                 `replicator member remove {0}`",
+                join.node
+            ));
+        }
+    }
+    // Other disks replace their predecessors when they get their vote.
+    let replaced = old.iter().copied().filter(|_| join.placement == Placement::NeverVotes);
+    let replacement = ChangeMembers::RemoveNodes(replaced.collect());
+
     if let Some(member) = members.iter().find(|member| member.disk == join.disk) {
-        if join.has_moved(member) {
-            // Don't override another membership change, which may just have removed the disk.
-            let last_membership_log_id = *metrics.membership_config.log_id();
-            record(
-                raft.clone(),
-                addresses_of(join, Some(member)),
-                Precondition::LastMembershipLogId { last_membership_log_id },
-            );
-            return accepted("has moved, which is being recorded".into());
+        if join.differs_from(member) {
+            record(raft.clone(), addresses_of(join, Some(member)), replacement, unchanged(&metrics));
+            return accepted("has changed, which is being recorded".into());
         }
         if member.voter {
             return accepted("votes".into());
         }
-        let matched = metrics.replication.as_ref().and_then(|all| all.get(&join.disk)).and_then(|id| *id);
-        let lag = metrics.last_log_index.unwrap_or(0).saturating_sub(matched.map_or(0, |id| id.index));
-        if matched.is_none() || lag > LAG_MAX {
+        if member.never_votes() {
+            return accepted("never votes".into());
+        }
+        if let Some(lag) = excessive_lag(&metrics, join.disk) {
             return accepted(format!("learns: {lag} entries behind"));
         }
-        let old = old_disks(&members, &join);
         if let Some(alive) = find_responsive(followers, own, &old) {
             return accepted(format!("waits: disk {alive} of the same name answers again"));
         }
@@ -97,7 +108,6 @@ pub(super) async fn join(raft: &MajorityRaft, followers: &Followers, own: DiskId
         return accepted("becomes a voter".into());
     }
 
-    let old = old_disks(&members, &join);
     if old.is_empty() && !join.invited {
         let names: Vec<&str> = members.iter().map(|member| member.node.as_str()).collect();
         let names = names.join(", ");
@@ -120,10 +130,22 @@ pub(super) async fn join(raft: &MajorityRaft, followers: &Followers, own: DiskId
     // Each change also completes an interrupted change of the voters. `Raft::add_learner` would then keep the removed
     // voters as learners.
     let learner = ChangeMembers::AddNodes(BTreeMap::from([addresses_of(join, before)]));
-    match raft.change_membership(learner, false).await {
+    match raft.change_membership(ChangeMembers::Batch(vec![learner, replacement]), false).await {
         Ok(_) => accepted("learns".into()),
         Err(error) => refused(explain(raft, followers, own, &error).to_string()),
     }
+}
+
+/// Returns how many entries a learner lacks. None if they are so few that it may vote.
+fn excessive_lag(metrics: &RaftMetrics<TypeConfig>, disk: DiskId) -> Option<u64> {
+    let matched = metrics.replication.as_ref().and_then(|all| all.get(&disk)).and_then(|id| *id);
+    let lag = metrics.last_log_index.unwrap_or(0).saturating_sub(matched.map_or(0, |id| id.index));
+    (matched.is_none() || lag > LAG_MAX).then_some(lag)
+}
+
+/// Keeps a change from overriding another one since `metrics`, which may just have removed the disk.
+fn unchanged(metrics: &RaftMetrics<TypeConfig>) -> Precondition<TypeConfig> {
+    Precondition::LastMembershipLogId { last_membership_log_id: *metrics.membership_config.log_id() }
 }
 
 /// Converts openraft's error for a membership change, whose messages are for programmers. `own` is the disk of the
@@ -175,19 +197,25 @@ fn addresses_of(join: Join, before: Option<&Member>) -> (DiskId, Address) {
         client: or_before(join.client_address, before.map(|member| &member.client_address)),
         peer: or_before(join.peer_address, before.map(|member| &member.peer_address)),
         node: join.node,
-        witness: join.witness,
+        kind: MemberKind::new(join.witness, join.placement),
     };
     (join.disk, address)
 }
 
-/// Starts to update the disk's addresses in the membership. Does nothing if the membership isn't `unchanged`.
-fn record(raft: MajorityRaft, (disk, address): (DiskId, Address), unchanged: Precondition<TypeConfig>) {
+/// Starts to update the disk's entry in the membership, together with the `replacement` of older disks. Does nothing if
+/// the membership isn't `unchanged`.
+fn record(
+    raft: MajorityRaft,
+    (disk, address): (DiskId, Address),
+    replacement: ChangeMembers<DiskId, Address>,
+    unchanged: Precondition<TypeConfig>,
+) {
     // Use a separate task: if the change were dropped with the peer's call, it could stop halfway.
     tokio::spawn(async move {
-        let (node, client, peer) = (address.node.clone(), address.client.clone(), address.peer.clone());
-        let change = ChangeMembers::SetNodes(BTreeMap::from([(disk, address)]));
+        let Address { node, client, peer, kind } = address.clone();
+        let change = ChangeMembers::Batch(vec![ChangeMembers::SetNodes([(disk, address)].into()), replacement]);
         match raft.change_membership_if(change, false, [unchanged]).await {
-            Ok(_) => tracing::info!(node, client, peer, "a member has moved"),
+            Ok(_) => tracing::info!(node, client, peer, ?kind, "a member has moved, or changed its placement"),
             Err(error) => tracing::debug!(node, %error, "a member's new address isn't recorded yet; it asks again"),
         }
     });
@@ -303,6 +331,38 @@ fn explain_living_disk(members: &[Member], alive: DiskId, node: &str) -> String 
 }
 
 impl Majority {
+    /// Gives a vote to a replica that never votes by itself. This replica must be the leader.
+    pub fn promote(&self, disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
+        async move {
+            let refused = |why: &str| Err(ChangeError::Refused(why.to_owned()));
+            let (metrics, followers) = (self.raft.metrics().borrow_watched().clone(), &self.links.followers);
+            if metrics.current_leader != Some(self.disk) {
+                return Err(ChangeError::NotPrimary);
+            }
+            let members = members(metrics.membership_config.membership());
+            let member = match members.iter().find(|member| member.disk == disk) {
+                None => return refused("it is no member"),
+                Some(member) if member.voter => return Ok(()),
+                Some(member) if member.never_votes() => member,
+                Some(_) => return refused("it is catching up, and then gets its vote by itself"),
+            };
+            // The next commit may need the new voter, so it must show that it can store entries.
+            self.raft.trigger().heartbeat().await.map_err(|_| ChangeError::Stopping)?;
+            self.catch_up(disk, Instant::now(), false).await?;
+            let address = Address { kind: MemberKind::Ordinary, ..member.into() };
+            let change = ChangeMembers::Batch(vec![
+                ChangeMembers::SetNodes([(disk, address)].into()),
+                ChangeMembers::AddVoterIds([disk].into()),
+            ]);
+            // Use a separate task: if the change were dropped with its caller, it could stop halfway.
+            let (raft, unchanged) = (self.raft.clone(), unchanged(&metrics));
+            let changed = tokio::spawn(async move { raft.change_membership_if(change, false, [unchanged]).await });
+            let changed = changed.await.map_err(|_| ChangeError::Stopping)?;
+            changed.map(drop).map_err(|error| explain(&self.raft, followers, self.disk, &error))
+        }
+        .boxed()
+    }
+
     /// Waits until no change of the members is pending, and returns their disks. Until a change is committed, another
     /// leader may undo it.
     pub fn committed_members(&self) -> BoxFuture<'_, BTreeSet<DiskId>> {

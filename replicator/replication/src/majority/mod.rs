@@ -323,8 +323,11 @@ fn decode_record(record: LogRecord) -> Result<CommittedEntry, UnreadableEntry> {
 
 fn view_of(raft: &MajorityRaft) -> GroupView {
     let metrics = raft.server_metrics().borrow_watched().clone();
+    let members = members(metrics.membership_config.membership());
+    let never_votes = members.iter().any(|member| member.disk == metrics.id && member.never_votes());
     GroupView {
         role: match metrics.state {
+            ServerState::Learner if never_votes => ReplicaRole::Follower,
             ServerState::Learner => ReplicaRole::Learner,
             ServerState::Follower | ServerState::Shutdown => ReplicaRole::Follower,
             ServerState::Candidate => ReplicaRole::Candidate,
@@ -332,7 +335,7 @@ fn view_of(raft: &MajorityRaft) -> GroupView {
         },
         epoch: Epoch(metrics.vote.leader_id.term),
         primary: metrics.current_leader,
-        members: members(metrics.membership_config.membership()).into(),
+        members: members.into(),
     }
 }
 

@@ -156,6 +156,7 @@ mod tests {
             peer_address: "127.0.0.1:2".into(),
             voter: false,
             witness: false,
+            placement: crate::Placement::Ordinary,
         }
     }
 

@@ -16,7 +16,7 @@ use replicator_types::{
 use serde::{Deserialize, Serialize};
 
 use super::runtime::GroupRuntime;
-use crate::{Member, transport::Payload};
+use crate::{Member, Placement, transport::Payload};
 
 /// The types of the group. A voter is identified by its disk (safety rule 1), and a term has one leader, as in the Raft
 /// paper.
@@ -55,7 +55,36 @@ pub(super) struct Address {
     pub(super) client: String,
     /// The member's address for other nodes.
     pub(super) peer: String,
-    pub(super) witness: bool,
+    pub(super) kind: MemberKind,
+}
+
+/// What a member does. Before [`Placement::LEVEL`] this was a flag for witnesses, which has the same bytes as the first
+/// two variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum MemberKind {
+    Ordinary,
+    Witness,
+    NeverVotes,
+    Preferred,
+}
+
+impl MemberKind {
+    pub(super) const fn new(is_witness: bool, placement: Placement) -> Self {
+        match placement {
+            _ if is_witness => Self::Witness,
+            Placement::Ordinary => Self::Ordinary,
+            Placement::NeverVotes => Self::NeverVotes,
+            Placement::Preferred => Self::Preferred,
+        }
+    }
+
+    const fn placement(self) -> Placement {
+        match self {
+            Self::Ordinary | Self::Witness => Placement::Ordinary,
+            Self::NeverVotes => Placement::NeverVotes,
+            Self::Preferred => Placement::Preferred,
+        }
+    }
 }
 
 impl From<&Member> for Address {
@@ -64,7 +93,7 @@ impl From<&Member> for Address {
             node: member.node.clone(),
             client: member.client_address.clone(),
             peer: member.peer_address.clone(),
-            witness: member.witness,
+            kind: MemberKind::new(member.witness, member.placement),
         }
     }
 }
@@ -81,7 +110,8 @@ pub(super) fn members(membership: &openraft::Membership<DiskId, Address>) -> Vec
             client_address: address.client.clone(),
             peer_address: address.peer.clone(),
             voter: voters.contains(&disk),
-            witness: address.witness,
+            witness: address.kind == MemberKind::Witness,
+            placement: address.kind.placement(),
         })
         .collect();
     members.sort_by(|a, b| (!a.voter, &a.node, a.disk).cmp(&(!b.voter, &b.node, b.disk)));
@@ -237,7 +267,7 @@ mod tests {
     const MEMBERS: &[u8] = &[1, 1, 7, 1, 7, 1, b'n', 1, b'c', 1, b'p', 0];
 
     fn examples() -> (Vote, LogId, openraft::Membership<DiskId, Address>) {
-        let address = Address { node: "n".into(), client: "c".into(), peer: "p".into(), witness: false };
+        let address = Address { node: "n".into(), client: "c".into(), peer: "p".into(), kind: MemberKind::Ordinary };
         let members = openraft::Membership::new(vec![[DiskId(7)].into()], BTreeMap::from([(DiskId(7), address)]));
         (Vote::new_committed(5, DiskId(7)), log_id(Position::new(4, 9)), members.unwrap())
     }
@@ -262,6 +292,13 @@ mod tests {
         assert_bytes(Membership(members.clone()), &[MEMBERS]);
         assert_bytes(ImageMembership(StoredMembership::new(Some(entry), members)), &[&[1], ENTRY, MEMBERS]);
         assert_bytes(ImageMembership(StoredMembership::default()), &[&[0, 0, 0]]);
+    }
+
+    #[test]
+    fn member_kinds_extend_the_released_flag_for_witnesses() {
+        assert_bytes([false, true], &[&[0, 1]]);
+        let kinds = [MemberKind::Ordinary, MemberKind::Witness, MemberKind::NeverVotes, MemberKind::Preferred];
+        assert_bytes(kinds, &[&[0, 1, 2, 3]]);
     }
 
     #[test]
@@ -313,8 +350,12 @@ mod tests {
 
     #[test]
     fn joining_member_is_a_voter_after_the_membership_change() {
-        let address =
-            |node: &str| Address { node: node.into(), client: String::new(), peer: String::new(), witness: false };
+        let address = |node: &str| Address {
+            node: node.into(),
+            client: String::new(),
+            peer: String::new(),
+            kind: MemberKind::Ordinary,
+        };
         let nodes = || [(DiskId(1), address("n1")), (DiskId(2), address("n2"))];
         let voters = |configs: Vec<BTreeSet<DiskId>>| {
             let members = members(&openraft::Membership::new(configs, BTreeMap::from(nodes())).expect("it is valid"));

@@ -16,6 +16,7 @@ use super::{
     LogEntries, ModuleStatus, Payload, PeerChannel, PeerRequest, PreparationStatus, TransportError, channel::Call,
     decode,
 };
+use crate::Placement;
 
 /// How long a peer may take to read the next part of an image or a module. Counts from the last byte that arrived.
 const PART_MAX: Duration = Duration::from_secs(10);
@@ -62,7 +63,21 @@ impl PeerChannel {
 
     /// Asks the peer to accept a disk as a member of its cluster.
     pub async fn join(&self, join: &Join, bound: Duration) -> Result<JoinAnswer, TransportError> {
-        self.ask(PeerRequest::Join(join.clone()), bound).await
+        let question = match join.placement {
+            Placement::Ordinary => PeerRequest::Join(join.clone()),
+            placement => PeerRequest::PlacedJoin(join.clone(), placement),
+        };
+        self.ask(question, bound).await
+    }
+
+    /// Asks the primary to transfer its role to this node. The inner error is the primary's reason for a refusal.
+    pub async fn claim_primary(
+        &self,
+        envelope: Envelope,
+        flush_latency: Duration,
+        bound: Duration,
+    ) -> Result<Result<(), String>, TransportError> {
+        self.ask(PeerRequest::ClaimPrimary { envelope, flush_latency }, bound).await
     }
 
     /// Opens a stream of messages that have no answers. The returned future completes when the stream ends, with the

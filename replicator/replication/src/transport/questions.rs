@@ -8,7 +8,7 @@ use replicator_types::{ClusterId, Digest, DiskId, Incarnation, Lineage, LogIndex
 use serde::{Deserialize, Serialize};
 
 use super::Payload;
-use crate::Member;
+use crate::{Member, Placement};
 
 /// A request from one node to another. New variants come last (see [`PROTOCOL_VERSION`](super::PROTOCOL_VERSION)).
 ///
@@ -106,6 +106,15 @@ pub enum PeerRequest {
     /// Asks how much memory the receiver has free for a swap of modules. Sent to each replica before an activation is
     /// proposed, from feature level 5 on. Answered by a `u64` with the bytes.
     FreeMemory(Envelope),
+    /// A [`Self::Join`] with another placement than the ordinary one, from [`Placement::LEVEL`] on.
+    PlacedJoin(Join, Placement),
+    /// Asks the primary to transfer its role to the sender, a preferred node, from [`Placement::LEVEL`] on. Answered by
+    /// `Ok(())` when the transfer has begun, or by the reason for a refusal, as text.
+    ClaimPrimary {
+        envelope: Envelope,
+        /// How long the sender's disk takes to make a write durable.
+        flush_latency: Duration,
+    },
 }
 
 /// A future member of a cluster that is being founded.
@@ -187,14 +196,19 @@ pub struct Join {
     pub chain: bool,
     /// Whether an operator wants to add the node although no member has had its name.
     pub invited: bool,
+    /// Sent beside the released fields, in [`PeerRequest::PlacedJoin`].
+    #[serde(skip)]
+    pub placement: Placement,
 }
 
 impl Join {
-    /// Whether this disk, known as `member`, reports new addresses.
+    /// Whether this disk, known as `member`, reports new addresses or another placement.
     #[must_use]
-    pub fn has_moved(&self, member: &Member) -> bool {
+    pub fn differs_from(&self, member: &Member) -> bool {
         let moved = |now: &str, before: &str| !now.is_empty() && now != before;
-        moved(&self.client_address, &member.client_address) || moved(&self.peer_address, &member.peer_address)
+        moved(&self.client_address, &member.client_address)
+            || moved(&self.peer_address, &member.peer_address)
+            || self.placement != member.placement
     }
 }
 

@@ -213,16 +213,17 @@ async fn status(client: &Client, endpoint: &str) -> replicator_client::Result<pb
     }
 }
 
-/// Describes a node as a voting member with the client address `address`.
-pub(super) fn voter(status: pb::StatusResponse, address: &str) -> pb::Member {
+/// Describes a node as a future member with the client address `address`.
+pub(super) fn new_member(status: pb::StatusResponse, address: &str) -> pb::Member {
     pb::Member {
         node_id: status.node_id,
         disk_id: status.disk_id,
         client_address: address.to_owned(),
         peer_address: status.peer_address,
-        voter: true,
+        voter: !status.joins_without_vote,
         witness: status.witness,
-        matched_log_index: 0,
+        never_votes: status.joins_without_vote,
+        ..pb::Member::default()
     }
 }
 
@@ -268,7 +269,7 @@ pub async fn make_cluster(
             founded = Some(status.cluster_id.clone());
         }
         modes.entry(status.mode.clone()).or_default().push(status.node_id.clone());
-        members.push(voter(status, endpoint));
+        members.push(new_member(status, endpoint));
     }
     check_modes(&modes)?;
     let names: BTreeSet<&str> = members.iter().map(|member| member.node_id.as_str()).collect();

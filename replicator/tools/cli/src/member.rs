@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
-    init::voter,
+    init::new_member,
     output,
     status::{NodeSurvey, answers, describe_mixed_clusters, not_ready, survey},
 };
@@ -137,7 +137,7 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
     let (client, began) = (cluster.client()?, Instant::now());
     let new = newcomer(&client, address).await?;
     let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
-    let member = voter(new, address);
+    let member = new_member(new, address);
     loop {
         let nodes = survey(&client, &client.endpoints()).await;
         let (endpoint, status) = newest(&nodes)?;

@@ -98,7 +98,7 @@ pub(super) async fn found_cluster(client: &Client, settings: Settings, module: B
             peer_address: status.peer_address,
             voter: true,
             witness: status.witness,
-            matched_log_index: 0,
+            ..pb::Member::default()
         });
     }
     if settings.is_held {

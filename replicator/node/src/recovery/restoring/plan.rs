@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use replicator_environment::Environment;
 use replicator_machine::Command;
-use replicator_replication::{Member, majority::offline};
+use replicator_replication::{Member, Placement, majority::offline};
 use replicator_storage::{
     ImageInfo, ImageManifest, ImageStore, ImageStoreOptions, NodeDir, NodeKind, SavedSnapshot, StorageError,
 };
@@ -101,6 +101,7 @@ impl RestorePlan {
             peer_address: asked.peer_address.clone(),
             voter: true,
             witness: false,
+            placement: Placement::Ordinary,
         };
         // The other nodes' disks don't exist yet. These ids are placeholders until each node joins with its own.
         let place = |(node, peer_address, witness): &(String, String, bool)| Member {
@@ -110,6 +111,7 @@ impl RestorePlan {
             peer_address: peer_address.clone(),
             voter: false,
             witness: *witness,
+            placement: Placement::Ordinary,
         };
         let places: Vec<Member> = asked.peers.iter().map(place).collect();
         let chain = asked.mode.is_of_chain();

@@ -136,6 +136,13 @@ impl server::AdminService for Node {
         Err(Status::unimplemented("the fake keeps its members"))
     }
 
+    async fn promote_node(
+        &self,
+        _: Request<pb::PromoteNodeRequest>,
+    ) -> Result<Response<pb::PromoteNodeResponse>, Status> {
+        Err(Status::unimplemented("the fake keeps its members"))
+    }
+
     async fn end_logins(&self, _: Request<pb::EndLoginsRequest>) -> Result<Response<pb::EndLoginsResponse>, Status> {
         Err(Status::unimplemented("the fake has no logins"))
     }
