@@ -21,7 +21,7 @@ const OWN: [&str; 7] = [
 ];
 
 /// Faults in the replication strategies. Like those below, they exist only where `is_planted` can be true.
-const IN_STRATEGIES: [&str; 19] = [
+const IN_STRATEGIES: [&str; 21] = [
     // In both strategies.
     // A primary answers reads without asking the others.
     "stale-read",
@@ -48,6 +48,10 @@ const IN_STRATEGIES: [&str; 19] = [
     "replaced-leader",
     // A voter never gives up the candidate that it has voted for.
     "stubborn-voter",
+    // A primary ignores the answer to a heartbeat after 90 ms.
+    "late-answer-dropped",
+    // Heartbeats share a connection with entries, and only a whole message is a sign of the primary's life.
+    "heartbeat-behind-entries",
     // In chain mode.
     // A member of a chain acknowledges entries that aren't durable.
     "early-acknowledgement",
@@ -116,6 +120,12 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
         "ignored-hold" => &[("--script", "Image,FinishedUpgrade")],
         // Only this claim has two versions of the access rules.
         "kept-subscription" | "lost-user" | "old-rules" => &[("--claim", "access")],
+        // A story finds these with any seed.
+        "late-answer-dropped" => &[("--story", "late_answer")],
+        "heartbeat-behind-entries" => &[("--story", "large_entry")],
+        "endless-transfer" => &[("--story", "failed_transfer")],
+        "heartbeat-waits-for-disk" | "impatient-candidate" => &[("--story", "slow_disks")],
+        "transfer-to-itself" => &[("--story", "transfer")],
         _ => &[],
     }
 }
@@ -125,9 +135,9 @@ pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
         "slow-disk-kept-out" | "unequal-member" => 2,
         "early-answer" | "resumed-term" => 3,
-        "impatient-candidate" | "refused-but-executed" | "repeated-activation" | "skipped-image" => 5,
+        "refused-but-executed" | "repeated-activation" | "skipped-image" => 5,
         "lost-proposal" | "strict-image-reader" => 6,
-        "endless-transfer" | "heartbeat-waits-for-disk" | "lease-read" | "stale-read" | "transfer-to-itself" => 7,
+        "lease-read" | "stale-read" => 7,
         "stubborn-voter" => 10,
         "busy-meta" => 12,
         "hasty-elections" => 15,

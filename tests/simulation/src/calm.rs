@@ -2,13 +2,13 @@
 //! needless election or a slow one can't be told from a necessary one, and few primaries live long enough to have an
 //! image of their own term.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::mpsc, time::Duration};
 
 use crate::{
     cluster::Cluster,
     events::{count, fail, pick, tell},
-    faults::{self, find_primary},
-    history, links, network,
+    faults::{self, Slowness, find_primary},
+    history, links,
     node::name,
     operators,
     run::wait_for_write,
@@ -28,7 +28,7 @@ const RETURN_MAX: Duration = Duration::from_secs(20);
 /// Makes all disks and links fast, and lets one thing after another go wrong. The cluster needs three voters or more.
 pub(crate) fn check(cluster: &mut Cluster) {
     tell("all disks and links are fast");
-    links::heal(cluster.hosts.len(), 0);
+    links::heal(cluster.hosts.len(), Slowness::default());
     set_flush_ms(cluster, 0);
     cluster.run_for(SETTLE);
     check_slow_disks(cluster);
@@ -73,10 +73,7 @@ fn cut_off_primary(cluster: &mut Cluster) {
     let primary = primary(cluster);
     tell(format!("nothing passes from or to {}, whose clock has 20 % of the right speed", name(primary)));
     cluster.hosts[primary].clock.set_speed(20);
-    for other in (0..cluster.hosts.len()).filter(|other| *other != primary) {
-        network::cut(primary, other, FAILOVER_MAX);
-        network::cut(other, primary, FAILOVER_MAX);
-    }
+    links::isolate(primary, cluster.hosts.len(), FAILOVER_MAX);
     let pause = wait_for_write(cluster, FAILOVER_MAX, "after the primary was cut off");
     cluster.run_for(FAILOVER_MAX.saturating_sub(pause));
     wait_for_members(cluster);
@@ -90,7 +87,17 @@ fn check_failed_transfer(cluster: &mut Cluster) {
     let disks = others.map(|host| cluster.hosts[host].disk.id).collect();
     tell("the machines of all nodes but two can't answer clients");
     faults::set_unfit(cluster, &disks);
-    operators::transfer(cluster, successor);
+    // The successor answers the primary, and crashes before it has stored its vote.
+    let Some(strategy) = cluster.strategy(primary) else { return };
+    let (disk, (asked, answer)) = (cluster.hosts[successor].disk.clone(), mpsc::channel());
+    cluster.spawn(primary, async move {
+        let result = strategy.transfer(disk.id).await;
+        disk.speed.fill_for(Duration::from_millis(100));
+        let _ = asked.send(result); // Fails only after the run has failed.
+    });
+    if !cluster.wait_until(FAILOVER_MAX, |_| matches!(answer.try_recv(), Ok(Ok(())))) {
+        fail(&format!("{} doesn't ask {} to take over", name(primary), name(successor)));
+    }
     let pause = crash(cluster, successor, "after the next primary had crashed");
     count("failed_transfers", 1);
     count("failed_transfer_ms", pause.as_millis() as u64);

@@ -53,21 +53,23 @@ async fn run(host: usize, strategy: Arc<dyn Strategy>, machine: Arc<Machine>) {
         if events::one_in(3) {
             read(question, &*strategy, &machine).await;
         } else {
-            write(question, &*strategy).await;
+            write(question, &*strategy, 0).await;
         }
         tokio::time::sleep(events::random_ms(1..=400)).await;
     }
 }
 
-async fn write(question: Question, strategy: &dyn Strategy) {
+/// Writes an entry with the question's number and `padding` more bytes.
+pub(crate) async fn write(question: Question, strategy: &dyn Strategy, padding: usize) -> ProposalOutcome {
     let repeated = if is_planted("repeated-write") { history::take_interrupted() } else { None };
     let question = repeated.unwrap_or(question);
     let before = holders(strategy);
     let mut open = OpenWrite(Some(question));
-    let outcome = strategy.propose(vec![Bytes::copy_from_slice(&question.number.to_le_bytes())]).await;
+    let entry = [&question.number.to_le_bytes()[..], &vec![0; padding]].concat();
+    let outcome = strategy.propose(vec![Bytes::from(entry)]).await;
     let outcome = outcome.await;
     if outcome == ProposalOutcome::Unknown {
-        return;
+        return outcome;
     }
     open.0 = None;
     match outcome {
@@ -77,6 +79,7 @@ async fn write(question: Question, strategy: &dyn Strategy) {
         }
         _ => history::on_refused(question),
     }
+    outcome
 }
 
 /// Returns the nodes that must hold an entry before it counts as committed.
@@ -90,13 +93,16 @@ fn holders(strategy: &dyn Strategy) -> Holders {
     Holders::Majority(voters)
 }
 
-async fn read(question: Question, strategy: &dyn Strategy, machine: &Machine) {
-    let Some(index) = strategy.read_index().await else { return }; // The node isn't the primary any more.
+/// Makes a linearizable read. Returns whether it was answered.
+pub(crate) async fn read(question: Question, strategy: &dyn Strategy, machine: &Machine) -> bool {
+    let Some(index) = strategy.read_index().await else { return false }; // The node isn't the primary any more.
     let mut applied = machine.applied();
     let reached = applied.wait_for(|applied| applied.is_some_and(|applied| applied.index >= index));
     if let Ok(Ok(seen)) = tokio::time::timeout(Duration::from_secs(60), reached).await
         && let Some(seen) = *seen
     {
         history::on_read(question, seen.index.0);
+        return true;
     }
+    false
 }

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use replicator_cluster::progress::Replication;
 use replicator_replication::{Member, Strategy};
 use replicator_types::DiskId;
 use tokio::runtime::{Builder, Runtime};
@@ -11,9 +12,11 @@ use crate::{
     bugs::is_planted,
     disk::{Disk, DiskSpeed},
     events::{self, fail, tell},
-    network,
-    node::{Node, Settings, name},
+    faults, network,
+    node::{Mode, Node, Settings, name},
     operators::Mistakes,
+    progress::{HostState, Knowledge, prolong},
+    run::World,
     system::{HostClock, advance_to, now_ns, ns, run_until_idle},
 };
 
@@ -189,5 +192,47 @@ impl Cluster {
             }
         }
         true
+    }
+}
+
+impl World for Cluster {
+    fn run_for(&mut self, time: Duration) {
+        self.run_for(time);
+    }
+
+    fn inject_fault(&mut self) {
+        faults::inject(self);
+    }
+
+    fn prolong_faults(&mut self, time: Duration) {
+        for host in &mut self.hosts {
+            host.restart_at_ns.iter_mut().chain([&mut host.paused_until_ns]).for_each(|end_ns| prolong(end_ns, time));
+            host.disk.speed.keep_full(time);
+        }
+    }
+
+    fn replication(&self) -> Replication {
+        match self.settings.mode {
+            Mode::Majority => Replication::Majority,
+            Mode::Chain(_) => Replication::Chain { least_length: self.settings.least_chain as usize },
+        }
+    }
+
+    fn host_states(&self) -> Vec<HostState> {
+        let state = |(at, host): (usize, &Host)| HostState {
+            is_running: host.program.is_some()
+                && host.paused_until_ns <= now_ns()
+                && !self.mistakes.removed.contains(&host.disk.id),
+            can_write: !host.disk.speed.is_full(),
+            is_witness: at >= self.settings.replicas,
+            store_time: host.disk.speed.typical_flush_time(),
+            clock_percent: host.clock.percent,
+            knowledge: self.strategy(at).map(|strategy| Knowledge {
+                disk: host.disk.id,
+                members: strategy.group().view().borrow().members.to_vec(),
+                chain: strategy.chain(),
+            }),
+        };
+        self.hosts.iter().enumerate().map(state).collect()
     }
 }

@@ -40,11 +40,13 @@ impl DiskSpeed {
         self.flush_us[1].store(400 + 1_000 * longest, Relaxed);
     }
 
-    /// Returns how long the next flush takes. On a full disk, it waits for space.
-    pub(crate) fn flush_time(&self) -> Duration {
+    /// Calls `done` at the host after a flush. On a full disk, the flush waits for space.
+    pub(crate) fn flush(self: Arc<Self>, host: usize, done: Box<dyn FnOnce() + Send>) {
+        if self.is_full() {
+            return events::at(self.full_until_ns.load(Relaxed), host, move || self.flush(host, done));
+        }
         let [shortest, longest] = [0, 1].map(|at: usize| self.flush_us[at].load(Relaxed));
-        let full_for = self.full_until_ns.load(Relaxed).saturating_sub(now_ns());
-        Duration::from_nanos(full_for) + Duration::from_micros(events::random(shortest..=longest))
+        events::after(Duration::from_micros(events::random(shortest..=longest)), host, done);
     }
 
     pub(crate) fn typical_flush_time(&self) -> Duration {
@@ -53,6 +55,13 @@ impl DiskSpeed {
 
     pub(crate) fn fill_for(&self, time: Duration) {
         self.full_until_ns.store(now_ns() + ns(time), Relaxed);
+    }
+
+    /// Lets a full disk stay full for at least this long.
+    pub(crate) fn keep_full(&self, time: Duration) {
+        if self.is_full() {
+            self.full_until_ns.fetch_max(now_ns() + ns(time), Relaxed);
+        }
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -179,7 +188,7 @@ impl Disk {
             change(&mut disk.notes());
             let _ = saved.send(()); // Fails if the node has ended.
         };
-        events::after(self.speed.flush_time(), self.host, save);
+        self.speed.clone().flush(self.host, Box::new(save));
         waiting.map(drop).boxed()
     }
 }

@@ -3,31 +3,41 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use replicator_replication::ReplicaRole;
+use replicator_replication::{ProposalOutcome, ReplicaRole};
 use replicator_storage::Log as _;
 use replicator_types::DiskId;
 
 use crate::{
+    clients,
     cluster::Cluster,
     events::{count, fail, one_in, pick, random, random_ms, tell},
-    links,
+    history, links,
     node::name,
-    operators,
+    operators, progress,
 };
 
-/// The slowest flushes and deliveries that remain when everything else works again, in milliseconds.
-#[derive(Debug, Clone, Copy)]
+/// How slow all disks and links stay when everything else works again.
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Slowness {
+    /// The longest flush.
     pub(crate) flush_ms: u64,
-    pub(crate) delay_ms: u64,
+    pub(crate) round_trip_ms: u64,
+    /// The longest random delay of a delivery, on top of the round trip.
+    pub(crate) jitter_ms: u64,
+    pub(crate) kb_per_s: Option<u64>,
 }
 
 impl Slowness {
     /// Draws how slow things stay, and tells that the faults are over.
     pub(crate) fn draw() -> Self {
-        let (flush_ms, delay_ms) = (pick([0, 20, 300, 2_000]), pick([0, 0, 5, 25]));
-        tell(format!("everything works again, with up to {flush_ms} ms for a flush and {delay_ms} ms for a link"));
-        Self { flush_ms, delay_ms }
+        let slowness = Self {
+            flush_ms: pick([0, 20, 300, 2_000]),
+            jitter_ms: pick([0, 0, 5, 25]),
+            round_trip_ms: pick([0, 0, 80, 200, 800]),
+            kb_per_s: pick([None, None, Some(1_000), Some(links::THINNEST_KB_PER_S)]),
+        };
+        tell(format!("everything works again, with {slowness:?}"));
+        slowness
     }
 }
 
@@ -51,6 +61,8 @@ enum Fault {
     SecondFounding,
     SecondNode,
     Division,
+    FarLinks,
+    ThinLinks,
 }
 
 impl Fault {
@@ -90,7 +102,16 @@ pub(crate) fn find_primary(cluster: &Cluster) -> Option<usize> {
 pub(crate) fn inject(cluster: &mut Cluster) {
     operators::tidy_up(cluster);
     let at = random_host(cluster);
-    let (host, hosts, fault) = (name(at), cluster.hosts.len(), Fault::draw());
+    inject_at(cluster, at, Fault::draw());
+    // Routes change on top of other faults, which so stay as frequent.
+    if one_in(8) {
+        let at = random_host(cluster);
+        inject_at(cluster, at, pick([Fault::FarLinks, Fault::ThinLinks]));
+    }
+}
+
+fn inject_at(cluster: &mut Cluster, at: usize, fault: Fault) {
+    let (host, hosts) = (name(at), cluster.hosts.len());
     count(format!("{fault:?}"), 1);
     match fault {
         Fault::SlowDisk => {
@@ -144,6 +165,24 @@ pub(crate) fn inject(cluster: &mut Cluster) {
         Fault::SecondFounding => operators::found_again(cluster, at),
         Fault::SecondNode => operators::start_second_node(cluster, at),
         Fault::Division => links::divide(at, hosts),
+        Fault::FarLinks => links::lengthen(at, hosts),
+        Fault::ThinLinks => {
+            links::narrow(at, hosts);
+            write_large_entry(cluster, pick([250_000, 1_000_000]));
+        }
+    }
+}
+
+fn write_large_entry(cluster: &mut Cluster, bytes: usize) {
+    if let Some(at) = find_primary(cluster)
+        && let Some(strategy) = cluster.strategy(at)
+        && progress::admit_large_write(bytes)
+    {
+        tell(format!("{} gets a write of {bytes} bytes", name(at)));
+        cluster.spawn(at, async move {
+            let outcome = clients::write(history::ask(at), &*strategy, bytes).await;
+            count("large_writes", (outcome == ProposalOutcome::Applied).into());
+        });
     }
 }
 
@@ -152,7 +191,7 @@ pub(crate) fn is_complete(cluster: &Cluster) -> bool {
     if operators::may_remove_member(cluster) {
         return false;
     }
-    let shown = crate::history::shown();
+    let shown = history::shown();
     let disks = || cluster.hosts.iter().map(|host| host.disk.id);
     cluster.hosts.iter().enumerate().all(|(at, host)| {
         let Some(strategy) = cluster.strategy(at) else { return false };
@@ -220,7 +259,7 @@ pub(crate) fn lose_node(cluster: &mut Cluster) {
 
 /// Ends all faults. Disks and links may stay slow.
 pub(crate) fn heal(cluster: &mut Cluster, slowness: Slowness) {
-    links::heal(cluster.hosts.len(), slowness.delay_ms);
+    links::heal(cluster.hosts.len(), slowness);
     for host in &cluster.hosts {
         let speed = &host.disk.speed;
         speed.fill_for(Duration::ZERO);

@@ -15,6 +15,7 @@ use replicator_types::{DiskId, Epoch, LogIndex, Position};
 use crate::{
     events::{fail, trace},
     node::name,
+    progress,
     system::now_ns,
 };
 
@@ -260,6 +261,7 @@ pub(crate) fn on_written(question: Question, holders: Option<Holders>) {
             }
         }
         history.writes += 1;
+        progress::on_written(question.asked_ns);
         history.last_written = history.last_written.max(number);
         history.shown = history.shown.max(Some(index));
         trace(number);
@@ -277,6 +279,7 @@ pub(crate) fn on_read(question: Question, index: u64) {
             ));
         }
         history.reads += 1;
+        progress::on_read(question.asked_ns);
         history.shown = history.shown.max(Some(index));
         trace(index);
     });

@@ -132,7 +132,7 @@ impl SimulatedLog {
         if is_planted("skipped-flush") {
             return events::after(Duration::from_micros(100), self.0.host, flushed);
         }
-        events::after(self.0.speed.flush_time(), self.0.host, flushed);
+        self.0.speed.clone().flush(self.0.host, Box::new(flushed));
     }
 
     /// Makes the oldest `count` changes durable.

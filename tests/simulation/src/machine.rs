@@ -1,6 +1,12 @@
 //! The state machine of a simulated node, and its images. Its state is how far it has applied the log.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use futures::{FutureExt, future::BoxFuture};
 use replicator_replication::{ApplySink, CommittedEntry, Image, Images, ImagesError, Member, Strategy};
@@ -11,8 +17,15 @@ use tokio::sync::watch;
 use crate::{
     disk::{self, Disk},
     events::{self, fail},
-    history, network,
+    history, ways,
 };
+
+static TAKES_IMAGES: AtomicBool = AtomicBool::new(true);
+
+/// Lets no machine take images, so that all logs stay complete.
+pub(crate) fn forbid_images() {
+    TAKES_IMAGES.store(false, Relaxed);
+}
 
 /// A machine on a disk. It begins with the disk's image.
 pub(crate) struct Machine {
@@ -33,7 +46,7 @@ impl Machine {
 
     /// Takes an image from time to time, and purges the log before it, or before the last one.
     pub(crate) async fn take_images(self: Arc<Self>, strategy: Arc<dyn Strategy>) {
-        loop {
+        while TAKES_IMAGES.load(Relaxed) {
             tokio::time::sleep(events::random_ms(500..=20_000)).await;
             let Some(position) = *self.applied.borrow() else { continue };
             let before = self.disk.image().map(|image| image.position);
@@ -79,7 +92,7 @@ impl Images for Machine {
                 return Err(ImagesError::Unsuitable("no node has such an image".into()));
             };
             let start = events::starts(from);
-            let delay = network::delay(from, self.disk.host) + events::random_ms(1..=3_000);
+            let delay = ways::get(from, self.disk.host).draw_delay() + events::random_ms(1..=3_000);
             tokio::time::sleep(delay.min(Duration::from_secs(10))).await;
             if events::starts(from) != start || delay > Duration::from_secs(10) {
                 return Err(ImagesError::Unsuitable("the transfer was interrupted".into()));

@@ -17,9 +17,12 @@ mod network;
 mod node;
 mod operators;
 mod peer_api;
+mod progress;
 mod run;
 mod seeds;
+mod stories;
 mod system;
+mod ways;
 mod whole;
 
 use std::{
@@ -34,7 +37,8 @@ const USAGE: &str = "usage: simulation [--seeds N | --seeds FROM..TO | --seconds
 Without a choice, it runs new seeds for a minute. --seed runs a single cluster in this process, with all faults of the seed or
 some of them. --bugs looks for each planted fault, with 1,000 seeds. LOG=info or LOG=replicator_replication=debug shows the nodes' logs.
 With real nodes, --mode majority|chain|witnesses chooses the cluster, and --script Crash,Image,… the kinds of faults and their order.
---claim NAME checks one of the claims in whole/timing.rs instead.";
+--claim NAME checks one of the claims in whole/timing.rs instead.
+--story NAME plays a file of tests/simulation/stories.";
 
 fn main() {
     let (mut run, mut is_single, mut search, mut all_bugs) = (Run::default(), false, Search::default(), false);
@@ -53,7 +57,7 @@ fn main() {
             "--clients" => run.clients = Some(number(&value)),
             "--bug" if bugs::names().contains(&value.as_str()) => run.bug = Some(value),
             "--nodes" if value == "real" => run.are_real = true,
-            "--mode" | "--claim" | "--script" => run.scenario.choose(&name, &value).unwrap_or_else(|| usage()),
+            "--mode" | "--claim" | "--script" | "--story" => run.choose(&name, &value).unwrap_or_else(|| usage()),
             "--seconds" => search.time = Duration::from_secs(number(&value)),
             "--seeds" => {
                 let (from, to) = value

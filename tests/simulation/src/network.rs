@@ -1,5 +1,6 @@
 //! The network between the hosts: connections that deliver bytes in order, with a delay, and only while the way isn't
-//! cut. As with TCP, a cut delays bytes and loses none, until one end gives up the connection.
+//! cut. As with TCP, a cut delays bytes and loses none, until one end gives up the connection, and the connections of
+//! a way share its bandwidth evenly.
 
 use std::{
     collections::BTreeMap,
@@ -31,25 +32,11 @@ use tonic::{
 use crate::{
     events,
     system::{lock, now_ns, ns},
+    ways,
 };
-
-/// The way from one host to another.
-#[derive(Debug, Clone, Copy)]
-struct Way {
-    /// The shortest and the longest delay, in microseconds.
-    delay_us: (u64, u64),
-    cut_until_ns: u64,
-    /// One in this many deliveries is lost, and arrives only when it is sent again. 0: none.
-    lost_one_in: u64,
-}
-
-/// After how long lost bytes are sent again.
-const RESEND: Duration = Duration::from_millis(200);
 
 type Listener = mpsc::UnboundedSender<io::Result<Connection>>;
 
-/// The ways that differ from the usual one, by their two hosts.
-static WAYS: Mutex<BTreeMap<(usize, usize), Way>> = Mutex::new(BTreeMap::new());
 /// Whether hosts that stop don't tell their peers, as when the power fails.
 static STOPS_SILENTLY: AtomicBool = AtomicBool::new(false);
 /// The directions of all connections.
@@ -57,43 +44,11 @@ static CONNECTIONS: Mutex<Vec<Link>> = Mutex::new(Vec::new());
 /// Who accepts connections, by host and port.
 static LISTENERS: Mutex<BTreeMap<(usize, u16), Listener>> = Mutex::new(BTreeMap::new());
 
-fn way(from: usize, to: usize) -> Way {
-    let usual = Way { delay_us: (50, 500), cut_until_ns: 0, lost_one_in: 0 };
-    lock(&WAYS).get(&(from, to)).copied().unwrap_or(usual)
-}
-
-pub(crate) fn set_delay_ms(from: usize, to: usize, shortest: u64, longest: u64) {
-    let delay_us = (50 + 1_000 * shortest, 500 + 1_000 * longest);
-    let way = Way { delay_us, ..way(from, to) };
-    lock(&WAYS).insert((from, to), way);
-}
-
-/// Loses one in this many deliveries.
-pub(crate) fn set_loss(from: usize, to: usize, lost_one_in: u64) {
-    let way = Way { lost_one_in, ..way(from, to) };
-    lock(&WAYS).insert((from, to), way);
-}
-
 /// Runs `stop`, which ends a host's program. With `silently`, its peers don't notice that its connections have ended.
 pub(crate) fn stop_host(silently: bool, stop: impl FnOnce()) {
     STOPS_SILENTLY.store(silently, Relaxed);
     stop();
     STOPS_SILENTLY.store(false, Relaxed);
-}
-
-/// Lets nothing pass from one host to another for a while.
-pub(crate) fn cut(from: usize, to: usize, time: Duration) {
-    let cut_until_ns = now_ns() + ns(time);
-    let way = Way { cut_until_ns, ..way(from, to) };
-    lock(&WAYS).insert((from, to), way);
-}
-
-/// Returns how long something that is sent now is on its way.
-pub(crate) fn delay(from: usize, to: usize) -> Duration {
-    let Way { delay_us: (shortest, longest), cut_until_ns, lost_one_in } = way(from, to);
-    let resend = if lost_one_in > 0 && events::one_in(lost_one_in) { RESEND } else { Duration::ZERO };
-    let cut = Duration::from_nanos(cut_until_ns.saturating_sub(now_ns()));
-    cut + resend + Duration::from_micros(events::random(shortest..=longest))
 }
 
 /// Closes all connections of a host whose program was stopped. If it stops silently, its peers don't notice.
@@ -108,7 +63,7 @@ pub(crate) fn close_host(host: usize, silently: bool) {
     });
     for Link { from, to, pipe } in open {
         if let Some(pipe) = pipe.upgrade().filter(|_| !silently) {
-            send(&pipe, from, to, |pipe| pipe.is_closed = true);
+            send(&pipe, from, to, |pipe| pipe.is_closing = true);
         }
     }
 }
@@ -128,6 +83,14 @@ pub(crate) fn is_listening(host: usize) -> bool {
 /// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
+    /// Bytes that wait for their turn, or for the end of a cut.
+    unsent: BytesMut,
+    /// Whether the end of the connection follows `unsent`.
+    is_closing: bool,
+    /// When the pipe's last turn on its way ends.
+    turn_end_ns: u64,
+    /// Whether an event will continue to send.
+    is_waiting: bool,
     arrived: BytesMut,
     /// Whether the other end has closed the connection.
     is_closed: bool,
@@ -163,30 +126,46 @@ impl Wire {
         (near_end, Self { own: far, peer: near, incoming: there, outgoing: back })
     }
 
-    fn send(&self, arrive: impl FnOnce(&mut Pipe) + Send + 'static) {
-        send(&self.outgoing, self.own, self.peer, arrive);
+    fn send(&self, queue: impl FnOnce(&mut Pipe)) {
+        send(&self.outgoing, self.own, self.peer, queue);
     }
 }
 
-/// Changes a pipe when something that is sent now arrives at the other host.
-fn send(pipe: &Arc<Mutex<Pipe>>, from: usize, to: usize, arrive: impl FnOnce(&mut Pipe) + Send + 'static) {
-    let arrival_ns = now_ns() + ns(delay(from, to));
-    let outgoing = pipe.clone();
-    let mut pipe = lock(pipe);
-    pipe.last_arrival_ns = pipe.last_arrival_ns.max(arrival_ns);
-    events::at(pipe.last_arrival_ns, to, move || {
-        let mut pipe = lock(&outgoing);
-        arrive(&mut pipe);
-        if let Some(reader) = pipe.reader.take() {
-            reader.wake();
+/// Lets `queue` add something to a pipe, and sends what the way takes now. An event sends the rest.
+fn send(shared: &Arc<Mutex<Pipe>>, from: usize, to: usize, queue: impl FnOnce(&mut Pipe)) {
+    let mut pipe = lock(shared);
+    queue(&mut pipe);
+    while !pipe.is_waiting && (pipe.is_closing || !pipe.unsent.is_empty()) {
+        let (way, shared) = (ways::get(from, to), shared.clone());
+        let ready_ns = pipe.turn_end_ns.max(now_ns() + way.cut_for().map_or(0, ns));
+        if ready_ns > now_ns() {
+            pipe.is_waiting = true;
+            return events::at(ready_ns, to, move || resume(&shared, from, to));
         }
-    });
+        let (count, turn_end_ns) = ways::change(from, to, |way| way.take_turn(pipe.unsent.len()));
+        let sent = pipe.unsent.split_to(count);
+        let is_last = pipe.unsent.is_empty() && std::mem::take(&mut pipe.is_closing);
+        pipe.turn_end_ns = turn_end_ns;
+        pipe.last_arrival_ns = pipe.last_arrival_ns.max(turn_end_ns + ns(way.draw_delay()));
+        events::at(pipe.last_arrival_ns, to, move || {
+            let mut pipe = lock(&shared);
+            pipe.arrived.unsplit(sent);
+            pipe.is_closed |= is_last;
+            if let Some(reader) = pipe.reader.take() {
+                reader.wake();
+            }
+        });
+    }
+}
+
+fn resume(pipe: &Arc<Mutex<Pipe>>, from: usize, to: usize) {
+    send(pipe, from, to, |pipe| pipe.is_waiting = false);
 }
 
 impl Drop for Wire {
     fn drop(&mut self) {
         if !STOPS_SILENTLY.load(Relaxed) {
-            self.send(|pipe| pipe.is_closed = true);
+            self.send(|pipe| pipe.is_closing = true);
         }
     }
 }
@@ -210,9 +189,8 @@ impl AsyncWrite for Wire {
         if lock(&self.incoming).is_closed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        let sent = bytes.to_vec();
-        events::trace(sent.len() as u64);
-        self.send(move |pipe| pipe.arrived.extend_from_slice(&sent));
+        events::trace(bytes.len() as u64);
+        self.send(|pipe| pipe.unsent.extend_from_slice(bytes));
         Poll::Ready(Ok(bytes.len()))
     }
 
@@ -221,7 +199,7 @@ impl AsyncWrite for Wire {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.send(|pipe| pipe.is_closed = true);
+        self.send(|pipe| pipe.is_closing = true);
         Poll::Ready(Ok(()))
     }
 }
@@ -259,7 +237,10 @@ impl Service<Uri> for Connector {
         let own = self.0;
         async move {
             let (host, port) = place(&uri).ok_or(io::ErrorKind::AddrNotAvailable)?;
-            tokio::time::sleep(delay(own, host) + delay(host, own)).await;
+            while let Some(cut) = ways::get(own, host).cut_for().max(ways::get(host, own).cut_for()) {
+                tokio::time::sleep(cut).await;
+            }
+            tokio::time::sleep(ways::get(own, host).draw_delay() + ways::get(host, own).draw_delay()).await;
             let listener = lock(&LISTENERS).get(&(host, port)).cloned();
             let listener = listener.filter(|listener| !listener.is_closed()).ok_or(io::ErrorKind::ConnectionRefused)?;
             let (near, far) = Wire::pair(own, host);

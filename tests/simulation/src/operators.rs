@@ -14,7 +14,7 @@ use replicator_types::DiskId;
 
 use crate::{
     cluster::Cluster,
-    events::{fail, random_ms, tell},
+    events::{count, fail, random_ms, tell},
     faults::find_primary,
     network::{SimulatedNetwork, address},
     node::name,
@@ -24,7 +24,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Mistakes {
     /// Disks that were removed from the cluster while their nodes ran.
-    removed: BTreeSet<DiskId>,
+    pub(crate) removed: BTreeSet<DiskId>,
     /// Disks of nodes that were started with the name of another one.
     namesakes: BTreeSet<DiskId>,
 }
@@ -40,6 +40,17 @@ pub(crate) fn transfer(cluster: &mut Cluster, to: usize) {
             tell(format!("it isn't: {error}"));
         }
     });
+}
+
+/// Moves the primary role in a cluster without faults, which must succeed at the first attempt however slow it is.
+pub(crate) fn check_transfer(cluster: &mut Cluster, patience: Duration) {
+    let Some(from) = find_primary(cluster) else { return };
+    let to = (from + 1) % cluster.settings.replicas;
+    transfer(cluster, to);
+    if !cluster.wait_until(patience, |cluster| find_primary(cluster) == Some(to)) {
+        fail(&format!("all nodes run, and {} hasn't become the primary in {} s", name(to), patience.as_secs()));
+    }
+    count("checked_transfers", 1);
 }
 
 /// Stops a node, and starts it again later. In a chain, the others first continue without it.
@@ -160,16 +171,6 @@ pub(crate) fn tidy_up(cluster: &mut Cluster) {
             cluster.crash(at, Duration::from_secs(1), false);
             cluster.wipe(at);
         }
-    }
-}
-
-/// Kills the primary if it is to be removed. A primary refuses to hand over to a voter that lacks entries for half a
-/// second, and with slow disks and steady writes, voters nearly always do.
-pub(crate) fn kill_unwanted_primary(cluster: &mut Cluster) {
-    if let Some(at) = find_primary(cluster).filter(|at| cluster.mistakes.removed.contains(&cluster.hosts[*at].disk.id))
-    {
-        tell(format!("{} is killed, so that it can be removed", name(at)));
-        cluster.crash(at, Duration::from_secs(20), false);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{env, panic, thread, time::Duration};
 
 use replicator_chain::PersistOrder;
+use replicator_cluster::progress::Replication;
 
 use crate::{
     bugs, calm, clients,
@@ -11,13 +12,17 @@ use crate::{
     faults::{self, Slowness},
     history,
     node::{Mode, Settings},
-    operators, system, whole,
+    operators,
+    progress::{self, HostState},
+    stories, system, whole,
 };
 
 /// How long the nodes may need for the first write.
 const FOUND_MAX: Duration = Duration::from_secs(20);
 /// How long faults are injected.
 const FAULTS: Duration = Duration::from_secs(60);
+/// How long faults come and go between two demands for progress.
+const DEMAND_PERIOD: Duration = Duration::from_secs(10);
 /// How long a run goes on after its last fault, if it has only some of the seed's faults.
 const AFTER_LAST_FAULT: Duration = Duration::from_secs(5);
 /// How long the nodes may need to become full members again. A member that has often failed must wait for a minute before
@@ -41,16 +46,31 @@ pub(crate) struct Run {
     pub(crate) are_real: bool,
     /// What the command line has chosen for real nodes.
     pub(crate) scenario: whole::Scenario,
+    /// The name of the story that is played instead of random faults.
+    pub(crate) story: Option<String>,
 }
 
 impl Run {
+    /// Takes the flag `--story`, or one of the scenario. Returns None if the value is wrong.
+    pub(crate) fn choose(&mut self, flag: &str, value: &str) -> Option<()> {
+        if flag != "--story" {
+            return self.scenario.choose(flag, value);
+        }
+        self.story = Some(value.to_owned());
+        Some(())
+    }
+
     /// Returns the arguments with which this program makes this run.
     pub(crate) fn arguments(&self) -> Vec<String> {
         let faults = self.faults.iter().map(|faults| match faults.is_empty() {
             true => "none".to_owned(),
             false => faults.iter().map(u64::to_string).collect::<Vec<_>>().join(","),
         });
-        let optional = [("--bug", self.bug.clone()), ("--clients", self.clients.map(|clients| clients.to_string()))];
+        let optional = [
+            ("--bug", self.bug.clone()),
+            ("--story", self.story.clone()),
+            ("--clients", self.clients.map(|clients| clients.to_string())),
+        ];
         let optional = optional.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?]));
         let kind = self.are_real.then(|| ["--nodes".to_owned(), "real".to_owned()]);
         [["--seed".to_owned(), self.seed.to_string()]]
@@ -85,6 +105,9 @@ pub(crate) fn simulate(run: &Run) -> ! {
     if run.are_real {
         whole::run(run);
     }
+    if let Some(story) = &run.story {
+        stories::play(story);
+    }
     let settings = draw_settings();
     let mut cluster = Cluster::found(settings);
     if !cluster.wait_until(FOUND_MAX, |_| history::answered() != (0, 0)) {
@@ -93,14 +116,10 @@ pub(crate) fn simulate(run: &Run) -> ! {
     let faults = inject_faults(&mut cluster, run.faults.as_deref());
     let (slowness, is_calm) = events::with_numbers_of(u64::MAX - 1, || (Slowness::draw(), one_in(2)));
     faults::heal(&mut cluster, slowness);
-    // Connections that were cut need seconds to recover. An election or a change of the chain takes several flushes.
-    let patience = Duration::from_secs(20) + Duration::from_millis(10 * slowness.flush_ms);
+    let patience = progress::patience(&cluster.host_states());
     let resumed = wait_for_write(&mut cluster, patience, "after all faults had ended");
     let end_ns = system::now_ns() + system::ns(MEMBERS_MAX + patience);
     while !cluster.wait_until(Duration::from_secs(10), faults::is_complete) {
-        if system::now_ns() + system::ns(MEMBERS_MAX) * 3 / 4 > end_ns {
-            operators::kill_unwanted_primary(&mut cluster);
-        }
         operators::tidy_up(&mut cluster);
         if system::now_ns() > end_ns {
             let members = faults::describe_members(&cluster);
@@ -111,6 +130,8 @@ pub(crate) fn simulate(run: &Run) -> ! {
         if settings.mode == Mode::Majority && is_calm {
             calm::check(&mut cluster);
             faults::heal(&mut cluster, slowness);
+        } else if one_in(2) {
+            operators::check_transfer(&mut cluster, patience);
         }
         faults::lose_node(&mut cluster);
         let pause = wait_for_write(&mut cluster, patience + LOSS_MAX, "after a node was lost for good");
@@ -121,13 +142,12 @@ pub(crate) fn simulate(run: &Run) -> ! {
     let (writes, reads) = history::answered();
     events::count("answers", writes + reads);
     events::succeed(&format!(
-        "{:?}, {} replicas, {} witnesses: {faults} faults, {}, writes again after {} ms, with {} ms for a flush",
+        "{:?}, {} replicas, {} witnesses: {faults} faults, {}, writes again after {} ms, with {slowness:?}",
         settings.mode,
         settings.replicas,
         settings.witnesses,
         history::summary(),
         resumed.as_millis(),
-        slowness.flush_ms,
     ))
 }
 
@@ -138,24 +158,22 @@ pub(crate) trait World {
 
     /// Lets one thing go wrong.
     fn inject_fault(&mut self);
+
+    /// Lets the current crashes, pauses and full disks last for at least this long.
+    fn prolong_faults(&mut self, time: Duration);
+
+    fn replication(&self) -> Replication;
+
+    fn host_states(&self) -> Vec<HostState>;
 }
 
-impl World for Cluster {
-    fn run_for(&mut self, time: Duration) {
-        self.run_for(time);
-    }
-
-    fn inject_fault(&mut self) {
-        faults::inject(self);
-    }
-}
-
-/// Injects the seed's faults for a while, or only `chosen` ones. Returns how many.
+/// Injects the seed's faults for a while, or only `chosen` ones, and demands progress meanwhile. Returns how many.
 pub(crate) fn inject_faults(cluster: &mut impl World, chosen: Option<&[u64]>) -> usize {
     // Many faults keep the logs short and the members few, so other runs have few faults. That depends on the seed alone,
     // so that a run has the same faults with and without a planted one.
     let pause_ms = events::with_numbers_of(u64::MAX, || pick([300, 2_000, 6_000, 20_000]));
     let (end_ns, mut count) = (system::now_ns() + system::ns(FAULTS), 0);
+    let mut undemanded = Duration::ZERO;
     for number in 0.. {
         // Each fault has its own random numbers, so that it stays the same without the others.
         let pause = events::with_numbers_of(2 * number, || random_ms(1..=pause_ms));
@@ -171,6 +189,10 @@ pub(crate) fn inject_faults(cluster: &mut impl World, chosen: Option<&[u64]>) ->
             events::note_fault(number);
             events::with_numbers_of(2 * number + 1, || cluster.inject_fault());
             count += 1;
+        }
+        undemanded += pause;
+        if undemanded >= DEMAND_PERIOD && progress::demand(cluster) {
+            undemanded = Duration::ZERO;
         }
     }
     count

@@ -164,7 +164,7 @@ impl Search {
         for bug in bugs::names_for(kind.are_real) {
             let mut planted = Run { bug: Some(bug.to_owned()), ..kind.clone() };
             for (name, value) in bugs::options_for(bug) {
-                planted.scenario.choose(name, value);
+                planted.choose(name, value);
             }
             let known = Run { seed: bugs::known_seed(bug), ..planted.clone() };
             let (count, found) = match Failure::of(&start(&known)) {

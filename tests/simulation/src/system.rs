@@ -57,7 +57,7 @@ pub(crate) fn now_ns() -> u64 {
 /// The monotonic clock of a host, which may be fast or slow.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HostClock {
-    percent: u64,
+    pub(crate) percent: u64,
     /// When the speed was last changed, and what the clock showed then.
     changed_ns: u64,
     shown_ns: u64,

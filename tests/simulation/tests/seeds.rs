@@ -1,7 +1,7 @@
 //! Runs the simulation with fixed seeds, and with planted faults that it must find.
 
 use std::{
-    env,
+    env, fs,
     path::PathBuf,
     process::{Command, Output},
 };
@@ -19,6 +19,16 @@ fn simulate(arguments: &[&str]) -> Output {
 fn clusters_keep_their_promises_with_fixed_seeds() {
     let output = simulate(&["--seeds", "1..5"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
+/// `UPDATE_GOLDEN=1` records the results anew.
+#[test]
+fn stories_of_majority_mode_match_their_recorded_results() {
+    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/stories")).expect("the folder exists") {
+        let story = file.expect("the folder is readable").file_name();
+        let output = simulate(&["--seed", "1", "--story", &story.to_string_lossy()]);
+        assert!(output.status.success(), "{story:?}: {}", String::from_utf8_lossy(&output.stdout));
+    }
 }
 
 /// In seed 92 the primary is removed while it is cut off, and goes on as if it were one. In seed 13832023 a removal is
@@ -108,6 +118,14 @@ fn claims_about_time_hold_in_majority_mode() {
 #[test]
 fn claims_about_time_hold_in_a_chain() {
     check_claims("witnesses", &["transfer", "removal"]);
+}
+
+#[test]
+#[ignore = "takes long: make test-all"]
+fn distance_thin_links_and_slow_disks_only_make_a_cluster_slower() {
+    for mode in ["majority", "chain"] {
+        check_claims(mode, &["distance", "thin-link", "slow-handover"]);
+    }
 }
 
 #[test]

@@ -44,7 +44,8 @@ use super::{
 };
 use crate::{
     events::{count, fail, random_ms, tell},
-    network::{self, SimulatedNetwork},
+    links,
+    network::SimulatedNetwork,
     node::name,
     run::World as _,
 };
@@ -91,19 +92,31 @@ pub(super) fn no_decision_comes_from_an_old_state(stage: &mut Stage) {
     activate_during_cut(stage, cookie);
     (0..settings.hosts()).for_each(|host| stage.cluster.crash(host, random_ms(10..=500), false));
     settle(stage);
-    for fault in [Fault::Stop, Fault::Cut, Fault::BlankDisk] {
-        if fault == Fault::BlankDisk {
-            (0..settings.replicas).for_each(|at| take_image(stage, at));
-        }
+    for fault in [Fault::Stop, Fault::Cut] {
         stage.cluster.inject(fault);
         stage.cluster.run_for(NOTICE_MAX);
         settle(stage);
     }
+    restore_from_image(stage);
 }
 
-/// Asks a replica for an image, and ignores a refusal.
-fn take_image(stage: &mut Stage, at: usize) {
-    stage.call(async move |client| Ok(operator::take_image(&client, at).await.is_ok()));
+/// Gives a replica a blank disk when no log begins early enough, so that it must take the rules from an image.
+fn restore_from_image(stage: &mut Stage) {
+    let (replicas, blank) = (stage.settings.replicas, stage.settings.draw_replica());
+    stage.call(async move |client| {
+        for at in 0..replicas {
+            while client.status(&client_address(at), false).await?.purged_log_index == 0 {
+                operator::take_image(&client, at).await?;
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+        Ok(())
+    });
+    stage.cluster.replace_disk(blank);
+    settle(stage);
+    let status = stage.call(async move |client| Ok(client.status(&client_address(blank), false).await?));
+    let image = status.restart.and_then(|restart| restart.whole_state).map(|image| image.log_index);
+    assert!(image > ACTIVATION.get().map(|(index, _)| *index), "the blank node has loaded the image {image:?}");
 }
 
 /// Activates version 2 and ends the login in `cookie`, while a replica is cut off. After a short cut, that replica
@@ -113,10 +126,7 @@ fn activate_during_cut(stage: &mut Stage, cookie: String) {
     let away = (primary + 1) % settings.replicas;
     let time = random_ms(2_000..=7_000);
     tell(format!("{} is cut off for {time:?}, and version 2 is activated", name(away)));
-    for other in (0..settings.hosts()).filter(|other| *other != away) {
-        network::cut(away, other, time);
-        network::cut(other, away, time);
-    }
+    links::isolate(away, settings.hosts(), time);
     stage.call(async move |client| {
         let (caller, node) = (Caller::at(primary), client_address(primary));
         let log_out = || hyper::Request::post("/v1/logout").header(COOKIE, &cookie);

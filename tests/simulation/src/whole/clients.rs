@@ -22,16 +22,15 @@ use super::{
     limits, operator, subscriber, threads, upgrade, web,
 };
 use crate::{
-    events::{fail, one_in, random_ms, tell, trace},
+    events::{count, fail, one_in, random_ms, tell, trace},
     network::SimulatedNetwork,
-    system::lock,
+    progress,
+    system::{lock, now_ns},
 };
 
 /// The host of all that isn't a node: clients, operators and the web server.
 pub(super) const HOST: usize = 100;
 const CLIENTS: u64 = 4;
-/// Deadline of a client's call. It allows attempts of 2, 4 and 8 s, because a write can take 5 s on the slowest disks.
-const DEADLINE: Duration = Duration::from_secs(14);
 
 /// The digests of the state after the answered writes, by their log index.
 static DIGESTS: Mutex<BTreeMap<LogIndex, Digest>> = Mutex::new(BTreeMap::new());
@@ -77,10 +76,7 @@ pub(super) async fn run_all(settings: Settings) {
     let events = subscriber::subscribe(&connect(settings)).await;
     let callers = async {
         *lock(&MISSING) = Some("some clients get no answers".to_owned());
-        tokio::join!(
-            join_all((0..CLIENTS).map(|_| run(connect(settings).with_deadline(DEADLINE)))),
-            browser::run_all(settings)
-        );
+        tokio::join!(join_all((0..CLIENTS).map(|_| run(connect(settings)))), browser::run_all(settings));
         check_end(&connect(settings), settings).await;
         tell("the clients have ended");
     };
@@ -114,6 +110,17 @@ pub(super) fn write_once(settings: Settings) {
     });
 }
 
+/// Starts a new client, which sends one large request. The module can't read it, so it changes nothing.
+pub(super) fn write_large(settings: Settings, bytes: usize) {
+    tell(format!("a client sends a write of {bytes} bytes"));
+    spawn(move || async move {
+        if let Ok(session) = connect(settings).open_session(None).await {
+            count("large_writes", session.execute(vec![0xff; bytes]).await.is_ok().into());
+            let _ = session.close().await; // Otherwise the session expires.
+        }
+    });
+}
+
 async fn run(client: Client) {
     let mut session = None;
     while !is_over() {
@@ -138,7 +145,7 @@ async fn run(client: Client) {
 
 /// Adds 1 to a counter. Returns whether the session can be used for the next write.
 async fn write(session: &Session, padding: u64) -> bool {
-    let write = ledger::begin_write(None, padding);
+    let (write, sent_ns) = (ledger::begin_write(None, padding), now_ns());
     let mut outcome = session.execute(write.request()).await;
     while let Err(Error::OutcomeUnknown { .. }) = outcome {
         match session.resolve().await {
@@ -153,12 +160,12 @@ async fn write(session: &Session, padding: u64) -> bool {
     match outcome {
         Ok(executed) => {
             write.on_reply(&executed.response);
-            on_executed(executed.log_index, executed.state_digest);
+            on_executed(sent_ns, executed.log_index, executed.state_digest);
         }
         Err(Error::ModuleTrapped { message, log_index, state_digest }) => {
             write.on_trap(&message);
             write.on_refusal(&message);
-            on_executed(log_index, state_digest);
+            on_executed(sent_ns, log_index, state_digest);
         }
         Err(Error::SessionExpired { message }) => fail(&format!("a session that was in use is gone: {message}")),
         Err(error) if error.is_outcome_unknown() => {
@@ -170,7 +177,8 @@ async fn write(session: &Session, padding: u64) -> bool {
     true
 }
 
-fn on_executed(index: LogIndex, digest: Digest) {
+fn on_executed(sent_ns: u64, index: LogIndex, digest: Digest) {
+    progress::on_written(sent_ns);
     ANSWERS.fetch_add(1, Relaxed);
     trace(index.0);
     if let Some(other) = lock(&DIGESTS).insert(index, digest).filter(|other| *other != digest) {
@@ -184,7 +192,7 @@ pub(super) fn values_query(ending: Ending) -> String {
 }
 
 async fn read(client: &Client) {
-    let (before, ending) = (ledger::seen(), Ending::draw());
+    let (before, ending, sent_ns) = (ledger::seen(), Ending::draw(), now_ns());
     match client.query(values_query(ending), Consistency::Linearizable, None).await {
         Ok(answer) => match (ledger::parse(&answer.response), ending) {
             (Reply::Ok(values), Ending::Success) => ledger::on_read(before, values),
@@ -194,6 +202,7 @@ async fn read(client: &Client) {
         Err(Error::ModuleTrapped { message, .. }) => ledger::check_trap(ending, &message),
         Err(_) => return,
     }
+    progress::on_read(sent_ns);
     ANSWERS.fetch_add(1, Relaxed);
 }
 

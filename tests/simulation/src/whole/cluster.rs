@@ -2,8 +2,10 @@
 
 use std::{mem, path::Path, time::Duration};
 
+use replicator_cluster::progress::Replication;
+
 use super::{
-    disk,
+    clients, disk,
     host::{self, Ending, Settings},
     operator::{self, Order},
     scenario::{Fault, SLOW_FLUSH_MS},
@@ -15,6 +17,7 @@ use crate::{
     faults::Slowness,
     links,
     node::name,
+    progress::{self, HostState},
     run::World,
     system::{now_ns, ns},
 };
@@ -24,6 +27,11 @@ const RESTART: Duration = Duration::from_secs(1);
 
 /// How wrong a clock may be. Twice this is less than the day for which the service stores idempotency keys.
 const CLOCK_ERROR_MAX_S: i64 = 40_000;
+
+/// The size of a write that meets a thin link.
+const LARGE_WRITE_BYTES: usize = 250_000;
+/// How many flushes a node needs to store a vote or a promise.
+const FLUSHES_PER_STORE: u32 = 3;
 
 pub(super) struct Cluster {
     folder: &'static Path,
@@ -35,6 +43,8 @@ pub(super) struct Cluster {
     lossy: Option<usize>,
     /// Whether the next start of the host `lossy` gives up its folder, as with `--rejoin`.
     rejoins: bool,
+    /// How many primaries have stopped without handing over.
+    pub(super) abrupt_stops: u64,
 }
 
 impl Cluster {
@@ -47,7 +57,14 @@ impl Cluster {
             }
             host::start(folder, host, &settings, false);
         }
-        Self { folder, settings, restarts_ns: vec![None; settings.hosts()], lossy: None, rejoins: false }
+        Self {
+            folder,
+            settings,
+            restarts_ns: vec![None; settings.hosts()],
+            lossy: None,
+            rejoins: false,
+            abrupt_stops: 0,
+        }
     }
 
     /// Waits until a condition holds. Returns false if it doesn't in this time.
@@ -69,8 +86,15 @@ impl Cluster {
         self.restarts_ns[at] = Some(now_ns() + ns(time));
     }
 
+    pub(super) fn replace_disk(&mut self, at: usize) {
+        tell(format!("{} gets a blank disk", name(at)));
+        self.crash(at, RESTART, false);
+        host::replace_disk(self.folder, at);
+    }
+
     /// Starts a program again that has ended by itself, as docs/operations/trouble.md says.
     fn on_ended(&mut self, at: usize, ending: Ending) {
+        self.abrupt_stops += u64::from(matches!(ending, Ending::StoppedAsPrimary));
         if let Ending::Damaged(why) = ending {
             if self.lossy != Some(at) {
                 fail(&format!("{} reports damage of a sound disk: {why}", name(at)));
@@ -84,7 +108,7 @@ impl Cluster {
 
     /// Ends all faults. Disks and links may stay slow.
     pub(super) fn heal(&mut self, slowness: Slowness) {
-        links::heal(self.settings.hosts(), slowness.delay_ms);
+        links::heal(self.settings.hosts(), slowness);
         shortage::end_all();
         for at in 0..self.settings.hosts() {
             disk::set_flush_ms(at, 0, slowness.flush_ms);
@@ -115,9 +139,7 @@ impl World for Cluster {
                 self.on_ended(host, ending);
             }
             if let Some(host) = operator::take_replaced() {
-                tell(format!("{} gets a blank disk", name(host)));
-                self.crash(host, RESTART, false);
-                host::replace_disk(self.folder, host);
+                self.replace_disk(host);
             }
             let next_ns = self.restarts_ns.iter().flatten().copied().min().unwrap_or(end_ns);
             threads::wait(threads::Signal::Event, Some(next_ns.min(end_ns)));
@@ -130,6 +152,32 @@ impl World for Cluster {
         if one_in(40) {
             self.inject(Fault::Overload);
         }
+        if one_in(8) {
+            self.inject(pick([Fault::FarLinks, Fault::ThinLinks]));
+        }
+    }
+
+    fn prolong_faults(&mut self, time: Duration) {
+        self.restarts_ns.iter_mut().flatten().for_each(|restart_ns| progress::prolong(restart_ns, time));
+        let ends_sooner = |at: &usize| threads::paused_for(*at).is_some_and(|left| left < time);
+        (0..self.settings.hosts()).filter(ends_sooner).for_each(|at| threads::pause_host(at, time));
+        disk::keep_full(time);
+    }
+
+    fn replication(&self) -> Replication {
+        if self.settings.is_chain { Replication::Chain { least_length: 1 } } else { Replication::Majority }
+    }
+
+    fn host_states(&self) -> Vec<HostState> {
+        let state = |at: usize| HostState {
+            is_running: self.restarts_ns[at].is_none() && threads::paused_for(at).is_none(),
+            can_write: !disk::was_full(at, now_ns()),
+            is_witness: at >= self.settings.replicas,
+            store_time: FLUSHES_PER_STORE * disk::longest_flush(at),
+            clock_percent: 100,
+            knowledge: host::knowledge(at),
+        };
+        (0..self.settings.hosts()).map(state).collect()
     }
 }
 
@@ -210,6 +258,13 @@ impl Cluster {
                 host::set_clock(at, ahead_s);
             }
             Fault::SlowLinks => links::slow_down(at, nodes),
+            Fault::FarLinks => links::lengthen(at, nodes),
+            Fault::ThinLinks => {
+                links::narrow(at, nodes);
+                if progress::admit_large_write(LARGE_WRITE_BYTES) {
+                    clients::write_large(settings, LARGE_WRITE_BYTES);
+                }
+            }
             Fault::Cut => links::cut_off(at, nodes),
             Fault::Division => links::divide(at, nodes),
         }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, ffi::c_int, fs, path::Path, sync::Mutex, time::
 use super::{threads, unsynced};
 use crate::{
     events::random,
+    progress::prolong,
     system::{lock, now_ns, ns},
 };
 
@@ -30,6 +31,11 @@ pub(super) fn fill_for(host: usize, time: Duration, copies_on_write: bool) {
 /// Gives a host's full disk free space again.
 pub(super) fn make_room(host: usize) {
     lock(&FULL).entry(host).and_modify(|full| full.until_ns = full.until_ns.min(now_ns()));
+}
+
+/// Lets the full disks stay full for at least this long.
+pub(super) fn keep_full(time: Duration) {
+    lock(&FULL).values_mut().for_each(|full| prolong(&mut full.until_ns, time));
 }
 
 /// Calls `change` if the disk of the current thread's host is full.
@@ -61,9 +67,17 @@ pub(super) fn set_flush_ms(host: usize, shortest: u64, longest: u64) {
     lock(&FLUSH_US).insert(host, (100 + 1_000 * shortest, 400 + 1_000 * longest));
 }
 
+fn flush_us(host: usize) -> (u64, u64) {
+    lock(&FLUSH_US).get(&host).copied().unwrap_or((100, 400))
+}
+
+pub(super) fn longest_flush(host: usize) -> Duration {
+    Duration::from_micros(flush_us(host).1)
+}
+
 /// Waits until the disk of the current thread's host has written everything.
 pub(super) fn flush() {
-    let (shortest, longest) = lock(&FLUSH_US).get(&threads::host()).copied().unwrap_or((100, 400));
+    let (shortest, longest) = flush_us(threads::host());
     threads::sleep(Duration::from_micros(random(shortest..=longest)));
 }
 

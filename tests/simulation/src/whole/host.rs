@@ -30,6 +30,7 @@ use crate::{
     events::{self, fail, pick, random, random_ms, tell},
     network::{self, SimulatedNetwork},
     node::name,
+    progress::Knowledge,
     system::{lock, now_ns},
 };
 
@@ -48,6 +49,8 @@ pub(super) fn client_address(host: usize) -> String {
 pub(super) enum Ending {
     /// The program was told to stop, or lacked something for its start.
     Stopped,
+    /// The program was told to stop, and no other node has taken its role.
+    StoppedAsPrimary,
     /// The folder has damage that can't be repaired, which this message describes.
     Damaged(String),
 }
@@ -59,6 +62,13 @@ static STOP_SIGNALS: Mutex<BTreeMap<usize, Arc<Notify>>> = Mutex::new(BTreeMap::
 
 /// The hosts in whose files bits have flipped.
 static DAMAGED: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
+
+/// What each node knew at its last check. A node whose folder was damaged or replaced is missing until it catches up.
+static KNOWLEDGE: Mutex<BTreeMap<usize, Knowledge>> = Mutex::new(BTreeMap::new());
+
+pub(super) fn knowledge(host: usize) -> Option<Knowledge> {
+    lock(&KNOWLEDGE).get(&host).cloned()
+}
 
 pub(super) fn take_ended() -> Vec<(usize, Ending)> {
     mem::take(&mut *lock(&ENDED))
@@ -250,7 +260,7 @@ async fn run_node(config: NodeConfig, host: usize, rejoins: bool, stop: &Notify)
         check_node(&node, host);
     }
     node.hand_over_and_leave().await;
-    Ok(Ending::Stopped)
+    Ok(if node.is_primary() { Ending::StoppedAsPrimary } else { Ending::Stopped })
 }
 
 /// Checks what a running node says about itself.
@@ -268,6 +278,11 @@ fn check_node(node: &Node, host: usize) {
         && !lock(&DAMAGED).contains(&host)
     {
         fail(&format!("{} reports damage of a sound disk: {repair}", name(host)));
+    }
+    if !status.starting || knowledge(host).is_some() {
+        let members = status.members.into_iter().map(|(member, _)| member).collect();
+        let known = Knowledge { disk: node.identity.disk, members, chain: status.chain };
+        lock(&KNOWLEDGE).insert(host, known);
     }
 }
 
@@ -317,12 +332,14 @@ pub(super) fn flip_bit(folder: &Path, host: usize) -> Option<PathBuf> {
         fail(&format!("can't damage {}: {error}", path.display()));
     }
     lock(&DAMAGED).insert(host);
+    lock(&KNOWLEDGE).remove(&host);
     path.strip_prefix(&data_dir).ok().map(Path::to_owned)
 }
 
 /// Replaces the disk of a host whose program doesn't run by a blank one.
 pub(super) fn replace_disk(folder: &Path, host: usize) {
     unsynced::forget(host);
+    lock(&KNOWLEDGE).remove(&host);
     if let Err(error) = fs::remove_dir_all(data_dir(folder, host)) {
         fail(&format!("can't remove the folder of {}: {error}", name(host)));
     }

@@ -8,6 +8,7 @@ mod clients;
 mod cluster;
 mod crowd;
 mod disk;
+mod distance;
 mod host;
 mod ledger;
 mod limits;
@@ -146,11 +147,9 @@ pub(crate) fn run(run: &Run) -> ! {
     cluster.crash(lost, Duration::from_secs(1 << 30), true);
     clients::write_once(settings);
     wait_for_answer(&mut cluster, resume_max, "after a node was lost for good");
-    let (answers, flush_ms) = (clients::answers(), slowness.flush_ms);
+    let answers = clients::answers();
     events::count("answers", answers);
-    events::succeed(&format!(
-        "real nodes, {settings:?}: {faults} faults, {answers} answers, with {flush_ms} ms for a flush"
-    ))
+    events::succeed(&format!("real nodes, {settings:?}: {faults} faults, {answers} answers, with {slowness:?}"))
 }
 
 /// Waits until a client gets an answer.

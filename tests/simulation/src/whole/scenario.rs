@@ -11,6 +11,7 @@ use super::{
 use crate::{
     events::{self, fail, one_in, pick, tell},
     faults::Slowness,
+    progress,
     run::World as _,
 };
 
@@ -32,6 +33,8 @@ pub(super) enum Fault {
     FastDisks,
     FullDisk,
     SlowLinks,
+    FarLinks,
+    ThinLinks,
     Cut,
     Division,
     Pause,
@@ -63,6 +66,9 @@ impl Fault {
             Activation, BlankDisk, TightLimits, FinishedUpgrade,
         ]
     };
+
+    /// The kinds that come on top of a drawn one.
+    const ADDED: [Self; 3] = [Self::Overload, Self::FarLinks, Self::ThinLinks];
 
     pub(super) fn draw() -> Self {
         pick(Self::ALL)
@@ -104,8 +110,7 @@ impl Scenario {
         } else if flag == "--claim" {
             self.claim = Some(CLAIMS.into_iter().find(|(name, _)| *name == value)?);
         } else {
-            let find =
-                |name| Fault::ALL.into_iter().chain([Fault::Overload]).find(|fault| format!("{fault:?}") == name);
+            let find = |name| Fault::ALL.into_iter().chain(Fault::ADDED).find(|fault| format!("{fault:?}") == name);
             self.script = Some(value.split(',').map(find).collect::<Option<_>>()?);
         }
         Some(())
@@ -140,7 +145,7 @@ impl Scenario {
             return events::with_numbers_of(u64::MAX - 1, Slowness::draw);
         };
         tell("the script has ended");
-        Slowness { flush_ms: if script.contains(&Fault::SlowDisks) { SLOW_FLUSH_MS } else { 0 }, delay_ms: 0 }
+        Slowness { flush_ms: if script.contains(&Fault::SlowDisks) { SLOW_FLUSH_MS } else { 0 }, ..Slowness::default() }
     }
 
     /// Injects the faults of the script, or only the `chosen` ones. An operator's order is repeated until it succeeds.
@@ -160,6 +165,7 @@ impl Scenario {
                 fail(&format!("the operator's order for {fault:?} keeps failing"));
             }
         }
+        progress::demand(cluster);
         cluster.run_for(STEP);
         Some(steps.len())
     }

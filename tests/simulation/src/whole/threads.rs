@@ -214,6 +214,12 @@ pub(super) fn pause_host(host: usize, time: Duration) {
         .for_each(|thread| thread.paused_until_ns = until_ns);
 }
 
+/// Returns how much longer a host stands still, or None if it doesn't.
+pub(super) fn paused_for(host: usize) -> Option<Duration> {
+    let until_ns = *lock(&THREADS).paused_until_ns.get(&host)?;
+    (until_ns > now_ns()).then(|| Duration::from_nanos(until_ns - now_ns()))
+}
+
 /// Lets the thread of a host with this name stand still for a while, if it runs.
 pub(super) fn pause_thread(host: usize, name: &CStr, time: Duration) {
     let Threads { threads, handles, .. } = &mut *lock(&THREADS);

@@ -20,6 +20,7 @@ use tonic::{Request, Status, transport::Channel};
 use super::{
     access, clients,
     cluster::Cluster,
+    distance,
     host::{Settings, client_address},
     operator::{self, Result},
     overload,
@@ -30,7 +31,7 @@ use crate::{events::fail, node::name, run::World as _, system::lock};
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 8] = [
+pub(super) const CLAIMS: [(&str, Claim); 11] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
@@ -39,10 +40,13 @@ pub(super) const CLAIMS: [(&str, Claim); 8] = [
     ("downtime", downtime_expires_no_session),
     ("no-majority", calls_without_a_majority_fail_by_their_deadline),
     ("overload", overload_is_refused_and_the_rest_is_served),
+    ("distance", distance::distance_costs_only_round_trips),
+    ("thin-link", distance::large_write_on_thin_links_keeps_the_primary),
+    ("slow-handover", distance::primary_leaves_despite_distance_and_slow_disks),
 ];
 
 /// How long a step of a claim may take.
-const STEP_MAX: Duration = Duration::from_secs(60);
+pub(super) const STEP_MAX: Duration = Duration::from_secs(60);
 /// The time to live of sessions that shall expire.
 const SHORT_TTL: Duration = Duration::from_secs(3);
 /// The deadline of calls that can't succeed.
@@ -55,11 +59,13 @@ static PINNED_CALLS: AtomicU64 = AtomicU64::new(0);
 pub(super) struct Stage {
     pub(super) cluster: Cluster,
     pub(super) settings: Settings,
+    /// The deadline of the calls of pinned clients. None: the default of the nodes.
+    pub(super) deadline: Option<Duration>,
 }
 
 /// Founds the cluster, and checks a claim. Fails the run if it doesn't hold.
 pub(super) fn check(claim: Claim, cluster: Cluster, settings: Settings, module: Bytes) {
-    let mut stage = Stage { cluster, settings };
+    let mut stage = Stage { cluster, settings, deadline: None };
     stage.call(async move |client| operator::found_cluster(&client, settings, module).await);
     stage.wait_ready();
     claim(&mut stage);
@@ -216,11 +222,11 @@ impl Stage {
 
     /// Starts a client for each host, which writes and reads only there, and tries no call again. A refused call fails
     /// the run.
-    fn pin_clients(&mut self, hosts: impl IntoIterator<Item = usize>) {
-        let settings = self.settings;
+    pub(super) fn pin_clients(&mut self, hosts: impl IntoIterator<Item = usize>) {
+        let (settings, deadline) = (self.settings, self.deadline);
         for host in hosts {
             clients::spawn(async move || {
-                if let Err(error) = write_and_read(&clients::connect(settings), host).await {
+                if let Err(error) = write_and_read(&clients::connect(settings), host, deadline).await {
                     fail(&format!("{} has refused a call: {error}", name(host)));
                 }
             });
@@ -236,34 +242,40 @@ impl Stage {
     }
 }
 
-async fn write_and_read(client: &Client, host: usize) -> Result<()> {
+async fn write_and_read(client: &Client, host: usize, deadline: Option<Duration>) -> Result<()> {
     let node = &mut client.node(&client_address(host)).await?;
     let session = open(node, STEP_MAX).await?;
     for sequence in 1.. {
-        node.execute(pb::ExecuteRequest { acked_below: sequence, ..add(&session, sequence) }).await?;
-        node.query(get(pb::Consistency::Linearizable)).await?;
+        node.execute(within(deadline, pb::ExecuteRequest { acked_below: sequence, ..add(&session, sequence) })).await?;
+        node.query(within(deadline, get(pb::Consistency::Linearizable))).await?;
         PINNED_CALLS.fetch_add(2, Relaxed);
         sleep(Duration::from_millis(5)).await;
     }
     Ok(())
 }
 
-async fn open(node: &mut ReplicatorServiceClient<Channel>, ttl: Duration) -> Result<Bytes> {
+pub(super) async fn open(node: &mut ReplicatorServiceClient<Channel>, ttl: Duration) -> Result<Bytes> {
     let request = pb::OpenSessionRequest { ttl_ms: ttl.as_millis().try_into()? };
     Ok(node.open_session(request).await?.into_inner().session_id)
 }
 
-fn add(session: &Bytes, sequence: u64) -> pb::ExecuteRequest {
+pub(super) fn add(session: &Bytes, sequence: u64) -> pb::ExecuteRequest {
     pb::ExecuteRequest { session_id: session.clone(), sequence, acked_below: 0, request: "add x 1".into() }
 }
 
-fn get(consistency: pb::Consistency) -> pb::QueryRequest {
+pub(super) fn get(consistency: pb::Consistency) -> pb::QueryRequest {
     pb::QueryRequest { request: "get x".into(), consistency: consistency.into(), ..pb::QueryRequest::default() }
 }
 
 fn hurried<T>(message: T) -> Request<T> {
+    within(Some(SHORT_DEADLINE), message)
+}
+
+fn within<T>(deadline: Option<Duration>, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(SHORT_DEADLINE);
+    if let Some(deadline) = deadline {
+        request.set_timeout(deadline);
+    }
     request
 }
 
