@@ -4,13 +4,18 @@
 //! enters the log only while the backlog is within a budget. Its cost is the time that earlier requests of its method
 //! took. That estimate may be wrong, so each method also has a window, as in TCP's slow start: it may have twice as many
 //! requests in the log as it recently had. Times are in seconds.
+//!
+//! Requests also pile up while a disk hangs, or the majority is far or lost. The machine then has *pauses*: requests are
+//! in the log, but none is committed. It isn't blamed during a pause, nor for the burst of entries that follows one. The
+//! durations here only weigh measurements, and end no call.
 
 use std::time::{Duration, Instant};
 
 /// The work that one node may have in the log. Three busy nodes have about 100 ms together.
 const BUDGET: f64 = 0.04;
 /// If replication is slow, the machine runs out of entries while requests wait. The budget then grows by the idle time:
-/// by at most this much for each pause, so that an election has little effect, and by at most this much in all.
+/// for each pause by at most this much plus its growth so far, so that an election has little effect and a lasting
+/// distance soon has enough, and by at most this much in all.
 const EXTRA_STEP_MAX: f64 = 0.025;
 const EXTRA_MAX: f64 = 1.0;
 /// How fast the extra budget shrinks. It is stable if the machine is idle for this part of its busy time.
@@ -24,6 +29,11 @@ const PERIOD: Duration = Duration::from_secs(2);
 const UTILISATION_TIME: f64 = 0.1;
 /// From this utilisation on, the machine counts as the reason why requests wait.
 const SATURATED: f64 = 0.5;
+/// A longer time without entries is a pause. A turn of queries is shorter.
+const PAUSE_MIN: Duration = Duration::from_millis(150);
+/// After a pause, the machine may work for this many times as long, up to a maximum, before it is blamed.
+const CATCH_UP_RATIO: u32 = 3;
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 /// The smallest part of the machine's time that this node's requests are assumed to get.
 const OWN_SHARE_MIN: f64 = 0.25;
 /// How long a node counts as overloaded after the last sign of it.
@@ -118,6 +128,14 @@ pub(crate) struct Backlog {
     /// The machine's recent busy time: in all, and for queries.
     recent_busy: f64,
     recent_queries: f64,
+    /// When the machine began the batch of entries that it is applying. None between batches.
+    batch_began: Option<Instant>,
+    /// Since when admitted requests have been in the log without any results.
+    awaited_since: Option<Instant>,
+    /// The length of the pause since the last results, or 0.
+    paused: f64,
+    /// Until when the machine works off what has piled up during pauses.
+    catches_up_until: Option<Instant>,
     period_began: Option<Instant>,
     overloaded_at: Option<Instant>,
 }
@@ -143,6 +161,7 @@ impl Backlog {
         load.in_log += 1;
         let (depth, cost) = (load.in_log, load.estimate.cost());
         self.work += cost;
+        self.awaited_since.get_or_insert(now);
         Some(Charge { method, depth })
     }
 
@@ -152,6 +171,20 @@ impl Backlog {
         load.in_log -= 1;
         let cost = load.estimate.cost();
         self.work = (self.work - cost).max(0.0);
+    }
+
+    /// Records that the machine has got committed entries, which may end a pause.
+    pub(super) fn begin_batch(&mut self, now: Instant) {
+        self.batch_began = Some(now);
+        let waited = self.awaited_since.map(|since| now.saturating_duration_since(since));
+        if let Some(pause) = waited.filter(|waited| *waited >= PAUSE_MIN) {
+            self.paused = pause.as_secs_f64();
+            self.catches_up_until = self.catches_up_until.max(Some(now + CATCH_UP_MAX.min(CATCH_UP_RATIO * pause)));
+        }
+    }
+
+    pub(super) const fn end_batch(&mut self) {
+        self.batch_began = None;
     }
 
     /// Learns from an applied request. `took` is None if the module didn't execute it, for example a repeated one.
@@ -169,6 +202,8 @@ impl Backlog {
     /// for entries and for queries.
     pub(super) fn on_results(&mut self, now: Instant, executed: Duration, queried: Duration) {
         self.work = self.methods.iter().map(|load| f64::from(load.in_log) * load.estimate.cost()).sum();
+        self.awaited_since = self.methods.iter().any(|load| load.in_log > 0).then_some(now);
+        let paused = std::mem::take(&mut self.paused);
         let (executed, queried) = (executed.as_secs_f64(), queried.as_secs_f64());
         let (own_time, limited_since) = (std::mem::take(&mut self.own_time), self.limited_since.take());
         let Some((before, executed_before, queried_before)) = self.reported.replace((now, executed, queried)) else {
@@ -183,8 +218,8 @@ impl Backlog {
         self.own_utilisation = average(self.own_utilisation, own_time);
         (self.recent_busy, self.recent_queries) = (self.recent_busy + busy, self.recent_queries + queries);
         let change = match limited_since {
-            Some(since) => (seconds_since(since) - busy).clamp(0.0, EXTRA_STEP_MAX) - busy * EXTRA_DECAY,
-            None => -passed * EXTRA_DECAY,
+            Some(since) => (seconds_since(since) - busy).clamp(0.0, EXTRA_STEP_MAX + self.extra) - busy * EXTRA_DECAY,
+            None => -(passed - paused) * EXTRA_DECAY,
         };
         self.extra = (self.extra + change).clamp(0.0, EXTRA_MAX);
     }
@@ -217,16 +252,23 @@ impl Backlog {
     }
 
     /// Whether the machine is the reason why requests wait, and not the disks or the network.
-    pub(crate) fn is_saturated(&self) -> bool {
-        self.utilisation >= SATURATED
+    pub(crate) fn is_saturated(&self, now: Instant) -> bool {
+        let has_entries = self.batch_began.is_some() || self.has_recent_results(now);
+        self.utilisation >= SATURATED && has_entries && !self.is_catching_up(now)
     }
 
     /// Whether the machine is saturated, or is in one long execution that its utilisation doesn't include yet.
-    /// `is_behind` says that committed entries wait for the machine. Even an idle machine is behind for moments.
-    pub(super) fn is_busy(&self, now: Instant, is_behind: bool) -> bool {
-        let has_recent_results =
-            self.reported.is_some_and(|(at, ..)| now.saturating_duration_since(at).as_secs_f64() < UTILISATION_TIME);
-        self.is_saturated() || (is_behind && !has_recent_results)
+    pub(super) fn is_busy(&self, now: Instant) -> bool {
+        let is_long = self.batch_began.is_some_and(|began| now >= began + PAUSE_MIN) && !self.has_recent_results(now);
+        self.is_saturated(now) || (is_long && !self.is_catching_up(now))
+    }
+
+    fn has_recent_results(&self, now: Instant) -> bool {
+        self.reported.is_some_and(|(at, ..)| now < at + PAUSE_MIN)
+    }
+
+    fn is_catching_up(&self, now: Instant) -> bool {
+        self.catches_up_until.is_some_and(|until| now < until)
     }
 
     /// Estimates how long a request waits for its execution behind the backlog and `ahead` seconds of other requests

@@ -15,12 +15,14 @@ struct Model {
     log: VecDeque<(Instant, Charge)>,
     replication: Duration,
     clients: usize,
+    /// After how many executions the machine counted as the reason why requests wait.
+    blamed: usize,
 }
 
 impl Model {
     fn new(replication: Duration, clients: usize) -> Self {
         let (backlog, log) = (Backlog::default(), VecDeque::new());
-        Self { backlog, now: Instant::now(), executed: Duration::ZERO, log, replication, clients }
+        Self { backlog, now: Instant::now(), executed: Duration::ZERO, log, replication, clients, blamed: 0 }
     }
 
     /// Executes `count` requests that take `cost` each. Returns the most requests that were in the log.
@@ -35,11 +37,15 @@ impl Model {
             }
             most = most.max(self.log.len());
             let (committed, charge) = self.log.pop_front().expect("an empty backlog admits a request");
-            self.now = self.now.max(committed) + cost;
+            self.now = self.now.max(committed);
+            self.backlog.begin_batch(self.now);
+            self.now += cost;
             self.executed += cost;
             self.backlog.on_applied(charge, Some(cost));
             self.backlog.release(charge);
             self.backlog.on_results(self.now, self.executed, Duration::ZERO);
+            self.backlog.end_batch();
+            self.blamed += usize::from(self.backlog.is_busy(self.now));
         }
         most
     }
@@ -50,7 +56,7 @@ fn log_holds_few_expensive_requests() {
     let mut model = Model::new(Duration::from_millis(2), 4_096);
     assert_eq!(model.run(1, EXPENSIVE), WINDOW_UNKNOWN as usize);
     assert!(model.run(500, EXPENSIVE) < 8);
-    assert!(model.backlog.is_saturated());
+    assert!(model.backlog.is_saturated(model.now));
     let TimeUse { methods, .. } = model.backlog.time_use(model.now);
     assert!(methods[1].0 > 5.0 && methods[1].1 > 0.95, "{methods:?}");
 }
@@ -62,13 +68,45 @@ fn cheap_requests_are_not_held_back_for_long() {
 }
 
 #[test]
-fn machine_that_is_behind_is_busy_only_if_it_reports_no_results() {
+fn machine_without_results_is_busy_only_during_a_long_execution() {
     let mut model = Model::new(Duration::from_millis(2), 1);
     model.run(100, CHEAP);
     let later = model.now + Duration::from_secs(1);
-    assert!(!model.backlog.is_busy(model.now, true));
-    assert!(!model.backlog.is_busy(later, false));
-    assert!(model.backlog.is_busy(later, true));
+    assert!(!model.backlog.is_busy(later));
+    model.backlog.begin_batch(later);
+    assert!(!model.backlog.is_busy(later));
+    assert!(model.backlog.is_busy(later + Duration::from_secs(1)));
+}
+
+#[test]
+fn busy_machine_is_not_blamed_for_a_hung_disk_nor_for_the_queue_after_it() {
+    let mut model = Model::new(Duration::from_millis(2), 4_096);
+    model.run(100, EXPENSIVE);
+    assert!(model.backlog.is_busy(model.now) && !model.backlog.is_busy(model.now + PAUSE_MIN));
+    (model.now, model.blamed) = (model.now + Duration::from_secs(60), 0);
+    model.run(200, EXPENSIVE);
+    assert_eq!(model.blamed, 0);
+    model.run(200, EXPENSIVE);
+    assert!(model.backlog.is_busy(model.now), "the requests still arrive too fast");
+}
+
+#[test]
+fn bursts_from_a_far_majority_are_neither_held_back_nor_an_overload() {
+    for replication in [400, 800, 4_200].map(Duration::from_millis) {
+        let mut model = Model::new(replication, 20);
+        model.run(100, EXPENSIVE);
+        let began = model.now;
+        model.run(1_000, EXPENSIVE);
+        assert_eq!(model.blamed, 0, "{replication:?}");
+        assert!(model.now - began < 55 * replication, "50 rounds of {replication:?} took {:?}", model.now - began);
+    }
+}
+
+#[test]
+fn flood_is_an_overload_with_a_far_majority_too() {
+    let mut model = Model::new(Duration::from_millis(800), 4_096);
+    model.run(2_000, EXPENSIVE);
+    assert!(model.blamed > 1_500, "{}", model.blamed);
 }
 
 #[test]
@@ -101,7 +139,7 @@ fn machine_stays_busy_if_replication_is_slow() {
 fn idle_machine_is_not_blamed_and_overload_ends() {
     let mut model = Model::new(Duration::from_secs(1), 4_096);
     model.run(100, CHEAP);
-    assert!(!model.backlog.is_saturated());
+    assert!(!model.backlog.is_saturated(model.now));
     model.backlog.note_overload(model.now);
     let is_overloaded = |after| model.backlog.time_use(model.now + after).is_overloaded;
     assert_eq!([Duration::ZERO, OVERLOADED_LATELY].map(is_overloaded), [true, false]);

@@ -234,9 +234,11 @@ impl ApplyLoop {
             digests: Vec::with_capacity(entries),
             checkpoints: Vec::new(),
         };
+        self.waiters.begin_batch(std::time::Instant::now());
         let applied = self.apply_each(batch, &mut results).await;
         // Entries before the one that halted the machine were executed, so their clients get answers.
         self.publish_results(&mut results);
+        self.waiters.end_batch();
         applied
     }
 

@@ -59,7 +59,7 @@ impl Gate {
             self.0.retain(|(_, proposal)| admissions.contains(proposal.seed));
         }
         self.admit(queue, &mut admissions, now);
-        if admissions.backlog().is_saturated() {
+        if admissions.backlog().is_saturated(now) {
             self.shed(&mut admissions, now);
         }
     }
@@ -68,7 +68,7 @@ impl Gate {
         while let Some((method, (deadline, proposal))) = self.0.first() {
             let (backlog, is_wanted) = (admissions.backlog(), admissions.contains(proposal.seed));
             let answered_in = backlog.wait_behind(backlog.cost(*method));
-            if is_wanted && backlog.is_saturated() && now + answered_in > *deadline {
+            if is_wanted && backlog.is_saturated(now) && now + answered_in > *deadline {
                 refuse(self.0.remove_first_lane(), admissions, answered_in);
                 continue;
             }

@@ -102,6 +102,18 @@ fn flood_is_refused_at_once_and_without_effect() {
 }
 
 #[test]
+fn nobody_is_refused_for_overload_while_nothing_is_committed() {
+    let (mut model, _import) = Model::during_import();
+    model.now += Duration::from_secs(1);
+    let mut calls: Vec<Call> = (1..=200).map(|session| model.send("cy", session, DEADLINE)).collect();
+    model.now += DEADLINE;
+    model.pass(model.log.len());
+    assert!(!calls.iter_mut().any(is_refused));
+    assert!(model.waiters.blame_machine(model.now).is_none());
+    assert!(!model.waiters.time_use(model.now).0.is_overloaded);
+}
+
+#[test]
 fn request_that_would_miss_its_deadline_is_refused_with_the_rest_of_its_session() {
     let (mut model, _import) = Model::during_import();
     let mut calls: Vec<Call> = (0..50).map(|_| model.send("bob", 1, Duration::from_millis(300))).collect();

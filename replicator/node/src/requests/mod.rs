@@ -484,11 +484,20 @@ impl Requests {
 
     /// Explains why an entry wasn't proposed before its deadline: the machine is busy, or replication stands still.
     fn why_not_proposed(&self) -> NodeError {
-        let committed = self.replica.running().ok().and_then(|running| running.strategy.progress().committed);
-        let is_behind = committed > self.applier.state.borrow().index();
-        let serves = self.health.borrow().serves() && self.replica.check_primary().is_ok();
-        let busy = serves.then(|| self.applier.waiters.blame_machine(is_behind)).flatten();
-        busy.unwrap_or_else(|| NodeError::NotReady(self.replica.why_no_primary()))
+        let has_primary = self.replica.running().is_ok_and(|running| running.primary().is_some());
+        if !has_primary || !self.health.borrow().confirmed || self.replica.check_primary().is_err() {
+            return NodeError::NotReady(self.replica.why_no_primary());
+        }
+        let serves = self.health.borrow().serves();
+        let busy = serves.then(|| self.applier.waiters.blame_machine(Instant::now())).flatten();
+        busy.unwrap_or_else(|| {
+            let why = match self.replica.running().ok().and_then(|running| running.chain_trouble()) {
+                Some(trouble) => trouble,
+                None if serves => "earlier writes wait for the nodes' disks or for the network".to_owned(),
+                None => "this node is still catching up".to_owned(),
+            };
+            NodeError::NotReady(format!("{why}. This request had no effect; `replicator status` says more"))
+        })
     }
 
     /// Checks that this node is a running member with a machine that may answer.

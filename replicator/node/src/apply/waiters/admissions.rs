@@ -169,7 +169,7 @@ impl Admissions<'_> {
         let Some(charge) = backlog.admit(method, self.now) else { return false };
         waiter.admission = Admission::Charged(charge);
         *held -= 1;
-        if backlog.is_saturated() && self.now.saturating_duration_since(waiter.arrived_at) > LONG_WAIT {
+        if backlog.is_saturated(self.now) && self.now.saturating_duration_since(waiter.arrived_at) > LONG_WAIT {
             backlog.note_overload(self.now);
         }
         true
@@ -198,11 +198,19 @@ impl Waiters {
         self.room.notified().await;
     }
 
-    /// Returns the error for an entry that wasn't proposed in time, if the machine is the reason. `is_behind` says that
-    /// committed entries wait for the machine.
-    pub(crate) fn blame_machine(&self, is_behind: bool) -> Option<NodeError> {
-        let (backlog, now) = (&mut self.lock().backlog, Instant::now());
-        backlog.is_busy(now, is_behind).then(|| {
+    /// Records that the machine begins to apply committed entries.
+    pub(crate) fn begin_batch(&self, now: Instant) {
+        self.lock().backlog.begin_batch(now);
+    }
+
+    pub(crate) fn end_batch(&self) {
+        self.lock().backlog.end_batch();
+    }
+
+    /// Returns the error for an entry that wasn't proposed in time, if the machine is the reason.
+    pub(crate) fn blame_machine(&self, now: Instant) -> Option<NodeError> {
+        let backlog = &mut self.lock().backlog;
+        backlog.is_busy(now).then(|| {
             backlog.note_overload(now);
             NodeError::busy(backlog.wait_behind(0.0))
         })
