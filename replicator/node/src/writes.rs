@@ -12,17 +12,59 @@ use tokio::time::Instant;
 
 use crate::replica::RunningReplica;
 
-/// How often the commit index is looked at.
+/// How often the commit index is looked at: a period.
 const PERIOD: Duration = Duration::from_millis(500);
-/// After this time without a commit, writes count as refused. Slow disks and links need less for one entry.
+/// After this time without a commit, writes count as refused. The measured times of round trips and commits are added.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
+/// An entry passes a chain of five in this many round trips.
+const COMMIT_ROUND_TRIPS: u32 = 4;
 
 #[derive(Default)]
 pub(crate) struct CommitWatch {
     /// When this node became a member, in this process.
     member_since: OnceLock<Instant>,
-    /// The commit index of this primary, and since when entries have been waiting for it to rise. None if none wait.
-    waiting: Mutex<Option<(LogIndex, Instant)>>,
+    waits: Mutex<CommitWaits>,
+}
+
+#[derive(Default)]
+struct CommitWaits {
+    /// None if no entries wait at this node as the primary.
+    current: Option<CommitWait>,
+    /// The commit index at the last look.
+    committed: LogIndex,
+    /// How long the last two commits took. The shorter time counts as usual, so that a single outage doesn't.
+    took: [Duration; 2],
+}
+
+/// Entries that wait for the commit index to rise.
+#[derive(Clone, Copy)]
+struct CommitWait {
+    since: Instant,
+    /// The end of the log when the wait began.
+    last: LogIndex,
+}
+
+/// An unusually long time without a commit.
+pub(crate) struct Stall {
+    waited: Duration,
+    /// An entry that every working member has had the time to store.
+    awaited: LogIndex,
+}
+
+impl Stall {
+    /// Describes the stall, given the last `durable` index of each member that counts for a commit.
+    pub(crate) fn describe<'a>(&self, durable: impl Iterator<Item = (&'a str, LogIndex)>, is_chain: bool) -> String {
+        let mut lacking: Vec<&str> = durable.filter(|(_, index)| *index < self.awaited).map(|(name, _)| name).collect();
+        lacking.sort_unstable();
+        let by = match lacking.len() {
+            0 => "",
+            // A chain's primary gets one acknowledgement for all members behind it.
+            2.. if is_chain => " by at least one of ",
+            _ => " by ",
+        };
+        let (seconds, lacking) = (self.waited.as_secs(), lacking.join(", "));
+        format!("no entry has been committed for {seconds} s: new ones aren't stored{by}{lacking}")
+    }
 }
 
 impl CommitWatch {
@@ -43,20 +85,22 @@ impl CommitWatch {
     }
 
     fn observe(&self, committed: LogIndex, last: LogIndex, is_primary: bool, now: Instant) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        *waiting = match *waiting {
-            _ if committed >= last || !is_primary => None,
-            Some((before, since)) if before == committed => Some((before, since)),
-            _ => Some((committed, now)),
-        };
+        let mut waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut waits.committed, committed) != committed {
+            let took = waits.current.take().map_or(Duration::ZERO, |wait| now.saturating_duration_since(wait.since));
+            waits.took = [took, waits.took[0]];
+        }
+        let wait = waits.current.unwrap_or(CommitWait { since: now, last });
+        waits.current = (is_primary && committed < last).then_some(wait);
     }
 
-    /// Returns for how long no entry has been committed although some are waiting, and the last committed index. None
-    /// if that is normal.
-    pub(crate) fn stalled(&self, now: Instant) -> Option<(LogIndex, Duration)> {
-        let waiting = *self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = waiting.map(|(committed, since)| (committed, now.saturating_duration_since(since)));
-        waiting.filter(|(_, waited)| *waited >= STALLED_AFTER)
+    /// Returns the stall if entries have waited for longer than the `round_trip` and the last commits explain.
+    pub(crate) fn stalled(&self, now: Instant, round_trip: Duration) -> Option<Stall> {
+        let waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        let CommitWait { since, last } = waits.current?;
+        let usual = waits.took[0].min(waits.took[1]).max(COMMIT_ROUND_TRIPS * round_trip);
+        let waited = now.saturating_duration_since(since);
+        (waited >= STALLED_AFTER + usual).then_some(Stall { waited, awaited: last })
     }
 }
 
@@ -70,16 +114,40 @@ mod tests {
         let at = |seconds| began + Duration::from_secs(seconds);
         let observe = |committed, last, is_primary, seconds| {
             watch.observe(LogIndex(committed), LogIndex(last), is_primary, at(seconds));
-            watch.stalled(at(seconds)).map(|(committed, waited)| (committed.0, waited.as_secs()))
+            watch.stalled(at(seconds), Duration::ZERO).map(|stall| (stall.awaited.0, stall.waited.as_secs()))
         };
         assert_eq!(observe(7, 7, true, 0), None);
         assert_eq!(observe(7, 9, true, 60), None, "the entries have just arrived");
         assert_eq!(observe(8, 20, true, 64), None);
         assert_eq!(observe(8, 30, true, 68), None, "the last commit was four seconds ago");
-        assert_eq!(observe(8, 30, true, 70), Some((8, 6)));
+        assert_eq!(observe(8, 30, true, 70), Some((20, 6)));
         assert_eq!(observe(30, 30, true, 71), None, "it goes on");
         assert_eq!(observe(30, 31, true, 80), None);
         assert_eq!(observe(30, 31, false, 90), None, "another node is the primary");
         assert_eq!(observe(30, 31, true, 91), None);
+    }
+
+    #[test]
+    fn commits_that_are_always_slow_or_far_are_no_stall() {
+        let (watch, began) = (CommitWatch::default(), Instant::now());
+        let at = |seconds| began + Duration::from_secs(seconds);
+        let is_stalled = |seconds, ms| watch.stalled(at(seconds), Duration::from_millis(ms)).is_some();
+        watch.observe(LogIndex(1), LogIndex(9), true, at(0));
+        assert_eq!([is_stalled(7, 0), is_stalled(7, 800)], [true, false]);
+        watch.observe(LogIndex(2), LogIndex(9), true, at(8));
+        assert!(is_stalled(15, 0), "one slow commit may have been an outage");
+        watch.observe(LogIndex(3), LogIndex(9), true, at(16));
+        assert_eq!([is_stalled(24, 0), is_stalled(30, 0)], [false, true]);
+    }
+
+    #[test]
+    fn stall_names_every_member_that_lacks_an_awaited_entry() {
+        let stall = Stall { waited: STALLED_AFTER, awaited: LogIndex(9) };
+        let told = |durable: [u64; 3], is_chain| {
+            stall.describe(["n3", "n1", "n2"].into_iter().zip(durable.map(LogIndex)), is_chain)
+        };
+        assert!(told([8, 7, 7], false).ends_with("stored by n1, n2, n3"));
+        assert!(told([7, 9, 7], false).ends_with("stored by n2, n3"));
+        assert!(told([7, 9, 7], true).ends_with("stored by at least one of n2, n3"));
     }
 }

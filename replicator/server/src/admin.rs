@@ -151,11 +151,8 @@ impl AdminService for AdminApi {
             // Only operators may ask for this, because the state machine stands still while its state is hashed.
             admission::for_operators(&request, "state_hash")?;
         }
-        let mut response = status::status(&self.node, state_hash).await?;
-        for problem in [self.fetches.describe_problem(), self.slots.describe_problem()].into_iter().flatten() {
-            let separator = if response.detail.is_empty() { "" } else { "; " };
-            response.detail = format!("{problem}{separator}{}", response.detail);
-        }
+        let faults = self.fetches.describe_problem().into_iter().chain(self.slots.describe_problem()).collect();
+        let mut response = status::status(&self.node, state_hash, faults).await?;
         if let Some(divergence) = &mut response.divergence
             && admission::for_operators(&request, "a request of somebody else").is_err()
         {

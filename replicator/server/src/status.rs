@@ -10,7 +10,12 @@ use tonic::Status;
 use super::{errors, micros, millis, modules::bytes_of};
 
 /// Builds the response to a status request. With `state_hash_wanted`, also hashes the whole state, which takes a while.
-pub(super) async fn status(node: &Node, state_hash_wanted: bool) -> Result<pb::StatusResponse, Status> {
+/// `faults` are those of the servers, which the node doesn't know.
+pub(super) async fn status(
+    node: &Node,
+    state_hash_wanted: bool,
+    mut faults: Vec<String>,
+) -> Result<pb::StatusResponse, Status> {
     let mut status = node.status();
     let mut state_hash = 0;
     if state_hash_wanted && status.applied.active_module().is_some() {
@@ -27,6 +32,8 @@ pub(super) async fn status(node: &Node, state_hash_wanted: bool) -> Result<pb::S
     let chain = status.chain.take().map(|chain| chain_message(chain, &status.members));
     let history = status.cluster.map(|(cluster, lineage)| (Bytes::copy_from_slice(&cluster.0), lineage.0));
     let (cluster_id, lineage) = history.unwrap_or_default();
+    faults.append(&mut status.faults);
+    let round_trip = |(node_id, time)| pb::RoundTrip { node_id, round_trip_us: micros(time) };
     Ok(pb::StatusResponse {
         node_id: node.config().name.to_string(),
         disk_id: node.identity.disk.0,
@@ -50,11 +57,11 @@ pub(super) async fn status(node: &Node, state_hash_wanted: bool) -> Result<pb::S
         excluded: status.excluded,
         overloaded: status.load.is_overloaded,
         unready: Some(node.why_not_ready().unwrap_or_default()),
-        detail: status.detail,
-        faults: Vec::new(),
-        advice: Vec::new(),
-        round_trips: Vec::new(),
-        flush_us: micros(node.logs.flush_latency()),
+        detail: [&faults[..], &status.advice[..]].concat().join("; "),
+        faults,
+        advice: status.advice,
+        round_trips: status.round_trips.into_iter().map(round_trip).collect(),
+        flush_us: micros(status.flush_time),
         epoch: status.epoch.0,
         primary_node_id: status.primary.as_ref().map(|primary| primary.node.clone()).unwrap_or_default(),
         primary_address: status.primary.map(|primary| primary.client_address).unwrap_or_default(),

@@ -65,6 +65,9 @@ fn write_condition(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
     page.gauge("copies", "Disks that new entries go to: the members of the chain, or all that vote.", copies as f64);
     let help = "How far this machine's clock is ahead of those of the other nodes.";
     page.gauge("clock_ahead_seconds", help, seconds(status.clock_ahead_us));
+    let round_trips = status.round_trips.iter().map(|(node, time)| (node.as_str(), time.as_secs_f64()));
+    let help = "The round trip to each other member that answers.";
+    page.by_label(("round_trip_seconds", "gauge"), help, "node", round_trips);
 }
 
 fn write_log(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
@@ -87,6 +90,8 @@ fn write_log(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
     page.flag("disk_full", "Whether that is too little to take writes.", !status.room.open);
     let help = "How long the disk took to make the writes of each log durable.";
     page.histogram("fsync_duration_seconds", help, &node.logs.flush_latencies());
+    let help = "How long the disk takes now to make a write durable. It grows while the disk hangs.";
+    page.gauge("fsync_current_seconds", help, status.flush_time.as_secs_f64());
 }
 
 fn write_images(page: &mut MetricsText, node: &Node) {

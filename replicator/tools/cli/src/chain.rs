@@ -1,5 +1,7 @@
 //! Shows the chain in `status` and the demo.
 
+use std::time::Duration;
+
 use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
 
 use super::status::{self, NodeSurvey};
@@ -31,7 +33,7 @@ pub fn lines(nodes: &[NodeSurvey]) -> Vec<String> {
     for status in answers(nodes) {
         let Some(chain) = &status.chain else { continue };
         match (&chain.link, status.state()) {
-            (Some(link), _) if chain.epoch == newest => lines.push(link_line(&status.node_id, link)),
+            (Some(link), _) if chain.epoch == newest => lines.push(link_line(status, link)),
             _ if status.excluded => {} // The node's `detail` already says why.
             (_, NodeState::Learner) => {
                 let behind = head.saturating_sub(status.last_log_index);
@@ -50,12 +52,13 @@ pub fn lines(nodes: &[NodeSurvey]) -> Vec<String> {
     lines
 }
 
-fn link_line(from: &str, link: &pb::ChainLink) -> String {
+fn link_line(status: &StatusResponse, link: &pb::ChainLink) -> String {
+    let from = &status.node_id;
     let pb::ChainLink { node_id, sent_log_index, received_log_index, durable_log_index, silent_ms } = link;
     let mut line = format!(
         "  {from} → {node_id}: sent {sent_log_index}, acknowledged {received_log_index}, durable {durable_log_index}"
     );
-    if *silent_ms >= STUCK_MS {
+    if Duration::from_millis(*silent_ms) >= STUCK_AFTER + 2 * status::longest_round_trip(status) {
         line.push_str(&format!(
             "; silent for {silent_ms} ms. Look at {node_id}'s log and disk, and whether {from} can reach its peer address; if it stays so, the \
              chain goes on without it"
@@ -64,8 +67,8 @@ fn link_line(from: &str, link: &pb::ChainLink) -> String {
     line
 }
 
-/// A link counts as stuck after this time without an acknowledgement.
-const STUCK_MS: u64 = 300;
+/// A link counts as stuck after this time and two measured round trips without an acknowledgement.
+const STUCK_AFTER: Duration = Duration::from_millis(300);
 
 fn answers(nodes: &[NodeSurvey]) -> impl Iterator<Item = &StatusResponse> {
     status::answers(nodes).map(|(_, status)| status)
@@ -101,7 +104,10 @@ mod tests {
     #[test]
     fn silent_link_names_the_node_to_check() {
         let link = pb::ChainLink { node_id: "n2".into(), silent_ms: 900, ..Default::default() };
-        let nodes = [node("n1", pb::Chain { link: Some(link), ..chain(3, &["n1", "n2"]) })];
+        let mut nodes = [node("n1", pb::Chain { link: Some(link), ..chain(3, &["n1", "n2"]) })];
         assert!(lines(&nodes)[1].contains("Look at n2's log and disk"), "{:?}", lines(&nodes));
+        let far = pb::RoundTrip { node_id: "n2".into(), round_trip_us: 800_000 };
+        nodes[0].status.as_mut().unwrap().round_trips.push(far);
+        assert!(!lines(&nodes)[1].contains("silent"), "the answer is still on its way");
     }
 }

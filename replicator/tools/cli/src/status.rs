@@ -2,6 +2,9 @@
 
 mod clusters;
 mod outage;
+mod placement;
+mod problems;
+mod survey;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,12 +19,17 @@ use replicator_proto::replicator::v1::{self as pb, StatusResponse};
 use serde_json::{Value, json};
 use tonic::Code;
 
-pub(super) use self::{clusters::describe_mixed_clusters, outage::why_no_writes};
-use super::{ClusterArgs, Failure, chain, connections, failure, module::nodes::short, output, watch};
+pub use self::survey::survey;
+pub(super) use self::{
+    clusters::describe_mixed_clusters,
+    outage::why_no_writes,
+    placement::placement_lines,
+    problems::problem_lines,
+    survey::{Surveyor, longest_round_trip},
+};
+use super::{ClusterArgs, Failure, chain, connections, module::nodes::short, output, watch};
 
-/// The time-out for a node's status, so that one hanging node doesn't delay the others for long.
-const NODE_MAX: Duration = Duration::from_secs(2);
-/// How long `--verify` waits for the replicas to reach the same index.
+/// How long `--verify` begins new attempts to find the replicas at the same index. It ends none of them.
 const VERIFY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
@@ -53,7 +61,7 @@ pub struct StatusArgs {
 /// A condition for `--wait`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum WaitCondition {
-    /// Each node can answer clients, and votes or belongs to the chain, or is a witness that votes
+    /// Each node can answer clients and is no learner, or is a witness that votes
     Ready,
 }
 
@@ -74,9 +82,9 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     }
     let client = args.cluster.client()?;
     if args.wait.is_some() {
-        wait_ready(&client.with_deadline(NODE_MAX), args.timeout).await?;
+        wait_ready(&client.with_deadline(survey::UNKNOWN_NODE_MAX), args.timeout).await?;
     }
-    let nodes = survey(&client.with_deadline(NODE_MAX), &client.endpoints()).await;
+    let nodes = Surveyor::default().survey(&client, &client.endpoints()).await;
     if args.connections {
         return connections::run(&client, &args.cluster, &nodes).await;
     }
@@ -89,7 +97,8 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
         }
         json
     };
-    let mut json = json!({ "nodes": nodes.iter().map(named).collect::<Vec<_>>() });
+    let mut json = problems::problems_json(&nodes);
+    json["nodes"] = nodes.iter().map(named).collect();
     if let Some(verdict) = &verdict {
         json["verified"] = verdict.json();
     }
@@ -108,11 +117,7 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
             Err(anyhow!("none of the endpoints answers; is the cluster running, and are these client addresses?")
                 .into())
         }
-        _ => match (describe_mixed_clusters(&nodes), why_no_writes(&nodes)) {
-            (Some(mixture), _) => Err(anyhow!(mixture).into()),
-            (None, Some(why)) => Err(anyhow!("the cluster takes no writes: {why}").into()),
-            (None, None) => Ok(()),
-        },
+        _ => problems::find_cluster_fault(&nodes).map_or(Ok(()), |fault| Err(anyhow!(fault).into())),
     }
 }
 
@@ -165,39 +170,6 @@ fn not_ready_before(status: &StatusResponse, word: String) -> Option<String> {
     (!has_part || status.primary_node_id.is_empty()).then_some(word)
 }
 
-/// Requests the status of the endpoints, and of further members that they name.
-pub async fn survey(client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
-    let mut nodes = survey_new_addresses(client, &[], endpoints).await;
-    let is_named = |name: &str| answers(&nodes).any(|(_, status)| status.node_id == name);
-    let members = answers(&nodes).flat_map(|(_, status)| &status.members).filter(|member| !is_named(&member.node_id));
-    let others = survey_new_addresses(client, &nodes, members.map(|member| &member.client_address)).await;
-    nodes.extend(others);
-    nodes.sort_by_key(|node| {
-        node.status.as_ref().map_or_else(|_| (true, node.endpoint.clone()), |s| (false, s.node_id.clone()))
-    });
-    nodes
-}
-
-/// Requests the status of the nodes at new addresses, once each.
-async fn survey_new_addresses(
-    client: &Client,
-    asked: &[NodeSurvey],
-    addresses: impl IntoIterator<Item = &String>,
-) -> Vec<NodeSurvey> {
-    let mut new: Vec<&String> = Vec::new();
-    for address in addresses {
-        // After a restore, members that haven't joined yet have no client address.
-        if !address.is_empty() && !new.contains(&address) && asked.iter().all(|node| node.endpoint != *address) {
-            new.push(address);
-        }
-    }
-    join_all(new.into_iter().map(async |endpoint| {
-        let status = client.status(endpoint, false).await.map_err(|error| failure::join_messages(&error.into()));
-        NodeSurvey { endpoint: endpoint.clone(), status }
-    }))
-    .await
-}
-
 /// Maps client addresses to members' names, since a node that doesn't answer can't report its own.
 pub(super) fn names(nodes: &[NodeSurvey]) -> HashMap<String, String> {
     let members = answers(nodes).flat_map(|(_, status)| &status.members);
@@ -229,9 +201,8 @@ fn text(nodes: &[NodeSurvey]) -> String {
                     endpoint.clone(),
                 ]);
                 let mended = status.restart.iter().flat_map(|restart| &restart.repaired);
-                let detail = Some(status.detail.clone()).filter(|detail| !detail.is_empty());
                 let told = status.restart.as_ref().filter(|_| !status.excluded).and_then(catching_up).into_iter();
-                let told = told.chain(mended.map(|repaired| format!("mended {repaired}"))).chain(detail);
+                let told = told.chain(mended.map(|repaired| format!("mended {repaired}"))).chain(problem_lines(status));
                 remarks.extend(told.map(|remark| (status.node_id.as_str(), remark)));
             }
             Err(error) => {
@@ -245,6 +216,7 @@ fn text(nodes: &[NodeSurvey]) -> String {
         .into_iter()
         .chain(program_lines(nodes))
         .chain(chain::lines(nodes))
+        .chain(placement_lines(answers(nodes).map(|(_, status)| status)))
         .chain(describe_fetches(nodes))
         .chain(describe_held_upgrade(nodes))
         .chain(describe_nodes_without_tls(nodes))

@@ -16,24 +16,25 @@ use super::{
     status::{self, NodeSurvey},
 };
 
-/// The time-out for each node, so that a dead one doesn't delay the others.
+/// The time-out for each node, so that a dead one doesn't delay the others. The time for its distance is added.
 const NODE_MAX: Duration = Duration::from_secs(1);
 
 /// Shows the nodes every `period` until it is interrupted.
 pub(super) async fn run(cluster: &ClusterArgs, period: Duration) -> Result<(), Failure> {
-    let client = cluster.builder().deadline(NODE_MAX).connect_timeout(NODE_MAX).build()?;
+    let client = cluster.client()?;
     run_until_signal(watch(&client, period, cluster.output.output)).await.unwrap_or(Ok(()))
 }
 
 async fn watch(client: &Client, period: Duration, format: Format) -> Result<(), Failure> {
     let began = Instant::now();
     let mut asked = client.endpoints();
+    let mut surveyor = status::Surveyor::new(NODE_MAX);
     let mut before = None;
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let nodes = status::survey(client, &asked).await;
+        let nodes = surveyor.survey(client, &asked).await;
         // Keep asking every node that was ever seen, even if no other node names it any more.
         asked = nodes.iter().map(|node| node.endpoint.clone()).collect();
         let sample = Sample::after(before.as_ref(), nodes, began);
@@ -177,7 +178,7 @@ impl Sample {
         let mut remarks = Vec::new();
         for Row { node: NodeSurvey { endpoint, status }, name, rate, .. } in &self.rows {
             let name = name.as_deref().unwrap_or("-");
-            let remark = match status {
+            match status {
                 Ok(status) => {
                     table.add_row([
                         name.to_owned(),
@@ -190,20 +191,18 @@ impl Sample {
                         output::bytes(status.memory_bytes),
                         endpoint.clone(),
                     ]);
-                    &status.detail
+                    remarks.extend(status::problem_lines(status).map(|line| (name, line)));
                 }
                 Err(error) => {
                     table.add_row(status::unreachable_row(name, endpoint, columns.len()));
-                    error
+                    remarks.push((name, error.clone()));
                 }
-            };
-            if !remark.is_empty() {
-                remarks.push((name, remark.as_str()));
             }
         }
+        let placement: String = status::placement_lines(self.answers()).into_iter().map(|line| line + "\n").collect();
         let refusal = self.write_refusal.iter().map(|why| format!("{yellow}no writes:{yellow:#} {why}\n"));
         let refusal = refusal.collect::<String>();
-        format!("{head}\n{refusal}{}{}", output::table_text(&mut table), output::remarks(remarks))
+        format!("{head}\n{refusal}{}{placement}{}", output::table_text(&mut table), output::remarks(remarks))
     }
 }
 

@@ -271,7 +271,7 @@ fn check_node(node: &Node, host: usize) {
         fail(&format!("the state of {} is wrong: {found:?}", name(host)));
     }
     if status.condition == NodeCondition::Halted {
-        fail(&format!("{} has halted: {}", name(host), status.detail));
+        fail(&format!("{} has halted: {}", name(host), status.faults.join("; ")));
     }
     let repairs = node.restarting.start_report().repaired;
     if let Some(repair) = repairs.iter().find(|repair| repair.contains("was damaged"))

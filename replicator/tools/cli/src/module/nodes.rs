@@ -12,7 +12,7 @@ use tonic::{Code, Request, Status, transport::Channel};
 
 use super::super::{
     output,
-    status::{NodeSurvey, answers, not_ready, survey},
+    status::{NodeSurvey, Surveyor, answers, not_ready},
 };
 
 /// The time-out of one call to a node.
@@ -37,7 +37,7 @@ impl Nodes {
     }
 
     pub async fn survey(&self) -> Vec<NodeSurvey> {
-        survey(&self.client.with_deadline(Duration::from_secs(2)), &self.client.endpoints()).await
+        Surveyor::default().survey(&self.client, &self.client.endpoints()).await
     }
 
     /// Returns the addresses of the replicas that answer, with those that serve clients first.

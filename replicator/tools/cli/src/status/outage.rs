@@ -1,11 +1,26 @@
 //! Decides from the nodes' answers whether the cluster takes writes.
 
+use std::time::Duration;
+
+use replicator_node::NodeStatus;
 use replicator_proto::replicator::v1::{NodeState, StatusResponse};
 
 use super::{NodeSurvey, answers};
 
 /// Returns why the cluster accepts no writes. None if it does, or if there is no cluster yet.
 pub(crate) fn why_no_writes(nodes: &[NodeSurvey]) -> Option<String> {
+    let why = find_refusal(nodes)?;
+    // Only a node itself knows whether its disk is the reason for its silence.
+    let hangs = |status: &&StatusResponse| Duration::from_micros(status.flush_us) >= NodeStatus::DISK_HANGS_AFTER;
+    let hung = answers(nodes).map(|(_, status)| status).filter(hangs).map(|status| status.node_id.as_str());
+    Some(match hung.collect::<Vec<_>>().as_slice() {
+        [] => why,
+        [one] => format!("{why}; the disk of {one} hangs"),
+        several => format!("{why}; the disks of {} hang", several.join(", ")),
+    })
+}
+
+fn find_refusal(nodes: &[NodeSurvey]) -> Option<String> {
     if answers(nodes).next().is_none() {
         return Some("no node answers".to_owned());
     }
@@ -67,6 +82,18 @@ mod tests {
         assert_eq!(why_no_writes(&[node(Candidate, "cut off"), down()]).as_deref(), Some("n: cut off"));
         assert_eq!(why_no_writes(&[node(Witness, "a witness"), down()]).as_deref(), Some("no replica answers"));
         assert_eq!(why_no_writes(&[down(), down()]).as_deref(), Some("no node answers"));
+    }
+
+    #[test]
+    fn outage_names_all_hung_disks() {
+        let hung = |name: &str, refusal: &str| {
+            with(node(NodeState::Follower, ""), |status| {
+                (status.node_id, status.flush_us, status.write_refusal) = (name.into(), 9_000_000, refusal.into());
+            })
+        };
+        let nodes = [hung("n1", "no commit"), node(NodeState::Primary, ""), hung("n3", "")];
+        assert_eq!(why_no_writes(&nodes).as_deref(), Some("no commit; the disks of n1, n3 hang"));
+        assert_eq!(why_no_writes(&nodes[1..]), None, "the others go on");
     }
 
     #[test]

@@ -1,0 +1,57 @@
+//! Shows the nodes' faults and advice, for people and for scripts.
+
+use replicator_proto::replicator::v1::StatusResponse;
+use serde_json::{Value, json};
+
+use super::{NodeSurvey, answers, describe_mixed_clusters, names, why_no_writes};
+
+/// Returns a node's faults. An older release doesn't tell advice apart, so all that it reports counts.
+fn faults(status: &StatusResponse) -> &[String] {
+    let is_older = status.faults.is_empty() && status.advice.is_empty() && !status.detail.is_empty();
+    if is_older { std::slice::from_ref(&status.detail) } else { &status.faults }
+}
+
+/// Returns a line for each fault of a node, and then for each piece of advice.
+pub(crate) fn problem_lines(status: &StatusResponse) -> impl Iterator<Item = String> {
+    faults(status).iter().cloned().chain(status.advice.iter().map(|advice| format!("advice: {advice}")))
+}
+
+/// Returns why `status` fails although nodes answer. None if it doesn't.
+pub(super) fn find_cluster_fault(nodes: &[NodeSurvey]) -> Option<String> {
+    describe_mixed_clusters(nodes).or_else(|| Some(format!("the cluster takes no writes: {}", why_no_writes(nodes)?)))
+}
+
+/// Returns an object with the `faults` and the `advice` of all nodes. A node that doesn't answer is a fault too.
+pub(super) fn problems_json(nodes: &[NodeSurvey]) -> Value {
+    let problem = |node: Option<&String>, message: &str| json!({ "node_id": node, "message": message });
+    let names = names(nodes);
+    let mut found: Vec<Value> = find_cluster_fault(nodes).iter().map(|fault| problem(None, fault)).collect();
+    for NodeSurvey { endpoint, status } in nodes {
+        match status {
+            Ok(status) => found.extend(faults(status).iter().map(|fault| problem(Some(&status.node_id), fault))),
+            Err(error) => found.push(problem(names.get(endpoint), &format!("{endpoint} is unreachable: {error}"))),
+        }
+    }
+    let mut advice = Vec::new();
+    for (_, status) in answers(nodes) {
+        advice.extend(status.advice.iter().map(|text| problem(Some(&status.node_id), text)));
+    }
+    json!({ "faults": found, "advice": advice })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_is_no_fault_but_silence_and_the_text_of_an_older_release_are() {
+        let older = StatusResponse { node_id: "n1".into(), detail: "it is slow".into(), ..Default::default() };
+        let slow = StatusResponse { advice: vec!["it is slow".into()], ..older.clone() };
+        assert!(problem_lines(&slow).eq(["advice: it is slow"]));
+        let found = |status| problems_json(&[NodeSurvey { endpoint: "h:1".into(), status }]);
+        let listed = json!([{ "node_id": "n1", "message": "it is slow" }]);
+        assert_eq!(found(Ok(slow)), json!({ "faults": [], "advice": listed }));
+        assert_eq!(found(Ok(older)), json!({ "faults": listed, "advice": [] }));
+        assert_eq!(found(Err("down".into()))["faults"][1]["message"], "h:1 is unreachable: down");
+    }
+}

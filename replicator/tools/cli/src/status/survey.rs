@@ -1,0 +1,138 @@
+//! Asks all nodes for their status, and waits for a far node longer than for a near one that hangs.
+//!
+//! A node's distance is known from the round trips that the others report, and from the time that answers take to reach
+//! this machine. A node of which neither is known may be anywhere.
+
+use std::{collections::HashMap, time::Duration};
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use replicator_client::Client;
+use replicator_proto::replicator::v1::StatusResponse;
+use tokio::time::{Instant, timeout_at};
+
+use super::{NodeSurvey, answers};
+use crate::failure;
+
+/// Connecting with TLS and asking takes at most this many round trips.
+const ROUND_TRIPS: u32 = 5;
+/// The round trip that is assumed until there is a measurement.
+const UNKNOWN_ROUND_TRIP: Duration = Duration::from_secs(1);
+/// How long a node may take for its status. The time for its measured distance is added.
+const WORK_MAX: Duration = Duration::from_secs(2);
+/// The whole time for a node whose distance is unknown.
+pub(super) const UNKNOWN_NODE_MAX: Duration = WORK_MAX.saturating_add(UNKNOWN_ROUND_TRIP.saturating_mul(ROUND_TRIPS));
+
+/// Requests the status of the endpoints, and of further members that they name. Each has the client's whole deadline.
+pub async fn survey(client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
+    Surveyor { work_max: None, took: HashMap::new() }.survey(client, endpoints).await
+}
+
+/// Surveys the nodes, and gives up on those whose distance doesn't explain their silence.
+pub(crate) struct Surveyor {
+    /// How long a node may take besides the time for its distance. None leaves the limit to the client.
+    work_max: Option<Duration>,
+    /// How long the last answer of each endpoint took.
+    took: HashMap<String, Duration>,
+}
+
+impl Default for Surveyor {
+    fn default() -> Self {
+        Self::new(WORK_MAX)
+    }
+}
+
+impl Surveyor {
+    pub(crate) fn new(work_max: Duration) -> Self {
+        Self { work_max: Some(work_max), took: HashMap::new() }
+    }
+
+    /// Requests the status of the endpoints, and of further members that they name.
+    pub(crate) async fn survey(&mut self, client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
+        let mut nodes = Vec::new();
+        self.ask(client, endpoints.to_vec(), &mut nodes).await;
+        let others = find_missing_members(&nodes);
+        self.ask(client, others, &mut nodes).await;
+        if answers(&nodes).next().is_none() {
+            self.took.clear(); // This machine's own link may have become slower.
+        }
+        nodes.sort_by_key(|node| {
+            node.status.as_ref().map_or_else(|_| (true, node.endpoint.clone()), |s| (false, s.node_id.clone()))
+        });
+        nodes
+    }
+
+    /// Asks each of the `awaited` addresses that `nodes` lacks, and adds the results there.
+    async fn ask(&mut self, client: &Client, mut awaited: Vec<String>, nodes: &mut Vec<NodeSurvey>) {
+        // After a restore, members that haven't joined yet have no client address.
+        awaited.retain(|address| !address.is_empty() && nodes.iter().all(|node| node.endpoint != *address));
+        awaited.sort();
+        awaited.dedup();
+        let mut calls: FuturesUnordered<_> = awaited.iter().map(|address| ask_node(client, address.clone())).collect();
+        let began = Instant::now();
+        loop {
+            let Some(travel) = awaited.iter().map(|address| self.travel_time(address, nodes)).max() else { return };
+            let next = match self.work_max {
+                Some(work_max) => timeout_at(began + work_max + travel, calls.next()).await.ok().flatten(),
+                None => calls.next().await,
+            };
+            let Some(node) = next else { break };
+            if node.status.is_ok() {
+                self.took.insert(node.endpoint.clone(), began.elapsed());
+            }
+            awaited.retain(|address| *address != node.endpoint);
+            nodes.push(node);
+        }
+        let error = format!("no answer in time ({:.0} s)", began.elapsed().as_secs_f64());
+        nodes.extend(awaited.into_iter().map(|endpoint| NodeSurvey { endpoint, status: Err(error.clone()) }));
+    }
+
+    /// Estimates how long a call to `address` may be on its way. That is no longer than by way of a node that answers.
+    fn travel_time(&self, address: &str, nodes: &[NodeSurvey]) -> Duration {
+        let mut members = answers(nodes).flat_map(|(_, status)| &status.members);
+        let is_known = self.took.contains_key(address) || members.any(|member| member.client_address == address);
+        let unknown = (!is_known).then_some(UNKNOWN_ROUND_TRIP);
+        let round_trip = answers(nodes).map(|(_, status)| longest_round_trip(status)).chain(unknown).max();
+        ROUND_TRIPS * round_trip.unwrap_or_default() + self.took.values().copied().max().unwrap_or_default()
+    }
+}
+
+async fn ask_node(client: &Client, endpoint: String) -> NodeSurvey {
+    let status = client.status(&endpoint, false).await.map_err(|error| failure::join_messages(&error.into()));
+    NodeSurvey { endpoint, status }
+}
+
+/// Returns the client addresses of the members that haven't answered.
+fn find_missing_members(nodes: &[NodeSurvey]) -> Vec<String> {
+    let has_answered = |name: &str| answers(nodes).any(|(_, status)| status.node_id == name);
+    let members = answers(nodes).flat_map(|(_, status)| &status.members);
+    members.filter(|member| !has_answered(&member.node_id)).map(|member| member.client_address.clone()).collect()
+}
+
+/// Returns the longest round trip that a node has measured, or zero.
+pub(crate) fn longest_round_trip(status: &StatusResponse) -> Duration {
+    Duration::from_micros(status.round_trips.iter().map(|trip| trip.round_trip_us).max().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator_proto::replicator::v1 as pb;
+
+    use super::*;
+
+    #[test]
+    fn node_gets_time_for_its_distance() {
+        let n1 = |round_trip_us| {
+            let members = vec![pb::Member { client_address: "at-n2".into(), ..Default::default() }];
+            let round_trips = vec![pb::RoundTrip { node_id: "n2".into(), round_trip_us }];
+            let status = Ok(StatusResponse { members, round_trips, ..Default::default() });
+            [NodeSurvey { endpoint: "at-n1".into(), status }]
+        };
+        let mut surveyor = Surveyor::default();
+        assert_eq!(surveyor.travel_time("at-n2", &[]).as_millis(), 5_000, "nothing is known yet");
+        assert_eq!(surveyor.travel_time("at-n2", &n1(200)).as_millis(), 1);
+        assert_eq!(surveyor.travel_time("at-n2", &n1(800_000)).as_millis(), 4_000);
+        assert_eq!(surveyor.travel_time("blank", &n1(200)).as_millis(), 5_000);
+        surveyor.took.insert("at-n1".into(), Duration::from_secs(3));
+        assert_eq!(surveyor.travel_time("at-n2", &n1(200)).as_millis(), 3_001, "the operator is far from all");
+    }
+}
