@@ -146,8 +146,8 @@ impl Clocks {
     }
 
     /// Processes the offsets of the other voters' clocks that have answered. `voters` is the number of all voters,
-    /// including this node.
-    fn record_offsets(&self, mut offsets: Vec<i64>, voters: usize) {
+    /// including this node if it `votes`. Otherwise its own clock doesn't count.
+    fn record_offsets(&self, mut offsets: Vec<i64>, voters: usize, votes: bool) {
         let (own, steady) = (self.own(), self.clock.steady_us());
         let mut apart: Vec<i64> = offsets.iter().map(|other| own.saturating_sub(*other)).collect();
         apart.sort_unstable_by_key(|apart| apart.saturating_abs());
@@ -158,10 +158,10 @@ impl Clocks {
         }
         seen.ahead_us = ahead_us;
 
-        offsets.push(own);
+        offsets.extend(votes.then_some(own));
         offsets.sort_unstable();
         // Of two clocks, the earlier one counts: time can wait, but not go back.
-        let median = offsets[(offsets.len() - 1) / 2];
+        let median = offsets.get(offsets.len().saturating_sub(1) / 2).copied().unwrap_or(own);
         let agree = offsets.iter().filter(|other| other.abs_diff(median) <= APART_US.unsigned_abs()).count();
         if 2 * offsets.len() <= voters || 2 * agree <= offsets.len() {
             seen.median = None;
@@ -191,10 +191,11 @@ impl Clocks {
                 Some(time_us.saturating_sub(sent / 2 + self.clock.steady_us() / 2))
             });
             let asked: Vec<_> = asked.collect();
-            let voters = asked.len() + 1;
+            let votes = !running.never_votes();
+            let voters = asked.len() + usize::from(votes);
             let answered = join_all(asked).await.into_iter().flatten().collect();
             if !members.is_empty() {
-                self.record_offsets(answered, voters);
+                self.record_offsets(answered, voters, votes);
             }
             let known = self.offset_us.load(Ordering::Relaxed) != UNKNOWN;
             tokio::time::sleep(if known { PERIOD } else { PERIOD_AT_FIRST }).await;

@@ -44,7 +44,7 @@ impl Node {
     fn second(&self, others: &[Option<i64>]) {
         self.machine.steady_us.fetch_add(SECOND_US, Ordering::Relaxed);
         let offsets = others.iter().flatten().map(|ahead| NOW_US + ahead).collect();
-        self.clocks.record_offsets(offsets, others.len() + 1);
+        self.clocks.record_offsets(offsets, others.len() + 1, true);
     }
 
     fn seconds(&self, count: usize, others: &[Option<i64>]) {
@@ -63,6 +63,16 @@ impl Node {
     fn log_ahead_by(&self, ahead_us: i64) -> LogTime {
         LogTime { now_us: self.right_us() + ahead_us, ticked_at_us: self.right_us() + ahead_us }
     }
+}
+
+#[test]
+fn clock_of_a_replica_without_a_vote_does_not_count() {
+    let node = Node::new();
+    node.set(-TEN_YEARS_US);
+    node.clocks.record_offsets(Vec::new(), 1, false);
+    assert_eq!(node.clocks.stamp(), 0, "the only voter hasn't answered");
+    node.clocks.record_offsets(vec![NOW_US], 1, false);
+    assert_eq!(node.clocks.stamp(), node.right_us());
 }
 
 #[test]

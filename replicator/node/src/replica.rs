@@ -54,6 +54,11 @@ impl RunningReplica {
     pub fn members(&self) -> Arc<[Member]> {
         self.strategy.view().borrow().members.clone()
     }
+
+    /// Whether this node is a replica that never votes.
+    pub(crate) fn never_votes(&self) -> bool {
+        self.members().iter().any(|member| member.disk == self.envelope.from && member.never_votes())
+    }
 }
 
 /// Why the cluster refuses this node: it was removed or replaced, or belongs to an earlier history.

@@ -18,6 +18,16 @@ pub(super) enum ComparisonResult {
     Differs(Difference),
 }
 
+impl ComparisonResult {
+    /// Returns the result for a replica that never votes: a majority of the `voters` outvotes it, even a single one.
+    pub(super) fn without_own_vote(mut self, voters: usize) -> Self {
+        if let Self::Differs(difference) = &mut self {
+            difference.outvoted |= 2 * difference.against.len() > voters;
+        }
+        self
+    }
+}
+
 /// How other replicas differ from this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Difference {
@@ -83,6 +93,14 @@ mod tests {
             outvoted,
             against: against.iter().copied().map(DiskId).collect(),
         })
+    }
+
+    #[test]
+    fn only_voter_outvotes_a_replica_without_a_vote() {
+        let judge = |voters| compare_digests(at(1, 1), &[(DiskId(2), at(2, 2))]).without_own_vote(voters);
+        let differs =
+            |outvoted| ComparisonResult::Differs(Difference { answers: true, outvoted, against: vec![DiskId(2)] });
+        assert_eq!([judge(1), judge(2)], [differs(true), differs(false)]);
     }
 
     #[test]

@@ -166,7 +166,7 @@ impl Comparison {
         if quarantine.digests.machine() != machine {
             return Ok(()); // These digests belong to a machine that was replaced meanwhile.
         }
-        let found = self.compared(&answers, others.len() + 1);
+        let found = self.compared(&answers, others.len());
         if found.outvoted.is_none() && found.tied.is_none() {
             found.confirmed.into_iter().for_each(|index| quarantine.record_confirmed(index));
             let is_level = |(_, answer): &(_, DigestsAnswer)| {
@@ -234,7 +234,8 @@ impl Comparison {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    fn compared(&self, answers: &[(&Member, DigestsAnswer)], replicas: usize) -> RoundFindings {
+    fn compared(&self, answers: &[(&Member, DigestsAnswer)], others: usize) -> RoundFindings {
+        let own_votes = usize::from(!self.running.never_votes());
         let digests = &self.applier.quarantine.digests;
         let voices: Vec<_> = answers.iter().filter(|(_, answer)| !answer.quarantined).collect();
         let mut indexes: Vec<LogIndex> =
@@ -249,7 +250,8 @@ impl Comparison {
                 Some((member.disk, *answer.digests.iter().find(|at| at.index == index)?))
             });
             let theirs: Vec<_> = theirs.collect();
-            match compare_digests(own, &theirs) {
+            let result = compare_digests(own, &theirs);
+            match if own_votes == 0 { result.without_own_vote(others) } else { result } {
                 ComparisonResult::Alone => {}
                 ComparisonResult::Agreed { answers, states: same } => {
                     found.agreed = Some(index);
@@ -257,7 +259,7 @@ impl Comparison {
                         found.agreed_states = Some(index);
                     }
                     let counts = if states { same } else { answers };
-                    if (counts + 1) * 2 > replicas {
+                    if (counts + own_votes) * 2 > others + own_votes {
                         found.confirmed = Some(index);
                     }
                 }

@@ -359,6 +359,17 @@ election_max_ms = 200
     }
 
     #[test]
+    fn impossible_placements_are_refused_with_the_reason() {
+        let placed = |keys: &str| load(&format!("{keys}{GOOD}"), NodeFlags::default()).map(|config| config.placement);
+        assert_eq!(placed("votes = false"), Ok(Placement::NeverVotes));
+        assert_eq!(placed("prefer_primary = true\nmode = 'chain'"), Ok(Placement::Preferred));
+        for (key, why) in [("prefer_primary = true", "only a voter"), ("mode = 'chain'", "waits for each")] {
+            let error = placed(&format!("votes = false\n{key}")).unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+
+    #[test]
     fn bad_key_or_value_is_reported_with_its_line() {
         let bad = [
             ("name = \"n1\"", "nmae = \"n1\"", "line 2", "nmae"),

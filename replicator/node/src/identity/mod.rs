@@ -131,6 +131,7 @@ impl NodeIdentity {
             if enough || answered.len() == others.len() {
                 break;
             }
+            unheard.retain(|peer| !peer.is_down || voters.contains(&peer.node));
             let told = explain_unheard_peers(&unheard, voters.len());
             // A silent peer may still be starting, so only a refusal is logged at once.
             let refused = unheard.iter().any(|peer| !peer.is_down);
@@ -181,6 +182,9 @@ impl NodeIdentity {
                     Err(peer) => unheard.push(peer),
                 }
             }
+            // Starting a replica that never votes brings no majority back.
+            let members = running.members();
+            unheard.retain(|peer| !members.iter().any(|member| member.node == peer.node && member.never_votes()));
             self.replica.set_unheard(unheard);
             // This disk may have been replaced while the node was starting. It counts as replaced only if all answers
             // say so, because a single peer's log may contain a membership change that was never committed. This disk
@@ -320,11 +324,14 @@ impl NodeIdentity {
         self.hello_round(others.iter()).await.into_iter().flatten().collect()
     }
 
-    /// Hands the primary role over to a member whose disk has space, preferably the one with the longest log.
+    /// Hands the primary role over to a voter whose disk has space: a preferred one, or the one with the longest log.
     pub(crate) async fn hand_over(&self, running: &RunningReplica, why: &str) -> HandoverResult {
         let members = running.members();
-        let mut answers = self.ask(&self.addresses.members()).await;
-        answers.sort_by_key(|answer| Reverse(answer.last_log_index));
+        let mut voters = self.addresses.members();
+        voters.retain(|name, _| members.iter().any(|member| member.node == *name && member.voter));
+        let mut answers = self.ask(&voters).await;
+        let is_preferred = |disk| members.iter().any(|member| member.disk == disk && member.is_preferred());
+        answers.sort_by_key(|answer| Reverse((is_preferred(answer.disk), answer.last_log_index)));
         let mut handed = HandoverResult::Nobody;
         for answer in answers.iter().filter(|answer| !answer.disk_full) {
             let able = |member: &&Member| member.disk == answer.disk && member.voter && !member.witness;
