@@ -88,6 +88,32 @@ fn single_node_grows_to_five_and_shrinks_to_another_single_node() {
 }
 
 #[test]
+fn replica_without_a_vote_is_added_and_promoted() {
+    scenario(async |s| {
+        let mut cluster = s.prepare(1).await?;
+        cluster[0].start(&["--prefer-primary"])?;
+        cluster.wait_answers(0).await?;
+        cluster.init(&module("counter"), &[]).await?;
+        cluster.wait_status(0, "is preferred", |status| status.members.iter().any(|one| one.prefer_primary)).await?;
+        let new = cluster.add_node("n2", false)?;
+        cluster[new].start(&["--votes", "false"])?;
+        cluster.wait_answers(new).await?;
+        let address = cluster[new].client_address.clone();
+        cluster
+            .replicator(&["member", "replace", "n1", &address])
+            .await?
+            .exits(2)?
+            .complains_of(&["one voter less"])?;
+        cluster.replicator(&["member", "add", &address]).await?.exits(0)?;
+        let list = cluster.replicator(&["member", "list", "-o", "json"]).await?.exits(0)?.json()?;
+        ensure!(list["members"][1]["never_votes"] == true && list["members"][1]["voter"] == false, "{list}");
+        cluster.replicator(&["member", "promote", "n2"]).await?.exits(0)?;
+        cluster.replicator(&["member", "transfer", "n2"]).await?.exits(0)?.complains_of(&["will return to n1"])?;
+        Ok(())
+    });
+}
+
+#[test]
 fn removed_node_redirects_clients_after_a_restart() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;

@@ -1,4 +1,4 @@
-//! `replicator member`: lists, adds, removes and replaces members.
+//! `replicator member`: lists, adds, promotes, removes and replaces members.
 
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,8 @@ pub enum MemberCommand {
     List(ClusterArgs),
     /// Add a blank node that is running. `replicator node --join` does the same
     Add(NewNode),
+    /// Give a vote to a replica that has joined with `votes = false`
+    Promote(NodeNameArgs),
     /// Remove a node for good, without losing a request. It may be stopped afterwards
     Remove(NodeNameArgs),
     /// Add a new node, and then remove another one
@@ -41,7 +43,7 @@ pub struct NewNode {
     /// The new node's client address
     #[arg(value_name = "HOST:PORT")]
     address: String,
-    /// How long to wait until the new node has caught up and votes
+    /// How long to wait until the new node has caught up
     #[arg(long, value_name = "SECONDS", value_parser = output::seconds, default_value = "600")]
     timeout: Duration,
     #[command(flatten)]
@@ -52,9 +54,11 @@ pub(super) async fn run(command: MemberCommand) -> Result<(), Failure> {
     match command {
         MemberCommand::List(cluster) => list(&cluster).await,
         MemberCommand::Add(new) => {
-            let name = add(&new).await?;
-            new.cluster.print(json!({ "added_node_id": name }), || format!("{name} has caught up, and votes"))
+            let added = add(&new).await?;
+            let (name, work) = (&added.node_id, describe_work(&added));
+            new.cluster.print(json!({ "added_node_id": name }), || format!("{name} has caught up, and {work}"))
         }
+        MemberCommand::Promote(args) => promote(args).await,
         MemberCommand::Remove(NodeNameArgs { node, cluster }) => {
             let left = remove(&node, &cluster).await?;
             let json = json!({ "removed_node_id": node });
@@ -64,16 +68,21 @@ pub(super) async fn run(command: MemberCommand) -> Result<(), Failure> {
             let (client, nodes) = by.cluster.survey().await?;
             let members = &newest(&nodes)?.1.members;
             check_exchange(members, &node, &newcomer(&client, &by.address).await?)?;
-            let name = add(&by).await?;
+            let added = add(&by).await?;
+            let (name, work) = (added.node_id.as_str(), describe_work(&added));
             // If the names are equal, the new node has already replaced the old one.
             if name != node {
                 remove(&node, &by.cluster).await?;
             }
             let json = json!({ "added_node_id": name, "removed_node_id": node });
-            by.cluster.print(json, || format!("{name} votes in place of {node}, whose node may be stopped"))
+            by.cluster.print(json, || format!("{name} {work} in place of {node}, whose node may be stopped"))
         }
         MemberCommand::Transfer(args) => transfer(args).await,
     }
+}
+
+const fn describe_work(member: &pb::Member) -> &'static str {
+    if member.never_votes { "serves without a vote" } else { "votes" }
 }
 
 /// Refuses a replacement that would only add or only remove a node.
@@ -81,6 +90,12 @@ fn check_exchange(members: &[pb::Member], old: &str, new: &StatusResponse) -> Re
     if members.iter().all(|member| member.node_id != old) {
         let names: Vec<&str> = members.iter().map(|member| member.node_id.as_str()).collect();
         return Err(Failure::Usage(format!("{old} is no member; there are: {}", names.join(", "))));
+    }
+    if new.joins_without_vote && members.iter().any(|member| member.node_id == old && member.voter) {
+        return Err(Failure::Usage(format!(
+            "{old} votes, and {} has `votes = false`; to have one voter less, use `member add` and `member remove`",
+            new.node_id
+        )));
     }
     // A node that returns with a new disk can only replace its own old disk.
     let stays = |member: &&pb::Member| member.node_id == new.node_id && member.node_id != old;
@@ -116,8 +131,10 @@ async fn list(cluster: &ClusterArgs) -> Result<(), Failure> {
         let mut table = output::table(&["node", "part", "clients", "peers", "disk"]);
         for member in &status.members {
             let part = match (member.voter, member.witness) {
+                (false, _) if member.never_votes => "replica without a vote",
                 (false, _) => "learner",
                 (true, true) => "witness",
+                (true, false) if member.prefer_primary => "replica, preferred as primary",
                 (true, false) => "replica",
             };
             let disk = format!("{:016x}", member.disk_id);
@@ -131,9 +148,8 @@ async fn newcomer(client: &Client, address: &str) -> anyhow::Result<StatusRespon
     client.status(address, false).await.with_context(|| format!("{address} doesn't answer"))
 }
 
-/// Adds a node. Returns its name once it votes and can answer clients, so that the node that it replaces may be
-/// removed.
-async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<String> {
+/// Adds a node. Returns it once it is ready, so that the node that it replaces may be removed.
+async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<pb::Member> {
     let (client, began) = (cluster.client()?, Instant::now());
     let new = newcomer(&client, address).await?;
     let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
@@ -146,13 +162,14 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
             bail!("{name} at {address} belongs to cluster {theirs}; only a node without a cluster can join");
         }
         let known = status.members.iter().find(|known| known.disk_id == member.disk_id);
-        if known.is_some_and(|known| known.voter)
+        if let Some(known) = known.filter(|known| known.voter || known.never_votes)
             && let Ok(new) = newcomer(&client, address).await
         {
             match not_ready(&new) {
-                None => return Ok(name),
+                None => return Ok(known.clone()),
                 Some(why) if matches!(new.state(), NodeState::Halted | NodeState::Quarantined) => {
-                    bail!("{name} votes, but can't answer clients: {why}");
+                    let stage = if known.voter { "votes" } else { "is a member" };
+                    bail!("{name} {stage}, but can't answer clients: {why}");
                 }
                 Some(_) => {}
             }
@@ -168,6 +185,32 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         if began.elapsed() > *timeout {
             let (secs, how) = (timeout.as_secs(), if known.is_some() { "caught up" } else { "become a member" });
             bail!("{name} was added, but has not {how} within {secs} s; `replicator status` shows its progress");
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
+    let (client, began) = (cluster.client()?, Instant::now());
+    loop {
+        let nodes = survey(&client, &client.endpoints()).await;
+        let (endpoint, status) = newest(&nodes)?;
+        let tell = |text: String| cluster.print(json!({ "promoted_node_id": node }), || text);
+        if status.members.iter().any(|member| member.node_id == node && member.voter) {
+            return tell(format!("{node} votes already"));
+        }
+        let refused = if status.state() == NodeState::Primary {
+            let request = pb::PromoteNodeRequest { node_id: node.clone() };
+            match client.admin(endpoint).await?.promote_node(request).await {
+                Ok(_) => return tell(format!("{node} votes; take `votes = false` out of its configuration")),
+                Err(status) if status.code() == Code::FailedPrecondition => status.message().to_owned(),
+                Err(status) => return Err(status.into()),
+            }
+        } else {
+            no_primary(&nodes)
+        };
+        if began.elapsed() > PRIMARY_MAX {
+            return Err(anyhow!("{node} can't be promoted: {refused}").into());
         }
         tokio::time::sleep(POLL).await;
     }
@@ -235,8 +278,8 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
     }
 }
 
-/// Chooses the next primary among the other started voters: preferably one that can answer clients, and of these the
-/// one with the longest log.
+/// Chooses the next primary among the other started voters: preferably one that can answer clients, then a preferred
+/// one, then the one with the longest log.
 fn successor<'a>(primary: &'a StatusResponse, nodes: &[NodeSurvey]) -> Result<&'a str, String> {
     let (mut next, mut unready) = (None, Vec::new());
     for member in primary.members.iter().filter(|member| member.voter && member.disk_id != primary.disk_id) {
@@ -245,7 +288,8 @@ fn successor<'a>(primary: &'a StatusResponse, nodes: &[NodeSurvey]) -> Result<&'
             None => unready.push(format!("{} (unreachable)", member.node_id)),
             Some(status) if status.starting => unready.push(format!("{} (starting)", member.node_id)),
             Some(status) => {
-                next = next.max(Some((not_ready(status).is_none(), member.matched_log_index, member.node_id.as_str())));
+                let rank = (not_ready(status).is_none(), member.prefer_primary);
+                next = next.max(Some((rank, member.matched_log_index, member.node_id.as_str())));
             }
         }
     }
@@ -289,6 +333,9 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
                 Err(status) => return Err(status.into()),
                 Ok(moved) => {
                     let to = moved.into_inner().primary_node_id;
+                    if let Some(warning) = warn_of_return(&primary.members, &to) {
+                        output::print_remark(cluster.format(), &warning);
+                    }
                     return tell(&to, format!("{from} → {to}"));
                 }
             }
@@ -297,6 +344,14 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Warns that a preferred node will take the role from the new `primary`. None if no node will.
+fn warn_of_return(members: &[pb::Member], primary: &str) -> Option<String> {
+    let preferred = members.iter().filter(|member| member.prefer_primary);
+    let preferred: Vec<&str> = preferred.map(|member| member.node_id.as_str()).collect();
+    (!preferred.is_empty() && !preferred.contains(&primary))
+        .then(|| format!("the role will return to {}, because of `prefer_primary`", preferred.join(" or ")))
 }
 
 #[cfg(test)]
