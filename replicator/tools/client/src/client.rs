@@ -20,13 +20,17 @@ use replicator_types::{Lineage, LogIndex, SessionId};
 use tokio::time::Instant;
 use tonic::{
     Code,
+    body::Body,
+    client::GrpcService,
     transport::{Channel, Endpoint},
 };
 
 use crate::{
-    call::{after, call, send},
+    attempts::after,
+    call::{call, send},
     error::{Error, Result},
     lane::Queries,
+    link::LinkKind,
     live::LiveQuery,
     pool::{Connector, Pool},
     saved::SavedSession,
@@ -143,16 +147,17 @@ impl ClientBuilder {
         self
     }
 
-    /// How long a node may take to answer before the next one is tried; 2 s by default. Each time an attempt of a call
-    /// times out, the timeout for its next attempt doubles. With the defaults, no attempt gets more than 4 s. If the
-    /// cluster's answers take longer, raise this timeout or the call's deadline.
+    /// How long a node may take to answer before the next one is tried; 2 s by default. Large requests get more,
+    /// and the time doubles with each attempt that exceeds it. Such an attempt stays open: its answer counts until the
+    /// call's deadline.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt = timeout;
         self
     }
 
-    /// The timeout for opening a connection; 1 s by default.
+    /// How long a node may take to accept a connection before the next one is tried too; 1 s by default. The connection
+    /// is given up after three times as long.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect = timeout;
@@ -289,7 +294,7 @@ impl Client {
         self.check_one_cluster().await?;
         let ttl_ms = ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
         let request = pb::OpenSessionRequest { ttl_ms };
-        let opened = call(self, None, async |channel| service(channel).open_session(request).await).await?;
+        let opened = call(self, None, |channel| async move { service(channel).open_session(request).await }).await?;
         self.shared.pool.learn_all(&opened.node_addresses);
         let id = SessionId::try_from(&opened.session_id[..])
             .map_err(|_| Error::Protocol { message: "a session id is not of 16 bytes".into() })?;
@@ -436,7 +441,7 @@ impl Client {
     /// [`Error::Unavailable`] at the deadline.
     pub async fn describe_application(&self) -> Result<String> {
         let request = pb::DescribeApplicationRequest {};
-        match call(self, None, async |channel| service(channel).describe_application(request).await).await {
+        match call(self, None, |channel| async move { service(channel).describe_application(request).await }).await {
             Ok(described) => Ok(described.interface),
             Err(Error::Rpc(status)) if status.code() == Code::Unimplemented => Ok(String::new()),
             Err(error) => Err(error),
@@ -448,8 +453,17 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidEndpoint`], [`Error::Unavailable`].
     pub async fn admin(&self, endpoint: &str) -> Result<AdminServiceClient<Channel>> {
-        let channel = self.shared.pool.channel_to(endpoint).await?;
+        let channel = self.shared.pool.channel_to(endpoint, LinkKind::General).await?;
         Ok(administration(channel))
+    }
+
+    /// Like [`Client::admin`], for calls that send much data. The connection survives on a thin link, but takes a
+    /// minute to notice that its node is frozen.
+    ///
+    /// # Errors
+    /// [`Error::InvalidEndpoint`], [`Error::Unavailable`].
+    pub async fn admin_for_uploads(&self, endpoint: &str) -> Result<AdminServiceClient<Channel>> {
+        Ok(administration(self.shared.pool.channel_to(endpoint, LinkKind::Uploads).await?))
     }
 
     /// Connects to the node at `endpoint` for plain gRPC calls, without sessions or retries.
@@ -457,7 +471,7 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidEndpoint`], [`Error::Unavailable`].
     pub async fn node(&self, endpoint: &str) -> Result<ReplicatorServiceClient<Channel>> {
-        Ok(service(self.shared.pool.channel_to(endpoint).await?))
+        Ok(service(self.shared.pool.channel_to(endpoint, LinkKind::General).await?))
     }
 
     /// The greatest log index seen in an answer. A [`Consistency::Session`] query reflects at least this entry.
@@ -512,13 +526,13 @@ impl Client {
     }
 }
 
-pub(crate) fn service(channel: Channel) -> ReplicatorServiceClient<Channel> {
+pub(crate) fn service<C: GrpcService<Body, ResponseBody = Body>>(channel: C) -> ReplicatorServiceClient<C> {
     ReplicatorServiceClient::new(channel)
         .max_decoding_message_size(RECEIVED_BYTES_MAX)
         .max_encoding_message_size(SENT_BYTES_MAX)
 }
 
-pub(crate) fn administration(channel: Channel) -> AdminServiceClient<Channel> {
+pub(crate) fn administration<C: GrpcService<Body, ResponseBody = Body>>(channel: C) -> AdminServiceClient<C> {
     AdminServiceClient::new(channel)
         .max_decoding_message_size(RECEIVED_BYTES_MAX)
         .max_encoding_message_size(SENT_BYTES_MAX)

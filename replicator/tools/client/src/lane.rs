@@ -35,13 +35,14 @@ use tokio::{
     task::AbortHandle,
     time::Instant,
 };
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
 use self::ledger::{Ledger, ReadyResult};
 pub(crate) use self::{
     optional::OptionalLane,
     traffic::{Executions, Queries, Traffic},
 };
+use crate::{channel::CallChannel, race::PendingAnswer};
 
 /// The largest payload on a shared stream. A larger request uses a unary call, so that others neither wait for it nor
 /// fail with it.
@@ -108,7 +109,7 @@ impl<T: Traffic> Drop for Lane<T> {
 impl<T: Traffic> Lane<T> {
     /// Opens the stream in the background. Calls can begin at once. The stream ends when no call has waited for
     /// `idle_max`.
-    pub(crate) fn open(channel: Channel, idle_max: Duration) -> Self {
+    pub(crate) fn open(channel: CallChannel, idle_max: Duration) -> Self {
         let shared = Arc::new(Shared::new());
         let reader = tokio::spawn(stream::run(Arc::clone(&shared), channel, idle_max)).abort_handle();
         Self { shared, reader }
@@ -119,39 +120,52 @@ impl<T: Traffic> Lane<T> {
         self.shared.usable.load(Ordering::Acquire)
     }
 
-    /// Queues `request` for the stream. Its result is awaited until `limit`.
-    pub(crate) fn call(&self, request: T::Request, limit: Instant) -> Result<PendingCall<'_, T>, CallFailure> {
+    /// Queues `request` for the stream. It times out at `limit`, but may still get a [`PendingCall::late_result`].
+    pub(crate) fn call(&self, request: T::Request, limit: Instant) -> Result<PendingCall<T>, CallFailure> {
         let (reply, result) = oneshot::channel();
         let (number, earlier_deadline) = self.shared.ledger().submit(request, limit, reply)?;
         self.shared.writer.wake();
         if earlier_deadline {
             self.shared.earlier_deadline.notify_one();
         }
-        Ok(PendingCall { shared: &self.shared, number: Some(number), result })
+        Ok(PendingCall { shared: Arc::clone(&self.shared), number: Some(number), result })
     }
 }
 
 /// The pending result of a call on a stream. If this is dropped, the result is discarded.
-pub(crate) struct PendingCall<'a, T: Traffic> {
-    shared: &'a Shared<T>,
+pub(crate) struct PendingCall<T: Traffic> {
+    shared: Arc<Shared<T>>,
     /// The call's number in the ledger. None once the result has arrived.
     number: Option<u64>,
     result: oneshot::Receiver<Result<T::Answer, CallFailure>>,
 }
 
-impl<T: Traffic> Future for PendingCall<'_, T> {
+impl<T: Traffic> PendingCall<T> {
+    /// The result that is still to come for a call that has timed out after its request was sent.
+    pub(crate) fn late_result(mut self) -> Option<PendingAnswer<T::Answer>> {
+        let number = self.number?;
+        self.result = self.shared.ledger().late_results.remove(&number)?;
+        Some(Box::pin(self))
+    }
+}
+
+impl<T: Traffic> Future for PendingCall<T> {
     type Output = Result<T::Answer, CallFailure>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let result = ready!(Pin::new(&mut self.result).poll(context));
-        self.number = None;
-        Poll::Ready(result.expect("the ledger answers every call before it forgets it"))
+        let result = result.expect("the ledger answers every call before it forgets it");
+        if !matches!(result, Err(CallFailure::TimedOut { sent: true })) {
+            self.number = None;
+        }
+        Poll::Ready(result)
     }
 }
 
-impl<T: Traffic> Drop for PendingCall<'_, T> {
+impl<T: Traffic> Drop for PendingCall<T> {
     fn drop(&mut self) {
         if let Some(number) = self.number {
+            self.result.close(); // From now on, the ledger keeps no late result for this call.
             self.shared.ledger().give_up(number);
         }
     }

@@ -33,7 +33,9 @@
 //! each request is therefore executed exactly once.
 #![warn(missing_docs)]
 
+mod attempts;
 mod call;
+mod channel;
 mod client;
 mod error;
 mod lane;
@@ -41,6 +43,7 @@ mod link;
 mod live;
 mod pipeline;
 mod pool;
+mod race;
 mod resumed;
 mod retry;
 mod saved;

@@ -4,12 +4,35 @@ use std::sync::OnceLock;
 
 use tonic::transport::Channel;
 
-use crate::lane::{Executions, Lane, OptionalLane, Queries};
+use crate::{
+    channel::CallChannel,
+    lane::{Executions, Lane, OptionalLane, Queries},
+};
+
+/// Size from which a request is sent on a connection for uploads.
+const UPLOAD_BYTES_MIN: usize = 64 << 10;
+
+/// What a connection carries. A client has at most one current connection of each kind to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkKind {
+    General,
+    /// Large requests. On a thin link, other calls and pings would wait behind them for seconds.
+    Uploads,
+}
+
+impl LinkKind {
+    /// The kind of connection for a request of `bytes`.
+    pub(crate) const fn of(bytes: usize) -> Self {
+        if bytes < UPLOAD_BYTES_MIN { Self::General } else { Self::Uploads }
+    }
+}
 
 /// A connection. The streams `executions` and `queries` are opened on first use, and never again: after one has ended,
 /// the client opens another connection.
 pub(crate) struct Link {
-    channel: Channel,
+    channel: CallChannel,
+    pub(crate) address: String,
+    pub(crate) kind: LinkKind,
     pub(crate) executions: OnceLock<Lane<Executions>>,
     pub(crate) queries: OnceLock<Lane<Queries>>,
     pub(crate) optional_executions: OptionalLane<Executions>,
@@ -17,9 +40,11 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn new(channel: Channel) -> Self {
+    pub(crate) fn new(channel: Channel, address: String, kind: LinkKind) -> Self {
         Self {
-            channel,
+            channel: CallChannel::new(channel),
+            address,
+            kind,
             executions: OnceLock::new(),
             queries: OnceLock::new(),
             optional_executions: OptionalLane::default(),
@@ -28,7 +53,7 @@ impl Link {
     }
 
     /// The channel for unary calls.
-    pub(crate) fn channel(&self) -> Channel {
+    pub(crate) fn channel(&self) -> CallChannel {
         self.channel.clone()
     }
 

@@ -9,11 +9,14 @@ use futures::{
 };
 use replicator_proto::replicator::v1::{self as pb, watch_response::Result as Reply};
 use replicator_types::Lineage;
-use tonic::{Response, Status, Streaming, transport::Channel};
+use tonic::Streaming;
 
 use crate::{
+    call::unary,
+    channel::CallChannel,
     client::{Answer, Client, service},
     error::{Error, Result},
+    race::PendingAnswer,
     resumed::{Progress, Resumed},
     retry,
     subscription::Cursor,
@@ -97,8 +100,9 @@ impl Progress for pb::WatchedQuery {
     type Message = pb::WatchResponse;
     type Item = LiveResult;
 
-    async fn open(&self, channel: Channel) -> Result<Response<Streaming<pb::WatchResponse>>, Status> {
-        service(channel).watch(pb::WatchRequest { queries: vec![self.clone()] }).await
+    fn open(&self, channel: CallChannel) -> PendingAnswer<Streaming<pb::WatchResponse>> {
+        let request = pb::WatchRequest { queries: vec![self.clone()] };
+        unary(async move { service(channel).watch(request).await })
     }
 
     /// Handles a message, and remembers its tag. None if the message only says that nothing has changed.

@@ -8,6 +8,7 @@
 //! [`Lane`]: crate::lane::Lane
 
 mod driver;
+mod streams;
 
 use std::{
     future::Future,
@@ -25,7 +26,7 @@ use tokio::{
 
 use self::driver::Driver;
 use crate::{
-    call::after,
+    attempts::after,
     client::Client,
     error::{Error, Result},
     sequencer::{Reply, Sequencer},

@@ -14,6 +14,7 @@ use futures::{
     FutureExt as _,
     future::{BoxFuture, Shared, WeakShared},
 };
+use tokio::sync::Semaphore;
 use tonic::{
     Status,
     transport::{Channel, Endpoint},
@@ -21,16 +22,22 @@ use tonic::{
 
 use crate::{
     error::{Error, Result},
-    link::Link,
+    link::{Link, LinkKind},
 };
 
 /// How many addresses the client learns from nodes, in addition to the configured ones.
 const LEARNED_MAX: usize = 16;
-/// How often an HTTP/2 ping is sent on an open connection. The TCP connections of a suspended process stay open, so
+/// Period of HTTP/2 pings on a connection that receives nothing. The connections of a suspended process stay open, so
 /// only a ping or the timeout of an attempt detects that it doesn't answer.
 const PING_INTERVAL: Duration = Duration::from_secs(3);
-/// How long the answer to a ping may take.
+/// How long the answer to a ping may take. It needs one round trip and no disk, and this is nearly four of the longest
+/// on earth.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// [`PING_TIMEOUT`] of a connection for uploads, where a ping waits behind the data. Nodes allow their own pings as
+/// much. Calls leave a silent node long before.
+const UPLOAD_PING_TIMEOUT: Duration = Duration::from_secs(60);
+/// The round trips that opening a connection may need, each with the connect timeout: for the name, TCP and TLS.
+const CONNECT_ROUND_TRIPS: u32 = 3;
 
 /// Opens a connection. Tests and simulations supply their own function.
 pub(crate) type Connector =
@@ -41,11 +48,17 @@ pub(crate) type Connector =
 pub(crate) struct NodeRef(usize);
 
 /// A connection attempt that several calls can wait for.
-type Connecting = BoxFuture<'static, Result<Arc<Link>, Status>>;
+pub(crate) type Connecting = BoxFuture<'static, Result<Arc<Link>, Status>>;
 
 struct Node {
     address: String,
     endpoint: Endpoint,
+    /// The connections, by [`LinkKind`].
+    slots: [Slot; 2],
+}
+
+#[derive(Default)]
+struct Slot {
     link: Option<Arc<Link>>,
     /// The current connection attempt, which all calls share. It is dropped when no call waits for it.
     connecting: Option<WeakShared<Connecting>>,
@@ -62,8 +75,10 @@ pub(crate) struct Pool {
     configured: usize,
     /// Maximum number of nodes in the pool.
     nodes_max: usize,
-    connect_timeout: Duration,
-    /// The timeout of a call's first attempt.
+    /// Has one permit, for the call that may send copies of a large request.
+    pub(crate) large_copies: Semaphore,
+    pub(crate) connect_timeout: Duration,
+    /// Time until a call's first attempt is overdue.
     pub(crate) attempt_timeout: Duration,
     connector: Connector,
 }
@@ -93,7 +108,8 @@ impl Pool {
         }
         let (configured, preferred) = (nodes.len(), AtomicUsize::new(NOBODY));
         let (nodes, nodes_max) = (Arc::new(Mutex::new(nodes)), configured + LEARNED_MAX);
-        Ok(Self { nodes, preferred, configured, nodes_max, connect_timeout, attempt_timeout, connector })
+        let large_copies = Semaphore::new(1);
+        Ok(Self { nodes, preferred, configured, nodes_max, large_copies, connect_timeout, attempt_timeout, connector })
     }
 
     /// A pool with the same settings that only ever uses the node at `address`.
@@ -145,38 +161,37 @@ impl Pool {
     }
 
     /// The connection to `node`, if it is open and usable.
-    pub(crate) fn linked(&self, node: NodeRef) -> Option<Arc<Link>> {
-        let link = self.nodes()[node.0].link.clone();
+    pub(crate) fn linked(&self, node: NodeRef, kind: LinkKind) -> Option<Arc<Link>> {
+        let link = self.nodes()[node.0].slots[kind as usize].link.clone();
         link.filter(|link| link.is_usable())
     }
 
     /// Connects to `node`. Simultaneous calls share one connection attempt.
-    pub(crate) fn connect(&self, node: NodeRef) -> Shared<Connecting> {
+    pub(crate) fn connect(&self, node: NodeRef, kind: LinkKind) -> Shared<Connecting> {
         let mut nodes = self.nodes();
         let entry = &mut nodes[node.0];
-        if let Some(connecting) = entry.connecting.as_ref().and_then(WeakShared::upgrade) {
+        if let Some(connecting) = entry.slots[kind as usize].connecting.as_ref().and_then(WeakShared::upgrade) {
             return connecting;
         }
-        let made = (self.connector)(entry.endpoint.clone());
+        let made = (self.connector)(entry.endpoint(kind));
         let (shared, address) = (Arc::clone(&self.nodes), entry.address.clone());
         let connecting = async move {
-            let made = made.await.map(|channel| Arc::new(Link::new(channel)));
+            let made = made.await.map(|channel| Arc::new(Link::new(channel, address.clone(), kind)));
             let entry = &mut lock(&shared)[node.0];
             // Another node may have replaced this one in the pool.
             if entry.address == address {
-                entry.connecting = None;
-                entry.link = made.as_ref().ok().cloned();
+                entry.slots[kind as usize] = Slot { link: made.as_ref().ok().cloned(), connecting: None };
             }
             made.map_err(|error| connect_status(&address, &error))
         };
         let connecting = connecting.boxed().shared();
-        entry.connecting = connecting.downgrade();
+        entry.slots[kind as usize].connecting = connecting.downgrade();
         connecting
     }
 
     /// Opens a separate connection to `address`, which needn't be in the pool.
-    pub(crate) async fn channel_to(&self, address: &str) -> Result<Channel> {
-        let endpoint = Node::new(address, self.connect_timeout)?.endpoint;
+    pub(crate) async fn channel_to(&self, address: &str, kind: LinkKind) -> Result<Channel> {
+        let endpoint = Node::new(address, self.connect_timeout)?.endpoint(kind);
         (self.connector)(endpoint).await.map_err(|error| {
             let cause = Box::new(connect_status(address, &error));
             Error::Unavailable { waited: Duration::ZERO, attempts: 1, endpoints: address.to_owned(), cause }
@@ -196,7 +211,7 @@ impl Pool {
         // If another node is preferred by now, it stays preferred.
         let _ = self.preferred.compare_exchange(node.0, NOBODY, Ordering::Relaxed, Ordering::Relaxed);
         if let Some(broken) = broken {
-            let link = &mut self.nodes()[node.0].link;
+            let link = &mut self.nodes()[node.0].slots[broken.kind as usize].link;
             // Another call may have seen the same failure earlier, and have connected again.
             if link.as_ref().is_some_and(|link| Arc::ptr_eq(link, broken)) {
                 *link = None;
@@ -204,7 +219,16 @@ impl Pool {
         }
     }
 
-    fn preferred(&self) -> Option<NodeRef> {
+    /// Uses `link` again after it has answered late, unless there is a newer connection.
+    pub(crate) fn restore(&self, node: NodeRef, link: &Arc<Link>) {
+        let entry = &mut self.nodes()[node.0];
+        if entry.address == link.address {
+            entry.slots[link.kind as usize].link.get_or_insert_with(|| Arc::clone(link));
+        }
+    }
+
+    /// The node that answered last, unless it has failed since.
+    pub(crate) fn preferred(&self) -> Option<NodeRef> {
         Some(self.preferred.load(Ordering::Relaxed)).filter(|&node| node != NOBODY).map(NodeRef)
     }
 
@@ -227,12 +251,18 @@ impl Node {
         }
         let endpoint = Endpoint::from_shared(format!("http://{host_port}"))
             .map_err(|_| invalid())?
-            .connect_timeout(connect_timeout)
+            .connect_timeout(connect_timeout.saturating_mul(CONNECT_ROUND_TRIPS))
             .tcp_nodelay(true)
             .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true);
-        Ok(Self { address: host_port.to_owned(), endpoint, link: None, connecting: None })
+        Ok(Self { address: host_port.to_owned(), endpoint, slots: Default::default() })
+    }
+
+    fn endpoint(&self, kind: LinkKind) -> Endpoint {
+        self.endpoint.clone().keep_alive_timeout(match kind {
+            LinkKind::General => PING_TIMEOUT,
+            LinkKind::Uploads => UPLOAD_PING_TIMEOUT,
+        })
     }
 }
 
@@ -363,11 +393,11 @@ mod tests {
     async fn failure_of_an_old_connection_keeps_the_new_one() {
         let connector: Connector = Arc::new(|endpoint| Box::pin(async move { Ok(endpoint.connect_lazy()) }));
         let pool = Pool::new(&["a:1".to_owned()], Duration::from_secs(1), Duration::from_secs(1), connector).unwrap();
-        let old = pool.connect(NodeRef(0)).await.unwrap();
+        let old = pool.connect(NodeRef(0), LinkKind::General).await.unwrap();
         pool.failed(NodeRef(0), Some(&old));
-        assert!(pool.linked(NodeRef(0)).is_none());
-        let new = pool.connect(NodeRef(0)).await.unwrap();
+        assert!(pool.linked(NodeRef(0), LinkKind::General).is_none());
+        let new = pool.connect(NodeRef(0), LinkKind::General).await.unwrap();
         pool.failed(NodeRef(0), Some(&old));
-        assert!(pool.linked(NodeRef(0)).is_some_and(|link| Arc::ptr_eq(&link, &new)));
+        assert!(pool.linked(NodeRef(0), LinkKind::General).is_some_and(|link| Arc::ptr_eq(&link, &new)));
     }
 }

@@ -1,16 +1,16 @@
 //! Streams from a node that continue at another one when it fails, for subscriptions and live queries.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use tokio::time::Instant;
-use tonic::{Response, Status, Streaming, transport::Channel};
+use tonic::{Status, Streaming};
 
 use crate::{
-    call::{Attempts, after, await_unary},
+    attempts::{Attempts, Target, after},
+    channel::CallChannel,
     client::Client,
-    error::Result,
+    error::{Error, Result},
     link::Link,
-    pool::NodeRef,
+    race::{Attempt, PendingAnswer, Terms, race},
     retry,
 };
 
@@ -19,15 +19,14 @@ use crate::{
 const UNWATCHED: Duration = Duration::from_secs(1);
 
 /// What a stream asks nodes for, and up to where it has been received.
-pub(crate) trait Progress: Send + 'static {
+pub(crate) trait Progress: Send + Sync + 'static {
     /// A message from a node.
     type Message: Send + 'static;
     /// What the caller gets from a message.
     type Item: Send;
 
     /// Asks a node for everything after the last item received.
-    fn open(&self, channel: Channel)
-    -> impl Future<Output = Result<Response<Streaming<Self::Message>>, Status>> + Send;
+    fn open(&self, channel: CallChannel) -> PendingAnswer<Streaming<Self::Message>>;
 
     /// Handles a message. None if it has nothing for the caller, such as a repeated event.
     fn take(&mut self, message: Self::Message) -> Option<Self::Item>;
@@ -41,7 +40,7 @@ pub(crate) struct Resumed<P: Progress> {
 }
 
 struct Inbound<M> {
-    node: NodeRef,
+    target: Target,
     messages: Streaming<M>,
     /// Whether the stream has delivered a message.
     served: bool,
@@ -59,10 +58,17 @@ impl<P: Progress> Resumed<P> {
         let mut attempts = Attempts::new(client.pool());
         loop {
             if self.stream.is_none() {
-                self.connect(&mut attempts, deadline).await?;
+                let progress = &self.progress;
+                let open = |link: Arc<Link>, due| Attempt::wait(due, progress.open(link.channel().separate()));
+                match race(&mut attempts, Terms::new(deadline, None), open).await {
+                    Ok((target, messages)) => self.stream = Some(Inbound { target, messages, served: false }),
+                    Err(Error::Unavailable { .. }) if deadline.elapsed() >= UNWATCHED => {
+                        deadline = after(client.deadline())
+                    }
+                    Err(error) => return Err(error),
+                }
             }
-            if let Some(Inbound { node, messages, served }) = &mut self.stream {
-                let node = *node;
+            if let Some(Inbound { target, messages, served }) = &mut self.stream {
                 let judged = match messages.message().await {
                     Ok(Some(message)) => {
                         *served = true;
@@ -76,26 +82,13 @@ impl<P: Progress> Resumed<P> {
                 };
                 if *served {
                     // The stream may have served for hours, so the time limit for finding another node begins now.
-                    attempts.succeeded(node);
+                    attempts.succeeded(target);
                     deadline = after(client.deadline());
                 }
+                let handled = attempts.handle_failure(target, judged);
                 self.stream = None;
-                attempts.handle_failure(node, judged)?;
-            }
-            if !attempts.pause(deadline).await {
-                if deadline.elapsed() < UNWATCHED {
-                    return Err(attempts.exhausted(None));
-                }
-                deadline = after(client.deadline());
+                handled?;
             }
         }
-    }
-
-    /// Makes one attempt to open a stream.
-    async fn connect(&mut self, attempts: &mut Attempts<'_>, deadline: Instant) -> Result<()> {
-        let open = async |link: Arc<Link>, limit| await_unary(limit, self.progress.open(link.channel())).await;
-        let opened = attempts.attempt(deadline, 0, open).await?;
-        self.stream = opened.map(|(node, messages)| Inbound { node, messages, served: false });
-        Ok(())
     }
 }

@@ -123,6 +123,11 @@ impl Sequencer {
         self.unsettled.is_empty()
     }
 
+    /// Whether request `sequence` has no outcome yet.
+    pub(crate) fn awaits(&self, sequence: u64) -> bool {
+        self.to_send().any(|(unsettled, _)| unsettled == sequence)
+    }
+
     /// The requests without an outcome, in order.
     pub(crate) fn to_send(&self) -> impl Iterator<Item = (u64, &Bytes)> {
         self.unsettled.iter().filter(|one| !one.settled).map(|one| (one.sequence, &one.request))

@@ -20,12 +20,13 @@ use tokio::{
 };
 
 use crate::{
-    call::{after, await_unary, call, repeat, send, unknown_despite},
+    attempts::{after, unknown_despite},
+    call::{call, call_in, send},
     client::{Client, service},
     error::{Error, Result},
     lane::Executions,
-    link::Link,
     pipeline::Pipeline,
+    race::{Retries, Terms},
     saved::SavedSession,
     sequencer::{Sequencer, Step},
 };
@@ -189,17 +190,16 @@ impl Session {
     /// # Errors
     /// [`Error::SessionExpired`]; [`Error::Unavailable`] at the deadline.
     pub async fn keep_alive(&self) -> Result<LogIndex> {
-        self.keep_alive_within(self.client.deadline()).await
+        self.send_keep_alive(Retries::UntilDeadline).await
     }
 
-    /// [`Session::keep_alive`] that begins no further attempt after `patience`.
-    async fn keep_alive_within(&self, patience: Duration) -> Result<LogIndex> {
-        let request = pb::KeepAliveRequest { session_id: self.id_bytes() };
-        let ask = async |link: Arc<Link>, limit| {
-            await_unary(limit, service(link.channel()).keep_alive(request.clone())).await
+    async fn send_keep_alive(&self, retries: Retries<'_>) -> Result<LogIndex> {
+        let ask = |channel| {
+            let request = pb::KeepAliveRequest { session_id: self.id_bytes() };
+            async move { service(channel).keep_alive(request).await }
         };
-        let (deadline, patience) = (after(self.client.deadline()), after(patience));
-        let response = repeat(self.client.pool(), deadline, || patience, None, ask).await?;
+        let terms = Terms { retries, ..Terms::new(after(self.client.deadline()), None) };
+        let response = call_in(self.client.pool(), terms, ask).await?;
         self.client.pool().learn_all(&response.node_addresses);
         Ok(self.saw(response.log_index))
     }
@@ -215,13 +215,13 @@ impl Session {
             loop {
                 // An outage may last longer than the deadline, and the session may expire soon after it. So a failed
                 // request is repeated soon, but with a single attempt, as there may be many sessions.
-                let (pause, patience) = if failed {
-                    (period.min(KEEP_ALIVE_RETRY), Duration::ZERO)
+                let (pause, retries) = if failed {
+                    (period.min(KEEP_ALIVE_RETRY), Retries::Never)
                 } else {
-                    (period, session.client.deadline())
+                    (period, Retries::UntilDeadline)
                 };
                 tokio::time::sleep(pause).await;
-                let kept = session.keep_alive_within(patience).await;
+                let kept = session.send_keep_alive(retries).await;
                 failed = kept.is_err();
                 match kept {
                     Err(error @ (Error::SessionExpired { .. } | Error::LineageMismatch { .. })) => {
@@ -241,9 +241,11 @@ impl Session {
     /// [`Error::Unavailable`] at the deadline, or [`Error::OutcomeUnknown`] with sequence 0 if the session may have
     /// been closed. If it wasn't, it expires by itself.
     pub async fn close(&self) -> Result<LogIndex> {
-        let request = pb::CloseSessionRequest { session_id: self.id_bytes() };
-        let response =
-            call(&self.client, Some(0), async |channel| service(channel).close_session(request.clone()).await).await?;
+        let ask = |channel| {
+            let request = pb::CloseSessionRequest { session_id: self.id_bytes() };
+            async move { service(channel).close_session(request).await }
+        };
+        let response = call(&self.client, Some(0), ask).await?;
         Ok(self.saw(response.log_index))
     }
 
@@ -460,10 +462,10 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn keep_alive_with_no_time_left_makes_one_attempt() {
+    async fn keep_alive_without_retries_makes_one_attempt() {
         let client = Client::builder().endpoints(["a:1"]).attempt_timeout(Duration::from_millis(1));
         let client = client.connect_with(|_| std::future::pending()).build().unwrap();
-        let asked = Session::resume(&client, SAVED).keep_alive_within(Duration::ZERO).await;
+        let asked = Session::resume(&client, SAVED).send_keep_alive(Retries::Never).await;
         assert!(matches!(asked, Err(Error::Unavailable { attempts: 1, .. })), "{asked:?}");
     }
 }

@@ -9,11 +9,14 @@ use futures::{
 };
 use replicator_proto::replicator::v1::{self as pb, subscribe_response::Item};
 use replicator_types::{Lineage, LogIndex};
-use tonic::{Response, Status, Streaming, transport::Channel};
+use tonic::Streaming;
 
 use crate::{
+    call::unary,
+    channel::CallChannel,
     client::{Client, service},
     error::{Error, Result},
+    race::PendingAnswer,
     resumed::{Progress, Resumed},
 };
 
@@ -223,13 +226,13 @@ impl Progress for Events {
     type Message = pb::SubscribeResponse;
     type Item = Arrival;
 
-    async fn open(&self, channel: Channel) -> Result<Response<Streaming<pb::SubscribeResponse>>, Status> {
+    fn open(&self, channel: CallChannel) -> PendingAnswer<Streaming<pb::SubscribeResponse>> {
         let request = pb::SubscribeRequest {
             session_id: self.session_id.clone(),
             topics: self.topics.clone(),
             after: self.cursor.map(Into::into),
         };
-        service(channel).subscribe(request).await
+        unary(async move { service(channel).subscribe(request).await })
     }
 
     /// Handles a message, and advances the cursor. None if the event was seen before, or is of a later protocol

@@ -10,7 +10,8 @@ use tokio::time::timeout;
 use super::Client;
 use crate::error::{Error, Result};
 
-/// How long a node may take to name its cluster's history. A slower node isn't compared with the others.
+/// How long a node may take to name its cluster's history. A slower node isn't compared with the others. No call
+/// fails by this limit, and a longer one would delay the first call of each client while a node is frozen.
 const PATIENCE: Duration = Duration::from_millis(250);
 
 impl Client {

@@ -32,6 +32,15 @@ struct Waiter<T: Traffic> {
     limit: Instant,
     /// The caller's channel. None after the call has timed out.
     reply: Option<Reply<T>>,
+    /// The channel for a result after the timeout.
+    late_reply: Option<Reply<T>>,
+}
+
+impl<T: Traffic> Waiter<T> {
+    /// The channel on which the caller waits, if it does.
+    fn into_reply(self) -> Option<Reply<T>> {
+        self.reply.or(self.late_reply)
+    }
 }
 
 pub(super) struct Ledger<T: Traffic> {
@@ -39,6 +48,8 @@ pub(super) struct Ledger<T: Traffic> {
     pub(super) queue: VecDeque<(u64, T::Request)>,
     /// Calls without a result, including those abandoned after their request was sent.
     waiters: HashMap<Key, Waiter<T>>,
+    /// The receivers of late results by call number, from a call's timeout until its caller fetches the receiver.
+    pub(super) late_results: HashMap<u64, oneshot::Receiver<Result<T::Answer, CallFailure>>>,
     /// When to call [`Ledger::expired`] next. None if no call waits.
     pub(super) expiry: Option<Instant>,
     next: u64,
@@ -55,6 +66,7 @@ impl<T: Traffic> Ledger<T> {
         Self {
             queue: VecDeque::new(),
             waiters: HashMap::new(),
+            late_results: HashMap::new(),
             expiry: None,
             next: 0,
             taken_below: 0,
@@ -78,7 +90,7 @@ impl<T: Traffic> Ledger<T> {
         let number = self.next;
         let key = T::key(&request, number);
         let Entry::Vacant(vacant) = self.waiters.entry(key) else { return Err(CallFailure::KeyInUse) };
-        vacant.insert(Waiter { number, limit, reply: Some(reply) });
+        vacant.insert(Waiter { number, limit, reply: Some(reply), late_reply: None });
         self.next += 1;
         self.queue.push_back((number, request));
         let is_earliest = self.expiry.is_none_or(|expiry| limit < expiry);
@@ -91,20 +103,26 @@ impl<T: Traffic> Ledger<T> {
     /// Removes an abandoned call, unless its request may have reached the node. In that case its result is still to
     /// come, and must not be delivered to the next call with the same key.
     pub(super) fn give_up(&mut self, number: u64) {
+        self.late_results.remove(&number);
         let unsent = self.queue.binary_search_by_key(&number, |&(number, _)| number);
         if let Some((_, request)) = unsent.ok().and_then(|at| self.queue.remove(at)) {
             self.waiters.remove(&T::key(&request, number));
         }
     }
 
-    /// Removes the callers whose deadline has passed at `now`, and abandons their calls. Returns the callers' channels,
-    /// each with a timeout error.
+    /// Returns the channels of the callers whose limit has passed at `now`, each with a timeout error. Abandons their
+    /// calls if they haven't been sent.
     pub(super) fn expired(&mut self, now: Instant) -> Vec<ReadyResult<T>> {
         let (mut missed, mut unsent) = (Vec::new(), Vec::new());
         self.expiry = self.waiters.values().map(|waiter| waiter.limit).filter(|&limit| limit > now).min();
         for waiter in self.waiters.values_mut().filter(|waiter| waiter.limit <= now) {
             let Some(reply) = waiter.reply.take() else { continue };
             let sent = waiter.number < self.taken_below;
+            if sent && !reply.is_closed() {
+                let (late_reply, late_result) = oneshot::channel();
+                waiter.late_reply = Some(late_reply);
+                self.late_results.insert(waiter.number, late_result);
+            }
             missed.push((reply, Err(CallFailure::TimedOut { sent })));
             if !sent {
                 unsent.push(waiter.number);
@@ -112,6 +130,11 @@ impl<T: Traffic> Ledger<T> {
         }
         unsent.into_iter().for_each(|number| self.give_up(number));
         missed
+    }
+
+    /// Whether a call that has timed out still waits for its result.
+    pub(super) fn has_overdue_calls(&self) -> bool {
+        self.waiters.values().filter_map(|waiter| waiter.late_reply.as_ref()).any(|reply| !reply.is_closed())
     }
 
     /// Whether there are so many calls without a result that the stream must be replaced.
@@ -152,7 +175,7 @@ impl<T: Traffic> Ledger<T> {
                 continue; // The result is for an earlier call with this key: the present one hasn't been sent.
             }
             self.answered_last += 1;
-            ready.extend(waiter.remove().reply.map(|reply| (reply, result)));
+            ready.extend(waiter.remove().into_reply().map(|reply| (reply, result)));
         }
     }
 
@@ -162,7 +185,8 @@ impl<T: Traffic> Ledger<T> {
         self.queue.clear();
         let taken_below = self.taken_below;
         let ended = |number| Err(CallFailure::Ended { end: end.clone(), sent: number < taken_below });
-        self.waiters.drain().filter_map(|(_, waiter)| Some((waiter.reply?, ended(waiter.number)))).collect()
+        let waiting = self.waiters.drain().filter_map(|(_, waiter)| Some((waiter.number, waiter.into_reply()?)));
+        waiting.map(|(number, reply)| (reply, ended(number))).collect()
     }
 
     /// The number of queued requests, and of calls without a result.

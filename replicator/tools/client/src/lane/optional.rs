@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use replicator_types::crossing_time;
 use tokio::time::Instant;
 
 use super::{CallFailure, Lane, PendingCall, Traffic};
@@ -18,7 +19,7 @@ use crate::link::Link;
 /// A stream without calls ends after this time. Nodes close idle connections when they have too many, and a connection
 /// with a stream isn't idle.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// How long after a failed trial the next one may begin.
+/// Pause between a failed trial and the next one.
 const RETRY: Duration = Duration::from_secs(30);
 
 /// A stream that is opened only while it saves work.
@@ -53,6 +54,12 @@ impl<T: Traffic> OptionalLane<T> {
         self.0.lock().expect("no code panics while it holds this")
     }
 
+    /// Records that the stream has answered its trial after all.
+    pub(crate) fn pass_trial(&self) {
+        let mut state = self.state();
+        (state.is_proven, state.retry_at) = (true, None);
+    }
+
     /// Begins a call on the connection `link`.
     pub(crate) fn begin(&self, link: &Link) -> TrackedCall<'_, T> {
         let mut state = self.state();
@@ -72,15 +79,12 @@ impl<T: Traffic> OptionalLane<T> {
 
 impl<T: Traffic> TrackedCall<'_, T> {
     /// Queues the request for the stream. None if this is a unary call.
-    pub(crate) fn submit(
-        &self,
-        request: &T::Request,
-        limit: Instant,
-    ) -> Option<Result<PendingCall<'_, T>, CallFailure>> {
+    pub(crate) fn submit(&self, request: &T::Request, limit: Instant) -> Option<Result<PendingCall<T>, CallFailure>> {
         let lane = self.lane.as_ref()?;
         let now = Instant::now();
         // The rest of the time is for the unary call, if the trial fails.
-        let limit = if self.is_trial { now + limit.saturating_duration_since(now) / 4 } else { limit };
+        let trial_end = || now + limit.saturating_duration_since(now) / 4 + crossing_time(T::bytes(request));
+        let limit = if self.is_trial { limit.min(trial_end()) } else { limit };
         Some(lane.call(request.clone(), limit))
     }
 

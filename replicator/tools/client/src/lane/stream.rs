@@ -9,9 +9,10 @@ use std::{
 
 use futures::Stream;
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
 use super::{Shared, StreamEnd, Traffic};
+use crate::channel::CallChannel;
 
 /// The stream of outgoing messages. The transport polls it when the node has room for more.
 pub(crate) struct Outgoing<T: Traffic> {
@@ -65,7 +66,7 @@ impl<T: Traffic> Drop for Closing<T> {
     }
 }
 
-pub(super) async fn run<T: Traffic>(shared: Arc<Shared<T>>, channel: Channel, idle_max: Duration) {
+pub(super) async fn run<T: Traffic>(shared: Arc<Shared<T>>, channel: CallChannel, idle_max: Duration) {
     let end = StreamEnd { status: Status::cancelled("the stream's task has ended"), begun: false };
     let mut closing = Closing { shared: Arc::clone(&shared), end };
     closing.end.status = tokio::select! {
@@ -75,7 +76,7 @@ pub(super) async fn run<T: Traffic>(shared: Arc<Shared<T>>, channel: Channel, id
 }
 
 /// Opens the stream, and delivers results until it ends.
-async fn read<T: Traffic>(shared: &Arc<Shared<T>>, channel: Channel, begun: &mut bool) -> Status {
+async fn read<T: Traffic>(shared: &Arc<Shared<T>>, channel: CallChannel, begun: &mut bool) -> Status {
     let mut incoming = match T::open(channel, Outgoing::new(Arc::clone(shared))).await {
         Ok(opened) => opened.into_inner(),
         Err(status) => return status,
@@ -103,7 +104,7 @@ async fn expire<T: Traffic>(shared: &Shared<T>, idle_max: Duration) {
         let earlier_deadline = shared.earlier_deadline.notified();
         match expiry {
             None => {
-                if timeout(idle_max, earlier_deadline).await.is_err() {
+                if timeout(idle_max, earlier_deadline).await.is_err() && !shared.ledger().has_overdue_calls() {
                     return;
                 }
             }

@@ -4,10 +4,10 @@ use std::{future::Future, time::Duration};
 
 use futures::StreamExt as _;
 use replicator_proto::replicator::v1::{self as pb, execute_result, query_result};
-use tonic::{Response, Status, Streaming, transport::Channel};
+use tonic::{Response, Status, Streaming};
 
 use super::{CallFailure, Lane, OptionalLane, ledger::Key, stream::Outgoing};
-use crate::{client::service, link::Link};
+use crate::{channel::CallChannel, client::service, link::Link};
 
 pub(crate) trait Traffic: Sized + Send + Sync + 'static {
     type Request: Clone + Send + Sync + 'static;
@@ -28,7 +28,7 @@ pub(crate) trait Traffic: Sized + Send + Sync + 'static {
     fn bytes(request: &Self::Request) -> usize;
 
     fn open(
-        channel: Channel,
+        channel: CallChannel,
         outgoing: Outgoing<Self>,
     ) -> impl Future<Output = Result<Response<Streaming<Self::Reply>>, Status>> + Send;
 
@@ -41,9 +41,9 @@ pub(crate) trait Traffic: Sized + Send + Sync + 'static {
 
     /// Sends the request as a unary call.
     fn call_unary(
-        channel: Channel,
+        channel: CallChannel,
         request: Self::Request,
-    ) -> impl Future<Output = Result<Response<Self::Answer>, Status>> + Send;
+    ) -> impl Future<Output = Result<Response<Self::Answer>, Status>> + Send + 'static;
 }
 
 pub(crate) enum Executions {}
@@ -69,7 +69,7 @@ impl Traffic for Executions {
         request.request.len()
     }
 
-    async fn open(channel: Channel, outgoing: Outgoing<Self>) -> Result<Response<Streaming<Self::Reply>>, Status> {
+    async fn open(channel: CallChannel, outgoing: Outgoing<Self>) -> Result<Response<Streaming<Self::Reply>>, Status> {
         let messages = outgoing.map(|requests| pb::ExecuteStreamRequest {
             requests: requests.into_iter().map(|(_, request)| request).collect(),
         });
@@ -92,7 +92,7 @@ impl Traffic for Executions {
         })
     }
 
-    async fn call_unary(channel: Channel, request: Self::Request) -> Result<Response<Self::Answer>, Status> {
+    async fn call_unary(channel: CallChannel, request: Self::Request) -> Result<Response<Self::Answer>, Status> {
         service(channel).execute(request).await
     }
 }
@@ -120,7 +120,7 @@ impl Traffic for Queries {
         request.request.len()
     }
 
-    async fn open(channel: Channel, outgoing: Outgoing<Self>) -> Result<Response<Streaming<Self::Reply>>, Status> {
+    async fn open(channel: CallChannel, outgoing: Outgoing<Self>) -> Result<Response<Streaming<Self::Reply>>, Status> {
         let numbered = |(number, query)| pb::NumberedQuery { number, query: Some(query) };
         let messages = outgoing
             .map(move |queries| pb::QueryStreamRequest { queries: queries.into_iter().map(numbered).collect() });
@@ -138,7 +138,7 @@ impl Traffic for Queries {
         })
     }
 
-    async fn call_unary(channel: Channel, request: Self::Request) -> Result<Response<Self::Answer>, Status> {
+    async fn call_unary(channel: CallChannel, request: Self::Request) -> Result<Response<Self::Answer>, Status> {
         service(channel).query(request).await
     }
 }

@@ -2,20 +2,21 @@
 
 use std::sync::{Arc, OnceLock};
 
-use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
-use replicator_proto::replicator::v1 as pb;
-use replicator_types::{Sequence, crossing_time};
+use replicator_types::Sequence;
 use tokio::{
     sync::{OwnedMutexGuard, mpsc},
     time::{Duration, Instant, sleep_until},
 };
 
-use super::Submission;
+use super::{
+    Submission,
+    streams::{Answer, Arrival, Stream, Streams},
+};
 use crate::{
-    call::{Attempts, after},
+    attempts::{Attempts, Target, after},
     error::{Error, Result},
-    lane::{CallFailure, Executions, Lane},
-    pool::NodeRef,
+    link::LinkKind,
+    race::HOLD_PERIOD,
     retry,
     sequencer::{Reply, Sequencer, Step},
     session::{Executed, Session},
@@ -23,8 +24,6 @@ use crate::{
 
 /// Limit on the submissions that are taken from the queue at once.
 const SUBMISSIONS_MAX: usize = 64;
-/// Practically unlimited timeout for attempts, because the driver itself handles the deadlines of callers.
-const FAR: Duration = Duration::from_secs(3600);
 
 pub(super) struct Driver {
     pub(super) session: Session,
@@ -32,7 +31,7 @@ pub(super) struct Driver {
     pub(super) queue: mpsc::Receiver<Submission>,
     /// Whether the pipeline still accepts requests.
     pub(super) open: bool,
-    /// Requests below this number were sent on a stream that has failed, so an earlier attempt may still execute them.
+    /// Requests below this number were sent on a failed or overdue stream, which may still execute them.
     pub(super) in_doubt_below: u64,
     pub(super) failure: Arc<OnceLock<Error>>,
 }
@@ -53,23 +52,49 @@ impl Driver {
     async fn serve(&mut self) -> Result<()> {
         let client = self.session.client().clone();
         let mut attempts = Attempts::new(client.pool());
+        let (mut streams, mut due, never) = (Streams::default(), Instant::now(), after(Duration::MAX));
         loop {
-            if self.sequencer.is_settled() {
-                let mut batch = Vec::new();
-                self.open = self.queue.recv_many(&mut batch, SUBMISSIONS_MAX).await > 0;
-                self.accept(batch);
+            streams.overdue.retain(|stream| stream.unsent > self.sequencer.floor());
+            if let Some(stream) = &mut streams.current {
+                self.send_unsent(stream);
             }
-            let patience = self.sequencer.next_deadline();
-            if !self.open && patience.is_none() {
+            let expiry = self.sequencer.next_deadline();
+            if !self.open && expiry.is_none() {
                 return Ok(());
             }
-            let patience = patience.unwrap_or_else(|| after(FAR));
-            if let Some((node, link)) = attempts.connect_next(patience.min(after(attempts.limit))).await {
-                self.stream(&mut attempts, node, &Lane::open(link.channel(), Duration::MAX)).await?;
+            let (is_waiting, has_stream) = (!self.sequencer.is_settled(), streams.current.is_some());
+            let kind = streams.current.as_ref().map_or_else(|| self.link_kind(), |stream| stream.target.link.kind);
+            let mut batch = Vec::new();
+            tokio::select! {
+                arrival = streams.next_arrival() => {
+                    self.handle_arrival(&mut attempts, &mut streams, arrival)?;
+                    due = self.next_answer(&attempts);
+                }
+                count = self.queue.recv_many(&mut batch, SUBMISSIONS_MAX), if self.open => {
+                    self.open = count > 0;
+                    self.accept(batch);
+                    if !is_waiting {
+                        if has_stream && kind == LinkKind::General && self.link_kind() == LinkKind::Uploads {
+                            (attempts, streams) = (Attempts::new(client.pool()), Streams::default());
+                        }
+                        due = self.next_answer(&attempts);
+                    }
+                }
+                target = attempts.connect_next(kind, never), if is_waiting && !has_stream => {
+                    streams.current = target.map(|target| Stream::open(target, self.sequencer.floor()));
+                    due = self.next_answer(&attempts);
+                }
+                () = sleep_until(due), if is_waiting && has_stream => {
+                    if streams.is_receiving(client.pool().attempt_timeout) {
+                        due = after(HOLD_PERIOD);
+                    } else if let Some(stream) = &streams.current {
+                        attempts.timed_out(&stream.target, true);
+                        self.in_doubt_below = self.sequencer.next();
+                        streams.retire_current();
+                    }
+                }
+                () = sleep_until(expiry.unwrap_or(due)), if expiry.is_some() => self.expire(&attempts),
             }
-            self.expire(&attempts);
-            attempts.pause(self.sequencer.next_deadline().unwrap_or_else(|| after(FAR))).await;
-            self.expire(&attempts);
         }
     }
 
@@ -87,84 +112,70 @@ impl Driver {
         }
     }
 
-    /// Sends all unsettled and new requests, until the stream can't be used any more or nothing is left to do.
-    async fn stream(&mut self, attempts: &mut Attempts<'_>, node: NodeRef, lane: &Lane<Executions>) -> Result<()> {
-        let mut in_flight = FuturesUnordered::new();
-        // All requests before `first` have their outcomes. So if the node reports that a number before `first` is
-        // missing, it really is, and doesn't belong to a request that failed on this stream.
-        let first = self.sequencer.floor();
-        // Requests from this number on haven't been sent on this stream.
-        let mut unsent = first;
-        if std::mem::take(&mut attempts.unknown) {
-            self.in_doubt_below = self.sequencer.next();
-        }
-        let mut stalled = self.next_answer(attempts);
-        loop {
-            for (sequence, request) in self.sequencer.to_send().filter(|&(sequence, _)| sequence >= unsent) {
-                let message = self.session.message(&self.sequencer, sequence, request.clone());
-                let submitted = lane.call(message, after(FAR));
-                in_flight.push(async move {
-                    let answer = match submitted {
-                        Ok(waiting) => waiting.await,
-                        Err(failure) => Err(failure),
-                    };
-                    (sequence, answer)
-                });
-            }
-            unsent = self.sequencer.next();
-            let expiry = self.sequencer.next_deadline();
-            if !self.open && expiry.is_none() {
-                return Ok(());
-            }
-            let mut batch = Vec::new();
-            tokio::select! {
-                Some(answered) = in_flight.next() => {
-                    let (mut answered, mut usable) = (Some(answered), true);
-                    while let Some((sequence, answer)) = answered {
-                        usable &= self.settle(attempts, node, sequence, answer, sequence == first)?;
-                        answered = in_flight.next().now_or_never().flatten();
-                    }
-                    if !usable {
-                        return Ok(());
-                    }
-                    stalled = self.next_answer(attempts);
-                }
-                count = self.queue.recv_many(&mut batch, SUBMISSIONS_MAX), if self.open => {
-                    self.open = count > 0;
-                    self.accept(batch);
-                    if in_flight.is_empty() {
-                        stalled = self.next_answer(attempts);
-                    }
-                }
-                () = sleep_until(stalled), if !in_flight.is_empty() => {
-                    attempts.timed_out(node, true, true);
-                    return Ok(());
-                }
-                () = sleep_until(expiry.unwrap_or(stalled)), if expiry.is_some() => self.expire(attempts),
-            }
+    /// The kind of connection for the requests without an outcome.
+    fn link_kind(&self) -> LinkKind {
+        LinkKind::of(self.sequencer.to_send().map(|(_, request)| request.len()).sum())
+    }
+
+    /// Sends the requests without an outcome that `stream` doesn't have yet.
+    fn send_unsent(&self, stream: &mut Stream) {
+        let unsent = std::mem::replace(&mut stream.unsent, self.sequencer.next());
+        for (sequence, request) in self.sequencer.to_send().filter(|&(sequence, _)| sequence >= unsent) {
+            stream.send(self.session.message(&self.sequencer, sequence, request.clone()));
         }
     }
 
-    /// Returns the time at which the stream is given up, unless an answer arrives before.
+    /// Handles all answers that have arrived on a stream, and returns the stream to `streams` if it is still of use.
+    fn handle_arrival(&mut self, attempts: &mut Attempts<'_>, streams: &mut Streams, arrival: Arrival) -> Result<()> {
+        let Arrival { mut stream, was_current, answered } = arrival;
+        if !was_current {
+            self.in_doubt_below = self.sequencer.next();
+        }
+        let (mut answered, mut is_usable, mut has_won) = (Some(answered), true, false);
+        while let Some((sequence, answer)) = answered {
+            if self.sequencer.awaits(sequence) {
+                let next = self.sequencer.next();
+                is_usable &= self.settle(attempts, &stream.target, sequence, answer, sequence == stream.first)?;
+                has_won = true;
+                // A refusal has freed a number. Its next request must not get the answer to a copy of the refused one.
+                if self.sequencer.next() < next {
+                    *streams = Streams::default();
+                }
+            }
+            answered = stream.take_answer();
+        }
+        if std::mem::take(&mut attempts.unknown) {
+            self.in_doubt_below = self.sequencer.next();
+        }
+        match (is_usable, was_current, has_won) {
+            (false, ..) => attempts.pause(),
+            (true, true, _) => streams.current = Some(stream),
+            (true, false, true) => streams.return_to(stream),
+            (true, false, false) => streams.overdue.push(stream),
+        }
+        Ok(())
+    }
+
+    /// Returns the time at which the current stream is overdue, unless an answer arrives before.
     fn next_answer(&self, attempts: &Attempts<'_>) -> Instant {
         let bytes = self.sequencer.to_send().next().map_or(0, |(_, request)| request.len());
-        after(attempts.limit.saturating_add(crossing_time(bytes)))
+        attempts.due(bytes)
     }
 
     /// Handles a node's answer to a request. Returns whether the stream can still be used. An error ends the pipeline.
     fn settle(
         &mut self,
         attempts: &mut Attempts<'_>,
-        node: NodeRef,
+        target: &Target,
         sequence: u64,
-        answer: Result<pb::ExecuteResponse, CallFailure>,
+        answer: Answer,
         first: bool,
     ) -> Result<bool> {
         let outcome = match answer.map_err(|failure| retry::of_call_failure(failure, sequence)) {
             Ok(response) => Ok(Executed::new(sequence, response)),
             Err(Err(error)) => Err(error),
             // The request stays unsettled, and later ones can't be executed on this stream.
-            Err(retry) => return attempts.handle_failure(node, retry).map(|()| false),
+            Err(retry) => return attempts.handle_failure(target, retry).map(|()| false),
         };
         self.session.saw_outcome(&outcome);
         if let Err(refusal) = &outcome
@@ -176,7 +187,7 @@ impl Driver {
         }
         match self.sequencer.settle(sequence, outcome, first) {
             Step::Settled(unclaimed) => {
-                attempts.succeeded(node);
+                attempts.succeeded(target);
                 if let Some(outcome) = unclaimed {
                     self.sequencer.keep(sequence, outcome);
                 }
@@ -201,10 +212,11 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
+    use replicator_proto::replicator::v1 as pb;
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::{error::ErrorReason, pool::Route, session::tests::unreachable};
+    use crate::{attempts::tests::target, error::ErrorReason, lane::CallFailure, session::tests::unreachable};
 
     /// The driver of a pipeline with one request, whose caller has gone.
     async fn driver(session: &Session) -> Driver {
@@ -218,7 +230,7 @@ mod tests {
         let session = unreachable();
         let mut driver = driver(&session).await;
         let pool = session.client().pool();
-        let (mut attempts, node) = (Attempts::new(pool), Route::new(pool).next(pool));
+        let (mut attempts, node) = (Attempts::new(pool), &target(pool));
         let ((sender, told), now) = (oneshot::channel(), Instant::now());
         driver.sequencer.push("y".into(), Some(Reply { sender, began: now, deadline: now }), None);
         driver.expire(&attempts);
@@ -239,7 +251,7 @@ mod tests {
             let session = unreachable();
             let mut driver = Driver { in_doubt_below, ..driver(&session).await };
             let pool = session.client().pool();
-            let (mut attempts, node) = (Attempts::new(pool), Route::new(pool).next(pool));
+            let (mut attempts, node) = (Attempts::new(pool), &target(pool));
             let ((sender, told), now) = (oneshot::channel(), Instant::now());
             driver.sequencer.push("y".into(), Some(Reply { sender, began: now, deadline: now }), None);
             driver.settle(&mut attempts, node, 2, Err(CallFailure::Refused(Box::new(full.clone()))), true).unwrap();
@@ -252,8 +264,8 @@ mod tests {
         let session = unreachable();
         let mut driver = driver(&session).await;
         let mut attempts = Attempts::new(session.client().pool());
-        assert!(attempts.connect_next(Instant::now()).await.is_none());
-        let node = Route::new(session.client().pool()).next(session.client().pool());
+        assert!(attempts.connect_next(LinkKind::General, Instant::now()).await.is_none());
+        let node = &target(session.client().pool());
         let not_ready = pb::Error { reason: ErrorReason::NotReady.into(), code: 14, ..Default::default() };
         let answer = Err(CallFailure::Refused(Box::new(not_ready)));
         assert!(!driver.settle(&mut attempts, node, 1, answer, true).unwrap());

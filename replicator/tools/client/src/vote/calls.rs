@@ -5,7 +5,7 @@ use replicator_proto::replicator::v1::{Consistency, QueryResponse};
 
 use super::{Ballot, Vote, ask_all, count, is_outcome};
 use crate::{
-    call::after,
+    attempts::after,
     client::{Answer, Client, service},
     error::{Error, Result},
     session::{Executed, Session},
@@ -30,7 +30,7 @@ impl Session {
             let message = message.clone();
             async move { Ok(service(channel).execute(message).await?.map(|done| Executed::new(sequence, done))) }
         };
-        let ballots = ask_all(self.client(), deadline, Some(sequence), ask).await;
+        let ballots = ask_all(self.client(), deadline, Some(sequence), message.request.len(), ask).await;
         let silence = unanswered(&ballots);
         let Some((verdict, winner)) = count(&ballots) else {
             if !silence.is_outcome_unknown() {
@@ -82,10 +82,10 @@ impl Client {
             async move { service(channel).query(query).await }
         };
         let deadline = after(self.deadline());
-        let mut ballots = ask_all(self, deadline, None, &ask).await;
+        let mut ballots = ask_all(self, deadline, None, query.request.len(), &ask).await;
         // In an idle cluster, the query itself makes each replica advance the log's time.
         if has_answers_of_different_states(&ballots) {
-            let again = ask_all(self, deadline, None, &ask).await;
+            let again = ask_all(self, deadline, None, query.request.len(), &ask).await;
             let answered = |ballots: &[Ballot<_>]| ballots.iter().filter(|ballot| ballot.is_answered()).count();
             if answered(&again) >= answered(&ballots) {
                 ballots = again;

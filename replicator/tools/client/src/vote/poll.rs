@@ -1,41 +1,41 @@
 //! Sends one request to every replica, to compare the answers. Uses separate connections, so that other calls aren't
 //! affected.
 
-use std::{
-    future::Future,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{future::Future, sync::OnceLock, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use replicator_proto::replicator::v1 as pb;
 use tokio::time::Instant;
-use tonic::{Response, Status, transport::Channel};
+use tonic::{Response, Status};
 
 use super::{Ballot, Comparable, count, is_same};
 use crate::{
-    call::{Attempts, await_unary, repeat},
+    attempts::after,
+    call::call_in,
+    channel::CallChannel,
     client::{Client, administration},
     error::{Error, Result},
-    link::Link,
+    race::{Retries, Terms},
 };
 
-/// How long replicas without an answer are retried after a majority agrees. An attempt in flight is not cancelled.
+/// How long replicas without an answer are retried after a majority agrees. The result no longer depends on
+/// them. An attempt in flight is awaited until it is overdue.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// Runs `operation` at every replica, and retries at those that can't serve, until the deadline. Once a majority
 /// agrees, attempts begin for one more second only, and those in flight may finish. `sequence` is the request's number,
-/// if any, as in [`repeat`].
+/// if any, as in [`Terms`], and `bytes` is its size.
 pub(super) async fn ask_all<T, F, Fut>(
     client: &Client,
     deadline: Instant,
     sequence: Option<u64>,
+    bytes: usize,
     operation: F,
 ) -> Vec<Ballot<T>>
 where
-    T: Comparable,
-    F: Fn(Channel) -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
+    T: Comparable + 'static,
+    F: Fn(CallChannel) -> Fut,
+    Fut: Future<Output = Result<Response<T>, Status>> + Send + 'static,
 {
     let mut ballots = replicas(client, deadline).await;
     let addresses: Vec<String> = ballots.iter().map(|ballot| ballot.endpoint.clone()).collect();
@@ -44,9 +44,10 @@ where
     let ask = async |at: usize| {
         let answer = async {
             let voter = client.voter(&addresses[at])?;
-            let patience = || *patience.get().unwrap_or(&deadline);
-            let ask = |link: Arc<Link>, limit| await_unary(limit, operation(link.channel()));
-            repeat(&voter, deadline, patience, sequence, ask).await
+            // The requests to all replicas share the client's link.
+            let terms =
+                Terms { deadline, sequence, bytes: bytes * addresses.len(), retries: Retries::Until(&patience) };
+            call_in(&voter, terms, &operation).await
         };
         (at, answer.await)
     };
@@ -86,13 +87,13 @@ async fn replicas<T>(client: &Client, deadline: Instant) -> Vec<Ballot<T>> {
         let answer = Err(Error::InvalidEndpoint { endpoint: String::new() });
         Ballot { node_id, endpoint, answer }
     };
+    // The other half of the time is for the vote.
+    let halfway = after(deadline.saturating_duration_since(Instant::now()) / 2);
     let ask = async |address: String| {
         let voter = client.voter(&address).ok()?;
-        let mut attempts = Attempts::new(&voter);
         let request = pb::StatusRequest { state_hash: false };
-        let status =
-            async |link: Arc<Link>, limit| await_unary(limit, administration(link.channel()).status(request)).await;
-        let (_, status) = attempts.attempt(deadline, 0, status).await.ok()??;
+        let ask = |channel| async move { administration(channel).status(request).await };
+        let status = call_in(&voter, Terms { retries: Retries::Never, ..Terms::new(halfway, None) }, ask).await.ok()?;
         let voters = status.members.into_iter().filter(|member| member.voter && !member.witness);
         let voters: Vec<_> = voters.map(|member| ballot(member.node_id, member.client_address)).collect();
         (!voters.is_empty()).then_some(voters)

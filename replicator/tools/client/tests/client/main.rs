@@ -3,6 +3,7 @@
 
 mod execute;
 mod fake;
+mod late;
 mod live;
 mod pipeline;
 mod query;

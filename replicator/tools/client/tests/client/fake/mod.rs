@@ -2,6 +2,7 @@
 //! script of faults, or works normally without one. Connections are in memory, so that tests can pause tokio's clock.
 
 mod admin;
+mod line;
 mod node;
 mod streams;
 
@@ -17,11 +18,12 @@ use replicator_client::{
     Client, ClientBuilder,
     proto::{self as pb, admin_service_server as admin_server, replicator_service_server as server},
 };
-use tokio::{io::DuplexStream, sync::mpsc, task::JoinHandle};
+use tokio::{io::DuplexStream, sync::mpsc, task::JoinHandle, time::Instant};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, transport::Uri};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+pub(crate) use self::line::Line;
 use self::node::Node;
 
 /// An address that accepts connections and never answers.
@@ -104,6 +106,16 @@ pub(crate) struct State {
     pub(crate) members: Vec<pb::Member>,
     /// How often nodes were asked for their status.
     pub(crate) statuses: usize,
+    /// Time between the execution of a call and its answer.
+    pub(crate) delay: Duration,
+    /// How long it takes to open a connection.
+    pub(crate) connect_delay: Duration,
+    /// The line of new connections, if it is thin.
+    pub(crate) line: Option<Line>,
+    /// The `grpc-timeout` of the last unary request.
+    pub(crate) timeout: Option<String>,
+    /// Each silent unary call holds a clone until the client cancels it.
+    silent_calls: Arc<()>,
 }
 
 #[derive(Debug, Default)]
@@ -166,8 +178,10 @@ impl Cluster {
     pub(crate) fn builder_of(&self, addresses: impl IntoIterator<Item = impl ToString>) -> ClientBuilder {
         let (listeners, state) = (self.listeners.clone(), Arc::clone(&self.state));
         let connector = tower::service_fn(move |address: Uri| {
-            state.lock().unwrap().connections += 1;
-            let (ours, mut theirs) = tokio::io::duplex(1 << 16);
+            let mut state = state.lock().unwrap();
+            state.connections += 1;
+            let delay = state.connect_delay;
+            let (ours, mut theirs) = state.line.as_ref().map_or_else(|| tokio::io::duplex(1 << 16), Line::connect);
             let node = usize::from(address.port_u16().unwrap()).checked_sub(PORT);
             let is_accepted = match address.authority().unwrap() == MUTE {
                 true => {
@@ -176,9 +190,10 @@ impl Cluster {
                 }
                 false => node.is_some_and(|node| listeners[node].send(Ok(theirs)).is_ok()),
             };
-            std::future::ready(
-                is_accepted.then(|| TokioIo::new(ours)).ok_or(io::Error::from(io::ErrorKind::ConnectionRefused)),
-            )
+            async move {
+                wait_until(Instant::now() + delay).await;
+                is_accepted.then(|| TokioIo::new(ours)).ok_or(io::Error::from(io::ErrorKind::ConnectionRefused))
+            }
         });
         let addresses = addresses.into_iter().map(|address| address.to_string());
         Client::builder().endpoints(addresses).connect_with(move |endpoint| {
@@ -218,8 +233,20 @@ impl Cluster {
         self.state().received.iter().filter(|received| received.3 == request.as_bytes()).count()
     }
 
+    /// How many silent unary calls are open.
+    pub(crate) fn silent_calls(&self) -> usize {
+        Arc::strong_count(&self.state().silent_calls) - 1
+    }
+
     pub(crate) fn log(&self) -> Vec<String> {
         self.state().log.iter().map(|request| String::from_utf8_lossy(request).into_owned()).collect()
+    }
+}
+
+/// Unlike a timer, doesn't yield if `time` has come.
+async fn wait_until(time: Instant) {
+    if time > Instant::now() {
+        tokio::time::sleep_until(time).await;
     }
 }
 

@@ -9,11 +9,13 @@ use futures::Stream;
 use replicator_client::proto::{
     self as pb, replicator_service_server as server, subscribe_response::Item, watch_response,
 };
+use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{
     Fault, LINEAGE, State, TRAP, Table, error, status,
     streams::{Executions, Queries},
+    wait_until,
 };
 
 #[derive(Debug, Clone)]
@@ -27,6 +29,11 @@ impl Node {
         self.state.lock().unwrap()
     }
 
+    /// When a call that arrives now is answered.
+    pub(super) fn answer_time(&self) -> Instant {
+        Instant::now() + self.state().delay
+    }
+
     /// Serves a call, or behaves as the script demands.
     async fn serve<T>(&self, mut execute: impl FnMut(&mut State) -> Result<T, Status>) -> Result<Response<T>, Status> {
         let fault = self.state().fault(self.name);
@@ -38,8 +45,15 @@ impl Node {
                 Err(status(&error(Code::Unavailable, pb::ErrorReason::NotReady, 0), primary))
             }
             Some(Fault::Broken | Fault::ExecutesThenBroken) => Err(Status::unavailable("connection reset")),
-            Some(Fault::Silent | Fault::ExecutesThenSilent) => std::future::pending().await,
-            _ => execute(&mut self.state()).map(Response::new),
+            Some(Fault::Silent | Fault::ExecutesThenSilent) => {
+                let _open = Arc::clone(&self.state().silent_calls);
+                std::future::pending().await
+            }
+            _ => {
+                let answer = execute(&mut self.state());
+                wait_until(self.answer_time()).await;
+                answer.map(Response::new)
+            }
         }
     }
 }
@@ -92,6 +106,7 @@ impl server::ReplicatorService for Node {
     }
 
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteResponse>, Status> {
+        self.state().timeout = request.metadata().get("grpc-timeout").map(|value| value.to_str().unwrap().to_owned());
         let request = request.into_inner();
         self.serve(|state| state.execute(self.name, &request).map_err(|error| status(&error, None))).await
     }
@@ -127,6 +142,7 @@ impl server::ReplicatorService for Node {
         request: Request<pb::SubscribeRequest>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
         let after = request.into_inner().after;
+        wait_until(self.answer_time()).await;
         let mut state = self.state();
         state.subscriptions.push((self.name, after));
         let fault = state.fault(self.name);

@@ -8,6 +8,7 @@ use tonic::{Code, Response, Status, Streaming};
 use super::{
     Fault, error,
     node::{Node, Outgoing},
+    wait_until,
 };
 
 /// A kind of stream that the fake nodes serve: for requests or for queries.
@@ -124,7 +125,8 @@ impl Node {
                     let results: Vec<_> = match fault {
                         Some(Fault::ExecutesThenSilent) => continue,
                         Some(Fault::BreaksAfter(count)) if served > count => {
-                            let _ = sender.send(Err(Status::unavailable("connection reset"))).await;
+                            let _ =
+                                sender.send((node.answer_time(), Err(Status::unavailable("connection reset")))).await;
                             return;
                         }
                         Some(Fault::Reverses(count)) if kept.len() < count => continue,
@@ -134,13 +136,17 @@ impl Node {
                         _ => std::mem::take(&mut kept),
                     };
                     for result in results {
-                        if sender.send(Ok(K::reply(vec![result]))).await.is_err() {
+                        if sender.send((node.answer_time(), Ok(K::reply(vec![result])))).await.is_err() {
                             return;
                         }
                     }
                 }
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        let replies = ReceiverStream::new(receiver).then(|(time, reply)| async move {
+            wait_until(time).await;
+            reply
+        });
+        Ok(Response::new(Box::pin(replies)))
     }
 }

@@ -1,0 +1,112 @@
+//! The streams of a pipeline: the current one, which gets new requests, and overdue ones, whose answers still count
+//! (see [`crate::race`]).
+
+use std::{future::poll_fn, task::Poll, time::Duration};
+
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{Either, Join, Ready, join, ready},
+    stream::FuturesUnordered,
+};
+use replicator_proto::replicator::v1 as pb;
+
+use crate::{
+    attempts::{Target, after},
+    channel::CallChannel,
+    lane::{CallFailure, Executions, Lane, PendingCall},
+    race::OVERDUE_MAX,
+};
+
+pub(super) type Answer = Result<pb::ExecuteResponse, CallFailure>;
+
+/// Yields the sequence number of a request and its answer.
+type InFlight = Join<Ready<u64>, Either<PendingCall<Executions>, Ready<Answer>>>;
+
+/// A stream to one node. It carries all requests from `first` up to `unsent` that had no outcome at their turn.
+pub(super) struct Stream {
+    pub(super) target: Target,
+    /// All requests before this number had their outcomes when the stream was opened. So if the node reports that such
+    /// a number is missing, it really is, and doesn't belong to a request that failed on this stream.
+    pub(super) first: u64,
+    /// Requests from this number on haven't been sent on this stream.
+    pub(super) unsent: u64,
+    channel: CallChannel,
+    in_flight: FuturesUnordered<InFlight>,
+    lane: Lane<Executions>,
+}
+
+impl Stream {
+    pub(super) fn open(target: Target, first: u64) -> Self {
+        let channel = target.link.channel().separate();
+        let lane = Lane::open(channel.clone(), Duration::MAX);
+        Self { target, first, unsent: first, channel, in_flight: FuturesUnordered::new(), lane }
+    }
+
+    /// Sends a request without a time limit, because the driver handles the deadlines of callers.
+    pub(super) fn send(&mut self, request: pb::ExecuteRequest) {
+        let sequence = request.sequence;
+        let answer = match self.lane.call(request, after(Duration::MAX)) {
+            Ok(waiting) => Either::Left(waiting),
+            Err(failure) => Either::Right(ready(Err(failure))),
+        };
+        self.in_flight.push(join(ready(sequence), answer));
+    }
+
+    /// Returns an answer that has arrived already, with the number of its request.
+    pub(super) fn take_answer(&mut self) -> Option<(u64, Answer)> {
+        self.in_flight.next().now_or_never().flatten()
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Streams {
+    pub(super) current: Option<Stream>,
+    /// The oldest comes first.
+    pub(super) overdue: Vec<Stream>,
+}
+
+/// An answer, with the stream on which it has arrived.
+pub(super) struct Arrival {
+    pub(super) stream: Stream,
+    pub(super) was_current: bool,
+    pub(super) answered: (u64, Answer),
+}
+
+impl Streams {
+    /// Waits for an answer on any stream, and removes that stream.
+    pub(super) async fn next_arrival(&mut self) -> Arrival {
+        poll_fn(|context| {
+            let mut streams = self.overdue.iter_mut().chain(&mut self.current).enumerate();
+            let found = streams.find_map(|(at, stream)| match stream.in_flight.poll_next_unpin(context) {
+                Poll::Ready(answered) => Some((at, answered?)),
+                Poll::Pending => None,
+            });
+            let Some((at, answered)) = found else { return Poll::Pending };
+            let was_current = at == self.overdue.len();
+            let stream = self.current.take_if(|_| was_current).unwrap_or_else(|| self.overdue.remove(at));
+            Poll::Ready(Arrival { stream, was_current, answered })
+        })
+        .await
+    }
+
+    /// Stops sending on the current stream, but keeps it open.
+    pub(super) fn retire_current(&mut self) {
+        self.overdue.extend(self.current.take());
+        if self.overdue.len() > OVERDUE_MAX {
+            self.overdue.remove(0);
+        }
+    }
+
+    /// Continues on `stream`, which was the first to answer a request. Closes the streams that carry nothing but copies
+    /// of its requests, so that they don't compete with it for the link.
+    pub(super) fn return_to(&mut self, stream: Stream) {
+        self.retire_current();
+        self.overdue.retain(|other| other.unsent > stream.unsent);
+        self.current = Some(stream);
+    }
+
+    /// Whether a part of a long answer has arrived within the last `period`.
+    pub(super) fn is_receiving(&self, period: Duration) -> bool {
+        self.overdue.iter().chain(&self.current).any(|stream| stream.channel.is_receiving(period))
+    }
+}
