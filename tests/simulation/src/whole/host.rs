@@ -188,7 +188,7 @@ pub(super) fn configure(folder: &Path, host: usize, settings: &Settings) -> io::
     fs::write(config_file(folder, host), text)
 }
 
-fn config_file(folder: &Path, host: usize) -> PathBuf {
+pub(super) fn config_file(folder: &Path, host: usize) -> PathBuf {
     folder.join(name(host)).with_extension("toml")
 }
 

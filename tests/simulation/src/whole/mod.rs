@@ -15,6 +15,7 @@ mod limits;
 mod module;
 mod operator;
 mod overload;
+mod placement;
 mod provider;
 mod scenario;
 mod shortage;
