@@ -253,6 +253,17 @@ impl Cluster {
         self.configure(|_| true)
     }
 
+    /// Like [`Cluster::add_node`] with `join`, in a cluster whose nodes reach each other through proxies.
+    pub async fn add_linked_node(&mut self, name: &str) -> Result<usize> {
+        let index = self.add_node(name, true)?;
+        let first = self[0].link.as_ref().context("the nodes have no proxies")?;
+        let link = first.to_added_node(&self[index].peer_address).await?;
+        self[index].peer_address = format!("127.0.0.1:{}", link.port);
+        self[index].link = Some(link);
+        self[index].configure(std::iter::empty(), &self.settings)?;
+        Ok(index)
+    }
+
     /// Gives a stopped node another peer address, and writes it to the node's own configuration. With `told`, also
     /// writes it to the configurations of the other nodes, which read them at their next start.
     pub async fn move_node(&mut self, index: usize, told: bool) -> Result<()> {
@@ -260,7 +271,7 @@ impl Cluster {
         ensure!(node.pid().is_none(), "{} runs at the address that it shall leave", node.name);
         let port = match &mut node.link {
             Some(link) => {
-                *link = Proxy::start(&link.target).await?;
+                *link = link.at_new_port().await?;
                 link.port
             }
             None => free_ports(1)?[0],

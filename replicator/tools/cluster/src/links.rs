@@ -70,6 +70,13 @@ impl Links {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Adds a node without a fault, and returns its index.
+    pub(crate) fn add_node(&self) -> usize {
+        let mut nodes = self.nodes();
+        nodes.push(LinkedNode::default());
+        nodes.len() - 1
+    }
+
     pub(crate) fn set_pid(&self, index: usize, pid: u32) {
         self.nodes()[index].pid = Some(pid);
     }

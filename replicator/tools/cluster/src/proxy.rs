@@ -52,7 +52,9 @@ struct Shared {
     limits: Mutex<VecDeque<u64>>,
     carried: AtomicU64,
     cuts: AtomicU64,
-    delay_ms: AtomicU64,
+    delay_us: AtomicU64,
+    /// How long it takes to open a connection.
+    handshake_us: AtomicU64,
     to_nodes: Line,
     from_nodes: Line,
     /// How many connections were opened so far.
@@ -64,6 +66,12 @@ struct Shared {
 }
 
 impl Shared {
+    fn set_bandwidth(&self, bytes_per_sec: Option<u64>) {
+        for line in [&self.to_nodes, &self.from_nodes] {
+            line.bytes_per_sec.store(bytes_per_sec.unwrap_or(0), Ordering::Release);
+        }
+    }
+
     /// Returns what is wrong with the link to the node that has opened a connection.
     fn link_fault(&self, connection: &Connection) -> LinkFault {
         match &self.links {
@@ -158,25 +166,33 @@ impl Proxy {
     /// Starts a proxy to a node of a cluster, which has the faults of the node's links.
     pub(crate) async fn to_node(target: &str, links: Arc<Links>, index: usize) -> Result<Self> {
         let shared = Shared { links: Some((links, index)), ..Shared::default() };
-        Self::listen(Ipv4Addr::LOCALHOST.into(), vec![target.to_owned()], None, shared).await
+        Self::listen(Ipv4Addr::LOCALHOST.into(), vec![target.to_owned()], None, Arc::new(shared)).await
+    }
+
+    /// Starts a proxy at another port, with the same node and the same faults.
+    pub(crate) async fn at_new_port(&self) -> Result<Self> {
+        Self::listen(Ipv4Addr::LOCALHOST.into(), vec![self.target.clone()], None, self.shared.clone()).await
+    }
+
+    /// Starts a proxy to a node that joins the cluster of this proxy's node.
+    pub(crate) async fn to_added_node(&self, target: &str) -> Result<Self> {
+        let (links, _) = self.shared.links.as_ref().context("the proxy belongs to no cluster")?;
+        Self::to_node(target, links.clone(), links.add_node()).await
     }
 
     /// Starts a proxy that listens at the address `ip`. Each connection leads to the first of the nodes that accepts it.
     /// All connections together forward at most `bytes_per_sec` in each direction.
     pub async fn to_any(ip: IpAddr, targets: Vec<String>, bytes_per_sec: Option<u64>) -> Result<Self> {
-        Self::listen(ip, targets, bytes_per_sec, Shared::default()).await
+        Self::listen(ip, targets, bytes_per_sec, Arc::default()).await
     }
 
-    async fn listen(ip: IpAddr, targets: Vec<String>, bytes_per_sec: Option<u64>, shared: Shared) -> Result<Self> {
+    async fn listen(ip: IpAddr, targets: Vec<String>, bytes_per_sec: Option<u64>, shared: Arc<Shared>) -> Result<Self> {
         let port = free_ports(1)?[0];
         let socket = if ip.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         socket.set_reuseaddr(true)?;
-        let shared = Arc::new(shared);
-        if let Some(speed) = bytes_per_sec {
+        if bytes_per_sec.is_some() {
             socket.set_recv_buffer_size(SLOW_BUFFER_BYTES)?;
-            for line in [&shared.to_nodes, &shared.from_nodes] {
-                line.bytes_per_sec.store(speed, Ordering::Release);
-            }
+            shared.set_bandwidth(bytes_per_sec);
         }
         socket.bind((ip, port).into())?;
         let listener = socket.listen(1_024)?;
@@ -229,7 +245,18 @@ impl Proxy {
 
     /// Forwards everything in both directions later by this time, on open connections too.
     pub fn set_delay(&self, delay: Duration) {
-        self.shared.delay_ms.store(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX), Ordering::Release);
+        self.shared.delay_us.store(delay.as_micros() as u64, Ordering::Release);
+    }
+
+    /// Delays each direction by half of `round_trip`. As with TCP, a new connection costs another round trip.
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        self.set_delay(round_trip / 2);
+        self.shared.handshake_us.store(round_trip.as_micros() as u64, Ordering::Release);
+    }
+
+    /// Limits each direction to a speed that all connections share evenly, open ones too. None ends the limit.
+    pub fn set_bandwidth(&self, bytes_per_sec: Option<u64>) {
+        self.shared.set_bandwidth(bytes_per_sec);
     }
 
     /// Sets after how many bytes from the node each of the next connections breaks.
@@ -280,6 +307,8 @@ async fn carry(caller: TcpStream, ports: [u16; 2], node: TcpStream, shared: Arc<
     if timeout(CONNECT_MAX, shared.wait_for_link(&connection)).await.is_err() {
         return;
     }
+    let handshake = Duration::from_micros(shared.handshake_us.load(Ordering::Acquire));
+    wait_until_due(connection.opened + handshake + 2 * shared.link_fault(&connection).delay).await;
     let (from_caller, to_caller) = caller.into_split();
     let (from_node, to_node) = node.into_split();
     let uncounted = AtomicU64::new(0);
@@ -292,7 +321,14 @@ async fn carry(caller: TcpStream, ports: [u16; 2], node: TcpStream, shared: Arc<
     }
 }
 
-/// Copies bytes of a connection, each of them `delay_ms` after it was transmitted, and adds them to `count`.
+/// Unlike [`sleep_until`], doesn't wait for the timer's next millisecond if `due` has just passed.
+async fn wait_until_due(due: Instant) {
+    if due > Instant::now() {
+        sleep_until(due).await;
+    }
+}
+
+/// Copies bytes of a connection, each of them `delay_us` after it was transmitted, and adds them to `count`.
 /// Returns false if the limit was reached. Never returns if the connection is dead.
 async fn copy(
     mut from: impl AsyncRead + Unpin,
@@ -309,27 +345,29 @@ async fn copy(
     let (is_reading, mut has_ended) = watch::channel(());
     let reading = async move {
         let _is_reading = is_reading;
-        let mut rest = limit;
+        let (mut rest, mut buffer) = (limit, vec![0; CARRIED_BYTES]);
         while rest > 0 {
             let piece = line.piece_bytes();
-            let mut chunk = vec![0; usize::try_from(rest).map_or(piece, |rest| rest.min(piece))];
-            let read = from.read(&mut chunk).await;
+            let wanted = usize::try_from(rest).map_or(piece, |rest| rest.min(piece));
+            let read = from.read(&mut buffer[..wanted]).await;
             if is_dead() {
                 pending::<()>().await;
             }
             let Ok(read @ 1..) = read else { return Ok::<_, ()>(true) };
-            chunk.truncate(read);
             rest -= read as u64;
-            line.transmit(read).await;
-            let delay = Duration::from_millis(shared.delay_ms.load(Ordering::Acquire));
-            let due = Instant::now() + delay + shared.link_fault(connection).delay;
-            queue.send((due, chunk)).await.map_err(drop)?;
+            // The line may have become slow during the read.
+            for chunk in buffer[..read].chunks(line.piece_bytes()) {
+                line.transmit(chunk.len()).await;
+                let delay = Duration::from_micros(shared.delay_us.load(Ordering::Acquire));
+                let due = Instant::now() + delay + shared.link_fault(connection).delay;
+                queue.send((due, chunk.to_vec())).await.map_err(drop)?;
+            }
         }
         Ok(false)
     };
     let writing = async {
         while let Some((due, chunk)) = queued.recv().await {
-            sleep_until(due).await;
+            wait_until_due(due).await;
             tokio::select! {
                 biased;
                 () = shared.wait_for_link(connection) => {}
@@ -349,95 +387,5 @@ async fn copy(
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::net::TcpListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn lost_connection_forwards_nothing_and_stays_open() {
-        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        // A socket that doesn't listen refuses connections, and keeps other tests from its port.
-        let stopped = TcpSocket::new_v4().unwrap();
-        stopped.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-        let targets = vec![stopped.local_addr().unwrap().to_string(), node.local_addr().unwrap().to_string()];
-        let proxy = Proxy::to_any(Ipv4Addr::LOCALHOST.into(), targets, None).await.unwrap();
-        let mut connections = Vec::new();
-        for _ in 0..2 {
-            let mut caller = TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap();
-            let (mut node, _) = node.accept().await.unwrap();
-            caller.write_all(b"a").await.unwrap();
-            assert_eq!(node.read(&mut [0]).await.unwrap(), 1);
-            connections.push((caller, node));
-            if connections.len() == 1 {
-                proxy.lose_connections();
-            }
-        }
-        for (caller, node) in &mut connections {
-            caller.write_all(b"b").await.unwrap();
-            node.write_all(b"c").await.unwrap();
-        }
-        let [(lost, lost_node), (caller, node)] = &mut connections[..] else { unreachable!() };
-        assert_eq!((node.read(&mut [0]).await.unwrap(), caller.read(&mut [0]).await.unwrap()), (1, 1));
-        drop(std::mem::replace(lost_node, TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap()));
-        let read = tokio::time::timeout(Duration::from_millis(50), lost.read(&mut [0])).await;
-        assert!(read.is_err(), "it got {read:?}");
-    }
-
-    #[tokio::test]
-    async fn new_connection_over_a_cut_link_forwards_nothing_until_the_link_works() {
-        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let links = Arc::new(Links::new(2));
-        links.set_pid(1, std::process::id());
-        links.set_fault(1, LinkFault { is_cut: true, ..LinkFault::default() });
-        let proxy = Proxy::to_node(&node.local_addr().unwrap().to_string(), links.clone(), 0).await.unwrap();
-        let mut caller = TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap();
-        let (mut node, _) = node.accept().await.unwrap();
-        caller.write_all(b"a").await.unwrap();
-        let read = tokio::time::timeout(Duration::from_millis(50), node.read(&mut [0])).await;
-        assert!(read.is_err(), "it got {read:?}");
-        links.set_fault(1, LinkFault::default());
-        assert_eq!(node.read(&mut [0]).await.unwrap(), 1);
-    }
-
-    #[tokio::test]
-    async fn connections_over_a_cut_link_do_not_pile_up() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let links = Arc::new(Links::new(2));
-        let proxy = Proxy::to_node(&listener.local_addr().unwrap().to_string(), links.clone(), 0).await.unwrap();
-        let mut caller = TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap();
-        let (mut node, _) = listener.accept().await.unwrap();
-        caller.write_all(b"a").await.unwrap();
-        assert_eq!(node.read(&mut [0]).await.unwrap(), 1);
-        links.set_fault(0, LinkFault { is_cut: true, ..LinkFault::default() });
-        caller.write_all(b"b").await.unwrap();
-        drop(caller);
-        assert_eq!(node.read(&mut [0]).await.unwrap(), 0, "the caller has given up");
-        tokio::time::pause();
-        let mut later = TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap();
-        assert_eq!(later.read(&mut [0]).await.unwrap(), 0, "a new connection times out");
-    }
-
-    #[tokio::test]
-    async fn delayed_bytes_arrive_later_and_in_order() {
-        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxy = Proxy::start(&node.local_addr().unwrap().to_string()).await.unwrap();
-        let mut caller = TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap();
-        let (mut node, _) = node.accept().await.unwrap();
-        for delay in [Duration::ZERO, Duration::from_millis(50)] {
-            proxy.set_delay(delay);
-            let began = Instant::now();
-            for byte in 0..100 {
-                caller.write_all(&[byte]).await.unwrap();
-            }
-            let mut answer = [0; 100];
-            node.read_exact(&mut answer).await.unwrap();
-            assert!(answer.iter().copied().eq(0..100), "{answer:?}");
-            node.write_all(&answer).await.unwrap();
-            caller.read_exact(&mut answer).await.unwrap();
-            assert!(began.elapsed() >= 2 * delay, "{:?}", began.elapsed());
-        }
-        drop(caller);
-        assert_eq!(node.read(&mut [0]).await.unwrap(), 0, "the end is forwarded too");
-    }
-}
+#[path = "proxy_tests.rs"]
+mod tests;
