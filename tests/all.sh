@@ -35,10 +35,13 @@ step_clusters() { # End-to-end tests that need browsers, proxies or other langua
 }
 step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
 step_torture() {
-  local modes=(majority chain)
+  local modes=(majority chain) status
+  # Far nodes and full disks make a run wait, so two run side by side.
+  "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[1 - CHOICE % 2]}" --wipe --full-disk &
   "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[CHOICE % 2]}" --swap --limits &&
-    "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[1 - CHOICE % 2]}" --wipe --full-disk &&
     "$release/replicator" torture --seed "$CHOICE" --rounds 5 --mode "${modes[CHOICE % 2]}" --tables --swap
+  status=$?
+  wait $! && return "$status"
 }
 step_fuzz() { FUZZ_TARGET=loader FUZZ_CASES=300 "${test[@]}" --test fuzz; }
 step_simulation() {

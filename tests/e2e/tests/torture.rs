@@ -39,7 +39,7 @@ fn assert_fields(value: &Value, expected: &[(&str, Value)]) -> Result<()> {
 #[test]
 fn three_rounds_of_torture_find_no_defect() {
     scenario(async |s| {
-        let ran = run_in_test_dir(s, &["torture", "--rounds", "3", "--seed", "3", "-o", "json"]).await?.exits(0)?;
+        let ran = run_in_test_dir(s, &["torture", "--rounds", "3", "--seed", "3454", "-o", "json"]).await?.exits(0)?;
         let value = ran.json()?;
         above_zero(&value, &["acknowledged", "pushes", "reads", "seconds"])?;
         let none = ["lost", "doubled", "stale", "missing", "phantom", "disordered", "expired"]
@@ -47,10 +47,10 @@ fn three_rounds_of_torture_find_no_defect() {
         assert_fields(&value, &none)?;
         assert_fields(
             &value,
-            &[("digests", "equal".into()), ("seed", 3.into()), ("rounds", 3.into()), ("nodes", 3.into())],
+            &[("digests", "equal".into()), ("seed", 3454.into()), ("rounds", 3.into()), ("nodes", 3.into())],
         )?;
         ensure!(
-            ran.stderr.contains("--mode majority --nodes 3 --rounds 3 --seed 3"),
+            ran.stderr.contains("--mode majority --nodes 3 --rounds 3 --seed 3454"),
             "it didn't say how to run it again: {}",
             ran.stderr
         );
@@ -64,7 +64,7 @@ fn torture_finds_no_defect_in_a_chain() {
     scenario(async |s| {
         for order in s.one_of(["backups-first", "parallel"]) {
             let args =
-                ["torture", "--mode", "chain", "--persist-order", order, "--rounds", "3", "--seed", "4", "-o", "json"];
+                ["torture", "--mode", "chain", "--persist-order", order, "--rounds", "3", "--seed", "13", "-o", "json"];
             let value = run_in_test_dir(s, &args).await?.exits(0)?.json()?;
             let none = ["lost", "doubled", "stale", "missing", "phantom"].map(|key| (key, Value::from(0)));
             assert_fields(&value, &none)?;
@@ -100,9 +100,12 @@ fn torture_of_five_nodes_injects_the_chosen_faults() {
 #[ignore = "depends on speed: make test-all"]
 fn torture_with_local_reads_reports_stale_reads_and_keeps_the_logs() {
     scenario(async |s| {
-        let args = ["torture", "--rounds", "2", "--seed", "6", "--consistency", "local", "-o", "json"];
-        let ran =
-            run_in_test_dir(s, &args).await?.exits(3)?.complains_of(&["kept in", "--seed 6", "--consistency local"])?;
+        let args = ["torture", "--rounds", "2", "--seed", "130", "--consistency", "local", "-o", "json"];
+        let ran = run_in_test_dir(s, &args).await?.exits(3)?.complains_of(&[
+            "kept in",
+            "--seed 130",
+            "--consistency local",
+        ])?;
         let value = ran.json()?;
         above_zero(&value, &["stale", "acknowledged"])?;
         assert_fields(
@@ -138,7 +141,7 @@ fn torture_reports_how_wiped_nodes_caught_up() {
 #[ignore = "takes long: make test-all"]
 fn torture_slows_down_disks_and_links_and_names_the_fault_of_the_longest_pause() {
     scenario(async |s| {
-        for (fault, words) in [("slow-disk", "slow down the disk of n"), ("slow-link", "slow down the link to n")] {
+        for (fault, words) in [("slow-disk", "slow down the disk of n"), ("slow-link", "slow down the link to ")] {
             let args = ["torture", "--faults", fault, "--rounds", "2", "--seed", "3", "-o", "json"];
             let value = run_in_test_dir(s, &args).await?.exits(0)?.json()?;
             assert_fields(&value, &[("lost", 0.into()), ("doubled", 0.into()), ("digests", "equal".into())])?;
@@ -152,12 +155,13 @@ fn torture_slows_down_disks_and_links_and_names_the_fault_of_the_longest_pause()
 
 #[test]
 #[ignore = "needs root: make test-all"]
-fn torture_expects_no_progress_after_more_faults_than_the_cluster_survives() {
+fn torture_demands_progress_of_slow_clusters_and_none_without_a_majority() {
     scenario(async |s| {
         for (flags, first, second) in [
-            ("--seed 307 --faults slow-link,primary", "link to n3 by 244 ms", "kill n"),
-            ("--seed 1003 --faults slow-link,stop-primary --mode chain", "link to n2 by 289 ms", "stop n"),
-            ("--seed 14 --faults full-disk,slow-disk,slow-link", "fill n3", "link to n1"),
+            ("--seed 95 --faults slow-link,primary", "n3 to a round trip of 437 ms", "kill n"),
+            ("--seed 1442 --faults slow-link,stop-primary --mode chain", "n2 to a round trip of 578 ms", "stop n"),
+            ("--seed 1 --faults thin-link,transfer", "n3 to 727 kB/s", "answered after"),
+            ("--seed 14 --faults full-disk,slow-disk,slow-link", "fill n3", "link to each node"),
             ("--seed 15 --faults full-disk,slow-disk,slow-link", "fill n3", "disk of n"),
         ] {
             let args: Vec<&str> = ["torture", "--rounds", "1"].into_iter().chain(flags.split(' ')).collect();

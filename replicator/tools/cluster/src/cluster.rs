@@ -375,7 +375,7 @@ impl Cluster {
 
     /// Waits until a node serves ([`Cluster::wait_serves`]) and reports no problem.
     pub async fn wait_healthy(&self, index: usize) -> Result<StatusResponse> {
-        let is_well = |status: &StatusResponse| serves(status) && (self[index].witness || status.detail.is_empty());
+        let is_well = |status: &StatusResponse| serves(status) && (self[index].witness || status.faults.is_empty());
         self.wait_status(index, "is well", is_well).await
     }
 
@@ -390,9 +390,10 @@ impl Cluster {
     pub async fn wait_primary_among(&self, indexes: &[usize]) -> Result<usize> {
         wait_until("a primary is there", async || {
             let index = self.claimed_primary(indexes).await?;
-            let client = self.builder_of(index).deadline(ANSWER_MAX).build()?;
+            let client = self.builder_of(index).build()?;
             // Only the read itself matters, not the module's answer.
             client.query("get nothing", Consistency::Linearizable, None).await?;
+            ensure!(self.status(index).await?.state() == NodeState::Primary, "it was deposed during the read");
             Ok(index)
         })
         .await
@@ -404,7 +405,7 @@ impl Cluster {
 
     /// Returns the node among `indexes` that reports itself as primary with the newest epoch. No read confirms this, so
     /// the node may have been deposed.
-    pub async fn claimed_primary(&self, indexes: &[usize]) -> Result<usize> {
+    async fn claimed_primary(&self, indexes: &[usize]) -> Result<usize> {
         // Request all statuses concurrently, because each request to a paused node waits for its timeout.
         let statuses = join_all(indexes.iter().map(|&index| self.status(index))).await;
         let told = indexes.iter().zip(statuses).filter_map(|(&index, status)| Some((index, status.ok()?)));

@@ -1,4 +1,3 @@
-
 use tokio::net::TcpListener;
 
 use super::*;

@@ -21,7 +21,11 @@ pub enum Application {
 impl Application {
     pub fn request(self, writer: &str, number: u64) -> String {
         // Requests differ in length, so that batches do too.
-        let len = 48 + usize::try_from(number % 5).unwrap_or(0) * 40;
+        self.request_of_length(writer, number, 48 + usize::try_from(number % 5).unwrap_or(0) * 40)
+    }
+
+    /// Returns a request of about `len` bytes. Requests to the counter are always short.
+    pub fn request_of_length(self, writer: &str, number: u64, len: usize) -> String {
         match self {
             Self::Journal => journal::append_request(writer, number, len),
             Self::JournalTables => {

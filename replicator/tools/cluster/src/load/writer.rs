@@ -277,7 +277,7 @@ pub fn is_transient(status: &Status) -> bool {
     let passing = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown];
     let reason = reason(status);
     passing.contains(&status.code())
-        || matches!(reason, Some(ErrorReason::DiskFull | ErrorReason::Overloaded))
+        || reason == Some(ErrorReason::DiskFull)
         || (status.code() == Code::Internal && reason.is_none())
 }
 
@@ -299,7 +299,7 @@ mod tests {
         assert_eq!((reason(&expired), is_transient(&expired)), (Some(ErrorReason::SessionExpired), false));
         assert_eq!(reason(&Status::not_found("no details")), None);
         assert!(is_transient(&status(Code::ResourceExhausted, "DISK_FULL")));
-        assert!(is_transient(&status(Code::ResourceExhausted, "OVERLOADED")));
+        assert!(!is_transient(&status(Code::ResourceExhausted, "OVERLOADED")), "no load saturates the module");
         assert!(!is_transient(&status(Code::ResourceExhausted, "WINDOW_FULL")), "no writer comes near the limit");
     }
 }

@@ -1,12 +1,17 @@
 //! The kinds of faults in a torture run. To add one, add a variant to [`Fault`], its weight, and what it does in
 //! [`Fault::inject`].
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use clap::ValueEnum;
 
-use super::injector::{FaultInjector, NEAR_DELAY_MAX_MS};
+use super::injector::FaultInjector;
 use crate::random::SeededRandom;
+
+/// The longest round trip of a slow link.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(800);
+/// The speeds of thin links: from the least that nodes support, to nearly one request of the greatest size a second.
+const THIN_BYTES_PER_SEC: Range<usize> = 262_144..1_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Fault {
@@ -39,9 +44,12 @@ pub(super) enum Fault {
     /// Delay each flush to the disk of the primary, of another node or of all, by up to half a second. Often another
     /// fault follows meanwhile
     SlowDisk,
-    /// Delay all that one node receives and answers by up to 300 ms, or what all nodes do by up to 30 ms. Often another
-    /// fault follows meanwhile
+    /// Raise the round trip between one node and the others, or between all nodes, to up to 800 ms. Often another fault
+    /// follows meanwhile
     SlowLink,
+    /// Limit the link to one node or to each to between 256 KiB/s and 1 MB/s, and write requests that fill it for a
+    /// second. Often another fault follows meanwhile
+    ThinLink,
     /// kill -9 one node, delete its folder, and start it again, so that it joins with a new disk under load. Often
     /// another fault follows meanwhile. Only used with --wipe, or if it is named here
     Wipe,
@@ -78,7 +86,7 @@ impl Fault {
             | Self::SlowLink
             | Self::Wipe
             | Self::FullDisk => 3,
-            Self::Again | Self::Stop | Self::Move | Self::Clock => 2,
+            Self::Again | Self::Stop | Self::Move | Self::Clock | Self::ThinLink => 2,
             Self::Leave | Self::All => 1,
         }
     }
@@ -101,7 +109,7 @@ impl Fault {
         let mut seconds = allowed.to_vec();
         match self {
             Self::Wipe => seconds.retain(|second| ![Self::Wipe, Self::Leave].contains(second)),
-            Self::SlowDisk | Self::SlowLink => {
+            Self::SlowDisk | Self::SlowLink | Self::ThinLink => {
                 // A chain may leave a slow node out, and no disk is deleted before all are full members.
                 let needs_members = [Self::Wipe, Self::FullDisk, Self::Leave];
                 seconds.retain(|second| !needs_members.contains(second));
@@ -128,21 +136,23 @@ impl Fault {
         let all: Vec<usize> = (0..nodes).collect();
         let victims = random.sample(1 + random.clone().below(tolerated.max(1)), nodes);
         let (short, under_load, coin) = (random.millis(0..=150), random.millis(100..=500), random.coin());
-        let wait_progress = coin && tolerated > 0;
+        // Where `coin` says not to wait for progress, nodes return in the middle of a failover.
         match self {
             Self::Kill | Self::Primary => {
-                let victims = if self == Self::Primary { vec![injector.wait_primary().await?] } else { victims };
+                let victims =
+                    if self == Self::Primary { vec![injector.cluster.wait_primary().await?] } else { victims };
                 injector.kill(&victims)?;
-                injector.wait_progress(wait_progress).await?;
+                if coin {
+                    injector.demand_progress().await?;
+                }
                 pause(under_load).await;
             }
             Self::Replica => {
                 let replicas: Vec<usize> = injector.cluster.replicas().collect();
                 let victim = replicas[victims[0] % replicas.len()];
                 injector.kill(&[victim])?;
-                if tolerated > 0 {
-                    injector.measure_outage().await;
-                }
+                injector.measure_outage().await;
+                injector.demand_progress().await?;
             }
             Self::Again => {
                 injector.kill(&victims)?;
@@ -157,15 +167,17 @@ impl Fault {
             }
             Self::Stop => {
                 injector.stop(&victims)?;
-                injector.wait_progress(wait_progress).await?;
+                if coin {
+                    injector.demand_progress().await?;
+                }
                 pause(under_load).await;
             }
             Self::StopPrimary => {
-                let primary = injector.wait_primary().await?;
+                let primary = injector.cluster.wait_primary().await?;
                 injector.stop(&[primary])?;
                 // Keep the node stopped for longer than an election, so that another primary has written before it
                 // resumes.
-                injector.wait_progress(tolerated > 0).await?;
+                injector.demand_progress().await?;
                 pause(under_load).await;
             }
             Self::Transfer => {
@@ -193,50 +205,59 @@ impl Fault {
                 const YEARS_S: i64 = 10 * 365 * 86_400;
                 let ahead_s = [60, -60, YEARS_S, -YEARS_S][random.below(4)];
                 let (of_primary, time) = (random.coin(), random.millis(1_000..=2_000));
-                let node = if of_primary { injector.wait_primary().await? } else { victims[0] };
+                let node = if of_primary { injector.cluster.wait_primary().await? } else { victims[0] };
                 injector.change_clock(node, ahead_s).await?;
                 pause(time).await;
             }
             Self::SlowDisk => {
                 let (whose, delay) = (random.below(3), random.millis(20..=500));
-                let primary = injector.wait_primary().await?;
+                let primary = injector.cluster.wait_primary().await?;
                 match whose {
                     0 => injector.slow_disks(&[primary], delay)?,
                     1 => injector.slow_disks(&victims[..1], delay)?,
                     _ => injector.slow_disks(&all, delay)?,
                 }
                 pause(under_load).await;
-                injector.wait_progress(!injector.has_full_disk()).await?;
+                injector.demand_progress().await?;
             }
             Self::SlowLink => {
-                let (one, slow, slower) =
-                    (random.coin(), random.millis(5..=NEAR_DELAY_MAX_MS), random.millis(20..=300));
-                let (nodes, delay) = if one { (&victims[..1], slower) } else { (&all[..], slow) };
-                injector.slow_links(nodes, delay);
+                // Short round trips are as likely as long ones, and the longest is frequent.
+                let range = if random.coin() { 10..=200 } else { 200..=1_000 };
+                let round_trip = random.millis(range).min(ROUND_TRIP_MAX);
+                injector.slow_links(coin.then_some(victims[0]), round_trip);
                 pause(under_load).await;
-                injector.wait_progress(if one { tolerated > 0 } else { !injector.has_full_disk() }).await?;
+                injector.demand_progress().await?;
+            }
+            Self::ThinLink => {
+                let bytes_per_sec = THIN_BYTES_PER_SEC.start + random.below(THIN_BYTES_PER_SEC.len());
+                injector.thin_links(if coin { &victims[..1] } else { &all }, bytes_per_sec);
+                injector.demand_progress().await?;
             }
             Self::Wipe => {
                 let (of_primary, observed) = (random.below(3) == 0, random.millis(0..=6_000));
-                let victim = if of_primary { injector.wait_primary().await? } else { victims[0] };
+                let victim = if of_primary { injector.cluster.wait_primary().await? } else { victims[0] };
                 injector.wipe(victim).await?;
-                injector.wait_progress(wait_progress).await?;
+                if coin {
+                    injector.demand_progress().await?;
+                }
                 pause(short).await;
                 injector.start(&[victim])?;
                 // With a random wait, the next fault comes before the node joins, while it catches up, or afterwards.
-                injector.wait_while_catching_up(observed).await;
+                injector.wait_while_catching_up(victim, observed).await?;
             }
             Self::FullDisk => {
                 let (whose, time) = (random.below(3), random.millis(1_000..=2_000));
-                let primary = injector.wait_primary().await?;
+                let primary = injector.cluster.wait_primary().await?;
                 let other = (primary + 1 + victims[0] % (nodes - 1)) % nodes;
                 match whose {
-                    0 => injector.fill_disks(&[primary]).await?,
-                    1 => injector.fill_disks(&[other]).await?,
-                    _ => injector.fill_disks(&all).await?,
+                    0 => injector.fill_disks(&[primary])?,
+                    1 => injector.fill_disks(&[other])?,
+                    _ => injector.fill_disks(&all)?,
                 }
-                // Expect acknowledgements only if the node with the full disk isn't the primary.
-                injector.stay_full(time, whose == 1 && wait_progress).await?;
+                injector.stay_full(time).await?;
+                if coin {
+                    injector.demand_progress().await?;
+                }
             }
         }
         Ok(())
@@ -287,7 +308,7 @@ mod tests {
         assert_eq!(seconds(Fault::Wipe), rest(&[Fault::Wipe, Fault::Leave]));
         let starting = [Fault::Wipe, Fault::FullDisk, Fault::Again, Fault::Move, Fault::Leave];
         assert_eq!(seconds(Fault::FullDisk), rest(&starting));
-        for slow in [Fault::SlowDisk, Fault::SlowLink] {
+        for slow in [Fault::SlowDisk, Fault::SlowLink, Fault::ThinLink] {
             assert_eq!(seconds(slow), rest(&[Fault::Wipe, Fault::FullDisk, Fault::Leave]));
         }
         assert_eq!(seconds(Fault::Kill), []);

@@ -12,6 +12,7 @@ mod listeners;
 mod members;
 mod operator;
 mod pauses;
+mod probe;
 mod report;
 mod rounds;
 mod run;
@@ -46,6 +47,7 @@ use self::{
     faults::Fault,
     limits::LimitChanges,
     listeners::{read, subscribe},
+    probe::Probe,
     report::Report,
     run::{Run, Tasks, wait_for_failure, writer_name},
     swaps::Swaps,
@@ -95,13 +97,15 @@ the nodes' folders and logs are kept. 2: wrong usage, or disks for --full-disk c
   expired       sessions that were reported as expired long before their time
   refused       copies of requests that a node refused because the primary's disk is full: not executed, and sent again
 
+While a majority of the nodes runs and has room on its disks, the cluster must answer, however slow disks and links are.
+
 Before a folder is deleted, all nodes must be full members (voters, and in the chain), so that no entry is only there. With --wipe or --full-disk the
 nodes take an image after each 64 KiB of log, so that a node that comes back often needs an image instead of the log."
 )]
 pub struct TortureArgs {
     #[command(flatten)]
     mode: ModeFlags,
-    /// Number of rounds. Each injects a fault, and sometimes a second one, and takes a second or two
+    /// Number of rounds. Each injects a fault, and sometimes a second one, and takes a few seconds
     #[arg(long, value_name = "N", default_value = "50", value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Decides which faults are injected, and when. Default: a random seed
@@ -205,7 +209,7 @@ pub(crate) async fn run(args: TortureArgs) -> Result<(), Failure> {
             node.environment.push((FLUSH_DELAY.to_owned(), injector::flush_delay(node).display().to_string()));
         }
     }
-    if faults.contains(&Fault::SlowLink) {
+    if faults.contains(&Fault::SlowLink) || faults.contains(&Fault::ThinLink) {
         cluster.link_by_proxies().await?;
     }
     let disks = if faults.contains(&Fault::FullDisk) { mount_disks(&cluster)? } else { Vec::new() };
@@ -277,7 +281,7 @@ async fn torture(
 
     // Subscribe before the first request, so that the subscribers must receive every event.
     let mut listeners = Tasks::new();
-    for writer in 0..run.writers {
+    for writer in 0..=run.writers {
         listeners.spawn(subscribe(&run, writer).await?.listen());
     }
     let mut load = Tasks::new();
@@ -303,6 +307,7 @@ async fn torture(
     };
     let mut limits = if args.limits { Some(LimitChanges::prepare(&run).await?) } else { None };
     let rounds = async {
+        let mut probe = Probe::open(&run).await?;
         rounds::wait_progress(&run).await?;
         run.pauses().set_majority(true);
         let bar = progress::bar("round", args.rounds.into(), "");
@@ -323,7 +328,7 @@ async fn torture(
                     None => Ok(()),
                 }
             };
-            let playing = rounds::play(cluster, disks, &run, layout.is_chain(), faults, random);
+            let playing = rounds::play(cluster, disks, &run, &mut probe, layout.is_chain(), faults, random);
             let played = futures::future::try_join3(playing, swapping, changing).await;
             let (description, (), ()) = played.with_context(|| format!("round {}", round + 1))?;
             let unexpected_exits = cluster.describe_unexpected_exits();
@@ -389,7 +394,7 @@ async fn wait_for_subscribers(run: &Run) -> anyhow::Result<Vec<Runs>> {
     let began = Instant::now();
     loop {
         let mut executed = Vec::new();
-        for writer in 0..run.writers {
+        for writer in 0..=run.writers {
             // Query the cluster each time, because it may still execute a request that no client waits for.
             let answer =
                 client.query(run.load.application.query(&writer_name(writer)), Consistency::Linearizable, None).await?;

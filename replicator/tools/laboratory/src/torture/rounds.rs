@@ -4,7 +4,7 @@
 use anyhow::{Context as _, bail, ensure};
 use replicator_cluster::{Cluster, SmallDisk, wait_until};
 
-use super::{faults::Fault, injector::FaultInjector, run::Run, writers::Transport};
+use super::{faults::Fault, injector::FaultInjector, probe::Probe, run::Run, writers::Transport};
 use crate::random::SeededRandom;
 
 /// Acknowledgements that every writer must get between two rounds.
@@ -15,12 +15,13 @@ pub(super) async fn play(
     cluster: &mut Cluster,
     disks: &[SmallDisk],
     run: &Run,
+    probe: &mut Probe,
     is_chain: bool,
     faults: &[Fault],
     mut random: SeededRandom,
 ) -> anyhow::Result<String> {
     let fault = Fault::choose(faults, &mut random);
-    let mut injector = FaultInjector::new(cluster, disks, run, is_chain);
+    let mut injector = FaultInjector::new(cluster, disks, run, probe, is_chain);
     let played = async {
         fault.inject(&mut injector, &mut random).await?;
         if let Some(second) = fault.choose_second(faults, &mut random) {
@@ -57,7 +58,7 @@ async fn wait_writers(run: &Run) -> anyhow::Result<()> {
     let before = run.load.ledger().acknowledged();
     wait_until("each writer makes progress", async || {
         let now = run.load.ledger().acknowledged();
-        for (writer, (before, now)) in before.iter().zip(now).enumerate() {
+        for (writer, (before, now)) in before.iter().zip(now).take(run.writers).enumerate() {
             let (transport, acks) = (Transport::of(writer), now - before);
             ensure!(
                 acks >= ACKS_PER_ROUND,

@@ -18,6 +18,7 @@ pub(super) struct Run {
     pub(super) load: Load,
     statistics: Arc<Mutex<Statistics>>,
     pauses: Arc<Mutex<PauseWatch>>,
+    /// How many writers send all the time. The ledger has one more, the [`Probe`](super::probe::Probe).
     pub(super) writers: usize,
     /// Client addresses of the replicas, in the cluster's order.
     pub(super) endpoints: Arc<[String]>,
@@ -29,7 +30,7 @@ pub(super) struct Run {
 impl Run {
     pub(super) fn new(writers: usize, application: Application, cluster: &Cluster) -> Self {
         Self {
-            load: Load::new(writers, application),
+            load: Load::new(writers + 1, application),
             statistics: Arc::default(),
             pauses: Arc::default(),
             writers,

@@ -18,7 +18,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a request is tried. A round takes less time in all, so only a cluster that hangs exceeds this.
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 /// Time to live of a session: longer than any pause of a writer, so that none expires.
-const SESSION_TTL: Duration = Duration::from_secs(3_600);
+pub(super) const SESSION_TTL: Duration = Duration::from_secs(3_600);
 /// How long a request over a shared stream is tried at one node before the session moves to the next.
 const SHARED_STREAM_DEADLINE: Duration = Duration::from_secs(1);
 /// Pause before a session moves to the next node, so that refusals don't become the load.
@@ -47,6 +47,18 @@ impl Transport {
     }
 }
 
+/// Returns the part of a writer that numbers its requests and records their outcomes.
+pub(super) fn ledger_writer(run: &Run, index: usize) -> load::Writer {
+    load::Writer {
+        load: run.load.clone(),
+        index,
+        name: writer_name(index),
+        pace: PACE,
+        session_ttl: Some(SESSION_TTL),
+        is_strict: false,
+    }
+}
+
 pub(super) struct Writer {
     run: Run,
     /// A client of all nodes.
@@ -65,14 +77,7 @@ impl Writer {
         let shared = (0..run.endpoints.len()).map(shared_client).collect::<Result<Arc<[_]>, _>>()?;
         let new = |index| {
             let client = run.client().attempt_timeout(ATTEMPT_TIMEOUT).deadline(DEADLINE).build()?;
-            let writer = load::Writer {
-                load: run.load.clone(),
-                index,
-                name: writer_name(index),
-                pace: PACE,
-                session_ttl: Some(SESSION_TTL),
-                is_strict: false,
-            };
+            let writer = ledger_writer(run, index);
             Ok(Self { run: run.clone(), client, shared: Arc::clone(&shared), writer })
         };
         (0..run.writers).map(new).collect()

@@ -1,5 +1,8 @@
 //! Injects faults into the cluster, and heals it afterwards.
 
+mod progress;
+mod transfer;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -9,12 +12,12 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use replicator_client::Session;
-use replicator_cluster::{Cluster, NodeProcess, PATIENCE, SmallDisk, wait_until};
+use replicator_cluster::{Cluster, LinkFault, NodeProcess, PATIENCE, Proxy, SmallDisk, wait_until};
 use replicator_launcher::local_cluster::survey;
-use replicator_proto::replicator::v1::{StatusResponse, TransferPrimaryRequest};
+use replicator_proto::replicator::v1::StatusResponse;
 use tokio::process::Command;
 
-use super::{clocks, members, rounds::ACKS_PER_ROUND, run::Run};
+use super::{clocks, members, probe::Probe, run::Run};
 use crate::gap::longest_gap;
 
 const POLL: Duration = Duration::from_millis(10);
@@ -22,9 +25,6 @@ const POLL: Duration = Duration::from_millis(10);
 const OUTAGE_WATCHED: Duration = Duration::from_millis(1_500);
 /// Interval at which nodes are asked whether they have noticed that their disks are full.
 const NOTICE_POLL: Duration = Duration::from_millis(50);
-/// The longest one-way delay of a link at which torture still expects the node behind it to work. Nodes allow 90 ms for
-/// a round trip, so this leaves 30 ms for scheduling delays.
-pub(super) const NEAR_DELAY_MAX_MS: u64 = 30;
 
 /// The file with the number of milliseconds by which each flush to a node's disk is delayed. Without the file, none is.
 pub(super) fn flush_delay(node: &NodeProcess) -> PathBuf {
@@ -35,6 +35,7 @@ pub(super) struct FaultInjector<'a> {
     pub(super) cluster: &'a mut Cluster,
     disks: &'a [SmallDisk],
     run: &'a Run,
+    probe: &'a mut Probe,
     /// Descriptions of the faults of this round.
     faults: Vec<String>,
     /// Nodes that were started in this round.
@@ -43,21 +44,27 @@ pub(super) struct FaultInjector<'a> {
     wiped: Option<usize>,
     /// Nodes with full disks.
     full: BTreeSet<usize>,
-    /// Nodes that were killed or stopped, and haven't answered since.
+    /// Nodes that were killed or stopped, and aren't known to take part again.
     down: BTreeSet<usize>,
     /// Whether disks or links are slow.
     is_slow: bool,
-    /// Whether the link to some node is delayed by more than [`NEAR_DELAY_MAX_MS`]. Such a node counts as failed.
-    has_distant_node: bool,
+    /// Size of the writes that must succeed. It is large while links are thin.
+    probe_bytes: usize,
     is_chain: bool,
     /// A session that was opened before a clock was changed. It stays idle, to check that sessions still expire.
     idle: Option<Session>,
 }
 
 impl<'a> FaultInjector<'a> {
-    pub(super) fn new(cluster: &'a mut Cluster, disks: &'a [SmallDisk], run: &'a Run, is_chain: bool) -> Self {
-        let (faults, started, wiped, full, down, is_slow, has_distant_node, idle) = Default::default();
-        Self { cluster, disks, run, faults, started, wiped, full, down, is_slow, has_distant_node, is_chain, idle }
+    pub(super) fn new(
+        cluster: &'a mut Cluster,
+        disks: &'a [SmallDisk],
+        run: &'a Run,
+        probe: &'a mut Probe,
+        is_chain: bool,
+    ) -> Self {
+        let (faults, started, wiped, full, down, is_slow, probe_bytes, idle) = Default::default();
+        Self { cluster, disks, run, probe, faults, started, wiped, full, down, is_slow, probe_bytes, is_chain, idle }
     }
 
     /// Adds a fault that begins now to the description.
@@ -67,45 +74,19 @@ impl<'a> FaultInjector<'a> {
         self.update_majority();
     }
 
-    /// Tells the watch of pauses whether writes are expected.
-    fn update_majority(&self) {
-        let lives =
-            |index: &usize| !self.down.contains(index) && !self.full.contains(index) && self.wiped != Some(*index);
-        let living = (0..self.cluster.len()).filter(lives).count();
-        self.run.pauses().set_majority(2 * living > self.cluster.len());
-    }
-
     /// Describes what was done in this round.
     pub(super) fn description(&self) -> String {
         self.faults.join(", ")
     }
 
-    /// How many nodes may fail now while the others go on. 0 while a disk is full, because only a node with a full disk
-    /// may be able to lead. A chain may have left out a slow node, which then lacks entries.
+    /// How many more nodes may fail before no majority works.
     pub(super) fn tolerated_failures(&self) -> usize {
-        let minority = (self.cluster.len() - 1) / 2;
-        let has_failed_node = self.wiped.is_some() || self.has_distant_node || (self.is_slow && self.is_chain);
-        if self.has_full_disk() { 0 } else { minority.saturating_sub(has_failed_node.into()) }
+        ((self.cluster.len() - 1) / 2).saturating_sub(self.full.len() + usize::from(self.wiped.is_some()))
     }
 
-    pub(super) fn has_full_disk(&self) -> bool {
-        !self.full.is_empty()
-    }
-
-    /// Waits until a primary answers a linearizable read, and returns its index. In a chain with a very slow link such
-    /// reads may time out, so there it is enough that a node reports itself as primary.
-    pub(super) async fn wait_primary(&self) -> anyhow::Result<usize> {
-        if !(self.is_chain && self.has_distant_node) {
-            return self.cluster.wait_primary().await;
-        }
-        let replicas: Vec<usize> = self.cluster.replicas().collect();
-        wait_until("a primary is there", async || self.cluster.claimed_primary(&replicas).await).await
-    }
-
-    /// Whether an earlier fault of this round lasts. The cluster may then refuse to transfer the primary role, and
-    /// outages may take any time.
+    /// Whether an earlier fault of this round lasts. Outages are then longer than those that the report is about.
     fn has_lasting_fault(&self) -> bool {
-        self.wiped.is_some() || self.has_full_disk() || self.is_slow
+        self.wiped.is_some() || !self.full.is_empty() || self.is_slow
     }
 
     /// Measures the longest time without an acknowledgement.
@@ -121,58 +102,6 @@ impl<'a> FaultInjector<'a> {
             let outage = self.outage().await;
             self.run.statistics().outages.push(outage);
         }
-    }
-
-    /// Transfers the primary role to another replica, and measures the outage. `choice` selects one of the replicas
-    /// that are neither primary nor wiped.
-    ///
-    /// A refusal with a reason is no defect: for example, a chain doesn't connect two nodes whose link was stuck a
-    /// moment ago, which happens on a busy machine. The refusal is counted, and the transfer is requested again, as an
-    /// operator would do, unless a lasting fault may prevent it for longer.
-    pub(super) async fn transfer(&mut self, choice: usize) -> anyhow::Result<()> {
-        let began = Instant::now();
-        loop {
-            let primary = self.wait_primary().await?;
-            let others = self.cluster.replicas().filter(|&index| index != primary && Some(index) != self.wiped);
-            let others: Vec<usize> = others.collect();
-            if others.is_empty() {
-                return Ok(());
-            }
-            let target = others[choice % others.len()];
-            let fault = format!("transfer {} to {}", self.cluster[primary].name, self.cluster[target].name);
-            let (answer, outage) = if self.has_lasting_fault() {
-                (self.request_transfer(primary, target).await, None)
-            } else {
-                let (answer, outage) = tokio::join!(self.request_transfer(primary, target), self.outage());
-                (answer, Some(outage))
-            };
-            let refusal = match answer {
-                Ok(took) => {
-                    self.note(format!("{fault} (answered after {} ms)", took.as_millis()));
-                    self.run.statistics().transfer_outages.extend(outage);
-                    return Ok(());
-                }
-                Err(refusal) => refusal.context(format!("{fault} failed")),
-            };
-            self.run.statistics().refused_transfers += 1;
-            self.note(format!("{refusal:#}"));
-            if self.has_lasting_fault() {
-                return Ok(());
-            }
-            if began.elapsed() > PATIENCE {
-                return Err(refusal);
-            }
-        }
-    }
-
-    /// Asks the primary once to transfer its role. Returns how long the answer took.
-    async fn request_transfer(&self, primary: usize, target: usize) -> anyhow::Result<Duration> {
-        let mut admin = self.cluster.observer().admin(&self.run.endpoints[primary]).await?;
-        let asked = Instant::now();
-        let request = TransferPrimaryRequest { node_id: self.cluster[target].name.clone() };
-        let answer = tokio::time::timeout(PATIENCE, admin.transfer_primary(request)).await;
-        answer.with_context(|| format!("no answer within {} s", PATIENCE.as_secs()))??;
-        Ok(asked.elapsed())
     }
 
     /// Kills these nodes (SIGKILL), unless they are dead already.
@@ -285,20 +214,33 @@ impl<'a> FaultInjector<'a> {
         Ok(())
     }
 
-    /// Delays everything that these nodes receive from other nodes, and their answers.
-    pub(super) fn slow_links(&mut self, nodes: &[usize], delay: Duration) {
+    /// Sets the round trip between one node and the others, or between all nodes.
+    pub(super) fn slow_links(&mut self, node: Option<usize>, round_trip: Duration) {
         self.is_slow = true;
-        self.has_distant_node |= delay > Duration::from_millis(NEAR_DELAY_MAX_MS);
-        for &index in nodes {
-            self.note(format!("slow down the link to {} by {} ms", self.cluster[index].name, delay.as_millis()));
-            self.delay_link(index, delay);
+        let to = node.map_or("each node", |index| &self.cluster[index].name);
+        self.note(format!("slow down the link to {to} to a round trip of {} ms", round_trip.as_millis()));
+        // This replaces an earlier delay, so that round trips don't add up.
+        for (index, link) in self.links().enumerate() {
+            link.set_round_trip(if node.is_none() { round_trip } else { Duration::ZERO });
+            let delay = if node == Some(index) { round_trip / 2 } else { Duration::ZERO };
+            link.set_link_fault(LinkFault { is_cut: false, delay });
         }
     }
 
-    fn delay_link(&self, index: usize, delay: Duration) {
-        if let Some(link) = &self.cluster[index].link {
-            link.set_delay(delay);
+    /// Limits the speed of the connections to these nodes. From now on, the writes that must succeed fill such a link
+    /// for a second, which is longer than followers wait for a heartbeat.
+    pub(super) fn thin_links(&mut self, nodes: &[usize], bytes_per_sec: usize) {
+        (self.is_slow, self.probe_bytes) = (true, bytes_per_sec);
+        for &index in nodes {
+            self.note(format!("limit the link to {} to {} kB/s", self.cluster[index].name, bytes_per_sec / 1_000));
+            if let Some(link) = &self.cluster[index].link {
+                link.set_bandwidth(Some(bytes_per_sec as u64));
+            }
         }
+    }
+
+    fn links(&self) -> impl Iterator<Item = &Proxy> {
+        self.cluster.iter().filter_map(|node| node.link.as_ref())
     }
 
     pub(super) async fn change_clock(&mut self, index: usize, ahead_s: i64) -> anyhow::Result<()> {
@@ -310,11 +252,7 @@ impl<'a> FaultInjector<'a> {
 
     /// Fills the disks of these nodes once. The nodes may use what they free afterwards, and the space that they had
     /// reserved.
-    pub(super) async fn fill_disks(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
-        // A wiped node creates its files when it rejoins the cluster, and exits if its disk is full by then.
-        if let Some(wiped) = self.wiped.filter(|wiped| nodes.contains(wiped)) {
-            self.cluster.wait_status(wiped, "has joined", |status| !status.members.is_empty()).await?;
-        }
+    pub(super) fn fill_disks(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
         for &index in nodes {
             self.full.insert(index);
             self.note(format!("fill {}", self.cluster[index].name));
@@ -324,15 +262,13 @@ impl<'a> FaultInjector<'a> {
         Ok(())
     }
 
-    /// Waits with full disks for `time`, and then, if `until_progress`, until the other nodes have acknowledged
-    /// requests. Reads must be answered meanwhile.
-    pub(super) async fn stay_full(&mut self, time: Duration, until_progress: bool) -> anyhow::Result<()> {
+    /// Waits with full disks for `time`. Reads must be answered meanwhile.
+    pub(super) async fn stay_full(&mut self, time: Duration) -> anyhow::Result<()> {
         let answered_reads = || self.run.load.ledger().answered_reads().values().sum::<u64>();
         let reads_before = answered_reads();
         let mut noticed = BTreeSet::new();
         let waiting = async {
             tokio::time::sleep(time).await;
-            self.wait_progress(until_progress).await?;
             // Elections work with full disks, so a read that has to wait for one is answered too.
             wait_until("a read is answered", async || {
                 ensure!(answered_reads() > reads_before, "no read was answered");
@@ -361,27 +297,19 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// If `wanted`, checks that the remaining nodes go on without the others: waits until they have acknowledged
-    /// requests.
-    pub(super) async fn wait_progress(&self, wanted: bool) -> anyhow::Result<()> {
-        if !wanted {
-            return Ok(());
-        }
-        let before = self.run.acknowledged();
-        wait_until("the remaining nodes go on", async || {
-            let acknowledged = self.run.acknowledged() - before;
-            ensure!(acknowledged > ACKS_PER_ROUND, "no progress: they acknowledged {acknowledged} requests");
-            Ok(())
-        })
-        .await
-    }
-
-    /// Waits for `time`, or until a wiped node is a full member again.
-    pub(super) async fn wait_while_catching_up(&self, time: Duration) {
+    /// Waits for `time`, or until the wiped node `index` is a full member again.
+    pub(super) async fn wait_while_catching_up(&mut self, index: usize, time: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
-        while began.elapsed() < time && self.incomplete_member().await.is_some() {
+        while began.elapsed() < time {
+            if self.incomplete_member().await.is_none() {
+                // After another write, the primary isn't the only node that knows of the new voter.
+                self.demand_progress().await?;
+                self.down.remove(&index);
+                break;
+            }
             tokio::time::sleep(POLL).await;
         }
+        Ok(())
     }
 
     async fn wait_full_members(&self) -> anyhow::Result<()> {
@@ -401,6 +329,12 @@ impl<'a> FaultInjector<'a> {
 
     /// Ends all faults, waits until every node serves, and counts how the restarted ones caught up.
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
+        for link in self.links() {
+            link.set_round_trip(Duration::ZERO);
+            link.set_link_fault(LinkFault::default());
+            link.set_bandwidth(None);
+        }
+        let joins_on_full_disk = self.wiped.filter(|wiped| self.full.contains(wiped));
         for index in std::mem::take(&mut self.full) {
             self.disks[index].free()?;
         }
@@ -410,12 +344,14 @@ impl<'a> FaultInjector<'a> {
                     fs::remove_file(file)?;
                 }
             }
-            self.delay_link(index, Duration::ZERO);
             match self.cluster[index].pid() {
                 // A node that isn't stopped ignores the signal.
                 Some(_) => self.cluster[index].resume()?,
                 None => self.spawn(index)?,
             }
+        }
+        if let Some(index) = joins_on_full_disk {
+            self.restart_if_start_was_refused(index).await?;
         }
         for index in std::mem::take(&mut self.down) {
             self.cluster.wait_answers(index).await?;
@@ -436,6 +372,23 @@ impl<'a> FaultInjector<'a> {
             Some(idle) => clocks::wait_expired(&idle).await,
             None => Ok(()),
         }
+    }
+
+    /// A node ends with exit code 1 if the files that it needs to start don't fit on its disk. It must say so, and must
+    /// be able to start from whatever it has left in its folder.
+    async fn restart_if_start_was_refused(&mut self, index: usize) -> anyhow::Result<()> {
+        let ended = wait_until("the wiped node joins or ends", async || {
+            let exit = self.cluster[index].exit_status();
+            ensure!(exit.is_some() || !self.cluster.status(index).await?.members.is_empty(), "it is no member");
+            Ok(exit)
+        });
+        let Some(exit) = ended.await? else { return Ok(()) };
+        let log = self.cluster[index].log_since(0)?;
+        let last = log.lines().next_back().unwrap_or_default();
+        let names_disk = ["is full", "no room", "No space"].iter().any(|words| last.contains(words));
+        ensure!(exit.code() == Some(1) && names_disk, "{} ended ({exit}): {last}", self.cluster[index].name);
+        self.cluster[index].wait_for_exit().await?;
+        self.start(&[index])
     }
 
     async fn count_catch_up(&self, index: usize) -> anyhow::Result<()> {
