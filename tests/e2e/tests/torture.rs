@@ -253,6 +253,24 @@ fn bench_runs_several_loads_on_an_existing_cluster() {
     });
 }
 
+#[test]
+#[ignore = "takes long: make test-all"]
+fn bench_distance_measures_through_the_relay() {
+    scenario(async |s| {
+        let args = "bench distance --systems majority --round-trips-ms 100 --seconds 1 --rounds 1 --watch-seconds 1 \
+                    --parts speed,failover,elections -o json";
+        let value = run_in_test_dir(s, &args.split(' ').collect::<Vec<_>>()).await?.exits(0)?.json()?;
+        let figures = value["figures"].as_array().context("no figures")?;
+        let median = |what: &str| figures.iter().find(|figure| figure["what"] == what)?["median"].as_f64();
+        for what in ["write, p50", "linearizable read, p50", "pause after kill -9"] {
+            ensure!(median(what) >= Some(100.0), "{what} is less than a round trip: {value}");
+        }
+        ensure!(median("writes of 256 clients").is_some_and(|rate| rate > 0.0 && rate <= 2_560.0), "{value}");
+        ensure!(median("elections in 1 s") == Some(0.0), "{value}");
+        Ok(())
+    });
+}
+
 /// The loads and the figures of an experiment.
 fn loads_and_figures(value: &Value) -> Result<(Vec<&Value>, Vec<&Value>)> {
     let list = |key: &str| value[key].as_array().with_context(|| format!("no {key} in {value}"));

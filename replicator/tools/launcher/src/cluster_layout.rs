@@ -56,6 +56,11 @@ impl ClusterLayout {
         Self { replicas, witnesses: 0, mode: Mode::Majority, persist_order: PersistOrder::default(), tls: false }
     }
 
+    /// A chain without witnesses and without TLS.
+    pub fn chain(replicas: usize) -> Self {
+        Self { mode: Mode::Chain, ..Self::majority(replicas) }
+    }
+
     /// The same layout, with or without TLS.
     pub const fn with_tls(self, tls: bool) -> Self {
         Self { tls, ..self }

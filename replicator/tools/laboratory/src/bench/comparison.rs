@@ -263,7 +263,7 @@ pub(super) fn greatest(values: &[f64]) -> f64 {
 }
 
 /// Formats a value with three digits, or all digits before the point.
-fn short(value: f64) -> String {
+pub(super) fn short(value: f64) -> String {
     if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.2}") }
 }
 

@@ -6,6 +6,7 @@
 mod against;
 mod applications;
 mod comparison;
+mod distance;
 mod failover;
 mod idle;
 mod images;
@@ -129,6 +130,8 @@ enum Experiment {
     Soak(soak::SoakArgs),
     /// Measure how soon writes continue after the death of the primary when disks are slow, beside etcd
     Failover(failover::FailoverArgs),
+    /// Measure latency, throughput and elections when the nodes are far apart, beside etcd
+    Distance(distance::DistanceArgs),
 }
 
 /// The consistency of queries.
@@ -171,6 +174,7 @@ pub(crate) async fn run(mut args: BenchArgs, embedded: EmbeddedModules) -> Resul
         Some(Experiment::Swap(args)) => swap::run(args).await,
         Some(Experiment::Soak(args)) => soak::run(args).await,
         Some(Experiment::Failover(args)) => failover::run(args).await,
+        Some(Experiment::Distance(args)) => distance::run(args).await,
     }
 }
 

@@ -12,7 +12,7 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use futures::future::{LocalBoxFuture, try_join_all};
 use replicator_client::Consistency;
-use replicator_cluster::{free_ports, wait_until};
+use replicator_cluster::{Proxy, free_ports, wait_until};
 use tokio::task::JoinSet;
 use tonic::{
     client::Grpc,
@@ -40,6 +40,8 @@ pub(in crate::bench) struct Etcd {
     clients: Vec<String>,
     /// The URL of the leader for clients.
     leader: String,
+    /// The proxies through which the nodes reach each other, if any.
+    pub(in crate::bench) links: Vec<Proxy>,
 }
 
 /// `PutRequest` of etcd's API. With an empty value, it is also a valid `RangeRequest` for one key.
@@ -57,6 +59,8 @@ struct Status {
     header: Option<Header>,
     #[prost(uint64, tag = "4")]
     leader: u64,
+    #[prost(uint64, tag = "6")]
+    raft_term: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -81,12 +85,26 @@ where
 
 impl Etcd {
     pub(in crate::bench) async fn start(dir: &Path) -> anyhow::Result<Self> {
+        Self::start_at(dir, &free_ports(6)?, Vec::new()).await
+    }
+
+    /// Starts nodes that reach each other through [`Self::links`].
+    pub(in crate::bench) async fn start_linked(dir: &Path) -> anyhow::Result<Self> {
+        let (ports, mut links) = (free_ports(6)?, Vec::new());
+        for port in &ports[3..] {
+            links.push(Proxy::start(&format!("127.0.0.1:{port}")).await?);
+        }
+        Self::start_at(dir, &ports, links).await
+    }
+
+    /// `ports` has three ports for clients, and then three for peers.
+    async fn start_at(dir: &Path, ports: &[u16], links: Vec<Proxy>) -> anyhow::Result<Self> {
         fs::create_dir_all(dir)?;
-        let ports = free_ports(6)?;
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let members = [0, 1, 2].map(|node| format!("n{node}={}", url(ports[node + 3]))).join(",");
+        let advertised = [0, 1, 2].map(|node| url(links.get(node).map_or(ports[node + 3], |link| link.port)));
+        let members = [0, 1, 2].map(|node| format!("n{node}={}", advertised[node])).join(",");
         let clients = ports[..3].iter().map(|port| url(*port)).collect();
-        let mut etcd = Self { nodes: Processes::default(), clients, leader: String::new() };
+        let mut etcd = Self { nodes: Processes::default(), clients, leader: String::new(), links };
         for node in 0..3 {
             let [client, peer] = [url(ports[node]), url(ports[node + 3])];
             let name = format!("n{node}");
@@ -98,7 +116,7 @@ impl Etcd {
                 ("--listen-client-urls", &client),
                 ("--advertise-client-urls", &client),
                 ("--listen-peer-urls", &peer),
-                ("--initial-advertise-peer-urls", &peer),
+                ("--initial-advertise-peer-urls", &advertised[node]),
                 ("--quota-backend-bytes", "8000000000"),
                 ("--data-dir", &data_dir),
             ];
@@ -106,18 +124,33 @@ impl Etcd {
             command.args(flags.iter().flat_map(|(flag, value)| [flag, value]));
             etcd.nodes.start(&mut command, &dir.join(format!("{name}.log")))?;
         }
-        etcd.leader = wait_until("etcd has a leader", async || {
-            for client in &etcd.clients {
+        etcd.find_leader().await?;
+        Ok(etcd)
+    }
+
+    /// Waits for a leader, at which later loads run. Returns its term.
+    pub(in crate::bench) async fn find_leader(&mut self) -> anyhow::Result<u64> {
+        let (leader, term) = wait_until("etcd has a leader", async || {
+            for client in &self.clients {
                 let channel = Endpoint::from_shared(client.clone())?.connect().await?;
                 let status: Status = ask(&channel, "/etcdserverpb.Maintenance/Status", Nothing {}).await?;
                 if status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader) {
-                    return Ok(client.clone());
+                    return Ok((client.clone(), status.raft_term));
                 }
             }
             Err(anyhow!("none yet"))
         })
         .await?;
-        Ok(etcd)
+        self.leader = leader;
+        Ok(term)
+    }
+
+    /// Sends one write to the leader.
+    pub(in crate::bench) async fn write_once(&self) -> anyhow::Result<()> {
+        let channel = Endpoint::from_shared(self.leader.clone())?.connect().await?;
+        let Nothing {} =
+            ask(&channel, "/etcdserverpb.KV/Put", Put { key: "key".into(), value: "value".into() }).await?;
+        Ok(())
     }
 
     fn leader_index(&self) -> usize {

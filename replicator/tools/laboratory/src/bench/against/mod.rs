@@ -95,7 +95,7 @@ impl OtherProgram {
 }
 
 /// A system that runs on this machine until this is dropped.
-trait OtherSystem {
+pub(super) trait OtherSystem {
     /// Process ids of its nodes.
     fn pids(&self) -> Vec<u32>;
 
