@@ -9,6 +9,7 @@
 //! "PacificA" (2008) and "Vertical Paxos" (2009) for a configuration kept outside the chain.
 
 mod coordinator;
+mod measurements;
 mod message;
 mod record;
 mod replica;
@@ -17,6 +18,7 @@ mod timing;
 pub use coordinator::{
     ChangeRequest, Coordinator, CoordinatorEffect, CoordinatorEvent, CoordinatorPhase, CoordinatorStatus, SLOW_LATENCY,
 };
+pub use measurements::Measurements;
 pub use message::{LinkStatus, LogEntry, Message};
 pub use record::{Attempt, CommandResult, Configuration, ConfigurationCommand, ConfigurationRecord, MemberId, Promise};
 pub use replica::{

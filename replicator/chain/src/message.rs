@@ -156,6 +156,11 @@ pub enum Message {
 }
 
 impl Message {
+    #[must_use]
+    pub const fn has_entries(&self) -> bool {
+        matches!(self, Self::Append { entries, .. } | Self::Fetched { entries, .. } if !entries.is_empty())
+    }
+
     /// Whether the message must arrive in order with entries: it has some, or says which ones were sent before it. A
     /// large entry delays such messages by seconds on a slow link; all others may overtake it.
     #[must_use]

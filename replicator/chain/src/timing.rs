@@ -1,8 +1,16 @@
 //! Time limits in ticks, and limits on how much is sent ahead. A tick is one heartbeat.
 
-/// How soon the chain reacts to failures, and how much it sends ahead. A tick takes 50 ms unless configured otherwise.
+use std::time::Duration;
+
+/// How soon the chain reacts to failures, and how much it sends ahead.
+///
+/// The limits on waits for other nodes suit one room. [Measured](crate::Measurements) round trips and flushes are added
+/// to them, and a wait for entries lasts while these arrive. `slow_ticks` and the pauses between retries wait for no
+/// answer, and are fixed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChainTiming {
+    /// The length of a tick.
+    pub tick: Duration,
     /// How long a member or a link is silent before it counts as dead.
     pub suspect_ticks: u64,
     /// How long each phase of an attempt to change the chain waits for replicas that are alive but don't answer.
@@ -31,9 +39,20 @@ pub struct ChainTiming {
     pub message_bytes_max: usize,
 }
 
+impl ChainTiming {
+    /// Converts a measured duration to the nearest number of ticks, which is 0 in one room. The result is so small that
+    /// no limit overflows, whatever a peer reports.
+    #[must_use]
+    pub fn ticks(&self, duration: Duration) -> u64 {
+        let tick = self.tick.as_micros().max(1);
+        u32::try_from((duration.as_micros() + tick / 2) / tick).unwrap_or(u32::MAX).into()
+    }
+}
+
 impl Default for ChainTiming {
     fn default() -> Self {
         Self {
+            tick: Duration::from_millis(50),
             suspect_ticks: 6,
             answer_ticks: 4,
             alone_ticks: 12,

@@ -15,6 +15,8 @@ mod group;
 mod network;
 #[path = "golden/random.rs"]
 mod random;
+#[path = "golden/routes.rs"]
+mod routes;
 #[path = "golden/script.rs"]
 mod script;
 #[path = "golden/show.rs"]
@@ -42,7 +44,7 @@ const UPDATE_COMMAND: &str = "UPDATE_GOLDEN=1 cargo test -p replicator-chain --t
 const ORDERS: [PersistOrder; 2] = [PersistOrder::BackupsFirst, PersistOrder::Parallel];
 
 fn folder() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/scripts")
+    PathBuf::from("tests/golden/scripts")
 }
 
 /// The commands of all scripts, by name.
@@ -183,6 +185,33 @@ fn random_faults_lose_no_committed_entry_and_replicas_converge() {
         assert!(sum.committed as u64 > 10 * count, "hardly anything was committed: {sum:?}");
         assert!(2 * sum.epochs > 5 * count, "hardly any epoch began: {sum:?}");
         assert!((sum.lost as u64) < count / 4, "most runs ended in loss: {sum:?}");
+    }
+}
+
+#[test]
+fn each_event_changes_a_far_chain_exactly_once() {
+    let events = [
+        ("request LEADER primary n3", 5),
+        ("kill n3", 4),
+        ("restart n3", 5),
+        ("kill n5; restart n5", 5),
+        ("request LEADER leave n4", 4),
+        ("request LEADER remove n1", 3),
+    ];
+    let places = ["n1 *", "n2 *", "n3 *", "n5 *", "w1 *", "n1 n2", "* *"];
+    for (row, far) in places.into_iter().enumerate() {
+        let leader = ["w1", "n2"][row % 2];
+        // No coordinator sees the jump. The first one must wait for the beats of the far nodes.
+        let mut story = format!("cluster n1 n2 n3 n4 n5 + w1; distance {far} 800; tick 70; leader {leader}; tick 40");
+        for (event, _) in events {
+            story += &format!("; propose n1 a; propose n3 b; tick 9; {}; tick 170", event.replace("LEADER", leader));
+        }
+        let commands: Vec<String> = story.split("; ").map(|command| format!("> {command}")).collect();
+        let played = script::play(&commands, ORDERS[row / 2 % 2]).0;
+        let chains = played.lines().filter(|line| line.contains("  epoch ")).skip(1);
+        let lengths: Vec<usize> = chains.map(|chain| chain.split('→').count()).collect();
+        assert_eq!(lengths, events.map(|(_, length)| length), "{played}");
+        assert_eq!(played.matches("group: attempt").count(), events.len(), "{played}");
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::{sync::watch, task::JoinError};
 
 use crate::{
     majority::Majority,
-    transport::{Frame, TransportError},
+    transport::{Arrivals, Frame, TransportError},
 };
 
 /// A committed entry. The payload is None for the strategy's own entries (a membership change or a blank), which the
@@ -314,10 +314,11 @@ pub trait Strategy: Send + Sync + 'static {
     fn remove(&self, disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>>;
 
     /// Handles the strategy's messages from a peer's disk until the stream ends. In majority mode there are no such
-    /// messages, and they are refused.
+    /// messages, and they are refused. `arrivals` records when the bytes of the stream arrive.
     fn on_messages(
         &self,
         from: DiskId,
+        arrivals: Arrivals,
         messages: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<(), PeerMessageError>>;
 

@@ -146,7 +146,7 @@ async fn answer(
         PeerRequest::Messages(envelope) => {
             let running = node.identity.check_envelope(&envelope).map_err(envelope_error)?;
             // Runs in a separate task, so that messages that have arrived are handled even if the connection breaks.
-            let messages = running.strategy.on_messages(envelope.from, readable(messages));
+            let messages = running.strategy.on_messages(envelope.from, arrivals, readable(messages));
             let taken = tokio::spawn(contain_panics(messages));
             stream::once(taken)
                 .filter_map(async |taken| taken.ok()?.err().map(|error| Err(message_error(error))))

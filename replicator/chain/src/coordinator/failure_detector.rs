@@ -1,11 +1,14 @@
 //! The last known state of each disk, and the reasons for a new configuration that follow from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use replicator_types::{DiskId, Epoch, LogIndex, Position};
 
 use super::{Coordinator, CoordinatorEffect, Reason};
 use crate::{ChainTiming, Configuration, LinkStatus, MemberId, Message, Promise};
+
+/// For how many ticks the commit index is remembered, to tell how far a learner is behind in time.
+const COMMITS_MAX: usize = 1_024;
 
 /// The content of the last `Beat` that a disk has sent.
 #[derive(Debug)]
@@ -44,6 +47,10 @@ pub(super) struct FailureDetector {
     /// The next entry to commit and the tick at which all members had received it, if they have. From then on only a
     /// slow disk can delay its commit.
     pub(super) all_received: Option<(LogIndex, u64)>,
+    /// The next entry to commit at each of the last ticks, newest first.
+    pub(super) commits: VecDeque<LogIndex>,
+    /// Last tick at which entries were arriving at the first member that lacks the next entry to commit.
+    pub(super) last_transfer: u64,
 }
 
 impl FailureDetector {
@@ -60,7 +67,7 @@ impl FailureDetector {
 
 impl Coordinator {
     pub(super) fn on_beat(&mut self, member: MemberId, mut beat: LastBeat) {
-        if !self.detector.record_message(member, self.now) {
+        if !self.hear(member) {
             return;
         }
         let disk = self.detector.disks.get_mut(&member.disk).expect("just heard of");
@@ -84,9 +91,9 @@ impl Coordinator {
             self.effects.push(CoordinatorEffect::Send { to: member.disk, message });
         } else if epoch == configuration.epoch {
             self.check_regression(member.disk, last);
-            if let Some(link) = link.filter(|link| {
-                u64::from(link.silent_ticks) >= self.timing.suspect_ticks && self.is_certainly_alive(link.to)
-            }) {
+            if let Some(link) =
+                link.filter(|link| self.is_overdue(member.disk, *link) && self.is_certainly_alive(link.to))
+            {
                 self.bad_links.report_bad_link(member.disk, link.to, self.now, &self.timing);
             }
         }
@@ -112,13 +119,14 @@ impl Coordinator {
     }
 
     pub(super) fn is_silent(&self, disk: DiskId) -> bool {
-        self.silence(disk) >= self.timing.suspect_ticks
+        self.silence(disk) >= self.timing.suspect_ticks + self.silence_allowance_ticks(disk)
     }
 
     /// Whether `disk` was heard within half the time after which it counts as silent. A link may be blamed for silence
     /// only then: a disk that dies stops answering its predecessor just before it counts as silent here.
     pub(super) fn is_certainly_alive(&self, disk: DiskId) -> bool {
-        self.detector.disks.contains_key(&disk) && self.silence(disk) <= self.timing.suspect_ticks / 2
+        let limit = self.timing.suspect_ticks + self.silence_allowance_ticks(disk);
+        self.detector.disks.contains_key(&disk) && self.silence(disk) <= limit / 2
     }
 
     pub(super) fn is_alive(&self, disk: DiskId) -> bool {
@@ -192,7 +200,7 @@ impl Coordinator {
     /// Whether the coordinator still waits for the disks of all members, after every member has stopped. Disks that
     /// return after the next epoch has begun have to join as learners.
     pub(super) fn waits_for_all(&self) -> bool {
-        self.cold_since.is_some_and(|since| self.now - since < self.timing.cold_ticks)
+        self.cold_since.is_some_and(|since| self.now - since < self.cold_ticks())
             && self.eligible().any(|disk| !self.is_alive(disk))
     }
 
@@ -210,19 +218,21 @@ impl Coordinator {
         configuration.chain.windows(2).find_map(|pair| {
             let (from, to) = (pair[0], pair[1].disk);
             let link = self.active_member_beat(from)?.link.filter(|link| link.to == to)?;
-            (u64::from(link.silent_ticks) >= self.timing.suspect_ticks
-                && self.is_alive(from.disk)
-                && self.is_certainly_alive(to))
-            .then_some((from.disk, to))
+            (self.is_overdue(from.disk, link) && self.is_alive(from.disk) && self.is_certainly_alive(to))
+                .then_some((from.disk, to))
         })
     }
 
-    /// Notes whether all members have received the next entry to commit.
+    /// Notes whether all members have received the next entry to commit, or whether it is moving towards them.
     pub(super) fn update_all_received(&mut self) {
         let Some(configuration) = self.configuration() else { return };
         let next = self.active_member_beat(configuration.primary()).map(|beat| LogIndex::after(beat.commit));
         let links = configuration.chain.iter().filter_map(|member| self.active_member_beat(*member)?.link);
+        let lacking = links.clone().find(|link| Some(link.received) < next);
         let received = links.map(|link| link.received).min();
+        if lacking.is_some_and(|link| self.distances.is_receiving(link.to)) {
+            self.detector.last_transfer = self.now;
+        }
         let waits = next.filter(|next| received.is_none_or(|received| received >= *next));
         let before = self.detector.all_received;
         self.detector.all_received =
@@ -239,18 +249,36 @@ impl Coordinator {
             return None; // Without one of its members the chain would take no writes either.
         }
         let last_progress = self.active_member_beat(primary).filter(|_| self.is_alive(primary.disk))?.last_progress;
-        let ChainTiming { stall_ticks, patience_max_ticks, .. } = self.timing;
+        let stall_ticks = self.stall_ticks(&configuration.chain);
         let hangs = self.detector.all_received.is_some_and(|(_, since)| self.now - since >= stall_ticks);
-        let is_stalled = self.now - last_progress >= if hangs { stall_ticks } else { patience_max_ticks };
+        let is_stalled = if hangs {
+            self.now - last_progress >= stall_ticks
+        } else {
+            self.now - last_progress.max(self.detector.last_transfer) >= self.timing.patience_max_ticks
+        };
         is_stalled.then_some(Reason::Stalled(primary.disk))
     }
 
-    /// How many committed entries the sender of `beat` lacks. None if no member of this epoch has sent a beat yet.
-    fn lag(&self, configuration: &Configuration, beat: &LastBeat) -> Option<u64> {
+    /// The next entry to commit. None if no member of this epoch has sent a beat yet.
+    fn next_commit(&self) -> Option<LogIndex> {
+        let configuration = self.configuration()?;
         let disks = configuration.chain.iter().filter_map(|member| self.detector.disks.get(&member.disk));
         let beats = disks.filter_map(|disk| disk.beat.as_ref()).filter(|beat| beat.epoch == configuration.epoch);
-        let committed = beats.map(|beat| LogIndex::after(beat.commit)).max()?.max(LogIndex::after(configuration.start));
-        Some(committed.0.saturating_sub(LogIndex::after(beat.commit).0))
+        Some(beats.map(|beat| LogIndex::after(beat.commit)).max()?.max(LogIndex::after(configuration.start)))
+    }
+
+    pub(super) fn record_commit(&mut self) {
+        if let Some(next) = self.next_commit() {
+            self.detector.commits.truncate(COMMITS_MAX - 1);
+            self.detector.commits.push_front(next);
+        }
+    }
+
+    /// How many entries after `position` were committed `age_ticks` ago.
+    fn lag(&self, position: Option<Position>, age_ticks: u64) -> Option<u64> {
+        let earlier = self.detector.commits.iter().take(usize::try_from(age_ticks).unwrap_or(usize::MAX)).next_back();
+        let next = self.next_commit().map(|now| earlier.copied().unwrap_or(now))?;
+        Some(next.0.saturating_sub(LogIndex::after(position).0))
     }
 
     /// Whether the chain has one copy left or is too short for writes, without the members that are silent or leave.
@@ -265,13 +293,21 @@ impl Coordinator {
     /// A learner that copies an image may lack few entries too. But they are purged, so no attempt can give them to it,
     /// and its commit index stands still meanwhile. That of a learner that has promised this epoch may stand still for
     /// another reason: its log differs from the chain's, and only an attempt may truncate it.
-    fn is_near(&self, configuration: &Configuration, beat: &LastBeat) -> bool {
-        let ChainTiming { join_lag_max, window_entries_max, cold_ticks, .. } = self.timing;
+    ///
+    /// A far learner always lacks the entries of the last round trips, so these don't count. On a thin link even a few
+    /// entries take long, so a learner that is still receiving old ones isn't near.
+    fn is_near(&self, configuration: &Configuration, disk: DiskId, beat: &LastBeat) -> bool {
+        let ChainTiming { join_lag_max, window_entries_max, alone_ticks, .. } = self.timing;
+        let way = 3 * self.reach_ticks(disk);
+        let lacks_old_entries = self.lag(beat.last, way + alone_ticks + self.storing_ticks(disk)) != Some(0);
+        if lacks_old_entries && self.distances.is_receiving(disk) {
+            return false;
+        }
         let lag_max =
             if self.is_short(configuration) { join_lag_max.max(window_entries_max as u64) } else { join_lag_max };
-        let fetches = beat.commit_rose.is_some_and(|tick| self.now - tick < cold_ticks);
+        let fetches = beat.commit_rose.is_some_and(|tick| self.now - tick < self.cold_ticks());
         let has_promised = beat.promise.epoch >= configuration.epoch;
-        self.lag(configuration, beat).is_some_and(|lag| lag == 0 || lag <= lag_max && (fetches || has_promised))
+        self.lag(beat.commit, way).is_some_and(|lag| lag == 0 || lag <= lag_max && (fetches || has_promised))
     }
 
     /// The last beat of disk `id` if it isn't in the chain, may join, and knows the current epoch.
@@ -290,8 +326,9 @@ impl Coordinator {
         self.detector.disks.keys().copied().find(|id| {
             self.joining_disk_beat(configuration, *id).is_some_and(|beat| {
                 beat.promise.epoch >= configuration.epoch
-                    && !self.is_near(configuration, beat)
-                    && self.now - beat.last_changed >= self.timing.suspect_ticks
+                    && !self.is_near(configuration, *id, beat)
+                    && !self.distances.is_receiving(*id)
+                    && self.now - beat.last_changed >= self.timing.suspect_ticks + 2 * self.reach_ticks(*id)
             })
         })
     }
@@ -302,7 +339,7 @@ impl Coordinator {
         let mut chain: Vec<DiskId> = configuration.chain.iter().map(|member| member.disk).collect();
         let mut joiners = Vec::new();
         for &id in self.detector.disks.keys() {
-            if !self.joining_disk_beat(configuration, id).is_some_and(|beat| self.is_near(configuration, beat)) {
+            if !self.joining_disk_beat(configuration, id).is_some_and(|beat| self.is_near(configuration, id, beat)) {
                 continue;
             }
             chain.push(id);

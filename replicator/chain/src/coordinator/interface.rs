@@ -8,7 +8,7 @@ use std::{
 use replicator_types::{DiskId, Position};
 use serde::{Deserialize, Serialize};
 
-use crate::{Configuration, ConfigurationCommand, ConfigurationRecord, MemberId, Message};
+use crate::{Configuration, ConfigurationCommand, ConfigurationRecord, Measurements, MemberId, Message};
 
 /// A requested change of the chain: by an operator, or by a member that is about to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +63,12 @@ pub enum CoordinatorEvent {
     /// How long each disk takes at the moment to make a write durable, as its own node measures it. To be repeated
     /// about once a second. Disks whose latency isn't known are missing.
     DiskLatencies(BTreeMap<DiskId, Duration>),
+    /// A node, perhaps this one, has reported its measurements.
+    Measured {
+        /// Disk of the node.
+        by: DiskId,
+        measurements: Measurements,
+    },
 }
 
 /// What a coordinator asks its driver to do. An effect that gets lost is repeated later.

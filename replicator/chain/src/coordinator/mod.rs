@@ -12,6 +12,7 @@ use replicator_types::{DiskId, Epoch};
 
 use crate::{ChainTiming, Configuration, ConfigurationCommand, ConfigurationRecord, Message};
 
+mod distance;
 mod failure_detector;
 mod interface;
 mod order;
@@ -22,6 +23,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+use distance::Distances;
 use failure_detector::{FailureDetector, LastBeat};
 pub use interface::{ChangeRequest, CoordinatorEffect, CoordinatorEvent};
 use order::BadLinks;
@@ -72,6 +74,7 @@ pub struct Coordinator {
     voters: BTreeSet<DiskId>,
     unable: BTreeSet<DiskId>,
     detector: FailureDetector,
+    distances: Distances,
     rejoins: Rejoins,
     bad_links: BadLinks,
     slow_disks: SlowDisks,
@@ -85,7 +88,7 @@ pub struct Coordinator {
     yields_until: u64,
     /// Tick since which no member has been alive in the incarnation that the configuration names.
     cold_since: Option<u64>,
-    /// The change request in progress, and the tick at which it arrived.
+    /// The change request in progress, and the tick of its arrival or of the last new epoch.
     request: Option<(ChangeRequest, u64)>,
     /// The effects of the current step.
     effects: Vec<CoordinatorEffect>,
@@ -118,6 +121,7 @@ impl Coordinator {
             }
             CoordinatorEvent::Unable(disks) => self.unable = disks,
             CoordinatorEvent::DiskLatencies(latencies) => self.update_latencies(latencies),
+            CoordinatorEvent::Measured { by, measurements } => self.distances.record(by, measurements, self.now),
         }
         if self.leading {
             self.advance();
@@ -181,6 +185,10 @@ impl Coordinator {
     fn on_new_attempt(&mut self) {
         let ours = self.record.attempt.by == (self.own, self.nonce);
         match &self.stage {
+            // The member was only late, and nobody is sealed yet.
+            Stage::Proposing(ConfigurationCommand::Attempt { .. }) if ours && self.was_false_alarm() => {
+                self.return_to_watching();
+            }
             // This may be the second attempt granted for a repeated request. Only the later one counts, so begin anew.
             Stage::Proposing(_) | Stage::Sealing(_) | Stage::Equalising(_) if ours => {
                 let round = self.begin_round();
@@ -192,30 +200,44 @@ impl Coordinator {
             Stage::Proposing(ConfigurationCommand::Attempt { .. }) if self.record.attempt.by.0 == self.own => {}
             _ => {
                 if self.record.attempt.by.0 != self.own {
-                    self.yields_until = self.now + 2 * self.timing.answer_ticks;
+                    let phase = self.timing.answer_ticks + self.distance_ticks(self.record.attempt.by.0);
+                    self.yields_until = self.now + 2 * phase;
                 }
                 self.return_to_watching();
             }
         }
     }
 
+    /// Whether the silence for which an attempt was requested has ended, and nothing else calls for one.
+    fn was_false_alarm(&self) -> bool {
+        matches!(self.reason, Some(Reason::Silent(_) | Reason::Stuck(..)))
+            && self.eligible().all(|disk| self.is_alive(disk))
+            && self.find_reason().is_none()
+    }
+
+    /// How long the coordinator waits for nodes that are starting, and for the configuration group.
+    fn cold_ticks(&self) -> u64 {
+        self.timing.cold_ticks + self.allowance_ticks()
+    }
+
     fn tick(&mut self) {
         self.now += 1;
+        self.distances.remove_expired(self.now);
         self.rejoins.remove_expired(self.now, &self.timing); // On every node, as each may become the leader.
         if !self.leading {
             return;
         }
-        self.bad_links.remove_expired(self.now);
-        self.update_all_received();
-        let is_changing = matches!(self.stage, Stage::Sealing(_) | Stage::Equalising(_));
-        if !is_changing && self.request.is_some_and(|(_, since)| self.now - since >= self.timing.cold_ticks) {
-            let why =
-                format!("not done within {} heartbeats; the status says what it waits for", self.timing.cold_ticks);
-            self.refuse_change(why);
+        match &mut self.stage {
+            // Sealed members report no links, so the bad ones are kept until the next order is chosen.
+            Stage::Equalising(round) => round.record_progress(&self.distances, self.now),
+            _ => self.bad_links.remove_expired(self.now),
         }
+        self.record_commit();
+        self.update_all_received();
+        self.refuse_stalled_change();
         // A command that is only slow mustn't be proposed again: each grant would ask the replicas for another promise.
         let again = std::mem::take(&mut self.is_proposal_refused)
-            || (self.now - self.stage_since).is_multiple_of(self.timing.cold_ticks);
+            || (self.now - self.stage_since).is_multiple_of(self.cold_ticks());
         match &self.stage {
             Stage::Proposing(command) if again => self.effects.push(CoordinatorEffect::Propose(command.clone())),
             Stage::Watching | Stage::Proposing(_) => {}
@@ -246,11 +268,11 @@ impl Coordinator {
                 );
             }
             Message::Sealed { promise, member, last } if member.disk == from => {
-                self.detector.record_message(member, self.now);
+                self.hear(member);
                 self.on_sealed(promise, member, last);
             }
             Message::Equal { promise, member, last } if member.disk == from => {
-                self.detector.record_message(member, self.now);
+                self.hear(member);
                 if let Stage::Equalising(round) = &mut self.stage {
                     round.record_equal(promise, member, last);
                 }

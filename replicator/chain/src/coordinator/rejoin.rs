@@ -56,6 +56,14 @@ impl Rejoins {
         self.disks.insert(member.disk, Rejoin { member, since: now, wait, joined: None, failed });
     }
 
+    /// Records that a disk has left because its process is ending. That takes a while if the node is far away, and the
+    /// process mustn't join again meanwhile.
+    pub(super) fn record_stop(&mut self, disk: DiskId, timing: &ChainTiming) {
+        if let Some(rejoin) = self.disks.get_mut(&disk) {
+            rejoin.wait = timing.patience_max_ticks;
+        }
+    }
+
     /// Records who has left the chain and who has joined it. `failed` says that those who have left were hanging.
     pub(super) fn on_new_epoch(
         &mut self,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use replicator_types::{DiskId, Position, is_planted};
 
-use super::{ChangeRequest, Coordinator, CoordinatorEffect, Reason, Stage};
+use super::{ChangeRequest, Coordinator, CoordinatorEffect, Distances, Reason, Stage};
 use crate::{ChainTiming, ConfigurationCommand, MemberId, Message, Promise};
 
 /// How many times as long as the first answer to `Seal` the other answers may take, and how many times as long as its
@@ -22,6 +22,8 @@ struct Answer {
     last: Option<Position>,
     /// Whether the replica has confirmed since then that its log ends at the attempt's target.
     equal: bool,
+    /// Last tick at which the replica was receiving entries for this attempt. 0 if there is none.
+    last_transfer: u64,
 }
 
 /// A granted attempt to change the chain. Invariant: it has at most one target, so every `Equal` message for it
@@ -51,6 +53,16 @@ impl Round {
         }
         if let Some(answer) = self.answers.get_mut(&member.disk).filter(|answer| answer.member == member) {
             answer.equal = true;
+        }
+    }
+
+    /// Notes which replicas are receiving entries from a sealed one. That has no new entries, so the transfer ends.
+    pub(super) fn record_progress(&mut self, distances: &Distances, now: u64) {
+        let sealed: BTreeSet<DiskId> = self.answers.keys().copied().collect();
+        for (disk, answer) in &mut self.answers {
+            if distances.senders(*disk).any(|sender| sealed.contains(sender)) {
+                answer.last_transfer = now;
+            }
         }
     }
 
@@ -142,7 +154,7 @@ impl Coordinator {
             return; // A repeated answer. The replica may have confirmed the target since the first one.
         }
         let took = self.now - if is_member { round.begun } else { round.granted };
-        round.answers.insert(member.disk, Answer { member, took, last, equal: false });
+        round.answers.insert(member.disk, Answer { member, took, last, equal: false, last_transfer: 0 });
         self.check_regression(member.disk, last);
         if matches!(self.stage, Stage::Equalising(_)) {
             self.send_equalises();
@@ -165,7 +177,9 @@ impl Coordinator {
     fn conclude_learner_sealing(&mut self) {
         let urgent = self.find_reason().filter(|reason| !matches!(reason, Reason::Learner(_)));
         let (joiners, is_short) = (self.joiners(), self.configuration().is_some_and(|now| self.is_short(now)));
-        let ChainTiming { answer_ticks, cold_ticks, patience_max_ticks, .. } = self.timing;
+        let ChainTiming { answer_ticks, patience_max_ticks, .. } = self.timing;
+        let cold_ticks = self.cold_ticks();
+        let farthest = joiners.iter().map(|disk| self.distance_ticks(*disk)).max().unwrap_or_default();
         let Stage::Sealing(round) = &mut self.stage else { return };
         round.learners.extend(&joiners);
         let has_promised = |disk: &&DiskId| {
@@ -176,7 +190,7 @@ impl Coordinator {
         let patience = match promised {
             0 if is_short => patience_max_ticks,
             0 => 3 * cold_ticks, // A promise takes three flushes, and may wait for three others.
-            promised if promised < joiners.len() => answer_ticks,
+            promised if promised < joiners.len() => answer_ticks + farthest,
             _ => 0,
         };
         if urgent.is_none() && waited < patience {
@@ -219,6 +233,15 @@ impl Coordinator {
         needed.max(SLOWDOWN_MAX * self.first_answer(round))
     }
 
+    /// How much longer than in one room the attempt waits for an answer of `disk`, which may need a new connection. If
+    /// nothing has failed, a member also gets the time that its disk is known to need. After a failure, writes come
+    /// first.
+    fn answer_allowance(&self, round: &Round, disk: DiskId) -> u64 {
+        let is_planned = matches!(self.reason, Some(Reason::Requested | Reason::Learner(_)));
+        let storing = if is_planned && !round.learners.contains(&disk) { self.storing_ticks(disk) } else { 0 };
+        3 * self.distance_ticks(disk) + storing
+    }
+
     /// How many ticks the first answer of a member to `Seal` took. 0 if there is none.
     fn first_answer(&self, round: &Round) -> u64 {
         self.eligible().filter_map(|disk| Some(round.answers.get(&disk)?.took)).min().unwrap_or_default()
@@ -240,10 +263,11 @@ impl Coordinator {
             }
             return;
         };
-        let waits = self.now - round.begun < self.answer_patience(round);
+        let patience = self.answer_patience(round);
+        let has_time = |disk| self.now - round.begun < patience + self.answer_allowance(round, disk);
         let spares_slow = self.can_spare_slow(round.answers.keys().copied());
         let is_awaited = |disk| !(self.is_silent(disk) || spares_slow && self.is_too_slow(disk));
-        if waits && self.unsealed(round).any(is_awaited) {
+        if self.unsealed(round).any(|disk| is_awaited(disk) && has_time(disk)) {
             return;
         }
         let chain = self.next_chain(round, |_| true);
@@ -296,25 +320,29 @@ impl Coordinator {
         self.propose(ConfigurationCommand::Configure { epoch, attempt, chain, start: round.target });
     }
 
-    /// Whether the attempt still waits for `disk` to confirm the target, as the disk is alive and its log has changed
-    /// lately. So far `copies` replicas have confirmed it. If they are enough, a learner may take only as long as the
-    /// members' disks suggest.
+    /// Whether the attempt still waits for `disk` to confirm the target, as the disk is alive and has got entries
+    /// lately. So far `copies` replicas have confirmed it. If they are enough, a learner may take only as long as its
+    /// distance and the members' disks suggest.
     fn is_waited_for(&self, round: &Round, disk: DiskId, copies: usize) -> bool {
         let ChainTiming { answer_ticks, alone_ticks, cold_ticks, patience_max_ticks, .. } = self.timing;
+        let is_spare = copies >= self.copies_min() && round.learners.contains(&disk);
         let bound = match copies {
             copies if copies < self.record.least_chain as usize => patience_max_ticks,
-            copies if copies >= self.copies_min() && round.learners.contains(&disk) => {
-                alone_ticks.max(SLOWDOWN_MAX * self.first_answer(round))
-            }
+            _ if is_spare => alone_ticks.max(SLOWDOWN_MAX * self.first_answer(round)),
             _ => cold_ticks,
         };
-        let took = round.answers.get(&disk).map_or(0, |answer| answer.took);
+        let (took, last_transfer) =
+            round.answers.get(&disk).map_or((0, 0), |answer| (answer.took, answer.last_transfer));
+        let progressed = self.stage_since.max(last_transfer);
+        let began = if is_spare { self.stage_since } else { progressed };
+        // The replica looks for a common position before it fetches.
+        let allowance = self.answer_allowance(round, disk) + 3 * self.reach_ticks(disk);
         let patience = (SLOWDOWN_MAX * took).clamp(answer_ticks, bound);
         let last_changed =
             self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref()).map_or(0, |beat| beat.last_changed);
         !self.is_silent(disk)
-            && self.now - self.stage_since < bound
-            && self.now - last_changed.max(self.stage_since) < patience
+            && self.now - began < bound + allowance
+            && self.now - last_changed.max(progressed) < patience + allowance
     }
 
     /// Whether `disk` is to leave the chain. It takes part in the attempt like the others, as its log may be the
@@ -363,8 +391,9 @@ impl Coordinator {
         let [one] = chain else { return !chain.is_empty() };
         let mut others = self.eligible().filter(|disk| *disk != one.disk && !self.is_unwanted(*disk));
         let owes = |disk| !round.answers.get(&disk).is_some_and(|answer| answer.equal);
-        let late = self.now - round.begun >= bound;
-        self.is_certainly_alive(one.disk) && others.all(|disk| self.silence(disk) >= bound || late && owes(disk))
+        let is_late = |disk| self.now - round.begun >= bound + self.answer_allowance(round, disk);
+        let is_gone = |disk| self.silence(disk) >= bound + self.silence_allowance_ticks(disk);
+        self.is_certainly_alive(one.disk) && others.all(|disk| is_gone(disk) || is_late(disk) && owes(disk))
     }
 
     /// The disks whose answers the current phase of the attempt waits for.

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use replicator_types::{DiskId, is_planted};
 
-use super::{Coordinator, Reason};
+use super::{Coordinator, Distances, Reason};
 use crate::{ChainTiming, Configuration, MemberId};
 
 /// The least write latency with which a disk can count as slow. Below half of it, the disk counts as fast again.
@@ -27,14 +27,16 @@ struct SlowDisk {
     slow_since: Option<u64>,
     /// Tick since which the disk has been fast without a break.
     fast_since: Option<u64>,
+    /// Whether the disk was slow for long enough to be left out, and in more than a single flush.
+    has_lasted: bool,
     /// Tick before which no further attempt is made to leave out this disk.
     next_try: u64,
     /// How many ticks to wait after the next attempt to leave out this disk. Doubles each time.
     wait: u64,
 }
 
-/// All disks that are slow or were until lately. A disk is dropped from here when it has been fast for as long as a
-/// member must be slow to be left out.
+/// All disks that are slow or were until lately. A disk is dropped from here when it is fast: after lasting slowness
+/// for as long as a member must be slow to be left out, and otherwise at once.
 #[derive(Debug, Default)]
 pub(super) struct SlowDisks {
     /// The write latency of each disk, as last reported.
@@ -45,7 +47,14 @@ pub(super) struct SlowDisks {
 impl SlowDisks {
     /// Takes the newly reported write latencies. A disk without a latency counts as fast: its node is silent, or runs a
     /// program that doesn't measure it.
-    fn update(&mut self, latencies: &BTreeMap<DiskId, Duration>, chain: &[DiskId], now: u64, timing: &ChainTiming) {
+    fn update(
+        &mut self,
+        latencies: &BTreeMap<DiskId, Duration>,
+        chain: &[DiskId],
+        distances: &Distances,
+        now: u64,
+        timing: &ChainTiming,
+    ) {
         let mut members: Vec<Duration> = chain.iter().filter_map(|disk| latencies.get(disk).copied()).collect();
         members.sort_unstable();
         // The highest latency among the fastest `COPIES_MIN` members, which would remain in the chain.
@@ -58,6 +67,7 @@ impl SlowDisks {
                     latency: *latency,
                     slow_since: None,
                     fast_since: None,
+                    has_lasted: false,
                     next_try: now,
                     wait: timing.patience_min_ticks,
                 });
@@ -65,6 +75,8 @@ impl SlowDisks {
             let Some(known) = self.disks.get_mut(disk) else { continue };
             known.latency = *latency;
             known.slow_since = is_slow.then(|| known.slow_since.unwrap_or(now));
+            known.has_lasted |= known.slow_since.is_some_and(|since| now - since >= timing.slow_ticks)
+                && distances.report(*disk).is_none_or(|report| report.flush >= SLOW_LATENCY / 2);
             let is_fast = *latency < SLOW_LATENCY / 2
                 || others.is_some_and(|others| *latency < others.saturating_mul(SLOW_RATIO / 2));
             known.fast_since = is_fast.then(|| known.fast_since.unwrap_or(now));
@@ -75,7 +87,9 @@ impl SlowDisks {
                 known.fast_since.get_or_insert(now);
             }
         }
-        self.disks.retain(|_, known| known.fast_since.is_none_or(|since| now - since < timing.slow_ticks));
+        self.disks.retain(|_, known| {
+            known.fast_since.is_none_or(|since| known.has_lasted && now - since < timing.slow_ticks)
+        });
     }
 
     /// Whether the disk has been slow for long enough to be left out of the chain.
@@ -101,7 +115,7 @@ impl SlowDisks {
 impl Coordinator {
     pub(super) fn update_latencies(&mut self, latencies: BTreeMap<DiskId, Duration>) {
         let chain: Vec<DiskId> = self.configuration().iter().flat_map(|c| &c.chain).map(|member| member.disk).collect();
-        self.slow_disks.update(&latencies, &chain, self.now, &self.timing);
+        self.slow_disks.update(&latencies, &chain, &self.distances, self.now, &self.timing);
         self.slow_disks.latencies = latencies;
     }
 

@@ -102,7 +102,7 @@ impl Coordinator {
         }
         if self.waits_for_all() {
             let missing = join_ids(self.missing_disks());
-            let left = self.cold_since.map_or(0, |since| self.timing.cold_ticks - (self.now - since));
+            let left = self.cold_since.map_or(0, |since| self.cold_ticks() - (self.now - since));
             return Some(format!("all members have stopped; waiting {left} heartbeats more for {missing}"));
         }
         let there: Vec<_> = chain.filter(|disk| self.is_alive(*disk)).collect();
@@ -123,11 +123,12 @@ impl Coordinator {
                 "the chain has {length} of the {least} members that writes need: start or add a replica{slow}"
             ));
         }
-        self.describe_slow_disk(configuration)
+        None
     }
 
     pub(super) fn request_change(&mut self, request: ChangeRequest) {
-        if !self.leading || self.request.is_some() {
+        let awaits_first_beat = self.eligible().any(|disk| !self.is_alive(disk) && !self.is_silent(disk));
+        if !self.leading || self.request.is_some() || awaits_first_beat {
             return; // The caller repeats the request.
         }
         if let Err(why) = self.check_request(request) {
@@ -179,6 +180,20 @@ impl Coordinator {
         }
     }
 
+    /// Refuses the current change request if no attempt begins for it, or the configuration group decides nothing.
+    pub(super) fn refuse_stalled_change(&mut self) {
+        let Some((_, arrived)) = self.request else { return };
+        let since = match self.stage {
+            Stage::Sealing(_) | Stage::Equalising(_) => return,
+            Stage::Proposing(ConfigurationCommand::Configure { .. }) => arrived.max(self.stage_since),
+            Stage::Watching | Stage::Proposing(_) => arrived,
+        };
+        let limit = self.cold_ticks();
+        if self.now - since >= limit {
+            self.refuse_change(format!("not done within {limit} heartbeats; the status says what it waits for"));
+        }
+    }
+
     /// Refuses the current change request, for this reason.
     pub(super) fn refuse_change(&mut self, why: String) {
         let refused = self.clear_request().map(|request| CoordinatorEffect::ChangeRefused(request, why));
@@ -199,6 +214,9 @@ impl Coordinator {
         let epoch = configuration.epoch;
         if request.is_done(configuration) {
             self.request = None;
+            if let ChangeRequest::Leave(member) = request {
+                self.rejoins.record_stop(member.disk, &self.timing);
+            }
             self.effects.push(CoordinatorEffect::ChangeDone(request));
         } else if let ChangeRequest::Primary(disk) = request
             && configuration.member_id(disk).is_none()
@@ -207,6 +225,8 @@ impl Coordinator {
         } else if self.reason == Some(Reason::Requested) {
             // The chain was changed for this request, and another attempt would have the same result.
             self.refuse_change(format!("no order of epoch {epoch} with it avoids the links that are stuck"));
+        } else {
+            self.request = Some((request, self.now));
         }
     }
 }

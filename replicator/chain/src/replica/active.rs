@@ -217,7 +217,13 @@ impl Active {
 
     /// Handles `Acknowledged` from the successor. Drops a message that claims more than this member has: a correct
     /// replica never sends it.
-    pub(super) fn on_acknowledged(&mut self, from: DiskId, answer: Acknowledgement, context: &mut StepContext<'_>) {
+    pub(super) fn on_acknowledged(
+        &mut self,
+        from: DiskId,
+        answer: Acknowledgement,
+        round_trip_ticks: u64,
+        context: &mut StepContext<'_>,
+    ) {
         let end = self.end(context.log_progress);
         let Some(link) = self.successor.as_mut().filter(|link| link.disk == from) else { return };
         if answer.durable > answer.received || answer.received > end || answer.barrier > self.barrier {
@@ -225,7 +231,7 @@ impl Active {
         }
         link.on_acknowledged(answer.received, answer.durable, answer.barrier);
         if answer.gap {
-            link.rewind();
+            link.on_gap(round_trip_ticks, &self.timing);
         }
         self.append_held(context);
         self.advance(context);
@@ -257,7 +263,7 @@ impl Active {
             // 5).
             let commit = self.durable(context.log_progress);
             context.commit_to(commit);
-            if self.reads.confirm_passed(self.barrier, self.barrier_passed(), context.effects) {
+            if self.reads.confirm_passed(self.barrier_passed(), context.effects) {
                 self.begin_barrier(context);
             }
         }
@@ -287,7 +293,7 @@ impl Active {
     /// another one.
     fn begin_barrier(&mut self, context: &mut StepContext<'_>) {
         if let Some(commit) = context.log_progress.commit
-            && self.reads.begin_barrier(commit.index)
+            && self.reads.begin_barrier(self.barrier + 1, commit.index)
         {
             self.barrier += 1;
         }
@@ -326,6 +332,7 @@ impl Active {
         if let Some(link) = &mut self.successor {
             link.tick();
         }
+        self.begin_barrier(context);
         self.update_successor(true, context);
         self.reported.gap = false;
         if std::mem::take(&mut self.owes_answer) {

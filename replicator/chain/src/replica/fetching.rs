@@ -21,7 +21,7 @@ pub(super) struct Fetching {
     question: Option<Question>,
     /// Counts the replicas that were asked for entries, to choose the next one.
     turn: usize,
-    /// Ticks since the last `Fetch` was sent.
+    /// Ticks since the last `Fetch` was sent, or since entries were last arriving from its receiver.
     waited_ticks: u64,
     /// How many ticks an answer may take before the question is repeated. Doubles each time.
     patience_ticks: u64,
@@ -129,7 +129,12 @@ impl Replica {
     pub(super) fn continue_fetching(&mut self, log: &dyn LogView) {
         let ChainTiming { suspect_ticks, answer_ticks, .. } = self.timing;
         let patience = if self.is_equalising() { answer_ticks / 2 } else { suspect_ticks };
-        let again = self.fetching.tick(patience, &self.timing);
+        let asked = || self.fetching.question.iter().flat_map(|question| &question.asked);
+        let round_trip = asked().map(|source| self.measurements.round_trip(*source)).max().unwrap_or_default();
+        if asked().any(|source| self.measurements.receiving_from.contains(source)) {
+            self.fetching.waited_ticks = 0;
+        }
+        let again = self.fetching.tick(patience + 2 * self.timing.ticks(round_trip), &self.timing);
         self.fetch(again, log);
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use replicator_types::{DiskId, Epoch, LogIndex, Position};
 
-use crate::{Configuration, LinkStatus, LogEntry, MemberId, Message, Promise};
+use crate::{Configuration, LinkStatus, LogEntry, Measurements, MemberId, Message, Promise};
 
 /// Read access to the log, as the effects of all earlier steps have left it. Indexes begin at 0, and epochs never
 /// decrease.
@@ -71,6 +71,8 @@ pub enum ReplicaEvent {
     Coordinator(Option<DiskId>),
     /// Answers `GetImage` with the position of an image that is now durable on this disk. None if the peer sent none.
     ImageReceived(Option<Position>),
+    /// This node has new measurements.
+    Measured(Measurements),
 }
 
 /// What a replica asks its driver to do before the next step.

@@ -34,7 +34,7 @@ use self::{
     sealing::Sealed,
     successor::{Announcement, Successor},
 };
-use crate::{ChainTiming, Configuration, LinkStatus, MemberId, Message, Promise};
+use crate::{ChainTiming, Configuration, LinkStatus, Measurements, MemberId, Message, Promise};
 
 /// One disk's part in the chain. See docs/internals/chain.md, "A replica".
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -44,6 +44,7 @@ pub struct Replica {
     timing: ChainTiming,
     promise: Promise,
     promise_stored: Promise,
+    measurements: Measurements,
     configuration: Option<Configuration>,
     /// The least length of a chain that takes writes. None until the configuration record is known. A primary takes no
     /// writes before that.
@@ -136,6 +137,7 @@ impl Replica {
                 self.send_beat();
             }
             ReplicaEvent::ImageReceived(position) => self.on_image_loaded(position, log),
+            ReplicaEvent::Measured(measurements) => self.measurements = measurements,
         }
         if !self.damaged && matches!(self.state, State::Active(_)) {
             let epoch = self.epoch();
@@ -162,6 +164,18 @@ impl Replica {
             held,
             link: self.link(),
             fetching: self.fetching.source_and_goal(),
+        }
+    }
+
+    /// Whether a message of the last step must queue behind the entries that were sent before it. A heartbeat needn't
+    /// if the successor has them all. It could otherwise wait for long, behind copies or those of an earlier epoch.
+    #[must_use]
+    pub fn must_follow_entries(&self, message: &Message) -> bool {
+        match (message, &self.state) {
+            (Message::Append { previous, entries, .. }, State::Active(active)) if entries.is_empty() => {
+                active.successor.as_ref().is_some_and(|successor| *previous > successor.received)
+            }
+            _ => message.is_ordered_with_entries(),
         }
     }
 
@@ -202,7 +216,8 @@ impl Replica {
             }
             Message::Acknowledged { received, durable, barrier, gap, .. } => {
                 let answer = Acknowledgement { received, durable, barrier, gap };
-                self.if_active(log, |active, context| active.on_acknowledged(from, answer, context));
+                let round_trip_ticks = self.timing.ticks(self.measurements.round_trip(from));
+                self.if_active(log, |active, context| active.on_acknowledged(from, answer, round_trip_ticks, context));
             }
             Message::Seal { configuration, attempt } => self.seal(from, configuration, attempt, log),
             Message::Equalise { promise, target, source } => self.equalise(from, promise, target, source, log),

@@ -1,6 +1,8 @@
 //! Linearizable reads: each waits until a *barrier*, a number that travels down the chain, has passed all members
 //! (safety rule 11).
 
+use std::collections::VecDeque;
+
 use replicator_types::LogIndex;
 
 use super::ReplicaEffect;
@@ -8,14 +10,20 @@ use super::ReplicaEffect;
 /// How many linearizable reads may wait for their barrier.
 const READS_MAX: usize = 1 << 16;
 
-/// The linearizable reads that wait at a primary. One barrier is in flight at a time, and reads that arrive meanwhile
-/// share the next one.
+/// The linearizable reads that wait at a primary. Reads that arrive while a barrier is in flight share the next one. It
+/// begins when a barrier returns or at the next tick, so on a long way many are in flight.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Reads {
     waiting: Vec<u64>,
-    in_barrier: Vec<u64>,
-    /// The commit index when the barrier in flight began, so at least the one at which each of the barrier's reads
-    /// arrived.
+    /// The reads whose barriers are in flight, oldest first.
+    in_barrier: VecDeque<Read>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Read {
+    number: u64,
+    barrier: u64,
+    /// The commit index when the barrier began, so at least the one at which the read arrived.
     index: LogIndex,
 }
 
@@ -34,27 +42,25 @@ impl Reads {
         self.in_barrier.is_empty()
     }
 
-    /// Assigns all waiting reads to a new barrier, which begins at this commit index. Returns false if no read waits.
-    pub(super) fn begin_barrier(&mut self, commit: LogIndex) -> bool {
-        std::mem::swap(&mut self.waiting, &mut self.in_barrier);
-        self.index = commit;
-        !self.in_barrier.is_empty()
+    /// Assigns all waiting reads to a new barrier, which begins at the commit index `index`. Returns false if no read
+    /// waits.
+    pub(super) fn begin_barrier(&mut self, barrier: u64, index: LogIndex) -> bool {
+        let is_needed = !self.waiting.is_empty();
+        self.in_barrier.extend(self.waiting.drain(..).map(|number| Read { number, barrier, index }));
+        is_needed
     }
 
-    /// Confirms the reads of `barrier`, which is in flight, if all members have passed it. Returns whether they have.
-    /// `passed` is the last barrier that all members have passed.
-    pub(super) fn confirm_passed(&mut self, barrier: u64, passed: u64, effects: &mut Vec<ReplicaEffect>) -> bool {
-        if self.in_barrier.is_empty() || passed < barrier {
-            return false;
-        }
-        let index = self.index;
-        effects.extend(self.in_barrier.drain(..).map(|number| ReplicaEffect::ReadConfirmed { number, index }));
-        true
+    /// Confirms the reads of the barriers up to `passed`, which all members have passed. Returns false if none wait.
+    pub(super) fn confirm_passed(&mut self, passed: u64, effects: &mut Vec<ReplicaEffect>) -> bool {
+        let count = self.in_barrier.partition_point(|read| read.barrier <= passed);
+        let confirmed = self.in_barrier.drain(..count);
+        effects.extend(confirmed.map(|Read { number, index, .. }| ReplicaEffect::ReadConfirmed { number, index }));
+        count > 0
     }
 
     /// Refuses all waiting reads, as the epoch is over.
     pub(super) fn refuse(self, effects: &mut Vec<ReplicaEffect>) {
-        let all = self.in_barrier.into_iter().chain(self.waiting);
+        let all = self.in_barrier.into_iter().map(|read| read.number).chain(self.waiting);
         effects.extend(all.map(|number| ReplicaEffect::ReadRefused { number }));
     }
 }

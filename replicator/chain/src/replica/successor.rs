@@ -9,6 +9,8 @@ use crate::{ChainTiming, LinkStatus, LogEntry, Message};
 
 /// How many payload bytes may be in flight to the successor, as a multiple of the largest message.
 pub(super) const WINDOW_MESSAGES: usize = 16;
+/// How many payload bytes are sent again without proof that they were lost.
+const GUESS_BYTES_MAX: usize = 64 << 10;
 
 /// What an `Append` carries besides entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -25,7 +27,7 @@ pub(super) struct Successor {
     pub(super) disk: DiskId,
     epoch: Epoch,
     sent: Option<Position>,
-    received: Option<Position>,
+    pub(super) received: Option<Position>,
     pub(super) durable: Option<Position>,
     pub(super) barrier_passed: u64,
     /// The commit index and the read barrier in the last `Append`.
@@ -34,6 +36,11 @@ pub(super) struct Successor {
     under_way: VecDeque<(LogIndex, usize)>,
     under_way_bytes: usize,
     silent_ticks: u32,
+    /// For how many more ticks reports of the same gap are ignored.
+    gap_pause_ticks: u64,
+    /// The least pause after the next report of the same gap. Doubles each time.
+    gap_backoff_ticks: u64,
+    has_reported_gap: bool,
     entries_max: usize,
     message_bytes_max: usize,
 }
@@ -129,6 +136,9 @@ impl Successor {
     /// Handles the content of an `Acknowledged`. No value ever decreases, so a late message has no effect.
     pub(super) fn on_acknowledged(&mut self, received: Option<Position>, durable: Option<Position>, barrier: u64) {
         self.silent_ticks = 0;
+        if received > self.received {
+            (self.gap_pause_ticks, self.gap_backoff_ticks) = (0, 0);
+        }
         self.received = self.received.max(received);
         self.sent = self.sent.max(self.received); // After a rewind, the successor may have more than `sent`.
         self.durable = self.durable.max(if is_planted("received-is-durable") { received } else { durable });
@@ -138,6 +148,21 @@ impl Successor {
         {
             self.under_way.pop_front();
             self.under_way_bytes -= bytes;
+        }
+    }
+
+    /// Handles the report of a gap. The successor repeats it until the missing entries arrive, which takes a round
+    /// trip, or longer on a thin link. To send them again for each report would fill the link with copies.
+    pub(super) fn on_gap(&mut self, round_trip_ticks: u64, timing: &ChainTiming) {
+        // The successor reports a gap whenever it enters an epoch. If there is one, the next heartbeat shows it again.
+        let is_guess = !std::mem::replace(&mut self.has_reported_gap, true);
+        if is_guess && self.under_way_bytes > GUESS_BYTES_MAX {
+            return;
+        }
+        if self.gap_pause_ticks == 0 && !self.under_way.is_empty() {
+            self.gap_pause_ticks = self.gap_backoff_ticks.max(2 * round_trip_ticks);
+            self.gap_backoff_ticks = (2 * self.gap_pause_ticks + 1).min(timing.patience_max_ticks);
+            self.rewind();
         }
     }
 
@@ -168,6 +193,7 @@ impl Successor {
     /// Counts a tick towards the successor's silence, which its next answer ends.
     pub(super) fn tick(&mut self) {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
+        self.gap_pause_ticks = self.gap_pause_ticks.saturating_sub(1);
     }
 
     pub(super) fn link(&self) -> LinkStatus {
@@ -194,4 +220,26 @@ fn message_of<'a>(entries: impl Iterator<Item = &'a LogEntry>, bytes_max: usize)
         bytes += entry.payload.len();
     }
     (count, bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_entry_is_not_sent_again_for_each_report_of_a_gap() {
+        let timing = ChainTiming::default();
+        let mut successor = Successor::new(DiskId(2), Epoch(1), None, &timing);
+        let entry = LogEntry { position: Position::new(1, 0), payload: bytes::Bytes::new() };
+        let mut sent_at = Vec::new();
+        for tick in 0..100 {
+            if successor.sent.is_none() {
+                successor.send_entries(vec![entry.clone()], 1 << 20, Announcement::default(), &mut Vec::new());
+                sent_at.push(tick);
+            }
+            successor.on_gap(16, &timing);
+            successor.tick();
+        }
+        assert_eq!(sent_at, [0, 2, 34, 99]);
+    }
 }

@@ -42,13 +42,15 @@ impl World {
             let verdict = if verdict == CommandResult::Done { "" } else { ", too late" };
             self.print_line(|world| format!("group: {}{verdict}", show::command(world, &command)));
         }
+        self.routes.record_commit(self.records.len());
         self.records.push(record);
     }
 
     /// Applies the next command of the configuration group at a node.
     pub(crate) fn apply_one(&mut self, node: usize) -> bool {
         let n = &mut self.nodes[node];
-        if !n.is_up() || n.record_held || n.applied + 1 >= self.records.len() {
+        let has_crossed = self.routes.has_record_crossed(n.applied + 1, (self.leader.unwrap_or(node), node));
+        if !n.is_up() || n.record_held || !has_crossed || n.applied + 1 >= self.records.len() {
             return false;
         }
         n.applied += 1;

@@ -48,6 +48,7 @@ fn timing(dice: &mut Dice) -> ChainTiming {
         join_lag_max: dice.below(6) as u64,
         window_entries_max: 1 + dice.below(6),
         message_bytes_max: 1 + dice.below(12),
+        ..ChainTiming::default()
     }
 }
 

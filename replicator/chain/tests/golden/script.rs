@@ -9,6 +9,7 @@
 //! | `leader w1 unknown to w2` | the same, but w2 isn't told |
 //! | `propose n1 a b`, `read n1` | a client proposes entries, or reads |
 //! | `request w1 primary n2`, `request w1 remove n2` | an operator requests a change of the chain |
+//! | `request w1 leave n2` | n2 is about to stop |
 //! | `tick 6` | six heartbeats at all nodes; carries out everything that follows |
 //! | `tick undelivered` | one heartbeat, whose messages stay in flight |
 //! | `deliver` | delivers and prints all messages |
@@ -26,14 +27,17 @@
 //! | `group hold`, `group go` | delays the commits of the group |
 //! | `record n2 hold`, `record n2 go` | delays the group's commands at one node |
 //! | `latency n2 250` | from now on, n2's disk takes 250 ms for a write, and not 1 ms |
+//! | `distance n1 n2 800`, `distance n1 * 800` | from now on, a round trip takes 800 ms; `*` is every node |
+//! | `thin n1>n2 80`, `traffic` | each entry occupies the link for 80 ticks; prints how many such links have carried |
+//! | `load n1 200` | 200 ticks, with a proposal at each; prints no accepted or committed entries |
 //! | `state`, `phase w1` | prints the state of all nodes, or of a coordinator |
 //!
 //! After each command, everything that needs no message is carried out: fsyncs, and the group's commands.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use replicator_chain::{ChainTiming, ChangeRequest, PersistOrder};
+use replicator_chain::{ChainTiming, ChangeRequest, MemberId, PersistOrder};
 
 use crate::{show, transitions::Transitions, world::World};
 
@@ -118,17 +122,15 @@ fn perform(world: &mut World, words: &[&str]) {
         }
         ["read", _] => world.read(node(world)),
         ["request", _, what, whom] => {
-            let disk = world.nodes[find(world, whom)].disk.id;
-            let request = if *what == "primary" { ChangeRequest::Primary(disk) } else { ChangeRequest::Remove(disk) };
+            let request = change_request(what, world.nodes[find(world, whom)].member_id());
             world.request_change(node(world), request);
         }
         ["tick", "undelivered"] => (0..world.nodes.len()).for_each(|node| world.tick(node)),
-        ["tick", count] => {
-            for _ in 0..count.parse().expect("a number of ticks") {
-                (0..world.nodes.len()).for_each(|node| world.tick(node));
-                world.settle();
-            }
-        }
+        ["tick", count] => (0..number(count)).for_each(|_| tick(world)),
+        ["load", _, count] => load(world, node(world), number(count)),
+        ["distance", a, b, ms] => set_distance(world, [a, b], Duration::from_millis(number(ms))),
+        ["thin", text, ticks] => world.routes.set_entry_ticks(pair(world, text), number(ticks)),
+        ["traffic"] => world.print_line(|world| format!("entries on thin links: {}", world.routes.entries_sent)),
         ["deliver"] => {
             world.prints_messages = true;
             world.settle();
@@ -195,6 +197,43 @@ fn perform(world: &mut World, words: &[&str]) {
     world.settle_nodes();
 }
 
+fn number(text: &str) -> u64 {
+    text.parse().unwrap_or_else(|_| panic!("{text} isn't a number"))
+}
+
+fn change_request(what: &str, member: MemberId) -> ChangeRequest {
+    match what {
+        "primary" => ChangeRequest::Primary(member.disk),
+        "leave" => ChangeRequest::Leave(member),
+        _ => ChangeRequest::Remove(member.disk),
+    }
+}
+
+fn tick(world: &mut World) {
+    world.advance_routes();
+    (0..world.nodes.len()).for_each(|node| world.tick(node));
+    world.settle();
+}
+
+fn load(world: &mut World, node: usize, ticks: u64) {
+    let mut lines = world.lines.replace(Vec::new()).expect("asked for");
+    for count in 0..ticks {
+        world.propose(node, vec![count.to_string().into()]);
+        tick(world);
+    }
+    let is_routine = |line: &String| [": accepts", ": commits", ": refuses"].iter().any(|word| line.contains(word));
+    lines.extend(world.lines.take().into_iter().flatten().filter(|line| !is_routine(line)));
+    world.lines = Some(lines);
+}
+
+fn set_distance(world: &mut World, ends: [&str; 2], round_trip: Duration) {
+    let [from, to] =
+        ends.map(|name| if name == "*" { (0..world.nodes.len()).collect() } else { vec![find(world, name)] });
+    let delay = world.timing.ticks(round_trip / 2);
+    let pairs: BTreeSet<_> = from.iter().flat_map(|a| to.iter().flat_map(move |b| [(*a, *b), (*b, *a)])).collect();
+    pairs.into_iter().filter(|(a, b)| a != b).for_each(|pair| world.routes.set_delay(pair, delay));
+}
+
 fn deliver(world: &mut World, text: &str, lost: bool) {
     let pair = pair(world, text);
     let envelope = world.network.take_first(pair).unwrap_or_else(|| panic!("nothing is on its way {text}"));
@@ -220,6 +259,9 @@ fn phase(world: &World, node: usize) -> String {
     }
     if let Some(trouble) = &progress.trouble {
         line += &format!(": {}", show::names(world, trouble));
+    }
+    for advice in coordinator.advice() {
+        line += &format!("\n  advice: {}", show::names(world, &advice));
     }
     line
 }

@@ -179,7 +179,10 @@ impl Transitions {
                 self.note_if(enters, "image: the log begins behind it");
                 self.note_if(!enters, "image: none came, or it isn't wanted any more");
             }
-            ReplicaEvent::Proposed(_) | ReplicaEvent::PromiseStored(_) | ReplicaEvent::Coordinator(_) => {}
+            ReplicaEvent::Proposed(_)
+            | ReplicaEvent::PromiseStored(_)
+            | ReplicaEvent::Coordinator(_)
+            | ReplicaEvent::Measured(_) => {}
         }
         if let ReplicaEvent::Received { message, .. } = event {
             let role = before.role;

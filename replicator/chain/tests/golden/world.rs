@@ -20,6 +20,7 @@ use crate::{
     checks::Checks,
     disk::{Disk, Write, end_of},
     network::{Envelope, Network},
+    routes::Routes,
     show,
     transitions::Transitions,
 };
@@ -55,6 +56,7 @@ impl Node {
 pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
+    pub(crate) routes: Routes,
     /// The configuration record after each command of the group, beginning with the empty record.
     pub(crate) records: Vec<ConfigurationRecord>,
     /// Proposed commands that aren't committed yet, each with its proposer.
@@ -86,6 +88,7 @@ impl World {
         let mut world = Self {
             nodes: Vec::new(),
             network: Network::default(),
+            routes: Routes::default(),
             records: vec![ConfigurationRecord::default()],
             proposals: VecDeque::new(),
             group_held: false,
@@ -330,7 +333,7 @@ impl World {
                 self.print_line(|world| format!("{}: {line}", world.nodes[node].name));
             }
             match effect {
-                CoordinatorEffect::Propose(command) => self.proposals.push_back((node, command)),
+                CoordinatorEffect::Propose(command) => self.propose_to_group(node, command),
                 CoordinatorEffect::Send { to, message } => self.send(node, to, message),
                 CoordinatorEffect::ChangeDone(_)
                 | CoordinatorEffect::ChangeRefused(..)
@@ -343,7 +346,7 @@ impl World {
         let Some(&owner) = self.owners.get(&to) else { return };
         if self.nodes[owner].disk.id == to && self.nodes[owner].is_up() {
             let disk = self.nodes[from].disk.id;
-            self.network.send((from, owner), (disk, message));
+            self.send_on_route((from, owner), (disk, message));
         }
     }
 }

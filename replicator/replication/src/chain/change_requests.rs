@@ -2,18 +2,19 @@
 //! the change.
 
 use replicator_chain::{ChangeRequest, Configuration};
+use replicator_types::DiskId;
 use tokio::sync::oneshot;
 
 use crate::{ChangeError, Member};
 
-/// For how many ticks an operator's request is repeated to the coordinator before it fails.
-const TICKS: u32 = 200;
+/// For how many ticks an operator's request may make no progress. Measured round trips and flushes are added.
+const TICKS: u64 = 200;
 
 type ReplySender = oneshot::Sender<Result<(), ChangeError>>;
 
 struct WaitingRequest {
     request: ChangeRequest,
-    ticks_left: u32,
+    stalled_ticks: u64,
     done: ReplySender,
 }
 
@@ -22,7 +23,7 @@ pub(super) struct ChangeRequests(Vec<WaitingRequest>);
 
 impl ChangeRequests {
     pub(super) fn add(&mut self, request: ChangeRequest, done: ReplySender) {
-        self.0.push(WaitingRequest { request, ticks_left: TICKS, done });
+        self.0.push(WaitingRequest { request, stalled_ticks: 0, done });
     }
 
     /// Answers the requests that the current configuration `now` fulfils. This must happen in every epoch, since the
@@ -34,14 +35,22 @@ impl ChangeRequests {
         }
     }
 
-    /// Processes a tick, and answers the requests that have taken too long.
-    pub(super) fn tick(&mut self) {
+    /// Notes that a change of the chain is making progress, for the requests that need the chain `now` to change.
+    pub(super) fn record_progress(&mut self, now: Option<&Configuration>) {
+        for waiting in self.0.iter_mut().filter(|waiting| now.is_some_and(|now| !waiting.request.is_done(now))) {
+            waiting.stalled_ticks = 0;
+        }
+    }
+
+    /// Processes a tick, and answers the requests that have stalled. Sealing, equalising and the commit of the result
+    /// may each take `allowance_ticks` longer than in one room.
+    pub(super) fn tick(&mut self, allowance_ticks: u64) {
         self.0.retain(|waiting| !waiting.done.is_closed());
-        for late in self.0.extract_if(.., |waiting| waiting.ticks_left == 0) {
+        for late in self.0.extract_if(.., |waiting| waiting.stalled_ticks >= TICKS + 3 * allowance_ticks) {
             let _ = late.done.send(Err(ChangeError::TimedOut));
         }
         for waiting in &mut self.0 {
-            waiting.ticks_left -= 1;
+            waiting.stalled_ticks += 1;
         }
     }
 
@@ -56,9 +65,50 @@ impl ChangeRequests {
     }
 }
 
+/// The nodes whose requests this node has received as coordinator.
+#[derive(Default)]
+pub(super) struct Requesters {
+    waiting: Vec<(DiskId, ChangeRequest)>,
+    /// Answered requests, with the tick until which their repetitions may still be under way. Those must be ignored, or
+    /// they would undo a later change.
+    answered: Vec<((DiskId, ChangeRequest), u64)>,
+}
+
+impl Requesters {
+    /// Records a request. Returns false if it may have been sent before its answer arrived.
+    pub(super) fn admit(&mut self, from: DiskId, request: ChangeRequest, now: u64) -> bool {
+        self.answered.retain(|(_, until)| now < *until);
+        let is_fresh = self.answered.iter().all(|(answered, _)| *answered != (from, request));
+        if is_fresh && !self.waiting.contains(&(from, request)) {
+            self.waiting.push((from, request));
+        }
+        is_fresh
+    }
+
+    /// Returns the nodes that wait for `request`, and ignores each one's repetitions `until` a tick.
+    pub(super) fn answer(&mut self, request: ChangeRequest, until: impl Fn(DiskId) -> u64) -> Vec<DiskId> {
+        let disks: Vec<_> = self.waiting.extract_if(.., |(_, asked)| *asked == request).map(|(disk, _)| disk).collect();
+        self.answered.extend(disks.iter().map(|disk| ((*disk, request), until(*disk))));
+        disks
+    }
+}
+
 /// Whether the request is fulfilled. A removed disk must also have left the voters of the configuration group, or the
 /// next coordinator would add it to the chain again.
 fn is_done(request: ChangeRequest, now: &Configuration, members: &[Member]) -> bool {
     let votes_on = matches!(request, ChangeRequest::Remove(disk) if members.iter().any(|member| member.disk == disk));
     request.is_done(now) && !votes_on
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repetition_that_crosses_its_answer_is_ignored() {
+        let (mut requesters, far, request) = (Requesters::default(), DiskId(1), ChangeRequest::Primary(DiskId(2)));
+        assert!(requesters.admit(far, request, 0) && requesters.admit(far, request, 1));
+        assert_eq!(requesters.answer(request, |_| 30), [far]);
+        assert_eq!([29, 30].map(|now| requesters.admit(far, request, now)), [false, true]);
+    }
 }

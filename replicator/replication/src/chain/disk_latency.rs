@@ -18,7 +18,9 @@ use crate::{
     transport::{Envelope, Peers},
 };
 
+/// The pause between two measurements.
 const PERIOD: Duration = Duration::from_secs(1);
+/// How long a peer may work on its answer. The transport adds the measured round trips.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// A question from one node of a chain to another. Older programs refuse questions that they don't know, so the sender

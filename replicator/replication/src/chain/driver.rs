@@ -7,14 +7,14 @@ mod reporting;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
 use replicator_chain::{
     ChangeRequest, CommandResult, ConfigurationCommand, ConfigurationRecord, Coordinator, CoordinatorEffect,
-    CoordinatorEvent, MemberId, Message, Replica, ReplicaEvent,
+    CoordinatorEvent, CoordinatorPhase, Measurements, MemberId, Message, Replica, ReplicaEvent,
 };
 use replicator_storage::Log;
 use replicator_types::{DiskId, Epoch, LogIndex, codec};
@@ -30,9 +30,10 @@ use tokio::{
 };
 
 use super::{
-    change_requests::ChangeRequests,
+    change_requests::{ChangeRequests, Requesters},
     founding::{KnownReplicas, first_chain},
     log_view::DriverLog,
+    measuring::{IncomingStream, Meter},
     mesh::Mesh,
     proposals::{Proposals, Proposer},
 };
@@ -45,6 +46,7 @@ use crate::{
 const INPUTS_MAX: usize = 256;
 /// Ticks between the first two attempts to transfer the configuration group's leadership to a witness. Doubles each
 /// time, because a witness with a slow disk needs seconds to take over, and another attempt would interrupt it.
+/// Measured round trips and flushes are added.
 const TRANSFER_TICKS: u64 = 20;
 const TRANSFER_TICKS_MAX: u64 = 200;
 
@@ -53,6 +55,8 @@ pub(super) enum Input {
     /// A message from the driver of another node or of this one, with the sender's disk. Messages from other nodes hold
     /// a permit, of which there is a limited number, so that peers can't fill this node's memory.
     Wire(DiskId, DriverMessage, Option<OwnedSemaphorePermit>),
+    /// A peer has opened a stream of messages.
+    Opened(Weak<IncomingStream>),
     /// An event for the replica, from the log, the promise store, a connection or an image transfer.
     Replica(ReplicaEvent),
     /// Entries that clients of this or another node propose.
@@ -85,6 +89,8 @@ pub(super) enum DriverMessage {
     ChangeRequest(ChangeRequest),
     /// The coordinator refuses a change, for this reason.
     Refused(ChangeRequest, String),
+    /// The measurements of the sender. Since protocol version 6.
+    Measured(Measurements),
 }
 
 /// The parts of a node that its driver connects.
@@ -119,7 +125,12 @@ pub(super) struct Driver {
     change_requests: ChangeRequests,
     /// The change requests that this node has received as coordinator, with the disks that sent them. They are told if
     /// a request is refused.
-    requesters: Vec<(DiskId, ChangeRequest)>,
+    requesters: Requesters,
+    meter: Meter,
+    /// The advice of the coordinator at the last tick.
+    advice: Vec<String>,
+    /// The task that transfers the leadership of the configuration group.
+    transfer: Option<JoinHandle<()>>,
     members: Arc<[Member]>,
     /// The chain's configuration, as decided by the configuration group.
     record: ConfigurationRecord,
@@ -150,7 +161,10 @@ impl Driver {
             reads: BTreeMap::new(),
             next_read: 0,
             change_requests: ChangeRequests::default(),
-            requesters: Vec::new(),
+            requesters: Requesters::default(),
+            meter: Meter::default(),
+            advice: Vec::new(),
+            transfer: None,
             members: Arc::default(),
             record: ConfigurationRecord::default(),
             alive: KnownReplicas::default(),
@@ -207,7 +221,14 @@ impl Driver {
             Input::Wire(from, DriverMessage::Message(message), _permit) => self.receive(from, message),
             Input::Wire(from, DriverMessage::ChangeRequest(request), _) => self.on_change_request(from, request),
             Input::Wire(_, DriverMessage::Refused(request, why), _) => self.change_requests.refused(request, &why),
-            Input::Replica(event) => self.step_replica(event),
+            Input::Wire(by, DriverMessage::Measured(measurements), _) => {
+                self.step_coordinator(CoordinatorEvent::Measured { by, measurements });
+            }
+            Input::Opened(stream) => self.meter.streams.push(stream),
+            Input::Replica(event) => {
+                self.meter.has_flushed |= matches!(event, ReplicaEvent::LogDurable(_));
+                self.step_replica(event);
+            }
             Input::Propose(entries, proposer) => {
                 self.proposals.ask(proposer);
                 self.step_replica(ReplicaEvent::Proposed(entries));
@@ -234,6 +255,7 @@ impl Driver {
     }
 
     fn apply_configuration_command(&mut self, command: ConfigurationCommand) {
+        self.change_requests.record_progress(self.record.configuration.as_ref());
         if self.record.apply(command) == CommandResult::Stale {
             return;
         }
@@ -264,6 +286,7 @@ impl Driver {
 
     fn tick(&mut self) {
         self.ticks += 1;
+        self.measure();
         let voters = self.members.iter().filter(|member| member.voter).count();
         let cut_off = voters > 0 && 2 * self.voters_away().count() >= voters;
         self.cut_off_ticks = if cut_off { self.cut_off_ticks + 1 } else { 0 };
@@ -283,9 +306,29 @@ impl Driver {
         self.interrupted_ticks = if self.is_interrupted() { self.interrupted_ticks + 1 } else { 0 };
         self.step_replica(ReplicaEvent::Tick);
         self.step_coordinator(CoordinatorEvent::Tick);
-        self.change_requests.tick();
+        let coordinator = &self.parts.coordinator;
+        self.advice = coordinator.advice().into_iter().map(|advice| self.replace_disk_ids(advice)).collect();
+        if self.record.attempt.number > 0 && !cut_off && coordinator.are_entries_moving() {
+            self.change_requests.record_progress(self.record.configuration.as_ref());
+        }
+        self.change_requests.tick(coordinator.allowance_ticks());
         self.repeat_change_requests();
         self.prefer_witness();
+    }
+
+    /// Passes this node's measurements to its state machines and to all other nodes, if they are new or due.
+    fn measure(&mut self) {
+        let is_news =
+            self.meter.measure(self.parts.group.round_trips(), self.parts.log.flush_time(), self.parts.tick / 2);
+        if !is_news && !self.ticks.is_multiple_of(Measurements::PERIOD_TICKS) {
+            return;
+        }
+        let measurements = self.meter.last.clone();
+        for disk in self.parts.mesh.measuring_disks() {
+            self.send(disk, DriverMessage::Measured(measurements.clone()));
+        }
+        self.step_replica(ReplicaEvent::Measured(measurements.clone()));
+        self.step_coordinator(CoordinatorEvent::Measured { by: self.parts.own.disk, measurements });
     }
 
     /// Handles a new leader or new members of the configuration group.
@@ -296,7 +339,7 @@ impl Driver {
         self.step_coordinator(CoordinatorEvent::Voters(replicas.map(|member| member.disk).collect()));
         if self.leader != view.primary {
             self.leader = view.primary;
-            self.requesters.clear();
+            self.requesters = Requesters::default();
             self.step_coordinator(CoordinatorEvent::Leading(self.leads()));
             self.step_replica(ReplicaEvent::Coordinator(self.leader));
         }
@@ -314,25 +357,44 @@ impl Driver {
             return;
         }
         let (next, wait) = self.next_transfer;
-        if self.ticks < next {
+        if self.ticks < next || self.transfer.as_ref().is_some_and(|transfer| !transfer.is_finished()) {
             return;
         }
-        let witness = self.members.iter().find(|m| m.witness && m.voter && self.parts.mesh.is_open(m.disk));
-        let Some(disk) = witness.map(|witness| witness.disk) else { return };
-        self.next_transfer = (self.ticks + wait, (2 * wait).min(TRANSFER_TICKS_MAX));
+        let Some(disk) = self.near_witness() else { return };
+        // The witness would have to begin the attempt anew. One that is stuck may go better there.
+        let (status, allowance) = (self.parts.coordinator.status(), self.parts.coordinator.allowance_ticks());
+        let is_changing = !matches!(status.phase, CoordinatorPhase::Watching | CoordinatorPhase::Unfounded);
+        if is_changing && status.ticks < TRANSFER_TICKS + allowance {
+            return;
+        }
+        self.next_transfer = (self.ticks + wait + allowance, (2 * wait).min(TRANSFER_TICKS_MAX));
         let group = self.parts.group.clone();
-        tokio::spawn(async move {
+        self.transfer = Some(tokio::spawn(async move {
             if let Err(error) = group.transfer(disk).await {
                 tracing::debug!(%error, "the configuration group's leader stays a replica for now");
             }
-        });
+        }));
+    }
+
+    /// The nearest witness, unless it is farther away than the replicas: the four round trips of each change would then
+    /// cost more than an election.
+    fn near_witness(&self) -> Option<DiskId> {
+        let voters = self.members.iter().filter(|member| member.voter && self.parts.mesh.is_open(member.disk));
+        let measured = |member: &Member| Some((*self.meter.last.round_trips.get(&member.disk)?, member.disk));
+        let (nearest, disk) = voters.clone().filter(|member| member.witness).filter_map(measured).min()?;
+        let (farthest, _) = voters.filter(|member| !member.witness).filter_map(measured).max().unwrap_or_default();
+        (nearest <= farthest + 2 * self.parts.tick).then_some(disk)
     }
 
     fn on_change_request(&mut self, from: DiskId, request: ChangeRequest) {
-        if self.leads() && !self.requesters.contains(&(from, request)) {
-            self.requesters.push((from, request));
+        if self.leads() && self.requesters.admit(from, request, self.ticks) {
+            self.step_coordinator(CoordinatorEvent::ChangeRequested(request));
         }
-        self.step_coordinator(CoordinatorEvent::ChangeRequested(request));
+    }
+
+    /// Returns the nodes that wait for a request that the coordinator has answered.
+    fn take_requesters(&mut self, request: ChangeRequest) -> Vec<DiskId> {
+        self.requesters.answer(request, |disk| self.ticks + 2 * self.parts.coordinator.distance_ticks(disk))
     }
 
     /// Sends the change requests of this node's operators to the coordinator again, except for those that are done.
@@ -352,7 +414,10 @@ impl Driver {
             // Queue the message, because the effects of the current event must be carried out first.
             let _ = self.parts.inputs.send(Input::Wire(to, wire, None));
         } else {
-            let with_entries = matches!(&wire, DriverMessage::Message(message) if message.is_ordered_with_entries());
+            let with_entries = match (&wire, &self.parts.replica) {
+                (DriverMessage::Message(message), Some(replica)) => replica.must_follow_entries(message),
+                _ => false,
+            };
             self.parts.mesh.send(to, Frame::new(wire), with_entries);
         }
     }
@@ -363,15 +428,14 @@ impl Driver {
                 CoordinatorEffect::Send { to, message } => self.send(to, DriverMessage::Message(message)),
                 CoordinatorEffect::Propose(command) => drop(self.propose_to_group(command)),
                 CoordinatorEffect::ChangeDone(request) => {
-                    self.requesters.retain(|(_, asked)| *asked != request);
+                    self.take_requesters(request);
                     if let ChangeRequest::Remove(disk) = request {
                         self.remove_voter(disk);
                     }
                 }
                 CoordinatorEffect::ChangeRefused(request, why) => {
                     let why = self.replace_disk_ids(why);
-                    for (disk, _) in self.requesters.extract_if(.., |(_, asked)| *asked == request).collect::<Vec<_>>()
-                    {
+                    for disk in self.take_requesters(request) {
                         self.send(disk, DriverMessage::Refused(request, why.clone()));
                     }
                 }

@@ -5,9 +5,17 @@
 //! queue behind it and come so late that their sender counts as dead. So messages with entries have a connection of
 //! their own, which may be slow to answer pings. The other connection shows whether the peer is alive.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    future::ready,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
-use futures::future::try_join;
+use futures::{
+    Stream, StreamExt,
+    future::{BoxFuture, try_join3},
+};
 use replicator_chain::ReplicaEvent;
 use replicator_types::DiskId;
 use tokio::sync::{
@@ -24,7 +32,12 @@ use crate::{
 
 /// How many messages may be queued for a connection. Further ones are dropped.
 const QUEUE_MESSAGES_MAX: usize = 1_024;
-/// How long it may take to open a stream.
+/// The same limit on the connection for entries: a window of single entries, and the heartbeats between them. A lost
+/// entry would make all later ones cross a thin link twice.
+const QUEUE_ENTRIES_MAX: usize = 32_768;
+/// The first protocol version that knows measurements. An older node would end the stream.
+const MEASUREMENTS_VERSION: u8 = 6;
+/// How long a peer may work on opening a stream. The transport adds the measured round trips.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 /// The connections to all other members.
@@ -36,6 +49,8 @@ pub(super) struct Mesh {
     /// The delay between two attempts to connect.
     retry: Duration,
     links: BTreeMap<DiskId, OutgoingLink>,
+    /// Queued entries are sent only as long as the token exists with which they were queued.
+    token: Arc<()>,
 }
 
 /// The link to one disk. Dropping it ends the task that keeps it open.
@@ -46,7 +61,9 @@ struct OutgoingLink {
 
 /// The open streams of a link, each on a connection of its own.
 struct Streams {
-    entries: mpsc::Sender<Frame>,
+    /// The protocol version of the peer.
+    version: u8,
+    entries: mpsc::Sender<(Frame, Weak<()>)>,
     others: mpsc::Sender<Frame>,
 }
 
@@ -58,7 +75,7 @@ impl OutgoingLink {
 
 impl Mesh {
     pub(super) fn new(peers: Peers, envelope: Envelope, inputs: UnboundedSender<Input>, retry: Duration) -> Self {
-        Self { peers, envelope, inputs, retry, links: BTreeMap::new() }
+        Self { peers, envelope, inputs, retry, links: BTreeMap::new(), token: Arc::default() }
     }
 
     /// Opens the links to new members, and closes those to disks that are no members any more.
@@ -91,14 +108,29 @@ impl Mesh {
         self.links.get(&disk).is_some_and(OutgoingLink::is_open)
     }
 
+    /// The connected disks whose programs can read measurements.
+    pub(super) fn measuring_disks(&self) -> impl Iterator<Item = DiskId> {
+        let version = |link: &OutgoingLink| link.open.borrow().as_ref().map(|streams| streams.version);
+        self.links.iter().filter(move |(_, link)| version(link) >= Some(MEASUREMENTS_VERSION)).map(|(disk, _)| *disk)
+    }
+
+    /// Drops the queued entries of an epoch that ends. On a thin link they would delay the next one for long.
+    pub(super) fn discard_entries(&mut self) {
+        self.token = Arc::default();
+    }
+
     /// Sends a message to a disk. Drops it if the connection isn't open or its queue is full. `with_entries` says that
     /// the message belongs on the connection for entries.
     pub(super) fn send(&self, to: DiskId, message: Frame, with_entries: bool) {
         let Some(link) = self.links.get(&to) else { return };
-        if let Some(Streams { entries, others }) = &*link.open.borrow()
-            && let Err(mpsc::error::TrySendError::Full(_)) =
-                if with_entries { entries } else { others }.try_send(message)
-        {
+        let open = link.open.borrow();
+        let Some(Streams { entries, others, .. }) = &*open else { return };
+        let is_lost = if with_entries {
+            entries.try_send((message, Arc::downgrade(&self.token))).is_err()
+        } else {
+            others.try_send(message).is_err()
+        };
+        if is_lost {
             tracing::debug!(%to, "a message was lost: the connection doesn't keep up");
         }
     }
@@ -134,27 +166,41 @@ impl Keeper {
         }
     }
 
+    async fn open_stream(
+        &self,
+        peers: &Peers,
+        lane: Lane,
+        messages: impl Stream<Item = Frame> + Send + 'static,
+    ) -> Result<BoxFuture<'static, TransportError>, TransportError> {
+        peers.member(self.envelope.to, &self.address)?.messages(self.envelope, lane, messages, CONNECT_MAX).await
+    }
+
     /// Opens the streams, and waits until one of them ends. Returns why it ended, or why no streams could be opened.
     /// `reached` says whether the last attempt was successful, and is updated.
     async fn connect(&self, reached: &mut bool) -> TransportError {
-        let [(entries, entries_sent), (others, others_sent)] = [(); 2].map(|()| mpsc::channel(QUEUE_MESSAGES_MAX));
-        let open = async |peers: &Peers, lane, messages| {
-            let channel = peers.member(self.envelope.to, &self.address)?;
-            channel.messages(self.envelope, lane, ReceiverStream::new(messages), CONNECT_MAX).await
-        };
+        let (entries, entries_sent) = mpsc::channel(QUEUE_ENTRIES_MAX);
+        let (others, others_sent) = mpsc::channel(QUEUE_MESSAGES_MAX);
+        let keep = |(frame, token): (Frame, Weak<()>)| ready(token.upgrade().map(|_| frame));
+        let entries_sent = ReceiverStream::new(entries_sent).filter_map(keep);
+        let others_sent = ReceiverStream::new(others_sent);
+        let version =
+            async { self.peers.member(self.envelope.to, &self.address)?.feature_level(None, CONNECT_MAX).await };
         // Always open a new connection for entries. An old one may be dead, which its long ping time-out hides for a
         // minute.
         let entry_peers = self.peers.with_own_connections();
-        let opened =
-            try_join(open(&entry_peers, Lane::Bulk, entries_sent), open(&self.peers, Lane::Control, others_sent));
-        let (entries_ended, others_ended) = match opened.await {
+        let opened = try_join3(
+            self.open_stream(&entry_peers, Lane::Bulk, entries_sent),
+            self.open_stream(&self.peers, Lane::Control, others_sent),
+            version,
+        );
+        let (entries_ended, others_ended, version) = match opened.await {
             Ok(ended) => ended,
             Err(error) => return error,
         };
         if !std::mem::replace(reached, true) {
             tracing::info!(node = self.node, "answers again");
         }
-        self.open.send_replace(Some(Streams { entries, others }));
+        self.open.send_replace(Some(Streams { version, entries, others }));
         let _ = self.inputs.send(Input::Replica(ReplicaEvent::Connected(self.envelope.to)));
         let why = tokio::select! {
             why = entries_ended => why,

@@ -11,6 +11,7 @@ mod driver;
 mod founding;
 mod group;
 mod log_view;
+mod measuring;
 mod mesh;
 pub mod offline;
 mod proposals;
@@ -38,6 +39,7 @@ use self::{
     disk_latency::{ChainQuestion, DiskWatch},
     driver::{Driver, DriverMessage, Input},
     group::GroupSink,
+    measuring::IncomingStream,
     mesh::Mesh,
 };
 use crate::{
@@ -46,7 +48,7 @@ use crate::{
     applying::{AppliedProgress, ApplyFeeder, ApplyTarget, ReadAhead},
     majority::{self, Majority},
     refused,
-    transport::{self, Envelope, Frame, Peers},
+    transport::{self, Arrivals, Envelope, Frame, Peers},
 };
 
 /// How many messages from peers may be queued for the driver.
@@ -111,7 +113,7 @@ impl Chain {
         };
         let majority = Arc::new(Majority::start(group_parts, group).await?);
         let member_id = MemberId { disk: own, incarnation: parts.envelope.incarnation };
-        let timing = ChainTiming::default();
+        let timing = ChainTiming { tick, ..ChainTiming::default() };
         let image = parts.images.newest().map(|image| image.position);
         let replica = (!parts.witness).then(|| {
             let last = parts.log.ends().last;
@@ -254,12 +256,16 @@ impl Strategy for Chain {
     fn on_messages(
         &self,
         from: DiskId,
+        arrivals: Arrivals,
         mut messages: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<(), PeerMessageError>> {
         let (inputs, permits) = (self.inputs.clone(), self.wire_permits.clone());
         async move {
+            let stream = IncomingStream::new(from, arrivals);
+            let _ = inputs.send(Input::Opened(Arc::downgrade(&stream))); // Fails only when the node ends.
             while let Some(message) = messages.next().await {
                 let wire: DriverMessage = transport::decode(&message)?;
+                stream.record_message(matches!(&wire, DriverMessage::Message(message) if message.has_entries()));
                 let permit = permits.clone().acquire_owned().await.ok();
                 if inputs.send(Input::Wire(from, wire, permit)).is_err() {
                     return Err(PeerMessageError::Stopped("its task has ended".into()));

@@ -90,7 +90,7 @@ use crate::{
     ReplicaRole, ReplicationProgress, Strategy, UnreadableEntry,
     applying::{AppliedProgress, ApplyFeeder},
     refused,
-    transport::{Envelope, Peers},
+    transport::{Arrivals, Envelope, Peers},
 };
 
 /// How many times openraft is told of the newest image, which it must know before a purge, and how long it may take
@@ -485,7 +485,12 @@ impl Strategy for Majority {
         .boxed()
     }
 
-    fn on_messages(&self, _: DiskId, _: BoxStream<'static, Bytes>) -> BoxFuture<'static, Result<(), PeerMessageError>> {
+    fn on_messages(
+        &self,
+        _: DiskId,
+        _: Arrivals,
+        _: BoxStream<'static, Bytes>,
+    ) -> BoxFuture<'static, Result<(), PeerMessageError>> {
         let refused = PeerMessageError::Malformed("this cluster runs in majority mode".into());
         std::future::ready(Err(refused)).boxed()
     }

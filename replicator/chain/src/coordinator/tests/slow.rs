@@ -25,14 +25,14 @@ fn slow_member_leaves_the_chain_and_returns_when_its_disk_is_fast() {
         assert_eq!(harness.epoch(), 1, "a disk that is slow for some seconds is put up with");
         harness.ticks_with(3, &[(slow, 250)]);
         assert_eq!((harness.epoch(), harness.chain()), (2, chain.map(String::from).to_vec()));
-        let trouble = harness.coordinator.status().trouble.unwrap();
-        assert!(trouble.contains("is slow") && trouble.contains("250 ms"), "{trouble}");
+        let advice = harness.coordinator.advice().concat();
+        assert!(advice.contains("is slow") && advice.contains("250 ms"), "{advice}");
         harness.ticks_with(2_000, &[(slow, 250)]);
         harness.ticks_with(2_000, &[(slow, 60)]);
         assert_eq!(harness.epoch(), 2, "a disk that is still slow, or not fast yet, was let in");
         harness.ticks_with(203, &[]);
         assert_eq!((harness.epoch(), harness.chain().len()), (3, 3));
-        assert_eq!(harness.coordinator.status().trouble, None);
+        assert_eq!(harness.coordinator.advice().concat(), "");
     }
 }
 
@@ -50,8 +50,8 @@ fn slow_replica_returns_at_once_when_the_chain_needs_it() {
         assert_eq!(harness.chain(), ["1.1", "3.1"], "it waited, or was left out");
         harness.ticks_with(2_000, slow);
         assert_eq!((harness.epoch(), harness.chain().len()), (3, 2), "the slow replica left a chain that needs it");
-        let trouble = harness.coordinator.status().trouble.unwrap();
-        assert!(trouble.contains("0000000000000003 is slow"), "{trouble}");
+        let advice = harness.coordinator.advice().concat();
+        assert!(advice.contains("0000000000000003 is slow"), "{advice}");
         harness.restart(2);
         harness.ticks_with(50, slow);
         assert_eq!(harness.chain().len(), 3);

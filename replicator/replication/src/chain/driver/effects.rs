@@ -24,6 +24,7 @@ impl Driver {
             ReplicaEffect::StorePromise(promise) => {
                 let stored = self.parts.promises.promise();
                 assert!(stored < promise, "a promise {promise:?} after {stored:?} (4)");
+                self.parts.mesh.discard_entries();
                 let (saved, inputs) = (self.parts.promises.save_promise(promise), self.parts.inputs.clone());
                 tokio::spawn(async move {
                     let _ = inputs.send(match saved.await {

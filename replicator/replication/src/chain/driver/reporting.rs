@@ -6,11 +6,11 @@ use super::Driver;
 use crate::{ChainView, GroupView, Member, ReplicaRole};
 
 /// After how many ticks without a majority of the configuration group's voters this is reported as a problem.
+/// Measured round trips and flushes are added.
 const CUT_OFF_TICKS: u64 = 20;
 /// After how many ticks without a working chain writes count as refused. A change of the chain takes less.
+/// Measured round trips and flushes are added.
 const INTERRUPTED_TICKS: u64 = 20;
-/// How many ticks without an answer from the successor interrupt writes.
-const SILENT_TICKS: u32 = 6;
 
 impl Driver {
     pub(super) fn chain_names(&self, chain: &[MemberId]) -> String {
@@ -21,10 +21,15 @@ impl Driver {
         chain.iter().map(name).collect::<Vec<_>>().join(" → ")
     }
 
+    /// Whether `ticks` exceed a limit for one room by more than distances and disks explain.
+    fn exceeds(&self, ticks: u64, limit: u64) -> bool {
+        ticks > limit && ticks - limit > self.parts.coordinator.allowance_ticks()
+    }
+
     /// Explains why the configuration group can't decide anything. None if it can. Looks at the connections to its
     /// voters, because this node remembers the last leader long after that has died.
     fn group_trouble(&self) -> Option<String> {
-        if self.cut_off_ticks <= CUT_OFF_TICKS {
+        if !self.exceeds(self.cut_off_ticks, CUT_OFF_TICKS) {
             return None;
         }
         let away: Vec<&str> = self.voters_away().map(|member| member.node.as_str()).collect();
@@ -66,7 +71,8 @@ impl Driver {
             self.record.configuration.as_ref().is_some_and(|now| now.member_id(self.parts.own.disk).is_some());
         let status = self.parts.replica.as_ref().filter(|_| is_member).map(Replica::status);
         status.is_some_and(|status| {
-            status.role == ChainRole::Sealed || status.link.is_some_and(|link| link.silent_ticks >= SILENT_TICKS)
+            status.role == ChainRole::Sealed
+                || status.link.is_some_and(|link| self.parts.coordinator.is_overdue(self.parts.own.disk, link))
         })
     }
 
@@ -87,7 +93,8 @@ impl Driver {
         }
         let seconds = (self.parts.tick * u32::try_from(self.interrupted_ticks).unwrap_or(u32::MAX)).as_secs();
         let why = if detail.is_empty() { "a member doesn't answer, or the chain is being changed" } else { detail };
-        (self.interrupted_ticks > INTERRUPTED_TICKS).then(|| format!("the chain has not worked for {seconds} s: {why}"))
+        self.exceeds(self.interrupted_ticks, INTERRUPTED_TICKS)
+            .then(|| format!("the chain has not worked for {seconds} s: {why}"))
     }
 
     /// Publishes the state of this replica and of the chain to their watchers.
@@ -125,10 +132,10 @@ impl Driver {
             link: status.and_then(|status| status.link),
             tick: self.parts.tick,
             detail,
-            advice: Vec::new(),
+            advice: self.advice.clone(),
             write_refusal,
             // The group remembers its last leader long after that has died.
-            coordinator: self.leader.filter(|_| self.cut_off_ticks <= CUT_OFF_TICKS),
+            coordinator: self.leader.filter(|_| !self.exceeds(self.cut_off_ticks, CUT_OFF_TICKS)),
         });
     }
 }
