@@ -129,6 +129,38 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="ReplicatorSlowDisk", job="replicator-a"}', value: 1 }
+  - name: a disk hangs
+    interval: 1m
+    input_series:
+      - { series: 'replicator_fsync_current_seconds{job="replicator-a", instance="n1"}', values: 0+60x5 }
+      - { series: 'replicator_fsync_current_seconds{job="replicator-a", instance="n2"}', values: 0 0 0 9 0 0 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="ReplicatorDiskHangs", job="replicator-a"}', value: 1 }
+  - name: writes take more than a second, in one room (a) and across continents (b)
+    interval: 1m
+    input_series:
+      - { series: 'replicator_round_trip_seconds{job="replicator-a", node="n2"}', values: 0.001+0x20 }
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-a", part="replicated", le="1.024"}'
+        values: 0+0x20
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-a", part="replicated", le="4.096"}'
+        values: 0+100x20
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-a", part="replicated", le="+Inf"}'
+        values: 0+100x20
+      - { series: 'replicator_round_trip_seconds{job="replicator-b", node="n2"}', values: 0.8+0x20 }
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-b", part="replicated", le="1.024"}'
+        values: 0+0x20
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-b", part="replicated", le="4.096"}'
+        values: 0+100x20
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-b", part="replicated", le="+Inf"}'
+        values: 0+100x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="ReplicatorSlow", job="replicator-a"}', value: 1 }
   - name: 2 % of the requests keep the module busy for 200 ms
     interval: 1m
     input_series:

@@ -39,9 +39,13 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "the primary or the chain of {{ $labels.job }} has changed {{ $value }} times in 15 minutes, without restarts" }
       - alert: ReplicatorSlow
+        # Distance is no fault. A write may take three round trips, which the wide buckets can make four times as long.
         expr: >-
           histogram_quantile(0.99, sum by (job, le)
           (rate(replicator_request_duration_seconds_bucket{part="replicated"}[5m]))) > 0.5
+          unless histogram_quantile(0.99, sum by (job, le)
+          (rate(replicator_request_duration_seconds_bucket{part="replicated"}[5m])))
+          < 12 * max by (job) (replicator_round_trip_seconds)
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "1 % of the requests to {{ $labels.job }} take longer than {{ $value | humanizeDuration }}" }
@@ -153,6 +157,12 @@ groups:
         for: 3h
         labels: { severity: warning }
         annotations: { summary: "the disk of {{ $labels.instance }} will be full within a day" }
+      - alert: ReplicatorDiskHangs
+        # A flush that never ends is in no histogram.
+        expr: replicator_fsync_current_seconds >= 5
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "the disk of {{ $labels.instance }} hangs" }
       - alert: ReplicatorSlowDisk
         expr: >-
           histogram_quantile(0.5, sum by (job, instance, le)
