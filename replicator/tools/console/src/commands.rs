@@ -17,7 +17,7 @@ enum Operands {
 }
 
 /// Commands with their flags, and their operands.
-const COMMANDS: [(&str, &str, Operands); 29] = [
+const COMMANDS: [(&str, &str, Operands); 30] = [
     ("status", "--watch --verify --connections", Operands::Plain),
     ("metrics", "--last", Operands::Plain),
     ("call", "--user", Operands::Request),
@@ -27,6 +27,7 @@ const COMMANDS: [(&str, &str, Operands); 29] = [
     ("listen", "--after", Operands::Plain),
     ("member list", "", Operands::Plain),
     ("member add", "--timeout", Operands::Plain),
+    ("member promote", "", Operands::Plain),
     ("member remove", "", Operands::Plain),
     ("member replace", "--timeout", Operands::Plain),
     ("member transfer", "", Operands::Plain),

@@ -5,8 +5,9 @@ import { advise } from "../src/cluster/advice";
 import type { Agreement } from "../src/cluster/agreement";
 import { ChangeLog } from "../src/cluster/changes";
 import { CLIENTS, layOut } from "../src/cluster/layout";
+import { describePlacement } from "../src/cluster/placement";
 import { explainRate, scaleOf } from "../src/cluster/rates";
-import { faulty, follow, healthy, link, node, repeat, sample, silent } from "./samples";
+import { faulty, follow, healthy, link, member, node, repeat, sample, silent } from "./samples";
 
 const summary = ({ service, nodes }: Agreement) => `${service}: ${nodes.map(({ condition }) => condition).join(", ")}`;
 /** The different summaries, in their order. */
@@ -82,6 +83,33 @@ test("a primary that only the console doesn't reach stays the primary", () => {
 test("entries that stay uncommitted stall the service", () => {
   const waiting = sample([node("n1", "n1", 2, 10, { last_log_index: 12 }), node("n2", "n1", 2, 10), node("n3", "n1", 2, 10)]);
   deepEqual(follow([...repeat(3, waiting), healthy("n1", 2, 12)]).map(({ service }) => service), ["works", "works", "stalled", "works"]);
+});
+
+test("entries on their way to a far majority stall nothing", () => {
+  const far = { last_log_index: 12, round_trips: [{ node_id: "n2", round_trip_us: 800_000 }] };
+  const waiting = sample([node("n1", "n1", 2, 10, far), node("n2", "n1", 2, 10), node("n3", "n1", 2, 10)]);
+  deepEqual(story(follow(repeat(6, waiting))), [WORKS]);
+  equal(follow(repeat(12, waiting)).at(-1)!.service, "stalled");
+});
+
+test("a replica without a vote is healthy, and counts for no majority", () => {
+  const names = ["n1", "n2", "n3", "r1", "r2"];
+  const members = names.map((name) => ({ ...member(name), prefer_primary: name === "n1" }));
+  const alive = (name: string) => node(name, "n1", 2, 9, { members });
+  const without = (...dead: string[]) =>
+    follow(repeat(8, sample(names.map((name) => (dead.includes(name) ? silent(name) : alive(name))))));
+  deepEqual([without()[0]!.service, titles(without())], ["works", []]);
+  deepEqual(without("r2")[0]!.nodes.map(describePlacement), ["preferred", "", "", "no vote", "no vote"]);
+  equal(without("n1", "r1", "r2")[0]!.service, "electing");
+  match(advise(without("n1", "n2").at(-1)!)[0]!.text, /^2 of the 3 nodes/);
+});
+
+test("a hung disk is an alarm, and a slow one is advice", () => {
+  const [hung, slow] = ["its disk hangs: it takes 9 s or more", "it is slow: its disk takes 300 ms"];
+  const n2 = node("n2", "n1", 2, 10, { detail: hung, faults: [hung] });
+  const n3 = node("n3", "n1", 2, 10, { detail: slow, advice: [slow] });
+  const shown = advise(follow(repeat(8, sample([node("n1", "n1", 2, 10), n2, n3]))).at(-1)!);
+  deepEqual(shown.map(({ title, isAlarm }) => [title, isAlarm]), [["Hung disk: n2", true], ["Slow disk: n3", false]]);
 });
 
 test("a chain has its newest order, and leaves out the nodes that aren't in it", () => {

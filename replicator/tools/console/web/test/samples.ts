@@ -4,7 +4,11 @@ import type { Faults, NodeFaults } from "../src/api";
 import { agree, type Agreement } from "../src/cluster/agreement";
 import type { NodeStatus, Sample, SilentNode } from "../src/cluster/status";
 
-const member = (node_id: string) => ({ node_id, witness: node_id.startsWith("w"), voter: true, client_address: "" });
+/** The names of witnesses begin with w, and those of replicas without a vote with r. */
+export function member(node_id: string) {
+  const [witness, never_votes] = [node_id.startsWith("w"), node_id.startsWith("r")];
+  return { node_id, witness, never_votes, voter: !never_votes, prefer_primary: false, client_address: "" };
+}
 
 /** A node of three, which has committed the log up to `index`, and follows `primary` or is it. */
 export const node = (node_id: string, primary: string, epoch: number, index: number, more: Partial<NodeStatus> = {}) =>
@@ -12,6 +16,7 @@ export const node = (node_id: string, primary: string, epoch: number, index: num
     ...{ node_id, endpoint: node_id, cluster_id: "c", lineage: 1, mode: "majority", detail: "", refusal: "", chain: null },
     ...{ state: node_id === primary ? "primary" : "follower", primary_node_id: primary, epoch },
     ...{ committed_log_index: index, last_log_index: index, applied_log_index: index, members: ["n1", "n2", "n3"].map(member) },
+    ...{ faults: [], advice: [], round_trips: [], flush_us: 0 },
     ...more,
   }) as NodeStatus;
 

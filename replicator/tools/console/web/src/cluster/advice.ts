@@ -1,7 +1,7 @@
 // Explains the cluster's troubles, and says what to do about them.
 
 import { listed } from "../view/units";
-import { type AgreedNode, type Agreement, NO_CONTACT, takesPart, takesWrites } from "./agreement";
+import { type AgreedNode, type Agreement, NO_CONTACT, takesPart, takesWrites, votes } from "./agreement";
 
 export interface Advice {
   title: string;
@@ -9,7 +9,7 @@ export interface Advice {
   text: string;
   /** What the nodes report, if that tells more. */
   reports: string[];
-  /** False for the faults that a demo's user has caused, while the service works. */
+  /** False for mere advice, and for the faults that a demo's user has caused, while the service works. */
   isAlarm: boolean;
 }
 
@@ -43,11 +43,17 @@ const CONDITIONS: Record<string, Topic> = {
   learner: { title: "Catching up", text: "The node copies what it lacks. Wait for that before you stop another node." },
 };
 
+const HUNG_DISK: Topic = {
+  title: "Hung disk",
+  text: "Check the storage of the machine. The node goes on by itself when its disk does. Otherwise replace the node.",
+  isQuoted: true,
+};
+
 /** Troubles of nodes that take part, by what they report. */
 const REPORTS: [RegExp, Topic][] = [
   [/disk .*is full/, { title: "Full disk", text: "Free some space, but delete nothing in the node's folder. No data is lost, and the node goes on by itself." }],
   [/is overloaded/, { title: "Overloaded", text: "Callers take turns, and some are refused for now. Make the named methods faster, or send fewer requests. More nodes don't help." }],
-  [/is slow/, { title: "Slow disk", text: "Find out what else uses the disk. Writes that need this node wait for it." }],
+  [/is slow[^;]* disk/, { title: "Slow disk", text: "Find out what else uses the disk. Writes that need this node wait for it." }],
   [/timers? of the module keeps? failing/, { title: "Failing timer", text: "Operate lists the timers, each with its last failure. Remove the cause, or end the timer there." }],
   [/clock is/, { title: "Wrong clock", text: "The cluster ignores a clock that differs from the others. Set it right before another one goes wrong." }],
   [/--[a-z]+-(pages|bytes)|--sessions/, { title: "Near a limit", text: "Raise the limit under Operate, before requests are refused." }],
@@ -55,9 +61,12 @@ const REPORTS: [RegExp, Topic][] = [
 const NO_SPARE_VOTES: Topic = { title: "No spare votes", text: "The chain works, but can't replace a member that fails. Bring back the nodes that are away." };
 const SLOW_LINK: Topic = {
   title: "Slow link",
-  text: "Writes arrive, but the primary confirms reads too late. Look for a slow network or a busy machine. Nodes that are far apart need a higher `heartbeat_ms`.",
+  text: "Writes arrive, but the primary confirms reads too late. Look for a slow network or a busy machine.",
 };
 const OTHER_REPORT: Topic = { title: "Needs a look", text: "", isQuoted: true };
+const OTHER_ADVICE: Topic = { title: "Advice", text: "", isQuoted: true };
+
+const hasOnlyAdvice = ({ status }: AgreedNode) => status?.faults.length === 0 && status.advice.length > 0;
 
 /** Returns the advice for the whole service, and then that for nodes. Nodes with the same trouble share theirs. */
 export function advise(now: Agreement): Advice[] {
@@ -71,7 +80,9 @@ export function advise(now: Agreement): Advice[] {
   const parts = [...troubled].map(([topic, nodes]): Advice => {
     const isQuoted = topic.isQuoted || REPORTS.some(([, known]) => known === topic);
     const reports = isQuoted ? [...new Set(nodes.map(({ message }) => message))].filter(Boolean) : [];
-    return { title: `${topic.title}: ${listed(nodes.map(({ name }) => name))}`, text: topic.text, reports, isAlarm: !Object.values(FAULTS).includes(topic) };
+    const isAdvice = nodes.every((node) => takesPart(node) && hasOnlyAdvice(node));
+    const isAlarm = !isAdvice && !Object.values(FAULTS).includes(topic);
+    return { title: `${topic.title}: ${listed(nodes.map(({ name }) => name))}`, text: topic.text, reports, isAlarm };
   });
   return whole ? [whole, ...parts] : parts;
 }
@@ -80,11 +91,13 @@ function findTopic(node: AgreedNode, now: Agreement): Topic | undefined {
   const { condition, message } = node;
   if (condition in FAULTS) return FAULTS[condition];
   if (now.time - node.since < LASTING_MS || (now.service === "silent" && condition === "unreachable")) return undefined;
+  if (/disk hangs/.test(message)) return HUNG_DISK;
   if (!takesPart(node)) return CONDITIONS[condition];
   if (now.time - (node.messageSince ?? now.time) < LASTING_MS) return undefined;
   const known = REPORTS.find(([pattern]) => pattern.test(message))?.[1];
   // While the cluster changes, its nodes report on each other. The advice for the node that is away covers that.
   if (known || !takesWrites(now) || now.time - now.since < LASTING_MS) return known;
+  if (hasOnlyAdvice(node)) return OTHER_ADVICE;
   if (/no majority of/.test(message)) return NO_SPARE_VOTES;
   if (NO_CONTACT.test(message)) return SLOW_LINK;
   return now.service === "works" ? OTHER_REPORT : undefined;
@@ -102,10 +115,10 @@ function adviseOnService({ service, refusal, nodes, isChain }: Agreement): Advic
   if (/replicas that writes need/.test(refusal)) return alarm("The chain is too short", "Writes wait until it has enough replicas again. Bring back a replica, or add one under Operate.");
   if (/disk .*is full/.test(refusal)) return alarm("The primary's disk is full", "Free some space there. Reads go on, and writes resume by themselves.");
   if (/are refused: /.test(refusal)) return alarm("A limit is reached", "Raise it under Operate. Requests that stay within the limit are still answered.", refusal);
-  if (service === "stalled" || /no entry has been committed/.test(refusal)) {
-    return alarm("Writes aren't stored", "The primary has writes that too few other nodes confirm. Check the disks of the others, and the network between them.", refusal);
+  if (service === "stalled" || /no entry has been committed|disks? of .* hangs?$/.test(refusal)) {
+    return alarm("Writes aren't stored", "The primary has writes that too few nodes confirm. Check their disks, and the network between them.", refusal);
   }
-  const voters = nodes.filter(({ condition }) => condition !== "refused" && condition !== "blank").length;
-  const needed = `${Math.floor(voters / 2) + 1} of the ${voters} nodes must reach each other${isChain ? ", with a replica of the last chain among them" : ""}`;
+  const voters = nodes.filter(votes).length;
+  const needed = `${Math.floor(voters / 2) + 1} of the ${voters} nodes that vote must reach each other${isChain ? ", with a replica of the last chain among them" : ""}`;
   return alarm("Too few nodes are connected", `${needed}. Start or connect the missing ones: writes then go on, and no acknowledged write is lost.`);
 }

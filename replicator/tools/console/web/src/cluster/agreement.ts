@@ -4,7 +4,7 @@
 // the primary. The newest epoch decides here, as it does between the nodes.
 
 import type { Faults, NodeFaults } from "../api";
-import { answers, nameOf, type NodeStatus, type Sample, stateOf } from "./status";
+import { answers, longestRoundTripMs, type Member, nameOf, type NodeStatus, type Sample, stateOf } from "./status";
 
 /** Whether clients can write. */
 export type Service =
@@ -30,6 +30,8 @@ export interface AgreedNode {
   since: number;
   /** Undefined if the node doesn't answer. */
   status?: NodeStatus;
+  /** The node's entry in the newest list of members. */
+  member?: Member;
   /** The node's own description of its problem, or why it doesn't answer. */
   message: string;
   /** Since when the node has had a message at each sample. */
@@ -60,7 +62,11 @@ export interface Agreement extends Topology {
   history: string;
   /** Last log entry that any node has known to be committed. */
   committed: number;
-  /** Whether an entry that the primary had at the sample before still isn't committed, nor any other. */
+  /** How long a commit or an election may take because of the measured round trips and flushes. */
+  delayMs: number;
+  /** Since when the primary has had entries, of which none was committed. */
+  waitingSince?: number;
+  /** Whether entries have waited since an earlier sample, and for longer than `delayMs`. */
   isStuck: boolean;
   nodes: AgreedNode[];
 }
@@ -69,6 +75,8 @@ export interface Agreement extends Topology {
 const DOUBT_MS = 1_500;
 /** An election, or the start of a process, takes less than this. */
 const CHANGE_MS = 4_000;
+/** An election, or a commit in a chain of five, takes this many round trips. The times above grow by them. */
+const ROUND_TRIPS = 4;
 /** What nodes say if they reach no primary or no majority. */
 export const NO_CONTACT = /no primary is known|doesn't answer this node|no majority|doesn't confirm itself/;
 
@@ -76,6 +84,9 @@ const NO_TOPOLOGY: Topology = { isChain: false, replicas: [], witnesses: [], oth
 
 /** Whether the node does its share of the work. */
 export const takesPart = ({ condition }: AgreedNode) => ["primary", "follower", "witness"].includes(condition);
+/** Whether the node counts for a majority. */
+export const votes = ({ condition, member }: AgreedNode) =>
+  condition !== "blank" && condition !== "refused" && member?.voter !== false;
 export const isDown = ({ condition }: AgreedNode) => ["unreachable", "killed", "frozen"].includes(condition);
 export const isCut = ({ condition }: AgreedNode) => ["cut off", "disconnected"].includes(condition);
 export const takesWrites = ({ service }: Agreement) => service === "works" || service === "degraded";
@@ -91,6 +102,9 @@ export function agree(sample: Sample, time: number, faults: Faults | null = null
   const [named, epoch] = [newest?.primary_node_id, newest?.epoch ?? earlier?.epoch ?? 0];
   const topology = findTopology(sample, members, named, earlier);
   const committed = Math.max(earlier?.committed ?? 0, ...members.map((node) => node.committed_log_index));
+  // The fastest disk counts, as the time of a hung one grows without a limit.
+  const flushesMs = members.filter(({ witness }) => !witness).map(({ flush_us }) => flush_us / 1_000);
+  const delayMs = ROUND_TRIPS * longestRoundTripMs(members) + 2 * (flushesMs.sort((a, b) => a - b)[0] ?? 0);
 
   const nodes = sample.nodes.map((node): AgreedNode => {
     const name = nameOf(node);
@@ -102,7 +116,7 @@ export function agree(sample: Sample, time: number, faults: Faults | null = null
     const doubtedSince = !isDoubted ? undefined : !before ? -Infinity : hasNewPrimary ? time : (last?.doubtedSince ?? time);
     return { name, condition: stateOf(node), since: time, status: node, message: node.detail || (node.witness ? "" : node.refusal), doubtedSince };
   });
-  const isIsolated = ({ doubtedSince = time }: AgreedNode) => time - doubtedSince >= DOUBT_MS;
+  const isIsolated = ({ doubtedSince = time }: AgreedNode) => time - doubtedSince >= DOUBT_MS + delayMs;
   const faultOf = ({ name }: AgreedNode) => describeFault(faults?.nodes[name], name === named && topology.replicas.length === 1);
 
   const head = nodes.find(({ name }) => name === named);
@@ -110,12 +124,14 @@ export function agree(sample: Sample, time: number, faults: Faults | null = null
   // The others may reach a primary that this machine doesn't reach. They would have replaced a dead one by now.
   const isVouchedFor =
     head?.status === undefined &&
-    time - (nodeOf(before, named)?.since ?? time) >= CHANGE_MS &&
+    time - (nodeOf(before, named)?.since ?? time) >= CHANGE_MS + delayMs &&
     nodes.some(({ status, doubtedSince }) => status && !status.witness && status.primary_node_id === named && doubtedSince === undefined);
   const primary = head && !faultOf(head) && ((leads && !isIsolated(head)) || (isVouchedFor && !sample.write_refusal)) ? named : undefined;
 
+  const listed = findBestInformed(members)?.members;
   for (const node of nodes) {
     const last = nodeOf(before, node.name);
+    node.member = listed ? listed.find(({ node_id }) => node_id === node.name) : last?.member;
     const isRestarting = last?.condition === "killed" || (last?.condition === "starting" && !last.status && time - last.since < CHANGE_MS);
     if (faultOf(node)) node.condition = faultOf(node)!;
     else if (node.condition === "unreachable" && isRestarting) node.condition = "starting";
@@ -125,17 +141,27 @@ export function agree(sample: Sample, time: number, faults: Faults | null = null
     if (node.message) node.messageSince = last?.messageSince ?? time;
   }
 
-  const isStuck = committed === earlier?.committed && (nodeOf(earlier, primary)?.status?.last_log_index ?? 0) > committed;
-  const agreement: Agreement = { ...topology, time, service: "works", since: time, refusal: sample.write_refusal ?? "", primary, epoch, history, committed, isStuck, nodes };
+  const hasWaiting = primary !== undefined && (head?.status?.last_log_index ?? 0) > committed;
+  const waitedSince = committed === earlier?.committed ? earlier.waitingSince : undefined;
+  const waitingSince = hasWaiting ? (waitedSince ?? time) : undefined;
+  const isStuck = time - (waitingSince ?? time) > delayMs;
+  const refusal = sample.write_refusal ?? "";
+  const progress = { primary, epoch, history, committed, delayMs, waitingSince, isStuck };
+  const agreement: Agreement = { ...topology, ...progress, time, service: "works", since: time, refusal, nodes };
   agreement.service = histories.length > 1 ? "mixed" : judgeService(agreement, members.length > 0, earlier);
   if (before?.service === agreement.service) agreement.since = before.since;
   return agreement;
 }
 
+/** Finds the node with the newest list of members. */
+function findBestInformed(nodes: NodeStatus[]) {
+  const informed = nodes.filter(({ members }) => members.length > 0);
+  return informed.sort((a, b) => b.epoch - a.epoch || b.last_log_index - a.last_log_index)[0];
+}
+
 /** Finds the members and their order. What the answering nodes don't know stays as it was `before`. */
 function findTopology(sample: Sample, nodes: NodeStatus[], primary?: string, before?: Topology): Topology {
-  const informed = nodes.filter(({ members }) => members.length > 0);
-  const newest = informed.sort((a, b) => b.epoch - a.epoch || b.last_log_index - a.last_log_index)[0];
+  const newest = findBestInformed(nodes);
   let { isChain, replicas, witnesses } = before ?? NO_TOPOLOGY;
   if (newest) {
     const first = primary ?? before?.replicas[0];
@@ -172,8 +198,10 @@ function judgeService(now: Agreement, hasMember: boolean, before?: Agreement): S
   if (now.refusal) return "stopped";
   const members = nodes.filter(({ condition }) => condition !== "blank" && condition !== "refused");
   if (!now.primary) {
-    const canElect = 2 * members.filter((node) => !isDown(node) && !isCut(node)).length > members.length;
-    const isOverdue = before?.service === "stopped" || (before?.service === "electing" && time - before.since >= CHANGE_MS);
+    const voters = nodes.filter(votes);
+    const canElect = 2 * voters.filter((node) => !isDown(node) && !isCut(node)).length > voters.length;
+    const isLong = before?.service === "electing" && time - before.since >= CHANGE_MS + now.delayMs;
+    const isOverdue = before?.service === "stopped" || isLong;
     return canElect && !isOverdue ? "electing" : "stopped";
   }
   if (now.isStuck && before?.isStuck) return "stalled";

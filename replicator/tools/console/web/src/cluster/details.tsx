@@ -1,9 +1,10 @@
 import { useEffect, useRef } from "preact/hooks";
 
 import { propose } from "../view/command";
-import { bytes, count } from "../view/units";
+import { bytes, count, seconds } from "../view/units";
 import type { AgreedNode } from "./agreement";
 import { faults, setFault } from "./live";
+import { describeRoundTrips, promotion } from "./placement";
 import { describeModule, type NodeStatus, stateOf } from "./status";
 
 /** The details of one node, and what can be done with it. */
@@ -52,7 +53,7 @@ export function Details({ node, style, close }: { node: AgreedNode; style: Recor
           </label>
         </div>
       )}
-      {status && node.condition !== "refused" && node.condition !== "blank" && <Actions node={status} isFollower={node.condition === "follower"} />}
+      {status && node.condition !== "refused" && node.condition !== "blank" && <Actions node={node} />}
       {status ? <Facts node={status} /> : <p class="hint">{node.message}</p>}
     </section>
   );
@@ -62,8 +63,12 @@ export function Details({ node, style, close }: { node: AgreedNode; style: Recor
 const OF_REPLICAS = ["Log", "Newest image", "Memory", "Sessions", "Module"];
 
 function Facts({ node }: { node: NodeStatus }) {
+  const trouble = node.advice.length > 0 ? node.faults.join("; ") : node.detail;
   const facts: [string, string][] = [
-    ["Its own view", stateOf(node) + (node.detail && `: ${node.detail}`)],
+    ["Its own view", stateOf(node) + (trouble && `: ${trouble}`)],
+    ["Advice", node.advice.join("; ")],
+    ["Round trips", describeRoundTrips(node)],
+    ["Flush", node.flush_us ? seconds(node.flush_us / 1e6) : ""],
     ["Epoch", String(node.epoch)],
     ["Log", `last entry ${count(node.last_log_index)}, durable ${count(node.durable_log_index)}, committed ${count(node.committed_log_index)}, applied ${count(node.applied_log_index)}`],
     ["Newest image", node.snapshot_log_index ? `entry ${count(node.snapshot_log_index)}` : "none"],
@@ -76,7 +81,7 @@ function Facts({ node }: { node: NodeStatus }) {
   ];
   return (
     <dl>
-      {facts.filter(([name]) => !node.witness || !OF_REPLICAS.includes(name)).map(([name, value]) => (
+      {facts.filter(([name, value]) => value && !(node.witness && OF_REPLICAS.includes(name))).map(([name, value]) => (
         <div key={name}>
           <dt>{name}</dt>
           <dd>{value}</dd>
@@ -86,16 +91,20 @@ function Facts({ node }: { node: NodeStatus }) {
   );
 }
 
-function Actions({ node, isFollower }: { node: NodeStatus; isFollower: boolean }) {
-  const name = node.node_id;
+function Actions({ node: { name, condition, member, status } }: { node: AgreedNode }) {
   return (
     <div class="row">
-      {isFollower && (
+      {member?.never_votes && (
+        <button type="button" onClick={() => propose(promotion(name))}>
+          Give it a vote
+        </button>
+      )}
+      {condition === "follower" && !member?.never_votes && (
         <button type="button" onClick={() => propose({ title: `Make ${name} the primary`, command: ["member", "transfer", name], text: "No request is lost." })}>
           Make it the primary
         </button>
       )}
-      {!node.witness && (
+      {!status?.witness && (
         <button type="button" onClick={() => propose({ title: `Take an image of ${name}`, command: ["snapshot", "take", name], text: "The log before its previous image is then deleted." })}>
           Take an image
         </button>

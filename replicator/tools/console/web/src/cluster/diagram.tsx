@@ -9,6 +9,7 @@ import { type AgreedNode, type Agreement, isCut, isDown, nodeOf, takesPart, take
 import { Details } from "./details";
 import { type Box, CLIENTS, layOut } from "./layout";
 import { faults, rates, setFault } from "./live";
+import { describePlacement } from "./placement";
 import { averageRate } from "./rates";
 
 /** The node whose details are shown. */
@@ -21,7 +22,7 @@ const DOTS_MAX = 5_000;
 const [DOTS_PERIOD_MS, DOTS_STEP] = [80, 2];
 const DOTS_DISTANCE = 20;
 const DETAILS_WIDTH = 440;
-/** A successor that hasn't answered for this time holds up the writes of a chain. */
+/** A successor that hasn't answered for this time, beyond the usual delay, holds up the writes of a chain. */
 const SILENT_MS = 300;
 
 export function Diagram({ now }: { now: Agreement }) {
@@ -109,19 +110,23 @@ function below(card: Box, width: number) {
 const unknown = (name: string): AgreedNode => ({ name, condition: "unreachable", since: 0, message: "Its address isn't known." });
 
 /** Whether the writes of a chain wait for this node. */
-const isAwaited = ({ nodes, epoch }: Agreement, name: string) =>
-  nodes.some(({ status }) => status?.epoch === epoch && status.chain?.link?.node_id === name && status.chain.link.silent_ms >= SILENT_MS);
+const isAwaited = ({ nodes, epoch, delayMs }: Agreement, name: string) =>
+  nodes.some(({ status }) => {
+    const link = status?.epoch === epoch ? status.chain?.link : undefined;
+    return link?.node_id === name && link.silent_ms >= SILENT_MS + delayMs;
+  });
 
 function Card({ node, now, style }: { node: AgreedNode; now: Agreement; style: Record<string, string> }) {
   const { name, condition } = node;
   const faulty = faults.value?.nodes[name];
   const handicaps = [faulty?.delay_ms && `${faulty.delay_ms} ms slower`, faulty?.clock_ahead_s && "wrong clock"].filter(Boolean).join(", ");
+  const notes = [describePlacement(node), (takesPart(node) && handicaps) || progressOf(node, now)];
   const tone = condition === "primary" ? "primary" : takesPart(node) ? "" : isDown(node) || isCut(node) ? "dead" : "waiting";
   return (
     <li class={`node ${tone}`} style={style}>
       <button type="button" class="face" aria-expanded={selected.value === name} onClick={() => (selected.value = selected.value === name ? undefined : name)}>
         <strong>{name}</strong> <span class="role">{roleOf(node, now)}</span>
-        <small>{(takesPart(node) && handicaps) || progressOf(node, now)}</small>
+        <small>{notes.filter(Boolean).join(", ")}</small>
       </button>
       {faulty && (
         <div class="breakers">
@@ -155,7 +160,8 @@ function progressOf(node: AgreedNode, now: Agreement) {
   if (status.witness) return !takesPart(node) ? "can't vote" : status.chain?.coordinator_node_id === name ? "votes, coordinates" : "votes";
   if (isAwaited(now, name)) return "writes wait for it";
   const behind = now.committed - status.applied_log_index;
-  // A second's worth of entries is always on its way.
-  const isBehind = behind > (takesPart(node) ? Math.max(5, averageRate(rates.value)) : 1);
+  // A second's worth of entries is always on its way, and more to a far node.
+  const underWay = averageRate(rates.value) * (1 + now.delayMs / 1_000);
+  const isBehind = behind > (takesPart(node) ? Math.max(5, underWay) : 1);
   return isBehind ? `${count(behind)} entries behind` : `entry ${count(status.applied_log_index)}`;
 }

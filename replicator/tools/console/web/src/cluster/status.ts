@@ -5,6 +5,9 @@ export interface Member {
   client_address: string;
   voter: boolean;
   witness: boolean;
+  /** Whether the member is a replica that gets no vote unless it is promoted. */
+  never_votes: boolean;
+  prefer_primary: boolean;
 }
 
 export interface ImageTransfer {
@@ -22,7 +25,12 @@ export interface NodeStatus {
   lineage: number | bigint | string;
   mode: "majority" | "chain";
   state: string;
+  /** The faults and the advice as one text. An older release reports only this. */
   detail: string;
+  faults: string[];
+  advice: string[];
+  round_trips: { node_id: string; round_trip_us: number }[];
+  flush_us: number;
   refusal: string;
   excluded: boolean;
   starting: boolean;
@@ -77,6 +85,10 @@ export const nameOf = ({ node_id, endpoint }: NodeStatus | SilentNode) => node_i
 /** The node's state in one word, as `replicator status` shows it. */
 export const stateOf = (node: NodeStatus | SilentNode) =>
   "error" in node ? "unreachable" : node.excluded ? "refused" : node.starting ? "starting" : node.state;
+
+/** The longest round trip that any of the nodes has measured. */
+export const longestRoundTripMs = (nodes: NodeStatus[]) =>
+  Math.max(0, ...nodes.flatMap(({ round_trips }) => round_trips.map(({ round_trip_us }) => round_trip_us / 1_000)));
 
 /** Shortens a module's description to its name and version. */
 export function describeModule(description: string) {

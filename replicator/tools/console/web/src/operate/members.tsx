@@ -1,6 +1,7 @@
 import { useState } from "preact/hooks";
 
 import { cluster } from "../cluster/live";
+import { describePlacement, promotion } from "../cluster/placement";
 import { propose } from "../view/command";
 
 export function Members() {
@@ -10,19 +11,25 @@ export function Members() {
   const add = () =>
     old
       ? propose({ title: `Replace ${old}`, command: ["member", "replace", old, address], text: "Adds the new node, and then removes the old one." })
-      : propose({ title: "Add a node", command: ["member", "add", address], text: "The node copies the state from the others, and votes when it has caught up." });
+      : propose({ title: "Add a node", command: ["member", "add", address], text: "The node copies the state from the others. It then votes, unless it is configured not to." });
   return (
     <section aria-label="Members">
       <h2>Members</h2>
       <ul class="list">
         {nodes.map((node) => {
-          const { name, condition: state, status } = node;
+          const { name, condition: state, status, member } = node;
+          const role = [state, describePlacement(node)].filter(Boolean).join(", ");
           return (
             <li key={name}>
               <span class="grows">
-                <strong>{name}</strong> {state} <small>{status?.endpoint}</small>
+                <strong>{name}</strong> {role} <small>{status?.endpoint}</small>
               </span>
-              {state === "follower" && (
+              {state === "follower" && member?.never_votes && (
+                <button type="button" onClick={() => propose(promotion(name))}>
+                  Give a vote…
+                </button>
+              )}
+              {state === "follower" && !member?.never_votes && (
                 <button type="button" onClick={() => propose({ title: `Make ${name} the primary`, command: ["member", "transfer", name], text: "No request is lost." })}>
                   Make primary…
                 </button>

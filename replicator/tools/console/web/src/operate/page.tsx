@@ -85,7 +85,7 @@ interface Change {
   change: string;
 }
 
-/** Records that the list lacks. */
+/** Says why some or all of a node's changes are missing from the list of changes. */
 interface Gap {
   node_id: string;
   message: string;
