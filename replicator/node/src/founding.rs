@@ -21,9 +21,13 @@ use crate::{
     shelf::ModuleCache,
 };
 
-/// How long the new group may take to elect a primary and commit the genesis entry.
+/// How long the new group may take to elect a primary and commit the genesis entry. The measured time of
+/// [`FOUND_WRITES`] writes is added.
 const FOUND_MAX: Duration = Duration::from_secs(30);
-/// How long founding a cluster waits until the cluster has this program's feature level.
+/// The other nodes store their cluster, its members, their votes, and three entries, one after the other.
+const FOUND_WRITES: u32 = 8;
+/// How long founding a cluster waits until the cluster has this program's feature level. The measured time of three
+/// writes is added.
 const LEVEL_MAX: Duration = Duration::from_secs(1);
 
 /// The settings of a new cluster, chosen by `replicator init`.
@@ -142,7 +146,7 @@ impl ClusterSettings {
         requests: &Requests,
     ) -> Result<LogIndex, FoundingError> {
         let genesis = self.genesis(running.envelope.cluster, running.envelope.lineage);
-        let deadline = Instant::now() + FOUND_MAX;
+        let deadline = Instant::now() + FOUND_MAX + FOUND_WRITES * running.delays().write;
         // A node that was restarted before the genesis entry would otherwise run `init` in 1970.
         requests.cluster_time(deadline).await.map_err(|error| FoundingError::Incomplete(error.to_string()))?;
         match requests.submit(genesis, deadline).await {
@@ -151,7 +155,7 @@ impl ClusterSettings {
                 // logged with their users. If a node runs an older program, the level stays low.
                 let mut applied = requests.applied();
                 let raised = applied.wait_for(|state| state.level >= FEATURE_LEVEL);
-                let _ = tokio::time::timeout(LEVEL_MAX, raised).await;
+                let _ = tokio::time::timeout(LEVEL_MAX + 3 * running.delays().write, raised).await;
                 Ok(done.position.index)
             }
             Ok(done) => Err(FoundingError::Incomplete(format!("the genesis entry became {:?}", done.outcome))),

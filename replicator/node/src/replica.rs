@@ -1,5 +1,6 @@
 //! This node's state as a member of its group, from a blank folder to a running replica.
 
+mod delays;
 mod unheard;
 
 use std::{
@@ -14,10 +15,14 @@ use replicator_replication::{Member, ReplicaRole, Strategy, transport::Envelope}
 use replicator_types::DiskId;
 use tokio::sync::watch;
 
-pub(crate) use self::unheard::{UnheardPeer, explain_unheard_peers};
+pub(crate) use self::{
+    delays::{DelayMeter, Delays},
+    unheard::{UnheardPeer, explain_unheard_peers},
+};
 use crate::error::NodeError;
 
-/// How long a primary may get no answers from a quorum before `status` reports it. Normally each heartbeat is answered.
+/// How long a primary may get no answers from a quorum before `status` reports it. Counts from the last answer's
+/// arrival, and distance doesn't widen the gaps between answers.
 pub(crate) const QUORUM_SILENCE: Duration = Duration::from_secs(1);
 
 /// What a running member needs to replicate.
@@ -26,6 +31,7 @@ pub struct RunningReplica {
     /// The envelope for this node's messages, which identifies it as the sender. The receiver is filled in for each
     /// message.
     pub envelope: Envelope,
+    pub(crate) meter: DelayMeter,
 }
 
 impl RunningReplica {

@@ -37,7 +37,7 @@ use crate::{
     preference::PrimaryPreference,
     quarantine::Quarantine,
     repair::{DamagedLogs, NodeLogs, open_log},
-    replica::{Replica, ReplicaState, RunningReplica},
+    replica::{DelayMeter, Replica, ReplicaState, RunningReplica},
     requests::{Requests, forward_pushes},
     restart::{StartProgress, StartReport},
     shelf::ModuleCache,
@@ -267,14 +267,8 @@ impl Node {
         Ok(())
     }
 
-    /// Checks the settings of a new cluster, and whether the round trips between its nodes are short enough for the
-    /// heartbeat.
     async fn check(&self, founding: &ClusterSettings) -> Result<(), FoundingError> {
-        founding.check(&self.identity, &self.modules.shelf, &self.environment).await?;
-        match self.identity.describe_distant_node().await {
-            Some(distant) => Err(FoundingError::Refused(distant)),
-            None => Ok(()),
-        }
+        founding.check(&self.identity, &self.modules.shelf, &self.environment).await
     }
 
     /// Waits until this disk becomes part of a cluster, and asks the peers again and again to add it. Also returns the
@@ -319,7 +313,7 @@ impl Node {
         let envelope = Envelope { cluster, lineage, from: *disk, incarnation: *incarnation, to: *disk };
         let addresses = identity.addresses.with_own_connections();
         let strategy = self.start_strategy(envelope, addresses.channels()).await?;
-        let running = Arc::new(RunningReplica { strategy, envelope });
+        let running = Arc::new(RunningReplica { strategy, envelope, meter: DelayMeter::new(logs.application.clone()) });
         requests.start_proposer(&group.handle, &running, &addresses);
         tokio::spawn(watch_group(folder.clone(), logs.clone(), running.clone()));
         tokio::spawn(identity.clone().remember_members(running.clone()));

@@ -20,7 +20,7 @@ use crate::{
     replica::{ReplicaState, RunningReplica},
 };
 
-/// How long a node that wants to join may take to report the feature level of its program.
+/// How long a node that wants to join may work on reporting the feature level of its program.
 const LEVEL_MAX: Duration = Duration::from_secs(1);
 /// A write of `meta` counts as slow from this duration on. Peers report their log lengths every few seconds, and on a
 /// slow disk the writes of these lengths would pile up, and delay votes and promises.
@@ -63,7 +63,12 @@ impl NodeIdentity {
         }
         // Disks that aren't members aren't remembered, because anybody can send any disk id.
         if member && newer && hello.cluster == meta.cluster {
-            self.remember_disk(&hello, floor).await?;
+            let storing = self.remember_disk(&hello, floor);
+            if known.is_none_or(|known| known.incarnation < hello.incarnation) {
+                storing.await?;
+            } else if let Ok(stored) = tokio::time::timeout(SLOW_WRITE, storing).await {
+                stored?; // A length may be stored after the answer: a slow disk must not make this node look dead.
+            }
         }
         let last_log_index = self.logs.last_index();
         // A repeated hello gets the same answer as the first one, as if this start of the peer weren't remembered yet.

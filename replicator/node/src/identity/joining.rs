@@ -19,6 +19,9 @@ use crate::{
 
 /// How long a node waits before it asks again to be accepted as a member.
 const RETRY: Duration = Duration::from_millis(300);
+/// How long a peer may work on a request to join, which includes a commit. The change goes on, and the next request
+/// finds it done.
+const ANSWER_MAX: Duration = Duration::from_secs(15);
 /// How often a preferred node looks whether the cluster has the feature level for that. A period.
 const LEVEL_PERIOD: Duration = Duration::from_secs(1);
 
@@ -89,7 +92,7 @@ impl NodeIdentity {
         let invites = self.config.join.as_ref().map(ToString::to_string);
         for mut address in known.chain(invites.clone()) {
             for _hop in 0..2 {
-                let asked = async { self.addresses.channel(&address)?.join(join, Duration::from_secs(1)).await };
+                let asked = async { self.addresses.channel(&address)?.join(join, ANSWER_MAX).await };
                 let answer = match asked.await {
                     Ok(answer) => answer,
                     Err(error) => {

@@ -10,7 +10,6 @@
 //! then one dead node would prevent all others from restarting.
 
 mod answering;
-mod distance;
 mod joining;
 #[cfg(test)]
 mod node_tests;
@@ -47,11 +46,13 @@ use crate::{
 };
 
 /// How long a starting node waits for the answers of all voters. After that, the answers of a majority are enough.
+/// It never cuts a round of hellos short.
 const GRACE: Duration = Duration::from_secs(1);
+/// The pause between two rounds of hellos.
 const ROUND: Duration = Duration::from_millis(100);
+/// How long a peer may work on a hello. If its disk needs longer to store this start, it goes on, and answers a later
+/// hello.
 const ANSWER_MAX: Duration = Duration::from_millis(900);
-/// How many round trips an answer may take from distant nodes: three for a new connection with TLS, and one in reserve.
-const ANSWER_ROUND_TRIPS: u32 = 4;
 /// The interval between hellos to members that haven't confirmed this disk's start and log yet.
 const REGISTER: Duration = Duration::from_secs(5);
 /// The interval between hellos while no primary confirms its role. It is short, because `status` then names the members
@@ -104,7 +105,7 @@ impl NodeIdentity {
         let began = Instant::now();
         let mut answered: BTreeMap<String, HelloAnswer> = BTreeMap::new();
         let mut told_before = String::new();
-        loop {
+        for round in 0_u64.. {
             let mut unheard = Vec::new();
             let others = self.addresses.members(); // Read them each time, because the answers contain new addresses.
             let unanswered = others.iter().filter(|(name, _)| !answered.contains_key(*name));
@@ -133,9 +134,9 @@ impl NodeIdentity {
             }
             unheard.retain(|peer| !peer.is_down || voters.contains(&peer.node));
             let told = explain_unheard_peers(&unheard, voters.len());
-            // A silent peer may still be starting, so only a refusal is logged at once.
+            // A silent peer may still be starting, or be far and not measured yet, so only a refusal is logged at once.
             let refused = unheard.iter().any(|peer| !peer.is_down);
-            if !told.is_empty() && told != told_before && (refused || began.elapsed() >= GRACE) {
+            if !told.is_empty() && told != told_before && (refused || round > 0 && began.elapsed() >= GRACE) {
                 tracing::warn!("can't start yet: {told}");
                 told_before.clone_from(&told);
             }
@@ -290,7 +291,7 @@ impl NodeIdentity {
             }
         };
         let channel = addresses.channel(address).map_err(silent)?;
-        let answer = match channel.hello(hello, self.answer_max()).await {
+        let answer = match channel.hello(hello, ANSWER_MAX).await {
             Ok(answer) => answer,
             Err(TransportError::Refused(why)) => return Err(unheard(format!("{address} refuses: {why}"), false)),
             Err(error) => return Err(silent(error)),
@@ -308,11 +309,6 @@ impl NodeIdentity {
         };
         channel.resolve_again();
         Err(unheard(another, false))
-    }
-
-    /// Returns how long a node may take to answer a hello, the message with which nodes identify themselves.
-    fn answer_max(&self) -> Duration {
-        ANSWER_MAX.max(ANSWER_ROUND_TRIPS * self.config.timing.round_trip_max())
     }
 
     fn is_voter(&self, disk: DiskId) -> bool {

@@ -1,5 +1,7 @@
 //! Checks that the future members of a cluster can reach each other.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use replicator_replication::{Member, transport::FoundingNode};
 
@@ -7,8 +9,10 @@ use super::NodeIdentity;
 use crate::{addresses::KnownPeer, config::NODES_MAX};
 
 /// How often the connections are tried. In a single round, a node that stands still looks like a port that drops
-/// packets. A round takes at most three times [`NodeIdentity::answer_max`].
+/// packets.
 const ROUNDS_MAX: u32 = 3;
+/// How long a peer may work on trying the others, over routes that aren't measured here. Its calls end by themselves.
+const TRYING_MAX: Duration = Duration::from_secs(20);
 
 impl NodeIdentity {
     /// Describes every connection between these nodes that still fails in the last round.
@@ -26,13 +30,12 @@ impl NodeIdentity {
         let founder = |member: &Member| FoundingNode { node: member.node.clone(), disk: member.disk };
         let nodes: Vec<FoundingNode> = members.iter().map(founder).collect();
         let mut parted = self.find_unreachable_nodes(&nodes).await;
-        let bound = 2 * self.answer_max(); // Each node tries all others at the same time before it answers.
         let asked = nodes.iter().filter(|node| node.disk != self.disk).map(|node| {
             // If there is no channel to a node, it is already reported as unreachable, and isn't asked.
             let channel = self.addresses.channels().member(node.disk, "");
             let nodes = nodes.clone();
             async move {
-                let answer = channel.ok()?.find_unreachable(nodes, bound).await;
+                let answer = channel.ok()?.find_unreachable(nodes, TRYING_MAX).await;
                 Some(answer.unwrap_or_else(|error| vec![format!("{} doesn't say whom it reaches: {error}", node.node)]))
             }
         });

@@ -1,0 +1,165 @@
+//! How long the cluster needs at present for a read, a write and an election.
+//!
+//! A node's time limits have a fixed part, which suits one room, plus one of these [`Delays`]. They come from the round
+//! trips to the voters that answer, this node's own flushes, and its last reads, which also cross the links between
+//! other nodes. Silence lengthens none of them, so a node that is cut off doesn't wait longer and longer.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use replicator_storage::Log;
+use tokio::time::{Instant, sleep};
+
+use super::{Replica, RunningReplica};
+
+/// The period in which the delays are computed anew.
+const PERIOD: Duration = Duration::from_millis(100);
+/// A longer flush or read hangs. It says nothing about the next one, so no time limit grows with it.
+const SAMPLE_MAX: Duration = Duration::from_secs(10);
+
+/// What distance and disks add to the work of the nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Delays {
+    /// The round trip to the farthest voter that answers.
+    pub(crate) round_trip: Duration,
+    /// The time to get a read index.
+    pub(crate) read: Duration,
+    /// The time until an entry of this node is applied here.
+    pub(crate) write: Duration,
+    /// The time from the loss of a primary to the next one's first read. None if no majority answers this node.
+    pub(crate) election: Option<Duration>,
+}
+
+impl Delays {
+    /// `voters` has the round trip to each voter that answers, and `chain` is the chain's length, or 0.
+    fn estimate(voters: &[Option<Duration>], chain: usize, flush: Duration, last_read: Duration) -> Self {
+        let [flush, last_read] = [flush, last_read].map(|time| if time > SAMPLE_MAX { Duration::ZERO } else { time });
+        let round_trip = voters.iter().flatten().max().copied().unwrap_or_default();
+        // One step leads to the primary, and the others to its majority or along its chain.
+        let steps = chain.max(2) as u32;
+        let read = last_read.max(steps * round_trip);
+        let write = read + (steps + 1) * flush; // An entry also waits for the flush that is running.
+        let has_majority = 2 * voters.iter().flatten().count() > voters.len();
+        // The lease, the pre-vote and the vote, which the candidate and then its voters store; and a first entry.
+        let election = has_majority.then(|| 3 * round_trip + 2 * flush + write + read);
+        Self { round_trip, read, write, election }
+    }
+}
+
+/// The measurements that the strategy doesn't make.
+pub(crate) struct DelayMeter {
+    log: Arc<dyn Log>,
+    samples: Mutex<Samples>,
+}
+
+#[derive(Default)]
+struct Samples {
+    /// How long the last two reads took that didn't overlap. One pause delays only one of them.
+    reads: [Duration; 2],
+    read_ended_at: Option<Instant>,
+    estimate: Option<(Instant, Delays)>,
+}
+
+impl Samples {
+    fn record_read(&mut self, began: Instant, now: Instant) {
+        if Some(began) >= self.read_ended_at {
+            (self.reads, self.read_ended_at) = ([self.reads[1], now - began], Some(now));
+        }
+    }
+
+    fn read_time(&self) -> Duration {
+        self.reads[0].min(self.reads[1])
+    }
+}
+
+impl DelayMeter {
+    pub(crate) fn new(log: Arc<dyn Log>) -> Self {
+        Self { log, samples: Mutex::default() }
+    }
+
+    fn samples(&self) -> MutexGuard<'_, Samples> {
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that a read index has just arrived.
+    pub(crate) fn record_read(&self, began: Instant) {
+        self.samples().record_read(began, Instant::now());
+    }
+}
+
+impl RunningReplica {
+    pub(crate) fn delays(&self) -> Delays {
+        let now = Instant::now();
+        if let Some((_, delays)) = self.meter.samples().estimate.filter(|(at, _)| now < *at + PERIOD) {
+            return delays;
+        }
+        let (members, mut round_trips) = (self.members(), self.strategy.group().round_trips());
+        round_trips.insert(self.envelope.from, Duration::ZERO);
+        let voters = members.iter().filter(|member| member.voter);
+        let voters: Vec<_> = voters.map(|voter| round_trips.get(&voter.disk).copied()).collect();
+        let chain = self.strategy.chain().map_or(0, |chain| chain.members.len());
+        let last_read = self.meter.samples().read_time();
+        let delays = Delays::estimate(&voters, chain, self.meter.log.flush_time(), last_read);
+        self.meter.samples().estimate = Some((now, delays));
+        delays
+    }
+}
+
+impl Replica {
+    /// Returns the delays, which are zero until the node is a member.
+    pub(crate) fn delays(&self) -> Delays {
+        self.running().map(|running| running.delays()).unwrap_or_default()
+    }
+
+    /// Sleeps for `fixed` and a `measured` time, which may change meanwhile.
+    pub(crate) async fn sleep(&self, fixed: Duration, measured: impl Fn(Delays) -> Duration) {
+        sleep(fixed).await;
+        let began = Instant::now();
+        loop {
+            match measured(self.delays()).saturating_sub(began.elapsed()) {
+                Duration::ZERO => return,
+                left => sleep(left.min(PERIOD)).await,
+            }
+        }
+    }
+
+    /// Sleeps for `fixed`, and for the time of an election if one is possible.
+    pub(crate) async fn outlast_election(&self, fixed: Duration) {
+        self.sleep(fixed, |delays| delays.election.unwrap_or_default()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn delays_follow_distance_chains_and_disks() {
+        let far = [Some(ms(0)), Some(ms(800)), None];
+        assert_eq!(Delays::estimate(&far, 0, ms(0), ms(800)).read, ms(1_600));
+        assert_eq!(Delays::estimate(&far, 5, ms(1_000), ms(0)).write, ms(10_000));
+        let near = [Some(ms(0)); 3];
+        assert_eq!(Delays::estimate(&near, 3, ms(0), ms(800)).read, ms(800), "the link between the others is long");
+    }
+
+    #[test]
+    fn cut_and_hung_disk_lengthen_nothing() {
+        assert_eq!(Delays::estimate(&[Some(ms(0)), None, None], 0, ms(60_000), ms(0)), Delays::default());
+    }
+
+    #[test]
+    fn reads_that_share_one_pause_count_once() {
+        let (mut samples, start) = (Samples::default(), Instant::now());
+        let times = [(0, 1), (10, 3_000), (20, 3_001), (3_010, 3_810)].map(|(began, ended)| {
+            samples.record_read(start + ms(began), start + ms(ended));
+            samples.read_time().as_millis()
+        });
+        assert_eq!(times, [0, 1, 1, 800]);
+    }
+}
