@@ -4,6 +4,7 @@
 x-node: &node
   image: ${image:?build an image first, as in docs/operations/installing.md}
   restart: on-failure
+  stop_grace_period: 1m
 services:
   n1:
     <<: *node

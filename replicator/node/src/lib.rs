@@ -32,12 +32,12 @@ mod start;
 mod status;
 mod writes;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures::{FutureExt, future::BoxFuture};
 use replicator_environment::{Environment, ReplicationRuntime};
 use replicator_replication::{
-    Member, ReplicaRole,
+    Member,
     transport::{DigestsAnswer, Join},
 };
 use replicator_types::{ClusterId, Lineage, LogIndex};
@@ -47,7 +47,6 @@ use self::{
     apply::ApplyHandle,
     clocks::Clocks,
     config::{Mode, NodeConfig},
-    identity::HandoverResult,
     replica::ReplicaState,
     restart::StartProgress,
     start::FoundingCall,
@@ -89,11 +88,6 @@ pub use self::{
     shelf::MODULE_BYTES_MAX,
     status::{NodeCondition, NodeStatus},
 };
-
-/// How long a stopping node may take to hand over the primary role.
-const RETIRE_MAX: Duration = Duration::from_secs(2);
-/// How long a stopping node waits before it tries again to hand over the primary role.
-const RETIRE_AGAIN: Duration = Duration::from_millis(200);
 
 /// A running node.
 pub struct Node {
@@ -155,28 +149,12 @@ impl Node {
     }
 
     /// Prepares for the end of the process: leaves the chain, and hands over the primary role if this node has it.
-    /// Without this, writes would have to wait until the other members notice that this node is gone. Takes two seconds
-    /// at most.
+    /// Without this, writes would have to wait until the other members notice that this node is gone. Takes less than a
+    /// minute.
     pub async fn hand_over_and_leave(&self) {
-        let Ok(running) = self.running() else { return };
-        let retiring = async {
-            self.preference.renounce().await;
-            if let Err(error) = running.strategy.leave_group().await {
-                tracing::info!(%error, "this node stops without leaving the chain first");
-            }
-            let mut view = running.strategy.view();
-            while running.is_primary() {
-                match self.identity.hand_over(&running, "this node stops").await {
-                    HandoverResult::Taken => {
-                        let _ = view.wait_for(|view| view.role != ReplicaRole::Primary && view.primary.is_some()).await;
-                    }
-                    HandoverResult::NotYet => tokio::time::sleep(RETIRE_AGAIN).await,
-                    HandoverResult::Nobody => return,
-                }
-            }
-        };
-        // After a timeout, the others elect a primary as after a crash.
-        let _ = tokio::time::timeout(RETIRE_MAX, retiring).await;
+        if let Ok(running) = self.running() {
+            self.identity.leave(&running, self.preference.renounce()).await;
+        }
     }
 
     /// Returns this node's membership in its replication group.

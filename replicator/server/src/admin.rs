@@ -35,6 +35,8 @@ use super::{
 /// The longest time limit of a query or request that an operator sends as a user. Reports and imports take longer than
 /// the calls of clients may.
 const AS_USER_DEADLINE_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long a successor may take to become the primary after it was asked. The measured time of an election is added.
+const TAKEOVER_MAX: Duration = Duration::from_secs(15);
 
 pub(super) struct AdminApi {
     pub(super) node: Arc<Node>,
@@ -546,11 +548,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<pb::TransferPrimaryRequest>,
     ) -> Result<Response<pb::TransferPrimaryResponse>, Status> {
-        let deadline = deadline(&request);
+        let deadline = grpc_timeout(request.metadata().as_ref()).map(|_| long_deadline(&request));
         let name = request.get_ref().node_id.clone();
         let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
-        let mut view = running.strategy.view();
-        let now = view.borrow().clone();
+        let now = running.strategy.view().borrow().clone();
         if now.role != ReplicaRole::Primary {
             let at = |primary: &Member| format!("{} at {}", primary.node, primary.client_address);
             let primary = now.primary().map_or_else(|| "unknown".to_owned(), at);
@@ -564,10 +565,13 @@ impl AdminService for AdminApi {
         let change = self.change(&request, format!("make {name} the primary")).await;
         let (change, target) = change.check(target).await?;
         let (change, _) = change.check(running.strategy.transfer(target).await.map_err(refused)).await?;
-        let moved = async { view.wait_for(|view| view.primary == Some(target)).await.is_ok() };
-        let within = deadline.saturating_duration_since(Instant::now()).min(Duration::from_secs(5));
-        match tokio::time::timeout(within, moved).await {
-            Ok(true) => {
+        let elected = self.node.identity.wait_for_next_primary(&running, TAKEOVER_MAX);
+        let primary = match deadline {
+            Some(deadline) => tokio::time::timeout_at(deadline.into(), elected).await.ok().flatten(),
+            None => elected.await,
+        };
+        match primary {
+            Some(primary) if primary == target => {
                 change.end(Ok::<_, Status>(Response::new(pb::TransferPrimaryResponse { primary_node_id: name }))).await
             }
             // The other node may still take over, so the outcome stays unknown.

@@ -11,6 +11,7 @@
 
 mod answering;
 mod joining;
+mod leaving;
 #[cfg(test)]
 mod node_tests;
 mod reaching;

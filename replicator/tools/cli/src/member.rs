@@ -1,5 +1,7 @@
 //! `replicator member`: lists, adds, promotes, removes and replaces members.
 
+mod patience;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
@@ -9,6 +11,7 @@ use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
 use serde_json::json;
 use tonic::Code;
 
+use self::patience::Patience;
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
     init::new_member,
@@ -151,6 +154,7 @@ async fn newcomer(client: &Client, address: &str) -> anyhow::Result<StatusRespon
 /// Adds a node. Returns it once it is ready, so that the node that it replaces may be removed.
 async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<pb::Member> {
     let (client, began) = (cluster.client()?, Instant::now());
+    let mut patience = Patience::default();
     let new = newcomer(&client, address).await?;
     let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
     let member = new_member(new, address);
@@ -177,7 +181,9 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         if known.is_none() {
             let asked = client.admin(endpoint).await?.add_node(pb::AddNodeRequest { node: Some(member.clone()) }).await;
             if let Err(status) = asked
-                && (status.code() != Code::FailedPrecondition || began.elapsed() > PRIMARY_MAX.min(*timeout))
+                && (status.code() != Code::FailedPrecondition
+                    || began.elapsed() > *timeout
+                    || patience.is_over(&nodes, status.message(), Instant::now()))
             {
                 return Err(status.into());
             }
@@ -191,7 +197,7 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
 }
 
 async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
-    let (client, began) = (cluster.client()?, Instant::now());
+    let (client, mut patience) = (cluster.client()?, Patience::default());
     loop {
         let nodes = survey(&client, &client.endpoints()).await;
         let (endpoint, status) = newest(&nodes)?;
@@ -209,7 +215,7 @@ async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fai
         } else {
             no_primary(&nodes)
         };
-        if began.elapsed() > PRIMARY_MAX {
+        if patience.is_over(&nodes, &refused, Instant::now()) {
             return Err(anyhow!("{node} can't be promoted: {refused}").into());
         }
         tokio::time::sleep(POLL).await;
@@ -232,7 +238,7 @@ fn no_primary(nodes: &[NodeSurvey]) -> String {
 
 /// Removes a node. Returns what it was removed from: the cluster or the chain.
 async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static str> {
-    let (client, began) = (cluster.client()?, Instant::now());
+    let (client, mut patience) = (cluster.client()?, Patience::default());
     let mut was_asked = false;
     loop {
         let nodes = survey(&client, &client.endpoints()).await;
@@ -271,7 +277,7 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
                 }
             }
         };
-        if began.elapsed() > PRIMARY_MAX {
+        if patience.is_over(&nodes, &refused, Instant::now()) {
             bail!("{node} can't be removed: {refused}");
         }
         tokio::time::sleep(POLL).await;
@@ -303,11 +309,8 @@ fn successor<'a>(primary: &'a StatusResponse, nodes: &[NodeSurvey]) -> Result<&'
 /// The interval between status requests.
 const POLL: Duration = Duration::from_millis(100);
 
-/// How long to look for a primary. Longer than a change of primaries takes.
-const PRIMARY_MAX: Duration = Duration::from_secs(5);
-
 async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
-    let (client, began) = (cluster.client()?, Instant::now());
+    let (client, mut patience) = (cluster.client()?, Patience::default());
     let leads = |status: &StatusResponse| match status.state() {
         NodeState::Primary => true,
         NodeState::Quarantined => status.primary_node_id == status.node_id,
@@ -318,7 +321,7 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
         if let Some(mixture) = describe_mixed_clusters(&nodes) {
             return Err(anyhow!(mixture).into());
         }
-        let late = began.elapsed() > PRIMARY_MAX;
+        let late = patience.is_over(&nodes, "", Instant::now());
         if let Some((endpoint, primary)) = answers(&nodes).find(|(_, status)| leads(status)) {
             let from = &primary.node_id;
             let tell =
