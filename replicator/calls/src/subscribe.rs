@@ -29,7 +29,7 @@ use super::{
 /// How often a subscriber gets a progress message, if there was progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node may be without a primary before it ends its subscriptions, so that clients subscribe at another
-/// node. Longer than an election takes.
+/// node. The measured time of an election is added.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
 /// How often to check that a subscriber's session still exists.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -112,13 +112,7 @@ const fn client_cursor(lineage: Lineage, at: PushCursor) -> pb::Cursor {
 /// Completes when the node has had no primary or no running machine for [`CUT_OFF_AFTER`], so that its subscribers
 /// should use another node.
 pub(super) async fn cut_off(node: &Node) {
-    let mut health = node.requests.health();
-    loop {
-        let _ = health.wait_for(|health| !health.confirmed).await;
-        if tokio::time::timeout(CUT_OFF_AFTER, health.wait_for(|health| health.confirmed)).await.is_err() {
-            return;
-        }
-    }
+    node.requests.wait_until_cut_off(CUT_OFF_AFTER).await;
 }
 
 struct SubscriptionStream {

@@ -150,7 +150,9 @@ impl Requests {
     /// Records the read index that a primary has confirmed for a read that began at `asked_at`.
     pub(super) fn record_confirmation(&self, index: LogIndex, asked_at: Instant) {
         let replacements = self.applier.state.borrow().replacements;
-        self.contact().confirm(index, replacements, asked_at, Instant::now());
+        // The answer may have been on its way for all of a cut, so the time of its arrival proves nothing.
+        let ends_at = asked_at + self.health_gap_max();
+        self.contact().confirm(index, replacements, ends_at, Instant::now());
     }
 
     /// Don't borrow the applied state while holding this lock: others take the two in the opposite order.

@@ -9,6 +9,7 @@ mod current;
 mod ephemerals;
 mod gate;
 mod given;
+mod health;
 mod live;
 mod logins;
 mod methods;
@@ -31,7 +32,6 @@ use std::{
 use bytes::Bytes;
 use replicator_environment::{ClientMemory, Environment, HeldMemory, catch_panic};
 use replicator_machine::{Command, Entry, Machine, Outcome, PushCursor, RequestRefusal, RequestResult};
-use replicator_replication::ReplicaRole;
 use replicator_storage::Log;
 use replicator_types::{Digest, Lineage, LogIndex, Position, Seed, Sequence, SessionId, User, is_planted};
 use tokio::{
@@ -46,10 +46,11 @@ use self::{
     proposals::{Closed, Proposal, Proposals},
     proposer::Proposer,
     queries::SingleRead,
-    reads::ReadWaiter,
+    reads::{ReadIndexes, ReadWaiter},
 };
 pub use self::{
     current::{AppliedIndex, CurrentState, RulesVersion},
+    health::Health,
     live::{LiveQuery, LiveResult, ResultTag},
     methods::{FindMethod, MachineLoad, MethodLabels, MethodTime},
     pipeline::{Pipeline, PipelineResult},
@@ -72,15 +73,7 @@ pub(crate) use self::ephemerals::forward_pushes;
 
 /// The most linearizable reads that may wait until this node asks the primary for their log index.
 const READERS_MAX: usize = 1_024;
-/// The interval between health checks while this node serves clients, or if it is a witness.
-const HEALTH_PERIOD: Duration = Duration::from_secs(1);
-/// The interval between health checks while this node can't serve clients, although it has served some before.
-const UNHEALTHY_PERIOD: Duration = Duration::from_millis(250);
-/// The interval between health checks until this node can serve clients for the first time.
-const STARTING_PERIOD: Duration = Duration::from_millis(20);
-/// How long a health check may take if the nodes are close to each other.
-const HEALTH_TIMEOUT: Duration = Duration::from_millis(750);
-/// How long the apply loop may take to answer a cheap question.
+/// How long the apply loop may take to answer a cheap question, which is local work.
 const ASK_MAX: Duration = Duration::from_secs(10);
 /// Live queries may take one part in this many of the memory for clients.
 const LIVE_SHARE: usize = 4;
@@ -170,37 +163,9 @@ pub struct Requests {
     query_clock: queries::QueryClock,
     live: Arc<LiveQueries>,
     health: watch::Sender<Health>,
-    /// How long a health check may take.
-    health_timeout: Duration,
+    /// The round trip that `heartbeat_ms` implies.
+    configured_round_trip: Duration,
     contact: std::sync::Mutex<Contact>,
-}
-
-/// Whether this node can serve clients.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Health {
-    /// The cluster has a history, the machine is running, and a primary has confirmed its role.
-    pub confirmed: bool,
-    /// Since this node's start, the machine has reached the log index that the first read had to see. Before that it
-    /// can't answer clients.
-    pub started: bool,
-    /// The node is a learner: it answers clients, but can't replace another node that is restarted.
-    pub is_learner: bool,
-}
-
-impl Health {
-    /// Whether this node serves clients as a full member, so that a rolling restart may go on to the next node.
-    #[must_use]
-    pub const fn serves(self) -> bool {
-        self.confirmed && self.started && !self.is_learner
-    }
-
-    /// Computes the next state from the results of a health check: the log index that a read must see now, if a primary
-    /// confirmed one, the applied index, and the node's role.
-    fn next(self, must_see: Option<LogIndex>, applied: Option<LogIndex>, role: Option<ReplicaRole>) -> Self {
-        let caught_up = must_see.is_some_and(|index| applied >= Some(index));
-        let is_learner = role == Some(ReplicaRole::Learner);
-        Self { confirmed: must_see.is_some(), started: self.started || caught_up, is_learner }
-    }
 }
 
 impl Requests {
@@ -211,9 +176,8 @@ impl Requests {
         applier: ApplyHandle,
         clocks: Arc<Clocks>,
         log: Arc<dyn Log>,
-        round_trip_max: Duration,
+        configured_round_trip: Duration,
     ) -> Arc<Self> {
-        let health_timeout = HEALTH_TIMEOUT.max(8 * round_trip_max);
         let live = Arc::new(LiveQueries::new(applier.client_memory.max() / LIVE_SHARE));
         Arc::new(Self {
             is_witness,
@@ -232,8 +196,8 @@ impl Requests {
             query_clock: queries::QueryClock::default(),
             live,
             health: watch::Sender::new(Health::default()),
-            health_timeout,
-            contact: Contact::new(HEALTH_PERIOD + health_timeout).into(),
+            configured_round_trip,
+            contact: std::sync::Mutex::default(),
         })
     }
 
@@ -256,8 +220,15 @@ impl Requests {
         group.spawn(self.clone().close_orphans());
         let (reads, readers) = mpsc::channel(READERS_MAX);
         let _ = self.reads.set(reads); // This happens only once per node.
-        let (replica, waiters) = (self.replica.clone(), self.applier.waiters.clone());
-        group.spawn(reads::run(replica, running.clone(), addresses.clone(), waiters, self.applied(), readers));
+        let indexes = ReadIndexes {
+            replica: self.replica.clone(),
+            running: running.clone(),
+            addresses: addresses.clone(),
+            waiters: self.applier.waiters.clone(),
+            applied: self.applied(),
+            configured_round_trip: self.configured_round_trip,
+        };
+        group.spawn(indexes.run(readers));
     }
 
     /// Watches the applied state, which may be old. Decisions about callers need [`Self::current`].
@@ -283,49 +254,10 @@ impl Requests {
         self.applier.long_executions.report_to(Box::new(report));
     }
 
-    /// Watches whether this node can serve clients.
+    /// Returns the deadline for a step that may take `fixed` in one room: the measured time of a write is added.
     #[must_use]
-    pub fn health(&self) -> watch::Receiver<Health> {
-        self.health.subscribe()
-    }
-
-    /// Checks periodically whether this node can serve clients.
-    pub(crate) async fn watch_health(self: Arc<Self>) {
-        loop {
-            let mut view = self.replica.running().ok().map(|running| running.strategy.view());
-            view.iter_mut().for_each(watch::Receiver::mark_unchanged);
-            let goes_on = {
-                let state = self.applier.state.borrow();
-                state.genesis.is_some() && state.awaited_module.is_none()
-            };
-            // A witness, or a node that waits for a module, can't serve clients. It asks the primary anyway, because
-            // the answer shows whether the cluster still counts it as a member.
-            let must_see = match self.is_witness || self.check_halted().is_ok() {
-                true => self.read_index(Instant::now() + self.health_timeout).await.ok().filter(|_| goes_on),
-                false => None,
-            };
-            let applied = self.applier.state.borrow().index();
-            let role = view.as_ref().map(|view| view.borrow().role);
-            self.health.send_if_modified(|health| {
-                let next = health.next(must_see, applied, role);
-                std::mem::replace(health, next) != next
-            });
-            let period = match *self.health.borrow() {
-                _ if self.is_witness => HEALTH_PERIOD,
-                Health { started: false, .. } => STARTING_PERIOD,
-                health if health.serves() => HEALTH_PERIOD,
-                _ => UNHEALTHY_PERIOD,
-            };
-            let another_primary = async {
-                if let Some(view) = &mut view
-                    && view.changed().await.is_ok()
-                {
-                    return;
-                }
-                std::future::pending().await
-            };
-            let _ = tokio::time::timeout(period, another_primary).await;
-        }
+    pub fn deadline(&self, fixed: Duration) -> Instant {
+        Instant::now() + fixed + self.replica.delays().write
     }
 
     /// Returns the cluster's current lineage.
@@ -606,23 +538,5 @@ impl Requests {
                 let _ = self.submit_at(self.clocks.tick(time, tick_us), Command::Tick, Instant::now() + tick).await;
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn node_is_ready_once_its_machine_reached_the_read_index() {
-        let at = |index| Some(LogIndex(index));
-        let role = Some(ReplicaRole::Follower);
-        let health = Health::default().next(None, at(9), role).next(at(30), at(29), role);
-        assert_eq!((health.confirmed, health.serves()), (true, false));
-        let health = health.next(at(40), at(40), role);
-        assert!(health.serves());
-        assert!(health.next(at(90), at(41), role).serves(), "who lags later has started all the same");
-        assert!(!health.next(None, at(41), role).serves(), "without a primary nobody is served");
-        assert!(!health.next(at(41), at(41), Some(ReplicaRole::Learner)).serves(), "a chain may be short without it");
     }
 }

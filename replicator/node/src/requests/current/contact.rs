@@ -10,13 +10,12 @@ use replicator_types::LogIndex;
 use crate::apply::AppliedState;
 
 /// During a contact the machine may lag by between one and two of these periods, so that a long request doesn't hold up
-/// all other calls.
+/// all other calls. A longer lag ends no call, but makes it wait for the machine.
 const LAG_PERIOD: Duration = Duration::from_secs(5);
 
 /// This node's contact with the primary.
+#[derive(Default)]
 pub(in crate::requests) struct Contact {
-    /// How long after the beginning of a confirmed read the contact ends, unless there is another one.
-    gap_max: Duration,
     ends_at: Option<Instant>,
     /// How many contacts have begun.
     count: u64,
@@ -31,12 +30,8 @@ pub(in crate::requests) struct Contact {
 }
 
 impl Contact {
-    pub(in crate::requests) const fn new(gap_max: Duration) -> Self {
-        let required = LogIndex(0);
-        Self { gap_max, ends_at: None, count: 0, replacements: 0, first: None, required, next_required: None }
-    }
-
-    pub(super) fn confirm(&mut self, index: LogIndex, replacements: u64, asked_at: Instant, now: Instant) {
+    /// Records a read index, which makes the contact last until `ends_at`.
+    pub(super) fn confirm(&mut self, index: LogIndex, replacements: u64, ends_at: Instant, now: Instant) {
         if !self.lasts(replacements, now) {
             self.count += 1;
             self.replacements = replacements;
@@ -47,8 +42,7 @@ impl Contact {
         }
         self.next_required.get_or_insert((now + LAG_PERIOD, index));
         self.first.get_or_insert(index);
-        // The answer may have been on its way for all of a cut, so the time of its arrival proves nothing.
-        self.ends_at = self.ends_at.max(Some(asked_at + self.gap_max));
+        self.ends_at = self.ends_at.max(Some(ends_at));
     }
 
     fn lasts(&self, replacements: u64, now: Instant) -> bool {
@@ -81,9 +75,9 @@ mod tests {
 
     /// Returns a contact that has begun at second 0 with index 10, and a function from seconds to instants.
     fn begin() -> (Contact, impl Fn(u64) -> Instant) {
-        let (mut contact, start) = (Contact::new(Duration::from_secs(2)), Instant::now());
+        let (mut contact, start) = (Contact::default(), Instant::now());
         assert!(!contact.is_current(&applied(10), start) && !contact.has_replayed(Some(LogIndex(10))));
-        contact.confirm(LogIndex(10), 0, start, start);
+        contact.confirm(LogIndex(10), 0, start + Duration::from_secs(2), start);
         (contact, move |seconds| start + Duration::from_secs(seconds))
     }
 
@@ -98,9 +92,9 @@ mod tests {
     fn answer_from_before_a_cut_makes_no_state_current() {
         let (mut contact, at) = begin();
         assert!(!contact.is_current(&applied(10), at(2)));
-        contact.confirm(LogIndex(10), 0, at(1), at(4));
+        contact.confirm(LogIndex(10), 0, at(1 + 2), at(4));
         assert!(!contact.is_current(&applied(10), at(4)));
-        contact.confirm(LogIndex(30), 0, at(4), at(4));
+        contact.confirm(LogIndex(30), 0, at(4 + 2), at(4));
         assert_eq!([29, 30].map(|index| contact.is_current(&applied(index), at(4))), [false, true]);
         assert!(contact.has_replayed(Some(LogIndex(10))), "local reads go on");
     }
@@ -110,7 +104,7 @@ mod tests {
         let (mut contact, at) = begin();
         let loaded = |index| AppliedState { replacements: 1, ..applied(index) };
         assert!(!contact.is_current(&loaded(20), at(1)));
-        contact.confirm(LogIndex(30), 1, at(1), at(1));
+        contact.confirm(LogIndex(30), 1, at(1 + 2), at(1));
         assert_eq!([20, 30].map(|index| contact.is_current(&loaded(index), at(1))), [false, true]);
         assert_eq!(contact.count(), 2);
     }
@@ -119,7 +113,7 @@ mod tests {
     fn busy_machine_may_lag_only_for_some_seconds() {
         let (mut contact, at) = begin();
         for second in 1..=12 {
-            contact.confirm(LogIndex(10 + second), 0, at(second), at(second));
+            contact.confirm(LogIndex(10 + second), 0, at(second + 2), at(second));
             assert_eq!(contact.is_current(&applied(10), at(second)), second < 10, "second {second}");
         }
         assert_eq!(contact.count(), 1);
