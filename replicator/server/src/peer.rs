@@ -37,6 +37,7 @@ use tonic::{
 use super::{Answers, modules};
 
 /// The longest time that this node, as the primary, waits for replicas to get a module ready before its activation.
+/// The caller then asks again.
 const PREPARE_MAX: Duration = Duration::from_secs(30);
 
 /// The gRPC service for other nodes, [`transport::SERVICE`]. Its only method receives a request, optionally followed by
@@ -161,6 +162,12 @@ async fn answer(
             let running = node.identity.admit_member(&envelope).map_err(envelope_error)?;
             let entries = entries.into_iter().map(|Payload(entry)| entry).collect();
             single_answer(node.requests.on_propose(&running, entries).await.map_err(envelope_error)?)
+        }
+        PeerRequest::ProposeInOrder(envelope, order, entries) => {
+            let running = node.identity.admit_member(&envelope).map_err(envelope_error)?;
+            let entries = entries.into_iter().map(|Payload(entry)| entry).collect();
+            let proposed = node.requests.on_propose_in_order(&running, &envelope, order, entries).await;
+            single_answer(proposed.map_err(envelope_error)?)
         }
         PeerRequest::ReadIndex(envelope) => {
             let running = node.identity.admit_member(&envelope).map_err(envelope_error)?;

@@ -1,17 +1,29 @@
 //! Accepts entries that followers forward to the primary for their clients.
+//!
+//! A far follower has several batches in flight, and their calls can overtake each other. They are proposed in the
+//! follower's order, so that no session sees a gap in its sequence numbers.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use replicator_machine::Entry;
-use replicator_replication::{ProposalOutcome, transport::ForwardResult};
-use replicator_types::codec;
+use replicator_replication::{
+    ProposalOutcome,
+    transport::{BatchOrder, Envelope, ForwardResult},
+};
+use replicator_types::{DiskId, Incarnation, LogIndex, codec};
+use tokio::sync::watch;
 
 use super::{ENTRY_BYTES_MAX, Requests, proposer::propose};
 use crate::{error::EnvelopeError, replica::RunningReplica};
 
 /// How long a primary waits for forwarded entries to be applied or refused, before it only confirms that it has
-/// proposed them. Until the answer, the follower collects its next batch.
+/// proposed them. This only paces a near follower, which collects its next batch meanwhile.
 const UNDER_WAY: Duration = Duration::from_millis(20);
 
 impl Requests {
@@ -23,8 +35,29 @@ impl Requests {
     pub async fn on_propose(
         &self,
         running: &RunningReplica,
-        mut entries: Vec<Bytes>,
+        entries: Vec<Bytes>,
     ) -> Result<ForwardResult, EnvelopeError> {
+        answer(self.check_and_propose(running, entries).await?).await
+    }
+
+    /// Proposes a follower's batch after its earlier ones. Also returns the last index of the log.
+    ///
+    /// # Errors
+    /// As [`Self::on_propose`].
+    pub async fn on_propose_in_order(
+        &self,
+        running: &RunningReplica,
+        sender: &Envelope,
+        order: BatchOrder,
+        entries: Vec<Bytes>,
+    ) -> Result<(ForwardResult, LogIndex), EnvelopeError> {
+        let last = self.forwarders.last_batch(running, sender.from);
+        let result =
+            propose_in_turn(&last, sender.incarnation, order, self.check_and_propose(running, entries)).await?;
+        Ok((result, self.log.ends().last.unwrap_or_default().index))
+    }
+
+    async fn check_and_propose(&self, running: &RunningReplica, mut entries: Vec<Bytes>) -> Proposed {
         for entry in &mut entries {
             if entry.len() > ENTRY_BYTES_MAX {
                 let (bytes, max) = (entry.len(), ENTRY_BYTES_MAX);
@@ -38,14 +71,108 @@ impl Requests {
             }
         }
         running.strategy.announce_commits_soon();
-        match tokio::time::timeout(UNDER_WAY, propose(running, &*self.log, entries).await).await {
-            // The follower learns the outcome when it applies the entries. If it doesn't, it proposes them again.
-            Ok(ProposalOutcome::Applied) | Err(_) => Ok(ForwardResult::Taken),
-            Ok(ProposalOutcome::Refused) => Ok(ForwardResult::NotPrimary),
-            Ok(ProposalOutcome::NoRoom) => Ok(ForwardResult::NoRoom),
-            Ok(ProposalOutcome::Unknown) => {
-                Err(EnvelopeError::NotReady("the primary has changed; propose them again".into()))
-            }
+        Ok(propose(running, &*self.log, entries).await)
+    }
+}
+
+/// The future outcome of entries that the group has accepted in order.
+type Proposed = Result<BoxFuture<'static, ProposalOutcome>, EnvelopeError>;
+
+async fn answer(outcome: BoxFuture<'static, ProposalOutcome>) -> Result<ForwardResult, EnvelopeError> {
+    match tokio::time::timeout(UNDER_WAY, outcome).await {
+        // The follower learns the outcome when it applies the entries. If it doesn't, it proposes them again.
+        Ok(ProposalOutcome::Applied) | Err(_) => Ok(ForwardResult::Taken),
+        Ok(ProposalOutcome::Refused) => Ok(ForwardResult::NotPrimary),
+        Ok(ProposalOutcome::NoRoom) => Ok(ForwardResult::NoRoom),
+        Ok(ProposalOutcome::Unknown) => {
+            Err(EnvelopeError::NotReady("the primary has changed; propose them again".into()))
         }
+    }
+}
+
+/// The newest batch of a follower that has had its turn.
+#[derive(Clone, Copy, Default)]
+struct LastBatch {
+    /// The follower's incarnation, and the batch's number.
+    id: (u64, u64),
+    is_taken: bool,
+}
+
+/// The last batch of each member that forwards entries.
+#[derive(Default)]
+pub(super) struct Forwarders(Mutex<BTreeMap<DiskId, watch::Sender<LastBatch>>>);
+
+impl Forwarders {
+    fn last_batch(&self, running: &RunningReplica, sender: DiskId) -> watch::Sender<LastBatch> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !all.contains_key(&sender) {
+            let members = running.members();
+            all.retain(|disk, _| members.iter().any(|member| member.disk == *disk));
+        }
+        all.entry(sender).or_default().clone()
+    }
+}
+
+/// Runs `proposing` after the previous batch, unless that was refused. If that batch is lost, the follower cancels this
+/// call too, or its next attempt ends the wait.
+async fn propose_in_turn(
+    last: &watch::Sender<LastBatch>,
+    incarnation: Incarnation,
+    order: BatchOrder,
+    proposing: impl Future<Output = Proposed>,
+) -> Result<ForwardResult, EnvelopeError> {
+    let [previous, id] = [order.number.saturating_sub(1), order.number].map(|number| (incarnation.0, number));
+    if order.follows {
+        let _ = last.subscribe().wait_for(|last| last.id >= previous).await; // Fails only without a sender.
+    }
+    let before = *last.borrow();
+    if before.id >= id {
+        return Ok(ForwardResult::NotPrimary); // The follower has given this call up, and sent later ones.
+    }
+    let end_turn = |is_taken| last.send_modify(|last| *last = LastBatch { id: id.max(last.id), is_taken });
+    if order.follows && !before.is_taken {
+        end_turn(false);
+        return Ok(ForwardResult::NotPrimary);
+    }
+    let outcome = proposing.await.inspect_err(|_| end_turn(false))?;
+    // Peers' calls share a thread, so an immediate refusal corrects this before the next batch sees it.
+    end_turn(true);
+    let result = answer(outcome).await;
+    if !matches!(result, Ok(ForwardResult::Taken)) {
+        end_turn(false);
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt as _, future::join_all};
+
+    use super::*;
+
+    /// Delivers batches, each with its number and whether it follows. Returns those that reach the group, in order.
+    async fn deliver(batches: &[(u64, bool)], refused: u64) -> Vec<u64> {
+        let (last, proposed) = (watch::Sender::default(), &Mutex::new(Vec::new()));
+        let calls = batches.iter().map(|&(number, follows)| {
+            propose_in_turn(&last, Incarnation(1), BatchOrder { number, follows }, async move {
+                proposed.lock().unwrap().push(number);
+                let outcome = if number == refused { ProposalOutcome::Refused } else { ProposalOutcome::Applied };
+                Ok(std::future::ready(outcome).boxed())
+            })
+        });
+        let results = join_all(calls).await;
+        let proposed = proposed.lock().unwrap().clone();
+        for ((number, _), result) in batches.iter().zip(results) {
+            assert_eq!(result.unwrap() == ForwardResult::Taken, proposed.contains(number) && *number != refused);
+        }
+        proposed
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn batches_are_proposed_in_order_and_never_behind_a_gap() {
+        assert_eq!(deliver(&[(3, true), (2, true), (1, false)], 0).await, [1, 2, 3]);
+        assert_eq!(deliver(&[(4, true), (3, true), (2, true), (1, false)], 2).await, [1, 2]);
+        assert_eq!(deliver(&[(1, false), (2, true), (3, false), (4, true)], 1).await, [1, 3, 4]);
+        assert_eq!(deliver(&[(2, true), (3, false), (1, false), (4, true)], 0).await, [3, 4], "1 and 2 were given up");
     }
 }

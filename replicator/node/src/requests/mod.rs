@@ -154,6 +154,7 @@ pub struct Requests {
     /// When a new session was last refused, because all that the limit allows are in use.
     refused_session_at: std::sync::Mutex<Option<Instant>>,
     proposals: Arc<Proposals>,
+    forwarders: given::Forwarders,
     labels: RwLock<MethodLabels>,
     /// Sends reads to the task that requests their log index. Set when this node becomes a member.
     reads: OnceLock<mpsc::Sender<ReadWaiter>>,
@@ -189,6 +190,7 @@ impl Requests {
             making_room: Mutex::default(),
             refused_session_at: std::sync::Mutex::default(),
             proposals: Arc::default(),
+            forwarders: given::Forwarders::default(),
             labels: RwLock::default(),
             reads: OnceLock::new(),
             singles: std::sync::Mutex::default(),
@@ -215,6 +217,7 @@ impl Requests {
             log: self.log.clone(),
             addresses: addresses.clone(),
             clock: self.environment.clock.clone(),
+            applied: self.applied(),
         };
         group.spawn(proposer.run());
         group.spawn(self.clone().close_orphans());

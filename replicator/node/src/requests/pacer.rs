@@ -5,6 +5,9 @@
 //! the one in flight, so that the nodes process one batch while the disks write the other. With many clients, those
 //! that were just answered are about to send their next request, so the next batch is held back for a moment to include
 //! these too. If that doesn't make batches larger, it is soon given up. With few clients, nothing is held back.
+//!
+//! With far nodes or slow disks, waiting for the batch in flight would double the time of a write. So the next batch
+//! leaves after a short [`spacing`], however small it is.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,6 +22,15 @@ const HOLD_MAX: Duration = Duration::from_micros(3_000);
 const HOLD_MIN: Duration = Duration::from_micros(100);
 /// Batches are no longer held back if that doesn't make them larger. It is tried again after this many batches.
 const RETRY: u32 = 256;
+/// From this measured round trip on, nodes aren't in one room.
+const FAR: Duration = Duration::from_millis(10);
+/// The longest pause between two batches. Batches in one room are applied sooner.
+const SPACING_MAX: Duration = Duration::from_millis(20);
+
+/// Returns how long after one batch the next one stops waiting for it.
+pub(super) fn spacing(round_trip: Duration) -> Duration {
+    if round_trip < FAR { SPACING_MAX } else { SPACING_MAX.min(round_trip / 10) }
+}
 
 /// Adapts the size and delay of batches to the clients' behaviour.
 pub(super) struct Pacer {

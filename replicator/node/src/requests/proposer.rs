@@ -3,44 +3,50 @@
 //! An entry stays pending until this node has applied it, or its client has given up. When in doubt (after a new
 //! primary, a lost answer or a long silence) all pending entries are proposed again in order. The session table makes
 //! repeats harmless, and the order avoids gaps in a session's sequence numbers. After a refusal, only the refused batch
-//! and everything behind it are proposed again, because the log has the earlier ones.
+//! and everything behind it are proposed again, because the log has the earlier ones. A silence counts only once
+//! the machine has passed the entry's place in the primary's log, so slow entries aren't repeated.
 //!
 //! [`Gate`] holds back requests for which the machine has no time yet, and [`Pacer`] decides when a batch is sent.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+mod unapplied;
+
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use replicator_environment::Clock;
 use replicator_replication::{
     GroupView, Member, ProposalOutcome, ReplicaRole,
-    transport::{Envelope, ForwardResult},
+    transport::{BatchOrder, Envelope, ForwardResult},
 };
 use replicator_storage::Log;
-use replicator_types::{Seed, crossing_time};
+use replicator_types::{LogIndex, Seed};
 use tokio::{sync::watch, time::Instant};
 
+use self::unapplied::Unapplied;
 use super::{
     gate::Gate,
-    pacer::Pacer,
-    proposals::{Proposal, Proposals},
+    pacer::{Pacer, spacing},
+    proposals::Proposals,
 };
-use crate::{addresses::Addresses, apply::Waiters, error::NodeError, replica::RunningReplica};
+use crate::{
+    addresses::Addresses,
+    apply::{AppliedState, Waiters},
+    error::NodeError,
+    replica::RunningReplica,
+};
 
-/// The most entries in a batch.
-const BATCH_ENTRIES_MAX: usize = 1_024;
-/// A batch with this many entries is sent immediately.
-const BATCH_ENTRIES_FULL: usize = 256;
-/// A batch with fewer entries waits until no other one is in flight.
-const BATCH_ENTRIES_FEW: usize = 8;
-/// The most bytes in a batch, unless a single entry is larger.
-const BATCH_BYTES_MAX: usize = 4 << 20;
+/// With this many batches in flight, small ones no longer overlap them.
+const OVERLAP_MAX: usize = 256;
+/// The feature level from which on a primary keeps forwarded batches in order.
+const ORDER_LEVEL: u8 = 6;
 /// The delay after a refusal before the next attempt.
 const BACKOFF: Duration = Duration::from_millis(20);
-/// Entries are proposed again after this long without an answer. Doubles with each repetition.
+/// Entries are proposed again after this long without an answer, plus the measured time of a write. Doubles with each
+/// repetition.
 const SILENCE: Duration = Duration::from_secs(1);
-/// The longest wait before entries are proposed again, and how long a batch may take to reach another node. The
-/// [`crossing_time`] of the entries is added to both.
+/// The longest wait before entries are proposed again, and how long the primary may work on a forwarded batch. The time
+/// of a write, and that of the entries on a thin link, are added to both.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 /// How often held requests are looked at while the machine reports no results, so that refusals aren't late.
 const GATE_PERIOD: Duration = Duration::from_millis(25);
@@ -52,89 +58,23 @@ pub(super) struct Proposer {
     pub(super) log: Arc<dyn Log>,
     pub(super) addresses: Addresses,
     pub(super) clock: Arc<dyn Clock>,
-}
-
-/// The pending entries, and how many of them the current primary has.
-#[derive(Default)]
-struct Unapplied {
-    queue: VecDeque<Proposal>,
-    given: usize,
-    /// How many entries have left the front of the queue since the start. Added to an index in the queue, this gives
-    /// the entry's permanent place.
-    dropped: usize,
+    pub(super) applied: watch::Receiver<AppliedState>,
 }
 
 /// Entries that were sent to the primary together.
 struct Batch {
     /// The place of the first entry in the sequence of all entries ever queued.
     place: usize,
+    /// The place after the last entry.
+    end: usize,
     seeds: Vec<Seed>,
 }
 
-impl Unapplied {
-    /// Removes the entries at the front of the queue that no client waits for any more.
-    fn prune(&mut self, waiters: &Waiters) {
-        let finished = waiters.count_finished(self.queue.iter().map(|proposal| proposal.seed));
-        self.queue.drain(..finished);
-        self.given = self.given.saturating_sub(finished);
-        self.dropped += finished;
-    }
-
-    /// Whether all entries sent before the batch at `place` are finished.
-    fn is_first(&self, place: usize) -> bool {
-        place <= self.dropped
-    }
-
-    /// Returns the place of the next entry to send, in the sequence of all entries ever queued.
-    fn next_place(&self) -> usize {
-        self.dropped + self.given
-    }
-
-    /// Marks the refused batch at `place`, and everything behind it, as not sent.
-    fn take_back(&mut self, place: usize) {
-        self.given = self.given.min(place.saturating_sub(self.dropped));
-    }
-
-    fn mark_unsent(&mut self, waiters: &Waiters) {
-        self.queue.retain(|proposal| waiters.contains(proposal.seed));
-        self.given = 0;
-    }
-
-    /// How long the first entry may take to reach the other nodes.
-    fn crossing_time(&self) -> Duration {
-        crossing_time(self.queue.front().map_or(0, |proposal| proposal.encoded.len()))
-    }
-
-    /// The number of entries that weren't sent yet.
-    fn waiting(&self) -> usize {
-        self.queue.len() - self.given
-    }
-
-    /// Returns how many more entries are needed before the next batch may be sent. 0 if it may be sent now.
-    fn missing_entries(&self, under_way: &BatchesUnderWay, pacer: &Pacer, gate: &Gate, primary: bool) -> usize {
-        let enough = match (under_way.len(), primary) {
-            (0, _) | (_, true) if !gate.is_empty() => 1, // The batch can't grow before earlier entries are applied.
-            (0, _) => pacer.entries_needed().min(BATCH_ENTRIES_FULL),
-            (1, true) => self.given.clamp(BATCH_ENTRIES_FEW, BATCH_ENTRIES_FULL),
-            (_, true) => BATCH_ENTRIES_FULL,
-            (_, false) => usize::MAX, // Two concurrent calls to another node could arrive in the wrong order.
-        };
-        enough.saturating_sub(self.waiting())
-    }
-
-    /// Returns the entries of the next batch, without removing them.
-    fn batch(&self) -> impl Iterator<Item = &Proposal> {
-        let mut bytes = 0;
-        self.queue.iter().skip(self.given).take(BATCH_ENTRIES_MAX).take_while(move |proposal| {
-            let first = bytes == 0;
-            bytes += proposal.encoded.len();
-            first || bytes <= BATCH_BYTES_MAX
-        })
-    }
-}
+/// What became of a batch, and the last index of the primary's log after it. That is 0 if the primary didn't tell it.
+type Answer = (ProposalOutcome, LogIndex);
 
 /// Batches that the primary has, until they are applied or refused.
-type BatchesUnderWay = FuturesUnordered<BoxFuture<'static, (ProposalOutcome, Batch)>>;
+type BatchesUnderWay = FuturesUnordered<BoxFuture<'static, (Answer, Batch)>>;
 
 impl Proposer {
     pub(super) async fn run(self) {
@@ -148,38 +88,42 @@ impl Proposer {
         let mut gate = Gate::default();
         let mut under_way = BatchesUnderWay::new();
         let mut pacer = Pacer::new(self.clock.clone());
-        let (mut silence, mut silence_min) = (SILENCE, SILENCE);
+        let mut silence = SILENCE;
         let mut repeat_at = Instant::now() + silence;
         let mut front = None;
         let mut give_at = Instant::now();
         let mut given_at = give_at;
+        let mut order = BatchOrder { number: 0, follows: false };
+        let leadership = |view: &GroupView| (view.epoch, view.role, view.primary().map(|primary| primary.disk));
+        let mut known = leadership(&view.borrow());
+        // Entries are sent again only while no batch is in flight, so no new batch overlaps those until then. A call to
+        // another node is never cancelled: over a slow link, it would have to start from the beginning. What this node
+        // proposes as the primary stays in its log until it is applied, or another epoch begins.
+        let mut is_draining = false;
         loop {
-            let primary = view.borrow().primary == Some(self.running.envelope.from);
-            // Entries are sent again only while no batch is in flight. A call to another node is never cancelled: over
-            // a slow link, it would have to start from the beginning. What this node proposes as the primary stays in
-            // its log until it is applied, or another epoch begins.
-            let may_repeat = BatchesUnderWay::is_empty;
-            let missing = pending.missing_entries(&under_way, &pacer, &gate, primary);
-            let idle = pending.queue.is_empty();
-            let room = pending.queue.len() < 16 * BATCH_ENTRIES_MAX;
+            let (primary, delays) = (known.2 == Some(self.running.envelope.from), self.running.delays());
+            let overlap_at = given_at + spacing(delays.round_trip);
+            let can_overlap = primary || order.follows;
+            let overlaps =
+                |batches, is_draining: bool| can_overlap && !is_draining && (1..OVERLAP_MAX).contains(&batches);
+            let may_overlap = overlaps(under_way.len(), is_draining);
+            let is_slow = may_overlap && Instant::now() >= overlap_at;
+            let missing = match is_slow {
+                true => usize::from(pending.waiting() == 0),
+                false => pending.missing_entries(under_way.len(), &pacer, &gate, primary),
+            };
+            let (idle, room) = (pending.queue.is_empty(), pending.has_room());
             let mut answered = None;
             tokio::select! {
                 biased;
-                changed = view.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
-                    pending.mark_unsent(&self.waiters);
-                    under_way.clear();
-                    give_at = Instant::now();
-                }
-                Some((fate, Batch { place, seeds })) = under_way.next() => {
+                changed = view.changed() => if changed.is_err() {
+                    return;
+                },
+                Some(((fate, logged_by), Batch { place, end, seeds })) = under_way.next() => {
                     match fate {
                         ProposalOutcome::Applied => {
                             answered = Some(seeds.len());
-                            // If this batch took long, the next one may too, so wait longer before entries are proposed
-                            // again.
-                            silence_min = (2 * given_at.elapsed()).clamp(SILENCE, SILENCE_MAX);
+                            pending.mark_taken(end, logged_by);
                         }
                         ProposalOutcome::Refused => self.waiters.unmark_proposed(seeds.into_iter()),
                         ProposalOutcome::NoRoom => self.waiters.refuse(seeds.into_iter(), &self.disk_full(&view)),
@@ -189,11 +133,11 @@ impl Proposer {
                         }
                     }
                     if pending.is_first(place) {
-                        silence = silence.max(silence_min);
-                        repeat_at = Instant::now() + silence + pending.crossing_time();
+                        repeat_at = Instant::now() + silence + delays.write + pending.crossing_time();
                     }
                     if fate != ProposalOutcome::Applied {
                         pending.take_back(place);
+                        is_draining |= !primary; // The primary refuses the forwarded batches behind this one too.
                         give_at = Instant::now() + BACKOFF;
                     }
                 }
@@ -202,7 +146,15 @@ impl Proposer {
                 () = async { tokio::time::sleep(GATE_PERIOD).await }, if !gate.is_empty() => {}
                 () = self.proposals.wait_for_entries(missing.max(1)), if room => {}
                 () = tokio::time::sleep_until(give_at), if missing == 0 => {}
-                () = tokio::time::sleep_until(repeat_at), if !idle && may_repeat(&under_way) => {}
+                () = tokio::time::sleep_until(overlap_at), if may_overlap && !is_slow => {}
+                () = tokio::time::sleep_until(repeat_at), if !idle && !is_draining => {}
+            }
+            let view = view.borrow().clone();
+            if leadership(&view) != known {
+                known = leadership(&view);
+                pending.mark_unsent(&self.waiters);
+                under_way.clear();
+                give_at = Instant::now();
             }
             let (now, new) = (Instant::now(), pending.queue.len());
             if room {
@@ -217,19 +169,28 @@ impl Proposer {
             // what happened to it.
             let first = pending.queue.front().map(|proposal| proposal.seed);
             if first != front {
-                (front, silence) = (first, silence_min);
-                repeat_at = now + silence + pending.crossing_time();
-            } else if first.is_some() && now >= repeat_at && may_repeat(&under_way) {
-                pending.mark_unsent(&self.waiters);
-                under_way.clear();
-                silence = (2 * silence).min(SILENCE_MAX);
-                repeat_at = now + silence + pending.crossing_time();
+                (front, silence) = (first, SILENCE);
+                is_draining &= !primary; // A busy primary always has a batch in flight.
+                repeat_at = now + silence + delays.write + pending.crossing_time();
+            } else if first.is_some() && now >= repeat_at {
+                if pending.is_first_coming(self.applied.borrow().index().unwrap_or_default()) {
+                    repeat_at = now + SILENCE;
+                } else if under_way.is_empty() {
+                    silence = (2 * silence).min(SILENCE_MAX);
+                    repeat_at = now + silence + delays.write + pending.crossing_time();
+                    pending.mark_unsent(&self.waiters);
+                } else {
+                    is_draining = true;
+                }
             }
-            if pending.missing_entries(&under_way, &pacer, &gate, primary) == 0 && now >= give_at {
+            if under_way.is_empty() {
+                (is_draining, order.follows) = (false, false);
+            }
+            let is_due = overlaps(under_way.len(), is_draining) && now >= overlap_at && pending.waiting() > 0;
+            if (is_due || pending.missing_entries(under_way.len(), &pacer, &gate, primary) == 0) && now >= give_at {
                 given_at = now;
-                let view = view.borrow().clone();
                 pacer.on_batch_sent();
-                if let Some(given) = self.send_batch(&mut pending, &view).await {
+                if let Some(given) = self.send_batch(&mut pending, &view, &mut order).await {
                     under_way.push(given);
                 } else {
                     give_at = Instant::now() + BACKOFF;
@@ -238,12 +199,14 @@ impl Proposer {
         }
     }
 
-    /// Sends the next batch to the primary. Returns None if there is nothing to send or no primary.
+    /// Sends the next batch to the primary. Returns None if there is nothing to send or no primary. `order` has the
+    /// number of the last forwarded batch, and whether the next one may follow it before its answer.
     async fn send_batch(
         &self,
         pending: &mut Unapplied,
         view: &GroupView,
-    ) -> Option<BoxFuture<'static, (ProposalOutcome, Batch)>> {
+        order: &mut BatchOrder,
+    ) -> Option<BoxFuture<'static, (Answer, Batch)>> {
         let (primary, place) = (view.primary()?, pending.next_place());
         let is_own = primary.disk == self.running.envelope.from;
         if is_own && view.role != ReplicaRole::Primary {
@@ -255,16 +218,21 @@ impl Proposer {
         let batch = pending.batch().zip(&wanted).filter(|(_, wanted)| **wanted);
         let (seeds, batch): (Vec<Seed>, Vec<Bytes>) =
             batch.map(|(proposal, _)| (proposal.seed, proposal.encoded.clone())).unzip();
-        pending.given += wanted.len();
+        pending.mark_sent(wanted.len(), batch.iter().map(Bytes::len).sum());
         let given = if batch.is_empty() {
-            std::future::ready(ProposalOutcome::Applied).boxed() // No client waits for any of these entries.
+            std::future::ready((ProposalOutcome::Applied, LogIndex(0))).boxed() // No client waits for these entries.
         } else if is_own {
-            propose(&self.running, &*self.log, batch).await
+            propose(&self.running, &*self.log, batch).await.map(|fate| (fate, LogIndex(0))).boxed()
         } else {
-            forward_to_primary(self.addresses.clone(), primary.clone(), self.running.envelope_to(primary.disk), batch)
-                .boxed()
+            order.number += 1;
+            let own_order = (self.applied.borrow().level >= ORDER_LEVEL).then_some(*order);
+            order.follows = own_order.is_some();
+            let envelope = self.running.envelope_to(primary.disk);
+            let bound = SILENCE_MAX + self.running.delays().write + pending.crossing_time();
+            forward_to_primary(self.addresses.clone(), primary.clone(), envelope, own_order, batch, bound).boxed()
         };
-        Some(given.map(move |fate| (fate, Batch { place, seeds })).boxed())
+        let end = pending.next_place();
+        Some(given.map(move |answer| (answer, Batch { place, end, seeds })).boxed())
     }
 
     fn disk_full(&self, view: &watch::Receiver<GroupView>) -> NodeError {
@@ -289,52 +257,22 @@ async fn forward_to_primary(
     addresses: Addresses,
     primary: Member,
     envelope: Envelope,
+    order: Option<BatchOrder>,
     batch: Vec<Bytes>,
-) -> ProposalOutcome {
-    let bound = SILENCE_MAX + crossing_time(batch.iter().map(Bytes::len).sum());
-    let proposed = match addresses.member(&primary) {
-        Ok(channel) => channel.propose(envelope, batch, bound).await,
-        Err(error) => Err(error),
+    bound: Duration,
+) -> Answer {
+    let proposed = match (addresses.member(&primary), order) {
+        (Ok(channel), Some(order)) => channel.propose_in_order(envelope, order, batch, bound).await,
+        (Ok(channel), None) => channel.propose(envelope, batch, bound).await.map(|result| (result, LogIndex(0))),
+        (Err(error), _) => Err(error),
     };
     match proposed {
-        Ok(ForwardResult::Taken) => ProposalOutcome::Applied,
-        Ok(ForwardResult::NotPrimary) => ProposalOutcome::Refused,
-        Ok(ForwardResult::NoRoom) => ProposalOutcome::NoRoom,
+        Ok((ForwardResult::Taken, last)) => (ProposalOutcome::Applied, last),
+        Ok((ForwardResult::NotPrimary, last)) => (ProposalOutcome::Refused, last),
+        Ok((ForwardResult::NoRoom, last)) => (ProposalOutcome::NoRoom, last),
         Err(error) => {
             tracing::debug!(%error, primary = primary.node, "passing entries on failed");
-            ProposalOutcome::Unknown
+            (ProposalOutcome::Unknown, LogIndex(0))
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refused_entry_is_proposed_again_with_all_later_ones() {
-        let (waiters, mut pending) = (Waiters::new(10, 1_000), Unapplied::default());
-        let seeds: Vec<Seed> = (0..7).map(|i| Seed([i; 16])).collect();
-        let waiting: Vec<_> = seeds.iter().map(|seed| waiters.add(*seed, 1)).collect();
-        pending.queue.extend(seeds.iter().map(|seed| Proposal {
-            seed: *seed,
-            encoded: Bytes::from_static(b"x"),
-            ticket: None,
-            _held: Default::default(),
-        }));
-        let mut give = |entries| {
-            let place = pending.next_place();
-            pending.given += entries;
-            place
-        };
-        let (first, refused, behind) = (give(2), give(2), give(2));
-        waiters.give_up(seeds[0]);
-        pending.prune(&waiters);
-        assert_eq!([first, refused].map(|place| pending.is_first(place)), [true, false]);
-        for place in [refused, behind] {
-            pending.take_back(place);
-            assert_eq!(pending.batch().map(|proposal| proposal.seed).collect::<Vec<_>>(), seeds[2..]);
-        }
-        drop(waiting);
     }
 }

@@ -12,20 +12,25 @@ use serde::de::DeserializeOwned;
 use tonic::Streaming;
 
 use super::{
-    DigestsAnswer, Envelope, ForwardResult, FoundingNode, Frame, Hello, HelloAnswer, ImagePart, Join, JoinAnswer, Lane,
-    LogEntries, ModuleStatus, Payload, PeerChannel, PeerRequest, PreparationStatus, TransportError, channel::Call,
-    decode,
+    BatchOrder, DigestsAnswer, Envelope, ForwardResult, FoundingNode, Frame, Hello, HelloAnswer, ImagePart, Join,
+    JoinAnswer, Lane, LogEntries, ModuleStatus, Payload, PeerChannel, PeerRequest, PreparationStatus, TransportError,
+    channel::Call, decode,
 };
 use crate::Placement;
 
 /// How long a peer may take to read the next part of an image or a module. Counts from the last byte that arrived.
 const PART_MAX: Duration = Duration::from_secs(10);
+/// How long a primary may work on its last round of questions about a module, whose calls end by themselves.
+const LAST_ROUND_MAX: Duration = Duration::from_secs(10);
 
 impl PeerChannel {
     /// Sends a request that has a single answer, and returns that in encoded form.
     async fn answer(&self, question: PeerRequest, bound: Duration) -> Result<Bytes, TransportError> {
         let call = self.call(match question {
-            PeerRequest::Propose(..) | PeerRequest::Deliver(..) | PeerRequest::FetchLog { .. } => Lane::Bulk,
+            PeerRequest::Propose(..)
+            | PeerRequest::ProposeInOrder(..)
+            | PeerRequest::Deliver(..)
+            | PeerRequest::FetchLog { .. } => Lane::Bulk,
             _ => Lane::Control,
         });
         call.within(bound, call.answer(question).boxed()).await
@@ -123,6 +128,17 @@ impl PeerChannel {
         self.ask(PeerRequest::Propose(envelope, entries.into_iter().map(Payload).collect()), bound).await
     }
 
+    /// Like [`Self::propose`], for calls that overlap. Also returns the last index of the primary's log.
+    pub async fn propose_in_order(
+        &self,
+        envelope: Envelope,
+        order: BatchOrder,
+        entries: Vec<Bytes>,
+        bound: Duration,
+    ) -> Result<(ForwardResult, LogIndex), TransportError> {
+        self.ask(PeerRequest::ProposeInOrder(envelope, order, entries.into_iter().map(Payload).collect()), bound).await
+    }
+
     /// Asks the primary for the log index that a linearizable read must see. Returns None if the group doesn't confirm
     /// the peer as primary.
     pub async fn read_index(&self, envelope: Envelope, bound: Duration) -> Result<Option<LogIndex>, TransportError> {
@@ -216,7 +232,7 @@ impl PeerChannel {
         module: ModuleHash,
         wait: Duration,
     ) -> Result<Option<PreparationStatus>, TransportError> {
-        self.ask(PeerRequest::PrepareModule { envelope, module, wait }, wait + Duration::from_secs(1)).await
+        self.ask(PeerRequest::PrepareModule { envelope, module, wait }, wait + LAST_ROUND_MAX).await
     }
 
     /// Asks how many bytes of memory the peer has free for a swap of modules.

@@ -106,6 +106,9 @@ pub enum PeerRequest {
     /// Asks how much memory the receiver has free for a swap of modules. Sent to each replica before an activation is
     /// proposed, from feature level 5 on. Answered by a `u64` with the bytes.
     FreeMemory(Envelope),
+    /// Replaces [`Self::Propose`] from feature level 6 on, and may overlap earlier calls. Answered by a
+    /// [`ForwardResult`], and the last index of the primary's log after the proposal.
+    ProposeInOrder(Envelope, BatchOrder, Vec<Payload>),
     /// A [`Self::Join`] with another placement than the ordinary one, from [`Placement::LEVEL`] on.
     PlacedJoin(Join, Placement),
     /// Asks the primary to transfer its role to the sender, a preferred node, from [`Placement::LEVEL`] on. Answered by
@@ -115,6 +118,16 @@ pub enum PeerRequest {
         /// How long the sender's disk takes to make a write durable.
         flush_latency: Duration,
     },
+}
+
+/// The place of a forwarded batch among those of its sender's incarnation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchOrder {
+    /// Rises by one with each batch, from 1.
+    pub number: u64,
+    /// Whether the previous batch may be unanswered. The primary then waits for that one, and refuses both or takes
+    /// that one first.
+    pub follows: bool,
 }
 
 /// A future member of a cluster that is being founded.
@@ -230,7 +243,7 @@ pub struct JoinAnswer {
 pub enum ForwardResult {
     /// The primary has proposed all entries.
     Taken,
-    /// The receiver isn't the primary, and has proposed none of the entries.
+    /// The receiver isn't the primary or has refused the previous batch, and has proposed none of the entries.
     NotPrimary,
     /// The primary's disk is full, and it has proposed none of the entries.
     NoRoom,
