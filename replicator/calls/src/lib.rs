@@ -19,7 +19,8 @@ use tonic::{Status, codegen::http::HeaderMap};
 /// The largest message from a client: a request of the maximum size, a batch of smaller ones, or the founding of a
 /// cluster.
 pub const CLIENT_MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// The time limit of a call whose caller doesn't set one.
+/// The time limit of a call whose caller doesn't set one. Where a caller can't set one for a write, in streams and
+/// logins, the measured time of a write is added.
 pub const DEADLINE: Duration = Duration::from_secs(10);
 /// The longest time limit that a caller can set.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);

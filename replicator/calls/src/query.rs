@@ -88,7 +88,7 @@ type GroupResult = Result<Group, Vec<pb::QueryResult>>;
 /// Waits until this replica's state is recent enough for a group of queries. This takes no memory for answers, so any
 /// number of groups may wait.
 async fn wait_for_group(node: Arc<Node>, must_see: ReadConsistency, queries: Group) -> GroupResult {
-    match node.requests.wait_for_consistency(must_see, Instant::now() + DEADLINE).await {
+    match node.requests.wait_for_consistency(must_see, node.requests.deadline(DEADLINE)).await {
         Ok(()) => Ok(queries),
         Err(error) => {
             let failure = |(number, _)| result(number, Err(errors::error_with_details(&node, error.clone())));

@@ -98,7 +98,7 @@ pub fn execute_all(
     tokio::spawn(contain_panics(async move {
         let mut pipeline = node.requests.pipeline::<Tag>();
         let mut queue: VecDeque<pb::ExecuteRequest> = VecDeque::new();
-        let mut open = true;
+        let (mut open, mut deadline) = (true, Instant::now());
         while open || !queue.is_empty() || !pipeline.is_empty() {
             let room = IN_FLIGHT_MAX.saturating_sub(pipeline.len());
             let mut results = Vec::new();
@@ -118,7 +118,8 @@ pub fn execute_all(
                             Err(error) => results.push(result(tag, Err(error))),
                         }
                     }
-                    let failed: Vec<PipelineResult<Tag>> = pipeline.begin(good, Instant::now() + DEADLINE).await;
+                    deadline = deadline.max(node.requests.deadline(DEADLINE));
+                    let failed: Vec<PipelineResult<Tag>> = pipeline.begin(good, deadline).await;
                     results.extend(failed.into_iter().map(|(tag, error)| result(tag, errors::response(&node, error))));
                 }
                 message = requests.message(), if open && queue.is_empty() => match message {

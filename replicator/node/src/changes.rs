@@ -34,7 +34,8 @@ pub use self::commands::{CallKind, OperatorCall};
 use self::{commands::RecentCommands, writer::RecordWriter};
 use crate::folder::blocking;
 
-/// How long a change of the cluster waits for its record. It may be meant to replace this node's hanging disk.
+/// How long a change of the cluster waits for its record. It may be meant to replace this node's hanging disk, so this
+/// doesn't follow the flush time. Nothing fails after it: the change begins, and the record is still written.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a write that has failed is tried again.
 const RETRY: Duration = Duration::from_secs(10);

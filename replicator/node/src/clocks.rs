@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
+use futures::{FutureExt as _, future::join_all};
 use replicator_environment::Clock;
 use replicator_machine::LogTime;
 
@@ -30,6 +30,7 @@ const SECOND_US: i64 = 1_000_000;
 const PERIOD: Duration = Duration::from_secs(1);
 /// The interval at which the voters are asked until the first median is known.
 const PERIOD_AT_FIRST: Duration = Duration::from_millis(50);
+/// How long a voter may work on its answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Clocks that differ from the median by more than this don't agree with it.
 const APART_US: i64 = 600 * SECOND_US;
@@ -185,10 +186,7 @@ impl Clocks {
             let others = members.iter().filter(|member| member.voter && member.disk != running.envelope.from);
             let asked = others.map(|member| async {
                 let channel = addresses.member(member).ok()?;
-                let sent = self.clock.steady_us();
-                let time_us = channel.clock(ANSWER_MAX).await.ok()?;
-                // Assumes that the clock was read in the middle of the round trip.
-                Some(time_us.saturating_sub(sent / 2 + self.clock.steady_us() / 2))
+                self.measure_offset(|| channel.clock(ANSWER_MAX).map(Result::ok)).await
             });
             let asked: Vec<_> = asked.collect();
             let votes = !running.never_votes();
@@ -200,6 +198,19 @@ impl Clocks {
             let known = self.offset_us.load(Ordering::Relaxed) != UNKNOWN;
             tokio::time::sleep(if known { PERIOD } else { PERIOD_AT_FIRST }).await;
         }
+    }
+
+    /// Returns the offset of the clock that `ask` reads, assuming that it does so in the middle of the round trip. A
+    /// handshake or a pause delays only one direction, so after a slow answer the quicker one of two counts.
+    async fn measure_offset<F: Future<Output = Option<i64>>>(&self, ask: impl Fn() -> F) -> Option<i64> {
+        let mut samples = Vec::new();
+        while samples.len() < 2 && samples.iter().all(|(took_us, _)| *took_us > STEP_US) {
+            let sent = self.clock.steady_us();
+            let time_us = ask().await?;
+            let took_us = self.clock.steady_us() - sent;
+            samples.push((took_us, time_us.saturating_sub(sent + took_us / 2)));
+        }
+        samples.into_iter().min().map(|(_, offset)| offset)
     }
 
     /// Returns how far this machine's clock is ahead of those of the other voters: the median of the differences.

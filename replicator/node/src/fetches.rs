@@ -1,10 +1,7 @@
 //! The module's HTTP requests that have no answer yet, and the way into the log for their answers. `replicator-web`
 //! sends the requests.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
@@ -22,7 +19,7 @@ use crate::{
     requests::{ReadConsistency, Requests},
 };
 
-/// How long one attempt to read or log may take.
+/// How long one attempt to read or log may take. The measured time of a write is added.
 const LOG_MAX: Duration = Duration::from_secs(10);
 
 /// The pending requests of the module, as this replica has applied them.
@@ -63,7 +60,7 @@ impl FetchQueue {
 
     /// Waits until this replica has applied all answers that are acknowledged.
     pub async fn catch_up(&self) -> Result<(), NodeError> {
-        self.requests.wait_for_consistency(ReadConsistency::Acknowledged, Instant::now() + LOG_MAX).await
+        self.requests.wait_for_consistency(ReadConsistency::Acknowledged, self.requests.deadline(LOG_MAX)).await
     }
 
     /// Returns how much log time has passed since `began_us`.
@@ -80,7 +77,12 @@ impl FetchQueue {
     /// Changes the mark of a request if it is `from`. Returns whether the request has the mark `to` now, so the call
     /// can be repeated after an error.
     pub async fn mark(&self, fetch: FetchId, from: FetchMark, to: FetchMark) -> Result<bool, NodeError> {
-        match self.requests.submit(Command::MarkFetch { fetch, from, to }, Instant::now() + LOG_MAX).await?.outcome {
+        match self
+            .requests
+            .submit(Command::MarkFetch { fetch, from, to }, self.requests.deadline(LOG_MAX))
+            .await?
+            .outcome
+        {
             Outcome::FetchMarked { has_mark } => Ok(has_mark),
             Outcome::Refused(refusal) => Err(refusal.into()),
             other => unreachable!("the mark of a request became {other:?}"),
@@ -90,7 +92,7 @@ impl FetchQueue {
     /// Logs the answer to a request. Returns false if the request had one already.
     pub async fn answer(&self, fetch: FetchId, answer: Bytes) -> Result<bool, NodeError> {
         let command = Command::AnswerFetch { fetch, answer };
-        match self.requests.submit(command, Instant::now() + LOG_MAX).await?.outcome {
+        match self.requests.submit(command, self.requests.deadline(LOG_MAX)).await?.outcome {
             Outcome::FetchAnswered { was_pending } => Ok(was_pending),
             Outcome::Refused(refusal) => Err(refusal.into()),
             other => unreachable!("the answer to a request became {other:?}"),

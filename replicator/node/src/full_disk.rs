@@ -14,6 +14,7 @@ use crate::{
     replica::RunningReplica,
 };
 
+/// The interval between two checks of the disk.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How many checks must find a full disk before the primary role is handed over. The cause may be temporary.
 const LOOKS: u32 = 2;

@@ -7,7 +7,10 @@ use replicator_node::{ActivateError, ActivationResult, ListedModule, MODULE_BYTE
 use replicator_proto::replicator::v1::{self as pb, ErrorReason as Reason};
 use replicator_replication::transport::{ModuleReadiness, NodeModuleStatus};
 use replicator_types::ModuleHash;
-use tokio::sync::Semaphore;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout_at},
+};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{errors, micros};
@@ -31,27 +34,21 @@ pub(super) fn bytes_of(hash: ModuleHash) -> Bytes {
 
 /// Limits concurrent uploads, since each holds a module in memory and compiles it.
 static UPLOADS: Semaphore = Semaphore::const_new(4);
-/// How long an upload may take, including its wait for earlier uploads.
-const UPLOAD_MAX: Duration = Duration::from_secs(120);
+/// How long an upload may make no progress. The whole may take longer, on a thin link or with a slow disk.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 pub(super) async fn upload(
     node: &Node,
     request: Request<Streaming<pb::UploadModuleRequest>>,
 ) -> Result<Response<pb::UploadModuleResponse>, Status> {
-    let uploaded = async {
-        let _turn = UPLOADS.acquire().await;
-        receive_upload(node, request.into_inner()).await
-    };
-    let late = |_| Status::deadline_exceeded(format!("the module did not come within {} s", UPLOAD_MAX.as_secs()));
-    tokio::time::timeout(UPLOAD_MAX, uploaded).await.map_err(late)?
-}
-
-async fn receive_upload(
-    node: &Node,
-    mut chunks: Streaming<pb::UploadModuleRequest>,
-) -> Result<Response<pb::UploadModuleResponse>, Status> {
-    let (mut module, mut said) = (BytesMut::new(), None);
-    while let Some(pb::UploadModuleRequest { chunk, sha256 }) = chunks.message().await? {
+    let (_turn, mut chunks) = (UPLOADS.acquire().await, request.into_inner());
+    let late = |_| Status::deadline_exceeded(format!("no part of the module came for {} s", SILENCE_MAX.as_secs()));
+    let (mut module, mut said, mut progressed) = (BytesMut::new(), None, Instant::now());
+    while let Some(message) = timeout_at(progressed + SILENCE_MAX, chunks.message()).await.map_err(late)?? {
+        let pb::UploadModuleRequest { chunk, sha256 } = message;
+        if !chunk.is_empty() {
+            progressed = Instant::now();
+        }
         if module.is_empty() && said.is_none() {
             said = hash_if_any(&sha256, "sha256")?;
         }

@@ -53,7 +53,9 @@ use crate::{
 
 /// The most log indexes for which one request may ask for digests.
 const ASKED_MAX: usize = 64;
+/// The pause between two rounds.
 const PERIOD: Duration = Duration::from_millis(500);
+/// How long a replica may work on its answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// How many rounds in a row are skipped while the cluster is idle, and the last round found all replicas equal.
 const IDLE_ROUNDS_SKIPPED: u32 = 3;
@@ -404,6 +406,8 @@ impl Comparison {
             return; // No primary is known since this node started, so it can't tell who is behind.
         }
         let others: Vec<_> = others.collect();
+        let delays = self.running.delays();
+        self.rounds.reached.write_rounds = delays.write.div_duration_f64(PERIOD + delays.round_trip) as usize;
         let PrimaryCandidates { unable, successors } =
             self.rounds.reached.evaluate_round(committed.unwrap_or_default(), own, &others);
         strategy.set_unfit_primaries(unable);

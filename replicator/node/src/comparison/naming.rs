@@ -4,18 +4,24 @@
 //! The exact entry is found while both replicas still have the digests of all entries. For older entries, the result is
 //! a range between two checkpoints.
 
+use std::time::Duration;
+
 use replicator_machine::{Command, Entry};
 use replicator_replication::{Member, transport::DigestAt};
 use replicator_storage::Log as _;
 use replicator_types::{Digest, LogIndex, codec};
 use sha2::{Digest as _, Sha256};
 
-use super::{ANSWER_MAX, Comparison};
+use super::{Comparison, PERIOD};
 use crate::quarantine::{Divergence, DivergentRequest};
 
 /// The most requests to the other replica in one search for the first difference. Each narrows the range to a
 /// twentieth.
 const QUESTIONS_MAX: usize = 16;
+/// How many of these requests may fail. The search isn't repeated later, because the digests are soon gone.
+const FAILURES_MAX: u32 = 3;
+/// How long the other replica may work on one request.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// How many characters of a request are shown.
 const PREVIEW_CHARS: usize = 64;
 
@@ -30,12 +36,18 @@ impl Comparison {
     pub(super) async fn narrow(&self, other: &Member, found: &mut Divergence) {
         let Ok(channel) = self.addresses.member(other) else { return };
         let digests = &self.applier.quarantine.digests;
+        let mut failures = 0;
         for _ in 0..QUESTIONS_MAX {
             let picked = digests.between(found.equal, found.index, !found.answers);
             if picked.is_empty() {
                 break;
             }
             let asked = channel.digests(self.running.envelope.history(), &picked, &[], ANSWER_MAX).await;
+            if asked.is_err() && failures < FAILURES_MAX {
+                failures += 1;
+                tokio::time::sleep(PERIOD).await;
+                continue;
+            }
             let Ok(answer) =
                 asked.inspect_err(|error| tracing::warn!(%error, "the search for the first difference ended early"))
             else {

@@ -41,6 +41,8 @@ pub(super) struct ReplicaPositions {
     rounds: VecDeque<LogIndex>,
     /// The highest log index of any replica when this node started. None once this node's machine has reached it.
     goal: Option<LogIndex>,
+    /// How many rounds a write takes. Distance and slow disks let a sound machine lag by that many more.
+    pub(super) write_rounds: usize,
 }
 
 impl ReplicaPositions {
@@ -58,7 +60,9 @@ impl ReplicaPositions {
         } else {
             self.goal = self.goal.filter(|goal| own.is_some_and(|own| own.applied < *goal));
         }
-        let is_able = |machine: &&MachineAt| machine.sound && !self.lags(machine, LAG);
+        let allowed = LAG_MAX.min(LAG + self.write_rounds);
+        let is_behind = |machine: &MachineAt| self.rounds.len() > allowed - LAG && self.lags(machine, allowed);
+        let is_able = |machine: &&MachineAt| machine.sound && !is_behind(machine);
         let mut able: Vec<&MachineAt> = others.iter().filter(is_able).collect();
         able.sort_by_key(|machine| (Reverse(machine.applied), machine.disk));
         let mut unable = BTreeSet::new();
@@ -68,7 +72,7 @@ impl ReplicaPositions {
         }
         let long = self.rounds.len() == LAG_MAX;
         let gives = own.is_some_and(|own| {
-            !own.sound || (self.goal.is_some() && self.lags(&own, LAG)) || (long && self.lags(&own, LAG_MAX))
+            !own.sound || (self.goal.is_some() && is_behind(&own)) || (long && self.lags(&own, LAG_MAX))
         });
         let successors = able.into_iter().filter(|_| gives).map(|machine| machine.disk).collect();
         self.rounds.push_back(far);
@@ -129,6 +133,16 @@ mod tests {
             let successors: &[u64] = if lags(LAG_MAX) { &[2] } else { &[] };
             let unable: &[u64] = if lags(LAG) { &[1] } else { &[] };
             assert_eq!(found, standing(unable, successors), "round {round}");
+        }
+    }
+
+    #[test]
+    fn replica_that_lags_by_one_slow_write_may_lead() {
+        let mut reached = ReplicaPositions { write_rounds: 4, ..ReplicaPositions::default() };
+        for round in 0..20 {
+            let index = 100 + round;
+            let found = reached.evaluate_round(LogIndex(index), Some(at(1, index - 4)), &[at(2, index), at(3, 0)]);
+            assert_eq!(found, standing(if round > 4 { &[3] } else { &[] }, &[]), "round {round}");
         }
     }
 

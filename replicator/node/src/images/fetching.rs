@@ -36,11 +36,12 @@ struct ImageSource {
 /// How many received pieces may be queued for writing.
 const PIECES_AHEAD: usize = 4;
 
-/// How long the other replicas may take to confirm an image.
+/// How long the other replicas may work on confirming an image.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 /// How long to keep a partly fetched image for a peer that doesn't answer, before starting over with another peer's
 /// image.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// The pause between two attempts.
 pub(super) const RETRY: Duration = Duration::from_millis(300);
 
 impl NodeImages {

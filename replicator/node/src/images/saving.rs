@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use replicator_machine::ModuleSource as _;
@@ -17,7 +17,7 @@ use crate::{
     requests::{ReadConsistency, Requests},
 };
 
-/// How long this replica may take to catch up with all acknowledged writes.
+/// How long this replica may take to catch up with all acknowledged writes. The measured time of a write is added.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
 impl NodeImages {
@@ -38,7 +38,7 @@ impl NodeImages {
             let position = self.newest().ok_or(TakeImageError::NoImage)?.position;
             return Ok((self.send_existing(&running, position, mode).await?, false));
         }
-        let deadline = Instant::now() + CATCH_UP_MAX;
+        let deadline = requests.deadline(CATCH_UP_MAX);
         let up_to_date = requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await.is_ok();
         let position = self.take_image_in_turn(&running).await?.position;
         let (images, saved_us) = (self.clone(), self.environment.clock.now_us());

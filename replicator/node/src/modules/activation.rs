@@ -30,12 +30,13 @@ use crate::{apply::AppliedState, error::NodeError, replica::RunningReplica, requ
 
 /// How often replicas are asked whether the module is ready.
 const POLL: Duration = Duration::from_millis(50);
-/// How long to wait for replicas that aren't needed for the activation.
+/// How long to wait for replicas that aren't needed for the activation. The measured time of two writes is added.
 const OTHERS_MAX: Duration = Duration::from_secs(2);
 /// How long the primary may take to answer one request to prepare a module, before it is asked again.
 const PREPARE_MAX: Duration = Duration::from_secs(5);
-/// How long to search for a module that no replica has reported.
+/// How long to search for a module that no replica has reported. It never cuts a round of questions short.
 const UNKNOWN_MAX: Duration = Duration::from_millis(700);
+/// The pause before the primary is asked again.
 const RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -273,7 +274,7 @@ impl Modules {
             let refused = find_refusing_replica(&nodes).is_some();
             let others_come = nodes.iter().any(|node| node.held.is_some() && !is_ready(node));
             let unknown = nobody_has(&nodes) && began.elapsed() > UNKNOWN_MAX;
-            let waits = !ready || (others_come && began.elapsed() < OTHERS_MAX);
+            let waits = !ready || (others_come && began.elapsed() < OTHERS_MAX + 2 * running.delays().write);
             if refused || unknown || !waits || Instant::now() + POLL >= until {
                 return Some(PreparationStatus { ready: ready && !refused, nodes });
             }

@@ -11,7 +11,7 @@
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures::future::join_all;
@@ -25,8 +25,9 @@ use crate::{folder::blocking, replica::RunningReplica};
 
 /// How often the primary asks the members whose programs don't know the next feature level yet.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long a member may take to answer.
+/// How long a member may work on its answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How long one attempt to raise the level may take. The measured time of a write is added.
 const SUBMIT_MAX: Duration = Duration::from_secs(10);
 
 /// The level that a member reports while it holds the cluster's level. It is lower than any that there is.
@@ -87,7 +88,7 @@ impl Modules {
         if common <= from || !is_current {
             return;
         }
-        let deadline = Instant::now() + SUBMIT_MAX;
+        let deadline = self.requests.deadline(SUBMIT_MAX);
         match self.requests.submit(Command::RaiseLevel { level: common }, deadline).await {
             Ok(done) => tracing::info!(level = common, index = done.position.index.0, "raised the feature level"),
             Err(error) => tracing::debug!(%error, "the feature level isn't raised yet"),

@@ -26,10 +26,11 @@ use replicator_types::ModuleHash;
 use super::Modules;
 use crate::{error::NodeError, folder::blocking, requests::Requests, shelf::ModuleCache};
 
-/// How long a replica may take to report its free memory.
+/// How long a replica may work on reporting its free memory.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long a node that has just started may take to learn the cluster's time.
-const TIME_MAX: Duration = Duration::from_secs(3);
+/// How long a node that has just started may take to learn the cluster's time, for which it first waits for silent
+/// voters. The measured time of a write is added.
+const TIME_MAX: Duration = Duration::from_secs(5);
 /// How long the result of a rehearsal is kept if its caller has stopped waiting.
 const RESULT_KEPT: Duration = Duration::from_secs(60);
 const MEMORY_REMEDY: &str = "Nothing was done; restart each such node with more memory, and repeat the command";
@@ -153,7 +154,7 @@ async fn run(node: String, shelf: Arc<ModuleCache>, requests: Arc<Requests>, cha
         }
     };
     // Waiting also lets a node that has just started date the swap's entry. Otherwise both have the log's time.
-    let now_us = requests.cluster_time(Instant::now() + TIME_MAX).await.unwrap_or_default();
+    let now_us = requests.cluster_time(requests.deadline(TIME_MAX)).await.unwrap_or_default();
     let prepared = match change {
         Change::Module(hash) => {
             let compile = move || precompile(&shelf.module(&hash).ok_or(Halt::ModuleMissing(hash))?);

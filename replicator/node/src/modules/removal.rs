@@ -1,6 +1,6 @@
 //! Removes modules that aren't needed any more. This never happens automatically; an operator chooses them.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use replicator_machine::{Command, Entry};
 use replicator_replication::{Strategy, UnreadableEntry};
@@ -10,7 +10,7 @@ use replicator_types::{LogIndex, ModuleHash, codec};
 use super::Modules;
 use crate::{apply::AppliedState, error::NodeError, folder::blocking};
 
-/// How long the machine may take to reach the end of the log.
+/// How long the machine may take to reach the end of the log. The measured time of a write is added.
 const CAUGHT_UP_MAX: Duration = Duration::from_secs(5);
 /// How many bytes of the log are read per call.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -39,7 +39,7 @@ impl Modules {
     /// remaining log, is needed by an image, or was requested a moment ago and may be about to be activated.
     pub async fn remove(&self, module: ModuleHash) -> Result<bool, RemoveModuleError> {
         // Catch up first: on a node that has just started, the machine may not have reached the latest activation.
-        let applied = self.caught_up(Instant::now() + CAUGHT_UP_MAX).await?;
+        let applied = self.caught_up(self.requests.deadline(CAUGHT_UP_MAX)).await?;
         if applied.genesis.is_none() {
             return Err(NodeError::NotReady(
                 "this node has no history yet, so it doesn't know which modules it needs".into(),

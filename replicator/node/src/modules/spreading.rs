@@ -18,10 +18,11 @@ use tokio::sync::mpsc;
 use super::{Modules, activation::active_module};
 use crate::{apply::AppliedState, error::NodeError, replica::RunningReplica};
 
-/// How long a replica may take to report its modules.
+/// How long a replica may work on reporting its modules.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long a listing waits for module checks that it has triggered.
+/// How long a listing waits for module checks that it has triggered, which are local work.
 const CHECKS_MAX: Duration = Duration::from_secs(3);
+/// The pause between two notifications of the replicas.
 const RETRY: Duration = Duration::from_millis(300);
 /// The longest delay between attempts to fetch a module that possibly no replica has. If the module is uploaded to
 /// another node, that node notifies this one.

@@ -10,8 +10,10 @@ use replicator_types::{ClusterId, DiskId, Incarnation, LogIndex};
 
 use crate::config::NodeConfig;
 
-/// How long a peer may take to answer.
+/// How long a peer may work on a hello.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How long a primary may work on confirming its role, along a chain whose links a stopped node can't measure.
+const CONFIRM_MAX: Duration = Duration::from_secs(8);
 
 /// Introduces this node with a random disk id, which peers don't know and so don't remember.
 fn introduction(config: &NodeConfig, environment: &Environment) -> Hello {
@@ -56,7 +58,7 @@ pub(super) async fn is_dispensable(meta: &Meta, config: &NodeConfig, environment
         // An old copy of a folder has an incarnation that its peers would refuse, and this asks for no trust in it.
         let incarnation = Incarnation(u64::MAX);
         let envelope = Envelope { cluster, lineage, from: meta.disk, incarnation, to: answer.disk };
-        match channel.read_index(envelope, ANSWER_MAX).await {
+        match channel.read_index(envelope, CONFIRM_MAX).await {
             Ok(confirmed) => confirmed.map(drop),
             Err(TransportError::Refused(_)) => Some(()), // The disk is no member any more.
             Err(_) => None,

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 
 use crate::addresses::{Addresses, KnownPeer};
 
-/// How long a peer may take for one answer.
+/// How long a peer may work on one answer.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// Requests entries for a damaged log from the other nodes. Its methods are called on a thread that may block.

@@ -11,7 +11,7 @@ use std::{
 use futures::{StreamExt, stream::FuturesUnordered};
 use replicator_machine::Push;
 use replicator_replication::Member;
-use replicator_types::DiskId;
+use replicator_types::{DiskId, crossing_time};
 use tokio::sync::mpsc;
 
 use super::Requests;
@@ -26,7 +26,7 @@ use crate::{
 const WAITING_BYTES_MAX: usize = 1 << 20;
 /// The most pushes accepted in one message.
 const PUSHES_MAX: usize = 65_536;
-/// How long a peer may take to accept a message with pushes. After that, these pushes are lost.
+/// How long a peer may work on a message with pushes. Their time on a thin link is added. After that, they are lost.
 const BOUND: Duration = Duration::from_secs(1);
 
 /// The pushes queued for one peer.
@@ -80,8 +80,9 @@ pub(crate) async fn forward_pushes(replica: Replica, addresses: Addresses, mut p
 
 async fn send_pushes(running: Arc<RunningReplica>, addresses: Addresses, member: Member, pushes: Vec<Push>) -> DiskId {
     if let Ok(channel) = addresses.member(&member) {
+        let bound = BOUND + crossing_time(pushes.iter().map(|push| push.payload.len()).sum());
         let pushes = pushes.into_iter().map(|push| (push.to, push.payload)).collect();
-        if let Err(error) = channel.deliver_pushes(running.envelope_to(member.disk), pushes, BOUND).await {
+        if let Err(error) = channel.deliver_pushes(running.envelope_to(member.disk), pushes, bound).await {
             tracing::debug!(%error, peer = member.node, "ephemeral pushes were lost");
         }
     }

@@ -22,9 +22,11 @@ const CLOSED_AT_ONCE: usize = 64;
 /// How long to wait before searching again after no abandoned session was found.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// How many sessions that nobody uses are closed together, how long that may take, and the pause after a failure.
+/// How many sessions that nobody uses are closed together.
 const ORPHANS_AT_ONCE: usize = 256;
+/// How long one attempt to close them may take. The measured time of a write is added.
 const CLOSE_MAX: Duration = Duration::from_secs(10);
+/// The pause after a failed attempt.
 const CLOSE_AGAIN: Duration = Duration::from_secs(1);
 
 /// For how long `status` reports that a new session was refused. After that, sessions may have been abandoned, which
@@ -120,7 +122,7 @@ impl Requests {
         loop {
             let mut sessions = self.applier.waiters.take_orphans(ORPHANS_AT_ONCE).await;
             while !sessions.is_empty() {
-                let deadline = Instant::now() + CLOSE_MAX;
+                let deadline = self.deadline(CLOSE_MAX);
                 let closing = sessions.iter().map(|&session| self.submit(Command::CloseSession { session }, deadline));
                 let mut closed = join_all(closing).await.into_iter();
                 sessions.retain(|_| closed.next().is_some_and(|closed| closed.is_err()));

@@ -192,7 +192,7 @@ impl Users {
         };
         let secret = BASE64_URL_SAFE_NO_PAD.encode(random) + &rules_suffix(&provider.config);
         let lasts = provider.login_duration();
-        let stored = node.requests.log_in(hash(&secret), user, lasts, Instant::now() + DEADLINE).await;
+        let stored = node.requests.log_in(hash(&secret), user, lasts, node.requests.deadline(DEADLINE)).await;
         stored.map_err(|error| status(node, error))?;
         cookies(&format!("{STORED}{secret}"), lasts, site)
     }
@@ -205,7 +205,7 @@ impl Users {
         let sent = Cookie::Login.find_all(headers, site);
         for secret in sent.iter().filter_map(|cookie| cookie.value.strip_prefix(STORED)) {
             if let Some(node) = &self.0.node {
-                let ended = node.requests.log_out(LogOut::Login(hash(secret)), Instant::now() + DEADLINE).await;
+                let ended = node.requests.log_out(LogOut::Login(hash(secret)), node.requests.deadline(DEADLINE)).await;
                 ended.map_err(|error| status(node, error))?;
             }
         }

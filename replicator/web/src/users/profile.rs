@@ -117,7 +117,8 @@ impl Users {
         let described = self.0.application.description(node, state.module).await?;
         let Some(method) = described.logged_in() else { return Ok(()) };
         let request = json!({ method: { "profile": profile } }).to_string();
-        let executed = sessions.execute_as(user.as_claims(), request.into(), DEADLINE).await?;
+        let time_max = node.requests.deadline(DEADLINE) - Instant::now();
+        let executed = sessions.execute_as(user.as_claims(), request.into(), time_max).await?;
         let answer: Value = serde_json::from_slice(&executed.response).unwrap_or_default();
         match (answer.get("ok"), answer.get("error")) {
             (Some(_), _) => Ok(()),

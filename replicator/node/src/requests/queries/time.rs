@@ -26,7 +26,8 @@ use crate::{
 const AGE_MAX_US: i64 = 1_200_000;
 /// The time advances to a multiple of this, so that the replicas of a vote mostly choose the same one.
 const STEP_US: i64 = 250_000;
-/// How long a query waits for the entry that advances the time.
+/// How long a query waits for the entry that advances the time. While a primary is confirmed, the measured time of two
+/// writes is added, because the entry under way may be too old already.
 const ADVANCE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -65,7 +66,9 @@ impl Requests {
         // The estimate may be corrected while this waits.
         let time = || self.query_time(began_us.min(self.clocks.estimate()));
         if time().compare_at_us.is_some() {
-            let end = began + ADVANCE_MAX.min(deadline.saturating_duration_since(began) / 2);
+            let writes = if self.health.borrow().confirmed { 2 } else { 0 };
+            let advance_max = ADVANCE_MAX + writes * self.replica.delays().write;
+            let end = began + advance_max.min(deadline.saturating_duration_since(began) / 2);
             let _advancing = timeout_at(end.into(), self.query_clock.advancing.lock()).await;
             if time().compare_at_us.is_some() {
                 let advanced_us = self.log_present_time(end).await.unwrap_or_else(|error| {
