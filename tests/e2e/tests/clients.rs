@@ -105,17 +105,17 @@ async fn holds(s: &Scenario, programs: &Programs) -> Result<()> {
 /// Checks what the client makes of late, missing and compressed answers, and of those that come from a proxy.
 async fn understands_answers(programs: &Programs) -> Result<()> {
     let node = ScriptedNode::start().await?;
-    let at_once = "slow,slowly refused,slowly unavailable,cut,silent,blocked,misdirected,compressed,busy";
+    let at_once = "slow,slowly refused,slowly unavailable,cut,silent,blocked,misdirected,compressed,busy,late";
     let command = programs.command("answers", &[&node.address, at_once, "closed,again", "endless"]);
     let outcomes = run_command(command, Duration::from_secs(60)).await?.exits(0)?.stdout;
     let expected = "slow: ann\nslowly refused: refused\nslowly unavailable: ann\ncut: ann\nsilent: ann\n\
                     blocked: 403 Forbidden: Blocked by the proxy\nmisdirected: 421 Misdirected Request: unknown host\n\
-                    compressed: ann\nbusy: ann\nclosed: ann\nagain: ann\nendless: unanswered\n";
+                    compressed: ann\nbusy: ann\nlate: ann\nclosed: ann\nagain: ann\nendless: unanswered\n";
     ensure!(outcomes == expected, "{outcomes}");
     let mut repeated = node.calls();
     repeated.retain(|_, calls| *calls > 1);
     ensure!(
-        repeated.keys().eq(["busy", "cut", "silent", "slowly unavailable"]),
+        repeated.keys().eq(["busy", "cut", "late", "silent", "slowly unavailable"]),
         "these were sent several times: {repeated:?}"
     );
     Ok(())

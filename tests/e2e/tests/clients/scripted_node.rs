@@ -11,6 +11,7 @@ use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},
+    sync::Notify,
     time::sleep,
 };
 
@@ -27,6 +28,8 @@ struct CallRecords {
     counts: Mutex<BTreeMap<String, usize>>,
     /// When a client was asked to wait for a second.
     refused_at: Mutex<Option<Instant>>,
+    /// Notified when the call for the seat "late" is repeated.
+    late_repeated: Notify,
 }
 
 impl CallRecords {
@@ -88,6 +91,12 @@ async fn serve(stream: TcpStream, calls: Calls) -> Result<()> {
                 break;
             }
             "silent" if is_first => sleep(Duration::from_secs(60)).await,
+            // Only the first attempt is answered, after the client has begun the next one.
+            "late" if is_first => {
+                calls.late_repeated.notified().await;
+                answer(&mut stream, "200 OK", "", BOOKED.as_bytes()).await?;
+            }
+            "late" => calls.late_repeated.notify_one(),
             "blocked" => {
                 let page = "<html>\n<head><title>Blocked by the proxy</title></head>\n<body>Ask somebody</body></html>";
                 answer(&mut stream, "403 Forbidden", "", page.as_bytes()).await?;

@@ -2,7 +2,8 @@
 //
 // Each call has a key. If no response arrives, the call is repeated with the same key at another node, and the cluster
 // executes it only once. The client switches to another node if one sends nothing for 3 seconds. Nodes send a heartbeat
-// each second while they execute a call, and large requests get more time, because the line may be slow.
+// each second while they execute a call, and large requests get more time, because the line may be slow. A silent
+// node may just be slow too, so its answer still counts.
 package replicator
 
 import (
@@ -28,9 +29,12 @@ import (
 	"time"
 )
 
+// silence is how long a node may be silent, before the next one is tried. Only tests change it.
+var silence = 3 * time.Second
+
 const (
-	silence       = 3 * time.Second // how long a node may be silent, before the next one is tried
-	streamSilence = 8 * time.Second // the same for a stream: nodes of earlier releases send a message every 5 seconds
+	keptSilence   = time.Minute     // how long a silent request may stay open: no node works longer on a call
+	streamSilence = 8 * time.Second // how long a stream may be silent: nodes of earlier releases send every 5 seconds
 	slowestLine   = 16_000          // bytes per second of the slowest line that isn't taken for a silent node
 	pause         = 50 * time.Millisecond
 	longest       = 10 * time.Second // maximum delay between attempts to open a stream
@@ -107,10 +111,9 @@ func (cluster *Cluster) ask(ctx context.Context, path, key string, arguments, re
 	if key != "" {
 		header.Set("Idempotency-Key", key)
 	}
-	var answer map[string]json.RawMessage
 	end := cluster.deadline().Add(sendingTime(body))
-	err = cluster.untilAnswered(ctx, key, end, func(endpoint string) (isFinal bool, err error) {
-		response, err := cluster.send(ctx, http.MethodPost, endpoint+"/v1/"+path, header, body, silence)
+	answer, err := cluster.untilAnswered(ctx, key, end, func(ctx context.Context, try *attempt) (bool, error) {
+		response, err := cluster.send(ctx, http.MethodPost, try, path, header, body, silence)
 		if err != nil {
 			return false, err
 		}
@@ -119,15 +122,14 @@ func (cluster *Cluster) ask(ctx context.Context, path, key string, arguments, re
 		if err != nil {
 			return false, err
 		}
-		answer = nil
-		if json.Unmarshal(text, &answer) != nil {
+		if json.Unmarshal(text, &try.answer) != nil {
 			// If a node dies, proxies that speak HTTP/1.0 to the node end its response as if it were complete.
 			isCut := response.StatusCode == http.StatusOK && (len(text) == 0 || text[0] == '{')
 			return !isCut, describe(response, text)
 		}
 		// After spaces, a member of the answer replaces the status of the response.
 		var status int
-		if json.Unmarshal(answer["status"], &status) == nil && isTemporary(status) {
+		if json.Unmarshal(try.answer["status"], &status) == nil && isTemporary(status) {
 			err = errors.New(strings.TrimSpace(string(text)))
 			if status == http.StatusTooManyRequests { // such an answer has no header Retry-After
 				err = &busyError{err, time.Second}
@@ -208,24 +210,109 @@ func sendingTime(body []byte) time.Duration {
 	return time.Duration(len(body)) * time.Second / slowestLine
 }
 
-// untilAnswered calls `once` with one node after the other, until it returns true or the time `end` has come.
+// attempt is a request to one node.
+type attempt struct {
+	node     uint64
+	endpoint string
+	grace    time.Duration             // how long the request stays open while the node counts as silent
+	silentAt atomic.Pointer[time.Time] // when the node counts as silent
+	answer   map[string]json.RawMessage
+	isFinal  bool // whether another attempt can't change the answer or the error
+	err      error
+}
+
+// expect gives the node the time `limit` for its next sign of life. It returns when to cancel the request.
+func (try *attempt) expect(limit time.Duration) time.Duration {
+	silentAt := time.Now().Add(limit)
+	try.silentAt.Store(&silentAt)
+	return limit + try.grace
+}
+
+// attempts are the open attempts of a call.
+type attempts map[*attempt]bool
+
+// add adds an attempt at a node. One attempt for each node stays open if the node is silent.
+func (open attempts) add(node uint64, endpoint string) *attempt {
+	try := &attempt{node: node, endpoint: endpoint, grace: keptSilence}
+	for other := range open {
+		if other.endpoint == endpoint && other.grace > 0 {
+			try.grace = 0
+		}
+	}
+	try.expect(silence)
+	open[try] = true
+	return try
+}
+
+// untilSilent returns the time until all attempts may be silent. It is 0 if they are.
+func (open attempts) untilSilent() (wait time.Duration) {
+	for try := range open {
+		if left := time.Until(*try.silentAt.Load()); left > wait {
+			wait = left
+		}
+	}
+	if wait > silence { // the long limit of an upload ends when the response begins
+		return silence
+	}
+	return wait
+}
+
+// untilAnswered calls `once` with one node after the other, until any of these calls returns true or the time `end` has
+// come. The next node is asked when all attempts have failed or are silent.
 func (cluster *Cluster) untilAnswered(
-	ctx context.Context, key string, end time.Time, once func(string) (bool, error),
-) error {
-	for {
-		at, endpoint := cluster.node()
-		answered, err := once(endpoint)
-		if answered {
-			return err
-		}
-		if time.Now().After(end) || ctx.Err() != nil {
-			return &UnansweredError{key, err.Error()}
-		}
-		cluster.leave(at)
+	ctx context.Context, key string, end time.Time, once func(context.Context, *attempt) (bool, error),
+) (map[string]json.RawMessage, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	open, ended := attempts{}, make(chan *attempt)
+	run := func(try *attempt) {
+		try.isFinal, try.err = once(ctx, try)
 		select {
-		case <-time.After(pauseAfter(err, end)):
+		case ended <- try:
 		case <-ctx.Done():
-			return &UnansweredError{key, err.Error()}
+		}
+	}
+	var newest *attempt // nil during the pause after it
+	var pausedUntil time.Time
+	var why error
+	for {
+		wait := open.untilSilent()
+		if wait == 0 && newest != nil {
+			if open[newest] {
+				why = fmt.Errorf("%s: %w", newest.endpoint, errSilent)
+				cluster.client().CloseIdleConnections() // the other connections to this node have probably died, too
+			}
+			if time.Now().After(end) {
+				return nil, &UnansweredError{key, why.Error()}
+			}
+			cluster.leave(newest.node)
+			newest, pausedUntil = nil, time.Now().Add(pauseAfter(why, end))
+		}
+		if wait == 0 {
+			wait = time.Until(pausedUntil)
+		}
+		if wait <= 0 {
+			newest = open.add(cluster.node())
+			go run(newest)
+			continue
+		}
+		timer := time.NewTimer(wait)
+		select {
+		case <-timer.C:
+		case <-ctx.Done():
+		case try := <-ended:
+			timer.Stop()
+			if try.isFinal {
+				return try.answer, try.err
+			}
+			delete(open, try)
+			why = try.err
+		}
+		if err := ctx.Err(); err != nil {
+			if newest == nil {
+				err = why
+			}
+			return nil, &UnansweredError{key, err.Error()}
 		}
 	}
 }
@@ -254,10 +341,12 @@ func pauseAfter(err error, end time.Time) time.Duration {
 }
 
 // send sends a request to one node, and waits for the beginning of its response. After an error, another node or a
-// later attempt may succeed. Reading the body fails if the node is silent for the time `silent`.
+// later attempt may succeed. While the body is read, the node counts as silent after the time `silent`.
 func (cluster *Cluster) send(
-	ctx context.Context, method, url string, header http.Header, body []byte, silent time.Duration,
+	ctx context.Context, method string, try *attempt, path string, header http.Header, body []byte,
+	silent time.Duration,
 ) (*http.Response, error) {
+	url := try.endpoint + "/v1/" + path
 	ctx, cancel := context.WithCancel(ctx)
 	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
@@ -270,7 +359,7 @@ func (cluster *Cluster) send(
 	if cluster.Token != "" {
 		request.Header.Set("Authorization", "Bearer "+cluster.Token)
 	}
-	timer := time.AfterFunc(silence+sendingTime(body), cancel)
+	timer := time.AfterFunc(try.expect(silence+sendingTime(body)), cancel)
 	client := cluster.client()
 	response, err := client.Do(request)
 	if isInTime := timer.Stop(); err != nil {
@@ -281,7 +370,7 @@ func (cluster *Cluster) send(
 		}
 		return nil, err
 	}
-	response.Body = &livelyBody{response.Body, cancel, timer, silent}
+	response.Body = &livelyBody{response.Body, cancel, timer, silent, try}
 	if isTemporary(response.StatusCode) {
 		err = readError(response)
 		if seconds, invalid := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 31); invalid == nil {
@@ -298,16 +387,18 @@ func (cluster *Cluster) send(
 
 var errSilent = errors.New("the node is silent")
 
-// livelyBody is the body of a response. A read fails if the node sends nothing for the time `silent`.
+// livelyBody is the body of a response. A read fails if the node sends nothing for the time `silent` and the
+// attempt's grace.
 type livelyBody struct {
 	io.ReadCloser
 	cancel context.CancelFunc
 	timer  *time.Timer
 	silent time.Duration
+	try    *attempt
 }
 
 func (body *livelyBody) Read(buffer []byte) (int, error) {
-	body.timer.Reset(body.silent)
+	body.timer.Reset(body.try.expect(body.silent))
 	count, err := body.ReadCloser.Read(buffer)
 	if isInTime := body.timer.Stop(); !isInTime && err != nil && err != io.EOF {
 		err = errSilent
@@ -399,8 +490,9 @@ type messages struct {
 	arguments any // of a query, or nil for events
 	stream    *stream
 	pause     time.Duration
-	why       string    // why the last attempt to open a stream has failed
-	reading   chan part // receives the result of the current read, which continues if its Next is cancelled, or nil
+	grace     time.Duration // additional time for opening a stream, which grows while nodes are silent
+	why       string        // why the last attempt to open a stream has failed
+	reading   chan part     // receives the result of the current read, which continues if its Next is cancelled, or nil
 }
 
 // stream is an open event stream from one node.
@@ -581,9 +673,12 @@ func (messages *messages) open(last string) (*stream, error) {
 		header.Set("Last-Event-ID", last)
 	}
 	node, endpoint := messages.cluster.node()
-	response, err := messages.cluster.send(
-		context.Background(), method, endpoint+"/v1/"+messages.path, header, body, streamSilence,
-	)
+	try := &attempt{endpoint: endpoint, grace: messages.grace}
+	response, err := messages.cluster.send(context.Background(), method, try, messages.path, header, body, streamSilence)
+	try.grace = 0
+	if errors.Is(err, errSilent) && messages.grace < 3*silence { // after 10 seconds a node gives up by itself
+		messages.grace = 2*messages.grace + silence
+	}
 	if err == nil && response.StatusCode == http.StatusOK &&
 		!strings.HasPrefix(response.Header.Get("Content-Type"), "text/event-stream") {
 		// It is the page of a proxy, for example to ask for a login to the network.
@@ -598,7 +693,7 @@ func (messages *messages) open(last string) (*stream, error) {
 		}
 		return nil, nil
 	}
-	messages.pause = pause
+	messages.pause, messages.grace = pause, 0
 	if response.StatusCode != http.StatusOK {
 		return nil, readError(response)
 	}

@@ -2,8 +2,10 @@ package replicator
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -48,5 +50,27 @@ func TestPageOfProxyIsNoStream(t *testing.T) {
 	_, err := cluster.Subscribe(context.Background(), "seats", "")
 	if err == nil || err.Error() != "no node has answered in time: 200 OK: Log in to the wireless network" || requests > 3 {
 		t.Fatal(requests, err)
+	}
+}
+
+func TestAnswerOfSilentNodeCounts(t *testing.T) {
+	defer func(before time.Duration) { silence = before }(silence)
+	silence = 200 * time.Millisecond
+	var requests atomic.Int32
+	copyClosed := make(chan bool, 1000)
+	node := httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
+		io.ReadAll(request.Body)
+		if requests.Add(1) == 1 {
+			<-copyClosed // Only one silent attempt stays open.
+			response.Write([]byte(`{"ok":5}`))
+			return
+		}
+		<-request.Context().Done()
+		copyClosed <- true
+	}))
+	defer node.Close() // It waits until all attempts are closed.
+	cluster, result := &Cluster{Endpoints: []string{node.URL}}, 0
+	if err := cluster.Call(context.Background(), "pay", nil, &result); err != nil || result != 5 {
+		t.Fatal(result, err)
 	}
 }

@@ -14,6 +14,7 @@ Kill nodes while it runs: as long as a majority is running, it continues, counts
 import argparse
 import contextlib
 import pathlib
+import queue
 import re
 import sys
 import threading
@@ -29,7 +30,7 @@ messages: Any
 services: Any
 messages, services = grpc.protos_and_services("replicator/v1/client.proto")
 
-ATTEMPT_SECONDS = 2  # how long one node may take to respond, before the next one is tried
+ATTEMPT_SECONDS = 2  # how long one node may take to respond, before the next one is tried too
 DEADLINE_SECONDS = 30  # how long all attempts may take, before the call fails
 PAUSE_SECONDS = 0.05  # between two attempts
 OPTIONS = [
@@ -41,7 +42,7 @@ OPTIONS = [
     ("grpc.http2.ping_timeout_ms", 2000),
     ("grpc.http2.max_pings_without_data", 0),
     # Limit the time for a connection attempt, and retry a restarted node soon instead of after up to two minutes.
-    ("grpc.min_reconnect_backoff_ms", 2000),
+    ("grpc.min_reconnect_backoff_ms", 3000),
     ("grpc.max_reconnect_backoff_ms", 2000),
 ]
 # Codes after which another node or a later attempt may succeed: the node is unreachable, too slow or overloaded, or the
@@ -63,7 +64,7 @@ class CallError(Exception):
     def __init__(self, error: grpc.RpcError, repeated: bool) -> None:
         super().__init__(f"{error.code().name}: {error.details()}")
         self.code: grpc.StatusCode = error.code()
-        self.repeated = repeated  # whether an earlier attempt got no response, and may have been executed
+        self.repeated = repeated  # whether another attempt got no response, and may have been executed
 
 
 class OutcomeUnknownError(Exception):
@@ -99,21 +100,37 @@ class Cluster:
         time.sleep(PAUSE_SECONDS)
 
     def call(self, method: str, request: Any) -> Any:
-        """Sends the same request to one node after the other until one responds."""
+        """Sends the same request to one node after the other, and returns the first response.
+
+        A silent node may just be slow, so its attempt stays open. No node has two attempts at once.
+        """
         give_up = time.monotonic() + DEADLINE_SECONDS
-        repeated = False
-        while True:
-            endpoint, stub = self.node()
-            try:
-                return getattr(stub, method)(request, timeout=ATTEMPT_SECONDS)
-            except grpc.RpcError as error:
-                if error.code() not in NO_ANSWER or time.monotonic() > give_up:
-                    raise CallError(error, repeated) from error
-                # An overloaded node says how long to wait.
-                trailers = dict(error.trailing_metadata() or ())
-                time.sleep(int(trailers.get("grpc-retry-pushback-ms", 0)) / 1000)
-            repeated = True
-            self.move(endpoint)
+        attempts: dict[str, Any] = {}  # by endpoint
+        ended: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        count = 0
+        try:
+            while True:
+                endpoint, stub = self.node()
+                if endpoint not in attempts:
+                    attempts[endpoint] = getattr(stub, method).future(request, timeout=give_up - time.monotonic())
+                    attempts[endpoint].add_done_callback(ended.put)
+                    count += 1
+                try:
+                    attempt = ended.get(timeout=ATTEMPT_SECONDS)
+                    attempts = {at: other for at, other in attempts.items() if other is not attempt}
+                    return attempt.result()
+                except queue.Empty:
+                    pass
+                except grpc.RpcError as error:
+                    if error.code() not in NO_ANSWER or time.monotonic() > give_up:
+                        raise CallError(error, count > 1) from error
+                    # An overloaded node says how long to wait.
+                    trailers = dict(error.trailing_metadata() or ())
+                    time.sleep(int(trailers.get("grpc-retry-pushback-ms", 0)) / 1000)
+                self.move(endpoint)
+        finally:
+            for attempt in attempts.values():
+                attempt.cancel()
 
     def query(self, text: str) -> str:
         """Executes a read-only query. Its result includes all writes that were acknowledged before."""

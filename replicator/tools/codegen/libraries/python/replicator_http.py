@@ -2,7 +2,8 @@
 
 Each call has a key. If no response arrives, the call is repeated with the same key at another node, and the cluster
 executes it only once. The client switches to another node if one sends nothing for 3 seconds. Nodes send a heartbeat
-each second while they execute a call, and large requests get more time, because the line may be slow.
+each second while they execute a call, and large requests get more time, because the line may be slow. A silent
+node may just be slow too, so its answer still counts.
 
 Threads can share a client.
 """
@@ -20,10 +21,13 @@ import json
 import math
 import os
 import pathlib
+import queue
 import random
 import re
 import secrets
+import socket
 import ssl
+import threading
 import time
 import urllib.parse
 import urllib.request
@@ -36,6 +40,7 @@ T = TypeVar("T")
 
 SILENCE_SECONDS = 3  # how long a node may be silent, before the next one is tried
 STREAM_SILENCE_SECONDS = 8  # the same for a stream: nodes of earlier releases send a message every 5 seconds
+KEPT_SECONDS = 60  # how long a silent request may stay open: no node works longer on a call
 SLOWEST_LINE = 16_000  # bytes per second of the slowest line that isn't taken for a silent node
 IDLE_SECONDS = 50  # how long an unused connection is kept: many proxies close it after 60 seconds
 PAUSE_SECONDS = 0.05  # between two attempts
@@ -69,6 +74,47 @@ class _NoAnswerError(Exception):
     def __init__(self, why: str, retry_after: float = 0) -> None:
         super().__init__(why)
         self.retry_after = retry_after  # seconds to wait before the next attempt at any node
+
+
+class _Attempt:
+    """A request to one node. It runs in a thread, so that it can stay open while the next node is asked."""
+
+    def __init__(self, at: int, endpoint: str, is_kept: bool) -> None:
+        self.at = at  # number of the node
+        self.endpoint = endpoint
+        self.is_kept = is_kept  # whether it stays open if the node is silent
+        self.silent_at = math.inf  # when the node counts as silent; connecting and sending have timeouts of their own
+        self.is_cancelled = False
+        self.sock: socket.socket | None = None
+
+    def start(self, once: Callable[[_Attempt], Any], outcomes: queue.SimpleQueue[tuple[_Attempt, Any]]) -> None:
+        """Calls `once`, and puts its result or exception into `outcomes`."""
+
+        def run() -> None:
+            try:
+                outcomes.put((self, once(self)))
+            except Exception as error:  # noqa: BLE001 (the caller's thread raises it)
+                outcomes.put((self, error))
+
+        try:
+            threading.Thread(target=run, daemon=True).start()
+        except RuntimeError:  # the interpreter is exiting, or has too many threads
+            self.is_kept = False
+            run()
+
+    def expect(self, seconds: float) -> None:
+        """Gives the node this long for its next sign of life."""
+        if self.is_cancelled:
+            raise _NoAnswerError("the call has ended")
+        self.silent_at = time.monotonic() + seconds
+        if self.sock and self.sock.fileno() >= 0:
+            self.sock.settimeout(seconds + KEPT_SECONDS if self.is_kept else seconds)
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+        if sock := self.sock:
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # leaves the state of TLS to the attempt's thread
 
 
 class Cluster:
@@ -128,31 +174,62 @@ class Cluster:
         body = json.dumps(arguments).encode()
         end = time.monotonic() + self.deadline + len(body) / SLOWEST_LINE
 
-        def once(_: int, endpoint: str) -> dict[str, Any]:
-            connection, response = self._send(endpoint, f"/v1/{path}", headers, body)
-            text = _text_of(response, end)
-            self._idle.add(endpoint, connection)
+        def once(attempt: _Attempt) -> dict[str, Any]:
+            connection, response = self._send(attempt, f"/v1/{path}", headers, body)
+            text = _text_of(response, end, lambda: attempt.expect(SILENCE_SECONDS))
+            attempt.sock = None
+            self._idle.add(attempt.endpoint, connection)
             return _answer_of(response, text)
 
         return _result(self._repeat(key, once, end))
 
-    def _repeat(self, key: str, once: Callable[[int, str], T], end: float) -> T:
-        """Calls `once` with the number and the endpoint of one node after the other, until it returns."""
-        pause = PAUSE_SECONDS
-        while True:
-            at = self.at
-            endpoint = self.endpoints[at % len(self.endpoints)]
-            try:
-                return once(at, endpoint)
-            except (OSError, EOFError, zlib.error, http.client.HTTPException, _NoAnswerError) as error:
-                if time.monotonic() > end:
-                    raise UnansweredError(key, f"{endpoint}: {error or type(error).__name__}") from error
-                asked = error.retry_after if isinstance(error, _NoAnswerError) else 0
-            self._leave(at)
-            # The random part keeps refused clients from returning all at once.
-            time.sleep(max(pause, min(asked * random.SystemRandom().uniform(1, 1.5), end - time.monotonic())))
-            if end == math.inf:
-                pause = min(pause * 2, PAUSE_SECONDS_MAX)
+    def _repeat(self, key: str, once: Callable[[_Attempt], T], end: float) -> T:
+        """Calls `once` for one node after the other, and returns the first result.
+
+        The next node is asked when all attempts have failed or are silent. One silent attempt for each node stays open.
+        """
+        outcomes: queue.SimpleQueue[tuple[_Attempt, Any]] = queue.SimpleQueue()
+        attempts: list[_Attempt] = []
+        newest: _Attempt | None = None  # None during the pause after it
+        error: Exception | None = None
+        pause, paused_until = PAUSE_SECONDS, 0.0
+        try:
+            while True:
+                now = time.monotonic()
+                silent_at = max((one.silent_at for one in attempts), default=now)
+                if newest and now >= silent_at:
+                    if newest in attempts:
+                        error = TimeoutError("timed out")
+                        self._idle.close(newest.endpoint)  # the other connections to this node have probably died, too
+                    if now > end:
+                        raise UnansweredError(key, f"{newest.endpoint}: {error or type(error).__name__}") from error
+                    self._leave(newest.at)
+                    newest, paused_until = None, max(paused_until, now + pause)
+                    if end == math.inf:
+                        pause = min(pause * 2, PAUSE_SECONDS_MAX)
+                wait = (silent_at if newest else max(silent_at, paused_until)) - now
+                if wait <= 0:
+                    newest = self._next_attempt(attempts)
+                    attempts.append(newest)
+                    newest.start(once, outcomes)
+                    continue
+                try:
+                    attempt, outcome = outcomes.get(timeout=min(wait, SILENCE_SECONDS))
+                except queue.Empty:
+                    continue
+                attempts.remove(attempt)
+                if not isinstance(outcome, Exception):
+                    return cast("T", outcome)
+                paused_until = max(paused_until, min(time.monotonic() + _asked_pause(outcome), end))
+                error = outcome if attempt is newest else error
+        finally:
+            for attempt in attempts:
+                attempt.cancel()
+
+    def _next_attempt(self, attempts: list[_Attempt]) -> _Attempt:
+        at = self.at
+        endpoint = self.endpoints[at % len(self.endpoints)]
+        return _Attempt(at, endpoint, not any(one.is_kept and one.endpoint == endpoint for one in attempts))
 
     def _leave(self, at: int) -> None:
         """Switches from this node to the next one, unless another call has done so already."""
@@ -161,13 +238,13 @@ class Cluster:
 
     def _send(
         self,
-        endpoint: str,
+        attempt: _Attempt,
         path: str,
         headers: Mapping[str, str],
         body: bytes | None,
-        silence: float = SILENCE_SECONDS,
     ) -> tuple[http.client.HTTPConnection, http.client.HTTPResponse]:
         """Sends a request to a node, and waits for the beginning of its response."""
+        endpoint = attempt.endpoint
         url = _parse_endpoint(endpoint)
         # Web pages can't send `Sec-Fetch-Site: none`. So the node answers whatever host name the endpoint has.
         headers = {"Sec-Fetch-Site": "none", **self.headers, **headers}
@@ -177,22 +254,24 @@ class Cluster:
             idle = self._idle.take(endpoint)
             connection = idle or self._connect(url)
             try:
+                if idle:
+                    idle.sock.settimeout(SILENCE_SECONDS)
                 # A file is sent in parts, each with a timeout of its own.
                 file = None if body is None else io.BytesIO(body)
                 # If the node refuses the rest of a request, it may still say why.
                 with contextlib.suppress(BrokenPipeError):
                     connection.request("GET" if body is None else "POST", url.path + path, file, headers)
-                sock = connection.sock
-                sock.settimeout(SILENCE_SECONDS + len(body or b"") / SLOWEST_LINE)
+                attempt.sock = connection.sock
+                attempt.expect(SILENCE_SECONDS + len(body or b"") / SLOWEST_LINE)
                 response = connection.getresponse()
-                sock.settimeout(silence)
+                attempt.expect(SILENCE_SECONDS)
             except TimeoutError:
                 connection.close()
                 self._idle.close(endpoint)  # the other connections to this node have probably died, too
                 raise
-            except (OSError, http.client.HTTPException):
+            except (OSError, http.client.HTTPException, _NoAnswerError):
                 connection.close()
-                if not idle:
+                if not idle or attempt.is_cancelled or time.monotonic() > attempt.silent_at:
                     raise
                 continue  # the idle connection was closed meanwhile: take another one
             return connection, response
@@ -244,6 +323,16 @@ class _IdleConnections:
             connection.close()
 
 
+def _asked_pause(error: Exception) -> float:
+    """Returns the seconds to wait after the error of an attempt. Raises the error if another attempt can't help."""
+    if isinstance(error, _NoAnswerError):
+        # The random part keeps refused clients from returning all at once.
+        return error.retry_after * random.SystemRandom().uniform(1, 1.5)
+    if isinstance(error, OSError | EOFError | zlib.error | http.client.HTTPException):
+        return 0
+    raise error
+
+
 def _parse_endpoint(endpoint: str) -> urllib.parse.SplitResult:
     endpoint = endpoint.strip().rstrip("/")
     return urllib.parse.urlsplit(endpoint if "://" in endpoint else f"http://{endpoint}")
@@ -287,12 +376,21 @@ def _retry_after(response: http.client.HTTPResponse, status: int) -> float:
     return min(float(seconds), RETRY_AFTER_SECONDS_MAX) if seconds.isdecimal() else 0
 
 
-def _text_of(response: http.client.HTTPResponse, end: float = math.inf) -> str:
+def _text_of(
+    response: http.client.HTTPResponse, end: float = math.inf, on_life: Callable[[], None] = lambda: None
+) -> str:
     """Reads a response. If it still has nothing but spaces at the time `end`, raises TimeoutError."""
     while (first := response.read(1)) == b" ":
         if time.monotonic() > end:
             raise TimeoutError("the node is still executing the call")
-    body = first + response.read()
+        on_life()
+    parts = [first]
+    while parts[-1]:
+        on_life()
+        parts.append(response.read1(1 << 16))
+    body = b"".join(parts) + response.read()  # this read frees the connection for the next request
+    if response.length:
+        raise http.client.IncompleteRead(body, response.length)
     if response.getheader("Content-Encoding") == "gzip":
         body = gzip.decompress(body)
     return body.decode(errors="replace")
@@ -351,18 +449,19 @@ class Stream:
     def _open(self) -> http.client.HTTPResponse:
         headers, body = self._request()
 
-        def once(at: int, endpoint: str) -> http.client.HTTPResponse:
-            _, response = self.cluster._send(endpoint, self.path, headers, body, STREAM_SILENCE_SECONDS)
+        def once(attempt: _Attempt) -> tuple[int, http.client.HTTPResponse]:
+            _, response = self.cluster._send(attempt, self.path, headers, body)
+            attempt.is_kept = False
+            attempt.expect(STREAM_SILENCE_SECONDS)
             is_stream = (response.getheader("Content-Type") or "").startswith("text/event-stream")
             # A page with the status 200 comes from a proxy, for example to ask for a login to the network.
             if response.status in NO_ANSWER or (response.status == http.client.OK and not is_stream):
                 raise _NoAnswerError(_describe(response, _text_of(response)))
-            self.at = at
-            return response
+            return attempt.at, response
 
         # A new stream fails after the deadline, like a call. One that has started is retried for ever.
         end = math.inf if self.last else time.monotonic() + self.cluster.deadline
-        response = self.cluster._repeat("", once, end)
+        self.at, response = self.cluster._repeat("", once, end)
         if response.status != http.client.OK:
             raise ValueError(_describe(response, _text_of(response)))
         self.response = response

@@ -3,17 +3,21 @@
 //! The cluster stores the answer to each call under the call's key. So a call can be repeated at another node until
 //! there is an answer, and is executed only once. The client switches to another node if one sends nothing for 3
 //! seconds. Nodes send a heartbeat each second while they execute a call, and large requests get more time, because the
-//! line may be slow.
+//! line may be slow. A silent node may just be slow too, so its answer still counts.
 //!
 //! Calls block the thread. For many calls at once use `replicator-client`, which speaks gRPC.
 
 use std::{
     collections::BTreeMap,
     fmt,
-    io::{BufRead, BufReader, Read},
+    io::{BufRead, BufReader, ErrorKind, Read},
     marker::PhantomData,
     net::IpAddr,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicUsize, Ordering},
+        mpsc,
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -23,10 +27,13 @@ use serde_json::{Value, value::RawValue};
 use ureq::{
     Agent, Body, Proxy, RequestBuilder,
     http::{Response, Uri},
+    typestate::WithBody,
 };
 
 /// How long a node may be silent, before another one is asked.
 const SILENCE: Duration = Duration::from_secs(3);
+/// How long a silent request may stay open. No node works longer on a call.
+const KEPT_SILENCE: Duration = Duration::from_secs(60);
 /// How long a stream may be silent. Nodes of earlier releases send something every 5 seconds.
 const STREAM_SILENCE: Duration = Duration::from_secs(8);
 /// Bytes per second of the slowest line that isn't taken for a silent node.
@@ -103,6 +110,15 @@ struct NoAnswer {
     retry_after: Duration,
 }
 
+impl NoAnswer {
+    /// The pause that the node has asked for, but not beyond `end`.
+    fn asked_pause(&self, end: Option<Instant>) -> Duration {
+        // The random part keeps refused clients from returning all at once.
+        let asked = self.retry_after.mul_f64(1.0 + rand::random::<f64>() / 2.0);
+        end.map_or(asked, |end| asked.min(end.saturating_duration_since(Instant::now())))
+    }
+}
+
 impl From<String> for NoAnswer {
     fn from(why: String) -> Self {
         Self { why, retry_after: Duration::ZERO }
@@ -111,6 +127,15 @@ impl From<String> for NoAnswer {
 
 /// The members of an answer, as JSON text, so that integers of any length stay exact.
 type Answer = BTreeMap<String, Box<RawValue>>;
+
+/// A request to one node. It runs in a thread, so that it can stay open while the next node is asked.
+struct Attempt {
+    node: usize,
+    /// Whether the request stays open if the node is silent.
+    is_kept: bool,
+    /// When the node counts as silent.
+    silent_at: Mutex<Instant>,
+}
 
 impl Cluster {
     /// Takes the client addresses of the nodes, such as `127.0.0.1:7101` or `https://n1.example.org:7101`. `https`
@@ -209,31 +234,64 @@ impl Cluster {
         let body = serde_json::to_string(arguments).map_err(invalid)?;
         let sending_time = Duration::from_secs_f64(body.len() as f64 / SLOWEST_LINE);
         let end = Instant::now().checked_add(self.deadline.saturating_add(sending_time));
-        let asked = self.until_answered(end, |_, endpoint| {
+        let asked = self.race(body.into(), SILENCE + sending_time, end, |endpoint, silence| {
             let request = self.agent.post(format!("{endpoint}/v1/{path}")).header("content-type", "application/json");
             // The node then sends a space each second until it has the answer.
             let request = request.header("heartbeats", "1");
             let request = if key.is_empty() { request } else { request.header("idempotency-key", key) };
             // A redirected call would become a GET request without arguments.
-            let request = self.prepare(request, SILENCE + sending_time).config().max_redirects(0).build();
-            let mut response = check_status(request.send(&body))?;
-            let text = read_body(&mut response, end)?;
-            let Ok(answer) = serde_json::from_str::<Answer>(&text) else {
-                let why = describe(&response, &text);
-                // If a node dies, proxies that speak HTTP/1.0 to the node end its response as if it were complete.
-                let is_cut = response.status() == 200 && text.trim_start().chars().next().is_none_or(|first| first == '{');
-                return if is_cut { Err(why.into()) } else { Ok(Err(why)) };
-            };
-            // After spaces, a member of the answer replaces the status of the response.
-            match answer.get("status").and_then(|status| status.get().parse().ok()) {
-                // Such an answer has no header `Retry-After`.
-                Some(429) => Err(NoAnswer { why: text.trim().to_owned(), retry_after: Duration::from_secs(1) }),
-                Some(status) if is_temporary(status) => Err(text.trim().to_owned().into()),
-                _ => Ok(Ok(answer)),
-            }
+            self.prepare(request, silence).config().max_redirects(0).build()
         });
         let answer = asked.map_err(|why| Error::Unanswered { key: key.to_owned(), why })?;
         result_of(path, answer.map_err(Error::Invalid)?)
+    }
+
+    /// Sends `body` to one node after the other, and returns the first answer. The next node is asked when all attempts
+    /// have failed or have been silent for `silence`. One silent attempt for each node stays open.
+    fn race(
+        &self,
+        body: Arc<str>,
+        silence: Duration,
+        end: Option<Instant>,
+        request: impl Fn(&str, Duration) -> RequestBuilder<WithBody>,
+    ) -> Result<Result<Answer, String>, String> {
+        let (sender, outcomes) = mpsc::channel();
+        let mut open: Vec<Arc<Attempt>> = Vec::new();
+        // `newest` is the node of the newest attempt, or None during the pause after it.
+        let (mut newest, mut paused_until, mut why) = (None, Instant::now(), String::new());
+        loop {
+            let now = Instant::now();
+            let left = end.map_or(Duration::MAX, |end| end.saturating_duration_since(now));
+            let silent_at = open.iter().filter_map(|one| Some(*one.silent_at.lock().ok()?)).max().unwrap_or(now);
+            if let Some(node) = newest.take_if(|_| now >= silent_at) {
+                if left.is_zero() {
+                    return Err(why);
+                }
+                self.leave(node);
+                paused_until = paused_until.max(now + PAUSE);
+            }
+            let wait = silent_at.max(paused_until).saturating_duration_since(now);
+            if wait.is_zero() {
+                let node = self.at.load(Ordering::Relaxed) % self.endpoints.len();
+                let is_kept = !open.iter().any(|other| other.node == node && other.is_kept);
+                let timeout = if is_kept { silence + left.min(KEPT_SILENCE) } else { silence };
+                let request = request(&self.endpoints[node], timeout);
+                let attempt = Arc::new(Attempt { node, is_kept, silent_at: Mutex::new(now + silence) });
+                let (sender, body, own) = (sender.clone(), Arc::clone(&body), Arc::downgrade(&attempt));
+                let run = move || drop(sender.send((exchange(request, &body, end, &own), own)));
+                thread::Builder::new().spawn(run).map_err(|error| error.to_string())?;
+                open.push(attempt);
+                (newest, why) = (Some(node), format!("timeout: {} is silent", self.endpoints[node]));
+            } else if let Ok((outcome, ended)) = outcomes.recv_timeout(wait.min(SILENCE)) {
+                let failed = match outcome {
+                    Ok(answer) => return Ok(answer),
+                    Err(failed) => failed,
+                };
+                open.retain(|one| Arc::as_ptr(one) != ended.as_ptr());
+                paused_until = paused_until.max(Instant::now() + failed.asked_pause(end));
+                why = failed.why;
+            }
+        }
     }
 
     /// Adds what all requests have in common. `silence` is how long the node may send nothing.
@@ -248,7 +306,7 @@ impl Cluster {
         config.timeout_per_write(Some(SILENCE)).timeout_per_read(Some(silence)).build()
     }
 
-    /// Asks one node after the other until there is an answer. Gives up at the time `end`. If that is None, it never
+    /// Asks one node after the other until one opens a stream. Gives up at the time `end`. If that is None, it never
     /// does.
     fn until_answered<T>(
         &self,
@@ -259,12 +317,9 @@ impl Cluster {
         loop {
             let at = self.at.load(Ordering::Relaxed);
             match once(at, &self.endpoints[at % self.endpoints.len()]) {
-                Err(NoAnswer { retry_after, .. }) if end.is_none_or(|end| Instant::now() < end) => {
+                Err(failed) if end.is_none_or(|end| Instant::now() < end) => {
                     self.leave(at);
-                    // The random part keeps refused clients from returning all at once.
-                    let asked = retry_after.mul_f64(1.0 + rand::random::<f64>() / 2.0);
-                    let left = end.map_or(asked, |end| end.saturating_duration_since(Instant::now()));
-                    thread::sleep(pause.max(asked.min(left)));
+                    thread::sleep(pause.max(failed.asked_pause(end)));
                     if end.is_none() {
                         pause = (pause * 2).min(PAUSE_MAX);
                     }
@@ -303,6 +358,39 @@ impl Cluster {
     }
 }
 
+/// Makes an attempt. The inner error describes a final response that is no answer. Once the call has dropped `attempt`,
+/// this ends at the node's next sign of life, or at its timeout.
+fn exchange(
+    request: RequestBuilder<WithBody>,
+    body: &str,
+    end: Option<Instant>,
+    attempt: &Weak<Attempt>,
+) -> Result<Result<Answer, String>, NoAnswer> {
+    let mut response = check_status(request.send(body))?;
+    let text = read_parts(&mut response, |text| {
+        let (attempt, now) = (attempt.upgrade().ok_or("the call has ended")?, Instant::now());
+        *attempt.silent_at.lock().expect("no code panics while it holds this") = now + SILENCE;
+        let is_executing = !text.is_empty() && text.trim_ascii_start().is_empty();
+        if is_executing && end.is_some_and(|end| now > end) {
+            return Err("the node is still executing the call");
+        }
+        Ok(())
+    })?;
+    let Ok(answer) = serde_json::from_str::<Answer>(&text) else {
+        let why = describe(&response, &text);
+        // If a node dies, proxies that speak HTTP/1.0 to the node end its response as if it were complete.
+        let is_cut = response.status() == 200 && text.trim_start().chars().next().is_none_or(|first| first == '{');
+        return if is_cut { Err(why.into()) } else { Ok(Err(why)) };
+    };
+    // After spaces, a member of the answer replaces the status of the response.
+    match answer.get("status").and_then(|status| status.get().parse().ok()) {
+        // Such an answer has no header `Retry-After`.
+        Some(429) => Err(NoAnswer { why: text.trim().to_owned(), retry_after: Duration::from_secs(1) }),
+        Some(status) if is_temporary(status) => Err(text.trim().to_owned().into()),
+        _ => Ok(Ok(answer)),
+    }
+}
+
 /// Returns the result in an answer to a call or a query.
 fn result_of<T: DeserializeOwned, E: DeserializeOwned>(path: &str, answer: Answer) -> Result<T, Error<E>> {
     let invalid = |error: serde_json::Error| Error::Invalid(format!("{path}: {error}"));
@@ -328,17 +416,27 @@ fn percent_encode(text: &str) -> String {
     text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
 
-/// Reads the whole body of a response. Fails if it still has nothing but spaces at the time `end`.
-fn read_body(response: &mut Response<Body>, end: Option<Instant>) -> Result<String, String> {
+/// Reads the whole body of a response.
+fn read_body(response: &mut Response<Body>) -> Result<String, String> {
+    read_parts(response, |_| Ok(()))
+}
+
+/// Reads the whole body of a response. Before each part, `check` gets what has arrived, and may end the reading.
+fn read_parts(
+    response: &mut Response<Body>,
+    check: impl Fn(&[u8]) -> Result<(), &'static str>,
+) -> Result<String, String> {
     let mut body = response.body_mut().with_config().limit(u64::MAX).reader();
-    let mut text = vec![b' '];
-    while text == b" " && body.read(&mut text).map_err(|error| error.to_string())? > 0 {
-        if text == b" " && end.is_some_and(|end| Instant::now() > end) {
-            return Err("the node is still executing the call".to_owned());
+    let (mut text, mut part) = (Vec::new(), [0; 16 << 10]);
+    loop {
+        check(&text)?;
+        match body.read(&mut part) {
+            Ok(0) => return Ok(String::from_utf8_lossy(&text).into_owned()),
+            Ok(length) => text.extend_from_slice(&part[..length]),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error.to_string()),
         }
     }
-    body.read_to_end(&mut text).map_err(|error| error.to_string())?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Whether another node or a later attempt may give another answer than this HTTP status.
@@ -352,7 +450,7 @@ fn check_status(response: Result<Response<Body>, ureq::Error>) -> Result<Respons
     if !is_temporary(response.status().as_u16()) {
         return Ok(response);
     }
-    let text = read_body(&mut response, None)?;
+    let text = read_body(&mut response)?;
     let seconds = response.headers().get("retry-after").and_then(|seconds| seconds.to_str().ok()?.parse().ok());
     let retry_after = Duration::from_secs(seconds.unwrap_or(0)).min(RETRY_AFTER_MAX);
     Err(NoAnswer { why: describe(&response, &text), retry_after })
@@ -490,7 +588,7 @@ impl<'a> Messages<'a> {
             let kind = response.headers().get("content-type").and_then(|kind| kind.to_str().ok()).unwrap_or_default();
             if response.status() == 200 && !kind.starts_with("text/event-stream") {
                 // It is the page of a proxy, for example to ask for a login to the network.
-                let text = read_body(&mut response, None)?;
+                let text = read_body(&mut response)?;
                 return Err(describe(&response, &text).into());
             }
             Ok((node, response))
@@ -498,7 +596,7 @@ impl<'a> Messages<'a> {
         let (node, mut response) = opened.map_err(|why| Error::Unanswered { key: String::new(), why })?;
         self.node = node;
         if !response.status().is_success() {
-            let text = read_body(&mut response, None).unwrap_or_default();
+            let text = read_body(&mut response).unwrap_or_default();
             return Err(Error::Invalid(describe(&response, &text)));
         }
         let body = response.into_body().into_with_config().limit(u64::MAX).reader();

@@ -201,25 +201,28 @@ export class Connection {
       this.#reopen();
     });
     this.#tabs?.post({ isNewLeader: true });
-    let delay = DELAY_MIN_MS;
+    let [delay, patienceMs] = [DELAY_MIN_MS, 0];
     /** @type {ReturnType<typeof setTimeout> | undefined} */
     let offline;
     while (!signal.aborted && this.#isWanted()) {
       const endpoint = this.endpoints.current;
       const abort = (this.#abort = new AbortController());
       offline ??= setTimeout(() => this.#broadcast({ isOnline: false }), OFFLINE_AFTER_MS);
+      const began = Date.now();
       let canReopen = false;
       try {
-        for await (const message of readStream(`${endpoint}/v1/watch`, this.#request(), abort, delay)) {
+        for await (const message of readStream(`${endpoint}/v1/watch`, this.#request(), abort, Math.max(delay, patienceMs))) {
           if (offline) this.#broadcast({ isOnline: true });
           clearTimeout(offline);
-          [offline, delay] = [undefined, DELAY_MIN_MS];
+          [offline, delay, patienceMs] = [undefined, DELAY_MIN_MS, 0];
           this.#handleNodeMessage(message);
         }
       } catch (error) {
         if (error instanceof StreamRefused) canReopen = this.#handleRefusal(error);
       }
       if (canReopen || abort.signal.reason === CHANGED) continue;
+      // If the stream didn't open, the cluster may be slow: the next node gets as much longer as this one has taken.
+      if (offline) patienceMs = Math.max(patienceMs, Math.min(Date.now() - began, DELAY_MAX_MS));
       this.endpoints.leave(endpoint); // The node may be running, but disconnected from the others.
       this.#tabs?.post({}); // Shows the other tabs that this one isn't frozen.
       await new Promise((resolve) => {

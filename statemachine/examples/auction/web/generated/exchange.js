@@ -9,6 +9,8 @@ import { parse } from "./json.js";
 
 /** How long a node may be silent, before the next one is tried. */
 export const SILENCE_MS = 3_000;
+/** How long a silent request may stay open. No node works longer on a call. */
+const KEPT_MS = 60_000;
 /** The slowest upload that isn't taken for a dead line: 160 kbit/s. Matters only where no progress is reported. */
 export const UPLOAD_BYTES_PER_MS = 20;
 /** Size from which a browser reports the progress of an upload. Smaller requests leave the browser at once. */
@@ -27,12 +29,13 @@ let uploadingBytes = 0;
 
 /**
  * Sends a `POST` request. After `end`, a node that only says that it is still executing the call counts as silent.
+ * If the node is silent, the request fails, unless `onSilence` returns true. `onLife` reports each sign of life.
  * @param {string} url
  * @param {{ headers: Record<string, string>, body: string, credentials: RequestCredentials }} request
- * @param {{ silenceMs: number, end: number, signal?: AbortSignal }} options
+ * @param {{ silenceMs: number, end: number, signal?: AbortSignal, onSilence: () => boolean, onLife: () => void }} options
  * @returns {Promise<Response>}
  */
-export async function exchange(url, request, { silenceMs, end, signal }) {
+export async function exchange(url, request, { silenceMs, end, signal, onSilence, onLife }) {
   signal?.throwIfAborted();
   const abort = new AbortController();
   const cancel = () => abort.abort(signal?.reason);
@@ -44,7 +47,13 @@ export async function exchange(url, request, { silenceMs, end, signal }) {
     uploadingBytes += sentBytes - ownBytes;
     ownBytes = sentBytes;
     clearTimeout(timer);
-    const silence = () => abort.abort(new DOMException("the node doesn't answer", "TimeoutError"));
+    onLife();
+    const fail = () => abort.abort(new DOMException("the node doesn't answer", "TimeoutError"));
+    const silence = () => {
+      [uploadingBytes, ownBytes] = [uploadingBytes - ownBytes, 0];
+      if (onSilence()) timer = setTimeout(fail, KEPT_MS);
+      else fail();
+    };
     timer = setTimeout(silence, silenceMs + uploadingBytes / UPLOAD_BYTES_PER_MS);
   };
   const onSent = () => waitOn(request.body.length);

@@ -2,7 +2,7 @@
  * Calls a replicated service over HTTP. It runs in browsers and in Node.js 20 or later, and has no dependencies.
  *
  * Each call has a key. If no response arrives, the call is repeated with the same key at another node, and the cluster
- * executes it only once.
+ * executes it only once. The silent node may just be slow, so its answer still counts.
  */
 
 import { Connection } from "./connection.js";
@@ -43,15 +43,16 @@ export class Unanswered extends Error {
 const PAUSE_MS = 50;
 /** HTTP statuses after which another node or a later attempt may succeed. */
 const NO_ANSWER = new Set([429, 502, 503, 504]);
+/**
+ * The most silent requests that stay open at a node. Browsers have six connections to it, and need some for new
+ * attempts.
+ */
+const KEPT_MAX = typeof document === "undefined" ? Infinity : 2;
 
-/** Waits, unless the signal is aborted before. @param {number} ms @param {AbortSignal} [signal] @returns {Promise<void>} */
-function pause(ms, signal) {
-  return new Promise((resolve) => {
-    const end = () => (clearTimeout(timer), signal?.removeEventListener("abort", end), resolve());
-    const timer = setTimeout(end, signal?.aborted ? 0 : ms);
-    signal?.addEventListener("abort", end);
-  });
-}
+/** A request to one node. @typedef {{ endpoint: string, isSilent: boolean }} Attempt */
+
+/** The attempts of all calls that stay open although their node is or was silent. @type {Set<Attempt>} */
+const kept = new Set();
 
 /** Creates a key for a call. Store it to repeat the call after the page was reloaded. */
 export function newKey() {
@@ -182,25 +183,73 @@ export class Cluster {
     const request = { headers, body: stringify(args), credentials: this.#endpoints.credentials };
     const end = Date.now() + (deadline ?? this.#options.deadline ?? 30_000) + request.body.length / UPLOAD_BYTES_PER_MS;
     await this.#endpoints.ready;
-    for (let silenceMs = SILENCE_MS; ; ) {
-      const endpoint = this.#endpoints.current;
-      const response = await exchange(`${endpoint}/v1/${path}`, request, { silenceMs, end, signal }).catch((error) => {
-        // These two errors mean that no complete response has arrived. Others are bugs.
-        if (signal?.aborted || !(error instanceof TypeError || error instanceof DOMException)) throw error;
-        if (error.name === "TimeoutError") silenceMs *= 1.5; // The line may be slow.
-        return { why: error.message, status: 503, position: "", answer: undefined, retryAfterMs: 0 };
-      });
-      if (!NO_ANSWER.has(response.status)) {
-        if (!response.answer) throw new Error(response.why); // from a proxy
-        onPosition?.(response.position);
-        return valueOf(response.answer);
-      }
-      if (Date.now() > end) throw new Unanswered(key, response.why);
-      this.#endpoints.leave(endpoint);
+    const response = await race(this.#endpoints, path, request, { key, end, signal });
+    if (!response.answer) throw new Error(response.why); // from a proxy
+    onPosition?.(response.position);
+    return valueOf(response.answer);
+  }
+}
+
+/**
+ * Returns the first final response of any node. The next node is asked when all attempts have failed or are silent. One
+ * silent attempt for each node stays open.
+ * @param {Endpoints} endpoints @param {string} path @param {Parameters<typeof exchange>[1]} request
+ * @param {{ key: string, end: number, signal?: AbortSignal }} options
+ * @returns {Promise<import("./exchange.js").Response>}
+ */
+async function race(endpoints, path, request, { key, end, signal }) {
+  signal?.throwIfAborted();
+  /** @type {Map<Attempt, AbortController>} */
+  const open = new Map();
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  let timer;
+  let [silenceMs, pausedUntil, isOver, cancel] = [SILENCE_MS, 0, false, () => {}];
+  const isQuiet = () => !isOver && [...open.keys()].every(({ isSilent }) => isSilent);
+  const answered = new Promise((resolve, reject) => {
+    cancel = () => reject(signal?.reason);
+    const moveOn = (/** @type {string} */ endpoint, /** @type {string} */ why, retryAfterMs = 0) => {
       // The random part keeps refused clients from returning all at once.
-      const askedMs = Math.min(response.retryAfterMs * (1 + Math.random() / 2), end - Date.now());
-      await pause(Math.max(PAUSE_MS, askedMs), signal);
-    }
+      pausedUntil = Math.max(pausedUntil, Math.min(Date.now() + retryAfterMs * (1 + Math.random() / 2), end));
+      if (!isQuiet()) return;
+      if (Date.now() > end) return reject(new Unanswered(key, why));
+      endpoints.leave(endpoint);
+      clearTimeout(timer);
+      timer = setTimeout(() => isQuiet() && ask().catch(reject), Math.max(PAUSE_MS, pausedUntil - Date.now()));
+    };
+    const ask = async () => {
+      const [endpoint, abort] = [endpoints.current, new AbortController()];
+      const attempt = { endpoint, isSilent: false };
+      open.set(attempt, abort);
+      const onLife = () => void (attempt.isSilent = false);
+      const onSilence = () => {
+        silenceMs *= 1.5; // The line may be slow.
+        attempt.isSilent = true;
+        moveOn(endpoint, "the node doesn't answer");
+        const others = [...kept].filter((other) => other.endpoint === endpoint);
+        if (others.length < KEPT_MAX && !others.some((other) => open.has(other))) kept.add(attempt);
+        return kept.has(attempt);
+      };
+      const options = { silenceMs, end, signal: abort.signal, onSilence, onLife };
+      const response = await exchange(`${endpoint}/v1/${path}`, request, options)
+        .catch((error) => {
+          // These two errors mean that no complete response has arrived. Others are bugs.
+          if (!(error instanceof TypeError || error instanceof DOMException)) throw error;
+          return { why: error.message, status: 503, retryAfterMs: 0 };
+        })
+        .finally(() => (open.delete(attempt), kept.delete(attempt)));
+      if (NO_ANSWER.has(response.status)) moveOn(endpoint, response.why, response.retryAfterMs);
+      else resolve(response);
+    };
+    ask().catch(reject);
+  });
+  signal?.addEventListener("abort", cancel);
+  try {
+    return await answered;
+  } finally {
+    isOver = true;
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", cancel);
+    for (const abort of open.values()) abort.abort();
   }
 }
 

@@ -59,6 +59,27 @@ test("silent node is left after 3 seconds, and one with a large request later", 
   }
 });
 
+test("answer of a silent node counts, and one silent attempt for each node stays open", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
+  const { response, send, end } = openResponse();
+  const requests = answerWith(t, () => (requests.length === 1 ? response : undefined));
+  const pass = async (seconds, text) => {
+    for (let second = 0; second < seconds; second += 1) {
+      await (text ? send(text) : settle());
+      t.mock.timers.tick(1_000);
+    }
+  };
+  const closed = () => requests.map(({ signal }) => signal.aborted);
+  const answer = cluster.call("pay", {}, { deadline: 60_000 });
+  await pass(20);
+  assert.deepEqual(closed(), [false, false, true, false]);
+  await pass(20, " ");
+  await send('{"ok":5}');
+  end();
+  assert.equal(await answer, 5);
+  assert.deepEqual(closed(), [false, true, true, true], "no copy is sent while the first node sends");
+});
+
 test("refused call waits as long as the node asks, unless it is cancelled", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
   const busy = () => new Response('{"failed":{"message":"overloaded"}}', { status: 429, headers: { "retry-after": "2" } });

@@ -10,7 +10,7 @@ export const settle = () => new Promise((resolve) => setImmediate(resolve));
 export function answerWith(t, answer) {
   const requests = [];
   t.mock.method(globalThis, "fetch", (url, { body, headers, signal }) => {
-    const request = { url, body: JSON.parse(body), headers };
+    const request = { url, body: JSON.parse(body), headers, signal };
     requests.push(request);
     return new Promise((resolve, reject) => {
       const response = answer(request);
