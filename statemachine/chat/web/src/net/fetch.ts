@@ -2,8 +2,10 @@
 
 import { Code, ConnectError } from "@connectrpc/connect";
 
-/** Timeout for a silent node. Nodes answer each call within `ANSWER_MS`, and send something on each stream every 3 s. */
+/** Timeout for a silent node. Nodes send something on each stream every 3 s. */
 const SILENCE_MS = 8_000;
+/** Time for connecting and for the way there and back. A call gets it on top of its `grpc-timeout`, if that is long. */
+const TRAVEL_MS = 2_000;
 /** The slowest expected upload. Browsers don't report how much of a request they have sent. */
 const UPLOAD_BYTES_PER_MS = 4;
 const CHECK_MS = 500;
@@ -15,7 +17,8 @@ export const fetchPatiently: typeof fetch = async (input, init = {}) => {
   const abort = new AbortController();
   const stop = (reason: unknown) => (clearInterval(timer), abort.abort(reason));
   const uploadMs = ((init.body as Uint8Array | undefined)?.byteLength ?? 0) / UPLOAD_BYTES_PER_MS;
-  let deadline = Date.now() + SILENCE_MS + uploadMs;
+  const answerMs = parseInt(new Headers(init.headers).get("grpc-timeout") ?? "0");
+  let deadline = Date.now() + Math.max(SILENCE_MS, answerMs + TRAVEL_MS) + uploadMs;
   // Compares times of day, because timers stand still while a phone sleeps.
   const timer = setInterval(() => Date.now() > deadline && stop(new ConnectError("no answer", Code.Unavailable)), CHECK_MS);
   init.signal?.addEventListener("abort", () => stop(init.signal!.reason));

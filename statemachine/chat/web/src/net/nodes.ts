@@ -7,8 +7,10 @@ import { CallError, type Node, nodeAt } from "./calls";
 
 const DELAY_MIN_MS = 50;
 const DELAY_MAX_MS = 2_000;
-/** How long a node tries to execute a call, before it returns an error. It is longer than an election. */
+/** How long a node first tries to execute a call, before it returns an error. It is longer than an election. */
 const ANSWER_MS = 6_000;
+/** That time doubles whenever a node has used it up, since the cluster may be slow. Nodes allow no more than this. */
+const ANSWER_MAX_MS = 60_000;
 
 /** URL of the node that has served this page. During development, Vite serves the page, and VITE_NODE names a node. */
 const HOME: string = import.meta.env.VITE_NODE ?? BASE.slice(0, -1);
@@ -77,11 +79,11 @@ export async function call<T>(
   patienceMs = Infinity,
 ): Promise<T> {
   const end = Date.now() + patienceMs;
-  // This limits the execution. `timeoutMs` of connect-web would also limit the transfer.
-  const headers = { "grpc-timeout": `${Math.min(ANSWER_MS, patienceMs)}m` };
-  let refusals = 0;
+  let [refusals, answerMs] = [0, Math.min(ANSWER_MS, patienceMs)];
   for (let delay = DELAY_MIN_MS; ; delay = Math.min(delay * 2, DELAY_MAX_MS)) {
-    const address = current;
+    const [address, began] = [current, Date.now()];
+    // This limits the execution. `timeoutMs` of connect-web would also limit the transfer.
+    const headers = { "grpc-timeout": `${answerMs}m` };
     try {
       const answer = await ask(nodeAt(address), { headers });
       trouble.value = refusal.value = "";
@@ -95,6 +97,8 @@ export async function call<T>(
       if (isFinal) throw failure;
       leave(address);
       if (Date.now() + delay > end) throw failure;
+      const wasSlow = failure.reason !== "" && Date.now() - began > answerMs * 0.8;
+      if (wasSlow) answerMs = Math.min(answerMs * 2, ANSWER_MAX_MS, end - Date.now());
       if (delay > DELAY_MIN_MS * 8) trouble.value = failure.message;
     }
     await pause(delay * (0.5 + Math.random()));
