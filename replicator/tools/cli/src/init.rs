@@ -278,7 +278,7 @@ pub async fn make_cluster(
     }
     let (mut module_sha256, mut description) = (Bytes::new(), String::new());
     for member in &members {
-        let mut admin = client.admin(&member.client_address).await?;
+        let mut admin = client.admin_for_uploads(&member.client_address).await?;
         let bar = ProgressBar::hidden();
         let what = format!("{} to take the module and check it", member.node_id);
         let stored = run_with_notice(tell, &what, upload::send(&mut admin, module.clone(), &bar)).await;

@@ -4,14 +4,21 @@
 //! as (`docs/reference/guest-abi.md`).
 
 use anyhow::{Context as _, bail};
+use bytes::Bytes;
 use clap::Args;
 use replicator_machine::description::word;
 use replicator_proto::replicator::v1 as pb;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
-use tonic::Request;
+use tonic::{Request, Status};
 
-use super::{ClusterArgs, Failure, output, snapshot::online::choose, status::answers};
+use super::{
+    ClusterArgs, Failure,
+    module::nodes::{Admin, Nodes},
+    output,
+    snapshot::online::choose,
+    status::answers,
+};
 
 /// The user to whom a module shows its timers.
 const OPERATOR: &str = "operator:timers";
@@ -57,28 +64,38 @@ struct Timer {
 
 pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) -> Result<(), Failure> {
     let (client, nodes) = cluster.survey().await?;
-    let endpoint = choose(&nodes, None)?;
+    choose(&nodes, None)?; // Says why, if no replica can be asked.
     let has_timers = answers(&nodes).any(|(_, status)| word(&status.module_description, "timers") == Some("1"));
-    let mut admin = client.admin(endpoint).await?;
+    let replicas = || Nodes::new(client.clone(), client.deadline());
     // The list also shows that the module knows these calls. Another module could take a request for one of its own.
     let mut list = TimerList::default();
     if has_timers {
-        let request = json!({ "$timers": { "method": method, "limit": limit } }).to_string().into();
-        let mut query = Request::new(pb::QueryAsRequest { user: OPERATOR.to_owned(), request });
-        query.set_timeout(client.deadline());
-        list = read(&admin.query_as(query).await?.into_inner().response)?;
+        let request: Bytes = json!({ "$timers": { "method": method, "limit": limit } }).to_string().into();
+        let ask = async |mut admin: Admin| {
+            let mut query = Request::new(pb::QueryAsRequest { user: OPERATOR.to_owned(), request: request.clone() });
+            query.set_timeout(client.deadline());
+            admin.query_as(query).await
+        };
+        list = read(&replicas().call(ask).await?.into_inner().response)?;
     }
     if end.is_empty() {
         return cluster.print(json!(list), || table(&list));
     }
     let mut ended = Vec::new();
     for id in end {
-        let request = json!({ "$end_timer": { "id": id } }).to_string().into();
-        let mut request = Request::new(pb::ExecuteAsRequest { user: OPERATOR.to_owned(), request });
-        request.set_timeout(client.deadline());
+        let request: Bytes = json!({ "$end_timer": { "id": id } }).to_string().into();
+        // After a lost answer, a repetition would say that the timer was over already. So only refusals are repeated.
+        let ask = async |mut admin: Admin| {
+            let mut request =
+                Request::new(pb::ExecuteAsRequest { user: OPERATOR.to_owned(), request: request.clone() });
+            request.set_timeout(client.deadline());
+            match admin.execute_as(request).await {
+                Err(status) if is_not_ready(&status) => Err(status),
+                answer => Ok(answer),
+            }
+        };
         let existed = has_timers && {
-            let done =
-                admin.execute_as(request).await.with_context(|| format!("timer {id} may or may not have ended"))?;
+            let done = replicas().call(ask).await?.with_context(|| format!("timer {id} may or may not have ended"))?;
             read(&done.into_inner().response)?
         };
         ended.push((id, existed));
@@ -91,6 +108,10 @@ pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) 
         };
         ended.iter().map(line).collect()
     })
+}
+
+fn is_not_ready(status: &Status) -> bool {
+    pb::Error::of(status).is_some_and(|error| error.reason() == pb::ErrorReason::NotReady)
 }
 
 /// Reads the module's answer `{"ok": …}`.

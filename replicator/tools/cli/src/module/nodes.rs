@@ -15,8 +15,11 @@ use super::super::{
     status::{NodeSurvey, Surveyor, answers, not_ready},
 };
 
-/// The time-out of one call to a node.
+/// The time-out of a call that lists modules, which needs a few round trips and no flush.
 const CALL_MAX: Duration = Duration::from_secs(15);
+/// The least time for such a call, even if a slow upload has used up the command's time.
+const CALL_MIN: Duration = Duration::from_secs(5);
+/// Pause between two rounds of attempts.
 const RETRY: Duration = Duration::from_millis(200);
 /// How many hexadecimal digits of a module's hash an operator must give at least.
 const DIGITS_MIN: usize = 6;
@@ -50,10 +53,23 @@ impl Nodes {
 
     /// Calls one replica after the other, until one gives a definite answer.
     pub async fn call<T>(&self, call: impl AsyncFn(Admin) -> Result<T, Status>) -> anyhow::Result<T> {
+        self.call_over(false, call).await
+    }
+
+    /// Like [`Self::call`], for a call that sends a module.
+    pub(super) async fn upload<T>(&self, call: impl AsyncFn(Admin) -> Result<T, Status>) -> anyhow::Result<T> {
+        self.call_over(true, call).await
+    }
+
+    async fn call_over<T>(&self, is_upload: bool, call: impl AsyncFn(Admin) -> Result<T, Status>) -> anyhow::Result<T> {
         let mut last = None;
         loop {
             for endpoint in self.replicas().await {
-                let answered = match self.client.admin(&endpoint).await {
+                let admin = match is_upload {
+                    true => self.client.admin_for_uploads(&endpoint).await,
+                    false => self.client.admin(&endpoint).await,
+                };
+                let answered = match admin {
                     Ok(admin) => call(admin).await,
                     Err(error) => Err(Status::unavailable(error.to_string())),
                 };
@@ -93,7 +109,11 @@ impl Nodes {
 
     /// Lists the modules of all replicas.
     pub async fn list(&self) -> anyhow::Result<Vec<pb::Module>> {
-        let ask = async |mut admin: Admin| admin.list_modules(self.within(CALL_MAX, pb::ListModulesRequest {})).await;
+        let ask = async |mut admin: Admin| {
+            let mut request = Request::new(pb::ListModulesRequest {});
+            request.set_timeout(self.deadline.saturating_duration_since(Instant::now()).clamp(CALL_MIN, CALL_MAX));
+            admin.list_modules(request).await
+        };
         Ok(self.call(ask).await?.into_inner().modules)
     }
 

@@ -24,7 +24,7 @@ use crate::{
     status::answers,
 };
 
-/// How long a replica may take to apply an entry that another one has applied.
+/// How long a replica that is behind another one may apply nothing. It starts again with each entry.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -126,7 +126,7 @@ impl Replica {
     /// Appends the replica's later entries to `history`. Waits a moment if the replica hasn't applied `wanted` yet.
     pub(crate) async fn catch_up(&self, history: &mut DownloadedHistory, wanted: LogIndex) -> Result<(), Failure> {
         self.read_entries(history).await?;
-        let end = Instant::now() + CATCH_UP_MAX;
+        let mut end = Instant::now() + CATCH_UP_MAX;
         while history.committed() < Some(wanted) {
             if Instant::now() > end {
                 let (node, next) = (&self.status.node_id, LogIndex::after(history.last()));
@@ -137,7 +137,11 @@ impl Replica {
                 break;
             }
             tokio::time::sleep(RETRY).await;
+            let before = history.committed();
             self.read_entries(history).await?;
+            if history.committed() > before {
+                end = Instant::now() + CATCH_UP_MAX;
+            }
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use crate::{ClusterArgs, Failure, new_file::NewFile, output};
 
 /// How long the cluster may take to list its modules.
 const LIST_MAX: Duration = Duration::from_secs(15);
+/// How long failed downloads are repeated. It doesn't end a download in progress.
 const DOWNLOAD_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]

@@ -21,10 +21,12 @@ use crate::{ClusterArgs, Failure, init, output};
 const CHUNK_BYTES: usize = 256 << 10;
 /// Longest pause between two questions for the module's state. The first pauses are shorter.
 const POLL: Duration = Duration::from_millis(150);
-/// How long to wait for replicas that don't answer.
+/// How long to wait for replicas that don't answer. The node that is asked allows for their distance.
 const SILENT_MAX: Duration = Duration::from_secs(3);
-/// How long a node may take to accept a module.
+/// How long a node may take to accept a module, besides the time for sending it.
 const SEND_MAX: Duration = Duration::from_secs(120);
+/// Bandwidth of the slowest line over which an upload succeeds.
+const SLOWEST_BYTES_PER_SEC: u64 = 16_000;
 
 #[derive(Debug, Args)]
 #[command(
@@ -78,7 +80,7 @@ pub fn judge(module: &pb::Module) -> anyhow::Result<()> {
 pub async fn upload_to_all(cluster: &Nodes, module: Bytes, wait: Duration) -> anyhow::Result<pb::Module> {
     let bytes = module.len() as u64;
     let bar = output::bar("uploading", bytes, output::BYTES);
-    let stored = cluster.call(async |mut admin| send(&mut admin, module.clone(), &bar).await).await?;
+    let stored = cluster.upload(async |mut admin| send(&mut admin, module.clone(), &bar).await).await?;
     bar.finish_and_clear();
     let pb::UploadModuleResponse { sha256, description, .. } = stored;
     let mut uploaded = pb::Module { sha256, description, bytes, ..pb::Module::default() };
@@ -118,7 +120,7 @@ pub async fn send(admin: &mut Admin, module: Bytes, bar: &ProgressBar) -> Result
         pb::UploadModuleRequest { chunk, sha256: if at == 0 { sha256.clone() } else { Bytes::new() } }
     });
     let mut request = tonic::Request::new(futures::stream::iter(chunks));
-    request.set_timeout(SEND_MAX);
+    request.set_timeout(SEND_MAX + Duration::from_secs(length as u64 / SLOWEST_BYTES_PER_SEC));
     Ok(admin.upload_module(request).await?.into_inner())
 }
 

@@ -17,6 +17,8 @@ const CALL_MAX: Duration = Duration::from_secs(10 * 60);
 /// For how long after its first attempt a call is tried again.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Size from which a request may fill a thin line for seconds.
+const LARGE_REQUEST_BYTES: usize = 64 << 10;
 
 /// The context of an error after which a request may have been executed.
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +33,8 @@ pub(crate) struct LiveTables {
     node: Option<String>,
     /// The connection that has worked last.
     admin: Option<Admin>,
+    /// Whether a connection has broken during a large request. Its pings may have waited too long behind the request.
+    is_line_thin: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,7 +51,7 @@ impl LiveTables {
     pub(crate) async fn connect(cluster: &ClusterArgs, node: Option<&str>) -> Result<Self, Failure> {
         let client = cluster.client()?;
         check_has_tables(&client.describe_application().await?)?;
-        let mut tables = Self { client, node: node.map(str::to_owned), admin: None };
+        let mut tables = Self { client, node: node.map(str::to_owned), admin: None, is_line_thin: false };
         tables.admin().await?;
         Ok(tables)
     }
@@ -71,7 +75,11 @@ impl LiveTables {
             return Ok(admin.clone());
         }
         let nodes = survey(&self.client, &self.client.endpoints()).await;
-        let admin = self.client.admin(choose(&nodes, self.node.as_deref())?).await?;
+        let endpoint = choose(&nodes, self.node.as_deref())?;
+        let admin = match self.is_line_thin {
+            true => self.client.admin_for_uploads(endpoint).await?,
+            false => self.client.admin(endpoint).await?,
+        };
         Ok(self.admin.insert(admin).clone())
     }
 
@@ -86,6 +94,7 @@ impl LiveTables {
                         return Err(Refusal::of_trap(status.message()).into());
                     }
                     Err(status) => {
+                        self.is_line_thin |= reason(&status).is_none() && request.len() >= LARGE_REQUEST_BYTES;
                         is_unknown |= kind != CallKind::Query && is_answer_lost(&status);
                         let may_retry = is_transient(&status) && !(is_unknown && kind == CallKind::Request);
                         (status.into(), may_retry)

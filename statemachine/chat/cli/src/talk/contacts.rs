@@ -29,7 +29,7 @@ const TYPING_FOR: Duration = Duration::from_secs(6);
 const ANSWER_EVERY: Duration = Duration::from_secs(1);
 /// How long contacts have to answer the question whether they are online.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Timeout of a notice.
+/// How long the next notice or the program's end waits for a notice. Nobody needs the answer.
 const NOTICE_MAX: Duration = Duration::from_secs(2);
 /// Limit on queued notices. Further ones are dropped.
 const NOTICES_MAX: usize = 16;

@@ -14,7 +14,7 @@ use crate::{
 
 /// Interval of the query for the answering node and the number of unread messages.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout of the query for the number of unread messages.
+/// Timeout of the query for the number of unread messages. The time that the previous one took is added.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum FeedEvent {
@@ -85,10 +85,12 @@ fn event(payload: &[u8]) -> Option<chat_push::Event> {
 
 /// Queries the number of unread messages every `POLL_INTERVAL`.
 pub(super) async fn poll_unread(session: Session, account: String, events: mpsc::Sender<FeedEvent>) {
-    let client = session.client().with_deadline(POLL_TIMEOUT);
+    let mut took = Duration::ZERO;
     let query = ChatQuery { action: Some(chat_query::Action::WhoAmI(chat::WhoAmI {})) }.encode_to_vec();
     loop {
+        let (client, began) = (session.client().with_deadline(POLL_TIMEOUT + took), tokio::time::Instant::now());
         let answered = client.query(query.clone(), Consistency::Session, Some(&session)).await;
+        took = began.elapsed().min(session.client().deadline());
         let poll_unread = answered.map_err(|error| explain(error, &account)).and_then(|answered| {
             let reply = answer(&answered.response, &account)?;
             let unread = if let Reply::LoggedIn(me) = reply { me.unread } else { 0 };
