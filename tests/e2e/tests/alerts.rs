@@ -216,6 +216,9 @@ async fn fill_places_of_a_slow_clock(cluster: &mut Cluster, monitor: &mut Monito
     wait_until("n3 reports both problems", async || {
         let status = cluster.status(2).await?;
         ensure!(status.detail.contains("clock") && status.detail.contains("places"), "{}", status.detail);
+        let (faults, advice) = (status.faults.concat(), status.advice.concat());
+        ensure!(faults.contains("places") && !faults.contains("clock") && advice.contains("clock"), "{status:?}");
+        ensure!(status.round_trips.iter().any(|trip| trip.node_id == "n1" && trip.round_trip_us > 0), "{status:?}");
         Ok(())
     })
     .await?;

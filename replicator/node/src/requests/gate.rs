@@ -17,7 +17,8 @@ use super::{
 };
 use crate::apply::{Admissions, MethodId, Waiters};
 
-/// How long a session may have to wait for its turn. After an overload, the queue is gone within this time.
+/// How long a session may have to wait for its turn. After an overload, the queue is gone within this time. Only the
+/// measured work of the machine counts towards it, not the time for disks and the network.
 const WAIT_MAX: Duration = Duration::from_millis(750);
 /// So many sessions may wait for as long as their deadlines allow, so that a few calls of a slow method all succeed.
 const PATIENT_LANES: usize = 8;

@@ -15,9 +15,10 @@ use crate::{
     error::NodeError,
 };
 
-/// A held request that waits longer than this for a busy machine shows that the node is overloaded.
+/// A held request that waits longer than this for a busy machine shows that the node is overloaded. It ends no wait.
 const LONG_WAIT: Duration = Duration::from_millis(500);
-/// An abandoned request counts as lost if it isn't applied this long after it was expected to be.
+/// An abandoned request counts as lost if it isn't applied this long after it was expected to be. That only frees
+/// its room in the backlog, so a request that is just late comes to no harm.
 const REQUEST_LOST_AFTER: Duration = Duration::from_secs(1);
 /// The same for a command of a session. It takes no room in the backlog, so it can be followed through a long outage.
 const COMMAND_LOST_AFTER: Duration = Duration::from_secs(300);
