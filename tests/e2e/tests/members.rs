@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_client::proto::StatusResponse;
+use replicator_client::proto::{HoldUpgradeRequest, StatusResponse};
 use replicator_tests::{Cluster, Load, Scenario, module, number, replicator, run, scenario, settle, wait_until};
 
 /// Number of writes between two changes.
@@ -93,8 +93,9 @@ fn replica_without_a_vote_is_added_and_promoted() {
         let mut cluster = s.prepare(1).await?;
         cluster[0].start(&["--prefer-primary"])?;
         cluster.wait_answers(0).await?;
-        cluster.init(&module("counter"), &[]).await?;
-        cluster.wait_status(0, "is preferred", |status| status.members.iter().any(|one| one.prefer_primary)).await?;
+        let mut admin = cluster.client_of(0)?.admin(&cluster[0].client_address).await?;
+        admin.hold_upgrade(HoldUpgradeRequest { hold: true }).await?;
+        cluster.replicator(&["init", "--module", &module("counter").to_string_lossy()]).await?.exits(0)?;
         let new = cluster.add_node("n2", false)?;
         cluster[new].start(&["--votes", "false"])?;
         cluster.wait_answers(new).await?;
@@ -104,6 +105,13 @@ fn replica_without_a_vote_is_added_and_promoted() {
             .await?
             .exits(2)?
             .complains_of(&["one voter less"])?;
+        // Older programs can't read either placement, so both wait for the end of the upgrade.
+        let early = cluster.replicator(&["member", "add", &address, "--timeout", "1"]).await?.exits(1)?;
+        early.complains_of(&["needs feature level 6"])?;
+        let held = cluster.status(0).await?;
+        ensure!(!held.members[0].prefer_primary && held.detail.contains("needs feature level 6"), "{held:?}");
+        admin.hold_upgrade(HoldUpgradeRequest { hold: false }).await?;
+        cluster.wait_status(0, "is preferred", |status| status.members.iter().any(|one| one.prefer_primary)).await?;
         cluster.replicator(&["member", "add", &address]).await?.exits(0)?;
         let list = cluster.replicator(&["member", "list", "-o", "json"]).await?.exits(0)?.json()?;
         ensure!(list["members"][1]["never_votes"] == true && list["members"][1]["voter"] == false, "{list}");

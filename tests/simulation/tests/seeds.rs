@@ -118,7 +118,7 @@ fn claims_about_time_hold_in_majority_mode() {
 #[test]
 #[ignore = "takes long: make test-all"]
 fn nodes_get_the_roles_that_their_placement_asks_for() {
-    check_claims("majority", &["no-vote", "preferred"]);
+    check_claims("majority", &["no-vote", "flapping"]);
     check_claims("chain", &["preferred"]);
 }
 

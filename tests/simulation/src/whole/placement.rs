@@ -55,7 +55,7 @@ pub(super) fn replica_without_a_vote_serves_and_delays_nothing(stage: &mut Stage
     assert_serves(stage, true);
 }
 
-/// Two nodes are preferred. Then only one is, which keeps crashing.
+/// Two nodes are preferred. One of them gets the role.
 pub(super) fn role_returns_to_a_preferred_node(stage: &mut Stage) {
     let ordinary = stage.primary().0;
     let preferred = [1, 2].map(|step| (ordinary + step) % stage.settings.replicas);
@@ -66,15 +66,23 @@ pub(super) fn role_returns_to_a_preferred_node(stage: &mut Stage) {
     assert_eq!(primary_after(stage, 15), ordinary, "no node has been healthy for long");
     let first = primary_after(stage, 20);
     assert!(preferred.contains(&first), "the primary is {}", name(first));
-    let before = stage.primary();
-    stage.cluster.run_for(35 * SECOND);
-    assert_eq!(stage.primary(), before, "the role stays with a preferred node");
     let changes = stage.call(async move |client| {
         Ok(client.admin(&client_address(first)).await?.list_changes(pb::ListChangesRequest {}).await?.into_inner())
     });
     assert!(format!("{changes:?}").contains("prefer_primary"), "{changes:?}");
+}
 
-    restart_with(stage, preferred[usize::from(preferred[0] == first)], "");
+/// The role stays with one of two preferred nodes. Then only that one is preferred, and keeps crashing.
+pub(super) fn preference_does_not_make_the_role_flap(stage: &mut Stage) {
+    let ordinary = stage.primary().0;
+    role_returns_to_a_preferred_node(stage);
+    let before = stage.primary();
+    stage.cluster.run_for(35 * SECOND);
+    assert_eq!(stage.primary(), before, "the role stays with a preferred node");
+
+    let first = before.0;
+    let second = [1, 2].map(|step| (ordinary + step) % stage.settings.replicas).into_iter().find(|at| *at != first);
+    restart_with(stage, second.expect("two are preferred"), "");
     stage.wait_ready();
     for wait_s in [30, 60] {
         stage.cluster.crash(first, 3 * SECOND, false);
