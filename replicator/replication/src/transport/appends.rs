@@ -1,7 +1,7 @@
 //! Both ends of a stream of appends, which lasts as long as it makes progress.
 //!
 //! An append is answered when it has crossed the link and is durable. The sender can't know how long that takes. So
-//! while bytes arrive or its disk works, the receiver sends a *progress note* each second, which is a message without a
+//! while bytes arrive or its disk works, the receiver keeps sending *progress notes*, which are messages without a
 //! value. The sender ends a stream that owes it an answer and is silent. Otherwise it could never purge those entries.
 
 use std::{
@@ -20,7 +20,10 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::{Arrivals, Envelope, Frame, Lane, PeerChannel, PeerRequest, TransportError};
 
-/// The interval between two progress notes, and between the sender's checks.
+/// The interval between two progress notes. A stream that ends by mistake sends its large entry again, perhaps for
+/// ever, so many notes must be missed before that.
+const NOTE_PERIOD: Duration = Duration::from_millis(250);
+/// The interval between the sender's checks.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long the receiver may send neither a due answer nor a progress note. The route's allowance is added.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
@@ -29,8 +32,8 @@ const FLUSH_MAX: Duration = Duration::from_secs(30);
 /// The first protocol version whose senders know progress notes.
 const NOTES_VERSION: u8 = 6;
 
-fn clock() -> Interval {
-    let mut clock = tokio::time::interval_at(Instant::now() + PERIOD, PERIOD);
+fn clock(period: Duration) -> Interval {
+    let mut clock = tokio::time::interval_at(Instant::now() + period, period);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
     clock
 }
@@ -52,7 +55,7 @@ impl AppendSender {
         mut answers: impl Stream<Item = T> + Unpin,
         is_flushing: impl Fn() -> bool,
     ) -> impl Stream<Item = Option<T>> {
-        let (mut clock, mut has_answered, mut flushing) = (clock(), false, Duration::ZERO);
+        let (mut clock, mut has_answered, mut flushing) = (clock(NOTE_PERIOD), false, Duration::ZERO);
         stream::poll_fn(move |context| {
             if let Poll::Ready(answer) = answers.poll_next_unpin(context) {
                 (has_answered, flushing) = (true, Duration::ZERO);
@@ -60,7 +63,7 @@ impl AppendSender {
             }
             loop {
                 ready!(clock.poll_tick(context));
-                flushing = if is_flushing() { flushing + PERIOD } else { Duration::ZERO };
+                flushing = if is_flushing() { flushing + NOTE_PERIOD } else { Duration::ZERO };
                 let is_busy =
                     if flushing.is_zero() { self.arrivals.silence() <= PERIOD } else { flushing <= FLUSH_MAX };
                 if !std::mem::take(&mut has_answered) && is_busy && self.version >= NOTES_VERSION {
@@ -135,7 +138,7 @@ impl Unanswered {
         mut outage: impl Future<Output = E> + Unpin,
         check: impl Fn(Duration) -> Option<E>,
     ) -> impl Stream<Item = Result<Bytes, E>> {
-        let (mut clock, mut silence) = (clock(), Duration::ZERO);
+        let (mut clock, mut silence) = (clock(PERIOD), Duration::ZERO);
         stream::poll_fn(move |context| {
             while let Poll::Ready(answer) = answers.poll_next_unpin(context) {
                 silence = Duration::ZERO;
