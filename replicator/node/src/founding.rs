@@ -15,9 +15,9 @@ use replicator_types::{ClusterId, FEATURE_LEVEL, Lineage, LogIndex, ModuleHash, 
 
 use crate::{
     config::{Mode, NODES_MAX},
+    error::NodeError,
     identity::NodeIdentity,
     replica::RunningReplica,
-    requests::Requests,
     shelf::ModuleCache,
 };
 
@@ -26,6 +26,10 @@ use crate::{
 const FOUND_MAX: Duration = Duration::from_secs(30);
 /// The other nodes store their cluster, its members, their votes, and three entries, one after the other.
 const FOUND_WRITES: u32 = 8;
+/// The deadline of the genesis entry, which lies beyond any limit that [`FOUND_MAX`] gives.
+const SUBMIT_MAX: Duration = Duration::from_hours(1);
+/// The pause between two looks for the first primary.
+const POLL: Duration = Duration::from_millis(50);
 /// How long founding a cluster waits until the cluster has this program's feature level. The measured time of three
 /// writes is added.
 const LEVEL_MAX: Duration = Duration::from_secs(1);
@@ -143,13 +147,29 @@ impl ClusterSettings {
     pub(crate) async fn begin_history(
         &self,
         running: &RunningReplica,
-        requests: &Requests,
+        identity: &NodeIdentity,
     ) -> Result<LogIndex, FoundingError> {
         let genesis = self.genesis(running.envelope.cluster, running.envelope.lineage);
-        let deadline = Instant::now() + FOUND_MAX + FOUND_WRITES * running.delays().write;
-        // A node that was restarted before the genesis entry would otherwise run `init` in 1970.
-        requests.cluster_time(deadline).await.map_err(|error| FoundingError::Incomplete(error.to_string()))?;
-        match requests.submit(genesis, deadline).await {
+        let NodeIdentity { requests, replica, .. } = identity;
+        let submitting = async {
+            let deadline = Instant::now() + SUBMIT_MAX;
+            // A node that was restarted before the genesis entry would otherwise run `init` in 1970.
+            requests.cluster_time(deadline).await?;
+            // The first election can take longer than requests wait for one.
+            while replica.check_primary().is_err() && replica.refusal().is_none() {
+                tokio::time::sleep(POLL).await;
+            }
+            requests.submit(genesis, deadline).await
+        };
+        // A new group hasn't measured anything yet, so the limit must grow during the wait.
+        let submitted = tokio::select! {
+            biased;
+            submitted = submitting => submitted,
+            () = replica.sleep(FOUND_MAX, |delays| FOUND_WRITES * delays.write) => {
+                replica.check_primary().and(Err(NodeError::OutcomeUnknown))
+            }
+        };
+        match submitted {
             Ok(done) if done.outcome == Outcome::Genesis => {
                 // The primary raises the feature level immediately. Wait for that, so that even the first requests are
                 // logged with their users. If a node runs an older program, the level stays low.

@@ -28,7 +28,7 @@ use crate::{
     comparison::{Comparison, Rounds},
     config::{Mode, NodeConfig},
     fetches::FetchQueue,
-    folder::{LOG, NodeFolder, StartError},
+    folder::{LOG, NodeFolder, StartError, blocking},
     founding::{ClusterSettings, FoundingError},
     full_disk::keep_room,
     identity::{AdmissionError, NodeIdentity},
@@ -211,7 +211,7 @@ struct MembershipChannels {
 impl Node {
     /// Finds or founds the node's cluster, loads the machine's state, and joins the replication group.
     async fn start_replication(&self, mut beginnings: MembershipChannels) -> Result<(), StartError> {
-        let Self { identity, requests, images, logs, restarting, .. } = self;
+        let Self { identity, images, logs, restarting, .. } = self;
         let dir = &identity.folder.dir;
         let mut founder = None;
         let (cluster, lineage) = match known_cluster(dir, logs) {
@@ -224,15 +224,13 @@ impl Node {
             None => {
                 let (cluster, by) = self.wait_for_cluster(&mut beginnings).await;
                 founder = by;
-                let mode = self.config().node_kind();
-                dir.update(|meta| {
-                    meta.cluster = Some(cluster);
-                    meta.mode = Some(mode);
-                })?;
+                let (dir, mode) = (dir.clone(), self.config().node_kind());
+                blocking(move || dir.update(|meta| (meta.cluster, meta.mode) = (Some(cluster), Some(mode)))).await?;
                 cluster
             }
         };
-        images.clean()?;
+        let cleaning = images.clone();
+        blocking(move || cleaning.clean()).await?;
         images.load_initial_image().await?;
         restarting.report.send_modify(|restart| {
             restart.own = logs.last_index();
@@ -244,7 +242,7 @@ impl Node {
             let founded = async {
                 let group = running.strategy.group().found(founding.members.clone()).await;
                 group.map_err(|error| FoundingError::Incomplete(error.to_string()))?;
-                founding.begin_history(&running, requests).await
+                founding.begin_history(&running, identity).await
             };
             let _ = answer.send(founded.await);
         }
@@ -260,7 +258,7 @@ impl Node {
                     )));
                 }
                 self.check(&founding).await?;
-                founding.begin_history(&running, requests).await
+                founding.begin_history(&running, identity).await
             };
             let _ = answer.send(founded.await);
         }
