@@ -84,7 +84,7 @@ impl Sessions {
         Self(Arc::new(SessionPool { node, idle: Mutex::default(), anonymous }))
     }
 
-    /// Executes a request of the HTTP API, which takes `time_max` at most.
+    /// Executes a request of the HTTP API, which takes `time_max` at most, besides the time to open a session.
     pub(super) async fn execute(
         &self,
         caller: HttpCaller,
@@ -139,7 +139,7 @@ impl SessionPool {
         user: Option<User>,
         caller: CallerId,
         request: Bytes,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Result<pb::ExecuteResponse, pb::Error> {
         let failed = |error: NodeError| errors::error_with_details(&self.node, error);
         loop {
@@ -149,10 +149,13 @@ impl SessionPool {
             let IdleSession { id: session, next: sequence, is_hidden, .. } = match idle {
                 Some(idle) => idle,
                 None => {
-                    let is_hidden = state.hides_shared_sessions;
+                    let (is_hidden, began) = (state.hides_shared_sessions, Instant::now());
                     // Boxed because it is rare and large, so that not every call has to reserve its size.
                     let id =
                         Box::pin(self.node.requests.open_shared_session(&state, deadline)).await.map_err(failed)?;
+                    // A call that times out loses its session. If both writes had to fit into one limit, no call would
+                    // ever succeed where a write takes over half of it.
+                    deadline += began.elapsed();
                     IdleSession { id, next: Sequence(1), since: Instant::now(), is_hidden }
                 }
             };
