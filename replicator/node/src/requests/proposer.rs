@@ -48,6 +48,9 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// The longest wait before entries are proposed again, and how long the primary may work on a forwarded batch. The time
 /// of a write, and that of the entries on a thin link, are added to both.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
+/// How many times their time on a thin link forwarded entries may take for each member. In a chain they cross the links
+/// one after another, and share them with those of other nodes. The transport ends a call to a dead primary sooner.
+const CROSSINGS_PER_MEMBER: u32 = 4;
 /// How often held requests are looked at while the machine reports no results, so that refusals aren't late.
 const GATE_PERIOD: Duration = Duration::from_millis(25);
 
@@ -228,7 +231,8 @@ impl Proposer {
             let own_order = (self.applied.borrow().level >= ORDER_LEVEL).then_some(*order);
             order.follows = own_order.is_some();
             let envelope = self.running.envelope_to(primary.disk);
-            let bound = SILENCE_MAX + self.running.delays().write + pending.crossing_time();
+            let crossings = CROSSINGS_PER_MEMBER * u32::try_from(view.members.len()).unwrap_or(1);
+            let bound = SILENCE_MAX + self.running.delays().write + crossings * pending.crossing_time();
             forward_to_primary(self.addresses.clone(), primary.clone(), envelope, own_order, batch, bound).boxed()
         };
         let end = pending.next_place();
