@@ -40,7 +40,7 @@ struct CommitWaits {
 #[derive(Clone, Copy)]
 struct CommitWait {
     since: Instant,
-    /// The end of the log when the wait began.
+    /// The last proposed entry when the wait began.
     last: LogIndex,
 }
 
@@ -73,6 +73,9 @@ impl CommitWatch {
         let _ = self.member_since.set(Instant::now()); // This happens only once.
         loop {
             let last = log.ends().last.map_or(LogIndex(0), |last| last.index);
+            // A chain's primary may store an entry only after the members behind it have.
+            let link = running.strategy.chain().and_then(|chain| chain.link);
+            let last = link.map_or(last, |link| last.max(link.sent));
             let committed = running.strategy.progress().committed.unwrap_or_default();
             self.observe(committed, last, running.is_primary(), Instant::now());
             tokio::time::sleep(PERIOD).await;
