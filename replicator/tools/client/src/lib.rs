@@ -43,6 +43,7 @@ mod link;
 mod live;
 mod pipeline;
 mod pool;
+mod probe;
 mod race;
 mod resumed;
 mod retry;

@@ -4,8 +4,9 @@
 //! next node gets a copy of the request, but the attempt stays open until the call ends. All copies have the same
 //! sequence number, so the request is executed once.
 //!
-//! On a thin link a copy would take bandwidth from the attempt that is about to succeed. So no copy is sent while a long
-//! answer arrives, and only one call of a client at a time copies a large request, until another node proves faster.
+//! On a thin link a copy would take bandwidth from the attempt that is about to succeed. So no copy is sent while a
+//! long answer arrives. A large request is copied late if its node works ([`crate::probe`]), and by one call of a
+//! client at a time, until another node proves faster.
 //!
 //! *Invariant:* a call that ends while an attempt is open never reports that its request wasn't sent or had no room.
 
@@ -27,6 +28,7 @@ use crate::{
     error::{Error, Result},
     lane::CallFailure,
     link::{Link, LinkKind},
+    probe::delay_copy,
 };
 
 /// The most overdue attempts of a call or streams of a pipeline. Beyond it the oldest is closed, which by default is
@@ -97,13 +99,14 @@ where
 {
     let mut race = Race { terms, newest: None, overdue: Vec::new(), refusal: None, copy_permit: None };
     let mut newest = pin!(None::<Fut>);
+    let mut probe: Option<BoxFuture<'_, ()>> = None;
     loop {
         let is_idle = race.newest.is_none();
         let (last_start, end) = race.limits(attempts);
         if is_idle && attempts.has_begun() && Instant::now() >= end {
             return Err(race.give_up(attempts));
         }
-        let is_held = is_idle && race.holds_copy_back(attempts);
+        let is_held = is_idle && ((probe.is_some() && !race.overdue.is_empty()) || race.holds_copy_back(attempts));
         let wake = if is_held { end.min(after(HOLD_PERIOD)) } else { end };
         let (target, result) = tokio::select! {
             biased;
@@ -119,8 +122,13 @@ where
                 if let Some(target) = target {
                     let due = attempts.due(terms.bytes);
                     newest.set(Some(operation(Arc::clone(&target.link), due.min(terms.deadline))));
+                    probe = delay_copy(attempts.pool, target.node, terms.bytes, due, terms.deadline);
                     race.newest = Some((target, due));
                 }
+                continue;
+            }
+            Some(()) = OptionFuture::from(probe.as_mut()) => {
+                probe = None;
                 continue;
             }
             () = async { sleep_until(wake).await }, if is_idle => continue,
@@ -130,7 +138,12 @@ where
                 attempts.answered(&target);
                 return Ok((target, answer));
             }
-            Err(failure) => race.handle_failure(attempts, &target, failure)?,
+            Err(failure) => {
+                if race.newest.is_none() {
+                    probe = None;
+                }
+                race.handle_failure(attempts, &target, failure)?;
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use futures::future::{BoxFuture, OptionFuture};
 use replicator_types::Sequence;
 use tokio::{
     sync::{OwnedMutexGuard, mpsc},
@@ -16,6 +17,7 @@ use crate::{
     attempts::{Attempts, Target, after},
     error::{Error, Result},
     link::LinkKind,
+    probe::delay_copy,
     race::HOLD_PERIOD,
     retry,
     sequencer::{Reply, Sequencer, Step},
@@ -53,6 +55,7 @@ impl Driver {
         let client = self.session.client().clone();
         let mut attempts = Attempts::new(client.pool());
         let (mut streams, mut due, never) = (Streams::default(), Instant::now(), after(Duration::MAX));
+        let (mut probe, mut probed_due) = (None::<BoxFuture<'_, ()>>, due);
         loop {
             streams.overdue.retain(|stream| stream.unsent > self.sequencer.floor());
             if let Some(stream) = &mut streams.current {
@@ -64,6 +67,11 @@ impl Driver {
             }
             let (is_waiting, has_stream) = (!self.sequencer.is_settled(), streams.current.is_some());
             let kind = streams.current.as_ref().map_or_else(|| self.link_kind(), |stream| stream.target.link.kind);
+            if has_stream && std::mem::replace(&mut probed_due, due) != due {
+                let (node, bytes) = (streams.current.as_ref().map(|stream| stream.target.node), self.next_bytes());
+                probe = node.and_then(|node| delay_copy(client.pool(), node, bytes, due, expiry.unwrap_or(never)));
+            }
+            let may_time_out = is_waiting && has_stream && probe.is_none();
             let mut batch = Vec::new();
             tokio::select! {
                 arrival = streams.next_arrival() => {
@@ -84,7 +92,8 @@ impl Driver {
                     streams.current = target.map(|target| Stream::open(target, self.sequencer.floor()));
                     due = self.next_answer(&attempts);
                 }
-                () = sleep_until(due), if is_waiting && has_stream => {
+                Some(()) = OptionFuture::from(probe.as_mut()) => probe = None,
+                () = sleep_until(due), if may_time_out => {
                     if streams.is_receiving(client.pool().attempt_timeout) {
                         due = after(HOLD_PERIOD);
                     } else if let Some(stream) = &streams.current {
@@ -158,8 +167,12 @@ impl Driver {
 
     /// Returns the time at which the current stream is overdue, unless an answer arrives before.
     fn next_answer(&self, attempts: &Attempts<'_>) -> Instant {
-        let bytes = self.sequencer.to_send().next().map_or(0, |(_, request)| request.len());
-        attempts.due(bytes)
+        attempts.due(self.next_bytes())
+    }
+
+    /// The size of the request whose answer is expected next.
+    fn next_bytes(&self) -> usize {
+        self.sequencer.to_send().next().map_or(0, |(_, request)| request.len())
     }
 
     /// Handles a node's answer to a request. Returns whether the stream can still be used. An error ends the pipeline.

@@ -6,7 +6,7 @@ use futures::future::{join_all, try_join_all};
 use replicator_client::{ClientBuilder, Consistency, Error, Sequence, Session};
 use tokio::time::{Instant, sleep};
 
-use crate::fake::{Cluster, Fault, Line};
+use crate::fake::{Cluster, Fault, Health, Line};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Only the first attempt can be answered before the deadline.
@@ -200,4 +200,20 @@ async fn large_requests_are_copied_one_at_a_time() {
     let answers = join_all((0..5).map(|_| client.query(vec![0; 100_000], Consistency::Local, None))).await;
     assert!(answers.iter().all(Result::is_ok));
     assert_eq!(cluster.state().queries.len(), 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_request_is_copied_late_only_if_its_node_serves() {
+    let request = "x".repeat(256 << 10);
+    for way in [Way::Unary, Way::Pipeline] {
+        for (health, deadline_s, copied_after_s) in
+            [(Health::Serving, 60, 19), (Health::Serving, 10, 7), (Health::CutOff, 60, 3), (Health::Frozen, 60, 3)]
+        {
+            let cluster = Cluster::start(1).await;
+            let session = open(builder(&cluster).deadline(SECOND * deadline_s)).await;
+            cluster.state().health = Some(health);
+            cluster.everywhere(&[Fault::Silent]);
+            assert_eq!(way.execute(&session, &request).await.as_secs(), copied_after_s, "{way:?} {health:?}");
+        }
+    }
 }

@@ -65,6 +65,14 @@ pub(crate) enum Fault {
     DoublesThenBreaks(usize),
 }
 
+/// How a node answers when it is asked to describe the application.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Health {
+    Serving,
+    CutOff,
+    Frozen,
+}
+
 /// The state that all fake nodes share.
 #[derive(Debug, Default)]
 pub(crate) struct State {
@@ -106,6 +114,8 @@ pub(crate) struct State {
     pub(crate) members: Vec<pb::Member>,
     /// How often nodes were asked for their status.
     pub(crate) statuses: usize,
+    /// None for nodes of an older release, which describe nothing.
+    pub(crate) health: Option<Health>,
     /// Time between the execution of a call and its answer.
     pub(crate) delay: Duration,
     /// How long it takes to open a connection.

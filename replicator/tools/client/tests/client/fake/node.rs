@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{
-    Fault, LINEAGE, State, TRAP, Table, error, status,
+    Fault, Health, LINEAGE, State, TRAP, Table, error, status,
     streams::{Executions, Queries},
     wait_until,
 };
@@ -129,7 +129,13 @@ impl server::ReplicatorService for Node {
         &self,
         _: Request<pb::DescribeApplicationRequest>,
     ) -> Result<Response<pb::DescribeApplicationResponse>, Status> {
-        Err(Status::unimplemented("the fake has no modules"))
+        let health = self.state().health.ok_or_else(|| Status::unimplemented("the fake has no modules"))?;
+        let lineage = match health {
+            Health::Serving => LINEAGE,
+            Health::CutOff => 0,
+            Health::Frozen => std::future::pending().await,
+        };
+        Ok(Response::new(pb::DescribeApplicationResponse { lineage, ..Default::default() }))
     }
 
     async fn query(&self, request: Request<pb::QueryRequest>) -> Result<Response<pb::QueryResponse>, Status> {
