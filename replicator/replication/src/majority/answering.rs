@@ -79,8 +79,11 @@ async fn answer_heartbeat(raft: MajorityRaft, log: Arc<dyn Log>, heartbeat: Appe
 ///
 /// Comparing `previous` with the end of the log isn't enough: the log may end with later entries that were never
 /// committed, and lack `previous`. If this follower confirmed it, the leader could commit entries that no majority has.
+/// Purged entries are committed, and a durable image covers them. With a slow disk, a heartbeat may still name one.
 fn has_durably(log: &dyn Log, previous: Position) -> bool {
-    log.ends().durable >= Some(previous) && log.holds(previous).unwrap_or(false)
+    let ends = log.ends();
+    let is_purged = ends.purged.is_some_and(|purged| previous.index <= purged.index && previous <= purged);
+    is_purged || ends.durable >= Some(previous) && log.holds(previous).unwrap_or(false)
 }
 
 #[cfg(test)]
@@ -96,13 +99,13 @@ mod tests {
         *,
     };
 
-    /// A log with these entries. The last one isn't durable yet.
+    /// A log with these entries, which is purged up to index 3. The last one isn't durable yet.
     struct UnflushedLog(Vec<Position>);
 
     impl Log for UnflushedLog {
         fn ends(&self) -> LogEnds {
             let durable = self.0.len().checked_sub(2).map(|at| self.0[at]);
-            LogEnds { purged: None, last: self.0.last().copied(), durable }
+            LogEnds { purged: Some(Position::new(3, 3)), last: self.0.last().copied(), durable }
         }
 
         fn append(&self, _: Vec<LogRecord>, _: OnDurable) -> Result<(), StorageError> {
@@ -128,6 +131,7 @@ mod tests {
         let at = Position::new;
         let log = UnflushedLog(vec![at(3, 4), at(3, 5), at(4, 6), at(4, 7)]);
         assert!(has_durably(&log, at(3, 5)) && has_durably(&log, at(4, 6)));
+        assert!(has_durably(&log, at(3, 2)) && !has_durably(&log, at(4, 2)), "an image covers the first one");
         assert!(!has_durably(&log, at(4, 7)), "it isn't on the disk");
         assert!(!has_durably(&log, at(3, 8)), "its term is lower than that of the log's end, and the log lacks it");
         assert!(!has_durably(&log, at(3, 6)), "the log has another entry there");
