@@ -42,8 +42,13 @@ impl Delays {
         let read = last_read.max(steps * round_trip);
         let write = read + (steps + 1) * flush; // An entry also waits for the flush that is running.
         let has_majority = 2 * voters.iter().flatten().count() > voters.len();
-        // The lease, the pre-vote and the vote, which the candidate and then its voters store; and a first entry.
-        let election = has_majority.then(|| 3 * round_trip + 2 * flush + write + read);
+        let takeover = match chain {
+            // The lease, the pre-vote and the vote, which the candidate and then its voters store.
+            0 => 3 * round_trip + 2 * flush,
+            // Two decisions of the configuration group, the members' promises, and the entries that some of them lack.
+            _ => 6 * round_trip + 8 * flush,
+        };
+        let election = has_majority.then(|| takeover + write + read);
         Self { round_trip, read, write, election }
     }
 }
