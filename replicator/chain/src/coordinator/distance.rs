@@ -56,6 +56,11 @@ impl Distances {
         self.senders(disk).next().is_some()
     }
 
+    /// Whether `by` reports that `to` doesn't answer its probes.
+    pub(super) fn misses(&self, by: DiskId, to: DiskId) -> bool {
+        self.report(by).is_some_and(|report| !report.round_trips.contains_key(&to))
+    }
+
     fn measured(&self, by: DiskId, to: DiskId) -> Option<Duration> {
         self.report(by)?.round_trips.get(&to).copied()
     }

@@ -182,8 +182,10 @@ impl Coordinator {
             if disk.and_then(|disk| disk.beat.as_ref()).is_some_and(|beat| beat.promise.epoch >= configuration.epoch) {
                 return Some(Reason::Sealed(member.disk));
             }
-            let silent =
-                self.is_silent(member.disk) && !(i > 0 && self.is_heard_by_predecessor(chain[i - 1], member.disk));
+            // A member whose beats don't arrive can't report a stuck link, so its successor must reach it too.
+            let is_missed = chain.get(i + 1).is_some_and(|next| self.distances.misses(next.disk, member.disk));
+            let silent = self.is_silent(member.disk)
+                && (i == 0 || is_missed || !self.is_heard_by_predecessor(chain[i - 1], member.disk));
             silent.then_some(Reason::Silent(member.disk))
         })
     }

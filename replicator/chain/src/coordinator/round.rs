@@ -235,10 +235,12 @@ impl Coordinator {
 
     /// How much longer than in one room the attempt waits for an answer of `disk`, which may need a new connection. If
     /// nothing has failed, a member also gets the time that its disk is known to need. After a failure, writes come
-    /// first.
+    /// first, so that time is limited by the fastest member's disk.
     fn answer_allowance(&self, round: &Round, disk: DiskId) -> u64 {
         let is_planned = matches!(self.reason, Some(Reason::Requested | Reason::Learner(_)));
-        let storing = if is_planned && !round.learners.contains(&disk) { self.storing_ticks(disk) } else { 0 };
+        let fastest = self.eligible().filter(|disk| self.is_alive(*disk)).map(|disk| self.storing_ticks(disk)).min();
+        let storing_max = if is_planned { u64::MAX } else { SLOWDOWN_MAX * fastest.unwrap_or_default() };
+        let storing = if round.learners.contains(&disk) { 0 } else { self.storing_ticks(disk).min(storing_max) };
         3 * self.distance_ticks(disk) + storing
     }
 

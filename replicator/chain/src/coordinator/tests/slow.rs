@@ -104,3 +104,19 @@ fn members_without_latency_reports_are_not_compared() {
     harness.ticks(2_000);
     assert_eq!(harness.epoch(), 1);
 }
+
+#[test]
+fn failover_waits_for_a_survivor_if_all_disks_are_slow() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    for by in [2, 3].map(DiskId) {
+        let measurements = crate::Measurements { flush: Duration::from_millis(800), ..Default::default() };
+        harness.step(CoordinatorEvent::Measured { by, measurements });
+    }
+    harness.replica(1).is_alive = false;
+    harness.replica(2).answers = false;
+    harness.ticks(80);
+    assert_eq!(harness.epoch(), 1);
+    harness.replica(2).answers = true;
+    harness.ticks(1);
+    assert_eq!(harness.chain(), ["2.1", "3.1"]);
+}

@@ -128,3 +128,15 @@ fn late_grant_for_an_earlier_request_is_ignored() {
     harness.grants = true;
     assert!(harness.ticks_to(2, 10) <= 4);
 }
+
+#[test]
+fn unheard_middle_is_left_out_if_its_successor_misses_it_too() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    harness.break_link(1, 2);
+    harness.replica(1).link.as_mut().unwrap().silent_ticks = 0;
+    harness.replica(2).is_alive = false;
+    harness.ticks(50);
+    assert_eq!(harness.epoch(), 1, "its predecessor hears it");
+    harness.step(CoordinatorEvent::Measured { by: DiskId(3), measurements: crate::Measurements::default() });
+    assert_eq!(harness.chain(), ["1.1", "3.1"]);
+}
