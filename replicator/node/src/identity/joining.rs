@@ -83,10 +83,12 @@ impl NodeIdentity {
     /// Asks this node and then every other known node, each once, to accept a disk as a member. Returns the cluster
     /// that accepts it.
     pub(crate) async fn request_admission(&self, join: &Join) -> Result<(ClusterId, Lineage), AdmissionError> {
-        if let JoinAnswer { cluster: Some(cluster), accepted: true, .. } = self.on_join(join.clone()).await {
-            return Ok(cluster);
-        }
-        let mut why = None;
+        let is_primary = self.replica.running().is_ok_and(|running| running.is_primary());
+        let mut why = match self.on_join(join.clone()).await {
+            JoinAnswer { cluster: Some(cluster), accepted: true, .. } => return Ok(cluster),
+            JoinAnswer { primary_peer_address: None, detail, .. } if is_primary => Some(detail),
+            _ => None,
+        };
         let others = self.addresses.others();
         let known = others.values().map(|other| other.address().to_owned());
         let invites = self.config.join.as_ref().map(ToString::to_string);
