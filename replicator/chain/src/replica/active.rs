@@ -282,7 +282,7 @@ impl Active {
         if !self.reads.add(number) {
             return false;
         }
-        if self.reads.is_idle() {
+        if self.reads.may_begin_barrier() {
             self.begin_barrier(context);
             self.update_successor(false, context);
         }
@@ -332,6 +332,7 @@ impl Active {
         if let Some(link) = &mut self.successor {
             link.tick();
         }
+        self.reads.tick();
         self.begin_barrier(context);
         self.update_successor(true, context);
         self.reported.gap = false;

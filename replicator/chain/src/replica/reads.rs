@@ -11,12 +11,16 @@ use super::ReplicaEffect;
 const READS_MAX: usize = 1 << 16;
 
 /// The linearizable reads that wait at a primary. Reads that arrive while a barrier is in flight share the next one. It
-/// begins when a barrier returns or at the next tick, so on a long way many are in flight.
+/// begins when a barrier returns or at the next tick. On a long way, each read gets its own barrier at once.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Reads {
     waiting: Vec<u64>,
     /// The reads whose barriers are in flight, oldest first.
     in_barrier: VecDeque<Read>,
+    /// How many reads of `in_barrier` were in flight at the last tick.
+    ticked: usize,
+    /// Whether the last barrier that returned was in flight at a tick, which is rare in one room.
+    is_way_long: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,9 +41,13 @@ impl Reads {
         room
     }
 
-    /// Whether no barrier is in flight.
-    pub(super) fn is_idle(&self) -> bool {
-        self.in_barrier.is_empty()
+    /// Whether a new read needn't wait for the barriers in flight.
+    pub(super) fn may_begin_barrier(&self) -> bool {
+        self.in_barrier.is_empty() || self.is_way_long
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.ticked = self.in_barrier.len();
     }
 
     /// Assigns all waiting reads to a new barrier, which begins at the commit index `index`. Returns false if no read
@@ -53,6 +61,9 @@ impl Reads {
     /// Confirms the reads of the barriers up to `passed`, which all members have passed. Returns false if none wait.
     pub(super) fn confirm_passed(&mut self, passed: u64, effects: &mut Vec<ReplicaEffect>) -> bool {
         let count = self.in_barrier.partition_point(|read| read.barrier <= passed);
+        if count > 0 {
+            (self.is_way_long, self.ticked) = (count <= self.ticked, self.ticked.saturating_sub(count));
+        }
         let confirmed = self.in_barrier.drain(..count);
         effects.extend(confirmed.map(|Read { number, index, .. }| ReplicaEffect::ReadConfirmed { number, index }));
         count > 0
