@@ -124,7 +124,8 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
         "late-answer-dropped" => &[("--story", "late_answer")],
         "heartbeat-behind-entries" => &[("--story", "large_entry")],
         "endless-transfer" => &[("--story", "failed_transfer")],
-        "heartbeat-waits-for-disk" | "impatient-candidate" => &[("--story", "slow_disks")],
+        "stubborn-voter" => &[("--story", "dead_candidate")],
+        "hasty-elections" | "heartbeat-waits-for-disk" | "impatient-candidate" => &[("--story", "slow_disks")],
         "transfer-to-itself" => &[("--story", "transfer")],
         _ => &[],
     }
@@ -133,14 +134,12 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 /// Returns a seed that has found this fault. After a change of the nodes it may miss, which only costs a search.
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
-        "slow-disk-kept-out" | "unequal-member" => 2,
         "early-answer" | "resumed-term" => 3,
         "refused-but-executed" | "repeated-activation" | "skipped-image" => 5,
-        "lost-proposal" | "strict-image-reader" => 6,
-        "lease-read" | "stale-read" => 7,
-        "stubborn-voter" => 10,
+        "lost-proposal" | "strict-image-reader" | "unequal-member" => 6,
+        "lease-read" | "stale-read" => 11,
         "busy-meta" => 12,
-        "hasty-elections" => 15,
+        "slow-disk-kept-out" => 26,
         "replaced-leader" => 31,
         _ => 1,
     }
