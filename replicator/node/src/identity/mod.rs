@@ -326,9 +326,10 @@ impl NodeIdentity {
         let members = running.members();
         let mut voters = self.addresses.members();
         voters.retain(|name, _| members.iter().any(|member| member.node == *name && member.voter));
+        let committed = running.strategy.progress().committed.unwrap_or_default();
         let mut answers = self.ask(&voters).await;
         let is_preferred = |disk| members.iter().any(|member| member.disk == disk && member.is_preferred());
-        answers.sort_by_key(|answer| Reverse((is_preferred(answer.disk), answer.last_log_index)));
+        answers.sort_by_key(|answer| rank_successor(is_preferred(answer.disk), answer.last_log_index, committed));
         let mut handed = HandoverResult::Nobody;
         for answer in answers.iter().filter(|answer| !answer.disk_full) {
             let able = |member: &&Member| member.disk == answer.disk && member.voter && !member.witness;
@@ -366,5 +367,23 @@ impl NodeIdentity {
             self.folder.dir.path().display(),
             answer.node
         )))
+    }
+}
+
+/// Returns the key that sorts the best successor first. A preference counts only if the voter's log, which ends at
+/// `last`, has all `committed` entries: a transfer waits until the voter has caught up, which can outlast a stop.
+fn rank_successor(is_preferred: bool, last: LogIndex, committed: LogIndex) -> Reverse<(bool, LogIndex)> {
+    Reverse((is_preferred && last >= committed, last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn preferred_voter_is_the_first_successor_unless_it_is_behind() {
+        let mut voters = [(true, 3), (false, 90), (false, 92), (true, 90)];
+        voters.sort_by_key(|&(is_preferred, last)| rank_successor(is_preferred, LogIndex(last), LogIndex(90)));
+        assert_eq!(voters, [(true, 90), (false, 92), (false, 90), (true, 3)]);
     }
 }
