@@ -102,10 +102,12 @@ fn check_exchange(members: &[pb::Member], old: &str, new: &StatusResponse) -> Re
     }
     // A node that returns with a new disk can only replace its own old disk.
     let stays = |member: &&pb::Member| member.node_id == new.node_id && member.node_id != old;
-    match members.iter().find(|member| member.voter && (member.disk_id == new.disk_id || stays(member))) {
+    let mut joined = members.iter().filter(|member| member.voter || member.never_votes);
+    match joined.find(|member| member.disk_id == new.disk_id || stays(member)) {
         None => Ok(()),
-        Some(pb::Member { node_id, client_address, .. }) => Err(Failure::Usage(format!(
-            "{node_id} at {client_address} votes already; to take {old} out, type: replicator member remove {old}"
+        Some(member @ pb::Member { node_id, client_address, .. }) => Err(Failure::Usage(format!(
+            "{node_id} at {client_address} {} already; to take {old} out, type: replicator member remove {old}",
+            describe_work(member)
         ))),
     }
 }
@@ -405,18 +407,20 @@ mod tests {
             voter,
             ..pb::Member::default()
         };
-        let members = [member("n1", 1, true), member("n2", 2, true), member("n4", 4, false)];
+        let voteless = pb::Member { never_votes: true, ..member("n5", 5, false) };
+        let members = [member("n1", 1, true), member("n2", 2, true), member("n4", 4, false), voteless];
         let check = |old: &str, new: &str, disk_id| {
             let new = StatusResponse { node_id: new.into(), disk_id, ..StatusResponse::default() };
             check_exchange(&members, old, &new)
         };
-        for (old, new, disk) in [("n1", "n3", 3), ("n1", "n4", 4), ("n1", "n1", 9)] {
+        for (old, new, disk) in [("n1", "n3", 3), ("n1", "n4", 4), ("n1", "n1", 9), ("n5", "n5", 9)] {
             assert!(check(old, new, disk).is_ok(), "{new} for {old}");
         }
         for (old, new, disk, why) in [
             ("n9", "n3", 3, "there are: n1, n2, n4"),
             ("n1", "n2", 2, "n2 at n2:1 votes already"),
             ("n1", "n2", 9, "n2 at n2:1 votes already"),
+            ("n4", "n5", 5, "n5 at n5:1 serves without a vote already"),
         ] {
             let refused = check(old, new, disk);
             assert!(matches!(&refused, Err(Failure::Usage(told)) if told.contains(why)), "{refused:?}");
