@@ -12,7 +12,7 @@ use std::{
 
 use tokio::{
     sync::{OwnedMutexGuard, watch},
-    time::Instant,
+    time::{Instant, sleep},
 };
 
 use super::Arrivals;
@@ -25,6 +25,8 @@ const ROUND_TRIPS_PER_CALL: u32 = 4;
 const UNMEASURED: Duration = Duration::from_millis(500);
 /// Samples that differ by less than this are noise of the scheduler, and no change of the route.
 const NOISE: Duration = Duration::from_millis(20);
+/// How often a waiting call checks whether an outage has ended.
+const OPEN_PERIOD: Duration = Duration::from_millis(20);
 
 /// The route to one address, shared by all connections to it.
 #[derive(Debug, Default)]
@@ -56,7 +58,8 @@ impl Measured {
 #[derive(Debug, Default)]
 struct Outages {
     count: u64,
-    is_ongoing: bool,
+    /// When the last outage began, unless a probe has ended it.
+    began: Option<Instant>,
 }
 
 impl Route {
@@ -108,11 +111,12 @@ impl Route {
     /// Records that a probe went unanswered.
     pub(super) fn record_outage(&self) {
         self.measured().answers = false;
-        self.outages.send_modify(|outages| *outages = Outages { count: outages.count + 1, is_ongoing: true });
+        self.outages
+            .send_modify(|outages| *outages = Outages { count: outages.count + 1, began: Some(Instant::now()) });
     }
 
     fn end_outage(&self) {
-        self.outages.send_if_modified(|outages| std::mem::take(&mut outages.is_ongoing));
+        self.outages.send_if_modified(|outages| outages.began.take().is_some());
     }
 
     /// Returns how many outages the route has had.
@@ -125,15 +129,24 @@ impl Route {
         let _ = self.outages.subscribe().wait_for(|outages| outages.count > count).await; // `self` has the sender.
     }
 
+    /// Whether nothing has arrived since an outage began. Any answer counts, because the probe may wait for long on a
+    /// dead connection while newer ones work.
+    fn has_outage(&self) -> bool {
+        self.outages.borrow().began.is_some_and(|began| began.elapsed() <= self.arrivals.silence())
+    }
+
     /// Completes when no outage is going on.
     pub(super) async fn wait_until_open(&self) {
-        let _ = self.outages.subscribe().wait_for(|outages| !outages.is_ongoing).await; // `self` has the sender.
+        while self.has_outage() {
+            sleep(OPEN_PERIOD).await;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -152,8 +165,20 @@ mod tests {
         assert_eq!((route.round_trip(), route.allowance()), (None, ms(3_200)), "the peer may restart at its place");
     }
 
-    #[test]
-    fn outage_ends_earlier_calls_and_lasts_until_an_answer() {
+    #[tokio::test(start_paused = true)]
+    async fn any_later_answer_ends_an_outage() {
+        let route = Route::default();
+        route.arrivals.record(Instant::now());
+        sleep(ms(2_000)).await;
+        route.record_outage();
+        let mut open = std::pin::pin!(route.wait_until_open());
+        assert!(timeout(ms(1_000), &mut open).await.is_err());
+        route.arrivals.record(Instant::now());
+        assert!(timeout(ms(100), open).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn outage_ends_earlier_calls_and_lasts_until_an_answer() {
         let route = Route::default();
         assert_eq!(route.allowance(), ms(2_000), "the first call must reach a far peer");
         route.record_outage();
