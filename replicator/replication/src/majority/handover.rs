@@ -39,7 +39,7 @@ impl Successor {
             return Err("it doesn't answer".into());
         }
         if self.is_stalled && self.lacks > 0 {
-            return Err(format!("it is {} entries behind, and stores no more: check its disk", self.lacks));
+            return Err(format!("it is {} entries behind, and stores no more: check its disk and link", self.lacks));
         }
         Ok(self.has_answered && self.lacks == 0)
     }
