@@ -66,8 +66,13 @@ fn write_condition(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
     let help = "How far this machine's clock is ahead of those of the other nodes.";
     page.gauge("clock_ahead_seconds", help, seconds(status.clock_ahead_us));
     let round_trips = status.round_trips.iter().map(|(node, time)| (node.as_str(), time.as_secs_f64()));
-    let help = "The round trip to each other member that answers.";
-    page.by_label(("round_trip_seconds", "gauge"), help, "node", round_trips);
+    let help = "The round trip to each member that answers, and 0 to this node.";
+    page.by_label(
+        ("round_trip_seconds", "gauge"),
+        help,
+        "node",
+        round_trips.chain([(node.config().name.as_str(), 0.0)]),
+    );
 }
 
 fn write_log(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
