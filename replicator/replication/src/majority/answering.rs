@@ -6,7 +6,7 @@
 //! the leader, and the entry before them is durable. They have a stream of their own, which differs from the others
 //! only in that it never has entries.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::{
     StreamExt, TryStreamExt,
@@ -16,7 +16,10 @@ use futures::{
 use openraft::{RaftState, errors::RaftError, raft::StreamAppendResult};
 use replicator_storage::Log;
 use replicator_types::{Position, is_planted};
-use tokio::sync::oneshot;
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 
 use super::{
     MajorityRaft,
@@ -24,15 +27,19 @@ use super::{
     types::{TypeConfig, position},
 };
 
+/// openraft keeps each heartbeat in memory until the disk is ready, and each read causes one. So after an early answer,
+/// openraft gets no heartbeat for this long.
+const PASS_PERIOD: Duration = Duration::from_millis(25);
+
 type Answer = Result<StreamAppendResult<TypeConfig>, RaftError<TypeConfig>>;
 type Appends = BoxStream<'static, Append>;
 
 /// Answers a stream of appends in order, up to the first error.
 pub(super) fn answer(raft: MajorityRaft, log: Arc<dyn Log>, appends: Appends) -> BoxStream<'static, Answer> {
-    let pipeline = raft.clone();
+    let (pipeline, answered_early) = (raft.clone(), watch::Sender::default());
     dispatch(
         appends,
-        move |heartbeat| Box::pin(answer_heartbeat(raft.clone(), log.clone(), heartbeat)),
+        move |heartbeat| Box::pin(answer_heartbeat(raft.clone(), log.clone(), answered_early.clone(), heartbeat)),
         move |rest| pipeline.stream_append(rest).map_err(RaftError::Fatal).boxed(),
     )
 }
@@ -56,9 +63,14 @@ fn dispatch(
     answers.flatten().boxed()
 }
 
-async fn answer_heartbeat(raft: MajorityRaft, log: Arc<dyn Log>, heartbeat: Append) -> Answer {
+async fn answer_heartbeat(
+    raft: MajorityRaft,
+    log: Arc<dyn Log>,
+    answered_early: watch::Sender<Option<Instant>>,
+    heartbeat: Append,
+) -> Answer {
     let (vote, previous) = (heartbeat.vote, heartbeat.prev_log_id);
-    let is_accepted = async {
+    let is_accepted = || async {
         // openraft handles requests in order, so it has handled the heartbeat before this one. Its method
         // `with_raft_state` would log an error whenever it answers the heartbeat first, which drops this future.
         let (answer, answered) = oneshot::channel();
@@ -68,10 +80,17 @@ async fn answer_heartbeat(raft: MajorityRaft, log: Arc<dyn Log>, heartbeat: Appe
         let follows = raft.external_request(check).await.is_ok() && answered.await.unwrap_or(false);
         follows && previous.is_none_or(|previous| has_durably(&*log, position(&previous)))
     };
+    let is_recent = answered_early.borrow().is_some_and(|at| at.elapsed() < PASS_PERIOD);
+    if is_recent && is_accepted().await {
+        return Ok(Ok(previous));
+    }
     tokio::select! {
         biased;
         answer = raft.append_entries(heartbeat) => Ok(answer?.into_stream_result(previous, previous)),
-        true = is_accepted, if !is_planted("heartbeat-waits-for-disk") => Ok(Ok(previous)),
+        true = is_accepted(), if !is_planted("heartbeat-waits-for-disk") => {
+            answered_early.send_replace(Some(Instant::now()));
+            Ok(Ok(previous))
+        }
     }
 }
 
