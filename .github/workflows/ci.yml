@@ -46,7 +46,7 @@ jobs:
           rustup component add clippy rustfmt
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       # Firefox refuses to run as root in another user's home.
-      - run: HOME=/root .ci/run
+      - run: HOME=/root CI_CACHE='' .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
