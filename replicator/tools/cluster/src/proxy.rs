@@ -329,6 +329,7 @@ async fn wait_until_due(due: Instant) {
 }
 
 /// Copies bytes of a connection, each of them `delay_us` after it was transmitted, and adds them to `count`.
+/// The end of the connection is delayed too, so that no node learns of a peer's death sooner than a message could say.
 /// Returns false if the limit was reached. Never returns if the connection is dead.
 async fn copy(
     mut from: impl AsyncRead + Unpin,
@@ -341,6 +342,10 @@ async fn copy(
 ) -> bool {
     let (queue, mut queued) = mpsc::channel::<(Instant, Vec<u8>)>(QUEUED_MAX);
     let is_dead = || connection.number < shared.first_alive.load(Ordering::Acquire);
+    let arrival_time = || {
+        let delay = Duration::from_micros(shared.delay_us.load(Ordering::Acquire));
+        Instant::now() + delay + shared.link_fault(connection).delay
+    };
     // Its receiver learns when the sender of the bytes has closed the connection.
     let (is_reading, mut has_ended) = watch::channel(());
     let reading = async move {
@@ -353,14 +358,16 @@ async fn copy(
             if is_dead() {
                 pending::<()>().await;
             }
-            let Ok(read @ 1..) = read else { return Ok::<_, ()>(true) };
+            let Ok(read @ 1..) = read else {
+                // An empty piece stands for the end. A full queue delays the end by itself.
+                let _ = queue.try_send((arrival_time(), Vec::new()));
+                return Ok::<_, ()>(true);
+            };
             rest -= read as u64;
             // The line may have become slow during the read.
             for chunk in buffer[..read].chunks(line.piece_bytes()) {
                 line.transmit(chunk.len()).await;
-                let delay = Duration::from_micros(shared.delay_us.load(Ordering::Acquire));
-                let due = Instant::now() + delay + shared.link_fault(connection).delay;
-                queue.send((due, chunk.to_vec())).await.map_err(drop)?;
+                queue.send((arrival_time(), chunk.to_vec())).await.map_err(drop)?;
             }
         }
         Ok(false)
@@ -377,7 +384,11 @@ async fn copy(
             if is_dead() {
                 pending::<()>().await;
             }
-            to.write_all(&chunk).await.map_err(drop)?;
+            if to.write_all(&chunk).await.is_err() {
+                // Meanwhile the other direction delivers what the receiver has sent before its end.
+                wait_until_due(arrival_time()).await;
+                return Err(());
+            }
             count.fetch_add(chunk.len() as u64, Ordering::AcqRel);
         }
         Ok::<_, ()>(())

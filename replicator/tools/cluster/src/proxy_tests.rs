@@ -81,6 +81,21 @@ async fn connections_share_a_thin_line_evenly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn end_of_a_connection_is_delayed_like_its_bytes() {
+    let shared = Shared::default();
+    shared.delay_us.store(400_000, Ordering::Release);
+    // The sender's end travels one way. Bytes for a receiver that has ended travel there, and the refusal travels back.
+    for (data, tenths) in [("", 4), ("a", 8)] {
+        let (is_searched, caller) = Default::default();
+        let connection = Connection { number: 0, ports: [0; 2], opened: Instant::now(), is_searched, caller };
+        let (to, receiver) = tokio::io::duplex(1);
+        drop(receiver);
+        copy(data.as_bytes(), to, u64::MAX, &connection, &shared, &shared.to_nodes, &shared.carried).await;
+        assert_eq!(connection.opened.elapsed().as_millis() / 100, tenths);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_connection_costs_a_round_trip() {
     let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = Proxy::start(&node.local_addr().unwrap().to_string()).await.unwrap();
