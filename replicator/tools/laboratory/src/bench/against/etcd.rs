@@ -173,11 +173,15 @@ impl Etcd {
     pub(in crate::bench) async fn write(&self, patience: Duration) -> anyhow::Result<()> {
         let channels = self.clients.iter().map(|client| Ok(Endpoint::from_shared(client.clone())?.connect_lazy()));
         let channels: Vec<Channel> = channels.collect::<anyhow::Result<_>>()?;
-        let (mut writes, mut clock) = (JoinSet::new(), tokio::time::interval(Duration::from_millis(20)));
+        let mut writes = JoinSet::<Result<Nothing, tonic::Status>>::new();
+        let mut clock = tokio::time::interval(Duration::from_millis(20));
         let answered = async {
             loop {
                 tokio::select! {
-                    Some(Ok(Ok(Nothing {}))) = writes.join_next() => return,
+                    // The pattern takes failures too. Otherwise each would disable this branch until the next tick.
+                    Some(written) = writes.join_next() => if matches!(written, Ok(Ok(Nothing {}))) {
+                        return;
+                    },
                     _ = clock.tick() => for channel in &channels {
                         let (channel, put) = (channel.clone(), Put { key: "key".into(), value: "value".into() });
                         writes.spawn(async move { ask(&channel, "/etcdserverpb.KV/Put", put).await });
