@@ -25,6 +25,8 @@ use crate::bench::{
 
 /// How long to wait for a write after the death of the primary.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Time to live of the sessions, which stay idle while other clusters start.
+const SESSION_TTL: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum System {
@@ -94,9 +96,15 @@ impl FarCluster {
         let link = cluster[index].link.as_ref().context("the replica has no proxy")?;
         link.set_link_fault(LinkFault { is_cut: false, delay: round_trip / 2 });
         cluster[index].start(&["--votes", "false"])?;
+        self.wait_for_far_replica().await
+    }
+
+    /// Waits until the replica of [`Self::add_far_replica`] has applied all that the first node has applied by now.
+    pub(super) async fn wait_for_far_replica(&self) -> anyhow::Result<()> {
+        let Nodes::Replicator(cluster, _) = &self.nodes else { bail!("only majority mode has such replicas") };
         let applied = cluster.status(0).await?.applied_log_index;
         let has_caught_up = |status: &StatusResponse| status.applied_log_index >= applied;
-        cluster.wait_status(index, "catches up", has_caught_up).await.map(drop)
+        cluster.wait_status(cluster.len() - 1, "catches up", has_caught_up).await.map(drop)
     }
 
     /// Waits for a primary, and returns its epoch or term.
@@ -136,15 +144,15 @@ impl FarCluster {
             Nodes::Replicator(cluster, sessions) => {
                 let (primary, _) = find_primary(cluster).await?;
                 sessions.remove(primary);
-                cluster.kill(&[primary])?;
                 let died = Instant::now();
+                cluster.kill(&[primary])?;
                 let writes = sessions.iter().map(|session| Box::pin(session.execute("write")));
                 Ok(select_ok(writes).await.ok().map(|_| died.elapsed()))
             }
             Nodes::Etcd(etcd) => {
                 etcd.find_leader().await?;
-                etcd.kill_leader()?;
                 let died = Instant::now();
+                etcd.kill_leader()?;
                 Ok(etcd.write(PAUSE_MAX).await.ok().map(|()| died.elapsed()))
             }
         }
@@ -170,7 +178,8 @@ async fn start_replicator(layout: &ClusterLayout, dir: &Path) -> anyhow::Result<
     let mut cluster = local_cluster::prepare(layout, "", dir)?;
     cluster.link_by_proxies().await?;
     found_cluster(&mut cluster, &bundled_module("echo")?).await?;
-    let open = async |index| cluster.builder_of(index).deadline(PAUSE_MAX).build()?.open_session(None).await;
+    let open =
+        async |index| cluster.builder_of(index).deadline(PAUSE_MAX).build()?.open_session(Some(SESSION_TTL)).await;
     let sessions = try_join_all(cluster.replicas().map(&open)).await?;
     Ok(Nodes::Replicator(cluster, sessions))
 }

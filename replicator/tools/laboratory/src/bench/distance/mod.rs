@@ -121,8 +121,7 @@ impl DistanceArgs {
 
     async fn measure_speed(&self, dir: &Path, figures: &mut Figures) -> anyhow::Result<()> {
         for (system, round_trip) in self.cases() {
-            let mut cluster = FarCluster::start(system, dir).await?;
-            cluster.move_apart(round_trip).await;
+            let mut cluster = start_apart(system, round_trip, dir, figures).await?;
             for (what, query) in [("write, p50", None), ("linearizable read, p50", Some(Consistency::Linearizable))] {
                 let measured = run_load(&mut cluster, &Load { query, ..self.writes(1, round_trip) }, figures).await?;
                 figures.add(system.name(), round_trip, what, "ms", quantile_ms(&measured, 0.5));
@@ -138,8 +137,7 @@ impl DistanceArgs {
 
     async fn measure_failover(&self, dir: &Path, figures: &mut Figures) -> anyhow::Result<()> {
         for (system, round_trip) in (0..self.rounds).flat_map(|_| self.cases()) {
-            let mut cluster = FarCluster::start(system, dir).await?;
-            cluster.move_apart(round_trip).await;
+            let mut cluster = start_apart(system, round_trip, dir, figures).await?;
             let pause = cluster.kill_primary().await.with_context(|| cluster.to_string())?;
             if pause.is_none() {
                 figures.note(format!("{cluster}: one pause hadn't ended when it was counted"));
@@ -186,9 +184,27 @@ impl DistanceArgs {
                     figures.add(name, round_trip, &what, "ms", quantile_ms(&measured, f64::from(percent) / 100.0));
                 }
             }
+            // The replica must have got the writes, and must not catch up during the next load of the other cluster.
+            with.wait_for_far_replica().await?;
         }
         [without, with].into_iter().try_for_each(FarCluster::remove)
     }
+}
+
+/// Starts a cluster and moves its nodes apart. Notes a new epoch, because a chain may have become shorter and faster.
+async fn start_apart(
+    system: System,
+    round_trip: Duration,
+    dir: &Path,
+    figures: &mut Figures,
+) -> anyhow::Result<FarCluster> {
+    let mut cluster = FarCluster::start(system, dir).await?;
+    let epoch = cluster.epoch().await?;
+    cluster.move_apart(round_trip).await;
+    if cluster.epoch().await? != epoch {
+        figures.note(format!("{cluster}: there was an election or a change of the chain while the nodes moved apart"));
+    }
+    Ok(cluster)
 }
 
 /// Runs a load at the primary, and notes errors and elections, which make its figures doubtful.
