@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use replicator_client::{Consistency, Cursor, Error, LogIndex, Subscription};
+use replicator_client::{Consistency, Cursor, DEFAULT_DEADLINE, Error, LogIndex, Subscription};
 use replicator_cluster::load::Push;
 
 use super::{
@@ -11,30 +11,41 @@ use super::{
     writers::DEADLINE,
 };
 
-/// How long a read waits for an answer: less time than a node is stopped. So the read that waits when a stopped node
-/// resumes began after other nodes had acknowledged writes, and finds out whether the node answers with a stale state.
-const READ_DEADLINE: Duration = Duration::from_millis(300);
-/// Pause between two reads of one reader.
-const READ_PACE: Duration = Duration::from_millis(10);
+/// How a reader times its reads.
+#[derive(Clone, Copy)]
+pub(super) struct ReadTiming {
+    /// How long a read waits for an answer.
+    deadline: Duration,
+    /// Pause between two reads.
+    pace: Duration,
+}
+
+impl ReadTiming {
+    /// Waits for less time than a node is stopped. So the read that waits when a stopped node resumes began after other
+    /// nodes had acknowledged writes, and finds out whether the node answers with a stale state.
+    pub(super) const HASTY: Self = Self { deadline: Duration::from_millis(300), pace: Duration::from_millis(10) };
+    /// Waits as long as a user's client does, so that the late answers of far or busy nodes are checked too.
+    pub(super) const PATIENT: Self = Self { deadline: DEFAULT_DEADLINE, pace: Duration::from_millis(200) };
+}
+
 /// How many events a subscriber requests again when it reconnects to another node.
 const REPEATED: usize = 3;
-/// How long a subscriber tries to connect before it checks whether it should reconnect to another node.
-const CONNECT_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Queries one node until the load is stopped, over streams or by unary calls. Each query asks for the requests of the
-/// next writer. Queries without an answer are skipped.
+/// next writer. Queries without an answer are skipped. Readers that differ only in `timing` count as one.
 pub(super) fn read(
     run: Run,
     node: usize,
     node_id: String,
     streams: bool,
     consistency: Consistency,
+    timing: ReadTiming,
 ) -> impl Future<Output = anyhow::Result<()>> {
     let reader = format!("{node_id} ({})", if streams { "streams" } else { "unary calls" });
     // Register the reader before its task runs, because the first round waits for all readers.
     run.load.ledger().add_reader(&reader);
     async move {
-        let new_client = || run.client_of(node).deadline(READ_DEADLINE).streams(streams).build();
+        let new_client = || run.client_of(node).deadline(timing.deadline).streams(streams).build();
         let mut client = new_client()?;
         for turn in node.. {
             if run.load.is_stopped() {
@@ -56,7 +67,7 @@ pub(super) fn read(
                 Err(Error::Unavailable { .. } | Error::OutcomeUnknown { .. }) => {}
                 Err(error) => return Err(anyhow!(error).context(format!("a read at {}", run.endpoints[node]))),
             }
-            tokio::time::sleep(READ_PACE).await;
+            tokio::time::sleep(timing.pace).await;
         }
         Ok(())
     }
@@ -122,7 +133,7 @@ impl Subscriber {
             ordinal,
         });
         // Use a new client, because the old one may have been redirected to other nodes.
-        let client = self.run.client_of(self.turn).deadline(CONNECT_DEADLINE).build()?;
+        let client = self.run.client_of(self.turn).deadline(DEADLINE).build()?;
         self.events = client.subscribe(None, [&self.topic], Some(after));
         Ok(())
     }

@@ -46,7 +46,7 @@ use replicator_node::DIVERGENCE_MESSAGE;
 use self::{
     faults::Fault,
     limits::LimitChanges,
-    listeners::{read, subscribe},
+    listeners::{ReadTiming, read, subscribe},
     probe::Probe,
     report::Report,
     run::{Run, Tasks, wait_for_failure, writer_name},
@@ -294,7 +294,9 @@ async fn torture(
     };
     for node in cluster.replicas() {
         for streams in [false, true] {
-            load.spawn(read(run.clone(), node, cluster[node].name.clone(), streams, consistency));
+            for timing in [ReadTiming::HASTY, ReadTiming::PATIENT] {
+                load.spawn(read(run.clone(), node, cluster[node].name.clone(), streams, consistency, timing));
+            }
         }
     }
 
