@@ -10,6 +10,8 @@ use crate::random::SeededRandom;
 
 /// The longest round trip of a slow link.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(800);
+/// How long a link is slow before progress is demanded again: longer than the 2 s after which a node gives its primary up.
+const SLOW_LINK_MIN: Duration = Duration::from_millis(2_500);
 /// The speeds of thin links: from the least that nodes support, to nearly one request of the greatest size a second.
 const THIN_BYTES_PER_SEC: Range<usize> = 262_144..1_000_000;
 
@@ -225,7 +227,10 @@ impl Fault {
                 let range = if random.coin() { 10..=200 } else { 200..=1_000 };
                 let round_trip = random.millis(range).min(ROUND_TRIP_MAX);
                 injector.slow_links(coin.then_some(victims[0]), round_trip);
+                let has_lasted_at = tokio::time::Instant::now() + SLOW_LINK_MIN;
                 pause(under_load).await;
+                injector.demand_progress().await?;
+                tokio::time::sleep_until(has_lasted_at).await;
                 injector.demand_progress().await?;
             }
             Self::ThinLink => {
