@@ -244,8 +244,11 @@ impl<'a> FaultInjector<'a> {
     }
 
     pub(super) async fn change_clock(&mut self, index: usize, ahead_s: i64) -> anyhow::Result<()> {
-        let client = self.run.client().deadline(PATIENCE).build()?;
-        self.idle = Some(client.open_session(Some(clocks::SHORTEST_TTL)).await?);
+        // Opening a session is a write, which a cluster must refuse while all its disks are full.
+        if self.full.len() < self.cluster.len() {
+            let client = self.run.client().deadline(PATIENCE).build()?;
+            self.idle = Some(client.open_session(Some(clocks::SHORTEST_TTL)).await?);
+        }
         self.note(format!("move the clock of {} by {ahead_s} s", self.cluster[index].name));
         Ok(fs::write(self.cluster[index].clock_file(), ahead_s.to_string())?)
     }
