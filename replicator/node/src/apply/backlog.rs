@@ -31,6 +31,8 @@ const UTILISATION_TIME: f64 = 0.1;
 const SATURATED: f64 = 0.5;
 /// A longer time without entries is a pause. A turn of queries is shorter.
 const PAUSE_MIN: Duration = Duration::from_millis(150);
+/// After a pause of this length, a full queue is blamed on replication. This only chooses the error, and ends nothing.
+const STALL_MIN: Duration = Duration::from_secs(1);
 /// After a pause, the machine may work for this many times as long, up to a maximum, before it is blamed.
 const CATCH_UP_RATIO: u32 = 3;
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
@@ -261,6 +263,11 @@ impl Backlog {
     pub(super) fn is_busy(&self, now: Instant) -> bool {
         let is_long = self.batch_began.is_some_and(|began| now >= began + PAUSE_MIN) && !self.has_recent_results(now);
         self.is_saturated(now) || (is_long && !self.is_catching_up(now))
+    }
+
+    /// Whether admitted requests have waited for [`STALL_MIN`] while the machine got no entries.
+    pub(super) fn is_stalled(&self, now: Instant) -> bool {
+        self.batch_began.is_none() && self.awaited_since.is_some_and(|since| now >= since + STALL_MIN)
     }
 
     fn has_recent_results(&self, now: Instant) -> bool {

@@ -114,6 +114,16 @@ fn nobody_is_refused_for_overload_while_nothing_is_committed() {
 }
 
 #[test]
+fn requests_are_stalled_only_while_the_machine_gets_no_entries() {
+    let (mut model, _import) = Model::during_import();
+    assert!(!model.waiters.is_stalled(model.now));
+    model.now += Duration::from_secs(2);
+    assert!(model.waiters.is_stalled(model.now));
+    model.waiters.begin_batch(model.now);
+    assert!(!model.waiters.is_stalled(model.now + DEADLINE), "a long execution is no stall");
+}
+
+#[test]
 fn request_that_would_miss_its_deadline_is_refused_with_the_rest_of_its_session() {
     let (mut model, _import) = Model::during_import();
     let mut calls: Vec<Call> = (0..50).map(|_| model.send("bob", 1, Duration::from_millis(300))).collect();

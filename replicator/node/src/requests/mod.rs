@@ -385,7 +385,7 @@ impl Requests {
         let entry = (seed, proposal.encoded.len(), kind, ReplyTo::One(reply));
         let added = waiters.add_all([entry].into_iter(), Instant::now());
         if added.count == 0 {
-            return Err(NodeError::Overloaded);
+            return Err(self.why_queue_full());
         }
         proposal.ticket = proposal.ticket.filter(|_| added.admitted == 0);
         let mut pending = PendingCommand { seed, done, waiters };
@@ -415,6 +415,11 @@ impl Requests {
             false => self.why_not_proposed(),
             true => NodeError::OutcomeUnknown,
         })
+    }
+
+    /// Explains why no more entries may wait: replication stands still, or clients send too much.
+    fn why_queue_full(&self) -> NodeError {
+        if self.applier.waiters.is_stalled(Instant::now()) { self.why_not_proposed() } else { NodeError::Overloaded }
     }
 
     /// Explains why an entry wasn't proposed before its deadline: the machine is busy, or replication stands still.

@@ -99,8 +99,10 @@ impl<T> Pipeline<T> {
         });
         let added = self.requests.applier.waiters.add_all(entries, Instant::now());
         let (added_end, end) = (from + added.count as u64, from + proposals.len() as u64);
-        failed
-            .extend((added_end..end).filter_map(|number| Some((self.remove(number)?.tag, Err(NodeError::Overloaded)))));
+        if added_end < end {
+            let error = self.requests.why_queue_full();
+            failed.extend((added_end..end).filter_map(|number| Some((self.remove(number)?.tag, Err(error.clone())))));
+        }
         proposals.truncate(added.count);
         proposals[..added.admitted].iter_mut().for_each(|proposal| proposal.ticket = None);
         if let Err(error) = self.requests.queue_proposals(proposals, deadline).await {

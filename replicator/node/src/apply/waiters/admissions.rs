@@ -217,6 +217,11 @@ impl Waiters {
         })
     }
 
+    /// Whether requests pile up because nothing is committed, for example while a disk hangs.
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
+        self.lock().backlog.is_stalled(now)
+    }
+
     /// Returns how the machine's time is used, and how many requests are held.
     pub(crate) fn time_use(&self, now: Instant) -> (TimeUse, usize) {
         let waiting = self.lock();
