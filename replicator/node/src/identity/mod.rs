@@ -91,8 +91,8 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// Returns the names of the nodes that are voters, including this one. While a node's disk is being replaced, both
-    /// disks are voters, but the node counts once.
+    /// Returns the names of the voters, and of this node even if it has no vote. While a node's disk is being replaced,
+    /// both disks are voters, but the node counts once.
     fn voter_names(&self) -> BTreeSet<String> {
         let meta = self.folder.dir.meta();
         let voters = meta.members.iter().filter(|member| member.voter);
@@ -103,6 +103,15 @@ impl NodeIdentity {
     /// Waits a little longer for the other voters. Returns the last log index of each peer that answered.
     pub(crate) async fn check_disk(&self) -> Result<Vec<(String, LogIndex)>, StartError> {
         let voters = self.voter_names();
+        // Messages count only real voters. A node without a vote needs half of them, which overlaps every majority.
+        let has_vote = self
+            .folder
+            .dir
+            .meta()
+            .members
+            .iter()
+            .any(|member| member.voter && member.node == self.config.name.as_str());
+        let uncounted = usize::from(!has_vote);
         let began = Instant::now();
         let mut answered: BTreeMap<String, HelloAnswer> = BTreeMap::new();
         let mut told_before = String::new();
@@ -134,7 +143,7 @@ impl NodeIdentity {
                 break;
             }
             unheard.retain(|peer| !peer.is_down || voters.contains(&peer.node));
-            let told = explain_unheard_peers(&unheard, voters.len());
+            let told = explain_unheard_peers(&unheard, voters.len() - uncounted);
             // A silent peer may still be starting, or be far and not measured yet, so only a refusal is logged at once.
             let refused = unheard.iter().any(|peer| !peer.is_down);
             if !told.is_empty() && told != told_before && (refused || round > 0 && began.elapsed() >= GRACE) {
@@ -142,9 +151,10 @@ impl NodeIdentity {
                 told_before.clone_from(&told);
             }
             self.replica.set_stage(ReplicaState::Checking(format!(
-                "asking the voters whether this disk is the newest copy of itself: {agreeing} of {} agree, {} are needed. {told}",
-                voters.len(),
-                voters.len() / 2 + 1
+                "asking the voters whether this disk is the newest copy of itself: {} of {} agree, {} are needed. {told}",
+                agreeing - uncounted,
+                voters.len() - uncounted,
+                voters.len() / 2 + 1 - uncounted
             )));
             tokio::time::sleep(ROUND).await;
         }
