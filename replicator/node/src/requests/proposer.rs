@@ -33,7 +33,7 @@ use crate::{
     addresses::Addresses,
     apply::{AppliedState, Waiters},
     error::NodeError,
-    replica::RunningReplica,
+    replica::{Delays, RunningReplica},
 };
 
 /// With this many batches in flight, small ones no longer overlap them.
@@ -79,6 +79,53 @@ type Answer = (ProposalOutcome, LogIndex);
 /// Batches that the primary has, until they are applied or refused.
 type BatchesUnderWay = FuturesUnordered<BoxFuture<'static, (Answer, Batch)>>;
 
+/// What the proposer has sent, and when it sends next.
+struct SendState {
+    pending: Unapplied,
+    under_way: BatchesUnderWay,
+    /// The first pending entry. The time without an answer is measured for it alone, because progress of later entries
+    /// doesn't show what happened to it.
+    front: Option<Seed>,
+    /// The current wait for an answer, from [`SILENCE`] to [`SILENCE_MAX`].
+    silence: Duration,
+    repeat_at: Instant,
+    /// The earliest time for the next batch.
+    send_at: Instant,
+    /// Entries are sent again only while no batch is in flight, so no new batch overlaps those until then. A call to
+    /// another node is never cancelled: over a slow link, it would have to start from the beginning. What this node
+    /// proposes as the primary stays in its log until it is applied, or another epoch begins.
+    is_draining: bool,
+}
+
+impl SendState {
+    fn new(now: Instant) -> Self {
+        Self {
+            pending: Unapplied::default(),
+            under_way: BatchesUnderWay::new(),
+            front: None,
+            silence: SILENCE,
+            repeat_at: now + SILENCE,
+            send_at: now,
+            is_draining: false,
+        }
+    }
+
+    /// Whether batches are in flight, and a small one may follow them.
+    fn allows_overlap(&self) -> bool {
+        !self.is_draining && (1..OVERLAP_MAX).contains(&self.under_way.len())
+    }
+
+    fn restart_silence(&mut self, now: Instant, delays: Delays) {
+        self.repeat_at = now + self.silence + delays.write + self.pending.crossing_time();
+    }
+
+    /// Forgets the batches in flight, so that all pending entries are sent again.
+    fn start_over(&mut self, waiters: &Waiters) {
+        self.pending.mark_unsent(waiters);
+        self.under_way.clear();
+    }
+}
+
 impl Proposer {
     pub(super) async fn run(self) {
         self.propose().await;
@@ -87,117 +134,109 @@ impl Proposer {
 
     async fn propose(&self) {
         let mut view: watch::Receiver<GroupView> = self.running.strategy.view();
-        let mut pending = Unapplied::default();
+        let mut sent_at = Instant::now();
+        let mut state = SendState::new(sent_at);
         let mut gate = Gate::default();
-        let mut under_way = BatchesUnderWay::new();
         let mut pacer = Pacer::new(self.clock.clone());
-        let mut silence = SILENCE;
-        let mut repeat_at = Instant::now() + silence;
-        let mut front = None;
-        let mut give_at = Instant::now();
-        let mut given_at = give_at;
         let mut order = BatchOrder { number: 0, follows: false };
         let leadership = |view: &GroupView| (view.epoch, view.role, view.primary().map(|primary| primary.disk));
         let mut known = leadership(&view.borrow());
-        // Entries are sent again only while no batch is in flight, so no new batch overlaps those until then. A call to
-        // another node is never cancelled: over a slow link, it would have to start from the beginning. What this node
-        // proposes as the primary stays in its log until it is applied, or another epoch begins.
-        let mut is_draining = false;
         loop {
             let (primary, delays) = (known.2 == Some(self.running.envelope.from), self.running.delays());
-            let overlap_at = given_at + spacing(delays.round_trip);
+            let overlap_at = sent_at + spacing(delays.round_trip);
             let can_overlap = primary || order.follows;
-            let overlaps =
-                |batches, is_draining: bool| can_overlap && !is_draining && (1..OVERLAP_MAX).contains(&batches);
-            let may_overlap = overlaps(under_way.len(), is_draining);
+            let may_overlap = can_overlap && state.allows_overlap();
             let is_slow = may_overlap && Instant::now() >= overlap_at;
             let missing = match is_slow {
-                true => usize::from(pending.waiting() == 0),
-                false => pending.missing_entries(under_way.len(), &pacer, &gate, primary),
+                true => usize::from(state.pending.waiting() == 0),
+                false => state.pending.missing_entries(state.under_way.len(), &pacer, &gate, primary),
             };
-            let (idle, room) = (pending.queue.is_empty(), pending.has_room());
+            let (idle, room) = (state.pending.queue.is_empty(), state.pending.has_room());
             let mut answered = None;
             tokio::select! {
                 biased;
                 changed = view.changed() => if changed.is_err() {
                     return;
                 },
-                Some(((fate, logged_by), Batch { place, end, seeds })) = under_way.next() => {
-                    match fate {
-                        ProposalOutcome::Applied => {
-                            answered = Some(seeds.len());
-                            pending.mark_taken(end, logged_by);
-                        }
-                        ProposalOutcome::Refused => self.waiters.unmark_proposed(seeds.into_iter()),
-                        ProposalOutcome::NoRoom => self.waiters.refuse(seeds.into_iter(), &self.disk_full(&view)),
-                        ProposalOutcome::Unknown => {
-                            pending.mark_unsent(&self.waiters);
-                            under_way.clear();
-                        }
-                    }
-                    if pending.is_first(place) {
-                        repeat_at = Instant::now() + silence + delays.write + pending.crossing_time();
-                    }
-                    if fate != ProposalOutcome::Applied {
-                        pending.take_back(place);
-                        is_draining |= !primary; // The primary refuses the forwarded batches behind this one too.
-                        give_at = Instant::now() + BACKOFF;
-                    }
+                Some((answer, batch)) = state.under_way.next() => {
+                    answered = (answer.0 == ProposalOutcome::Applied).then_some(batch.seeds.len());
+                    self.on_answer(&mut state, answer, batch, primary, delays);
                 }
                 () = pacer.wait_for_release() => {}
                 () = self.waiters.wait_for_room() => {}
                 () = async { tokio::time::sleep(GATE_PERIOD).await }, if !gate.is_empty() => {}
                 () = self.proposals.wait_for_entries(missing.max(1)), if room => {}
-                () = tokio::time::sleep_until(give_at), if missing == 0 => {}
+                () = tokio::time::sleep_until(state.send_at), if missing == 0 => {}
                 () = tokio::time::sleep_until(overlap_at), if may_overlap && !is_slow => {}
-                () = tokio::time::sleep_until(repeat_at), if !idle && !is_draining => {}
+                () = tokio::time::sleep_until(state.repeat_at), if !idle && !state.is_draining => {}
             }
             let view = view.borrow().clone();
             if leadership(&view) != known {
                 known = leadership(&view);
-                pending.mark_unsent(&self.waiters);
-                under_way.clear();
-                give_at = Instant::now();
+                state.start_over(&self.waiters);
+                state.send_at = Instant::now();
             }
-            let (now, new) = (Instant::now(), pending.queue.len());
+            let (now, new) = (Instant::now(), state.pending.queue.len());
             if room {
-                self.proposals.take(&mut pending.queue);
+                self.proposals.take(&mut state.pending.queue);
             }
-            gate.pass(&mut pending.queue, new, &self.waiters, now.into_std());
+            gate.pass(&mut state.pending.queue, new, &self.waiters, now.into_std());
             if let Some(answered) = answered {
-                pacer.on_batch_applied(answered, pending.waiting());
+                pacer.on_batch_applied(answered, state.pending.waiting());
             }
-            pending.prune(&self.waiters);
-            // The time without an answer is measured for the first entry, because progress of later ones doesn't show
-            // what happened to it.
-            let first = pending.queue.front().map(|proposal| proposal.seed);
-            if first != front {
-                (front, silence) = (first, SILENCE);
-                is_draining &= !primary; // A busy primary always has a batch in flight.
-                repeat_at = now + silence + delays.write + pending.crossing_time();
-            } else if first.is_some() && now >= repeat_at {
-                if pending.is_first_coming(self.applied.borrow().index().unwrap_or_default()) {
-                    repeat_at = now + SILENCE;
-                } else if under_way.is_empty() {
-                    silence = (2 * silence).min(SILENCE_MAX);
-                    repeat_at = now + silence + delays.write + pending.crossing_time();
-                    pending.mark_unsent(&self.waiters);
-                } else {
-                    is_draining = true;
-                }
+            state.pending.prune(&self.waiters);
+            self.check_silence(&mut state, now, primary, delays);
+            if state.under_way.is_empty() {
+                (state.is_draining, order.follows) = (false, false);
             }
-            if under_way.is_empty() {
-                (is_draining, order.follows) = (false, false);
-            }
-            let is_due = overlaps(under_way.len(), is_draining) && now >= overlap_at && pending.waiting() > 0;
-            if (is_due || pending.missing_entries(under_way.len(), &pacer, &gate, primary) == 0) && now >= give_at {
-                given_at = now;
+            let is_due = can_overlap && state.allows_overlap() && now >= overlap_at && state.pending.waiting() > 0;
+            let is_ready = is_due || state.pending.missing_entries(state.under_way.len(), &pacer, &gate, primary) == 0;
+            if is_ready && now >= state.send_at {
+                sent_at = now;
                 pacer.on_batch_sent();
-                if let Some(given) = self.send_batch(&mut pending, &view, &mut order).await {
-                    under_way.push(given);
-                } else {
-                    give_at = Instant::now() + BACKOFF;
+                match self.send_batch(&mut state.pending, &view, &mut order).await {
+                    Some(sent) => state.under_way.push(sent),
+                    None => state.send_at = Instant::now() + BACKOFF,
                 }
+            }
+        }
+    }
+
+    /// Handles the primary's answer to a batch. Unless the batch was taken, it is sent again after a backoff.
+    fn on_answer(&self, state: &mut SendState, answer: Answer, batch: Batch, is_primary: bool, delays: Delays) {
+        let ((fate, logged_by), Batch { place, end, seeds }) = (answer, batch);
+        match fate {
+            ProposalOutcome::Applied => state.pending.mark_taken(end, logged_by),
+            ProposalOutcome::Refused => self.waiters.unmark_proposed(seeds.into_iter()),
+            ProposalOutcome::NoRoom => self.waiters.refuse(seeds.into_iter(), &self.disk_full()),
+            ProposalOutcome::Unknown => state.start_over(&self.waiters),
+        }
+        if state.pending.is_first(place) {
+            state.restart_silence(Instant::now(), delays);
+        }
+        if fate != ProposalOutcome::Applied {
+            state.pending.take_back(place);
+            state.is_draining |= !is_primary; // The primary refuses the forwarded batches behind this one too.
+            state.send_at = Instant::now() + BACKOFF;
+        }
+    }
+
+    /// Has all pending entries sent again if the first one has been without an answer for too long.
+    fn check_silence(&self, state: &mut SendState, now: Instant, is_primary: bool, delays: Delays) {
+        let first = state.pending.queue.front().map(|proposal| proposal.seed);
+        if first != state.front {
+            (state.front, state.silence) = (first, SILENCE);
+            state.is_draining &= !is_primary; // A busy primary always has a batch in flight.
+            state.restart_silence(now, delays);
+        } else if first.is_some() && now >= state.repeat_at {
+            if state.pending.is_first_coming(self.applied.borrow().index().unwrap_or_default()) {
+                state.repeat_at = now + SILENCE;
+            } else if state.under_way.is_empty() {
+                state.silence = (2 * state.silence).min(SILENCE_MAX);
+                state.restart_silence(now, delays);
+                state.pending.mark_unsent(&self.waiters);
+            } else {
+                state.is_draining = true;
             }
         }
     }
@@ -239,7 +278,8 @@ impl Proposer {
         Some(given.map(move |answer| (answer, Batch { place, end, seeds })).boxed())
     }
 
-    fn disk_full(&self, view: &watch::Receiver<GroupView>) -> NodeError {
+    fn disk_full(&self) -> NodeError {
+        let view = self.running.strategy.view();
         NodeError::DiskFull { node: view.borrow().primary().map(|primary| primary.node.clone()).unwrap_or_default() }
     }
 }
