@@ -16,7 +16,7 @@ use replicator_environment::{ConnectionSlots, SlotHolder};
 use replicator_machine::{Limits, LogOut};
 use replicator_node::{
     ActivateError, ActivationResult, AdmissionError, ClusterSettings, EraseError, FoundingError, Node, ReadLogError,
-    SetLimitsError, UpgradeError,
+    RunningReplica, SetLimitsError, UpgradeError,
 };
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
 use replicator_replication::{ChangeError, Member, Placement, ReplicaRole};
@@ -127,6 +127,19 @@ impl AdminApi {
     /// Records a change of the cluster that this node begins to carry out for an operator, with a verb first.
     fn change<T>(&self, request: &Request<T>, what: impl Into<String>) -> BoxFuture<'_, OperatorChange> {
         Box::pin(OperatorChange::begin(&self.node, call(request, ChangeList::Cluster, what)))
+    }
+
+    /// Like [`Self::change`], for a change of the member called `name`. Also returns that member's disk.
+    async fn begin_member_change<T: Sync>(
+        &self,
+        request: &Request<T>,
+        name: &str,
+        what: String,
+    ) -> Result<(Arc<RunningReplica>, OperatorChange, DiskId), Status> {
+        let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
+        let disk = find_member(name, "member", running.members().iter());
+        let (change, disk) = self.change(request, what).await.check(disk).await?;
+        Ok((running, change, disk))
     }
 
     /// Records an activation, and converts its result to the response for the operator.
@@ -501,10 +514,7 @@ impl AdminService for AdminApi {
         request: Request<pb::RemoveNodeRequest>,
     ) -> Result<Response<pb::RemoveNodeResponse>, Status> {
         let name = &request.get_ref().node_id;
-        let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
-        let disk = find_member(name, "member", running.strategy.view().borrow().members.iter());
-        let change = self.change(&request, format!("remove {name}")).await;
-        let (change, disk) = change.check(disk).await?;
+        let (running, change, disk) = self.begin_member_change(&request, name, format!("remove {name}")).await?;
         let removed = running.strategy.remove(disk).await;
         if let Err(error @ (ChangeError::TimedOut | ChangeError::Stopping)) = removed {
             return Err(refused(error)); // The group may still remove the node, so the outcome stays unknown.
@@ -532,10 +542,7 @@ impl AdminService for AdminApi {
         request: Request<pb::PromoteNodeRequest>,
     ) -> Result<Response<pb::PromoteNodeResponse>, Status> {
         let name = &request.get_ref().node_id;
-        let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
-        let disk = find_member(name, "member", running.members().iter());
-        let change = self.change(&request, format!("give {name} a vote")).await;
-        let (change, disk) = change.check(disk).await?;
+        let (running, change, disk) = self.begin_member_change(&request, name, format!("give {name} a vote")).await?;
         match running.strategy.group().promote(disk).await {
             // The group may still promote the node, so the outcome stays unknown.
             Err(error @ ChangeError::Stopping) => return Err(refused(error)),
