@@ -7,7 +7,7 @@ mod problems;
 mod survey;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     time::{Duration, Instant},
 };
 
@@ -16,6 +16,7 @@ use clap::{Args, ValueEnum};
 use futures::future::join_all;
 use replicator_client::{Client, Error};
 use replicator_proto::replicator::v1::{self as pb, StatusResponse};
+use replicator_types::FEATURE_LEVEL;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -219,6 +220,7 @@ fn text(nodes: &[NodeSurvey]) -> String {
         .chain(placement_lines(answers(nodes).map(|(_, status)| status)))
         .chain(describe_fetches(nodes))
         .chain(describe_held_upgrade(nodes))
+        .chain(describe_blocked_upgrade(nodes))
         .chain(describe_nodes_without_tls(nodes))
         .map(|line| line + "\n");
     output::table_text(&mut table) + &lines.collect::<String>() + &output::remarks(remarks)
@@ -314,6 +316,18 @@ fn describe_held_upgrade(nodes: &[NodeSurvey]) -> Option<String> {
             holding.join(", ")
         )
     })
+}
+
+/// Names the members that keep the feature level below this program's, because nobody reaches them.
+fn describe_blocked_upgrade(nodes: &[NodeSurvey]) -> Option<String> {
+    let (_, newest) = answers(nodes).max_by_key(|(_, status)| (status.feature_level, status.applied_log_index))?;
+    let mut silent: BTreeSet<&str> = newest.members.iter().map(|member| member.node_id.as_str()).collect();
+    for (_, status) in answers(nodes) {
+        silent.retain(|name| *name != status.node_id && status.round_trips.iter().all(|trip| trip.node_id != *name));
+    }
+    let (level, silent) = (newest.feature_level, Vec::from_iter(silent).join(", "));
+    let is_blocked = (1..u32::from(FEATURE_LEVEL)).contains(&level) && !silent.is_empty();
+    is_blocked.then(|| format!("the feature level can't rise above {level} without an answer from {silent}"))
 }
 
 /// Names the nodes that accept everybody, because they have no certificate.
@@ -423,6 +437,19 @@ fn compare(answers: &[StatusResponse]) -> ReplicaComparison {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn member_that_nobody_reaches_is_named_while_the_level_is_old() {
+        let told = |feature_level| {
+            let members =
+                ["n1", "n2", "n3"].map(|name| pb::Member { node_id: name.into(), ..Default::default() }).to_vec();
+            let round_trips = vec![pb::RoundTrip { node_id: "n2".into(), round_trip_us: 1 }];
+            let n1 = StatusResponse { node_id: "n1".into(), feature_level, members, round_trips, ..Default::default() };
+            describe_blocked_upgrade(&[NodeSurvey { endpoint: "at-n1".into(), status: Ok(n1) }])
+        };
+        assert_eq!(told(1).as_deref(), Some("the feature level can't rise above 1 without an answer from n3"));
+        assert_eq!([told(0), told(u32::from(FEATURE_LEVEL))], [None, None]);
+    }
 
     #[test]
     fn only_permanent_errors_end_the_wait() {

@@ -8,7 +8,7 @@ use tonic::Code;
 
 use crate::{
     ClusterArgs, Failure, failure, output,
-    status::{NodeSurvey, answers},
+    status::{NodeSurvey, answers, names},
 };
 
 /// Tells every member to hold the feature level, or to let it rise again.
@@ -18,11 +18,15 @@ use crate::{
 pub(super) async fn run(cluster: &ClusterArgs, hold: bool) -> Result<(), Failure> {
     let (client, nodes) = cluster.survey().await?;
     let (mut told, mut silent) = (Vec::new(), Vec::new());
+    let names = names(&nodes);
     for node in &nodes {
         match tell(&client, node, hold).await {
             Ok(Some(name)) => told.push(name),
             Ok(None) => {}
-            Err(error) => silent.push(format!("{}: {}", node.endpoint, failure::join_messages(&error))),
+            Err(error) => {
+                let name = names.get(&node.endpoint).map(|name| format!("{name} at ")).unwrap_or_default();
+                silent.push(format!("{name}{}: {}", node.endpoint, failure::join_messages(&error)));
+            }
         }
     }
     let missing = silent.join("; ");
