@@ -100,8 +100,13 @@ impl SwitchArgs {
     }
 
     /// Tries to replace `expected` on this computer. None if the cluster would do nothing, or answer with an error.
-    async fn rehearse(&self, incoming: Incoming<'_>, expected: &Bytes) -> Result<Option<LossCheck>, Failure> {
-        let nodes = self.nodes()?;
+    async fn rehearse(
+        &self,
+        nodes: &Nodes,
+        incoming: Incoming<'_>,
+        expected: &Bytes,
+    ) -> Result<Option<LossCheck>, Failure> {
+        let nodes = nodes.renew(self.timeout);
         let modules = nodes.list().await?;
         let stored = modules.iter().find(|module| match incoming {
             Incoming::Stored(hash) => module.sha256 == hash,
@@ -120,20 +125,25 @@ impl SwitchArgs {
         Ok(Some(LossCheck::run(&self.cluster, module, self.timeout).await?))
     }
 
-    async fn print_dry_run(&self, incoming: Incoming<'_>, expected: &Bytes) -> Result<(), Failure> {
+    async fn print_dry_run(&self, nodes: &Nodes, incoming: Incoming<'_>, expected: &Bytes) -> Result<(), Failure> {
         let nothing = "nothing would be activated: the module is missing or active already, or --expected names one that \
                        isn't active; see `replicator module list`";
-        let check = self.rehearse(incoming, expected).await?.context(nothing)?;
+        let check = self.rehearse(nodes, incoming, expected).await?.context(nothing)?;
         check.replica.release_log().await;
         check.print(&self.cluster)
     }
 
     /// Shows what would be lost, and fails if the operator doesn't accept that. None if the losses are unknown.
-    async fn accept_losses(&self, incoming: Incoming<'_>, expected: &Bytes) -> Result<Option<LossCheck>, Failure> {
+    async fn accept_losses(
+        &self,
+        nodes: &Nodes,
+        incoming: Incoming<'_>,
+        expected: &Bytes,
+    ) -> Result<Option<LossCheck>, Failure> {
         if self.skip_check {
             return Ok(None);
         }
-        let (warning, check) = match self.rehearse(incoming, expected).await {
+        let (warning, check) = match self.rehearse(nodes, incoming, expected).await {
             Ok(Some(check)) if !check.rehearsal.losses.list.is_empty() => {
                 let losses = losses_text(&check.rehearsal.losses);
                 (format!("{} loses this data:\n{}", check.rehearsal.new.1, losses.trim_end()), Some(check))
@@ -203,10 +213,10 @@ pub async fn run(ActivateArgs { module, expected: said, common }: ActivateArgs) 
     let incoming = bytes.as_ref().map_or(Incoming::Stored(&hash), Incoming::File);
     let expected = expected_active_module(&cluster, said.as_deref()).await?;
     if common.dry_run {
-        return common.print_dry_run(incoming, &expected).await;
+        return common.print_dry_run(&cluster, incoming, &expected).await;
     }
-    let check = common.accept_losses(incoming, &expected).await?;
-    let cluster = common.nodes()?;
+    let check = common.accept_losses(&cluster, incoming, &expected).await?;
+    let cluster = cluster.renew(common.timeout);
     let done = match bytes {
         // Check --expected before the upload: activating the expected module again changes nothing, but fails if another
         // one is active.
@@ -243,12 +253,13 @@ pub async fn activate_module(
 }
 
 pub async fn roll_back(RollbackArgs { expected, common }: RollbackArgs) -> Result<(), Failure> {
-    let expected = expected_active_module(&common.nodes()?, expected.as_deref()).await?;
+    let cluster = common.nodes()?;
+    let expected = expected_active_module(&cluster, expected.as_deref()).await?;
     if common.dry_run {
-        return common.print_dry_run(Incoming::Previous, &expected).await;
+        return common.print_dry_run(&cluster, Incoming::Previous, &expected).await;
     }
-    let check = common.accept_losses(Incoming::Previous, &expected).await?;
-    let (cluster, order) = (common.nodes()?, pb::RollbackModuleRequest { expected_sha256: expected });
+    let check = common.accept_losses(&cluster, Incoming::Previous, &expected).await?;
+    let (cluster, order) = (cluster.renew(common.timeout), pb::RollbackModuleRequest { expected_sha256: expected });
     let roll_back = async |mut admin: Admin| admin.rollback_module(cluster.within(SWITCH_MAX, order.clone())).await;
     common.conclude(cluster.call(roll_back).await?.into_inner(), check).await
 }

@@ -1,6 +1,9 @@
 //! Sends an operator's calls about modules to any replica, and to the next one if it can't answer.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
@@ -21,6 +24,8 @@ const CALL_MAX: Duration = Duration::from_secs(15);
 const CALL_MIN: Duration = Duration::from_secs(5);
 /// Pause between two rounds of attempts.
 const RETRY: Duration = Duration::from_millis(200);
+/// For this long after its answer, a replica gets the next call without a new survey. It ends no wait.
+const REUSE_MAX: Duration = Duration::from_secs(1);
 /// How many hexadecimal digits of a module's hash an operator must give at least.
 const DIGITS_MIN: usize = 6;
 
@@ -32,11 +37,29 @@ pub struct Nodes {
     pub(super) client: Client,
     /// When [`Self::call`] stops retrying.
     deadline: Instant,
+    last_answer: Mutex<Option<LastAnswer>>,
+}
+
+/// The replica that answered the last call. A survey and a new connection would take five round trips or more.
+struct LastAnswer {
+    endpoint: String,
+    /// The call's connection. None after an upload, whose connection is slow to notice a frozen node.
+    admin: Option<Admin>,
+    at: Instant,
 }
 
 impl Nodes {
     pub fn new(client: Client, within: Duration) -> Self {
-        Self { client, deadline: Instant::now() + within }
+        Self { client, deadline: Instant::now() + within, last_answer: Mutex::default() }
+    }
+
+    /// Returns a successor whose timeout begins now, and which takes over the connection.
+    pub(super) fn renew(&self, within: Duration) -> Self {
+        Self { last_answer: Mutex::new(self.replace_last_answer(None)), ..Self::new(self.client.clone(), within) }
+    }
+
+    fn replace_last_answer(&self, new: Option<LastAnswer>) -> Option<LastAnswer> {
+        std::mem::replace(&mut *self.last_answer.lock().unwrap_or_else(PoisonError::into_inner), new)
     }
 
     pub async fn survey(&self) -> Vec<NodeSurvey> {
@@ -64,17 +87,26 @@ impl Nodes {
     async fn call_over<T>(&self, is_upload: bool, call: impl AsyncFn(Admin) -> Result<T, Status>) -> anyhow::Result<T> {
         let mut last = None;
         loop {
-            for endpoint in self.replicas().await {
-                let admin = match is_upload {
-                    true => self.client.admin_for_uploads(&endpoint).await,
-                    false => self.client.admin(&endpoint).await,
+            let (endpoints, mut open) = match self.replace_last_answer(None) {
+                Some(LastAnswer { endpoint, admin, at }) if at.elapsed() < REUSE_MAX => (vec![endpoint], admin),
+                _ => (self.replicas().await, None),
+            };
+            for endpoint in endpoints {
+                let admin = match (is_upload, open.take()) {
+                    (true, _) => self.client.admin_for_uploads(&endpoint).await,
+                    (false, Some(admin)) => Ok(admin),
+                    (false, None) => self.client.admin(&endpoint).await,
                 };
+                let reusable = if is_upload { None } else { admin.as_ref().ok().cloned() };
                 let answered = match admin {
                     Ok(admin) => call(admin).await,
                     Err(error) => Err(Status::unavailable(error.to_string())),
                 };
                 match answered {
-                    Ok(answer) => return Ok(answer),
+                    Ok(answer) => {
+                        self.replace_last_answer(Some(LastAnswer { endpoint, admin: reusable, at: Instant::now() }));
+                        return Ok(answer);
+                    }
                     Err(status) if !is_transient(&status) => return Err(status.into()),
                     // The client library has given up waiting, and its message doesn't say what to do. An error from a
                     // node would have details.
