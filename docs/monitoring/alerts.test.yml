@@ -139,22 +139,23 @@ tests:
         eval_time: 3m
         exp_samples:
           - { labels: '{alertname="ReplicatorDiskHangs", job="replicator-a"}', value: 1 }
-  - name: writes take more than a second, in one room (a) and across continents (b)
+  - name: writes take more than a second, in one room with a far replica that never votes (a) and across continents (b)
     interval: 1m
     input_series:
-      - { series: 'replicator_round_trip_seconds{job="replicator-a", node="n2"}', values: 0.001+0x20 }
-      - series: 'replicator_request_duration_seconds_bucket{job="replicator-a", part="replicated", le="1.024"}'
+      - { series: 'replicator_voter_round_trip_seconds{job="replicator-a", instance="n4"}', values: 0.8+0x20 }
+      - { series: 'replicator_voter_round_trip_seconds{job="replicator-a", instance="n1"}', values: 0.001+0x20 }
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-a", instance="n1", part="replicated", le="1.024"}'
         values: 0+0x20
-      - series: 'replicator_request_duration_seconds_bucket{job="replicator-a", part="replicated", le="4.096"}'
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-a", instance="n1", part="replicated", le="4.096"}'
         values: 0+100x20
-      - series: 'replicator_request_duration_seconds_bucket{job="replicator-a", part="replicated", le="+Inf"}'
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-a", instance="n1", part="replicated", le="+Inf"}'
         values: 0+100x20
-      - { series: 'replicator_round_trip_seconds{job="replicator-b", node="n2"}', values: 0.8+0x20 }
-      - series: 'replicator_request_duration_seconds_bucket{job="replicator-b", part="replicated", le="1.024"}'
+      - { series: 'replicator_voter_round_trip_seconds{job="replicator-b", instance="n1"}', values: 0.8+0x20 }
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-b", instance="n1", part="replicated", le="1.024"}'
         values: 0+0x20
-      - series: 'replicator_request_duration_seconds_bucket{job="replicator-b", part="replicated", le="4.096"}'
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-b", instance="n1", part="replicated", le="4.096"}'
         values: 0+100x20
-      - series: 'replicator_request_duration_seconds_bucket{job="replicator-b", part="replicated", le="+Inf"}'
+      - series: 'replicator_request_duration_seconds_bucket{job="replicator-b", instance="n1", part="replicated", le="+Inf"}'
         values: 0+100x20
     promql_expr_test:
       - expr: *firing

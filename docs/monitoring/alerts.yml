@@ -40,12 +40,15 @@ groups:
         annotations: { summary: "the primary or the chain of {{ $labels.job }} has changed {{ $value }} times in 15 minutes, without restarts" }
       - alert: ReplicatorSlow
         # Distance is no fault. A write may take three round trips, which the wide buckets can make four times as long.
+        # Each node is judged by its own distance from the voters, so a far replica without a vote excuses no other node.
         expr: >-
           histogram_quantile(0.99, sum by (job, le)
           (rate(replicator_request_duration_seconds_bucket{part="replicated"}[5m]))) > 0.5
-          unless histogram_quantile(0.99, sum by (job, le)
+          and on (job) (histogram_quantile(0.99, sum by (job, instance, le)
+          (rate(replicator_request_duration_seconds_bucket{part="replicated"}[5m]))) > 0.5
+          unless histogram_quantile(0.99, sum by (job, instance, le)
           (rate(replicator_request_duration_seconds_bucket{part="replicated"}[5m])))
-          < 12 * max by (job) (replicator_round_trip_seconds)
+          < 12 * max by (job, instance) (replicator_voter_round_trip_seconds))
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "1 % of the requests to {{ $labels.job }} take longer than {{ $value | humanizeDuration }}" }

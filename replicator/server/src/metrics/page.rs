@@ -73,6 +73,10 @@ fn write_condition(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
         "node",
         round_trips.chain([(node.config().name.as_str(), 0.0)]),
     );
+    let voting = status.members.iter().filter(|(member, _)| member.voter);
+    let farthest = voting.filter_map(|(member, _)| status.round_trips.get(&member.node)).max();
+    let help = "The round trip to the farthest voter that answers.";
+    page.gauge("voter_round_trip_seconds", help, farthest.copied().unwrap_or_default().as_secs_f64());
 }
 
 fn write_log(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
