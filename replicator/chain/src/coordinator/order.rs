@@ -34,7 +34,8 @@ impl BadLinks {
     pub(super) fn report_bad_link(&mut self, from: DiskId, to: DiskId, now: u64, timing: &ChainTiming) {
         let until = now + timing.cold_ticks;
         let new = BadLink { until, next_try: now, wait: timing.patience_min_ticks };
-        self.pairs.entry(pair(from, to)).or_insert(new).until = until;
+        let bad = self.pairs.entry(pair(from, to)).or_insert(new);
+        bad.until = bad.until.max(until);
     }
 
     pub(super) fn is_bad_link(&self, a: DiskId, b: DiskId) -> bool {
@@ -43,6 +44,17 @@ impl BadLinks {
 
     pub(super) fn may_try(&self, a: DiskId, b: DiskId, now: u64) -> bool {
         self.pairs.get(&pair(a, b)).is_some_and(|bad| bad.next_try <= now)
+    }
+
+    /// Keeps all bad links until tick `until`, unless an attempt was already made for the link between `a` and `b`.
+    /// Only neighbours report their link, so the chain could otherwise alternate between two orders that are stuck.
+    /// Repeated attempts keep nothing, or a link that no order avoids would keep the mended ones bad for ever.
+    pub(super) fn keep_for_first_attempt(&mut self, a: DiskId, b: DiskId, until: u64, timing: &ChainTiming) {
+        if self.pairs.get(&pair(a, b)).is_some_and(|bad| bad.wait == timing.patience_min_ticks) {
+            for bad in self.pairs.values_mut() {
+                bad.until = bad.until.max(until);
+            }
+        }
     }
 
     /// Records an attempt to change the chain because of this link. If no order avoids the link, the next attempt waits

@@ -85,7 +85,12 @@ impl Coordinator {
     /// Delays further attempts for the current reason, if it may remain after this one.
     fn record_reason(&mut self) {
         match self.reason {
-            Some(Reason::Stuck(a, b)) => self.bad_links.record_attempt(a, b, self.now, &self.timing),
+            Some(Reason::Stuck(a, b)) => {
+                // This attempt, finding the next stuck link and the grant for it take about twelve round trips.
+                let until = self.now + 4 * self.allowance_ticks();
+                self.bad_links.keep_for_first_attempt(a, b, until, &self.timing);
+                self.bad_links.record_attempt(a, b, self.now, &self.timing);
+            }
             Some(Reason::Slow(disk)) => self.slow_disks.record_attempt(disk, self.now, &self.timing),
             _ => {}
         }

@@ -13,6 +13,21 @@ fn members_with_a_stuck_link_are_no_longer_neighbours() {
 }
 
 #[test]
+fn far_chain_does_not_alternate_between_two_stuck_links() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    let round_trips = (1..=3).map(|disk| (DiskId(disk), std::time::Duration::from_millis(800))).collect();
+    let measurements = crate::Measurements { round_trips, ..crate::Measurements::default() };
+    harness.step(CoordinatorEvent::Measured { by: DiskId(9), measurements });
+    harness.break_link(1, 2);
+    harness.replica(1).link.as_mut().unwrap().silent_ticks = 102;
+    harness.ticks(180); // About as long as it takes at this distance to change the chain and find it stuck again.
+    assert_eq!(harness.chain(), ["1.1", "3.1", "2.1"]);
+    harness.break_link(1, 3);
+    harness.ticks(1);
+    assert_eq!(harness.chain(), ["3.1", "2.1"]);
+}
+
+#[test]
 fn stuck_link_does_not_shorten_a_chain_of_two_while_both_answer() {
     let mut harness = Harness::new(&[1, 2]);
     for _ in 0..200 {
