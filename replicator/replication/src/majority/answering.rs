@@ -80,16 +80,28 @@ async fn answer_heartbeat(
         let follows = raft.external_request(check).await.is_ok() && answered.await.unwrap_or(false);
         follows && previous.is_none_or(|previous| has_durably(&*log, position(&previous)))
     };
+    let pass =
+        async { raft.append_entries(heartbeat).await.map(|answer| answer.into_stream_result(previous, previous)) };
+    pass_unless_accepted(&answered_early, pass, is_accepted).await.unwrap_or(Ok(Ok(previous)))
+}
+
+/// Returns openraft's answer, or None if the heartbeat can be answered early. Polling `pass` gives the heartbeat to
+/// openraft.
+async fn pass_unless_accepted<A: Future<Output = bool>>(
+    answered_early: &watch::Sender<Option<Instant>>,
+    pass: impl Future<Output = Answer>,
+    is_accepted: impl Fn() -> A,
+) -> Option<Answer> {
     let is_recent = answered_early.borrow().is_some_and(|at| at.elapsed() < PASS_PERIOD);
     if is_recent && is_accepted().await {
-        return Ok(Ok(previous));
+        return None;
     }
     tokio::select! {
         biased;
-        answer = raft.append_entries(heartbeat) => Ok(answer?.into_stream_result(previous, previous)),
+        answer = pass => Some(answer),
         true = is_accepted(), if !is_planted("heartbeat-waits-for-disk") => {
             answered_early.send_replace(Some(Instant::now()));
-            Ok(Ok(previous))
+            None
         }
     }
 }
@@ -181,5 +193,26 @@ mod tests {
     fn only_heartbeats_are_answered_before_the_disk_is_ready() {
         let mut answers = answers(&[0, 0, 1, 0], Ok(None));
         assert_eq!([(); 3].map(|()| answers.next().now_or_never().is_some()), [true, true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_disk_queues_one_accepted_heartbeat_per_period() {
+        let answered_early = watch::Sender::default();
+        // Returns whether openraft gets the heartbeat, and whether the leader gets an answer.
+        let send = |is_accepted: bool| {
+            let mut is_passed = false;
+            let pass = async {
+                is_passed = true;
+                std::future::pending::<Answer>().await
+            };
+            let answer = pass_unless_accepted(&answered_early, pass, || std::future::ready(is_accepted)).now_or_never();
+            (is_passed, answer.is_some())
+        };
+        assert_eq!(send(true), (true, true));
+        tokio::time::advance(PASS_PERIOD / 2).await;
+        assert_eq!(send(true), (false, true));
+        assert_eq!(send(false), (true, false), "only openraft may answer a deposed leader");
+        tokio::time::advance(PASS_PERIOD / 2).await;
+        assert_eq!(send(true), (true, true), "a skipped heartbeat doesn't extend the period");
     }
 }
