@@ -58,6 +58,23 @@ test("large upload gets more time", async () => {
   assert.deepEqual([small(), large()], [true, false]);
 });
 
+test("silent node gets longer until any node responds", async () => {
+  const isTaken = async (node: string, afterMs: number) => {
+    let respond = () => {};
+    mock.method(globalThis, "fetch", (_: unknown, { signal }: RequestInit) =>
+      new Promise((resolve, fail) => {
+        respond = () => resolve(new Response(""));
+        signal!.addEventListener("abort", () => fail(signal!.reason));
+      }));
+    const taken = fetchPatiently(`http://${node}/Subscribe`).then((response) => response.text()).then(() => true, () => false);
+    await pass(afterMs);
+    respond();
+    return taken;
+  };
+  assert.deepEqual([await isTaken("n1", 12_000), await isTaken("n2", 12_000)], [false, false]);
+  assert.deepEqual([await isTaken("n1", 12_000), await isTaken("n2", 12_000)], [true, false]);
+});
+
 test("refusal is told in the node's words", async () => {
   const answer = (status: number, body: string, type: string) =>
     mock.method(globalThis, "fetch", async () => new Response(body, { status, headers: { "content-type": type } }));

@@ -12,19 +12,26 @@ const CHECK_MS = 500;
 /** HTTP statuses for which another attempt is useless: the node doesn't admit this page. */
 const REFUSALS = [401, 403, 421];
 
+/** URLs that were silent, while no node has responded to their method since. The line may be slow, so they get longer. */
+const silentUrls = new Set<string>();
+const methodOf = (url: string) => url.slice(url.lastIndexOf("/"));
+
 export const fetchPatiently: typeof fetch = async (input, init = {}) => {
   init.signal?.throwIfAborted();
   const abort = new AbortController();
   const stop = (reason: unknown) => (clearInterval(timer), abort.abort(reason));
   const uploadMs = ((init.body as Uint8Array | undefined)?.byteLength ?? 0) / UPLOAD_BYTES_PER_MS;
   const answerMs = parseInt(new Headers(init.headers).get("grpc-timeout") ?? "0");
-  let deadline = Date.now() + Math.max(SILENCE_MS, answerMs + TRAVEL_MS) + uploadMs;
+  const url = String(input);
+  const extraMs = silentUrls.has(url) ? SILENCE_MS : 0;
+  let deadline = Date.now() + Math.max(SILENCE_MS, answerMs + TRAVEL_MS) + uploadMs + extraMs;
   // Compares times of day, because timers stand still while a phone sleeps.
   const timer = setInterval(() => Date.now() > deadline && stop(new ConnectError("no answer", Code.Unavailable)), CHECK_MS);
   init.signal?.addEventListener("abort", () => stop(init.signal!.reason));
   try {
     const response = await fetch(input, { ...init, signal: abort.signal });
     if (!response.ok) throw await errorOf(response);
+    for (const silent of silentUrls) if (methodOf(silent) === methodOf(url)) silentUrls.delete(silent);
     const reader = response.body!.getReader();
     const watched = new ReadableStream<Uint8Array>({
       async pull(controller) {
@@ -39,6 +46,7 @@ export const fetchPatiently: typeof fetch = async (input, init = {}) => {
     return new Response(watched, response);
   } catch (error) {
     clearInterval(timer);
+    if (Date.now() > deadline) silentUrls.add(url);
     throw error;
   }
 };
