@@ -493,6 +493,18 @@ type messages struct {
 	grace     time.Duration // additional time for opening a stream, which grows while nodes are silent
 	why       string        // why the last attempt to open a stream has failed
 	reading   chan part     // receives the result of the current read, which continues if its Next is cancelled, or nil
+
+	// kept is an attempt to open the stream whose node is silent, and may still respond.
+	kept atomic.Pointer[opening]
+}
+
+// opening is an attempt to open a stream. It has a response or an error once `done` is closed.
+type opening struct {
+	node     uint64
+	done     chan struct{}
+	cancel   context.CancelFunc
+	response *http.Response
+	err      error
 }
 
 // stream is an open event stream from one node.
@@ -564,8 +576,10 @@ type LiveResults[T any] struct {
 // watch returns the results of a read-only method, now and after each change, even if the nodes are unreachable for a
 // while.
 func watch[T any](cluster *Cluster, method string, arguments any) *LiveResults[T] {
-	messages := messages{cluster: cluster, path: "query/" + method, arguments: arguments, pause: pause}
-	return &LiveResults[T]{messages: messages, end: cluster.deadline()}
+	return &LiveResults[T]{
+		messages: messages{cluster: cluster, path: "query/" + method, arguments: arguments, pause: pause},
+		end:      cluster.deadline(),
+	}
 }
 
 // Next waits for the next result. If ctx ends first, the following call of Next returns that result. An error of the
@@ -597,6 +611,7 @@ func (messages *messages) close() {
 	if messages.stream != nil {
 		messages.stream.close()
 	}
+	messages.cancelKept()
 	// After a cancelled Next, a read may still open a stream.
 	if reading := messages.reading; reading != nil {
 		messages.reading = nil
@@ -604,7 +619,14 @@ func (messages *messages) close() {
 			if read := <-reading; read.stream != nil {
 				read.stream.close()
 			}
+			messages.cancelKept()
 		}()
+	}
+}
+
+func (messages *messages) cancelKept() {
+	if kept := messages.kept.Swap(nil); kept != nil {
+		kept.cancel()
 	}
 }
 
@@ -672,10 +694,7 @@ func (messages *messages) open(last string) (*stream, error) {
 	} else if last != "" {
 		header.Set("Last-Event-ID", last)
 	}
-	node, endpoint := messages.cluster.node()
-	try := &attempt{endpoint: endpoint, grace: messages.grace}
-	response, err := messages.cluster.send(context.Background(), method, try, messages.path, header, body, streamSilence)
-	try.grace = 0
+	node, response, err := messages.request(method, header, body)
 	if errors.Is(err, errSilent) && messages.grace < 3*silence { // after 10 seconds a node gives up by itself
 		messages.grace = 2*messages.grace + silence
 	}
@@ -693,9 +712,49 @@ func (messages *messages) open(last string) (*stream, error) {
 		}
 		return nil, nil
 	}
+	messages.cancelKept()
 	messages.pause, messages.grace = pause, 0
 	if response.StatusCode != http.StatusOK {
 		return nil, readError(response)
 	}
 	return &stream{node, bufio.NewReader(response.Body), response.Body.Close}, nil
+}
+
+// request asks the current node for a stream, and returns the first response with the number of its node. One request
+// to a silent node stays open, so the response may be to an earlier request.
+func (messages *messages) request(method string, header http.Header, body []byte) (uint64, *http.Response, error) {
+	node, endpoint := messages.cluster.node()
+	ctx, cancel := context.WithCancel(context.Background())
+	newest := &opening{node: node, done: make(chan struct{}), cancel: cancel}
+	go func() {
+		try := &attempt{endpoint: endpoint, grace: keptSilence}
+		newest.response, newest.err = messages.cluster.send(ctx, method, try, messages.path, header, body, streamSilence)
+		try.grace = 0
+		close(newest.done)
+	}()
+	timer := time.NewTimer(silence + sendingTime(body) + messages.grace)
+	defer timer.Stop()
+	for {
+		var keptDone chan struct{}
+		kept := messages.kept.Load()
+		if kept != nil {
+			keptDone = kept.done
+		}
+		select {
+		case <-newest.done:
+			return node, newest.response, newest.err
+		case <-keptDone:
+			messages.kept.Store(nil)
+			if kept.err == nil {
+				cancel()
+				return kept.node, kept.response, nil
+			}
+		case <-timer.C:
+			if !messages.kept.CompareAndSwap(nil, newest) {
+				cancel()
+			}
+			messages.cluster.client().CloseIdleConnections() // the other connections to this node have probably died, too
+			return node, nil, fmt.Errorf("%s/v1/%s: %w", endpoint, messages.path, errSilent)
+		}
+	}
 }

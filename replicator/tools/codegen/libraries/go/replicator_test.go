@@ -74,3 +74,26 @@ func TestAnswerOfSilentNodeCounts(t *testing.T) {
 		t.Fatal(result, err)
 	}
 }
+
+func TestStreamOfSilentNodeCounts(t *testing.T) {
+	defer func(before time.Duration) { silence = before }(silence)
+	silence = 200 * time.Millisecond
+	var requests atomic.Int32
+	repeated := make(chan bool, 1000)
+	node := httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
+		if requests.Add(1) == 1 {
+			<-repeated
+			response.Header().Set("Content-Type", "text/event-stream")
+			response.Write([]byte("id: 7\n\n"))
+			return
+		}
+		repeated <- true
+		<-request.Context().Done()
+	}))
+	defer node.Close() // It waits until all attempts are closed.
+	events, err := (&Cluster{Endpoints: []string{node.URL}}).Subscribe(context.Background(), "seats", "")
+	if err != nil || events.Last != "7" {
+		t.Fatal(events, err)
+	}
+	events.Close()
+}
