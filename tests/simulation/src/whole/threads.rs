@@ -17,6 +17,8 @@ use std::{
     time::Duration,
 };
 
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+
 use super::calls::{wait_for_word, wake_word};
 use crate::{
     events::{self, fail},
@@ -108,6 +110,10 @@ pub(super) fn is_simulated() -> bool {
 
 /// Makes the current thread the first one of the simulation. It runs the simulated world.
 pub(super) fn begin() {
+    // Only one thread runs at a time, and waking the next one on another core takes longer than most turns.
+    let mut cores = CpuSet::new();
+    cores.set(sched_getcpu());
+    let _ = sched_setaffinity(None, &cores); // Otherwise the run is only slower.
     let (id, _) = lock(&THREADS).add(WORLD);
     CURRENT.set(id);
 }
