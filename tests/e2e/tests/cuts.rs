@@ -223,7 +223,7 @@ fn watch(cluster: &Cluster, node: usize, epoch: u64, since: Instant) -> Result<(
             if let Ok(status) = client.status(&address, false).await {
                 let (at, state) = (since.elapsed(), status.state());
                 let well = matches!(state, NodeState::Primary | NodeState::Follower | NodeState::Witness);
-                if !well || !status.detail.is_empty() || status.epoch != epoch {
+                if !well || !status.faults.is_empty() || status.epoch != epoch {
                     let what = if status.epoch == epoch { "the same" } else { "a later" };
                     let _ = tell.set((at, format!("{state:?} in {what} epoch, {:?}", status.detail)));
                 }
