@@ -114,8 +114,12 @@ pub(crate) fn names() -> Vec<&'static str> {
 /// Returns the options of the scenario in which to look for a fault. Most faults need none.
 pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] {
     match bug {
-        // Few seeds have a replica that must join its chain while all disks are slow.
-        "busy-meta" => &[("--mode", "chain"), ("--script", "SlowDisks,Crash")],
+        // Few seeds keep all disks slow for long enough.
+        "busy-meta" => &[("--mode", "chain"), ("--claim", "slow-disks")],
+        // These need an operator's order to succeed, which is rare among random faults.
+        "refused-but-executed" => &[("--script", "CrowdedMachine,CrowdedMachine,CrowdedMachine")],
+        "repeated-activation" => &[("--script", "Activation")],
+        "strict-image-reader" => &[("--script", "TightLimits,Image,PowerLossOfAll")],
         // Only every fourth seed holds an upgrade.
         "ignored-hold" => &[("--script", "Image,FinishedUpgrade")],
         // Only this claim has two versions of the access rules.
@@ -135,10 +139,9 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
         "early-answer" | "resumed-term" => 3,
-        "refused-but-executed" | "repeated-activation" | "skipped-image" => 5,
-        "lost-proposal" | "strict-image-reader" | "unequal-member" => 6,
+        "skipped-image" => 5,
+        "lost-proposal" | "unequal-member" => 6,
         "lease-read" | "stale-read" => 11,
-        "busy-meta" => 12,
         "slow-disk-kept-out" => 26,
         "replaced-leader" => 31,
         _ => 1,

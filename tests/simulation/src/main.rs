@@ -35,7 +35,8 @@ use crate::{run::Run, seeds::Search};
 const USAGE: &str = "usage: simulation [--seeds N | --seeds FROM..TO | --seconds N] [--bug NAME | --bugs] [--nodes real]
        simulation --seed N [--faults N,N,…] [--clients N] [--bug NAME] [--nodes real]
 Without a choice, it runs new seeds for a minute. --seed runs a single cluster in this process, with all faults of the seed or
-some of them. --bugs looks for each planted fault, with 1,000 seeds. LOG=info or LOG=replicator_replication=debug shows the nodes' logs.
+some of them. --bugs looks for each planted fault, with 1,000 seeds, or 30 of real nodes.
+LOG=info or LOG=replicator_replication=debug shows the nodes' logs.
 With real nodes, --mode majority|chain|witnesses chooses the cluster, and --script Crash,Image,… the kinds of faults and their order.
 --claim NAME checks one of the claims in whole/timing.rs instead.
 --story NAME plays a file of tests/simulation/stories.";
@@ -76,7 +77,8 @@ fn main() {
             eprintln!("this build lacks the faults that are planted in the nodes; run `make sim BUGS=all`");
             process::exit(2);
         }
-        search.seeds.get_or_insert(1..1_001);
+        // A fault that can't be found any more must be reported within minutes.
+        search.seeds.get_or_insert(if run.are_real { 1..31 } else { 1..1_001 });
     }
     if search.seeds.is_none() {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -161,6 +161,8 @@ impl Search {
     /// Returns whether all were found.
     pub(crate) fn find_all_bugs(&self, kind: &Run) -> bool {
         let mut are_all_found = true;
+        // Many faults are found by the same run, which then needs to pass only once without them.
+        let mut controls = BTreeMap::new();
         for bug in bugs::names_for(kind.are_real) {
             let mut planted = Run { bug: Some(bug.to_owned()), ..kind.clone() };
             for (name, value) in bugs::options_for(bug) {
@@ -173,10 +175,13 @@ impl Search {
             };
             let (is_found, what) = match found {
                 None => (false, "NOT FOUND".to_owned()),
-                Some((run, failure)) => match failure_without_bug(&run) {
-                    None => (true, failure.what),
-                    Some(other) => (false, format!("NOT FOUND. Even without it, {}", other.what)),
-                },
+                Some((run, failure)) => {
+                    let control = controls.entry(Run { bug: None, ..run.clone() }.arguments());
+                    match control.or_insert_with(|| failure_without_bug(&run)) {
+                        None => (true, failure.what),
+                        Some(other) => (false, format!("NOT FOUND. Even without it, {}", other.what)),
+                    }
+                }
             };
             are_all_found &= is_found;
             println!("{bug}: {count} seeds. {what}");

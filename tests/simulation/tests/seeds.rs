@@ -60,8 +60,7 @@ fn assert_counted(printed: &str, names: &str) {
     }
 }
 
-/// The images let a minute pass. With the planted fault `busy-meta`, writes of `meta` pile up in that time, and the
-/// cluster doesn't recover from the crash.
+/// The images let a minute pass.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn replica_joins_its_chain_while_all_disks_are_slow() {
@@ -131,7 +130,7 @@ fn claims_about_time_hold_in_a_chain() {
 #[ignore = "takes long: make test-all"]
 fn distance_thin_links_and_slow_disks_only_make_a_cluster_slower() {
     for mode in ["majority", "chain"] {
-        check_claims(mode, &["distance", "thin-link", "slow-handover"]);
+        check_claims(mode, &["distance", "thin-link", "slow-handover", "slow-disks"]);
     }
 }
 

@@ -1,5 +1,5 @@
-//! Writes that wait at a busy machine while the room for answers runs out and returns. Their node proposes them again
-//! meanwhile, so one copy may be refused and the next one executed.
+//! Writes that wait at a busy machine while the room for answers runs out and returns. Then the primary changes, and
+//! their node proposes them again, so one copy may be refused and the next one executed.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{
     host::{self, Settings, client_address},
     ledger, limits,
-    operator::{Result, within_time},
+    operator::{Result, transfer_primary, within_time},
 };
 use crate::events::{count, random_ms};
 
@@ -43,7 +43,9 @@ pub(super) async fn crowd(client: &Client, settings: Settings, at: usize) -> Res
     host::occupy_machine(at);
     let make_room = async {
         sleep(random_ms(0..=1_000)).await;
-        filler.close().await
+        filler.close().await?;
+        let is_primary = client.status(&client_address(other), false).await?.state() == pb::NodeState::Primary;
+        transfer_primary(client, (other + usize::from(is_primary)) % settings.replicas).await
     };
     let write_padded = async |writer| write(writer, at, limits::draw_padding()).await;
     let (closed, _) = tokio::join!(make_room, join_all(writers.into_iter().flatten().map(write_padded)));

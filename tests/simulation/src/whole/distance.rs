@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::{
     disk,
     host::{self, client_address},
+    operator,
     timing::{STEP_MAX, Stage, add, get, open},
 };
 use crate::{events::tell, links, network, node::name, run::World as _};
@@ -92,6 +93,20 @@ pub(super) fn primary_leaves_despite_distance_and_slow_disks(stage: &mut Stage) 
         Ok(client.admin(&client_address(0)).await?.remove_node(request).await?)
     });
     assert_ne!(confirm_primary(stage), LEAVING, "the primary after its removal");
+}
+
+/// A transfer needs writes of `meta`. It would wait for any work that has piled up at the disks in a minute.
+pub(super) fn no_work_piles_up_at_slow_disks(stage: &mut Stage) {
+    let flush_ms = 2_000;
+    stage.deadline = Some(STEP_MAX);
+    stage.pin_clients([0]);
+    set_flush_ms(stage, flush_ms);
+    stage.cluster.run_for(Duration::from_secs(60));
+    let (next, began) = ((stage.primary().0 + 1) % stage.settings.replicas, Instant::now());
+    stage.call(async move |client| operator::transfer_primary(&client, next).await);
+    assert_eq!(confirm_primary(stage), next, "the primary after a transfer");
+    // Eight flushes for the change of a chain, and three for each peer's log length that is being stored.
+    assert!(began.elapsed() <= Duration::from_millis(14 * flush_ms), "the transfer takes {:?}", began.elapsed());
 }
 
 /// Returns the host of the primary, after it has confirmed a read.

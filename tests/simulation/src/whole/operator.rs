@@ -118,6 +118,13 @@ pub(super) async fn upload(client: &Client, node: &str, module: Bytes) -> Result
     Ok(stored.into_inner().sha256)
 }
 
+/// Moves the primary role to the host `to`.
+pub(super) async fn transfer_primary(client: &Client, to: usize) -> Result<()> {
+    let primary = client.status(&client_address(to), false).await?.primary_address;
+    client.admin(&primary).await?.transfer_primary(pb::TransferPrimaryRequest { node_id: name(to) }).await?;
+    Ok(())
+}
+
 /// Carries out an order on a thread of its own.
 pub(super) fn give(order: Order, settings: Settings) {
     OPEN_ORDERS.fetch_add(1, Relaxed);
@@ -136,11 +143,7 @@ pub(super) fn give(order: Order, settings: Settings) {
 impl Order {
     async fn carry_out(self, client: &Client, settings: Settings) -> Result<()> {
         match self {
-            Self::Transfer(to) => {
-                let primary = client.status(&client_address(to), false).await?.primary_address;
-                let request = pb::TransferPrimaryRequest { node_id: name(to) };
-                client.admin(&primary).await?.transfer_primary(request).await?;
-            }
+            Self::Transfer(to) => transfer_primary(client, to).await?,
             Self::TakeImage(at) => take_image(client, at).await?,
             Self::Activate(at) => activate_new_version(client, at).await?,
             Self::ReplaceDisk(at) => {

@@ -31,7 +31,7 @@ use crate::{events::fail, node::name, run::World as _, system::lock};
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 14] = [
+pub(super) const CLAIMS: [(&str, Claim); 15] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
@@ -43,6 +43,7 @@ pub(super) const CLAIMS: [(&str, Claim); 14] = [
     ("distance", distance::distance_costs_only_round_trips),
     ("thin-link", distance::large_write_on_thin_links_keeps_the_primary),
     ("slow-handover", distance::primary_leaves_despite_distance_and_slow_disks),
+    ("slow-disks", distance::no_work_piles_up_at_slow_disks),
     ("no-vote", placement::replica_without_a_vote_serves_and_delays_nothing),
     ("preferred", placement::role_returns_to_a_preferred_node),
     ("flapping", placement::preference_does_not_make_the_role_flap),
