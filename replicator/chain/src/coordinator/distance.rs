@@ -124,6 +124,17 @@ impl Coordinator {
         4 * self.timing.ticks(longest.unwrap_or_default()) + slowest.unwrap_or_default()
     }
 
+    /// Whether `node` could repair the chain as its coordinator: it reaches a member, and enough replicas for writes.
+    /// None if that is unknown.
+    #[must_use]
+    pub fn can_repair(&self, node: DiskId) -> Option<bool> {
+        let report = self.configuration().and(self.distances.report(node))?;
+        let reaches =
+            |disk| disk == node || report.round_trips.contains_key(&disk) || node == self.own && self.is_alive(disk);
+        let replicas = self.voters.iter().filter(|disk| reaches(**disk)).count();
+        Some(self.eligible().any(reaches) && replicas >= self.record.least_chain as usize)
+    }
+
     /// Whether entries are arriving at any node.
     #[must_use]
     pub fn are_entries_moving(&self) -> bool {

@@ -49,6 +49,8 @@ const INPUTS_MAX: usize = 256;
 /// Measured round trips and flushes are added.
 const TRANSFER_TICKS: u64 = 20;
 const TRANSFER_TICKS_MAX: u64 = 200;
+/// For this long after a replica's death, other nodes may still report that they reach it.
+const REPORT_LAG_TICKS: u64 = 3 * Measurements::PERIOD_TICKS;
 
 /// What the driver reacts to, besides its clock and changes of the configuration group.
 pub(super) enum Input {
@@ -313,7 +315,7 @@ impl Driver {
         }
         self.change_requests.tick(coordinator.allowance_ticks());
         self.repeat_change_requests();
-        self.prefer_witness();
+        self.pass_leadership();
     }
 
     /// Passes this node's measurements to its state machines and to all other nodes, if they are new or due.
@@ -349,19 +351,22 @@ impl Driver {
         self.leader == Some(self.parts.own.disk)
     }
 
-    /// Transfers the configuration group's leadership to a witness, if this replica has it. If the chain's primary led
-    /// the group too, its death would cost an election before the chain could be repaired.
-    fn prefer_witness(&mut self) {
-        if self.parts.replica.is_none() || !self.leads() {
-            self.next_transfer = (self.ticks + TRANSFER_TICKS, TRANSFER_TICKS);
+    /// Transfers the configuration group's leadership to a node that can repair the chain, if this one can't. Otherwise
+    /// a replica transfers it to a witness: if the chain's primary led the group too, its death would cost an election
+    /// before the chain could be repaired.
+    fn pass_leadership(&mut self) {
+        let (is_witness, better) = (self.parts.replica.is_none(), self.better_connected_voter());
+        if !self.leads() || is_witness && better.is_none() {
+            self.next_transfer =
+                (self.ticks + if is_witness { REPORT_LAG_TICKS } else { TRANSFER_TICKS }, TRANSFER_TICKS);
             return;
         }
         let (next, wait) = self.next_transfer;
         if self.ticks < next || self.transfer.as_ref().is_some_and(|transfer| !transfer.is_finished()) {
             return;
         }
-        let Some(disk) = self.near_witness() else { return };
-        // The witness would have to begin the attempt anew. One that is stuck may go better there.
+        let Some(disk) = better.or_else(|| self.near_witness()) else { return };
+        // The successor would have to begin the attempt anew. One that is stuck may go better there.
         let (status, allowance) = (self.parts.coordinator.status(), self.parts.coordinator.allowance_ticks());
         let is_changing = !matches!(status.phase, CoordinatorPhase::Watching | CoordinatorPhase::Unfounded);
         if is_changing && status.ticks < TRANSFER_TICKS + allowance {
@@ -371,9 +376,20 @@ impl Driver {
         let group = self.parts.group.clone();
         self.transfer = Some(tokio::spawn(async move {
             if let Err(error) = group.transfer(disk).await {
-                tracing::debug!(%error, "the configuration group's leader stays a replica for now");
+                tracing::debug!(%error, "the configuration group's leader stays for now");
             }
         }));
+    }
+
+    /// A voter that can repair the chain, if this node can't. A leader that is cut off from the chain may keep its
+    /// majority, so no election replaces it. But every other majority shares a node with that one.
+    fn better_connected_voter(&self) -> Option<DiskId> {
+        let DriverParts { coordinator, mesh, own, .. } = &self.parts;
+        if coordinator.can_repair(own.disk)? {
+            return None;
+        }
+        let mut voters = self.members.iter().filter(|member| member.voter).map(|member| member.disk);
+        voters.find(|disk| mesh.is_open(*disk) && coordinator.can_repair(*disk) == Some(true))
     }
 
     /// The nearest witness, unless it is farther away than the replicas: the four round trips of each change would then
@@ -381,7 +397,8 @@ impl Driver {
     fn near_witness(&self) -> Option<DiskId> {
         let voters = self.members.iter().filter(|member| member.voter && self.parts.mesh.is_open(member.disk));
         let measured = |member: &Member| Some((*self.meter.last.round_trips.get(&member.disk)?, member.disk));
-        let (nearest, disk) = voters.clone().filter(|member| member.witness).filter_map(measured).min()?;
+        let is_fit = |member: &&Member| member.witness && self.parts.coordinator.can_repair(member.disk) != Some(false);
+        let (nearest, disk) = voters.clone().filter(is_fit).filter_map(measured).min()?;
         let (farthest, _) = voters.filter(|member| !member.witness).filter_map(measured).max().unwrap_or_default();
         (nearest <= farthest + 2 * self.parts.tick).then_some(disk)
     }

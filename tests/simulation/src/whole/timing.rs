@@ -25,17 +25,18 @@ use super::{
     operator::{self, Result},
     overload, placement,
 };
-use crate::{events::fail, node::name, run::World as _, system::lock};
+use crate::{events::fail, node::name, run::World as _, system::lock, ways};
 
 /// Checks a claim on a new cluster that runs the module `counter`, or `workload` for the claim `access`.
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 15] = [
+pub(super) const CLAIMS: [(&str, Claim); 16] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
     ("removal", removal_refuses_no_call_at_other_nodes),
+    ("cut-coordinator", coordinator_that_reaches_no_member_is_replaced),
     ("idle-session", only_idle_sessions_expire),
     ("downtime", downtime_expires_no_session),
     ("no-majority", calls_without_a_majority_fail_by_their_deadline),
@@ -112,6 +113,26 @@ fn removal_refuses_no_call_at_other_nodes(stage: &mut Stage) {
         stage.cluster.crash(leaving, Duration::from_secs(1 << 30), false);
         stage.advance();
     }
+}
+
+/// For a chain with two witnesses. The coordinator keeps its majority: both witnesses, and a replica that was left out.
+fn coordinator_that_reaches_no_member_is_replaced(stage: &mut Stage) {
+    let cut_from_members = |host| {
+        for member in [0, 1] {
+            ways::cut(host, member, 10 * STEP_MAX);
+            ways::cut(member, host, 10 * STEP_MAX);
+        }
+    };
+    cut_from_members(2);
+    stage.cluster.run_for(Duration::from_secs(5));
+    let chain =
+        stage.call(async |client| Ok(client.status(&client_address(0), false).await?.chain.ok_or("no chain")?));
+    assert!(chain.members.iter().all(|member| member.node_id != name(2)), "{chain:?}");
+    let coordinator = [3, 4].into_iter().find(|host| name(*host) == chain.coordinator_node_id);
+    cut_from_members(coordinator.unwrap_or_else(|| fail("no witness is the coordinator")));
+    stage.cluster.crash(1, Duration::from_secs(1), false);
+    stage.cluster.run_for(Duration::from_secs(15));
+    stage.pin_clients([0, 1]);
 }
 
 fn only_idle_sessions_expire(stage: &mut Stage) {
