@@ -92,6 +92,7 @@ impl Majority {
                 }
                 RaftRequest::Vote(request) => Frame::new(self.raft.vote(request).await.map_err(stopped)?),
                 RaftRequest::Transfer(request) => {
+                    self.links.limits.reconnect_without_majority();
                     let answer = self.raft.handle_transfer_leader(request).await.map_err(stopped)?;
                     Frame::new(answer.map_err(stopped)?)
                 }

@@ -66,6 +66,18 @@ impl Limits {
         }
     }
 
+    /// Connects anew to the voters that don't answer, if there is no majority without them. An attempt to connect that
+    /// began during a cut may wait for seconds after its end, as the system repeats it ever more rarely.
+    pub(super) fn reconnect_without_majority(&self) {
+        let (answering, others) = (self.round_trips(|member| member.voter), self.others.borrow().clone());
+        let silent = others.iter().filter(|member| member.voter && !answering.contains_key(&member.disk));
+        if silent.clone().count() > answering.len() {
+            silent
+                .flat_map(|member| self.peers.member(member.disk, &member.peer_address))
+                .for_each(|to| to.reconnect());
+        }
+    }
+
     /// Returns the round trips to the `chosen` members that answer.
     pub(super) fn round_trips(&self, chosen: impl Fn(&Member) -> bool) -> BTreeMap<DiskId, Duration> {
         let measured = |member: &Member| Some((member.disk, self.peers.round_trip(member.disk, &member.peer_address)?));

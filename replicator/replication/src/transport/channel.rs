@@ -110,6 +110,11 @@ impl PeerChannel {
         self.0.wrong_node.store(true, Relaxed);
     }
 
+    /// Makes later calls use new connections.
+    pub(crate) fn reconnect(&self) {
+        *self.0.lanes.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
+    }
+
     pub(super) fn reaches_wrong_node(&self) -> bool {
         self.0.wrong_node.load(Relaxed)
     }
