@@ -185,7 +185,7 @@ impl NetVote<TypeConfig> for Link {
     async fn vote(&mut self, request: VoteRequest<TypeConfig>, _option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
         let (Links { elections, voter_logs, .. }, vote) = (&self.to.links, request.vote);
         let _awaited = elections.await_vote(&request, self.to.disk());
-        let answer = self.to.ask(RaftRequest::Vote(request.clone()), VOTE_MAX).await;
+        let answer = self.to.ask(RaftRequest::Vote(request.clone()), elections.vote_max()).await;
         elections.record_answer(&self.to.address.node, &request, &answer);
         let answer = answer.map_err(|error| network(&error))?;
         if let Some(last) = answer.last_log_id.filter(|_| answer.vote_granted && answer.vote == vote) {
@@ -202,7 +202,7 @@ impl NetVote<TypeConfig> for Link {
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let elections = &self.to.links.elections;
         elections.begin_pre_vote(&self.to.address.node);
-        let answer = self.to.ask(RaftRequest::PreVote(request.clone()), VOTE_MAX).await;
+        let answer = self.to.ask(RaftRequest::PreVote(request.clone()), elections.vote_max()).await;
         elections.record_answer(&self.to.address.node, &request, &answer);
         let mut answer = answer.map_err(|error| network(&error))?;
         answer.vote_granted &= elections.count_pre_vote(&request.vote, self.to.disk());

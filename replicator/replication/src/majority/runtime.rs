@@ -5,9 +5,9 @@ use std::time::Duration;
 use openraft::{AsyncRuntime, OptionalSend, impls::TokioRuntime};
 use replicator_types::is_planted;
 
-use super::elections::VOTE_MAX;
+use super::elections::SLOW_VOTE_MAX;
 
-/// tokio, except that [`timeout`](AsyncRuntime::timeout) leaves a request [`VOTE_MAX`] for the disk, and as
+/// tokio, except that [`timeout`](AsyncRuntime::timeout) leaves a request [`SLOW_VOTE_MAX`] for the disk, and as
 /// long again for the way.
 ///
 /// openraft gives each request for a vote the shortest election timeout, however long the voter's disk needs, and drops
@@ -30,7 +30,7 @@ impl AsyncRuntime for GroupRuntime {
     type Watch = <TokioRuntime as AsyncRuntime>::Watch;
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        let least = if is_planted("impatient-candidate") { duration } else { 2 * VOTE_MAX };
+        let least = if is_planted("impatient-candidate") { duration } else { 2 * SLOW_VOTE_MAX };
         TokioRuntime::timeout(duration.max(least), future)
     }
 

@@ -20,8 +20,8 @@ use openraft::{
 use replicator_types::{DiskId, is_planted};
 use tokio::time::Instant;
 
-pub(super) use self::pacing::VOTE_MAX;
 use self::pacing::{ElectionPacer, LeaderState};
+pub(super) use self::pacing::{SLOW_VOTE_MAX, VOTE_MAX};
 use super::{
     MajorityRaft,
     timing::{Limits, RaftTiming},
@@ -51,11 +51,14 @@ pub(super) struct AwaitedVote {
     elections: Elections,
     term: u64,
     peer: DiskId,
+    began: Instant,
 }
 
 impl Drop for AwaitedVote {
     fn drop(&mut self) {
-        self.elections.pacer().end_vote(self.term, self.peer, Instant::now());
+        let mut pacer = self.elections.pacer();
+        pacer.record_wait(self.began.elapsed());
+        pacer.end_vote(self.term, self.peer, Instant::now());
     }
 }
 
@@ -120,11 +123,16 @@ impl Elections {
         lock(&self.answers).insert(node.to_owned(), text);
     }
 
+    /// How long a voter may take to answer.
+    pub(super) fn vote_max(&self) -> Duration {
+        self.pacer().vote_max()
+    }
+
     /// Makes this candidate wait for the peer's vote, if the peer is known to be alive.
     pub(super) fn await_vote(&self, request: &VoteRequest<TypeConfig>, peer: DiskId) -> Option<AwaitedVote> {
         let term = request.vote.leader_id.term;
         let awaited = self.pacer().await_vote(term, peer, request.leadership_transfer);
-        awaited.then(|| AwaitedVote { elections: self.clone(), term, peer })
+        awaited.then(|| AwaitedVote { elections: self.clone(), term, peer, began: Instant::now() })
     }
 
     /// Decides about a pre-vote that openraft would grant with `answer`. Refuses it while the leader is heard, or

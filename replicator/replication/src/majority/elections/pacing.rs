@@ -18,6 +18,9 @@ use crate::majority::RaftTiming;
 
 /// How long a voter may take to store its vote, and the longest pause between two elections.
 pub(in super::super) const VOTE_MAX: Duration = Duration::from_secs(10);
+/// How long a voter may take after [`VOTE_MAX`] was too short. At first a candidate gives up sooner, as it supports no
+/// other one while it waits, perhaps for a disk that hangs.
+pub(in super::super) const SLOW_VOTE_MAX: Duration = Duration::from_secs(30);
 
 /// If another replica should become the leader, this one waits for this many election timeouts more.
 const UNFIT_FACTOR: u32 = 10;
@@ -60,6 +63,8 @@ pub(super) struct ElectionPacer {
     last_attempt: Option<Instant>,
     /// How many votes this replica has stored since it last knew a leader.
     votes_in_vain: u32,
+    /// How long a voter may take to answer in the next election.
+    vote_max: Duration,
     /// The peer that got this replica's last vote, and until when it may still win.
     candidate: Option<(DiskId, Instant)>,
     /// The peers that answered this replica's pre-votes, with the terms of these.
@@ -82,6 +87,7 @@ impl ElectionPacer {
             is_unfit: false,
             last_attempt: None,
             votes_in_vain: 0,
+            vote_max: VOTE_MAX,
             candidate: None,
             reachable: BTreeSet::new(),
             awaited: BTreeSet::new(),
@@ -133,6 +139,17 @@ impl ElectionPacer {
         awaited
     }
 
+    pub(super) const fn vote_max(&self) -> Duration {
+        self.vote_max
+    }
+
+    /// Records how long this candidate has waited for the vote of a living peer.
+    pub(super) fn record_wait(&mut self, waited: Duration) {
+        if waited >= VOTE_MAX {
+            self.vote_max = SLOW_VOTE_MAX;
+        }
+    }
+
     /// Records that an awaited vote has arrived, or won't.
     pub(super) fn end_vote(&mut self, term: u64, peer: DiskId, now: Instant) {
         if self.awaited.remove(&(term, peer)) && self.awaited.is_empty() {
@@ -153,6 +170,7 @@ impl ElectionPacer {
     pub(super) fn next_step(&mut self, leader: LeaderState, now: Instant) -> Option<Duration> {
         if leader.is_leader || leader.has_leader {
             self.votes_in_vain = 0;
+            self.vote_max = VOTE_MAX;
             self.candidate = None;
             self.awaited.clear();
         }
@@ -303,6 +321,17 @@ mod tests {
         assert_eq!((pause_after(2), pause_after(100)), (first * 4, VOTE_MAX));
         pacer.next_step(silent_leader(0), now);
         assert_eq!(pacer.pause(), first);
+    }
+
+    #[test]
+    fn voters_get_more_time_after_a_late_vote_until_there_is_a_leader() {
+        let mut pacer = ElectionPacer::new(DiskId(1), RaftTiming::default(), 1);
+        pacer.record_wait(VOTE_MAX / 2);
+        assert_eq!(pacer.vote_max(), VOTE_MAX);
+        pacer.record_wait(VOTE_MAX);
+        assert_eq!(pacer.vote_max(), SLOW_VOTE_MAX);
+        pacer.next_step(silent_leader(0), Instant::now());
+        assert_eq!(pacer.vote_max(), VOTE_MAX);
     }
 
     #[test]
