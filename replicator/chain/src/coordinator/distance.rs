@@ -61,7 +61,7 @@ impl Distances {
         self.report(by).is_some_and(|report| !report.round_trips.contains_key(&to))
     }
 
-    fn measured(&self, by: DiskId, to: DiskId) -> Option<Duration> {
+    pub(super) fn measured(&self, by: DiskId, to: DiskId) -> Option<Duration> {
         self.report(by)?.round_trips.get(&to).copied()
     }
 

@@ -70,6 +70,11 @@ impl BadLinks {
         self.pairs.retain(|_, bad| now < bad.until);
     }
 
+    /// Forgets the links whose ends reach each other, according to `reaches(from, to)`.
+    pub(super) fn remove_mended(&mut self, reaches: impl Fn(DiskId, DiskId) -> bool) {
+        self.pairs.retain(|&(a, b), _| !(reaches(a, b) && reaches(b, a)));
+    }
+
     pub(super) fn retain_disks(&mut self, disks: &BTreeSet<DiskId>) {
         self.pairs.retain(|(a, b), _| disks.contains(a) && disks.contains(b));
     }

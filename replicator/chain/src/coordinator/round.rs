@@ -99,6 +99,10 @@ impl Coordinator {
     /// Begins the attempt to change the chain that this coordinator was granted.
     pub(super) fn begin_round(&mut self) -> Round {
         self.record_reason();
+        if self.reason == Some(Reason::Requested) && matches!(self.request, Some((ChangeRequest::Primary(_), _))) {
+            // A link that answers probes again is no reason to refuse a transfer.
+            self.bad_links.remove_mended(|from, to| self.distances.measured(from, to).is_some());
+        }
         Round {
             promise: Promise { epoch: self.epoch(), attempt: self.record.attempt.number },
             granted: self.now,
