@@ -31,14 +31,24 @@ pub(super) struct LossCheck {
     pub(super) rehearsal: Rehearsal,
 }
 
+/// Downloads the newest state. If the replica fails meanwhile, chooses anew among those that still answer.
+async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica), Failure> {
+    let mut attempts_left = 3;
+    loop {
+        let replica = Replica::choose(cluster, None).await?;
+        attempts_left -= 1;
+        match replica.download(Reach::NewestImage).await {
+            Err(_) if attempts_left > 0 => {}
+            history => return Ok((history?, replica)),
+        }
+    }
+}
+
 impl LossCheck {
     /// Lets `module` take over the cluster's state here. The download of the state may take up to `timeout`.
     pub(super) async fn run(cluster: &ClusterArgs, module: Bytes, timeout: Duration) -> Result<Self, Failure> {
         keep_memory_once();
-        let downloaded = tokio::time::timeout(timeout, async {
-            let replica = Replica::choose(cluster, None).await?;
-            Ok::<_, Failure>((replica.download(Reach::NewestImage).await?, replica))
-        });
+        let downloaded = tokio::time::timeout(timeout, download(cluster));
         let (history, replica) = downloaded.await.context("the state wasn't downloaded within --timeout")??;
         let until = history.committed().ok_or(OfflineError::Empty)?;
         let rehearsal = on_machine_thread(|| {
