@@ -118,9 +118,19 @@ impl Coordinator {
     /// configuration group: four of the longest round trips, and a promise on the slowest disk.
     #[must_use]
     pub fn allowance_ticks(&self) -> u64 {
+        self.allowance_for(self.distances.reports.keys().copied())
+    }
+
+    /// How long the coordinator waits for the last members after all have stopped. Nothing is written meanwhile, so a
+    /// slow disk outside the chain doesn't count.
+    pub(super) fn return_ticks(&self) -> u64 {
+        self.timing.cold_ticks + self.allowance_for(self.eligible())
+    }
+
+    fn allowance_for(&self, disks: impl Iterator<Item = DiskId>) -> u64 {
         let reports = &self.distances.reports;
         let longest = reports.values().flat_map(|(report, _)| report.round_trips.values().copied()).max();
-        let slowest = reports.keys().map(|disk| self.storing_ticks(*disk)).max();
+        let slowest = disks.map(|disk| self.storing_ticks(disk)).max();
         4 * self.timing.ticks(longest.unwrap_or_default()) + slowest.unwrap_or_default()
     }
 

@@ -202,7 +202,7 @@ impl Coordinator {
     /// Whether the coordinator still waits for the disks of all members, after every member has stopped. Disks that
     /// return after the next epoch has begun have to join as learners.
     pub(super) fn waits_for_all(&self) -> bool {
-        self.cold_since.is_some_and(|since| self.now - since < self.cold_ticks())
+        self.cold_since.is_some_and(|since| self.now - since < self.return_ticks())
             && self.eligible().any(|disk| !self.is_alive(disk))
     }
 

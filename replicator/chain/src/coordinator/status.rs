@@ -102,7 +102,7 @@ impl Coordinator {
         }
         if self.waits_for_all() {
             let missing = join_ids(self.missing_disks());
-            let left = self.cold_since.map_or(0, |since| self.cold_ticks() - (self.now - since));
+            let left = self.cold_since.map_or(0, |since| self.return_ticks() - (self.now - since));
             return Some(format!("all members have stopped; waiting {left} heartbeats more for {missing}"));
         }
         let there: Vec<_> = chain.filter(|disk| self.is_alive(*disk)).collect();
