@@ -4,13 +4,15 @@ use anyhow::{Result, bail};
 
 const ATTEMPTS_MAX: usize = 5;
 
-/// Repeats `attempt` a few times while it returns None, which means that it has missed the situation `what`. Unlike in
-/// [`crate::wait_until`], an error is final.
-pub async fn until_reached<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
+/// Repeats `attempt` a few times while it misses the situation `what`. A miss is the inner error, which says what the
+/// attempt has seen instead. Unlike in [`crate::wait_until`], the outer error is final.
+pub async fn until_reached<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<Result<T, String>>) -> Result<T> {
+    let mut last = String::new();
     for _ in 0..ATTEMPTS_MAX {
-        if let Some(reached) = attempt().await? {
-            return Ok(reached);
+        match attempt().await? {
+            Ok(reached) => return Ok(reached),
+            Err(seen) => last = seen,
         }
     }
-    bail!("not in {ATTEMPTS_MAX} attempts: {what}")
+    bail!("not in {ATTEMPTS_MAX} attempts: {what}. The last attempt: {last}")
 }

@@ -284,13 +284,13 @@ fn call_with_an_unknown_outcome_is_completed_later() {
             }
             let told = error(&cluster.replicator(&args).await?.exits(1)?)?;
             if told["reason"] == "OUTCOME_UNKNOWN" {
-                return Ok(Some((primary, told)));
+                return Ok(Ok((primary, told)));
             }
             ensure!(fs::read_to_string(&file)?.contains("\"unanswered\": []"), "the request is kept after {told}");
             for follower in cluster.others(primary) {
                 cluster[follower].resume()?;
             }
-            Ok(None)
+            Ok(Err(told.to_string()))
         })
         .await?;
         ensure!(told["message"].as_str().is_some_and(|told| told.contains("give the same command again")), "{told}");
@@ -309,7 +309,8 @@ fn call_with_an_unknown_outcome_is_completed_later() {
         cluster.kill(&[0, 1, 2])?;
         until_reached("a call tries to connect before its deadline", async || {
             let none = cluster.replicator(&["call", "--deadline", "1", "-o", "json", "add x 1"]).await?.exits(1)?;
-            Ok(error(&none)?["message"].as_str().is_some_and(|told| told.contains("cannot connect")).then_some(()))
+            let has_tried = error(&none)?["message"].as_str().is_some_and(|told| told.contains("cannot connect"));
+            Ok(if has_tried { Ok(()) } else { Err(none.stderr) })
         })
         .await?;
         Ok(())

@@ -66,9 +66,9 @@ fn chain_starts_at_the_lowest_port_and_status_shows_it() {
             let names = wait_for_all_members(&cluster, 3).await?;
             let told = cluster.replicator(&["status"]).await?;
             if chain(&cluster).await?.0 == 1 {
-                return Ok(Some((names, told.exits(0)?.stdout)));
+                return Ok(Ok((names, told.exits(0)?.stdout)));
             }
-            Ok(None)
+            Ok(Err(told.stdout))
         })
         .await?;
         ensure!(names == ["n1", "n2", "n3"], "{names:?}");
@@ -294,7 +294,7 @@ fn member_removal_under_load_fails_no_request_and_is_permanent() {
             wait_for_all_members(&cluster, 3).await?;
             cluster.replicator(&["member", "transfer", "n1"]).await?.exits(0)?;
             let (epoch, names) = chain(&cluster).await?;
-            Ok((names.len() == 3 && names[0] == "n1").then_some((epoch, names)))
+            Ok(if names.len() == 3 && names[0] == "n1" { Ok((epoch, names)) } else { Err(names.join(", ")) })
         })
         .await?;
         cluster.replicator(&["member", "remove", "n1"]).await?.exits(0)?;

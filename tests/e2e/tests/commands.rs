@@ -163,7 +163,7 @@ fn bad_addresses_and_command_lines_exit_2_and_errors_are_json_for_programs() {
         until_reached("the refusal arrives before the deadline", async || {
             let told = cluster.replicator(&["call", "--deadline", "1", "x", "-o", "json"]).await?.exits(1)?;
             let json: serde_json::Value = serde_json::from_str(&told.stderr).context("no JSON")?;
-            Ok((json["error"]["reason"] == "NOT_READY").then_some(()))
+            Ok(if json["error"]["reason"] == "NOT_READY" { Ok(()) } else { Err(told.stderr) })
         })
         .await?;
         Ok(())
@@ -299,11 +299,12 @@ fn health_reports_whether_the_node_can_serve() {
         until_reached("a primary hands its role over when it stops", async || {
             let primary = cluster.wait_primary().await?;
             cluster[primary].shut_down().await?;
-            if cluster[primary].log_since(0)?.contains("handing the primary's part over") {
-                return Ok(Some(()));
+            let log = cluster[primary].log_since(0)?;
+            if log.contains("handing the primary's part over") {
+                return Ok(Ok(()));
             }
             cluster.restart(primary).await?;
-            Ok(None)
+            Ok(Err(log))
         })
         .await
     });

@@ -210,7 +210,8 @@ fn primary_transfer_under_load_fails_no_request() {
         until_reached("the primary is asked to take over", async || {
             let same =
                 cluster.replicator(&["member", "transfer", &cluster[cluster.wait_primary().await?].name]).await?;
-            Ok(same.exits(0)?.stdout.contains("already").then_some(()))
+            let printed = same.exits(0)?.stdout;
+            Ok(if printed.contains("already") { Ok(()) } else { Err(printed) })
         })
         .await?;
         cluster.replicator(&["member", "transfer", "n9"]).await?.exits(1)?.complains_of(&["n9", "n1, n2, n3"])?;

@@ -222,9 +222,9 @@ fn query_that_traps_or_writes_has_no_effect() {
             // An election adds an entry.
             if before["log_index"] == after["log_index"] {
                 ensure!(before["state_hash"] == after["state_hash"], "{after} after {before}");
-                return Ok(Some(()));
+                return Ok(Ok(()));
             }
-            Ok(None)
+            Ok(Err(format!("{after} after {before}")))
         })
         .await
     });

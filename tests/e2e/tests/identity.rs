@@ -354,7 +354,11 @@ fn node_with_peers_of_another_cluster_does_not_join_and_says_why() {
         let both = until_reached("both clusters answer a new client in time", async || {
             let both = Client::builder().endpoints(addresses.clone()).build()?;
             let refused = both.open_session(None).await;
-            Ok(matches!(refused, Err(Error::SeveralClusters { .. })).then_some(both))
+            Ok(match refused {
+                Err(Error::SeveralClusters { .. }) => Ok(both),
+                Err(error) => Err(error.to_string()),
+                Ok(_) => Err("a session was opened".to_owned()),
+            })
         })
         .await?;
         let session = Session::resume(&both, ours.client()?.open_session(None).await?.saved());

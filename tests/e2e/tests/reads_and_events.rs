@@ -153,7 +153,7 @@ fn session_read_waits_for_its_index_and_local_read_does_not() {
         let status = until_reached("the node's error arrives before the client's own timeout", async || {
             let read = reader.query(within(SECOND, at_least(last + 1_000))).await;
             let status = read.expect_err("it read the future");
-            Ok(reason(&status).is_some().then_some(status))
+            Ok(if reason(&status).is_some() { Ok(status) } else { Err(status.to_string()) })
         })
         .await?;
         ensure!((status.code(), reason(&status)) == (Code::Unavailable, Some(Reason::NotReady)), "{status:?}");

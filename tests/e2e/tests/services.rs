@@ -67,7 +67,8 @@ fn service_methods_are_callable_from_the_shell() {
         // The help lists no methods if the cluster doesn't answer at once.
         until_reached("the help lists the methods", async || {
             let help = shell(&cluster, &["call", "--help"]).await?.exits(0)?.stdout;
-            Ok(help.contains("book --seat SEAT --name NAME\n      Holds a seat until it is paid for.").then_some(()))
+            let is_listed = help.contains("book --seat SEAT --name NAME\n      Holds a seat until it is paid for.");
+            Ok(if is_listed { Ok(()) } else { Err(help) })
         })
         .await?;
         // A refusal by the service is no trap, and changes no replica's state.

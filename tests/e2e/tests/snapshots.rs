@@ -43,13 +43,13 @@ async fn save_at_follower(cluster: &Cluster, file: &Path) -> Result<Value> {
         let before = cluster.wait_answers(cluster.wait_primary().await?).await?;
         let saved = save(cluster, file, &[]).await?;
         if saved["up_to_date"] == true && saved["node_id"].as_str().context("no node")? != before.primary_node_id {
-            return Ok(Some(saved));
+            return Ok(Ok(saved));
         }
         cluster.wait_all_serve().await?;
         let after = cluster.wait_answers(cluster.wait_primary().await?).await?;
         ensure!(after.epoch != before.epoch, "the primary was asked, or has not confirmed the state: {saved}");
         fs::remove_file(file)?;
-        Ok(None)
+        Ok(Err(saved.to_string()))
     })
     .await
 }

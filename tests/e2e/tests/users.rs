@@ -265,7 +265,8 @@ fn the_public_calls_methods_and_nothing_else() {
             for _ in 0..20 {
                 limited |= call("GET /v1/query/get?name=visits", "").await?.status == 429;
             }
-            Ok((limited || began.elapsed() < Duration::from_secs(4)).then_some(limited))
+            let took = began.elapsed();
+            Ok(if limited || took < Duration::from_secs(4) { Ok(limited) } else { Err(format!("they took {took:?}")) })
         })
         .await?;
         ensure!(limited, "20 calls in a moment were answered, at 3 a second");

@@ -85,7 +85,7 @@ fn single_wrong_replica_is_outvoted_in_any_role() {
         cluster.wait_primary_among(&[1, 2]).await?;
         let told = until_reached("both replicas answer before the deadline", async || {
             let told = cluster.replicator(&["query", "--vote", "--deadline", "3", "get x"]).await?;
-            Ok((told.code != Some(1)).then_some(told))
+            Ok(if told.code == Some(1) { Err(told.stderr) } else { Ok(told) })
         })
         .await?;
         ensure!(told.code == Some(3) && told.stderr.contains("DISAGREE"), "{told:?}");
@@ -138,7 +138,7 @@ fn dead_replica_counts_as_a_missing_vote() {
         let told = until_reached("the replica answers before the deadline", async || {
             let args = ["query", "--vote", "--consistency", "local", "--deadline", "3", "get x"];
             let told = cluster.replicator(&args).await?;
-            Ok((told.code != Some(1) || !told.stdout.is_empty()).then_some(told))
+            Ok(if told.code == Some(1) && told.stdout.is_empty() { Err(told.stderr) } else { Ok(told) })
         })
         .await?;
         let told = told.exits(1)?.complains_of(&["UNCONFIRMED 1/3"])?;

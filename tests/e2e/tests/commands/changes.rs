@@ -23,7 +23,7 @@ fn changes_by_operators_and_elections_are_listed_with_names() {
             let transfer = ["member", "transfer", &cluster[next].name, "-o", "json"];
             let moved = cluster.replicator(&transfer).await?.exits(0)?.json()?;
             ensure!(moved["to_node_id"] == cluster[next].name, "{moved}");
-            Ok((moved["from_node_id"] == cluster[before].name).then_some((before, next)))
+            Ok(if moved["from_node_id"] == cluster[before].name { Ok((before, next)) } else { Err(moved.to_string()) })
         })
         .await?;
         let name = cluster[next].name.clone();

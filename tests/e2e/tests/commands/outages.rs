@@ -18,9 +18,9 @@ async fn check_writes(cluster: &Cluster, deadline_s: &str) -> Result<()> {
         cluster.replicator(&["call", "--deadline", deadline_s, "add x 1"]).await?.exits(0)?;
         let status = cluster.replicator(&["status"]).await?;
         if status.stderr.contains("takes no writes") {
-            return Ok(None);
+            return Ok(Err(status.stderr));
         }
-        status.exits(0).map(|_| Some(()))
+        status.exits(0).map(|_| Ok(()))
     })
     .await
 }
