@@ -170,7 +170,7 @@ impl SwitchArgs {
         json["saved_state"] = Value::Null;
         let mut remark = None;
         if let Some(check) = check.as_mut().filter(|check| !check.rehearsal.losses.list.is_empty()) {
-            remark = Some(match check.save(LogIndex(done.log_index), self.save_dir.as_deref()).await {
+            remark = Some(match check.save(&self.cluster, LogIndex(done.log_index), self.save_dir.as_deref()).await {
                 Ok(file) => {
                     json["saved_state"] = file.display().to_string().into();
                     format!(
@@ -283,7 +283,7 @@ fn print_activation(cluster: &ClusterArgs, done: &pb::ActivateModuleResponse, mu
     })?;
     if !done.lacking_node_ids.is_empty() {
         let lacking = done.lacking_node_ids.join(", ");
-        let text = format!("{lacking} did not have the module yet, and will fetch it from the others at that index");
+        let text = format!("{lacking} didn't report the module as ready, and will fetch it from the others if needed");
         output::print_remark(cluster.output.output, &text);
     }
     Ok(())

@@ -31,14 +31,16 @@ pub(super) struct LossCheck {
     pub(super) rehearsal: Rehearsal,
 }
 
-/// Downloads the newest state. If the replica fails meanwhile, chooses anew among those that still answer.
+/// How often a failed download is repeated.
+const RETRIES_MAX: usize = 2;
+
+/// Downloads the newest state. If a replica dies or can't give its state, asks another one.
 async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica), Failure> {
-    let mut attempts_left = 3;
+    let mut failed: Vec<String> = Vec::new();
     loop {
-        let replica = Replica::choose(cluster, None).await?;
-        attempts_left -= 1;
+        let replica = Replica::choose_avoiding(cluster, None, &failed).await?;
         match replica.download(Reach::NewestImage).await {
-            Err(_) if attempts_left > 0 => {}
+            Err(_) if failed.len() < RETRIES_MAX => failed.push(replica.status.node_id.clone()),
             history => return Ok((history?, replica)),
         }
     }
@@ -76,12 +78,31 @@ impl LossCheck {
         })
     }
 
+    /// Reads the entries up to `wanted`, from another replica if the one that gave the state fails.
+    async fn catch_up(&mut self, cluster: &ClusterArgs, wanted: LogIndex) -> Result<(), Failure> {
+        let read = self.replica.catch_up(&mut self.history, wanted).await;
+        if read.is_ok() {
+            return read;
+        }
+        let other = Replica::choose_avoiding(cluster, None, std::slice::from_ref(&self.replica.status.node_id)).await?;
+        if other.status.cluster_id != self.replica.status.cluster_id {
+            return read;
+        }
+        self.replica = other;
+        self.replica.catch_up(&mut self.history, wanted).await
+    }
+
     /// Saves the state from just before the entry `activation` in `folder`, and returns the file's path.
-    pub(super) async fn save(&mut self, activation: LogIndex, folder: Option<&Path>) -> Result<PathBuf, Failure> {
+    pub(super) async fn save(
+        &mut self,
+        cluster: &ClusterArgs,
+        activation: LogIndex,
+        folder: Option<&Path>,
+    ) -> Result<PathBuf, Failure> {
         let folder = folder.map_or_else(default_folder, |folder| Ok(folder.to_owned()))?;
         fs::create_dir_all(&folder).with_context(|| format!("can't make {}", folder.display()))?;
         let before = LogIndex(activation.0.saturating_sub(1));
-        let caught_up = tokio::time::timeout(Duration::from_secs(60), self.replica.catch_up(&mut self.history, before));
+        let caught_up = tokio::time::timeout(Duration::from_secs(60), self.catch_up(cluster, before));
         let _ = caught_up.await; // An older state is better than none.
         let last = self.history.committed().map_or(before, |last| last.min(before));
         let status = &self.replica.status;
@@ -89,6 +110,10 @@ impl LossCheck {
         let new = NewFile::begin(&file, Some(true))?;
         save_at(&self.history, last, (&status.node_id, &status.mode), &new.scratch, Format::Json)?;
         new.finish()?;
+        if last < before {
+            let text = format!("the saved state lacks entries {} to {before}, which couldn't be read", last.0 + 1);
+            output::print_remark(cluster.format(), &text);
+        }
         Ok(file)
     }
 }

@@ -20,7 +20,7 @@ use super::store;
 use crate::{
     ClusterArgs, Failure,
     output::{self, Format},
-    snapshot::online::choose,
+    snapshot::online::choose_avoiding,
     status::answers,
 };
 
@@ -54,9 +54,18 @@ pub(crate) struct Replica {
 impl Replica {
     /// Chooses the replica `node`, by default one that isn't the primary.
     pub(crate) async fn choose(cluster: &ClusterArgs, node: Option<&str>) -> Result<Self, Failure> {
+        Self::choose_avoiding(cluster, node, &[]).await
+    }
+
+    /// Like [`choose`](Self::choose), but takes a replica whose name is in `failed` only if no other one answers.
+    pub(super) async fn choose_avoiding(
+        cluster: &ClusterArgs,
+        node: Option<&str>,
+        failed: &[String],
+    ) -> Result<Self, Failure> {
         restrict_umask();
         let (client, nodes) = cluster.survey().await?;
-        let endpoint = choose(&nodes, node)?;
+        let endpoint = choose_avoiding(&nodes, node, failed)?;
         let status = answers(&nodes).find(|(at, _)| *at == endpoint).expect("the chosen node has answered").1;
         let peers = answers(&nodes).filter(|(_, peer)| !peer.witness && peer.cluster_id == status.cluster_id);
         let applied = LogIndex(peers.map(|(_, peer)| peer.applied_log_index).max().unwrap_or_default());

@@ -124,7 +124,17 @@ pub(super) fn candidates<'a>(nodes: &'a [NodeSurvey], named: Option<&str>) -> an
 
 /// Returns the address of the first of the [`candidates`].
 pub(crate) fn choose<'a>(nodes: &'a [NodeSurvey], named: Option<&str>) -> anyhow::Result<&'a str> {
-    Ok(candidates(nodes, named)?[0].endpoint)
+    choose_avoiding(nodes, named, &[])
+}
+
+/// Returns the address of the first of the [`candidates`] whose name isn't in `failed`, or else of the first of all.
+pub(crate) fn choose_avoiding<'a>(
+    nodes: &'a [NodeSurvey],
+    named: Option<&str>,
+    failed: &[String],
+) -> anyhow::Result<&'a str> {
+    let all = candidates(nodes, named)?;
+    Ok(all.iter().find(|node| !failed.contains(&node.status.node_id)).unwrap_or(&all[0]).endpoint)
 }
 
 #[cfg(test)]
@@ -164,6 +174,13 @@ mod tests {
         let mut witness = node("w1", Follower, 9);
         witness.status.as_mut().unwrap().witness = true;
         assert!(choose(&[witness], None).unwrap_err().to_string().contains("--data-dir"));
+    }
+
+    #[test]
+    fn failed_replica_is_chosen_again_only_if_all_have_failed() {
+        let nodes = [node("n1", pb::NodeState::Primary, 9), node("n2", pb::NodeState::Follower, 9)];
+        assert_eq!(choose_avoiding(&nodes, None, &["n2".into()]).unwrap(), "at-n1");
+        assert_eq!(choose_avoiding(&nodes, None, &["n2".into(), "n1".into()]).unwrap(), "at-n2");
     }
 
     #[test]
