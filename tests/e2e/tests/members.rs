@@ -115,6 +115,7 @@ fn replica_without_a_vote_is_added_and_promoted() {
         cluster.replicator(&["member", "add", &address]).await?.exits(0)?;
         let list = cluster.replicator(&["member", "list", "-o", "json"]).await?.exits(0)?.json()?;
         ensure!(list["members"][1]["never_votes"] == true && list["members"][1]["voter"] == false, "{list}");
+        cluster.replicator(&["member", "transfer", "n2"]).await?.exits(1)?.complains_of(&["member promote n2"])?;
         cluster.replicator(&["member", "promote", "n2"]).await?.exits(0)?;
         cluster.replicator(&["member", "transfer", "n2"]).await?.exits(0)?.complains_of(&["will return to n1"])?;
         Ok(())

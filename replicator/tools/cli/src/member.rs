@@ -318,6 +318,7 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
         NodeState::Quarantined => status.primary_node_id == status.node_id,
         _ => false,
     };
+    let never_votes = |member: &pb::Member| member.node_id == node && member.never_votes;
     loop {
         let nodes = survey(&client, &client.endpoints()).await;
         if let Some(mixture) = describe_mixed_clusters(&nodes) {
@@ -335,6 +336,10 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
             match client.admin(endpoint).await?.transfer_primary(request).await {
                 // The node has lost the primary role since it reported its status.
                 Err(status) if status.code() == Code::FailedPrecondition && !late => {}
+                Err(status) if status.code() == Code::InvalidArgument && primary.members.iter().any(never_votes) => {
+                    let hint = format!("{}. `replicator member promote {node}` gives {node} a vote", status.message());
+                    return Err(anyhow::Error::from(status).context(hint).into());
+                }
                 Err(status) => return Err(status.into()),
                 Ok(moved) => {
                     let to = moved.into_inner().primary_node_id;
