@@ -84,6 +84,22 @@ fn cold_start_continues_without_missing_disks_after_a_timeout() {
 }
 
 #[test]
+fn cold_start_waits_longer_for_a_slow_member_but_not_for_a_slow_witness() {
+    for (slow, epoch) in [(2, 1), (9, 2)] {
+        let mut harness = Harness::new(&[1, 2, 3]);
+        harness.replicas.values_mut().for_each(|replica| replica.is_alive = false);
+        harness.ticks(50);
+        harness.restart(3);
+        harness.restart(2);
+        let flush = std::time::Duration::from_secs(5);
+        let measurements = crate::Measurements { flush, ..crate::Measurements::default() };
+        harness.step(CoordinatorEvent::Measured { by: DiskId(slow), measurements });
+        harness.ticks(60);
+        assert_eq!(harness.epoch(), epoch, "disk {slow} is slow");
+    }
+}
+
+#[test]
 fn no_chain_forms_without_a_disk_of_the_last_epoch() {
     let mut harness = Harness::new(&[1, 2]);
     harness.add(3); // A learner that has everything, as far as it knows.

@@ -13,6 +13,22 @@ fn members_with_a_stuck_link_are_no_longer_neighbours() {
 }
 
 #[test]
+fn transfer_uses_a_stuck_link_once_both_ends_answer_probes() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    harness.break_link(1, 2);
+    harness.ticks(80);
+    // With 3 as the primary, 1 and 2 are neighbours.
+    for (from, to, chain) in [(1, 2, ["1.1", "3.1", "2.1"]), (2, 1, ["3.1", "1.1", "2.1"])] {
+        let round_trips = BTreeMap::from([(DiskId(to), std::time::Duration::ZERO)]);
+        let measurements = crate::Measurements { round_trips, ..crate::Measurements::default() };
+        harness.step(CoordinatorEvent::Measured { by: DiskId(from), measurements });
+        harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(3))));
+        harness.ticks(1);
+        assert_eq!(harness.chain(), chain);
+    }
+}
+
+#[test]
 fn far_chain_does_not_alternate_between_two_stuck_links() {
     let mut harness = Harness::new(&[1, 2, 3]);
     let round_trips = (1..=3).map(|disk| (DiskId(disk), std::time::Duration::from_millis(800))).collect();
