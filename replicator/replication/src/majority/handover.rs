@@ -12,7 +12,7 @@ use replicator_types::{DiskId, is_planted};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Majority, MajorityRaft, elections::VOTE_MAX, network::Links, types::Vote};
-use crate::ChangeError;
+use crate::{ChangeError, transport::PeerChannel};
 
 /// How long a successor that answers heartbeats may store nothing. Two round trips and two of the leader's flushes are
 /// added.
@@ -51,6 +51,7 @@ impl Majority {
     /// # Errors
     /// If this replica isn't the leader, or the voter can't lead. Nothing has changed then.
     pub(super) async fn hand_over(&self, to: DiskId) -> Result<(), ChangeError> {
+        self.wait_for_contact(to).await;
         let (began, mut last_round) = (Instant::now(), Duration::MAX);
         self.raft.trigger().heartbeat().await.map_err(|_| ChangeError::Stopping)?;
         // Entries that arrive during one round are left for the next. Writes wait for the last round, so it must be
@@ -71,6 +72,18 @@ impl Majority {
             self.runtime.spawn(end_leadership(self.raft.clone(), self.links.clone(), term, to));
         }
         Ok(())
+    }
+
+    /// Gives a silent successor time to answer again, because the end of a cut shows only after seconds. One whose
+    /// process has ended gets none.
+    async fn wait_for_contact(&self, to: DiskId) {
+        let (followers, began, limit) = (&self.links.followers, Instant::now(), self.stall_max(to));
+        let is_silent = !followers.hesitation(to).is_zero()
+            || channel(&self.raft, &self.links, to).is_some_and(|channel| channel.had_outage_within(2 * limit));
+        while is_silent && !followers.is_in_contact(to) && self.raft.is_leader() && began.elapsed() < self.stall_max(to)
+        {
+            sleep(POLL).await;
+        }
     }
 
     fn stall_max(&self, successor: DiskId) -> Duration {
@@ -165,9 +178,13 @@ async fn end_leadership(raft: MajorityRaft, links: Links, term: u64, to: DiskId)
 
 /// Whether the member's process answers a request.
 async fn answers(raft: &MajorityRaft, links: &Links, disk: DiskId, bound: Duration) -> bool {
-    let address = raft.server_metrics().borrow_watched().membership_config.membership().get_node(&disk).cloned();
-    let Some(Ok(channel)) = address.map(|address| links.peers.member(disk, &address.peer)) else { return false };
+    let Some(channel) = channel(raft, links, disk) else { return false };
     channel.clock(bound).await.is_ok()
+}
+
+fn channel(raft: &MajorityRaft, links: &Links, disk: DiskId) -> Option<PeerChannel> {
+    let address = raft.server_metrics().borrow_watched().membership_config.membership().get_node(&disk).cloned()?;
+    links.peers.member(disk, &address.peer).ok()
 }
 
 #[cfg(test)]
