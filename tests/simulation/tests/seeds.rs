@@ -35,10 +35,11 @@ fn stories_of_majority_mode_match_their_recorded_results() {
 /// interrupted. In seed 100018 an attempt to add a learner to a chain is given up after the learner's promise. In
 /// seed 265 a disk joins after the replacement of another one was interrupted. In seed 312195236 a primary resumes
 /// replicating entries that it has purged. In seed 490011078 a coordinator is cut off from all members of its chain.
+/// In seed 539999921 the beats of the last member all come late. In seed 612655062 the last two members are cut apart.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
-    for seed in ["92", "13832023", "100018", "265", "312195236", "490011078"] {
+    for seed in ["92", "13832023", "100018", "265", "312195236", "490011078", "539999921", "612655062"] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }
@@ -129,7 +130,7 @@ fn claims_about_time_hold_in_a_chain() {
 #[test]
 #[ignore = "takes long: make test-all"]
 fn chain_is_repaired_although_its_coordinator_reaches_no_member() {
-    check_claims("witnesses", &["cut-coordinator"]);
+    check_claims("witnesses", &["cut-coordinator", "cut-witnesses"]);
 }
 
 #[test]

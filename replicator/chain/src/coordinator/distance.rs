@@ -18,6 +18,8 @@ use crate::{LinkStatus, Measurements, MemberId};
 const VALID_TICKS: u64 = 5 * Measurements::PERIOD_TICKS;
 /// The gaps between two beats that suggest a jump. Shorter ones are noise, and longer ones were outages.
 const JUMP_TICKS: std::ops::RangeInclusive<u64> = 3..=20;
+/// The gaps between beats that count as a slow node's pace if they recur.
+const PACE_TICKS: std::ops::RangeInclusive<u64> = 3..=40;
 /// A promise takes three flushes, and may wait for three others.
 const FLUSHES_PER_PROMISE: u32 = 6;
 /// The least round trip that the status mentions.
@@ -59,6 +61,10 @@ impl Distances {
     /// Whether `by` reports that `to` doesn't answer its probes.
     pub(super) fn misses(&self, by: DiskId, to: DiskId) -> bool {
         self.report(by).is_some_and(|report| !report.round_trips.contains_key(&to))
+    }
+
+    pub(super) fn is_cut(&self, a: DiskId, b: DiskId) -> bool {
+        self.misses(a, b) || self.misses(b, a)
     }
 
     pub(super) fn measured(&self, by: DiskId, to: DiskId) -> Option<Duration> {
@@ -134,15 +140,15 @@ impl Coordinator {
         4 * self.timing.ticks(longest.unwrap_or_default()) + slowest.unwrap_or_default()
     }
 
-    /// Whether `node` could repair the chain as its coordinator: it reaches a member, and enough replicas for writes.
-    /// None if that is unknown.
+    /// The length of the longest chain that `node` could make as the coordinator: the replicas that it reaches, if one
+    /// of them is a member. None if that is unknown.
     #[must_use]
-    pub fn can_repair(&self, node: DiskId) -> Option<bool> {
+    pub fn longest_chain(&self, node: DiskId) -> Option<usize> {
         let report = self.configuration().and(self.distances.report(node))?;
         let reaches =
             |disk| disk == node || report.round_trips.contains_key(&disk) || node == self.own && self.is_alive(disk);
         let replicas = self.voters.iter().filter(|disk| reaches(**disk)).count();
-        Some(self.eligible().any(reaches) && replicas >= self.record.least_chain as usize)
+        Some(if self.eligible().any(reaches) { replicas } else { 0 })
     }
 
     /// Whether entries are arriving at any node.
@@ -152,10 +158,13 @@ impl Coordinator {
     }
 
     /// How much longer than in one room `disk` may be silent. Distance doesn't widen the gaps between beats, but a lost
-    /// packet does. The first beat comes only after the node has heard of this coordinator.
+    /// packet does. The first beat comes only after the node has heard of this coordinator. A node whose beats all
+    /// come late may miss one: if it counted as dead between any two, no attempt that needs it would ever end.
     pub(super) fn silence_allowance_ticks(&self, disk: DiskId) -> u64 {
         let round_trip = self.timing.ticks(self.distances.measured(self.own, disk).unwrap_or_default());
-        if self.detector.disks.contains_key(&disk) { round_trip / 2 } else { 2 * round_trip }
+        let Some(known) = self.detector.disks.get(&disk) else { return 2 * round_trip };
+        let pace = known.beat.iter().flat_map(|beat| beat.gaps).min().filter(|gap| PACE_TICKS.contains(gap));
+        round_trip / 2 + 2 * pace.unwrap_or_default()
     }
 
     /// Whether the successor of `from` has owed an answer for too long. Before its first answer, it must hear of the

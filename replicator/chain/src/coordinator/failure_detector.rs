@@ -18,6 +18,10 @@ pub(super) struct LastBeat {
     pub(super) last: Option<Position>,
     pub(super) commit: Option<Position>,
     pub(super) link: Option<LinkStatus>,
+    /// Tick at which the beat arrived.
+    pub(super) arrived: u64,
+    /// The ticks between the last beats, newest first.
+    pub(super) gaps: [u64; 3],
     /// Tick at which `last`, the end of the disk's log, was last changed.
     pub(super) last_changed: u64,
     /// Last tick at which the disk's commit index had risen, or nothing was left to commit.
@@ -72,6 +76,9 @@ impl Coordinator {
         }
         let disk = self.detector.disks.get_mut(&member.disk).expect("just heard of");
         let LastBeat { epoch, last, commit, link, .. } = beat;
+        if let Some(before) = &disk.beat {
+            beat.gaps = [beat.arrived - before.arrived, before.gaps[0], before.gaps[1]];
+        }
         if let Some(before) = disk.beat.take().filter(|before| before.epoch == epoch) {
             if before.last == last {
                 beat.last_changed = before.last_changed;
@@ -164,7 +171,7 @@ impl Coordinator {
         if trouble.is_some() || configuration.chain.iter().any(|member| self.is_silent(member.disk)) {
             return trouble; // An attempt would leave out a member that only this coordinator doesn't hear.
         }
-        let requested = self.request.map(|_| Reason::Requested);
+        let requested = self.request.filter(|_| self.blocked_primary().is_none()).map(|_| Reason::Requested);
         requested
             .or_else(|| self.find_slow_member(configuration))
             .or_else(|| self.joiners().first().copied().map(Reason::Learner))

@@ -22,6 +22,7 @@ mod slow;
 mod status;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 use distance::Distances;
 use failure_detector::{FailureDetector, LastBeat};
@@ -90,6 +91,8 @@ pub struct Coordinator {
     cold_since: Option<u64>,
     /// The change request in progress, and the tick of its arrival or of the last new epoch.
     request: Option<(ChangeRequest, u64)>,
+    /// Last tick at which bad links held back a request for another primary.
+    last_blocked: u64,
     /// The effects of the current step.
     effects: Vec<CoordinatorEffect>,
 }
@@ -230,7 +233,7 @@ impl Coordinator {
         match &mut self.stage {
             // Sealed members report no links, so the bad ones are kept until the next order is chosen.
             Stage::Equalising(round) => round.record_progress(&self.distances, self.now),
-            _ => self.bad_links.remove_expired(self.now),
+            _ => self.bad_links.remove_expired(self.now, |a, b| self.distances.is_cut(a, b)),
         }
         self.record_commit();
         self.update_all_received();
@@ -261,6 +264,8 @@ impl Coordinator {
                         last,
                         commit,
                         link,
+                        arrived: self.now,
+                        gaps: [0; 3],
                         last_changed: self.now,
                         last_progress: self.now,
                         commit_rose: None,
@@ -290,6 +295,7 @@ impl Coordinator {
         self.update_cold_since();
         self.conclude_sealing();
         self.conclude_equalising();
+        self.update_links_for_transfer();
         if matches!(self.stage, Stage::Watching)
             && self.now >= self.yields_until
             && let Some(reason) = self.find_reason()

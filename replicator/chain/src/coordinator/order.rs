@@ -1,6 +1,9 @@
 //! The order of the next chain, which avoids links that are stuck.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use replicator_types::DiskId;
 
@@ -8,6 +11,8 @@ use crate::ChainTiming;
 
 /// How many steps the search for an order without bad links may take. After that, bad links are accepted.
 const ORDERS_MAX: usize = 10_000;
+/// For this long after a cut, the nodes may still report that their probes are answered.
+const PROBE_LAG: Duration = Duration::from_millis(3_500);
 
 /// A link between two replicas that was reported as stuck. All times are in ticks.
 #[derive(Debug)]
@@ -18,6 +23,8 @@ struct BadLink {
     next_try: u64,
     /// How many ticks to wait after the next attempt to avoid this link. Doubles each time.
     wait: u64,
+    /// Tick from which answered probes show that the link is mended.
+    probes_count_from: u64,
 }
 
 /// Pairs of disks whose link was stuck lately, although both were alive.
@@ -33,9 +40,15 @@ fn pair(a: DiskId, b: DiskId) -> (DiskId, DiskId) {
 impl BadLinks {
     pub(super) fn report_bad_link(&mut self, from: DiskId, to: DiskId, now: u64, timing: &ChainTiming) {
         let until = now + timing.cold_ticks;
-        let new = BadLink { until, next_try: now, wait: timing.patience_min_ticks };
+        let probes_count_from = now + timing.ticks(PROBE_LAG).min(timing.cold_ticks);
+        let new = BadLink { until, next_try: now, wait: timing.patience_min_ticks, probes_count_from };
         let bad = self.pairs.entry(pair(from, to)).or_insert(new);
         bad.until = bad.until.max(until);
+    }
+
+    pub(super) fn report_failed_probe(&mut self, from: DiskId, to: DiskId, now: u64, timing: &ChainTiming) {
+        self.report_bad_link(from, to, now, timing);
+        self.pairs.entry(pair(from, to)).and_modify(|bad| bad.probes_count_from = now);
     }
 
     pub(super) fn is_bad_link(&self, a: DiskId, b: DiskId) -> bool {
@@ -66,13 +79,14 @@ impl BadLinks {
         }
     }
 
-    pub(super) fn remove_expired(&mut self, now: u64) {
-        self.pairs.retain(|_, bad| now < bad.until);
+    /// Forgets the links that weren't reported lately, unless their probes still fail, according to `is_cut`.
+    pub(super) fn remove_expired(&mut self, now: u64, is_cut: impl Fn(DiskId, DiskId) -> bool) {
+        self.pairs.retain(|&(a, b), bad| now < bad.until || is_cut(a, b));
     }
 
     /// Forgets the links whose ends reach each other, according to `reaches(from, to)`.
-    pub(super) fn remove_mended(&mut self, reaches: impl Fn(DiskId, DiskId) -> bool) {
-        self.pairs.retain(|&(a, b), _| !(reaches(a, b) && reaches(b, a)));
+    pub(super) fn remove_mended(&mut self, now: u64, reaches: impl Fn(DiskId, DiskId) -> bool) {
+        self.pairs.retain(|&(a, b), bad| now < bad.probes_count_from || !(reaches(a, b) && reaches(b, a)));
     }
 
     pub(super) fn retain_disks(&mut self, disks: &BTreeSet<DiskId>) {
@@ -85,8 +99,7 @@ impl BadLinks {
     }
 
     /// The order nearest to `disks` in which no neighbours have a bad link, with `head` first if it is given. If there
-    /// is none, the disk with the most bad links is left out, as long as more than two disks remain. Two stay together:
-    /// a chain of one next to a healthy replica would be worse.
+    /// is none, the disk with the most bad links is left out, as long as more than two disks remain.
     pub(super) fn choose_order(&self, disks: &[DiskId], head: Option<DiskId>) -> Vec<DiskId> {
         let mut disks = disks.to_vec();
         if let Some(place) = disks.iter().position(|disk| Some(*disk) == head) {
@@ -172,7 +185,7 @@ mod tests {
         assert!(!links.may_try(DiskId(1), DiskId(2), 19) && links.may_try(DiskId(1), DiskId(2), 20));
         links.record_attempt(DiskId(1), DiskId(2), 20, &timing);
         assert!(!links.may_try(DiskId(1), DiskId(2), 59) && links.may_try(DiskId(1), DiskId(2), 60));
-        links.remove_expired(100);
+        links.remove_expired(100, |_, _| false);
         assert!(!links.is_bad_link(DiskId(1), DiskId(2)));
     }
 

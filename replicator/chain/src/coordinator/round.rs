@@ -99,10 +99,6 @@ impl Coordinator {
     /// Begins the attempt to change the chain that this coordinator was granted.
     pub(super) fn begin_round(&mut self) -> Round {
         self.record_reason();
-        if self.reason == Some(Reason::Requested) && matches!(self.request, Some((ChangeRequest::Primary(_), _))) {
-            // A link that answers probes again is no reason to refuse a transfer.
-            self.bad_links.remove_mended(|from, to| self.distances.measured(from, to).is_some());
-        }
         Round {
             promise: Promise { epoch: self.epoch(), attempt: self.record.attempt.number },
             granted: self.now,
@@ -391,12 +387,21 @@ impl Coordinator {
             }
             _ => None,
         };
-        self.bad_links.choose_order(&disks, head).iter().map(|disk| candidates[disk]).collect()
+        let mut order = self.bad_links.choose_order(&disks, head);
+        // Two replicas stay together until their probes show that the cut lasts. Then one copy is better than no writes.
+        if let [first, second] = order[..]
+            && self.record.least_chain <= 1
+            && self.bad_links.is_bad_link(first, second)
+            && self.distances.is_cut(first, second)
+        {
+            order = vec![if configuration.member_id(first).is_some() { first } else { second }];
+        }
+        order.iter().map(|disk| candidates[disk]).collect()
     }
 
     /// Whether the next chain may consist of these members. One member is enough only if all others have been silent,
-    /// or haven't answered this attempt, for longer than usual, and if that one member is certainly alive: its death
-    /// could be the reason why the others don't get the target.
+    /// or haven't answered this attempt, for longer than usual, or are left out for their links. That one member must be
+    /// certainly alive: its death could be the reason why the others don't get the target.
     fn is_enough(&self, round: &Round, chain: &[MemberId]) -> bool {
         let bound = self.timing.alone_ticks;
         let [one] = chain else { return !chain.is_empty() };
@@ -404,7 +409,8 @@ impl Coordinator {
         let owes = |disk| !round.answers.get(&disk).is_some_and(|answer| answer.equal);
         let is_late = |disk| self.now - round.begun >= bound + self.answer_allowance(round, disk);
         let is_gone = |disk| self.silence(disk) >= bound + self.silence_allowance_ticks(disk);
-        self.is_certainly_alive(one.disk) && others.all(|disk| is_gone(disk) || is_late(disk) && owes(disk))
+        self.is_certainly_alive(one.disk)
+            && others.all(|disk| is_gone(disk) || if owes(disk) { is_late(disk) } else { self.is_alive(disk) })
     }
 
     /// The disks whose answers the current phase of the attempt waits for.

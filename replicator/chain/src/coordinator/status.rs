@@ -183,12 +183,20 @@ impl Coordinator {
     /// Refuses the current change request if no attempt begins for it, or the configuration group decides nothing.
     pub(super) fn refuse_stalled_change(&mut self) {
         let Some((_, arrived)) = self.request else { return };
+        let limit = self.cold_ticks();
+        if let Some(disk) = self.blocked_primary() {
+            self.last_blocked = self.now;
+            // Probes may need `limit` to notice that a cut has ended. The requester waits twice as long.
+            if self.now - arrived >= limit + limit / 2 {
+                self.refuse_change(format!("no order that begins with {disk} avoids the links that are stuck"));
+            }
+            return;
+        }
         let since = match self.stage {
             Stage::Sealing(_) | Stage::Equalising(_) => return,
             Stage::Proposing(ConfigurationCommand::Configure { .. }) => arrived.max(self.stage_since),
-            Stage::Watching | Stage::Proposing(_) => arrived,
+            Stage::Watching | Stage::Proposing(_) => arrived.max(self.last_blocked),
         };
-        let limit = self.cold_ticks();
         if self.now - since >= limit {
             self.refuse_change(format!("not done within {limit} heartbeats; the status says what it waits for"));
         }

@@ -143,6 +143,8 @@ pub(super) struct Driver {
     leader: Option<DiskId>,
     /// The tick of the next attempt to transfer the group's leadership to a witness, and the wait after it.
     next_transfer: (u64, u64),
+    /// For how many ticks this node has led the group while another voter reached more replicas.
+    worse_connected_ticks: u64,
     /// For how many ticks this node has had no connection to a majority of the configuration group.
     cut_off_ticks: u64,
     /// For how many ticks this replica has been sealed, or has had no answer from its successor.
@@ -173,6 +175,7 @@ impl Driver {
             ticks: 0,
             leader: None,
             next_transfer: (0, TRANSFER_TICKS),
+            worse_connected_ticks: 0,
             cut_off_ticks: 0,
             interrupted_ticks: 0,
             founding: None,
@@ -351,21 +354,22 @@ impl Driver {
         self.leader == Some(self.parts.own.disk)
     }
 
-    /// Transfers the configuration group's leadership to a node that can repair the chain, if this one can't. Otherwise
-    /// a replica transfers it to a witness: if the chain's primary led the group too, its death would cost an election
-    /// before the chain could be repaired.
+    /// Transfers the configuration group's leadership to a node that could make a longer chain. Otherwise a replica
+    /// transfers it to a witness: if the chain's primary led the group too, its death would cost an election before the
+    /// chain could be repaired.
     fn pass_leadership(&mut self) {
         let (is_witness, better) = (self.parts.replica.is_none(), self.better_connected_voter());
+        self.worse_connected_ticks = if better.is_some() { self.worse_connected_ticks + 1 } else { 0 };
         if !self.leads() || is_witness && better.is_none() {
-            self.next_transfer =
-                (self.ticks + if is_witness { REPORT_LAG_TICKS } else { TRANSFER_TICKS }, TRANSFER_TICKS);
+            self.next_transfer = (self.ticks + TRANSFER_TICKS, TRANSFER_TICKS);
             return;
         }
+        let better = better.filter(|_| self.worse_connected_ticks >= REPORT_LAG_TICKS);
         let (next, wait) = self.next_transfer;
         if self.ticks < next || self.transfer.as_ref().is_some_and(|transfer| !transfer.is_finished()) {
             return;
         }
-        let Some(disk) = better.or_else(|| self.near_witness()) else { return };
+        let Some(disk) = better.or_else(|| self.near_witness().filter(|_| !is_witness)) else { return };
         // The successor would have to begin the attempt anew. One that is stuck may go better there.
         let (status, allowance) = (self.parts.coordinator.status(), self.parts.coordinator.allowance_ticks());
         let is_changing = !matches!(status.phase, CoordinatorPhase::Watching | CoordinatorPhase::Unfounded);
@@ -381,15 +385,16 @@ impl Driver {
         }));
     }
 
-    /// A voter that can repair the chain, if this node can't. A leader that is cut off from the chain may keep its
-    /// majority, so no election replaces it. But every other majority shares a node with that one.
+    /// The voter that could make the longest chain, if this node leads and could only make a shorter one. A leader that
+    /// is cut off from replicas may keep its majority, so no election replaces it. But every other majority shares a
+    /// node with that one.
     fn better_connected_voter(&self) -> Option<DiskId> {
         let DriverParts { coordinator, mesh, own, .. } = &self.parts;
-        if coordinator.can_repair(own.disk)? {
-            return None;
-        }
-        let mut voters = self.members.iter().filter(|member| member.voter).map(|member| member.disk);
-        voters.find(|disk| mesh.is_open(*disk) && coordinator.can_repair(*disk) == Some(true))
+        let own_length = self.leads().then(|| coordinator.longest_chain(own.disk))??;
+        let voters = self.members.iter().filter(|member| member.voter && mesh.is_open(member.disk));
+        let rank = |member: &Member| Some((coordinator.longest_chain(member.disk)?, member.witness, member.disk));
+        let (length, _, disk) = voters.filter_map(rank).max()?;
+        (length > own_length).then_some(disk)
     }
 
     /// The nearest witness, unless it is farther away than the replicas: the four round trips of each change would then
@@ -397,7 +402,9 @@ impl Driver {
     fn near_witness(&self) -> Option<DiskId> {
         let voters = self.members.iter().filter(|member| member.voter && self.parts.mesh.is_open(member.disk));
         let measured = |member: &Member| Some((*self.meter.last.round_trips.get(&member.disk)?, member.disk));
-        let is_fit = |member: &&Member| member.witness && self.parts.coordinator.can_repair(member.disk) != Some(false);
+        let length = |disk| self.parts.coordinator.longest_chain(disk);
+        let own_length = length(self.parts.own.disk).unwrap_or_default();
+        let is_fit = |member: &&Member| member.witness && length(member.disk).is_none_or(|theirs| theirs >= own_length);
         let (nearest, disk) = voters.clone().filter(is_fit).filter_map(measured).min()?;
         let (farthest, _) = voters.filter(|member| !member.witness).filter_map(measured).max().unwrap_or_default();
         (nearest <= farthest + 2 * self.parts.tick).then_some(disk)

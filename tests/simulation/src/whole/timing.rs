@@ -31,12 +31,13 @@ use crate::{events::fail, node::name, run::World as _, system::lock, ways};
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 16] = [
+pub(super) const CLAIMS: [(&str, Claim); 17] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
     ("removal", removal_refuses_no_call_at_other_nodes),
     ("cut-coordinator", coordinator_that_reaches_no_member_is_replaced),
+    ("cut-witnesses", chain_keeps_its_copies_although_no_witness_reaches_them),
     ("idle-session", only_idle_sessions_expire),
     ("downtime", downtime_expires_no_session),
     ("no-majority", calls_without_a_majority_fail_by_their_deadline),
@@ -133,6 +134,20 @@ fn coordinator_that_reaches_no_member_is_replaced(stage: &mut Stage) {
     stage.cluster.crash(1, Duration::from_secs(1), false);
     stage.cluster.run_for(Duration::from_secs(15));
     stage.pin_clients([0, 1]);
+}
+
+/// For a chain with two witnesses, which both reach only the tail. That one reaches all, and can coordinate.
+fn chain_keeps_its_copies_although_no_witness_reaches_them(stage: &mut Stage) {
+    stage.cluster.run_for(Duration::from_secs(3));
+    for (witness, member) in [(3, 0), (3, 1), (4, 0), (4, 1)] {
+        ways::cut(witness, member, 10 * STEP_MAX);
+        ways::cut(member, witness, 10 * STEP_MAX);
+    }
+    stage.cluster.run_for(Duration::from_secs(20));
+    let chain =
+        stage.call(async |client| Ok(client.status(&client_address(2), false).await?.chain.ok_or("no chain")?));
+    assert_eq!((chain.members.len(), chain.coordinator_node_id), (3, name(2)), "the length and the coordinator");
+    stage.pin_clients(0..3);
 }
 
 fn only_idle_sessions_expire(stage: &mut Stage) {

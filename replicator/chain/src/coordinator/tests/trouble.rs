@@ -12,20 +12,70 @@ fn members_with_a_stuck_link_are_no_longer_neighbours() {
     assert_eq!(harness.epoch(), 2);
 }
 
+fn report_probes(harness: &mut Harness, by: u64, answered: &[u64]) {
+    let round_trips = answered.iter().map(|to| (DiskId(*to), std::time::Duration::ZERO)).collect();
+    let measurements = crate::Measurements { round_trips, ..crate::Measurements::default() };
+    harness.step(CoordinatorEvent::Measured { by: DiskId(by), measurements });
+}
+
 #[test]
-fn transfer_uses_a_stuck_link_once_both_ends_answer_probes() {
+fn transfer_waits_until_both_ends_of_a_stuck_link_answer_probes() {
     let mut harness = Harness::new(&[1, 2, 3]);
     harness.break_link(1, 2);
-    harness.ticks(80);
-    // With 3 as the primary, 1 and 2 are neighbours.
-    for (from, to, chain) in [(1, 2, ["1.1", "3.1", "2.1"]), (2, 1, ["3.1", "1.1", "2.1"])] {
-        let round_trips = BTreeMap::from([(DiskId(to), std::time::Duration::ZERO)]);
-        let measurements = crate::Measurements { round_trips, ..crate::Measurements::default() };
-        harness.step(CoordinatorEvent::Measured { by: DiskId(from), measurements });
-        harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(3))));
-        harness.ticks(1);
-        assert_eq!(harness.chain(), chain);
+    harness.ticks(1);
+    // With 3 as the primary, 1 and 2 are neighbours. At first the probes haven't noticed the cut.
+    harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(3))));
+    for (of_one, of_two) in [(&[2, 3][..], &[1, 3][..]), (&[3], &[3]), (&[2, 3], &[3])] {
+        report_probes(&mut harness, 1, of_one);
+        report_probes(&mut harness, 2, of_two);
+        harness.ticks(40);
+        assert_eq!(harness.epoch(), 2, "1 reaches {of_one:?}, and 2 reaches {of_two:?}");
     }
+    report_probes(&mut harness, 2, &[1, 3]);
+    assert_eq!(harness.chain(), ["3.1", "1.1", "2.1"]);
+}
+
+#[test]
+fn transfer_over_a_lasting_cut_is_refused_without_an_attempt() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    report_probes(&mut harness, 1, &[2]);
+    harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(2))));
+    for _ in 0..8 {
+        report_probes(&mut harness, 1, &[2]);
+        harness.ticks(20);
+    }
+    let done = &harness.done[..];
+    assert!(matches!(done, [CoordinatorEffect::ChangeRefused(_, why)] if why.contains("stuck")), "{done:?}");
+    assert_eq!((harness.epoch(), harness.record.attempt.number), (1, 0));
+}
+
+#[test]
+fn one_of_two_members_goes_on_alone_while_their_probes_fail() {
+    let mut harness = Harness::new(&[1, 2]);
+    for _ in 0..20 {
+        if harness.epoch() == 1 {
+            harness.break_link(1, 2);
+        }
+        report_probes(&mut harness, 1, &[]);
+        harness.ticks(20);
+        assert_eq!((harness.epoch(), harness.chain()), (2, vec!["1.1".to_owned()]));
+    }
+    report_probes(&mut harness, 1, &[2]);
+    harness.ticks(1);
+    assert_eq!(harness.chain(), ["1.1", "2.1"]);
+}
+
+#[test]
+fn member_whose_beats_all_come_late_is_alive_between_them() {
+    let mut harness = Harness::new(&[1]);
+    harness.replica(1).is_alive = false;
+    for beats in 0..5 {
+        harness.ticks(25);
+        assert_eq!(harness.coordinator.is_alive(DiskId(1)), beats >= 3, "after {beats} late beats");
+        harness.beat(1);
+    }
+    harness.ticks(60);
+    assert!(!harness.coordinator.is_alive(DiskId(1)));
 }
 
 #[test]

@@ -1,0 +1,40 @@
+//! Holds back a request for another primary while each order that begins with it has a link that doesn't work.
+//!
+//! An attempt would interrupt writes in vain, or make a chain that must be changed back at once. A refusal would be too
+//! early, as the nodes need seconds to notice that a cut has ended. Only neighbours report stuck links, so the nodes'
+//! probes say whether the other links work.
+
+use replicator_types::DiskId;
+
+use super::{ChangeRequest, Coordinator, Stage};
+
+impl Coordinator {
+    /// Brings the bad links in line with the probes while a transfer waits.
+    pub(super) fn update_links_for_transfer(&mut self) {
+        if self.waiting_primary().is_none() {
+            return;
+        }
+        let alive: Vec<DiskId> = self.eligible().filter(|disk| self.is_certainly_alive(*disk)).collect();
+        for &from in &alive {
+            for &to in alive.iter().filter(|to| **to != from && self.distances.misses(from, **to)) {
+                self.bad_links.report_failed_probe(from, to, self.now, &self.timing);
+            }
+        }
+        self.bad_links.remove_mended(self.now, |from, to| self.distances.measured(from, to).is_some());
+    }
+
+    /// The requested primary, if bad links keep it from the head of the chain.
+    pub(super) fn blocked_primary(&self) -> Option<DiskId> {
+        let (head, members): (_, Vec<_>) = (self.waiting_primary()?, self.eligible().collect());
+        let order = self.bad_links.choose_order(&members, Some(head));
+        (order.first() != Some(&head) || order.len() < members.len()).then_some(head)
+    }
+
+    /// The requested primary, unless an attempt is in progress.
+    fn waiting_primary(&self) -> Option<DiskId> {
+        match (&self.stage, self.request) {
+            (Stage::Watching, Some((ChangeRequest::Primary(disk), _))) => Some(disk),
+            _ => None,
+        }
+    }
+}
