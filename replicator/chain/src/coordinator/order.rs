@@ -84,9 +84,9 @@ impl BadLinks {
         self.pairs.retain(|&(a, b), bad| now < bad.until || is_cut(a, b));
     }
 
-    /// Forgets the links whose ends reach each other, according to `reaches(from, to)`.
-    pub(super) fn remove_mended(&mut self, now: u64, reaches: impl Fn(DiskId, DiskId) -> bool) {
-        self.pairs.retain(|&(a, b), bad| now < bad.probes_count_from || !(reaches(a, b) && reaches(b, a)));
+    /// Forgets the links whose probes are answered, according to `works`.
+    pub(super) fn remove_mended(&mut self, now: u64, works: impl Fn(DiskId, DiskId) -> bool) {
+        self.pairs.retain(|&(a, b), bad| now < bad.probes_count_from || !works(a, b));
     }
 
     pub(super) fn retain_disks(&mut self, disks: &BTreeSet<DiskId>) {

@@ -391,6 +391,7 @@ impl Coordinator {
         // Two replicas stay together until their probes show that the cut lasts. Then one copy is better than no writes.
         if let [first, second] = order[..]
             && self.record.least_chain <= 1
+            && order.iter().all(|disk| self.is_alive(*disk))
             && self.bad_links.is_bad_link(first, second)
             && self.distances.is_cut(first, second)
         {

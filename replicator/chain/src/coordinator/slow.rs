@@ -136,7 +136,8 @@ impl Coordinator {
     /// Whether enough of `disks` remain for a chain if the slow ones are left out.
     pub(super) fn can_spare_slow(&self, disks: impl Iterator<Item = DiskId>) -> bool {
         let stays = |disk: &DiskId| !self.is_too_slow(*disk) && !self.is_unwanted(*disk);
-        disks.filter(stays).count() >= self.copies_min()
+        let rest: Vec<DiskId> = disks.filter(stays).collect();
+        rest.len() >= self.copies_min() && self.bad_links.has_good_order(&rest)
     }
 
     /// Finds a member whose slow disk has delayed all writes for long, if the chain can do without it.

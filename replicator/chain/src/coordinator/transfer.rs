@@ -20,14 +20,17 @@ impl Coordinator {
                 self.bad_links.report_failed_probe(from, to, self.now, &self.timing);
             }
         }
-        self.bad_links.remove_mended(self.now, |from, to| self.distances.measured(from, to).is_some());
+        // One end's word must do if the other one sends no reports, like a node of release 0.5.
+        let is_probed = |a, b| self.distances.measured(a, b).or(self.distances.measured(b, a)).is_some();
+        self.bad_links.remove_mended(self.now, |a, b| is_probed(a, b) && !self.distances.is_cut(a, b));
     }
 
     /// The requested primary, if bad links keep it from the head of the chain.
     pub(super) fn blocked_primary(&self) -> Option<DiskId> {
         let (head, members): (_, Vec<_>) = (self.waiting_primary()?, self.eligible().collect());
         let order = self.bad_links.choose_order(&members, Some(head));
-        (order.first() != Some(&head) || order.len() < members.len()).then_some(head)
+        let would_part = matches!(order[..], [a, b] if self.distances.is_cut(a, b));
+        (order.first() != Some(&head) || order.len() < members.len() || would_part).then_some(head)
     }
 
     /// The requested primary, unless an attempt is in progress.

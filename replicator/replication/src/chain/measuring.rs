@@ -57,7 +57,7 @@ pub(super) struct Meter {
 
 impl Meter {
     /// Measures anew. `flush` may be the age of a flush that hangs. Returns whether the other nodes must be told at
-    /// once: a transfer has begun or ended, or a duration has changed by more than `noise`.
+    /// once: a transfer has begun or ended, a peer answers again, or a duration has changed by more than `noise`.
     pub(super) fn measure(
         &mut self,
         round_trips: BTreeMap<DiskId, Duration>,
@@ -73,6 +73,7 @@ impl Meter {
             }
         }
         let is_news = now.receiving_from != self.last.receiving_from
+            || now.round_trips.keys().any(|disk| !self.last.round_trips.contains_key(disk))
             || flush.abs_diff(self.last.flush) > noise
             || now.round_trips.iter().any(|(disk, took)| took.abs_diff(self.last.round_trip(*disk)) > noise);
         self.last = now;

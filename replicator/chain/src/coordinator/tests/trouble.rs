@@ -66,6 +66,27 @@ fn one_of_two_members_goes_on_alone_while_their_probes_fail() {
 }
 
 #[test]
+fn death_of_the_member_that_was_to_go_on_alone_leaves_the_other() {
+    let mut harness = Harness::new(&[1, 2]);
+    harness.break_link(1, 2);
+    report_probes(&mut harness, 2, &[]);
+    harness.ticks(1);
+    harness.replica(1).is_alive = false;
+    harness.ticks_to(2, 20);
+    assert_eq!(harness.chain(), ["2.1"]);
+}
+
+#[test]
+fn transfer_does_not_part_two_members() {
+    let mut harness = Harness::new(&[1, 2]);
+    report_probes(&mut harness, 1, &[]);
+    harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(2))));
+    harness.ticks(20);
+    report_probes(&mut harness, 1, &[2]);
+    assert_eq!((harness.epoch(), harness.chain()), (2, vec!["2.1".to_owned(), "1.1".to_owned()]));
+}
+
+#[test]
 fn member_whose_beats_all_come_late_is_alive_between_them() {
     let mut harness = Harness::new(&[1]);
     harness.replica(1).is_alive = false;
