@@ -184,11 +184,13 @@ pub(crate) fn on_image_stored(disk: DiskId, position: Position) {
     with(|history| history.images.insert(disk, position.index));
 }
 
-/// A node removes the end of its log.
+/// A node removes the end of its log. A committed entry may only go if the disk has stored an image that covers it:
+/// before openraft installs an image that conflicts with the log, it removes all that it doesn't know to be committed.
 pub(crate) fn check_truncation(disk: DiskId, position: Position) {
     with(|history| {
         let applied = history.entries.get(usize::try_from(position.index.0).unwrap_or(usize::MAX));
-        if applied.is_some_and(|(applied, _)| *applied == position) {
+        let is_in_image = history.images.get(&disk).is_some_and(|image| *image >= position.index);
+        if applied.is_some_and(|(applied, _)| *applied == position) && !is_in_image {
             fail(&format!("disk {disk} truncates {position}, which is committed"));
         }
         history.truncated += 1;
