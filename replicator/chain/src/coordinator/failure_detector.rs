@@ -248,15 +248,18 @@ impl Coordinator {
             waits.map(|next| before.filter(|(same, _)| *same == next).unwrap_or((next, self.now)));
     }
 
-    /// Finds a reason to change the chain if entries wait and nothing is committed. If all members have received the
-    /// next entry, a disk hangs behind a process that is alive. An attempt to change the chain finds out which one, as
-    /// it can't answer. Otherwise the entry is still on its way: a large one may take long to cross a slow link.
+    /// Finds a reason to change the chain if it has stalled. The attempt finds out whose disk hangs, as it can't answer.
     fn find_stalled_member(&self, configuration: &Configuration) -> Option<Reason> {
-        let length = configuration.chain.len();
-        let primary = *configuration.chain.first().filter(|_| length > 1)?;
-        if length <= self.record.least_chain as usize && self.joiners().is_empty() {
-            return None; // Without one of its members the chain would take no writes either.
-        }
+        let stall = self.find_stall(configuration)?;
+        // Otherwise the chain would take no writes without that member either.
+        (configuration.chain.len() > self.record.least_chain as usize || !self.joiners().is_empty()).then_some(stall)
+    }
+
+    /// Finds out whether entries wait and nothing is committed. If all members have received the next entry, a disk
+    /// hangs behind a process that is alive. Otherwise the entry is still on its way: a large one may take long to cross
+    /// a slow link.
+    fn find_stall(&self, configuration: &Configuration) -> Option<Reason> {
+        let primary = *configuration.chain.first().filter(|_| configuration.chain.len() > 1)?;
         let last_progress = self.active_member_beat(primary).filter(|_| self.is_alive(primary.disk))?.last_progress;
         let stall_ticks = self.stall_ticks(&configuration.chain);
         let hangs = self.detector.all_received.is_some_and(|(_, since)| self.now - since >= stall_ticks);
@@ -290,11 +293,13 @@ impl Coordinator {
         Some(next.0.saturating_sub(LogIndex::after(position).0))
     }
 
-    /// Whether the chain has one copy left or is too short for writes, without the members that are silent or leave.
-    /// Then a slow replica is better than none.
+    /// Whether the chain has one copy left or is too short for writes, without the members that are silent, leave or
+    /// hang. Then a slow replica is better than none.
     pub(super) fn is_short(&self, configuration: &Configuration) -> bool {
         let members = configuration.chain.iter().map(|member| member.disk);
-        members.filter(|disk| !self.is_silent(*disk) && !self.is_unwanted(*disk)).count() < self.copies_min()
+        let copies = members.filter(|disk| !self.is_silent(*disk) && !self.is_unwanted(*disk)).count();
+        let stands_still = || self.find_stall(configuration).is_some() || self.find_stuck_link(configuration).is_some();
+        copies < self.copies_min() || copies == self.copies_min() && stands_still()
     }
 
     /// Whether a learner lacks so few entries that it can get them while writes are interrupted.
@@ -346,13 +351,16 @@ impl Coordinator {
     pub(super) fn joiners(&self) -> Vec<DiskId> {
         let Some(configuration) = self.configuration() else { return Vec::new() };
         let mut chain: Vec<DiskId> = configuration.chain.iter().map(|member| member.disk).collect();
+        let is_bad = |a, b| self.bad_links.is_bad_link(a, b);
         let mut joiners = Vec::new();
         for &id in self.detector.disks.keys() {
             if !self.joining_disk_beat(configuration, id).is_some_and(|beat| self.is_near(configuration, id, beat)) {
                 continue;
             }
+            // Two members that are cut apart can also use a learner that reaches only one of them.
+            let is_replacement = matches!(chain[..], [a, b] if is_bad(a, b) && !(is_bad(a, id) && is_bad(b, id)));
             chain.push(id);
-            if self.bad_links.has_good_order(&chain) {
+            if is_replacement || self.bad_links.has_good_order(&chain) {
                 joiners.push(id);
             } else {
                 chain.pop();

@@ -98,6 +98,14 @@ impl BadLinks {
         self.pairs.is_empty() || self.find_good_order(disks).is_some()
     }
 
+    /// Counts `disks`. Two with a bad link count as one, as they make no chain without a third.
+    pub(super) fn usable_copies(&self, disks: impl Iterator<Item = DiskId>) -> usize {
+        match &disks.collect::<Vec<_>>()[..] {
+            [a, b] if self.is_bad_link(*a, *b) => 1,
+            disks => disks.len(),
+        }
+    }
+
     /// The order nearest to `disks` in which no neighbours have a bad link, with `head` first if it is given. If there
     /// is none, the disk with the most bad links is left out, as long as more than two disks remain.
     pub(super) fn choose_order(&self, disks: &[DiskId], head: Option<DiskId>) -> Vec<DiskId> {

@@ -132,11 +132,16 @@ impl Coordinator {
         self.effects.extend(seals);
     }
 
+    /// The disk from which `to` shall fetch the entries up to the target.
+    fn source_for(&self, round: &Round, to: DiskId) -> Option<DiskId> {
+        let is_bad = |disk| disk == to || !self.is_certainly_alive(disk) || self.bad_links.is_bad_link(disk, to);
+        round.source(&self.configuration()?.chain, is_bad)
+    }
+
     pub(super) fn send_equalises(&mut self) {
-        let (Stage::Equalising(round), Some(configuration)) = (&self.stage, self.configuration()) else { return };
+        let Stage::Equalising(round) = &self.stage else { return };
         let equalise = |to| {
-            let is_bad = |disk| disk == to || !self.is_certainly_alive(disk) || self.bad_links.is_bad_link(disk, to);
-            let source = round.source(&configuration.chain, is_bad)?;
+            let source = self.source_for(round, to)?;
             let message = Message::Equalise { promise: round.promise, target: round.target, source };
             Some(CoordinatorEffect::Send { to, message })
         };
@@ -228,7 +233,12 @@ impl Coordinator {
     /// long, the others' disks may be slow too.
     fn answer_patience(&self, round: &Round) -> u64 {
         let ChainTiming { answer_ticks, alone_ticks, cold_ticks, .. } = self.timing;
-        let needed = match self.next_chain(round, |_| true).len() {
+        let chain = self.next_chain(round, |_| true);
+        // A link whose probes are answered may work again already, and is worth no long wait for a learner.
+        let may_be_brief = matches!(self.reason, Some(Reason::Stuck(a, b)) if !self.distances.is_cut(a, b));
+        let usable = self.bad_links.usable_copies(chain.iter().map(|member| member.disk));
+        let copies = if may_be_brief { chain.len() } else { usable };
+        let needed = match copies {
             // Writes need the late replicas, and a new attempt would cost these another promise.
             copies if copies < self.record.least_chain as usize => 3 * cold_ticks,
             // Learners that were asked first have promised, and must still make their logs durable.
@@ -299,7 +309,8 @@ impl Coordinator {
         let spares_slow = self.can_spare_slow(round.answers.keys().copied().filter(equal));
         let counts =
             |disk: &DiskId| !(held_by_wanted && self.is_unwanted(*disk) || spares_slow && self.is_too_slow(*disk));
-        let copies = round.answers.keys().filter(|disk| equal(disk) && counts(disk)).count();
+        let copies =
+            self.bad_links.usable_copies(round.answers.keys().copied().filter(|disk| equal(disk) && counts(disk)));
         if round.unequal().filter(counts).any(|disk| self.is_waited_for(round, disk, copies)) {
             return;
         }
@@ -344,7 +355,9 @@ impl Coordinator {
         let began = if is_spare { self.stage_since } else { progressed };
         // The replica looks for a common position before it fetches.
         let allowance = self.answer_allowance(round, disk) + 3 * self.reach_ticks(disk);
-        let patience = (SLOWDOWN_MAX * took).clamp(answer_ticks, bound);
+        let is_cut_off = round.answers.get(&disk).is_some_and(|answer| answer.last != round.target)
+            && self.source_for(round, disk).is_some_and(|source| self.distances.is_cut(source, disk));
+        let patience = (SLOWDOWN_MAX * took).clamp(answer_ticks, if is_cut_off { cold_ticks } else { bound });
         let last_changed =
             self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref()).map_or(0, |beat| beat.last_changed);
         !self.is_silent(disk)

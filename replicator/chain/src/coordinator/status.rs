@@ -128,7 +128,10 @@ impl Coordinator {
 
     pub(super) fn request_change(&mut self, request: ChangeRequest) {
         let awaits_first_beat = self.eligible().any(|disk| !self.is_alive(disk) && !self.is_silent(disk));
-        if !self.leading || self.request.is_some() || awaits_first_beat {
+        // A member that has just fallen silent will soon be heard again, or be left out.
+        let is_in_doubt = |disk| self.is_silent(disk) && self.silence(disk) < self.timing.cold_ticks;
+        let awaits_successor = self.eligible().any(|disk| request == ChangeRequest::Primary(disk) && is_in_doubt(disk));
+        if !self.leading || self.request.is_some() || awaits_first_beat || awaits_successor {
             return; // The caller repeats the request.
         }
         if let Err(why) = self.check_request(request) {

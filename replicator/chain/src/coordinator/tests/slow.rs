@@ -60,6 +60,37 @@ fn slow_replica_returns_at_once_when_the_chain_needs_it() {
     }
 }
 
+/// Returns the chain 1 → 2, which needs two members, and has left out 3 for its slow disk.
+fn shortest_chain_beside(slow: &[(u64, u64)]) -> Harness {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    harness.record.least_chain = 2;
+    harness.step(CoordinatorEvent::Recorded(harness.record.clone()));
+    harness.ticks_with(300, slow);
+    assert_eq!(harness.chain(), ["1.1", "2.1"]);
+    harness
+}
+
+#[test]
+fn slow_replica_replaces_a_member_whose_disk_hangs() {
+    let slow = &[(3, 250)];
+    let mut harness = shortest_chain_beside(slow);
+    harness.replica(1).last = Some(Position::new(2, 9));
+    harness.replica(2).answers = false;
+    harness.ticks_with(110, slow);
+    assert_eq!(harness.chain(), ["1.1", "3.1"]);
+}
+
+#[test]
+fn slow_replica_replaces_a_member_that_no_other_one_reaches() {
+    let slow = &[(3, 250)];
+    let mut harness = shortest_chain_beside(slow);
+    let Coordinator { bad_links, now, timing, .. } = &mut harness.coordinator;
+    bad_links.report_bad_link(DiskId(3), DiskId(2), *now, timing);
+    harness.break_link(1, 2);
+    harness.ticks_with(10, slow);
+    assert_eq!(harness.chain(), ["1.1", "3.1"]);
+}
+
 #[test]
 fn occasionally_slow_disk_stays_in_the_chain() {
     let mut harness = Harness::new(&[1, 2, 3]);
