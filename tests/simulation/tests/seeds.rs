@@ -36,8 +36,8 @@ fn stories_of_majority_mode_match_their_recorded_results() {
 /// seed 265 a disk joins after the replacement of another one was interrupted. In seed 312195236 a primary resumes
 /// replicating entries that it has purged. In seed 490011078 a coordinator is cut off from all members of its chain.
 /// In seed 539999921 the beats of the last member all come late. In seed 612655062 the last two members are cut apart.
-/// In seed 617175729 only a slow learner can replace a member whose disk hangs. In seed 384989417 a member is cut
-/// off from the only source of entries. In seed 396364162 a transfer meets a coordinator that has just restarted.
+/// In seed 617175729 only a slow learner can replace a member whose disk hangs. In seed 396364162 a transfer meets a
+/// coordinator that has just restarted.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
@@ -51,7 +51,6 @@ fn seeds_that_once_found_a_fault_find_none() {
         "539999921",
         "612655062",
         "617175729",
-        "384989417",
         "396364162",
     ] {
         let output = simulate(&["--seed", seed]);

@@ -87,6 +87,27 @@ fn transfer_does_not_part_two_members() {
 }
 
 #[test]
+fn slow_member_that_is_cut_off_from_its_source_gets_no_extra_time() {
+    for (answered, epoch) in [(&[1][..], 1), (&[], 2)] {
+        let mut harness = Harness::new(&[1, 2]);
+        harness.record.least_chain = 2;
+        harness.step(CoordinatorEvent::Recorded(harness.record.clone()));
+        harness.replica(1).last = Some(Position::new(1, 9));
+        harness.replica(2).answers = false;
+        harness.restart(1);
+        harness.ticks(80);
+        let SimulatedReplica { member, last, .. } = harness.replicas[&2];
+        let message = Message::Sealed { promise: harness.replicas[&1].promise, member, last };
+        harness.step(CoordinatorEvent::Received { from: DiskId(2), message });
+        for _ in 0..6 {
+            report_probes(&mut harness, 2, answered);
+            harness.ticks(20);
+        }
+        assert_eq!(harness.epoch(), epoch, "2 reaches {answered:?}");
+    }
+}
+
+#[test]
 fn member_whose_beats_all_come_late_is_alive_between_them() {
     let mut harness = Harness::new(&[1]);
     harness.replica(1).is_alive = false;
