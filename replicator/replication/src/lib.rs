@@ -301,7 +301,8 @@ pub trait Strategy: Send + Sync + 'static {
     /// Announces the next commit to the other replicas immediately, because a client of another node is waiting.
     fn announce_commits_soon(&self) {}
 
-    /// Transfers the primary role to another voter. This replica must be the primary.
+    /// Transfers the primary role to another voter. This replica must be the primary. Returns when the voter was asked
+    /// to take over, and in a chain when it has.
     fn transfer(&self, to: DiskId) -> BoxFuture<'_, Result<(), ChangeError>>;
 
     /// Prepares for the end of this process. If the other members would have to wait for it, they first continue

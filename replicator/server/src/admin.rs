@@ -574,6 +574,8 @@ impl AdminService for AdminApi {
         let (change, _) = change.check(running.strategy.transfer(target).await.map_err(refused)).await?;
         let elected = self.node.identity.wait_for_next_primary(&running, TAKEOVER_MAX);
         let primary = match deadline {
+            // A chain's transfer is complete, and the next one may have moved the role on already.
+            _ if running.strategy.chain().is_some() => Some(target),
             Some(deadline) => tokio::time::timeout_at(deadline.into(), elected).await.ok().flatten(),
             None => elected.await,
         };

@@ -264,11 +264,14 @@ impl Driver {
         if self.record.apply(command) == CommandResult::Stale {
             return;
         }
-        self.answer_fulfilled_requests();
         if let Some(configuration) = self.record.configuration.clone() {
             self.step_replica(ReplicaEvent::Configured { configuration, least_chain: self.record.least_chain });
         }
         self.step_coordinator(CoordinatorEvent::Recorded(self.record.clone()));
+        if self.change_requests.wanted().next().is_some() {
+            self.publish_state(); // A caller that has its answer must find the change in this node's view.
+            self.answer_fulfilled_requests();
+        }
     }
 
     /// Passes a message to the coordinator or the replica. Both get a `Beat`: the coordinator needs its content, and
