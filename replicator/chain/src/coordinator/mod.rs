@@ -93,6 +93,8 @@ pub struct Coordinator {
     request: Option<(ChangeRequest, u64)>,
     /// Last tick at which bad links held back a request for another primary.
     last_blocked: u64,
+    /// The last epoch in which an attempt was given up, because a member that writes need couldn't fetch the target.
+    failed_fetch: Option<Epoch>,
     /// The effects of the current step.
     effects: Vec<CoordinatorEffect>,
 }

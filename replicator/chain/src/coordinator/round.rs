@@ -134,7 +134,8 @@ impl Coordinator {
 
     /// The disk from which `to` shall fetch the entries up to the target.
     fn source_for(&self, round: &Round, to: DiskId) -> Option<DiskId> {
-        let is_bad = |disk| disk == to || !self.is_certainly_alive(disk) || self.bad_links.is_bad_link(disk, to);
+        let is_apart = |disk| self.bad_links.is_bad_link(disk, to) || self.distances.is_cut(disk, to);
+        let is_bad = |disk| disk == to || !self.is_certainly_alive(disk) || is_apart(disk);
         round.source(&self.configuration()?.chain, is_bad)
     }
 
@@ -273,8 +274,8 @@ impl Coordinator {
         if round.learners_first {
             return;
         }
-        let answers = self.eligible().filter_map(|disk| round.answers.get(&disk));
-        let Some(target) = answers.map(|answer| answer.last).max() else {
+        let ends = || self.eligible().filter_map(|disk| Some(round.answers.get(&disk)?.last));
+        let Some(greatest) = ends().max() else {
             if !self.eligible().any(|disk| self.is_alive(disk)) {
                 self.return_to_watching();
             }
@@ -291,6 +292,12 @@ impl Coordinator {
         if !self.is_enough(round, &chain) {
             return;
         }
+        // Each member holds all committed entries, so the shortest log is as safe as if only its member had answered.
+        // No member has to fetch anything for it. A log that lacks a committed entry is an old copy.
+        let beats = self.detector.disks.values().filter_map(|disk| disk.beat.as_ref());
+        let committed = beats.filter_map(|beat| beat.commit).max();
+        let least = ends().filter(|end| *end >= committed).min();
+        let target = least.filter(|_| self.failed_fetch == Some(self.epoch())).unwrap_or(greatest);
         let Stage::Sealing(mut round) = std::mem::take(&mut self.stage) else { return };
         round.target = target;
         self.set_stage(Stage::Equalising(round));
@@ -324,6 +331,15 @@ impl Coordinator {
         if !self.is_enough(round, &chain) {
             return;
         }
+        if chain.len() < self.record.least_chain as usize
+            && self.failed_fetch != Some(self.epoch())
+            && self.eligible().any(|disk| self.has_failed_to_fetch(round, disk))
+        {
+            // This chain would take no writes, and if it is cut off, nobody could join it. The members that it leaves
+            // out could no longer go on without it either. The next attempt needs no fetching.
+            self.failed_fetch = Some(self.epoch());
+            return self.return_to_watching();
+        }
         let Stage::Equalising(round) = std::mem::take(&mut self.stage) else { return };
         // A learner that hasn't answered may only be slow. The next attempt asks it before the members.
         let failed =
@@ -336,6 +352,15 @@ impl Coordinator {
         }
         let Promise { epoch, attempt } = round.promise;
         self.propose(ConfigurationCommand::Configure { epoch, attempt, chain, start: round.target });
+    }
+
+    /// Whether `disk` takes part in the attempt and shall stay, but hasn't received the entries up to the target.
+    fn has_failed_to_fetch(&self, round: &Round, disk: DiskId) -> bool {
+        let beat = self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref());
+        round.answers.get(&disk).is_some_and(|answer| !answer.equal && answer.last < round.target)
+            && beat.is_some_and(|beat| beat.last < round.target)
+            && self.is_alive(disk)
+            && !self.is_unwanted(disk)
     }
 
     /// Whether the attempt still waits for `disk` to confirm the target, as the disk is alive and has got entries

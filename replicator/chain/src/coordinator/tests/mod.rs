@@ -33,6 +33,8 @@ struct Harness {
     effects: Vec<CoordinatorEffect>,
     done: Vec<CoordinatorEffect>,
     grants: bool,
+    /// A disk from which no replica can fetch.
+    isolated: Option<DiskId>,
 }
 
 fn member_id(disk: u64, incarnation: u64) -> MemberId {
@@ -53,6 +55,7 @@ impl Harness {
             effects: Vec::new(),
             done: Vec::new(),
             grants: true,
+            isolated: None,
         };
         for disk in members {
             harness.add(*disk);
@@ -115,6 +118,9 @@ impl Harness {
                     replica.promise = replica.promise.max(Promise { epoch: configuration.epoch, attempt });
                 }
                 Message::Sealed { promise: replica.promise, member, last: replica.last }
+            }
+            Message::Equalise { target, source, .. } if replica.last < target && self.isolated == Some(source) => {
+                return;
             }
             Message::Equalise { promise, target, .. } => {
                 replica.last = target;

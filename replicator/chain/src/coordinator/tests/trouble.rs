@@ -88,7 +88,7 @@ fn transfer_does_not_part_two_members() {
 
 #[test]
 fn slow_member_that_is_cut_off_from_its_source_gets_no_extra_time() {
-    for (answered, epoch) in [(&[1][..], 1), (&[], 2)] {
+    for (answered, attempt) in [(&[1][..], 1), (&[], 2)] {
         let mut harness = Harness::new(&[1, 2]);
         harness.record.least_chain = 2;
         harness.step(CoordinatorEvent::Recorded(harness.record.clone()));
@@ -103,7 +103,29 @@ fn slow_member_that_is_cut_off_from_its_source_gets_no_extra_time() {
             report_probes(&mut harness, 2, answered);
             harness.ticks(20);
         }
-        assert_eq!(harness.epoch(), epoch, "2 reaches {answered:?}");
+        assert_eq!(harness.record.attempt.number, attempt, "2 reaches {answered:?}");
+    }
+}
+
+#[test]
+fn uncommitted_entries_that_no_member_can_fetch_do_not_end_the_writes() {
+    // With entry 9 committed, the other disks must be old copies.
+    for (least_chain, commit, chain, start) in [(2, 4, "2.1 3.1", 4), (1, 4, "1.1", 9), (2, 9, "1.1", 9)] {
+        let mut harness = Harness::new(&[1, 2, 3]);
+        harness.record.least_chain = least_chain;
+        harness.step(CoordinatorEvent::Recorded(harness.record.clone()));
+        harness.replica(1).last = Some(Position::new(1, 9));
+        harness.replica(1).commit = Some(Position::new(1, commit));
+        harness.isolated = Some(DiskId(1));
+        while let [primary, next, ..] = harness.record.configuration.clone().unwrap().chain[..]
+            && primary.disk == DiskId(1)
+        {
+            assert!(harness.epoch() < 3, "{:?}", harness.chain());
+            harness.break_link(1, next.disk.0);
+            harness.ticks_to(harness.epoch() + 1, 30);
+        }
+        assert_eq!(harness.chain().join(" "), chain);
+        assert_eq!(harness.record.configuration.unwrap().start, Some(Position::new(1, start)));
     }
 }
 
