@@ -207,10 +207,10 @@ impl Coordinator {
     }
 
     /// Whether the coordinator still waits for the disks of all members, after every member has stopped. Disks that
-    /// return after the next epoch has begun have to join as learners.
+    /// return after the next epoch has begun have to join as learners. A disk that was replaced never returns.
     pub(super) fn waits_for_all(&self) -> bool {
         self.cold_since.is_some_and(|since| self.now - since < self.return_ticks())
-            && self.eligible().any(|disk| !self.is_alive(disk))
+            && self.eligible().any(|disk| !self.is_alive(disk) && self.voters.contains(&disk))
     }
 
     pub(super) fn update_cold_since(&mut self) {

@@ -379,6 +379,11 @@ impl Driver {
         if is_changing && status.ticks < TRANSFER_TICKS + allowance {
             return;
         }
+        // The successor would also begin anew to wait for the members, as after a start of all nodes.
+        let waits = !is_changing && !status.waiting_for.is_empty() && status.trouble.is_some();
+        if waits && better.is_none() {
+            return;
+        }
         self.next_transfer = (self.ticks + wait + allowance, (2 * wait).min(TRANSFER_TICKS_MAX));
         let group = self.parts.group.clone();
         self.transfer = Some(tokio::spawn(async move {

@@ -130,6 +130,19 @@ fn uncommitted_entries_that_no_member_can_fetch_do_not_end_the_writes() {
 }
 
 #[test]
+fn start_of_all_members_does_not_wait_for_a_replaced_disk() {
+    let mut harness = Harness::new(&[1, 2]);
+    harness.replica(1).is_alive = false;
+    harness.replica(2).is_alive = false;
+    harness.ticks(20);
+    harness.restart(2);
+    harness.ticks(20);
+    assert_eq!(harness.epoch(), 1);
+    harness.step(CoordinatorEvent::Voters(vec![DiskId(2), DiskId(3)]));
+    assert_eq!(harness.chain(), ["2.2"]);
+}
+
+#[test]
 fn member_whose_beats_all_come_late_is_alive_between_them() {
     let mut harness = Harness::new(&[1]);
     harness.replica(1).is_alive = false;
