@@ -80,6 +80,26 @@ pub(crate) fn is_listening(host: usize) -> bool {
     lock(&LISTENERS).get(&(host, PEER_PORT)).is_some_and(|listener| !listener.is_closed())
 }
 
+/// Runs `work`, and sorts the connections from host `from` to the first `hosts` by the bytes that they have carried
+/// meanwhile, most first. The one at `rank` loses all further bytes in silence, as if a firewall had forgotten it.
+pub(crate) fn forget_connection(from: usize, hosts: usize, rank: usize, work: impl FnOnce()) {
+    let pipes = || -> Vec<_> {
+        let links = lock(&CONNECTIONS);
+        links
+            .iter()
+            .filter(|link| link.from == from && link.to < hosts)
+            .filter_map(|link| link.pipe.upgrade())
+            .collect()
+    };
+    for pipe in pipes() {
+        lock(&pipe).carried_bytes = 0;
+    }
+    work();
+    let mut pipes = pipes();
+    pipes.sort_by_key(|pipe| std::cmp::Reverse(lock(pipe).carried_bytes));
+    lock(&pipes[rank]).is_forgotten = true;
+}
+
 /// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
@@ -97,6 +117,9 @@ struct Pipe {
     reader: Option<Waker>,
     /// When the last bytes arrive. Later ones don't overtake them.
     last_arrival_ns: u64,
+    carried_bytes: usize,
+    /// Whether nothing is delivered any more.
+    is_forgotten: bool,
 }
 
 /// One direction of a connection, with its two hosts.
@@ -135,7 +158,7 @@ impl Wire {
 fn send(shared: &Arc<Mutex<Pipe>>, from: usize, to: usize, queue: impl FnOnce(&mut Pipe)) {
     let mut pipe = lock(shared);
     queue(&mut pipe);
-    while !pipe.is_waiting && (pipe.is_closing || !pipe.unsent.is_empty()) {
+    while !pipe.is_waiting && !pipe.is_forgotten && (pipe.is_closing || !pipe.unsent.is_empty()) {
         let (way, shared) = (ways::get(from, to), shared.clone());
         let ready_ns = pipe.turn_end_ns.max(now_ns() + way.cut_for().map_or(0, ns));
         if ready_ns > now_ns() {
@@ -146,6 +169,7 @@ fn send(shared: &Arc<Mutex<Pipe>>, from: usize, to: usize, queue: impl FnOnce(&m
         let sent = pipe.unsent.split_to(count);
         let is_last = pipe.unsent.is_empty() && std::mem::take(&mut pipe.is_closing);
         pipe.turn_end_ns = turn_end_ns;
+        pipe.carried_bytes += count;
         pipe.last_arrival_ns = pipe.last_arrival_ns.max(turn_end_ns + ns(way.draw_delay()));
         events::at(pipe.last_arrival_ns, to, move || {
             let mut pipe = lock(&shared);

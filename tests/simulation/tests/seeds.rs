@@ -148,6 +148,12 @@ fn chain_is_repaired_although_its_coordinator_reaches_no_member() {
 
 #[test]
 #[ignore = "takes long: make test-all"]
+fn chain_is_whole_again_soon_after_one_connection_has_died() {
+    check_claims("chain", &["dead-connection"]);
+}
+
+#[test]
+#[ignore = "takes long: make test-all"]
 fn distance_thin_links_and_slow_disks_only_make_a_cluster_slower() {
     for mode in ["majority", "chain"] {
         check_claims(mode, &["distance", "thin-link", "slow-handover", "slow-disks"]);

@@ -151,6 +151,14 @@ impl Coordinator {
         Some(if self.eligible().any(reaches) { replicas } else { 0 })
     }
 
+    /// Whether the successor of this node answers, but reports that no byte of the entries that it lacks is arriving.
+    #[must_use]
+    pub fn are_entries_stuck(&self, link: LinkStatus) -> bool {
+        link.sent > link.received
+            && !self.is_overdue(self.own, link)
+            && self.distances.report(link.to).is_some_and(|report| !report.receiving_from.contains(&self.own))
+    }
+
     /// Whether entries are arriving at any node.
     #[must_use]
     pub fn are_entries_moving(&self) -> bool {

@@ -51,6 +51,9 @@ const TRANSFER_TICKS: u64 = 20;
 const TRANSFER_TICKS_MAX: u64 = 200;
 /// For this long after a replica's death, other nodes may still report that they reach it.
 const REPORT_LAG_TICKS: u64 = 3 * Measurements::PERIOD_TICKS;
+/// After how many ticks without a byte the connection for entries counts as dead, while the other one works. Measured
+/// round trips and flushes are added.
+const STUCK_ENTRIES_TICKS: u64 = 100;
 
 /// What the driver reacts to, besides its clock and changes of the configuration group.
 pub(super) enum Input {
@@ -149,6 +152,8 @@ pub(super) struct Driver {
     cut_off_ticks: u64,
     /// For how many ticks this replica has been sealed, or has had no answer from its successor.
     interrupted_ticks: u64,
+    /// The last index that the successor has received, and the tick since which later entries are stuck on their way.
+    stuck_entries: Option<(LogIndex, u64)>,
     /// The task that proposes the first chain to the configuration group.
     founding: Option<JoinHandle<()>>,
     /// The task that removes a disk from the voters of the configuration group.
@@ -178,6 +183,7 @@ impl Driver {
             worse_connected_ticks: 0,
             cut_off_ticks: 0,
             interrupted_ticks: 0,
+            stuck_entries: None,
             founding: None,
             removal: None,
             failed: None,
@@ -322,6 +328,22 @@ impl Driver {
         self.change_requests.tick(coordinator.allowance_ticks());
         self.repeat_change_requests();
         self.pass_leadership();
+        self.reconnect_if_entries_are_stuck();
+    }
+
+    /// Replaces a connection for entries that has died in silence. Its pings would show that only after a minute.
+    fn reconnect_if_entries_are_stuck(&mut self) {
+        let (coordinator, before) = (&self.parts.coordinator, self.stuck_entries.take());
+        let link = self.parts.replica.as_ref().and_then(|replica| replica.status().link);
+        let Some(link) = link.filter(|link| coordinator.are_entries_stuck(*link)) else { return };
+        let since = before.filter(|(received, _)| *received == link.received).map_or(self.ticks, |(_, since)| since);
+        if self.ticks - since < STUCK_ENTRIES_TICKS + coordinator.allowance_ticks() {
+            self.stuck_entries = Some((link.received, since));
+        } else {
+            let node = self.replace_disk_ids(link.to.to_string());
+            tracing::warn!(node, "answers, but gets no entries; connecting again");
+            self.parts.mesh.reconnect(link.to, &self.members);
+        }
     }
 
     /// Passes this node's measurements to its state machines and to all other nodes, if they are new or due.

@@ -103,6 +103,12 @@ impl Mesh {
         }
     }
 
+    /// Closes the link to a member, and opens it again.
+    pub(super) fn reconnect(&mut self, disk: DiskId, members: &[Member]) {
+        self.links.remove(&disk);
+        self.connect_members(members);
+    }
+
     /// Whether both connections to the disk are open.
     pub(super) fn is_open(&self, disk: DiskId) -> bool {
         self.links.get(&disk).is_some_and(OutgoingLink::is_open)

@@ -103,6 +103,7 @@ impl PeerChannel {
                     Err(status) => status.into(),
                 },
                 error = call.wait_for_outage() => error,
+                error = call.watch_replaced_connection(), if lane == Lane::Control => error,
             }
         };
         Ok(ended.boxed())

@@ -3,6 +3,9 @@
 //! Messages on one connection wait for each other, so large ones have a [`Lane`] of their own. A call ends when nothing
 //! has arrived for as long as its caller allows for the peer's work, plus the route's allowance. Its connection is then
 //! replaced. The timers of HTTP/2 can't follow a route, so they only clear away the connections that were replaced.
+//!
+//! One connection can die in silence while the route works, as when a firewall forgets it. So a ping that is overdue in
+//! [`Lane::Control`] is repeated on a new connection. If only that one answers, all calls on the old one end.
 
 use std::{
     fmt,
@@ -20,7 +23,10 @@ use futures::{
     stream::{self, BoxStream},
 };
 use replicator_environment::{CertificateRefused, Network};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 use tonic::{
     Code, Request, Status, Streaming,
     body::Body,
@@ -81,6 +87,8 @@ struct Connection {
     outages: u64,
     /// Whether a call has reached its time limit.
     is_stuck: AtomicBool,
+    /// Whether a ping has stayed unanswered here, although a newer connection has answered one.
+    is_dead: watch::Sender<bool>,
     /// Whether [`PeerChannel::keep_warm`] has used the connection since the peer began to answer.
     is_warm: AtomicBool,
 }
@@ -137,7 +145,8 @@ impl PeerChannel {
         let connection = current.get_or_insert_with(|| {
             let ping_max = if lane == Lane::Bulk { BULK_PING_MAX } else { LATE_MAX };
             let channel = network.channel(endpoint.clone().keep_alive_timeout(ping_max));
-            Arc::new(Connection { channel, outages, is_stuck: false.into(), is_warm: false.into() })
+            let (is_stuck, is_dead, is_warm) = Default::default();
+            Arc::new(Connection { channel, outages, is_stuck, is_dead, is_warm })
         });
         let arrivals = Arrivals::default();
         arrivals.add_to(&route.arrivals);
@@ -180,6 +189,7 @@ impl PeerChannel {
                             return;
                         }
                     }
+                    () = call.end_if_dead(), if permission.is_some() => return,
                 }
             }
         });
@@ -239,6 +249,31 @@ impl Call {
         }
     }
 
+    /// Ends all calls on this call's connection, and completes, if a new connection answers. The caller runs a ping
+    /// beside this future, and drops the future when that ping is answered.
+    async fn end_if_dead(&self) {
+        sleep(PROBE_MAX + self.route().allowance()).await;
+        self.connection.is_stuck.store(true, Relaxed);
+        let Some(took) = self.peer.call(Lane::Control).ping().await else { return std::future::pending().await };
+        sleep(took.max(PROBE_PERIOD)).await; // A peer that was only busy answers the two pings in any order.
+        self.connection.is_dead.send_replace(true);
+    }
+
+    /// Completes when this call's connection in [`Lane::Control`] was replaced, and has turned out to be dead. The
+    /// probes use the newest connection, so a stream that gets no answers must check its own.
+    pub(super) async fn watch_replaced_connection(&self) -> TransportError {
+        loop {
+            sleep(PROBE_PERIOD).await;
+            if !Arc::ptr_eq(&self.connection, &self.peer.call(Lane::Control).connection) {
+                tokio::select! {
+                    biased;
+                    _ = self.ping() => {}
+                    () = self.end_if_dead() => return self.wait_for_outage().await,
+                }
+            }
+        }
+    }
+
     /// Waits for a step of this call, for which the peer may work as long as `bound`.
     pub(super) async fn within<T>(
         &self,
@@ -253,9 +288,14 @@ impl Call {
         }
     }
 
-    /// Completes when the route has an outage, with the error for this call.
+    /// Completes when the route has an outage or the connection is dead, with the error for this call.
     pub(super) async fn wait_for_outage(&self) -> TransportError {
-        self.route().wait_for_outage(self.connection.outages).await;
+        let mut is_dead = self.connection.is_dead.subscribe();
+        tokio::select! {
+            biased;
+            () = self.route().wait_for_outage(self.connection.outages) => {}
+            _ = is_dead.wait_for(|is_dead| *is_dead) => {}
+        }
         no_answer(PROBE_MAX + self.route().allowance())
     }
 

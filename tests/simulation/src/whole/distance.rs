@@ -58,6 +58,37 @@ pub(super) fn large_write_on_thin_links_keeps_the_primary(stage: &mut Stage) {
     }
 }
 
+/// For chains. The primary's busiest connections die one by one, first that for entries. The pings of HTTP/2 would find
+/// them only after 20 to 65 s.
+pub(super) fn chain_replaces_a_dead_connection(stage: &mut Stage) {
+    let replicas = stage.settings.replicas;
+    let try_write = |stage: &mut Stage, at: usize| {
+        stage.call(async move |client| {
+            let write = async {
+                let node = &mut client.node(&client_address(at)).await.ok()?;
+                let (session, request) = (open(node, STEP_MAX).await.ok()?, vec![0xff; 100_000].into());
+                node.execute(pb::ExecuteRequest { request, ..add(&session, 1) }).await.ok()
+            };
+            Ok(matches!(tokio::time::timeout(Duration::from_secs(1), write).await, Ok(Some(_))))
+        })
+    };
+    for rank in 0..3 {
+        let primary = stage.primary().0;
+        network::forget_connection(primary, replicas, rank, || {
+            assert!(try_write(stage, primary), "a write before connection {rank} dies");
+            stage.cluster.run_for(Duration::from_secs(1));
+        });
+        tell(format!("connection {rank} of {} dies", name(primary)));
+        let is_written = try_write(stage, primary);
+        assert!(rank > 0 || !is_written, "the entries didn't use the dead connection");
+        stage.cluster.run_for(Duration::from_secs(10));
+        let chain =
+            stage.call(async |client| Ok(client.status(&client_address(0), false).await?.chain.ok_or("no chain")?));
+        assert_eq!(chain.members.len(), replicas, "the length after connection {rank} has died");
+        assert!(try_write(stage, primary), "a write after connection {rank} has died");
+    }
+}
+
 /// The primary is moved, stopped and removed, each at the first attempt.
 pub(super) fn primary_leaves_despite_distance_and_slow_disks(stage: &mut Stage) {
     const LEAVING: usize = 1;

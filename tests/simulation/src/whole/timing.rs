@@ -31,7 +31,7 @@ use crate::{events::fail, node::name, run::World as _, system::lock, ways};
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 17] = [
+pub(super) const CLAIMS: [(&str, Claim); 18] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
@@ -44,6 +44,7 @@ pub(super) const CLAIMS: [(&str, Claim); 17] = [
     ("overload", overload_is_refused_and_the_rest_is_served),
     ("distance", distance::distance_costs_only_round_trips),
     ("thin-link", distance::large_write_on_thin_links_keeps_the_primary),
+    ("dead-connection", distance::chain_replaces_a_dead_connection),
     ("slow-handover", distance::primary_leaves_despite_distance_and_slow_disks),
     ("slow-disks", distance::no_work_piles_up_at_slow_disks),
     ("no-vote", placement::replica_without_a_vote_serves_and_delays_nothing),
