@@ -13,8 +13,7 @@ impl FaultInjector<'_> {
     /// that take part.
     ///
     /// The transfer may only fail if the successor's disk is full, or if the cluster need make no progress. It is
-    /// requested again if it has met another change of the primary or of the members. That also holds for any refusal
-    /// by a chain, which doesn't connect two nodes whose link was stuck a moment ago, as happens on a busy machine.
+    /// requested again if it has met another change of the primary or of the members.
     pub(in crate::torture) async fn transfer(&mut self, choice: usize) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
@@ -51,7 +50,7 @@ impl FaultInjector<'_> {
             let has_met_change = self.wiped.is_some()
                 || self.full.contains(&primary)
                 || self.cluster.wait_answers(primary).await?.epoch != before.epoch;
-            if !(has_met_change || self.is_chain) || began.elapsed() > PATIENCE {
+            if !has_met_change || began.elapsed() > PATIENCE {
                 return Err(refusal);
             }
         }
