@@ -2,7 +2,7 @@
 //! the change.
 
 use replicator_chain::{ChangeRequest, Configuration};
-use replicator_types::DiskId;
+use replicator_types::{DiskId, Epoch};
 use tokio::sync::oneshot;
 
 use crate::{ChangeError, Member};
@@ -14,6 +14,8 @@ type ReplySender = oneshot::Sender<Result<(), ChangeError>>;
 
 struct WaitingRequest {
     request: ChangeRequest,
+    /// The replica's epoch when the request was made. The record may still show an earlier one, which fulfils nothing.
+    epoch: Epoch,
     stalled_ticks: u64,
     done: ReplySender,
 }
@@ -22,15 +24,17 @@ struct WaitingRequest {
 pub(super) struct ChangeRequests(Vec<WaitingRequest>);
 
 impl ChangeRequests {
-    pub(super) fn add(&mut self, request: ChangeRequest, done: ReplySender) {
-        self.0.push(WaitingRequest { request, stalled_ticks: 0, done });
+    pub(super) fn add(&mut self, request: ChangeRequest, epoch: Epoch, done: ReplySender) {
+        self.0.push(WaitingRequest { request, epoch, stalled_ticks: 0, done });
     }
 
     /// Answers the requests that the current configuration `now` fulfils. This must happen in every epoch, since the
     /// next one may undo the change.
     pub(super) fn answer_fulfilled(&mut self, now: Option<&Configuration>, members: &[Member]) {
         let Some(now) = now else { return };
-        for waiting in self.0.extract_if(.., |waiting| is_done(waiting.request, now, members)) {
+        for waiting in
+            self.0.extract_if(.., |waiting| now.epoch >= waiting.epoch && is_done(waiting.request, now, members))
+        {
             let _ = waiting.done.send(Ok(()));
         }
     }
@@ -103,6 +107,19 @@ fn is_done(request: ChangeRequest, now: &Configuration, members: &[Member]) -> b
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn record_that_lags_behind_the_replica_fulfils_no_request() {
+        let (mut requests, (done, mut answer)) = (ChangeRequests::default(), oneshot::channel());
+        requests.add(ChangeRequest::Primary(DiskId(1)), Epoch(2), done);
+        let primary = replicator_chain::MemberId { disk: DiskId(1), incarnation: replicator_types::Incarnation(1) };
+        let is_answered_in = |epoch| {
+            let configuration = Configuration { epoch: Epoch(epoch), chain: vec![primary], start: None };
+            requests.answer_fulfilled(Some(&configuration), &[]);
+            answer.try_recv().is_ok()
+        };
+        assert_eq!([1, 3].map(is_answered_in), [false, true]);
+    }
 
     #[test]
     fn repetition_that_crosses_its_answer_is_ignored() {

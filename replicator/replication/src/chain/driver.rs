@@ -253,7 +253,7 @@ impl Driver {
                 self.step_replica(ReplicaEvent::ReadRequested { number });
             }
             Input::ChangeRequest(request, done) => {
-                self.change_requests.add(request, done);
+                self.change_requests.add(request, self.parts.view.borrow().epoch, done);
                 self.repeat_change_requests();
             }
             Input::Decided(command) => self.apply_configuration_command(command),
