@@ -274,8 +274,8 @@ impl Coordinator {
         if round.learners_first {
             return;
         }
-        let ends = || self.eligible().filter_map(|disk| Some(round.answers.get(&disk)?.last));
-        let Some(greatest) = ends().max() else {
+        let answers = self.eligible().filter_map(|disk| round.answers.get(&disk));
+        let Some(greatest) = answers.map(|answer| answer.last).max() else {
             if !self.eligible().any(|disk| self.is_alive(disk)) {
                 self.return_to_watching();
             }
@@ -292,11 +292,7 @@ impl Coordinator {
         if !self.is_enough(round, &chain) {
             return;
         }
-        // Each member holds all committed entries, so the shortest log is as safe as if only its member had answered.
-        // No member has to fetch anything for it. A log that lacks a committed entry is an old copy.
-        let beats = self.detector.disks.values().filter_map(|disk| disk.beat.as_ref());
-        let committed = beats.filter_map(|beat| beat.commit).max();
-        let least = ends().filter(|end| *end >= committed).min();
+        let least = self.complete_answers(round).map(|answer| answer.last).min();
         let target = least.filter(|_| self.failed_fetch == Some(self.epoch())).unwrap_or(greatest);
         let Stage::Sealing(mut round) = std::mem::take(&mut self.stage) else { return };
         round.target = target;
@@ -333,7 +329,7 @@ impl Coordinator {
         }
         if chain.len() < self.record.least_chain as usize
             && self.failed_fetch != Some(self.epoch())
-            && self.eligible().any(|disk| self.has_failed_to_fetch(round, disk))
+            && self.complete_answers(round).any(|answer| self.has_failed_to_fetch(answer, round.target))
         {
             // This chain would take no writes, and if it is cut off, nobody could join it. The members that it leaves
             // out could no longer go on without it either. The next attempt needs no fetching.
@@ -354,11 +350,21 @@ impl Coordinator {
         self.propose(ConfigurationCommand::Configure { epoch, attempt, chain, start: round.target });
     }
 
-    /// Whether `disk` takes part in the attempt and shall stay, but hasn't received the entries up to the target.
-    fn has_failed_to_fetch(&self, round: &Round, disk: DiskId) -> bool {
+    /// The answers of the members that certainly hold all committed entries, so that each is a safe target. A member that
+    /// has restarted may run on an old copy of its folder.
+    fn complete_answers<'a>(&'a self, round: &'a Round) -> impl Iterator<Item = &'a Answer> {
+        let committed = self.detector.disks.values().filter_map(|disk| disk.beat.as_ref()?.commit).max();
+        round.answers.values().filter(move |answer| {
+            answer.last >= committed && self.configuration().is_some_and(|now| now.chain.contains(&answer.member))
+        })
+    }
+
+    /// Whether a replica is alive and shall stay, but hasn't received the entries up to `target`.
+    fn has_failed_to_fetch(&self, answer: &Answer, target: Option<Position>) -> bool {
+        let disk = answer.member.disk;
         let beat = self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref());
-        round.answers.get(&disk).is_some_and(|answer| !answer.equal && answer.last < round.target)
-            && beat.is_some_and(|beat| beat.last < round.target)
+        !answer.equal
+            && beat.is_some_and(|beat| beat.last.max(answer.last) < target)
             && self.is_alive(disk)
             && !self.is_unwanted(disk)
     }

@@ -130,6 +130,18 @@ fn uncommitted_entries_that_no_member_can_fetch_do_not_end_the_writes() {
 }
 
 #[test]
+fn shorter_log_of_a_restarted_member_never_becomes_the_target() {
+    let mut harness = Harness::new(&[1, 2]);
+    harness.record.least_chain = 2;
+    harness.step(CoordinatorEvent::Recorded(harness.record.clone()));
+    harness.replica(1).last = Some(Position::new(1, 9));
+    harness.isolated = Some(DiskId(1));
+    harness.restart(2);
+    harness.ticks_to(2, 30);
+    assert_eq!(harness.replica(1).last, Some(Position::new(1, 9)));
+}
+
+#[test]
 fn start_of_all_members_does_not_wait_for_a_replaced_disk() {
     let mut harness = Harness::new(&[1, 2]);
     harness.replica(1).is_alive = false;
