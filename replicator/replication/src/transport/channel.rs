@@ -138,19 +138,24 @@ impl PeerChannel {
 
     /// Prepares a call on the lane's current connection.
     pub(super) fn call(&self, lane: Lane) -> Call {
-        let Shared { network, endpoint, route, lanes, .. } = &*self.0;
-        let (mut lanes, outages) = (lanes.lock().unwrap_or_else(PoisonError::into_inner), route.outages());
+        let (mut lanes, outages) =
+            (self.0.lanes.lock().unwrap_or_else(PoisonError::into_inner), self.0.route.outages());
         let current = &mut lanes[lane as usize];
         current.take_if(|connection| connection.outages != outages || connection.is_stuck.load(Relaxed));
-        let connection = current.get_or_insert_with(|| {
-            let ping_max = if lane == Lane::Bulk { BULK_PING_MAX } else { LATE_MAX };
-            let channel = network.channel(endpoint.clone().keep_alive_timeout(ping_max));
-            let (is_stuck, is_dead, is_warm) = Default::default();
-            Arc::new(Connection { channel, outages, is_stuck, is_dead, is_warm })
-        });
+        self.call_on(current.get_or_insert_with(|| self.connect(lane)).clone())
+    }
+
+    fn connect(&self, lane: Lane) -> Arc<Connection> {
+        let ping_max = if lane == Lane::Bulk { BULK_PING_MAX } else { LATE_MAX };
+        let channel = self.0.network.channel(self.0.endpoint.clone().keep_alive_timeout(ping_max));
+        let (is_stuck, is_dead, is_warm) = Default::default();
+        Arc::new(Connection { channel, outages: self.0.route.outages(), is_stuck, is_dead, is_warm })
+    }
+
+    fn call_on(&self, connection: Arc<Connection>) -> Call {
         let arrivals = Arrivals::default();
-        arrivals.add_to(&route.arrivals);
-        Call { peer: self.clone(), connection: connection.clone(), arrivals }
+        arrivals.add_to(&self.0.route.arrivals);
+        Call { peer: self.clone(), connection, arrivals }
     }
 
     /// Measures the route, and keeps both lanes connected, so that an election waits for no handshake. Call this once
@@ -253,9 +258,10 @@ impl Call {
     /// beside this future, and drops the future when that ping is answered.
     async fn end_if_dead(&self) {
         sleep(PROBE_MAX + self.route().allowance()).await;
-        self.connection.is_stuck.store(true, Relaxed);
-        let Some(took) = self.peer.call(Lane::Control).ping().await else { return std::future::pending().await };
+        let second = self.peer.call_on(self.peer.connect(Lane::Control));
+        let Some(took) = second.ping().await else { return std::future::pending().await };
         sleep(took.max(PROBE_PERIOD)).await; // A peer that was only busy answers the two pings in any order.
+        self.connection.is_stuck.store(true, Relaxed);
         self.connection.is_dead.send_replace(true);
     }
 
