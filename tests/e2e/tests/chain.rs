@@ -278,6 +278,15 @@ fn primary_transfer_under_load_fails_no_request() {
         );
         one?.exits(0)?;
         other?.exits(0)?;
+        // A transfer waits for a replica that is about to join again.
+        cluster[0].pause()?;
+        until_reached("n1 is left out", async || {
+            let members = cluster.status(1).await?.chain.unwrap_or_default().members;
+            Ok(if members.iter().all(|member| member.node_id != "n1") { Ok(()) } else { Err(format!("{members:?}")) })
+        })
+        .await?;
+        cluster[0].resume()?;
+        cluster.replicator(&["member", "transfer", "n1"]).await?.exits(0)?;
         advance(&loads, 50).await?;
         settle(&cluster, loads).await
     });
