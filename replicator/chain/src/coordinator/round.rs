@@ -71,13 +71,12 @@ impl Round {
         self.answers.iter().filter(|(_, answer)| !answer.equal).map(|(disk, _)| *disk)
     }
 
-    /// The disk from which others can fetch the entries up to the target: the first one in the chain that has them and
-    /// for which `is_bad` is false, or else the first one that has them.
-    fn source(&self, chain: &[MemberId], is_bad: impl Fn(DiskId) -> bool) -> Option<DiskId> {
+    /// The disk from which others can fetch the entries up to the target: of those that have them, the first one in the
+    /// chain with the least `drawbacks`.
+    fn source(&self, chain: &[MemberId], drawbacks: impl Fn(DiskId) -> (bool, bool)) -> Option<DiskId> {
         let holds =
             |disk: &DiskId| self.answers.get(disk).is_some_and(|answer| answer.equal || answer.last == self.target);
-        let holders: Vec<DiskId> = chain.iter().map(|member| member.disk).filter(holds).collect();
-        holders.iter().copied().find(|disk| !is_bad(*disk)).or(holders.first().copied())
+        chain.iter().map(|member| member.disk).filter(holds).min_by_key(|disk| drawbacks(*disk))
     }
 }
 
@@ -134,9 +133,10 @@ impl Coordinator {
 
     /// The disk from which `to` shall fetch the entries up to the target.
     fn source_for(&self, round: &Round, to: DiskId) -> Option<DiskId> {
-        let is_apart = |disk| self.bad_links.is_bad_link(disk, to) || self.distances.is_cut(disk, to);
-        let is_bad = |disk| disk == to || !self.is_certainly_alive(disk) || is_apart(disk);
-        round.source(&self.configuration()?.chain, is_bad)
+        let is_bad = |disk| disk == to || !self.is_certainly_alive(disk) || self.bad_links.is_bad_link(disk, to);
+        // Only the probes know of a learner's links. They lag behind a restart, so they count less.
+        let is_cut = |disk| disk != to && self.distances.is_cut(disk, to);
+        round.source(&self.configuration()?.chain, |disk| (is_bad(disk), is_cut(disk)))
     }
 
     pub(super) fn send_equalises(&mut self) {

@@ -88,7 +88,7 @@ fn transfer_does_not_part_two_members() {
 
 #[test]
 fn slow_member_that_is_cut_off_from_its_source_gets_no_extra_time() {
-    for (answered, attempt) in [(&[1][..], 1), (&[], 2)] {
+    for (answered, epoch) in [(&[1][..], 1), (&[], 2)] {
         let mut harness = Harness::new(&[1, 2]);
         harness.record.least_chain = 2;
         harness.step(CoordinatorEvent::Recorded(harness.record.clone()));
@@ -103,14 +103,14 @@ fn slow_member_that_is_cut_off_from_its_source_gets_no_extra_time() {
             report_probes(&mut harness, 2, answered);
             harness.ticks(20);
         }
-        assert_eq!(harness.record.attempt.number, attempt, "2 reaches {answered:?}");
+        assert_eq!(harness.epoch(), epoch, "2 reaches {answered:?}");
     }
 }
 
 #[test]
 fn uncommitted_entries_that_no_member_can_fetch_do_not_end_the_writes() {
     // With entry 9 committed, the other disks must be old copies.
-    for (least_chain, commit, chain, start) in [(2, 4, "2.1 3.1", 4), (1, 4, "1.1", 9), (2, 9, "1.1", 9)] {
+    for (least_chain, commit, chain, start) in [(2, 4, "3.1 2.1", 4), (1, 4, "1.1", 9), (2, 9, "1.1", 9)] {
         let mut harness = Harness::new(&[1, 2, 3]);
         harness.record.least_chain = least_chain;
         harness.step(CoordinatorEvent::Recorded(harness.record.clone()));
@@ -139,6 +139,18 @@ fn shorter_log_of_a_restarted_member_never_becomes_the_target() {
     harness.restart(2);
     harness.ticks_to(2, 30);
     assert_eq!(harness.replica(1).last, Some(Position::new(1, 9)));
+}
+
+#[test]
+fn learner_fetches_the_target_from_a_member_that_it_reaches() {
+    let mut harness = Harness::new(&[1, 2]);
+    harness.replica(1).last = Some(Position::new(1, 9));
+    harness.replica(2).last = Some(Position::new(1, 9));
+    harness.isolated = Some(DiskId(1));
+    report_probes(&mut harness, 3, &[2]);
+    harness.add(3);
+    harness.ticks_to(2, 30);
+    assert_eq!(harness.chain(), ["1.1", "2.1", "3.1"]);
 }
 
 #[test]
