@@ -279,7 +279,7 @@ fn check_node(node: &Node, host: usize) {
     {
         fail(&format!("{} reports damage of a sound disk: {repair}", name(host)));
     }
-    if !status.starting || knowledge(host).is_some() {
+    if !(status.starting || status.members.is_empty()) || knowledge(host).is_some() {
         let members = status.members.into_iter().map(|(member, _)| member).collect();
         let known = Knowledge { disk: node.identity.disk, members, chain: status.chain };
         lock(&KNOWLEDGE).insert(host, known);
