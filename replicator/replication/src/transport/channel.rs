@@ -83,6 +83,8 @@ struct Shared {
 #[derive(Debug)]
 struct Connection {
     channel: Channel,
+    /// The arrivals of all answers on this connection.
+    arrivals: Arrivals,
     /// How many outages the route had had before this connection.
     outages: u64,
     /// Whether a call has reached its time limit.
@@ -149,12 +151,14 @@ impl PeerChannel {
         let ping_max = if lane == Lane::Bulk { BULK_PING_MAX } else { LATE_MAX };
         let channel = self.0.network.channel(self.0.endpoint.clone().keep_alive_timeout(ping_max));
         let (is_stuck, is_dead, is_warm) = Default::default();
-        Arc::new(Connection { channel, outages: self.0.route.outages(), is_stuck, is_dead, is_warm })
+        let arrivals = Arrivals::default();
+        arrivals.add_to(&self.0.route.arrivals);
+        Arc::new(Connection { channel, arrivals, outages: self.0.route.outages(), is_stuck, is_dead, is_warm })
     }
 
     fn call_on(&self, connection: Arc<Connection>) -> Call {
         let arrivals = Arrivals::default();
-        arrivals.add_to(&self.0.route.arrivals);
+        arrivals.add_to(&connection.arrivals);
         Call { peer: self.clone(), connection, arrivals }
     }
 
@@ -258,9 +262,13 @@ impl Call {
     /// beside this future, and drops the future when that ping is answered.
     async fn end_if_dead(&self) {
         sleep(PROBE_MAX + self.route().allowance()).await;
+        let asked = Instant::now();
         let second = self.peer.call_on(self.peer.connect(Lane::Control));
         let Some(took) = second.ping().await else { return std::future::pending().await };
         sleep(took.max(PROBE_PERIOD)).await; // A peer that was only busy answers the two pings in any order.
+        if self.connection.arrivals.silence() < asked.elapsed() + PROBE_PERIOD {
+            return std::future::pending().await; // The ping only waits behind other calls.
+        }
         self.connection.is_stuck.store(true, Relaxed);
         self.connection.is_dead.send_replace(true);
     }
