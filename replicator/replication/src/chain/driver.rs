@@ -403,7 +403,7 @@ impl Driver {
         }
         // The successor would also begin anew to wait for the members, as after a start of all nodes.
         let waits = !is_changing && !status.waiting_for.is_empty() && status.trouble.is_some();
-        if waits && better.is_none() {
+        if waits && better.is_none() && status.ticks < TRANSFER_TICKS_MAX + allowance {
             return;
         }
         self.next_transfer = (self.ticks + wait + allowance, (2 * wait).min(TRANSFER_TICKS_MAX));
