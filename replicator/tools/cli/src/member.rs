@@ -347,7 +347,9 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
             match client.admin(endpoint).await?.transfer_primary(request).await {
                 // The node has lost the primary role since it reported its status.
                 Err(status) if status.code() == Code::FailedPrecondition && !late => {}
-                Err(status) if may_join && LEFT_OUT.iter().any(|words| status.message().contains(words)) => {}
+                Err(status) if may_join && LEFT_OUT.iter().any(|words| status.message().contains(words)) => {
+                    tokio::time::sleep(10 * POLL).await; // The cluster records each refused change.
+                }
                 Err(status) if status.code() == Code::InvalidArgument && primary.members.iter().any(never_votes) => {
                     let hint = format!("{}. `replicator member promote {node}` gives {node} a vote", status.message());
                     return Err(anyhow::Error::from(status).context(hint).into());
