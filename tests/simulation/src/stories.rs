@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `round-trip MS [NODE]`, `bandwidth KB_PER_S [NODE]`, `flush MS [NODE]` | sets the speed of all hosts, or of one |
 //! | `write NODE NAME [BYTES]`, `fill NODE COUNT`, `read NODE` | a client's call, or many writes |
+//! | `trickle NODE COUNT` | writes that follow each other after 5 ms |
 //! | `transfer NODE SUCCESSOR`, `remove NODE MEMBER` | an operator's call |
 //! | `kill NODE`, `wipe NODE`, `restart NODE`, `cut FROM TO MS` | a fault, or its end |
 //! | `wait MS` | lets this time pass |
@@ -125,6 +126,7 @@ impl Story {
                 let entries = vec![Bytes::from_static(b"x"); number(count) as usize];
                 async move { describe_write(strategy.propose(entries).await.await) }.boxed()
             }
+            ("trickle", [count]) => trickle(strategy, number(count)).map(describe_write).boxed(),
             ("read", []) => {
                 let machine = program.node.machine.clone();
                 let read = async move { clients::read(history::ask(at), &*strategy, &machine).await };
@@ -174,6 +176,16 @@ impl Story {
         }
         facts
     }
+}
+
+async fn trickle(strategy: Arc<dyn Strategy>, count: u64) -> ProposalOutcome {
+    for _ in 0..count {
+        match strategy.propose(vec![Bytes::from_static(b"x")]).await.await {
+            ProposalOutcome::Applied => tokio::time::sleep(Duration::from_millis(5)).await,
+            outcome => return outcome,
+        }
+    }
+    ProposalOutcome::Applied
 }
 
 fn describe_role(strategy: &dyn Strategy) -> String {

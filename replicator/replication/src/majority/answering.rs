@@ -23,6 +23,7 @@ use tokio::{
 
 use super::{
     MajorityRaft,
+    batching::in_batches,
     notices::Append,
     types::{TypeConfig, position},
 };
@@ -31,8 +32,8 @@ use super::{
 /// openraft gets no heartbeat for this long.
 const PASS_PERIOD: Duration = Duration::from_millis(25);
 
-type Answer = Result<StreamAppendResult<TypeConfig>, RaftError<TypeConfig>>;
-type Appends = BoxStream<'static, Append>;
+pub(super) type Answer = Result<StreamAppendResult<TypeConfig>, RaftError<TypeConfig>>;
+pub(super) type Appends = BoxStream<'static, Append>;
 
 /// Answers a stream of appends in order, up to the first error.
 pub(super) fn answer(raft: MajorityRaft, log: Arc<dyn Log>, appends: Appends) -> BoxStream<'static, Answer> {
@@ -40,7 +41,7 @@ pub(super) fn answer(raft: MajorityRaft, log: Arc<dyn Log>, appends: Appends) ->
     dispatch(
         appends,
         move |heartbeat| Box::pin(answer_heartbeat(raft.clone(), log.clone(), answered_early.clone(), heartbeat)),
-        move |rest| pipeline.stream_append(rest).map_err(RaftError::Fatal).boxed(),
+        move |rest| in_batches(rest, |batches| pipeline.stream_append(batches).map_err(RaftError::Fatal).boxed()),
     )
 }
 

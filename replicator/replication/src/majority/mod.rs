@@ -29,6 +29,7 @@
 //! 5. Streams of entries and a [`handover`] have no deadline. They end when the follower stops making progress.
 
 mod answering;
+mod batching;
 mod confirming;
 mod elections;
 mod encoding;

@@ -1,0 +1,123 @@
+//! Joins the appends that wait at a follower, so that a slow disk delays them but doesn't limit their rate.
+//!
+//! openraft takes only 64 appends from a stream until the first one is durable. A leader whose other followers are fast
+//! sends thousands of small ones a second. A slower follower would fall ever further behind, and when it is needed for a
+//! majority, writes would stop until it has caught up. The leader still gets one answer for each of its appends.
+
+use std::{
+    pin::Pin,
+    task::{Poll, ready},
+};
+
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use openraft::EntryPayload;
+use tokio::sync::mpsc;
+
+use super::{
+    answering::{Answer, Appends},
+    notices::Append,
+    types::{Entry, LogId},
+};
+use crate::transport::Payload;
+
+/// A batch that has this many appends, or bytes of commands, takes no further append.
+const APPENDS_MAX: usize = 1_024;
+const BYTES_MAX: usize = 256 << 10;
+
+/// Passes the appends to `pipeline` in batches, and splits its answers. No append waits for a later one.
+pub(super) fn in_batches(
+    appends: Appends,
+    pipeline: impl FnOnce(Appends) -> BoxStream<'static, Answer>,
+) -> BoxStream<'static, Answer> {
+    // For each batch in the pipeline, the positions at which its appends end.
+    let (batched, mut unanswered) = mpsc::unbounded_channel();
+    let mut appends = appends.peekable();
+    let batches = stream::poll_fn(move |context| {
+        let Some(mut batch) = ready!(appends.poll_next_unpin(context)) else { return Poll::Ready(None) };
+        let (mut ends, mut bytes) = (vec![end(&batch)], command_bytes(&batch));
+        while ends.len() < APPENDS_MAX
+            && bytes < BYTES_MAX
+            && let Poll::Ready(Some(next)) = Pin::new(&mut appends).poll_peek(context)
+            && (next.vote, next.prev_log_id) == (batch.vote, end(&batch))
+            && let Poll::Ready(Some(next)) = appends.poll_next_unpin(context)
+        {
+            ends.push(end(&next));
+            bytes += command_bytes(&next);
+            batch.leader_commit = batch.leader_commit.max(next.leader_commit);
+            batch.entries.extend(next.entries);
+        }
+        Poll::Ready(batched.send(ends).is_ok().then_some(batch))
+    });
+    let split = move |answer: Answer| {
+        let ends = unanswered.try_recv().unwrap_or_default();
+        stream::iter(match answer {
+            Ok(Ok(stored)) => ends.into_iter().map(|end| Ok(Ok(end.min(stored)))).collect(),
+            error => vec![error], // It concerns the batch's first append, and ends the stream.
+        })
+    };
+    pipeline(batches.boxed()).flat_map(split).boxed()
+}
+
+fn end(append: &Append) -> Option<LogId> {
+    append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id)
+}
+
+fn command_bytes(append: &Append) -> usize {
+    let bytes = |entry: &Entry| match &entry.payload {
+        EntryPayload::Normal(Payload(payload)) => payload.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    };
+    append.entries.iter().map(bytes).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use replicator_types::{DiskId, Position};
+
+    use super::{
+        super::types::{Vote, log_id},
+        *,
+    };
+
+    fn append(term: u64, previous: u64, last: u64, entry_bytes: usize) -> Append {
+        let at = |index| log_id(Position::new(1, index));
+        let entry =
+            |index| Entry { log_id: at(index), payload: EntryPayload::Normal(Payload(vec![0; entry_bytes].into())) };
+        Append {
+            vote: Vote::new(term, DiskId(1)),
+            prev_log_id: Some(at(previous)),
+            entries: (previous + 1..=last).map(entry).collect(),
+            leader_commit: Some(at(previous)),
+        }
+    }
+
+    /// Returns the number of entries and the commit index of each batch, and the index of each answer. The stream stays open.
+    fn run(appends: Vec<Append>) -> (Vec<(usize, u64)>, Vec<u64>) {
+        let (seen, batches) = std::sync::mpsc::channel();
+        let store = move |batch: Append| -> Answer {
+            seen.send((batch.entries.len(), batch.leader_commit.unwrap().index)).unwrap();
+            Ok(Ok(end(&batch)))
+        };
+        let mut answers =
+            in_batches(stream::iter(appends).chain(stream::pending()).boxed(), |all| all.map(store).boxed());
+        let answers = std::iter::from_fn(|| answers.next().now_or_never().flatten());
+        let answers = answers.map(|answer| answer.unwrap().unwrap().unwrap().index).collect();
+        (batches.try_iter().collect(), answers)
+    }
+
+    #[test]
+    fn waiting_appends_are_stored_together_and_answered_one_by_one() {
+        let appends = vec![append(1, 0, 2, 1), append(1, 2, 2, 1), append(1, 2, 3, 1), append(1, 3, 3, 1)];
+        assert_eq!(run(appends), (vec![(3, 3)], vec![2, 2, 3, 3]));
+    }
+
+    #[test]
+    fn batch_ends_at_a_gap_at_another_vote_and_when_it_is_full() {
+        let appends = vec![append(1, 0, 1, 1), append(1, 2, 3, 1), append(2, 3, 4, BYTES_MAX), append(2, 4, 5, 1)];
+        assert_eq!(run(appends), (vec![(1, 0), (1, 2), (1, 3), (1, 4)], vec![1, 3, 4, 5]));
+    }
+}
