@@ -57,7 +57,10 @@ impl Machine {
             self.disk.clone().save_image(Image { position, group }).await;
             history::on_image_stored(self.disk.id, position);
             let through = if events::one_in(2) { Some(position) } else { before };
-            if let Some(through) = through.filter(|through| self.disk.log.holds(*through).unwrap_or(false)) {
+            if through > Some(position) {
+                // As in a real node, a received image replaces no entries until the machine has loaded it.
+                tracing::debug!(?through, %position, "the stored image is ahead of the machine");
+            } else if let Some(through) = through.filter(|through| self.disk.log.holds(*through).unwrap_or(false)) {
                 strategy.imaged(through.index).await;
             }
         }
