@@ -6,6 +6,7 @@
 
 use std::{
     pin::Pin,
+    sync::Arc,
     task::{Poll, ready},
 };
 
@@ -14,7 +15,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use openraft::EntryPayload;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use super::{
     answering::{Answer, Appends},
@@ -23,21 +24,23 @@ use super::{
 };
 use crate::transport::Payload;
 
-/// A batch that has this many appends, or bytes of commands, takes no further append.
+/// A batch that has this many appends, or bytes of entries, takes no further append.
 const APPENDS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 256 << 10;
+/// How many bytes of entries may wait for the disk. At twice as many the log blocks openraft, or fails if the disk is full.
+const PIPELINE_BYTES_MAX: u32 = 32 << 20;
+/// About what the log adds to each command.
+const RECORD_BYTES: usize = 64;
 
 /// Passes the appends to `pipeline` in batches, and splits its answers. No append waits for a later one.
 pub(super) fn in_batches(
     appends: Appends,
     pipeline: impl FnOnce(Appends) -> BoxStream<'static, Answer>,
 ) -> BoxStream<'static, Answer> {
-    // For each batch in the pipeline, the positions at which its appends end.
-    let (batched, mut unanswered) = mpsc::unbounded_channel();
     let mut appends = appends.peekable();
     let batches = stream::poll_fn(move |context| {
         let Some(mut batch) = ready!(appends.poll_next_unpin(context)) else { return Poll::Ready(None) };
-        let (mut ends, mut bytes) = (vec![end(&batch)], command_bytes(&batch));
+        let (mut ends, mut bytes) = (vec![end(&batch)], log_bytes(&batch));
         while ends.len() < APPENDS_MAX
             && bytes < BYTES_MAX
             && let Poll::Ready(Some(next)) = Pin::new(&mut appends).poll_peek(context)
@@ -45,14 +48,25 @@ pub(super) fn in_batches(
             && let Poll::Ready(Some(next)) = appends.poll_next_unpin(context)
         {
             ends.push(end(&next));
-            bytes += command_bytes(&next);
+            bytes += log_bytes(&next);
             batch.leader_commit = batch.leader_commit.max(next.leader_commit);
             batch.entries.extend(next.entries);
         }
-        Poll::Ready(batched.send(ends).is_ok().then_some(batch))
+        Poll::Ready(Some((batch, ends, bytes)))
+    });
+    // For each batch in the pipeline, the positions at which its appends end, and its share of the `room`.
+    let (admitted, mut unanswered) = mpsc::unbounded_channel();
+    let room = Arc::new(Semaphore::new(PIPELINE_BYTES_MAX as usize));
+    let batches = batches.then(move |(batch, ends, bytes)| {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(PIPELINE_BYTES_MAX);
+        let (share, admitted) = (room.clone().acquire_many_owned(bytes), admitted.clone());
+        async move {
+            let _ = admitted.send((ends, share.await)); // Fails only if nothing waits for answers any more.
+            batch
+        }
     });
     let split = move |answer: Answer| {
-        let ends = unanswered.try_recv().unwrap_or_default();
+        let ends = unanswered.try_recv().map(|(ends, _)| ends).unwrap_or_default();
         stream::iter(match answer {
             Ok(Ok(stored)) => ends.into_iter().map(|end| Ok(Ok(end.min(stored)))).collect(),
             error => vec![error], // It concerns the batch's first append, and ends the stream.
@@ -65,12 +79,12 @@ fn end(append: &Append) -> Option<LogId> {
     append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id)
 }
 
-fn command_bytes(append: &Append) -> usize {
+fn log_bytes(append: &Append) -> usize {
     let bytes = |entry: &Entry| match &entry.payload {
         EntryPayload::Normal(Payload(payload)) => payload.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     };
-    append.entries.iter().map(bytes).sum()
+    append.entries.iter().map(|entry| RECORD_BYTES + bytes(entry)).sum()
 }
 
 #[cfg(test)]
@@ -113,6 +127,20 @@ mod tests {
     fn waiting_appends_are_stored_together_and_answered_one_by_one() {
         let appends = vec![append(1, 0, 2, 1), append(1, 2, 2, 1), append(1, 2, 3, 1), append(1, 3, 3, 1)];
         assert_eq!(run(appends), (vec![(3, 3)], vec![2, 2, 3, 3]));
+    }
+
+    #[test]
+    fn large_entries_wait_until_earlier_ones_are_answered() {
+        let appends = stream::iter(0..3).map(|index| append(1, index, index + 1, 12 << 20));
+        let mut taken = None;
+        let mut answers = in_batches(appends.boxed(), |batches| {
+            taken = Some(batches);
+            stream::iter([Ok(Ok(None))]).boxed()
+        });
+        let mut batches = taken.unwrap();
+        assert_eq!([(); 3].map(|()| batches.next().now_or_never().is_some()), [true, true, false]);
+        assert!(answers.next().now_or_never().is_some());
+        assert!(batches.next().now_or_never().flatten().is_some());
     }
 
     #[test]
