@@ -9,7 +9,8 @@
 //! |---|---|
 //! | `round-trip MS [NODE]`, `bandwidth KB_PER_S [NODE]`, `flush MS [NODE]` | sets the speed of all hosts, or of one |
 //! | `write NODE NAME [BYTES]`, `fill NODE COUNT`, `read NODE` | a client's call, or many writes |
-//! | `trickle NODE COUNT` | writes that follow each other after 5 ms |
+//! | `trickle NODE COUNT` | writes of 20 entries that follow each other after 5 ms |
+//! | `hide-positions` | ends the reports of what nodes store and apply, which depend on the seed during `trickle` |
 //! | `transfer NODE SUCCESSOR`, `remove NODE MEMBER` | an operator's call |
 //! | `kill NODE`, `wipe NODE`, `restart NODE`, `cut FROM TO MS` | a fault, or its end |
 //! | `wait MS` | lets this time pass |
@@ -46,6 +47,7 @@ struct Story {
     cluster: Cluster,
     /// The facts about the nodes after the last command.
     facts: Vec<String>,
+    shows_positions: bool,
     /// The answers to calls since the last command.
     answers: Arc<Mutex<Vec<String>>>,
 }
@@ -79,7 +81,7 @@ impl Story {
         clients::set_count(0);
         machine::forbid_images();
         let cluster = Cluster::found(Settings { mode: Mode::Majority, replicas: HOSTS, witnesses: 0, least_chain: 1 });
-        let mut story = Self { cluster, facts: Vec::new(), answers: Arc::default() };
+        let mut story = Self { cluster, facts: Vec::new(), shows_positions: true, answers: Arc::default() };
         story.run("wait 1500");
         story
     }
@@ -96,6 +98,7 @@ impl Story {
                 hosts.iter().for_each(|host| host.disk.speed.set_flush_ms(number(ms), number(ms)));
             }
             ["kill", at] => self.cluster.crash(host(at), Duration::from_hours(1), false),
+            ["hide-positions"] => self.shows_positions = false,
             ["wipe", at] => self.cluster.wipe(host(at)),
             ["restart", at] => self.cluster.crash(host(at), Duration::ZERO, false),
             ["cut", from, to, ms] => ways::cut(host(from), host(to), Duration::from_millis(number(ms))),
@@ -171,7 +174,9 @@ impl Story {
             let (Some(strategy), Some(program)) = (self.cluster.strategy(at), &host.program) else { continue };
             let stored = host.disk.log.ends().durable.map(|position| format!("stores {position}"));
             let applied = program.node.machine.applied().borrow().map(|position| format!("applies {position}"));
-            let own = [describe_role(&*strategy)].into_iter().chain(stored).chain(applied);
+            let own = [describe_role(&*strategy)]
+                .into_iter()
+                .chain(stored.into_iter().chain(applied).filter(|_| self.shows_positions));
             facts.extend(own.map(|fact| format!("{}: {fact}", name(at))));
         }
         facts
@@ -180,7 +185,7 @@ impl Story {
 
 async fn trickle(strategy: Arc<dyn Strategy>, count: u64) -> ProposalOutcome {
     for _ in 0..count {
-        match strategy.propose(vec![Bytes::from_static(b"x")]).await.await {
+        match strategy.propose(vec![Bytes::from_static(b"x"); 20]).await.await {
             ProposalOutcome::Applied => tokio::time::sleep(Duration::from_millis(5)).await,
             outcome => return outcome,
         }

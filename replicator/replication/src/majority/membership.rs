@@ -39,10 +39,20 @@ pub const MEMBERS_MAX: usize = 9;
 
 /// A learner becomes a voter when it lacks at most this many entries.
 const LAG_MAX: u64 = 1_000;
+/// Under load, a far learner always lacks more. So it is also enough to store the missing entries in this time. Two
+/// round trips are added.
+const LAG_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Handles a node's request to join, and carries out the next step of the join. The node repeats its request until its
 /// disk is a member as it wants to be.
-pub(super) async fn join(raft: &MajorityRaft, followers: &Followers, own: DiskId, mut join: Join) -> JoinAnswer {
+pub(super) async fn join(
+    raft: &MajorityRaft,
+    followers: &Followers,
+    own: DiskId,
+    mut join: Join,
+    round_trip: Duration,
+) -> JoinAnswer {
+    let lag = excessive_lag(raft, &join, LAG_TIME_MAX + 2 * round_trip).await;
     let metrics = raft.metrics().borrow_watched().clone();
     let members = members(metrics.membership_config.membership());
     if metrics.current_leader != Some(own) {
@@ -84,7 +94,7 @@ pub(super) async fn join(raft: &MajorityRaft, followers: &Followers, own: DiskId
         if member.never_votes() {
             return accepted("never votes".into());
         }
-        if let Some(lag) = excessive_lag(&metrics, join.disk) {
+        if let Some(lag) = lag {
             return accepted(format!("learns: {lag} entries behind"));
         }
         if let Some(alive) = find_responsive(followers, own, &old) {
@@ -136,11 +146,18 @@ pub(super) async fn join(raft: &MajorityRaft, followers: &Followers, own: DiskId
     }
 }
 
-/// Returns how many entries a learner lacks. None if they are so few that it may vote.
-fn excessive_lag(metrics: &RaftMetrics<TypeConfig>, disk: DiskId) -> Option<u64> {
-    let matched = metrics.replication.as_ref().and_then(|all| all.get(&disk)).and_then(|id| *id);
-    let lag = metrics.last_log_index.unwrap_or(0).saturating_sub(matched.map_or(0, |id| id.index));
-    (matched.is_none() || lag > LAG_MAX).then_some(lag)
+/// Returns how many entries a learner lacks. None if it may vote: they are few, or it stores them within `patience`.
+async fn excessive_lag(raft: &MajorityRaft, join: &Join, patience: Duration) -> Option<u64> {
+    let matched = |metrics: &RaftMetrics<TypeConfig>| Some((*metrics.replication.as_ref()?.get(&join.disk)?)?.index);
+    let now = raft.metrics().borrow_watched().clone();
+    let last = now.last_log_index.unwrap_or(0);
+    let Some(lag) = matched(&now).map(|stored| last.saturating_sub(stored)) else { return Some(last) };
+    let wants_vote = join.placement != Placement::NeverVotes
+        && now.membership_config.membership().voter_ids().all(|disk| disk != join.disk);
+    let has_stored = |metrics: &RaftMetrics<TypeConfig>| matched(metrics) >= Some(last);
+    let keeps_up = lag <= LAG_MAX
+        || wants_vote && raft.wait(Some(patience)).metrics(has_stored, "the learner keeps up").await.is_ok();
+    (!keeps_up).then_some(lag)
 }
 
 /// Keeps a change from overriding another one since `metrics`, which may just have removed the disk.

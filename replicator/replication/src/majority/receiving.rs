@@ -33,7 +33,8 @@ const ROOM_PERIOD: Duration = Duration::from_millis(50);
 impl Majority {
     /// Handles the request of a new disk to join.
     pub fn join(&self, join: Join) -> BoxFuture<'_, JoinAnswer> {
-        membership::join(&self.raft, &self.links.followers, self.disk, join).boxed()
+        let round_trip = self.links.limits.round_trip(join.disk);
+        membership::join(&self.raft, &self.links.followers, self.disk, join, round_trip).boxed()
     }
 
     /// Handles the replication stream from the primary. Returns the stream of answers.
