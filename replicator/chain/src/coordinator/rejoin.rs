@@ -42,6 +42,11 @@ impl Rejoins {
         !self.removed.contains(&member.disk) && self.disks.get(&member.disk).is_none_or(waited)
     }
 
+    /// The tick at which `disk` was left out, unless it has joined again, or has hung or failed to join.
+    pub(super) fn out_since(&self, disk: DiskId) -> Option<u64> {
+        self.disks.get(&disk).filter(|rejoin| rejoin.joined.is_none() && !rejoin.failed).map(|rejoin| rejoin.since)
+    }
+
     /// Records that a member was left out of the chain, or `failed`: its disk hung, or it couldn't join. The wait
     /// doubles only if the last one was over. A node that has just started replays all decisions of the configuration
     /// group at once, and must not take them for a member that comes and goes. The first failure has the shortest wait,

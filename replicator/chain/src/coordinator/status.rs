@@ -131,7 +131,12 @@ impl Coordinator {
         // A member that has just fallen silent will soon be heard again, or be left out.
         let is_in_doubt = |disk| self.is_silent(disk) && self.silence(disk) < self.timing.cold_ticks;
         let awaits_successor = self.eligible().any(|disk| request == ChangeRequest::Primary(disk) && is_in_doubt(disk));
-        if !self.leading || self.request.is_some() || awaits_first_beat || awaits_successor {
+        if !self.leading
+            || self.request.is_some()
+            || awaits_first_beat
+            || awaits_successor
+            || self.awaits_return(request)
+        {
             return; // The caller repeats the request.
         }
         if let Err(why) = self.check_request(request) {
@@ -229,6 +234,8 @@ impl Coordinator {
                 self.rejoins.record_stop(member.disk, &self.timing);
             }
             self.effects.push(CoordinatorEffect::ChangeDone(request));
+        } else if self.awaits_return(request) {
+            self.request = None; // The caller repeats the request.
         } else if let ChangeRequest::Primary(disk) = request
             && configuration.member_id(disk).is_none()
         {

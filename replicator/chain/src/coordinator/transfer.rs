@@ -33,6 +33,14 @@ impl Coordinator {
         (order.first() != Some(&head) || order.len() < members.len() || would_part).then_some(head)
     }
 
+    /// Whether the requested primary has just been left out of the chain, but is alive, and so will soon join again.
+    pub(super) fn awaits_return(&self, request: ChangeRequest) -> bool {
+        let ChangeRequest::Primary(disk) = request else { return false };
+        self.is_alive(disk)
+            && !self.is_unwanted(disk)
+            && self.rejoins.out_since(disk).is_some_and(|since| self.now - since < self.cold_ticks())
+    }
+
     /// The requested primary, unless an attempt is in progress.
     fn waiting_primary(&self) -> Option<DiskId> {
         match (&self.stage, self.request) {

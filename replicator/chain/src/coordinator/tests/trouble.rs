@@ -77,6 +77,24 @@ fn death_of_the_member_that_was_to_go_on_alone_leaves_the_other() {
 }
 
 #[test]
+fn transfer_waits_a_while_for_a_member_that_has_missed_its_attempt() {
+    for returns in [true, false] {
+        let (mut harness, request) = (Harness::new(&[1, 2, 3]), ChangeRequest::Primary(DiskId(3)));
+        harness.replica(3).answers = false;
+        for _ in 0..120 {
+            if harness.done.is_empty() {
+                harness.step(CoordinatorEvent::ChangeRequested(request));
+            }
+            harness.ticks(1);
+            harness.replica(3).answers = returns && harness.epoch() > 1;
+        }
+        assert_eq!(harness.done.len(), 1, "{:?}", harness.done);
+        assert_eq!(matches!(harness.done[0], CoordinatorEffect::ChangeDone(_)), returns);
+        assert_eq!(harness.chain()[0] == "3.1", returns);
+    }
+}
+
+#[test]
 fn transfer_does_not_part_two_members() {
     let mut harness = Harness::new(&[1, 2]);
     report_probes(&mut harness, 1, &[]);
