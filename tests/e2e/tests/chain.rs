@@ -267,9 +267,10 @@ fn primary_transfer_under_load_fails_no_request() {
         let cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
         // A transfer waits for a replica that is about to join again.
         cluster[2].pause()?;
-        until_reached("n3 is left out", async || {
+        wait_until("n3 is left out", async || {
             let members = cluster.status(1).await?.chain.unwrap_or_default().members;
-            Ok(if members.iter().all(|member| member.node_id != "n3") { Ok(()) } else { Err(format!("{members:?}")) })
+            ensure!(members.iter().all(|member| member.node_id != "n3"), "{members:?}");
+            Ok(())
         })
         .await?;
         cluster[2].resume()?;
