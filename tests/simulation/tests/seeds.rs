@@ -102,7 +102,8 @@ fn check_access(mode: &str, seeds: &str) {
     let output = simulate(&["--nodes", "real", "--seeds", seeds, "--mode", mode, "--claim", "access"]);
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{printed}");
-    assert_counted(&printed, "writes_of_users refused_topics refused_logins refused_reads http_calls");
+    assert_counted(&printed, "writes_of_users refused_topics refused_logins refused_reads");
+    assert_counted(&printed, "ended_logins new_interfaces images_with_old_rules");
 }
 
 #[test]

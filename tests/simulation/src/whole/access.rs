@@ -56,6 +56,10 @@ const NOTICE_MAX: Duration = Duration::from_secs(2);
 const DELIVERY_MAX: Duration = Duration::from_secs(30);
 /// A duration that is longer than any run.
 const FOR_EVER: Duration = Duration::from_hours(1);
+/// The replica that restarts from an image with version 1. The others replay their logs from the first feature level.
+const IMAGED_REPLICA: usize = 1;
+/// The text that only the interface of version 2 contains.
+const PRIVATE_TOPICS: &str = r#""topics":"#;
 
 /// The module with version 2 of the rules.
 static STRICT: OnceLock<Bytes> = OnceLock::new();
@@ -79,10 +83,15 @@ pub(super) fn prepare(open: &[u8]) -> replicator_machine::SharedModule {
 pub(super) fn no_decision_comes_from_an_old_state(stage: &mut Stage) {
     let settings = stage.settings;
     overload::slow_down_for(FOR_EVER); // Otherwise a replay would take no time.
-    let cookie = stage.call(async |_| {
+    let cookie = stage.call(async move |client| {
         let answer = Caller::at(0).log_in().await?;
         let cookie = answer.headers().get(SET_COOKIE).ok_or("version 1 refuses a login")?.to_str()?;
-        Ok(cookie.split(';').next().unwrap_or_default().to_owned())
+        let cookie = cookie.split(';').next().unwrap_or_default().to_owned();
+        for at in 0..settings.replicas {
+            Caller::at(at).check_first_answers(&cookie).await?;
+        }
+        operator::take_image(&client, IMAGED_REPLICA).await?;
+        Ok(cookie)
     });
     let shown = cookie.clone();
     clients::spawn(async move || drop(join_all((0..settings.replicas).map(|at| Caller::at(at).run(&shown))).await));
@@ -90,8 +99,7 @@ pub(super) fn no_decision_comes_from_an_old_state(stage: &mut Stage) {
     assert!(OVERHEARD.load(Relaxed) > 0, "version 1 shows its events to strangers");
 
     activate_during_cut(stage, cookie);
-    (0..settings.hosts()).for_each(|host| stage.cluster.crash(host, random_ms(10..=500), false));
-    settle(stage);
+    restart_all(stage);
     for fault in [Fault::Stop, Fault::Cut] {
         stage.cluster.inject(fault);
         stage.cluster.run_for(NOTICE_MAX);
@@ -100,12 +108,23 @@ pub(super) fn no_decision_comes_from_an_old_state(stage: &mut Stage) {
     restore_from_image(stage);
 }
 
+/// Restarts all nodes, and counts whether [`IMAGED_REPLICA`] has begun with an image of version 1. After many writes,
+/// that replica may have taken a newer image by itself.
+fn restart_all(stage: &mut Stage) {
+    (0..stage.settings.hosts()).for_each(|host| stage.cluster.crash(host, random_ms(10..=500), false));
+    settle(stage);
+    let status = stage.call(async |client| Ok(client.status(&client_address(IMAGED_REPLICA), false).await?));
+    let image = status.restart.map_or(0, |restart| restart.snapshot_log_index);
+    assert!(image > 0, "{} has started without its image", name(IMAGED_REPLICA));
+    count("images_with_old_rules", (image < activation_index()).into());
+}
+
 /// Gives a replica a blank disk when no log begins early enough, so that it must take the rules from an image.
 fn restore_from_image(stage: &mut Stage) {
     let (replicas, blank) = (stage.settings.replicas, stage.settings.draw_replica());
     stage.call(async move |client| {
         for at in 0..replicas {
-            while client.status(&client_address(at), false).await?.purged_log_index == 0 {
+            while client.status(&client_address(at), false).await?.purged_log_index < activation_index() {
                 operator::take_image(&client, at).await?;
                 sleep(Duration::from_secs(1)).await;
             }
@@ -116,7 +135,11 @@ fn restore_from_image(stage: &mut Stage) {
     settle(stage);
     let status = stage.call(async move |client| Ok(client.status(&client_address(blank), false).await?));
     let image = status.restart.and_then(|restart| restart.whole_state).map(|image| image.log_index);
-    assert!(image > ACTIVATION.get().map(|(index, _)| *index), "the blank node has loaded the image {image:?}");
+    assert!(image > Some(activation_index()), "the blank node has loaded the image {image:?}");
+}
+
+fn activation_index() -> u64 {
+    ACTIVATION.get().expect("version 2 is active").0
 }
 
 /// Activates version 2 and ends the login in `cookie`, while a replica is cut off. After a short cut, that replica
@@ -283,20 +306,43 @@ impl Caller {
         }
     }
 
+    /// Checks that the answers before the logout and the activation differ from those that [`Self::browse`] expects.
+    async fn check_first_answers(&self, cookie: &str) -> Result<()> {
+        let user = self.get("/v1/user", cookie).await?;
+        if !user.contains(&provider::issue_token(&name(0)).1) {
+            self.fail(&format!("answers a valid cookie with {user}"));
+        }
+        if self.get("/v1/interface", "").await?.contains(PRIVATE_TOPICS) {
+            self.fail("has private topics in version 1");
+        }
+        Ok(())
+    }
+
     /// Asks for the user of the login that has ended, and for the interface.
     async fn browse(&self, cookie: &str) {
-        let checks = [("/v1/user", cookie, "null"), ("/v1/interface", "", r#""topics":"#)];
-        for (path, cookie, expected) in checks.into_iter().cycle() {
+        let checks = [
+            ("/v1/user", cookie, r#"{"ok":null}"#, "ended_logins"),
+            ("/v1/interface", "", PRIVATE_TOPICS, "new_interfaces"),
+        ];
+        for (path, cookie, expected, counter) in checks.into_iter().cycle() {
             if ACTIVATION.get().is_some_and(|(_, at)| at.elapsed() >= NOTICE_MAX)
-                && let Ok(answer) = self.send(hyper::Request::get(path).header(COOKIE, cookie), String::new()).await
-                && answer.status() == StatusCode::OK
+                && let Ok(answer) = self.get(path, cookie).await
             {
-                if !String::from_utf8_lossy(answer.body()).contains(expected) {
+                if !answer.contains(expected) {
                     self.fail(&format!("answers {path} from an old state"));
                 }
-                count("http_calls", 1);
+                count(counter, 1);
             }
             pause().await;
+        }
+    }
+
+    /// Returns the body of the answer, or an error if its status isn't 200.
+    async fn get(&self, path: &str, cookie: &str) -> Result<String> {
+        let answer = self.send(hyper::Request::get(path).header(COOKIE, cookie), String::new()).await?;
+        match answer.status() {
+            StatusCode::OK => Ok(String::from_utf8_lossy(answer.body()).into_owned()),
+            status => Err(format!("{} answers {path} with {status}", name(self.at)).into()),
         }
     }
 
