@@ -70,7 +70,7 @@ const IN_STRATEGIES: [&str; 21] = [
 ];
 
 /// Faults that only real nodes can have.
-const IN_NODES: [&str; 14] = [
+const IN_NODES: [&str; 15] = [
     // A session executes a repeated request again.
     "repeated-request",
     // A machine that continues from an image has no sessions.
@@ -97,6 +97,8 @@ const IN_NODES: [&str; 14] = [
     "lost-user",
     // A node decides about topics and logins by the module that it has reached so far.
     "old-rules",
+    // A node takes its state for current while it is cut off or replays its log.
+    "always-current",
     // A subscription delivers the events of a new module before that module was asked.
     "kept-subscription",
 ];
@@ -123,7 +125,7 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
         // Only every fourth seed holds an upgrade.
         "ignored-hold" => &[("--script", "Image,FinishedUpgrade")],
         // Only this claim has two versions of the access rules.
-        "kept-subscription" | "lost-user" | "old-rules" => &[("--claim", "access")],
+        "always-current" | "kept-subscription" | "lost-user" | "old-rules" => &[("--claim", "access")],
         // A story finds these with any seed.
         "late-answer-dropped" => &[("--story", "late_answer")],
         "heartbeat-behind-entries" => &[("--story", "large_entry")],

@@ -92,7 +92,7 @@ impl Requests {
     pub fn try_current(&self) -> Option<CurrentState> {
         self.applier.quarantine.check().ok()?;
         let (state, contact) = (self.applier.state.borrow(), self.contact());
-        let is_current = contact.is_current(&state, Instant::now()) || is_planted("old-rules");
+        let is_current = contact.is_current(&state, Instant::now()) || is_planted("always-current");
         CurrentState::of(&state, &contact).filter(|_| is_current)
     }
 
