@@ -265,16 +265,6 @@ fn paused_primary_returns_no_stale_read_and_duplicates_no_write() {
 fn primary_transfer_under_load_fails_no_request() {
     scenario(async |s| {
         let cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
-        // A transfer waits for a replica that is about to join again.
-        cluster[2].pause()?;
-        wait_until("n3 is left out", async || {
-            let members = cluster.status(1).await?.chain.unwrap_or_default().members;
-            ensure!(members.iter().all(|member| member.node_id != "n3"), "{members:?}");
-            Ok(())
-        })
-        .await?;
-        cluster[2].resume()?;
-        cluster.replicator(&["member", "transfer", "n3"]).await?.exits(0)?;
         let loads = Load::several(&cluster, 2).await?;
         for target in ["n2", "n3", "n1"] {
             advance(&loads, 50).await?;
@@ -288,6 +278,16 @@ fn primary_transfer_under_load_fails_no_request() {
         );
         one?.exits(0)?;
         other?.exits(0)?;
+        // A transfer waits for a replica that is about to join again.
+        cluster[0].pause()?;
+        wait_until("n1 is left out", async || {
+            let members = cluster.status(1).await?.chain.unwrap_or_default().members;
+            ensure!(members.iter().all(|member| member.node_id != "n1"), "{members:?}");
+            Ok(())
+        })
+        .await?;
+        cluster[0].resume()?;
+        cluster.replicator(&["member", "transfer", "n1"]).await?.exits(0)?;
         advance(&loads, 50).await?;
         settle(&cluster, loads).await
     });

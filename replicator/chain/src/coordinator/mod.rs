@@ -91,7 +91,7 @@ pub struct Coordinator {
     cold_since: Option<u64>,
     /// The change request in progress, and the tick of its arrival or of the last new epoch.
     request: Option<(ChangeRequest, u64)>,
-    /// Last tick at which bad links held back a request for another primary.
+    /// Last tick at which a request for another primary was held back.
     last_blocked: u64,
     /// The last epoch in which an attempt was given up, because a member that writes need couldn't fetch the target.
     failed_fetch: Option<Epoch>,

@@ -42,9 +42,9 @@ impl Rejoins {
         !self.removed.contains(&member.disk) && self.disks.get(&member.disk).is_none_or(waited)
     }
 
-    /// The tick at which `disk` was left out, unless it has joined again, or has hung or failed to join.
-    pub(super) fn out_since(&self, disk: DiskId) -> Option<u64> {
-        self.disks.get(&disk).filter(|rejoin| rejoin.joined.is_none() && !rejoin.failed).map(|rejoin| rejoin.since)
+    /// Ends the wait of `disk`, and forgets how often it was left out.
+    pub(super) fn forgive(&mut self, disk: DiskId) {
+        self.disks.remove(&disk);
     }
 
     /// Records that a member was left out of the chain, or `failed`: its disk hung, or it couldn't join. The wait

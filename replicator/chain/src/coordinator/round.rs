@@ -424,8 +424,8 @@ impl Coordinator {
         let mut disks: Vec<DiskId> = members().filter(|(old, new)| old == new).map(|(old, _)| old.disk).collect();
         disks.extend(members().filter(|(old, new)| old != new).map(|(old, _)| old.disk));
         disks.extend(candidates.keys().filter(|disk| configuration.member_id(**disk).is_none()));
-        let head = match self.request {
-            Some((ChangeRequest::Primary(disk), _)) => Some(disk),
+        let head = match self.candidate() {
+            Some(disk) if self.candidate_obstacle().is_none() => Some(disk),
             _ if disks.first().is_some_and(|first| self.unable.contains(first)) => {
                 disks.iter().copied().find(|disk| !self.unable.contains(disk))
             }

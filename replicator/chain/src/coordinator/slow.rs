@@ -128,9 +128,12 @@ impl Coordinator {
         COPIES_MIN.max(self.record.least_chain as usize)
     }
 
-    /// Whether `disk`, which isn't in the chain, has to stay out until it has been fast for long enough.
+    /// Whether `disk`, which isn't in the chain, has to stay out until it has been fast for long enough. The candidate
+    /// of a transfer only has to be fast now.
     pub(super) fn is_held_off(&self, configuration: &Configuration, disk: DiskId) -> bool {
-        (!self.is_short(configuration) || is_planted("slow-disk-kept-out")) && self.slow_disks.disks.contains_key(&disk)
+        let must_wait = |known: &SlowDisk| known.fast_since.is_none() || self.candidate() != Some(disk);
+        (!self.is_short(configuration) || is_planted("slow-disk-kept-out"))
+            && self.slow_disks.disks.get(&disk).is_some_and(must_wait)
     }
 
     /// Whether enough of `disks` remain for a chain if the slow ones are left out.

@@ -128,23 +128,23 @@ impl Coordinator {
 
     pub(super) fn request_change(&mut self, request: ChangeRequest) {
         let awaits_first_beat = self.eligible().any(|disk| !self.is_alive(disk) && !self.is_silent(disk));
-        // A member that has just fallen silent will soon be heard again, or be left out.
-        let is_in_doubt = |disk| self.is_silent(disk) && self.silence(disk) < self.timing.cold_ticks;
-        let awaits_successor = self.eligible().any(|disk| request == ChangeRequest::Primary(disk) && is_in_doubt(disk));
-        if !self.leading
-            || self.request.is_some()
-            || awaits_first_beat
-            || awaits_successor
-            || self.awaits_return(request)
-        {
+        // A transfer that waits for its candidate gives way to a request that is possible now.
+        let gives_way = matches!(self.stage, Stage::Watching)
+            && self.candidate_obstacle().is_some()
+            && self.check_request(request).is_ok();
+        if !self.leading || self.request.is_some() && !gives_way || awaits_first_beat {
             return; // The caller repeats the request.
         }
-        if let Err(why) = self.check_request(request) {
-            self.effects.push(CoordinatorEffect::ChangeRefused(request, why));
-            return;
-        }
-        if let ChangeRequest::Remove(disk) = request {
-            self.rejoins.removed.insert(disk);
+        let may_get_ready = |disk| {
+            self.voters.contains(&disk)
+                && !self.is_unwanted(disk)
+                && self.configuration().is_some_and(|now| !request.is_done(now))
+        };
+        match (request, self.check_request(request)) {
+            (ChangeRequest::Primary(disk), _) if may_get_ready(disk) => self.rejoins.forgive(disk),
+            (_, Err(why)) => return self.effects.push(CoordinatorEffect::ChangeRefused(request, why)),
+            (ChangeRequest::Remove(disk), Ok(())) => drop(self.rejoins.removed.insert(disk)),
+            (_, Ok(())) => {}
         }
         if self.configuration().is_some_and(|now| request.is_done(now)) {
             self.effects.push(CoordinatorEffect::ChangeDone(request));
@@ -153,10 +153,17 @@ impl Coordinator {
         }
     }
 
-    fn check_request(&self, request: ChangeRequest) -> Result<(), String> {
+    pub(super) fn check_request(&self, request: ChangeRequest) -> Result<(), String> {
         let configuration = self.configuration().ok_or("there is no chain yet; run `replicator init` first")?;
         let members = configuration.chain.len();
         match request {
+            ChangeRequest::Primary(disk)
+                if configuration.member_id(disk).is_none()
+                    && self.is_alive(disk)
+                    && self.is_held_off(configuration, disk) =>
+            {
+                Err(format!("{disk} is not in the chain, because its disk is slow: choose another"))
+            }
             ChangeRequest::Primary(disk) if configuration.member_id(disk).is_none() => {
                 Err(format!("{disk} is not in the chain: see to its node, and wait until it has joined"))
             }
@@ -194,8 +201,10 @@ impl Coordinator {
         let limit = self.cold_ticks();
         if let Some(disk) = self.blocked_primary() {
             self.last_blocked = self.now;
-            // Probes may need `limit` to notice that a cut has ended. The requester waits twice as long.
-            if self.now - arrived >= limit + limit / 2 {
+            if let Some(why) = self.candidate_obstacle().filter(|_| self.now - arrived >= limit) {
+                self.refuse_change(why);
+            } else if self.now - arrived >= limit + limit / 2 {
+                // Probes may need `limit` to notice that a cut has ended. The requester waits twice as long.
                 self.refuse_change(format!("no order that begins with {disk} avoids the links that are stuck"));
             }
             return;
@@ -234,12 +243,10 @@ impl Coordinator {
                 self.rejoins.record_stop(member.disk, &self.timing);
             }
             self.effects.push(CoordinatorEffect::ChangeDone(request));
-        } else if self.awaits_return(request) {
-            self.request = None; // The caller repeats the request.
-        } else if let ChangeRequest::Primary(disk) = request
-            && configuration.member_id(disk).is_none()
-        {
-            self.refuse_change(format!("{disk} did not get into epoch {epoch}"));
+        } else if self.candidate_obstacle().is_some() {
+            if self.reason == Some(Reason::Requested) {
+                self.request = Some((request, self.now)); // The candidate has missed the attempt, and may return.
+            }
         } else if self.reason == Some(Reason::Requested) {
             // The chain was changed for this request, and another attempt would have the same result.
             self.refuse_change(format!("no order of epoch {epoch} with it avoids the links that are stuck"));

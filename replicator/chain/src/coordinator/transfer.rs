@@ -1,8 +1,9 @@
-//! Holds back a request for another primary while each order that begins with it has a link that doesn't work.
+//! Holds back a request for another primary until that replica, the *candidate*, can take the role.
 //!
-//! An attempt would interrupt writes in vain, or make a chain that must be changed back at once. A refusal would be too
-//! early, as the nodes need seconds to notice that a cut has ended. Only neighbours report stuck links, so the nodes'
-//! probes say whether the other links work.
+//! The candidate may have been left out for a moment, or still be applying its log, or each order that begins with it may
+//! have a link that doesn't work. An attempt would interrupt writes in vain, or make a chain that must be changed back at
+//! once. A refusal would be too early, as all of these may end within seconds. Only neighbours report stuck links, so the
+//! nodes' probes say whether the other links work.
 
 use replicator_types::DiskId;
 
@@ -25,27 +26,30 @@ impl Coordinator {
         self.bad_links.remove_mended(self.now, |a, b| is_probed(a, b) && !self.distances.is_cut(a, b));
     }
 
-    /// The requested primary, if bad links keep it from the head of the chain.
+    /// The candidate, if it isn't ready or bad links keep it from the head of the chain.
     pub(super) fn blocked_primary(&self) -> Option<DiskId> {
         let (head, members): (_, Vec<_>) = (self.waiting_primary()?, self.eligible().collect());
         let order = self.bad_links.choose_order(&members, Some(head));
         let would_part = matches!(order[..], [a, b] if self.distances.is_cut(a, b));
-        (order.first() != Some(&head) || order.len() < members.len() || would_part).then_some(head)
+        let lacks_links = order.first() != Some(&head) || order.len() < members.len() || would_part;
+        (lacks_links || self.candidate_obstacle().is_some()).then_some(head)
     }
 
-    /// Whether the requested primary has just been left out of the chain, but is alive, and so will soon join again.
-    pub(super) fn awaits_return(&self, request: ChangeRequest) -> bool {
-        let ChangeRequest::Primary(disk) = request else { return false };
-        self.is_alive(disk)
-            && !self.is_unwanted(disk)
-            && self.rejoins.out_since(disk).is_some_and(|since| self.now - since < self.cold_ticks())
+    /// Why the current request waits for its candidate. None if the candidate is ready, or the request is no transfer.
+    pub(super) fn candidate_obstacle(&self) -> Option<String> {
+        self.check_request(ChangeRequest::Primary(self.candidate()?)).err()
     }
 
-    /// The requested primary, unless an attempt is in progress.
-    fn waiting_primary(&self) -> Option<DiskId> {
-        match (&self.stage, self.request) {
-            (Stage::Watching, Some((ChangeRequest::Primary(disk), _))) => Some(disk),
+    /// The replica that the current request shall make the primary.
+    pub(super) fn candidate(&self) -> Option<DiskId> {
+        match self.request {
+            Some((ChangeRequest::Primary(disk), _)) => Some(disk),
             _ => None,
         }
+    }
+
+    /// The candidate, unless an attempt is in progress.
+    fn waiting_primary(&self) -> Option<DiskId> {
+        self.candidate().filter(|_| matches!(self.stage, Stage::Watching))
     }
 }

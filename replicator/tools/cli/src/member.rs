@@ -310,8 +310,6 @@ fn successor<'a>(primary: &'a StatusResponse, nodes: &[NodeSurvey]) -> Result<&'
 
 /// The interval between status requests.
 const POLL: Duration = Duration::from_millis(100);
-/// How a chain refuses a transfer to a replica that it has left out, or just taken back. The API has no code for that.
-const LEFT_OUT: [&str; 3] = ["is not in the chain", "did not get into epoch", "can't answer clients yet: wait"];
 
 async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
     let (client, mut patience) = (cluster.client()?, Patience::default());
@@ -334,22 +332,10 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
             if *from == node {
                 return tell(&node, format!("{node} is the primary already"));
             }
-            // A replica that stands still for a moment is left out of its chain, and joins again by itself.
-            let may_join = !late
-                && answers(&nodes).any(|(_, status)| status.node_id == node && status.state() != NodeState::Witness);
-            if may_join
-                && primary.chain.as_ref().is_some_and(|chain| chain.members.iter().all(|member| member.node_id != node))
-            {
-                tokio::time::sleep(POLL).await;
-                continue;
-            }
             let request = pb::TransferPrimaryRequest { node_id: node.clone() };
             match client.admin(endpoint).await?.transfer_primary(request).await {
                 // The node has lost the primary role since it reported its status.
                 Err(status) if status.code() == Code::FailedPrecondition && !late => {}
-                Err(status) if may_join && LEFT_OUT.iter().any(|words| status.message().contains(words)) => {
-                    tokio::time::sleep(10 * POLL).await; // The cluster records each refused change.
-                }
                 Err(status) if status.code() == Code::InvalidArgument && primary.members.iter().any(never_votes) => {
                     let hint = format!("{}. `replicator member promote {node}` gives {node} a vote", status.message());
                     return Err(anyhow::Error::from(status).context(hint).into());

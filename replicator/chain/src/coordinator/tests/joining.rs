@@ -147,6 +147,7 @@ fn node_that_can_not_serve_is_primary_only_as_a_last_resort() {
     let mut harness = Harness::new(&[1, 2, 3]);
     harness.step(unable(&[2]));
     harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(2))));
+    harness.ticks(100);
     let refused =
         matches!(&harness.done[..], [CoordinatorEffect::ChangeRefused(_, why)] if why.contains("can't answer"));
     assert!(refused && harness.epoch() == 1, "{:?}", harness.done);

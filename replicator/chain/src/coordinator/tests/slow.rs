@@ -37,6 +37,20 @@ fn slow_member_leaves_the_chain_and_returns_when_its_disk_is_fast() {
 }
 
 #[test]
+fn transfer_to_a_slow_replica_succeeds_as_soon_as_its_disk_is_fast() {
+    let (mut harness, request) = (Harness::new(&[1, 2, 3]), ChangeRequest::Primary(DiskId(3)));
+    harness.ticks_with(300, &[(3, 250)]);
+    harness.step(CoordinatorEvent::ChangeRequested(request));
+    harness.ticks_with(100, &[(3, 250)]);
+    let done = &std::mem::take(&mut harness.done)[..];
+    assert!(matches!(done, [CoordinatorEffect::ChangeRefused(_, why)] if why.contains("is slow")), "{done:?}");
+    assert_eq!(harness.epoch(), 2);
+    harness.step(CoordinatorEvent::ChangeRequested(request));
+    harness.ticks_with(2, &[]);
+    assert_eq!(harness.done, [CoordinatorEffect::ChangeDone(request)]);
+}
+
+#[test]
 fn slow_replica_returns_at_once_when_the_chain_needs_it() {
     let slow = &[(3, 250)];
     for least_chain in [1, 2] {

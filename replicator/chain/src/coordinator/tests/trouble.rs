@@ -95,6 +95,34 @@ fn transfer_waits_a_while_for_a_member_that_has_missed_its_attempt() {
 }
 
 #[test]
+fn transfer_ends_a_long_rejoin_delay_and_waits_for_the_machine() {
+    let (mut harness, request) = (Harness::new(&[1, 2, 3]), ChangeRequest::Primary(DiskId(3)));
+    for epoch in 2..=10 {
+        harness.replica(3).is_alive = epoch % 2 == 1;
+        harness.ticks_to(epoch, 200);
+    }
+    harness.step(CoordinatorEvent::Unable([DiskId(3)].into()));
+    harness.step(CoordinatorEvent::ChangeRequested(request));
+    harness.ticks(20);
+    harness.replica(3).is_alive = true;
+    harness.ticks(5);
+    assert_eq!(harness.chain(), ["1.1", "2.1", "3.1"]);
+    harness.step(CoordinatorEvent::Unable(BTreeSet::new()));
+    assert_eq!(harness.done, [CoordinatorEffect::ChangeDone(request)]);
+}
+
+#[test]
+fn transfer_to_a_dead_replica_delays_no_other_request() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    harness.replica(3).is_alive = false;
+    harness.ticks_to(2, 20);
+    for disk in [3, 2] {
+        harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(disk))));
+    }
+    assert_eq!(harness.done, [CoordinatorEffect::ChangeDone(ChangeRequest::Primary(DiskId(2)))]);
+}
+
+#[test]
 fn transfer_does_not_part_two_members() {
     let mut harness = Harness::new(&[1, 2]);
     report_probes(&mut harness, 1, &[]);

@@ -50,9 +50,7 @@ impl FaultInjector<'_> {
             let has_met_change = self.wiped.is_some()
                 || self.full.contains(&primary)
                 || self.cluster.wait_answers(primary).await?.epoch != before.epoch;
-            // A member that has restarted is in the chain before it has applied its log.
-            let is_starting = self.is_chain && format!("{refusal:#}").contains("can't answer clients yet");
-            if !(has_met_change || is_starting) || began.elapsed() > PATIENCE {
+            if !has_met_change || began.elapsed() > PATIENCE {
                 return Err(refusal);
             }
         }
