@@ -564,7 +564,11 @@ impl AdminService for AdminApi {
             let primary = now.primary().map_or_else(|| "unknown".to_owned(), at);
             return Err(Status::failed_precondition(format!("this node isn't the primary; ask it: {primary}")));
         }
-        let target = find_member(&name, "voter", now.members.iter().filter(|member| member.voter && !member.witness));
+        let target = if now.members.iter().any(|member| member.node == name && member.witness) {
+            Err(invalid_argument(format!("{name} is a witness, and has no state to serve; choose a replica")))
+        } else {
+            find_member(&name, "voter", now.members.iter().filter(|member| member.voter && !member.witness))
+        };
         if target.as_ref().is_ok_and(|target| now.primary == Some(*target)) {
             return Ok(Response::new(pb::TransferPrimaryResponse { primary_node_id: name }));
         }
