@@ -2,6 +2,7 @@
 //! events to them, and carries out all effects of an event before it handles the next one.
 
 mod effects;
+mod leadership;
 mod reporting;
 
 use std::{
@@ -14,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use replicator_chain::{
     ChangeRequest, CommandResult, ConfigurationCommand, ConfigurationRecord, Coordinator, CoordinatorEffect,
-    CoordinatorEvent, CoordinatorPhase, Measurements, MemberId, Message, Replica, ReplicaEvent,
+    CoordinatorEvent, Measurements, MemberId, Message, Replica, ReplicaEvent,
 };
 use replicator_storage::Log;
 use replicator_types::{DiskId, Epoch, LogIndex, codec};
@@ -44,13 +45,6 @@ use crate::{
 
 /// How many inputs are handled before the clock is checked again.
 const INPUTS_MAX: usize = 256;
-/// Ticks between the first two attempts to transfer the configuration group's leadership to a witness. Doubles each
-/// time, because a witness with a slow disk needs seconds to take over, and another attempt would interrupt it.
-/// Measured round trips and flushes are added.
-const TRANSFER_TICKS: u64 = 20;
-const TRANSFER_TICKS_MAX: u64 = 200;
-/// For this long after a replica's death, other nodes may still report that they reach it.
-const REPORT_LAG_TICKS: u64 = 3 * Measurements::PERIOD_TICKS;
 /// After how many ticks without a byte the connection for entries counts as dead, while the other one works. Measured
 /// round trips and flushes are added.
 const STUCK_ENTRIES_TICKS: u64 = 100;
@@ -179,7 +173,7 @@ impl Driver {
             alive: KnownReplicas::default(),
             ticks: 0,
             leader: None,
-            next_transfer: (0, TRANSFER_TICKS),
+            next_transfer: (0, leadership::TRANSFER_TICKS),
             worse_connected_ticks: 0,
             cut_off_ticks: 0,
             interrupted_ticks: 0,
@@ -377,67 +371,6 @@ impl Driver {
 
     fn leads(&self) -> bool {
         self.leader == Some(self.parts.own.disk)
-    }
-
-    /// Transfers the configuration group's leadership to a node that could make a longer chain. Otherwise a replica
-    /// transfers it to a witness: if the chain's primary led the group too, its death would cost an election before the
-    /// chain could be repaired.
-    fn pass_leadership(&mut self) {
-        let (is_witness, better) = (self.parts.replica.is_none(), self.better_connected_voter());
-        self.worse_connected_ticks = if better.is_some() { self.worse_connected_ticks + 1 } else { 0 };
-        if !self.leads() || is_witness && better.is_none() {
-            self.next_transfer = (self.ticks + TRANSFER_TICKS, TRANSFER_TICKS);
-            return;
-        }
-        let better = better.filter(|_| self.worse_connected_ticks >= REPORT_LAG_TICKS);
-        let (next, wait) = self.next_transfer;
-        if self.ticks < next || self.transfer.as_ref().is_some_and(|transfer| !transfer.is_finished()) {
-            return;
-        }
-        let Some(disk) = better.or_else(|| self.near_witness().filter(|_| !is_witness)) else { return };
-        // The successor would have to begin the attempt anew. One that is stuck may go better there.
-        let (status, allowance) = (self.parts.coordinator.status(), self.parts.coordinator.allowance_ticks());
-        let is_changing = !matches!(status.phase, CoordinatorPhase::Watching | CoordinatorPhase::Unfounded);
-        if is_changing && status.ticks < TRANSFER_TICKS + allowance {
-            return;
-        }
-        // The successor would also begin anew to wait for the members, as after a start of all nodes.
-        let waits = !is_changing && !status.waiting_for.is_empty() && status.trouble.is_some();
-        if waits && better.is_none() && status.ticks < TRANSFER_TICKS_MAX + allowance {
-            return;
-        }
-        self.next_transfer = (self.ticks + wait + allowance, (2 * wait).min(TRANSFER_TICKS_MAX));
-        let group = self.parts.group.clone();
-        self.transfer = Some(tokio::spawn(async move {
-            if let Err(error) = group.transfer(disk).await {
-                tracing::debug!(%error, "the configuration group's leader stays for now");
-            }
-        }));
-    }
-
-    /// The voter that could make the longest chain, if this node leads and could only make a shorter one. A leader that
-    /// is cut off from replicas may keep its majority, so no election replaces it. But every other majority shares a
-    /// node with that one.
-    fn better_connected_voter(&self) -> Option<DiskId> {
-        let DriverParts { coordinator, mesh, own, .. } = &self.parts;
-        let own_length = self.leads().then(|| coordinator.longest_chain(own.disk))??;
-        let voters = self.members.iter().filter(|member| member.voter && mesh.is_open(member.disk));
-        let rank = |member: &Member| Some((coordinator.longest_chain(member.disk)?, member.witness, member.disk));
-        let (length, _, disk) = voters.filter_map(rank).max()?;
-        (length > own_length).then_some(disk)
-    }
-
-    /// The nearest witness, unless it is farther away than the replicas: the four round trips of each change would then
-    /// cost more than an election.
-    fn near_witness(&self) -> Option<DiskId> {
-        let voters = self.members.iter().filter(|member| member.voter && self.parts.mesh.is_open(member.disk));
-        let measured = |member: &Member| Some((*self.meter.last.round_trips.get(&member.disk)?, member.disk));
-        let length = |disk| self.parts.coordinator.longest_chain(disk);
-        let own_length = length(self.parts.own.disk).unwrap_or_default();
-        let is_fit = |member: &&Member| member.witness && length(member.disk).is_none_or(|theirs| theirs >= own_length);
-        let (nearest, disk) = voters.clone().filter(is_fit).filter_map(measured).min()?;
-        let (farthest, _) = voters.filter(|member| !member.witness).filter_map(measured).max().unwrap_or_default();
-        (nearest <= farthest + 2 * self.parts.tick).then_some(disk)
     }
 
     fn on_change_request(&mut self, from: DiskId, request: ChangeRequest) {
