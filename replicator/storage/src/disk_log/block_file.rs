@@ -70,7 +70,7 @@ impl std::fmt::Debug for BlockBuffer {
 pub(crate) enum Durability {
     /// Blocks are durable when the write returns.
     EachWrite,
-    /// Blocks are durable after [`BlockFile::sync`].
+    /// Blocks are durable after [`BlockFile::sync`] or [`BlockFile::sync_data`].
     OnceSynced,
 }
 
@@ -144,6 +144,12 @@ impl BlockFile {
     pub(crate) fn sync(&self) -> Result<(), StorageError> {
         delay_flush();
         self.file.sync_all().map_err(StorageError::io("fsync", &self.path))
+    }
+
+    /// Makes all written blocks durable, without the file's times.
+    pub(crate) fn sync_data(&self) -> Result<(), StorageError> {
+        delay_flush();
+        self.file.sync_data().map_err(StorageError::io("fsync", &self.path))
     }
 
     /// Truncates the file to `bytes` bytes.

@@ -1,4 +1,5 @@
-//! Writes batches of records into segments, in whole blocks. Each write is durable before the next one starts.
+//! Writes batches of records into segments, in whole blocks. A batch costs one flush in each segment that it reaches,
+//! so a disk with a long latency still takes many bytes a second.
 
 use std::{fs::File, mem, os::unix::fs::FileExt, sync::Arc};
 
@@ -22,21 +23,26 @@ pub(crate) struct SegmentWriter {
     /// The segment that is being written. None until the log has its first record.
     current: Option<CurrentSegment>,
     preallocated: PreallocatedSegment,
+    tail: Tail,
+    /// Global offset at which the log ends.
+    end: u64,
+    ends: Ends,
+}
+
+/// The end of the records in the current segment.
+struct Tail {
     /// The partly filled last block of the file, followed by new records.
     buffer: BlockBuffer,
     /// How many bytes of the buffer are filled.
     filled: usize,
     /// Offset in the file at which the buffer is written: a multiple of the block size.
     at: u64,
-    /// Global offset at which the log ends.
-    end: u64,
-    ends: Ends,
 }
 
 /// How much of a batch is on the disk.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// How many bytes of the batch are durable. They may end amid a record.
+    /// How many bytes of the batch are durable.
     written: usize,
     /// End of the records of the batch that fit into the current segment and those before it.
     placed: usize,
@@ -63,14 +69,14 @@ impl SegmentWriter {
         ends: Ends,
     ) -> Result<Self, StorageError> {
         let preallocated = PreallocatedSegment::new(creator, preallocated);
-        let buffer = BlockBuffer::new(FIRST_BUFFER_BYTES);
-        let mut writer = Self { tag, current: None, preallocated, buffer, filled: 0, at: 0, end, ends };
+        let tail = Tail { buffer: BlockBuffer::new(FIRST_BUFFER_BYTES), filled: 0, at: 0 };
+        let mut writer = Self { tag, current: None, preallocated, tail, end, ends };
         if let Some(segment) = last {
-            let byte = segment.byte_of(end);
-            writer.filled = (byte % BLOCK_BYTES as u64) as usize;
-            writer.at = byte - writer.filled as u64;
+            let (byte, tail) = (segment.byte_of(end), &mut writer.tail);
+            tail.filled = (byte % BLOCK_BYTES as u64) as usize;
+            tail.at = byte - tail.filled as u64;
             File::open(&segment.path)
-                .and_then(|file| file.read_exact_at(&mut writer.buffer[..writer.filled], writer.at))
+                .and_then(|file| file.read_exact_at(&mut tail.buffer[..tail.filled], tail.at))
                 .map_err(StorageError::io("read", &segment.path))?;
             let file = BlockFile::open(&segment.path, writer.preallocated.creator.direct, Durability::EachWrite)?;
             writer.current = Some(CurrentSegment { segment: segment.clone(), file, is_ending: false });
@@ -104,7 +110,8 @@ impl SegmentWriter {
                     record::walk(&rest[..fitting]).for_each(|(_, change)| self.ends.apply(change));
                 }
             }
-            progress.written += self.write_next(&records[progress.written..progress.placed])?;
+            self.write_durably(&records[progress.written..progress.placed])?;
+            progress.written = progress.placed;
         }
         self.ends = ends;
         Ok(())
@@ -147,7 +154,7 @@ impl SegmentWriter {
 
     /// Offset in the current file at which the next record is written.
     fn byte(&self) -> u64 {
-        self.at + self.filled as u64
+        self.tail.at + self.tail.filled as u64
     }
 
     /// Returns the size of the leading records that fit into the current segment.
@@ -177,22 +184,54 @@ impl SegmentWriter {
         let path = segment::path(&self.preallocated.creator.dir, sequence);
         let file = BlockFile::open(&path, self.preallocated.creator.direct, Durability::EachWrite)?;
         let header = Header { tag: self.tag, sequence, start: self.end, capacity, ends: self.ends };
-        self.buffer[..BLOCK_BYTES].copy_from_slice(&header.encode());
-        (self.at, self.filled) = (0, SEGMENT_HEADER_BYTES as usize);
+        self.tail.buffer[..BLOCK_BYTES].copy_from_slice(&header.encode());
+        (self.tail.at, self.tail.filled) = (0, SEGMENT_HEADER_BYTES as usize);
         let segment = Arc::new(Segment { path, sequence, start: self.end, capacity });
         self.current = Some(CurrentSegment { segment: segment.clone(), file, is_ending: false });
         Ok(segment)
     }
 
-    /// Writes as many of `bytes` as the buffer takes, together with the partly filled last block. They must fit into
-    /// the current segment, and are durable on return. Returns how many were written. After an error, this writer is
-    /// unchanged.
-    fn write_next(&mut self, bytes: &[u8]) -> Result<usize, StorageError> {
+    /// Writes `bytes`, which must fit into the current segment, with one flush. After an error, this writer is unchanged.
+    fn write_durably(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        let CurrentSegment { segment, file, .. } = self.current.as_mut().expect("only a segment has room");
+        if self.tail.filled + bytes.len() <= WRITE_BYTES {
+            self.tail.write_next(file, bytes)?;
+        } else {
+            let mut file = BlockFile::open(&segment.path, self.preallocated.creator.direct, Durability::OnceSynced)?;
+            self.tail.write_all(&mut file, bytes)?;
+        }
+        self.end += bytes.len() as u64;
+        self.update_gauge();
+        Ok(())
+    }
+}
+
+impl Tail {
+    /// Appends `bytes` in several writes, and then syncs the file. After an error the tail is unchanged, because none of
+    /// the writes is known to be durable.
+    fn write_all(&mut self, file: &mut BlockFile, mut bytes: &[u8]) -> Result<(), StorageError> {
+        let (at, last_block) = (self.at, self.buffer[..self.filled].to_vec());
+        let mut write = || {
+            while !bytes.is_empty() {
+                bytes = &bytes[self.write_next(file, bytes)?..];
+            }
+            file.sync_data()
+        };
+        let written = write();
+        if written.is_err() {
+            (self.at, self.filled) = (at, last_block.len());
+            self.buffer[..self.filled].copy_from_slice(&last_block);
+        }
+        written
+    }
+
+    /// Appends as many of `bytes` as one write takes, together with the partly filled last block. Returns how many. After
+    /// an error the tail is unchanged.
+    fn write_next(&mut self, file: &mut BlockFile, bytes: &[u8]) -> Result<usize, StorageError> {
         if self.buffer.len() < (self.filled + bytes.len()).min(WRITE_BYTES) {
             let small = mem::replace(&mut self.buffer, BlockBuffer::contiguous(WRITE_BYTES));
             self.buffer[..self.filled].copy_from_slice(&small[..self.filled]);
         }
-        let CurrentSegment { file, .. } = self.current.as_mut().expect("only a segment has room");
         let taken = bytes.len().min(self.buffer.len() - self.filled);
         let filled = self.filled + taken;
         self.buffer[self.filled..filled].copy_from_slice(&bytes[..taken]);
@@ -204,8 +243,26 @@ impl SegmentWriter {
         self.buffer.copy_within(done..filled, 0);
         self.filled = filled - done;
         self.at += done as u64;
-        self.end += taken as u64;
-        self.update_gauge();
         Ok(taken)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_batch_is_written_again_from_its_start_after_a_failed_sync() {
+        let scratch = tempfile::NamedTempFile::new().unwrap();
+        let mut file = BlockFile::open(scratch.path(), true, Durability::OnceSynced).unwrap();
+        let mut unsyncable = BlockFile::open("/dev/null".as_ref(), false, Durability::OnceSynced).unwrap();
+        let mut tail = Tail { buffer: BlockBuffer::new(FIRST_BUFFER_BYTES), filled: 0, at: 0 };
+        let bytes: Vec<u8> = (1..=251).cycle().take(2 * WRITE_BYTES + 7_000).collect();
+        let (first, large) = bytes.split_at(5_000);
+        assert_eq!(tail.write_next(&mut file, first).unwrap(), first.len());
+        assert!(tail.write_all(&mut unsyncable, large).is_err());
+        tail.write_all(&mut file, large).unwrap();
+        assert!(std::fs::read(scratch.path()).unwrap().starts_with(&bytes));
+        assert_eq!(tail.at + tail.filled as u64, bytes.len() as u64);
     }
 }
