@@ -29,7 +29,7 @@ const APPENDS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 256 << 10;
 /// How many bytes of entries may wait for the disk. At twice as many the log blocks openraft, or fails if the disk is full.
 const PIPELINE_BYTES_MAX: u32 = 32 << 20;
-/// About what the log adds to each command.
+/// About how many bytes the log stores for an entry besides its payload.
 const RECORD_BYTES: usize = 64;
 
 /// Passes the appends to `pipeline` in batches, and splits its answers. No append waits for a later one.

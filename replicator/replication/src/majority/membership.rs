@@ -23,6 +23,7 @@ use super::{
     Majority, MajorityRaft,
     handover::POLL,
     heartbeats::Followers,
+    network::Links,
     types::{Address, MemberKind, TypeConfig, members},
 };
 use crate::{
@@ -39,19 +40,14 @@ pub const MEMBERS_MAX: usize = 9;
 
 /// A learner becomes a voter when it lacks at most this many entries.
 const LAG_MAX: u64 = 1_000;
-/// Under load, a far learner always lacks more. So it is also enough to store the missing entries in this time. Two
-/// round trips are added.
+/// A learner also becomes a voter if it stores its missing entries in this time, plus two round trips. Under load, a far
+/// learner always lacks more than [`LAG_MAX`].
 const LAG_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Handles a node's request to join, and carries out the next step of the join. The node repeats its request until its
 /// disk is a member as it wants to be.
-pub(super) async fn join(
-    raft: &MajorityRaft,
-    followers: &Followers,
-    own: DiskId,
-    mut join: Join,
-    round_trip: Duration,
-) -> JoinAnswer {
+pub(super) async fn join(raft: &MajorityRaft, links: &Links, own: DiskId, mut join: Join) -> JoinAnswer {
+    let (followers, round_trip) = (&links.followers, links.limits.round_trip(join.disk));
     let lag = excessive_lag(raft, &join, LAG_TIME_MAX + 2 * round_trip).await;
     let metrics = raft.metrics().borrow_watched().clone();
     let members = members(metrics.membership_config.membership());
@@ -137,6 +133,7 @@ pub(super) async fn join(
         return refused(explain_living_disk(&members, alive, &join.node));
     }
     let before = members.iter().find(|member| member.node == join.node);
+    links.voter_logs.record_newcomer(join.disk, metrics.current_term);
     // Each change also completes an interrupted change of the voters. `Raft::add_learner` would then keep the removed
     // voters as learners.
     let learner = ChangeMembers::AddNodes(BTreeMap::from([addresses_of(join, before)]));

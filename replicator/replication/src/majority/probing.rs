@@ -1,8 +1,9 @@
-//! Spares a new leader the search for the end of a follower's log.
+//! Spares a leader the search for the end of a follower's log.
 //!
 //! openraft bisects the log by *probes*, each of which costs a round trip and carries a full batch of entries. Nothing
 //! is committed until then. But a vote names the voter's last entry, and is only sent when that is durable. If the
-//! leader has the same entry, the two logs match up to there, and the leader can answer the probes itself.
+//! leader has the same entry, the two logs match up to there, and the leader can answer the probes itself. It also does
+//! so for a disk that it has just added to the group, whose log is blank.
 
 use std::{
     collections::BTreeMap,
@@ -18,28 +19,35 @@ use super::{
     types::{LogId, TypeConfig, position},
 };
 
-/// Where the logs of this replica's voters ended when they voted for it.
+/// Where the logs of other disks ended when they voted for this replica, or joined its group.
 #[derive(Clone)]
 pub(super) struct VoterLogs {
     log: Arc<dyn Log>,
-    /// The term of each disk's last vote, and the disk's last entry then.
-    ends: Arc<Mutex<BTreeMap<DiskId, (u64, LogId)>>>,
+    ends: Arc<Mutex<Ends>>,
 }
+
+/// The term in which each disk voted or joined, and the disk's last entry then. None for a blank log.
+type Ends = BTreeMap<DiskId, (u64, Option<LogId>)>;
 
 impl VoterLogs {
     pub(super) fn new(log: Arc<dyn Log>) -> Self {
         Self { log, ends: Arc::default() }
     }
 
-    fn ends(&self) -> MutexGuard<'_, BTreeMap<DiskId, (u64, LogId)>> {
+    fn ends(&self) -> MutexGuard<'_, Ends> {
         self.ends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn record_vote(&self, voter: DiskId, term: u64, last: LogId) {
-        self.ends().insert(voter, (term, last));
+        self.ends().insert(voter, (term, Some(last)));
     }
 
-    /// Forgets the end of a log that an image replaces.
+    /// Records that `disk` is about to join. If it has entries after all, it only gets them once more.
+    pub(super) fn record_newcomer(&self, disk: DiskId, term: u64) {
+        self.ends().insert(disk, (term, None));
+    }
+
+    /// Forgets the end of a log that has changed.
     pub(super) fn forget(&self, voter: DiskId) {
         self.ends().remove(&voter);
     }
@@ -53,6 +61,13 @@ impl VoterLogs {
         is_untouched: bool,
     ) -> Option<StreamAppendResult<TypeConfig>> {
         let (term, end) = *self.ends().get(&voter)?;
+        let Some(end) = end else {
+            let lacked = append.prev_log_id.filter(|_| is_untouched && term == append.vote.leader_id.term);
+            if lacked.is_none() {
+                self.forget(voter); // This append is sent, so the log is no longer blank.
+            }
+            return lacked.map(|lacked| Err(StreamAppendError::Conflict(lacked)));
+        };
         let is_shared = term == append.vote.leader_id.term && self.log.holds(position(&end)).unwrap_or(false);
         let last = append.entries.last().filter(|_| is_shared)?.log_id;
         predict(end, append.prev_log_id, last, is_untouched)

@@ -33,8 +33,7 @@ const ROOM_PERIOD: Duration = Duration::from_millis(50);
 impl Majority {
     /// Handles the request of a new disk to join.
     pub fn join(&self, join: Join) -> BoxFuture<'_, JoinAnswer> {
-        let round_trip = self.links.limits.round_trip(join.disk);
-        membership::join(&self.raft, &self.links.followers, self.disk, join, round_trip).boxed()
+        membership::join(&self.raft, &self.links, self.disk, join).boxed()
     }
 
     /// Handles the replication stream from the primary. Returns the stream of answers.
