@@ -118,7 +118,7 @@ struct Pipe {
     /// When the last bytes arrive. Later ones don't overtake them.
     last_arrival_ns: u64,
     carried_bytes: usize,
-    /// Whether nothing is delivered any more.
+    /// Whether the pipe delivers no more bytes, without being closed.
     is_forgotten: bool,
 }
 

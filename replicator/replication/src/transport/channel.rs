@@ -5,7 +5,8 @@
 //! replaced. The timers of HTTP/2 can't follow a route, so they only clear away the connections that were replaced.
 //!
 //! One connection can die in silence while the route works, as when a firewall forgets it. So a ping that is overdue in
-//! [`Lane::Control`] is repeated on a new connection. If only that one answers, all calls on the old one end.
+//! [`Lane::Control`] is repeated on a new connection. If only that one answers, all calls on the old one end. An
+//! idle connection in [`Lane::Bulk`] is pinged too, and replaced before a failover needs it.
 
 use std::{
     fmt,
@@ -168,8 +169,17 @@ impl PeerChannel {
         self.probe(PROBE_PERIOD / 2);
         let bulk = self.call(Lane::Bulk);
         let answers = self.0.route.round_trip().is_some();
-        if !bulk.connection.is_warm.swap(answers, Relaxed) && answers {
-            tokio::spawn(async move { bulk.ping().await });
+        let is_cold = !bulk.connection.is_warm.swap(answers, Relaxed);
+        // Only the lane and `bulk` hold an idle connection. On a busy one, the ping may wait behind other calls.
+        let is_idle = Arc::strong_count(&bulk.connection) == 2 && bulk.connection.arrivals.silence() > PROBE_PERIOD;
+        if answers && (is_cold || is_idle) {
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    _ = bulk.ping() => {}
+                    silence = bulk.wait_for_silence(&bulk.connection.arrivals, PROBE_MAX) => drop(bulk.give_up(silence)),
+                }
+            });
         }
     }
 
@@ -258,8 +268,8 @@ impl Call {
         }
     }
 
-    /// Ends all calls on this call's connection, and completes, if a new connection answers. The caller runs a ping
-    /// beside this future, and drops the future when that ping is answered.
+    /// Completes if a new connection answers while this call's connection doesn't, and then ends all calls on the old one.
+    /// The caller pings the old connection meanwhile, and drops this future when that ping is answered.
     async fn end_if_dead(&self) {
         sleep(PROBE_MAX + self.route().allowance()).await;
         let asked = Instant::now();
