@@ -24,8 +24,7 @@ pub(super) fn normalise(file: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> 
     // The journals are beside the file that a link leads to.
     copy_with_journals(&file.canonicalize()?, &copy)?;
     let source = Connection::open(&copy)?;
-    let fault: String = source.query_row("pragma integrity_check(1)", [], |row| row.get(0))?;
-    ensure!(fault == "ok", "the database is damaged: {fault}");
+    check_integrity(&source)?;
     let encoding: String = source.query_row("pragma encoding", [], |row| row.get(0))?;
     if encoding == "UTF-8" {
         source.execute_batch(PAGE_FORMAT)?;
@@ -35,6 +34,24 @@ pub(super) fn normalise(file: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> 
         copy_objects(&source, &Connection::open(&result)?)?;
     }
     Ok(fs::read(result)?)
+}
+
+/// Fails if the database is damaged. An empty FTS3 or FTS4 index is no damage: exports have those after an erasure.
+fn check_integrity(source: &Connection) -> anyhow::Result<()> {
+    let is_empty_index = |fault: &str| {
+        let index = |version| fault.strip_prefix(&format!("malformed inverted index for FTS{version} table main."));
+        index(3).or(index(4)).is_some_and(|index| {
+            let select = format!("select count(*) = 0 from {}", quoted(&format!("{index}_segdir")));
+            source.query_row(&select, [], |row| row.get(0)).unwrap_or(false)
+        })
+    };
+    for fault in source.prepare("pragma integrity_check")?.query_map([], |row| row.get::<_, String>(0))? {
+        let fault = fault?;
+        // One row can list many faults, after a line with the name of the database.
+        let first = Vec::from_iter(fault.lines().take(2)).join("\n");
+        ensure!(fault == "ok" || is_empty_index(&fault), "the database is damaged: {first}");
+    }
+    Ok(())
 }
 
 /// Copies a database with its journals, as they were at one moment.
@@ -165,6 +182,20 @@ mod tests {
     #[test]
     fn hot_journal_is_rolled_back() {
         check("pragma synchronous = off", "begin; delete from notes; drop table pairs");
+    }
+
+    #[test]
+    fn index_that_an_erasure_has_emptied_is_no_damage() {
+        for module in ["fts3", "fts4"] {
+            let source = Connection::open_in_memory().unwrap();
+            source.execute_batch(&format!("create virtual table old using {module}")).unwrap();
+            source
+                .execute_batch("insert into old values ('a'), ('b'); delete from old_content where docid = 1")
+                .unwrap();
+            assert!(check_integrity(&source).is_err(), "{module}");
+            source.execute_batch("delete from old_segdir").unwrap();
+            check_integrity(&source).unwrap();
+        }
     }
 
     #[test]
