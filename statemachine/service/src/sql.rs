@@ -54,6 +54,7 @@ mod journal;
 mod json;
 mod library;
 mod migrations;
+mod missing_modules;
 mod operator;
 mod pages;
 mod parameters;

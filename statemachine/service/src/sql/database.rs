@@ -38,6 +38,8 @@ impl Database {
     pub(super) fn open(file: File) -> Result<Rc<Self>> {
         library::initialize();
         let mut connection = vfs::connect(&file)?;
+        #[cfg(not(target_arch = "wasm32"))]
+        functions::native::remove_virtual_tables(&connection);
         connection.execute_batch(SETTINGS)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         // Otherwise SQLite prepares some statements again for each value of a parameter.

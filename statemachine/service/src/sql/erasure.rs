@@ -10,6 +10,7 @@ use super::{
     call::Scope,
     database::Database,
     full_text,
+    missing_modules::Content,
     schema::{self, quoted},
     vfs::File,
 };
@@ -24,9 +25,11 @@ pub(super) fn clean(file: &File) -> Result<()> {
     for table in schema::virtual_tables(connection)? {
         let cleaned = match table.module.as_str() {
             "fts5" => full_text::rewrite(connection, &table.name),
-            // An imported index of this kind can be neither searched nor updated. One over another table keeps the
-            // words of that table's deleted rows, and sqlite3 can rebuild it. Others may be the only copy of their text.
-            "fts4" if table.content.is_some() => empty(connection, &table.name, &["_segdir", "_segments"]),
+            // An imported index of this kind can be neither searched nor updated, so it keeps the words of deleted rows.
+            // sqlite3 can rebuild it from its content. Without content, it is the only copy of its words.
+            "fts3" | "fts4" if Content::of(connection, &table)? != Some(Content::Absent) => {
+                empty(connection, &table.name, &["_segdir", "_segments"])
+            }
             "rtree" | "rtree_i32" => clear_unused_cells(connection, &table.name),
             _ => Ok(()),
         };

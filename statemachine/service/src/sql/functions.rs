@@ -26,7 +26,7 @@ pub(super) fn register(connection: &Connection) -> rusqlite::Result<()> {
     connection.create_scalar_function(c"changes", 0, FLAGS, |_| Ok(changes() as i64))?;
     connection.create_scalar_function(c"total_changes", 0, FLAGS, |_| Ok(call::database().call_changes() as i64))?;
     #[cfg(not(target_arch = "wasm32"))]
-    native::match_module(connection)?;
+    native::add_math(connection)?;
     Ok(())
 }
 
@@ -53,7 +53,7 @@ fn number(value: rusqlite::types::ValueRef<'_>) -> Option<f64> {
 
 /// Native tests use the SQLite that rusqlite builds, which has other options than `sqlite/module.c`.
 #[cfg(not(target_arch = "wasm32"))]
-mod native {
+pub(super) mod native {
     use std::{f64::consts::PI, ptr};
 
     use rusqlite::{
@@ -90,8 +90,8 @@ mod native {
         if x > 0.0 { x } else { f64::NAN }
     }
 
-    /// Adds the math functions, and removes the kinds of virtual tables that modules lack.
-    pub(super) fn match_module(connection: &Connection) -> rusqlite::Result<()> {
+    /// Adds the math functions.
+    pub(super) fn add_math(connection: &Connection) -> rusqlite::Result<()> {
         let flags = FLAGS | FunctionFlags::SQLITE_DETERMINISTIC;
         connection.create_scalar_function("pi", 0, flags, |_| Ok(PI))?;
         for (name, round) in ROUNDING {
@@ -110,12 +110,17 @@ mod native {
                 Ok(number(arguments.get_raw(0)).zip(number(arguments.get_raw(1))).map(|(x, y)| function(x, y)))
             })?;
         }
+        Ok(())
+    }
+
+    /// Removes the kinds of virtual tables that modules lack. The connection must not have read the schema yet, or it
+    /// still protects their shadow tables.
+    pub(in crate::sql) fn remove_virtual_tables(connection: &Connection) {
         for name in [c"dbstat", c"fts3", c"fts4", c"fts4aux", c"fts3tokenize"] {
             // SAFETY: the connection is open, and a null pointer removes the module.
             unsafe {
                 ffi::sqlite3_create_module_v2(connection.handle(), name.as_ptr(), ptr::null(), ptr::null_mut(), None)
             };
         }
-        Ok(())
     }
 }

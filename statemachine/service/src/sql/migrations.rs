@@ -8,7 +8,7 @@ use statemachine::TopicId;
 use super::{
     Error, Migration, Result, call,
     database::Database,
-    full_text,
+    full_text, missing_modules,
     rules::{Author, Seen},
     schema::{self, Table},
     script,
@@ -96,13 +96,14 @@ fn run(connection: &Connection, migration: &Migration) -> Result<Option<String>>
     let (before, text) = (schema::tables(connection).map_err(named)?, text(migration));
     let run_all = || {
         script::statements(&text).try_for_each(|(start, statement)| {
-            connection.prepare(statement).and_then(|mut statement| run_to_end(&mut statement)).map_err(|error| {
+            connection.prepare(statement).and_then(|mut statement| run_to_end(&mut statement)).or_else(|error| {
                 let offset = match &error {
                     rusqlite::Error::SqlInputError { offset, .. } => usize::try_from(*offset).unwrap_or_default(),
                     _ => 0,
                 };
                 let line = 1 + text.bytes().take(start + offset).filter(|byte| *byte == b'\n').count();
-                Error::from(error).at(format_args!("{}:{line}", migration.name))
+                missing_modules::retry_drop(connection, statement, error.into(), || Ok(()))
+                    .map_err(|error| error.at(format_args!("{}:{line}", migration.name)))
             })
         })
     };

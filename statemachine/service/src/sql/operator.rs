@@ -11,7 +11,7 @@ use super::{
     dependencies,
     import::{self, FileImport, RowImport, Stage},
     json::{Cell, parameters},
-    migrations, schema, script,
+    migrations, missing_modules, schema, script,
     statements::check_parameter_count,
     tables::Store,
 };
@@ -111,7 +111,13 @@ fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
 pub(super) fn run_script(database: &Database, sql: &str, values: &[Value], limit: Option<u64>) -> Result<ScriptResult> {
     let (mut result, mut used) = (ScriptResult::default(), 0);
     for (_, text) in script::statements(sql) {
-        let mut statement = database.connection.prepare(text)?;
+        let mut statement = match database.connection.prepare(text) {
+            Ok(statement) => statement,
+            Err(error) => {
+                missing_modules::retry_drop(&database.connection, text, error.into(), || database.begin())?;
+                continue;
+            }
+        };
         let is_explain = statement.is_explain() != 0;
         if !is_explain && (!statement.readonly() || CALL.with(|call| call.has_changed_schema.get())) {
             database.begin()?;

@@ -1,7 +1,9 @@
 //! Tests that an erasure leaves nothing of deleted rows in the database, and all of the others.
 
+use std::{env, fs, process, thread};
+
 use serde_json::json;
-use service::SessionId;
+use service::{Service, SessionId, sql::rusqlite::Connection};
 
 use crate::{Library, Machine, numbers};
 
@@ -140,4 +142,80 @@ fn statistics_lose_their_samples() {
     library.write("create table t (a unique); insert into t values ('secret'); analyze; delete from t").unwrap();
     assert!(has(&mut library, b"secret"));
     assert!(!has(&mut erase(library, "select * from sqlite_stat1"), b"secret"));
+}
+
+/// Runs `script` on the database in an SQLite that has FTS3 and FTS4, and imports the result.
+pub(crate) fn import_after<S: Service>(machine: &mut Machine<S>, script: &str) {
+    let path = env::temp_dir().join(format!("tables-{}-{:?}.db", process::id(), thread::current().id()));
+    fs::write(&path, machine.file()).unwrap();
+    let result = Connection::open(&path).unwrap().execute_batch(&format!("pragma synchronous = off; {script}"));
+    let file = fs::read(&path).unwrap();
+    fs::remove_file(&path).unwrap();
+    result.unwrap();
+    let stage = json!({ "$stage": { "id": script, "offset": 0 } });
+    machine.operate(true, &[format!("{stage}\n").as_bytes(), &file].concat()).unwrap();
+    let import = json!({ "$import_file": { "id": script, "bytes": file.len(), "replace": true } });
+    machine.operate(true, import.to_string().as_bytes()).unwrap();
+}
+
+#[test]
+fn imported_indexes_lose_the_words_of_deleted_content() {
+    for (kind, content) in [
+        ("fts3 (text, content='')", "old_content"),
+        ("\"FTS4\" (text, content)", "old_content"),
+        ("fts4 (text, CONTENT=[Note])", "note"),
+    ] {
+        let mut library = Machine::<Library>::new();
+        let create = format!(
+            "create table note (text); create virtual table Old using {kind};
+             insert into old (docid, text) values (1, 'secret'), (2, 'visible')"
+        );
+        import_after(&mut library, &create);
+        library
+            .write(&format!("insert into note values (''), ('visible'); delete from {content} where rowid = 1"))
+            .unwrap();
+        assert!(has(&mut library, b"secret"), "{kind}");
+        library = erase(library, &format!("select * from {content}"));
+        assert!(!has(&mut library, b"secret"), "{kind}");
+        let search = "create table found as select docid from old where old match 'visible'";
+        import_after(&mut library, &format!("insert into old (old) values ('rebuild'); {search}"));
+        assert_eq!(library.rows("select * from found"), json!([[2]]), "{kind}");
+    }
+}
+
+#[test]
+fn imported_tables_keep_their_text_until_they_are_dropped() {
+    const OTHER: &str = r#"create table "o""ld_content" (text)"#;
+    for (kind, other) in [
+        ("fts3 (text)", ""),
+        ("'FTS4' (text)", ""),
+        ("fts4 (text, content='')", OTHER),
+        ("fts4 (text, content=)", OTHER),
+        (r#"fts4 (text, content=[o"ld_content])"#, &format!("{OTHER}; insert into [o\"ld_content] values ('visible')")),
+    ] {
+        let mut library = Machine::<Library>::new();
+        import_after(&mut library, &format!("create virtual table kept using fts4; {other}"));
+        let schema = library.rows("select name from sqlite_schema");
+        let fill = r#"insert into [o"ld] (docid, text) values (7, 'secret')"#;
+        import_after(&mut library, &format!(r#"create virtual table "O""ld" using {kind}; {fill}"#));
+        library = erase(library, "select name from sqlite_schema");
+        assert_eq!(has(&mut library, b"secret"), !other.contains("visible"), "{kind}");
+        library.write(r#"/* unused */ DROP table if exists main.[o"LD]"#).unwrap();
+        assert_eq!(library.rows("select name from sqlite_schema"), schema, "{kind}");
+        assert!(!has(&mut erase(library, "select name from sqlite_schema"), b"secret"), "{kind}");
+    }
+}
+
+#[test]
+fn missing_module_allows_nothing_but_dropping() {
+    let mut library = Machine::<Library>::new();
+    let create = "create virtual table a using fts4; create virtual table b using fts4;
+        create table v_content (text); pragma writable_schema = on;
+        insert into sqlite_schema values ('table', 'v', 'v', 0, 'CREATE VIRTUAL TABLE v using vec0 (x)')";
+    import_after(&mut library, create);
+    assert!(library.operate(false, br#"{"$sql": {"sql": "drop table a"}}"#).unwrap_err().contains("read-only"));
+    for sql in ["delete from a", "drop table a; select * from b", "drop table a; create virtual table c using fts4"] {
+        assert!(library.write(sql).unwrap_err().contains("no such module: fts4"), "{sql}");
+    }
+    library.write("drop table a; drop table b; drop table v; drop table v_content").unwrap();
 }

@@ -187,3 +187,12 @@ fn migrations_run_at_the_time_of_their_swap_with_new_random_numbers() {
     let mut machine = swap(machine, &[CREATE, DRAW, DRAW, DRAW, DRAW]).unwrap();
     assert_eq!(machine.rows("select unixepoch() - made from token order by rowid"), json!([[60], [60], [0], [0]]));
 }
+
+#[test]
+fn migration_drops_imported_table_whose_module_is_missing() {
+    let mut machine = first();
+    crate::erasure::import_after(&mut machine, "create virtual table old using fts4; insert into old values ('a')");
+    machine = swap(machine, &[FIRST, "create table new as select c0content from old_content; drop table old"]).unwrap();
+    assert_eq!(machine.rows("select * from new"), json!([["a"]]));
+    assert_eq!(machine.rows("select name from sqlite_schema where name like 'old%'"), json!([]));
+}
