@@ -345,6 +345,11 @@ pub trait Strategy: Send + Sync + 'static {
     fn chain(&self) -> Option<ChainView> {
         None
     }
+
+    /// Whether this is a chain that `disk` isn't a member of. A transfer to that disk must wait until it has joined.
+    fn leaves_out(&self, disk: DiskId) -> bool {
+        self.chain().is_some_and(|chain| chain.members.iter().all(|member| member.disk != disk))
+    }
 }
 
 /// The outcome of proposed entries.

@@ -331,8 +331,8 @@ impl Coordinator {
             && self.failed_fetch != Some(self.epoch())
             && self.complete_answers(round).any(|answer| self.has_failed_to_fetch(answer, round.target))
         {
-            // This chain would take no writes, and if it is cut off, nobody could join it. The members that it leaves
-            // out could no longer go on without it either. The next attempt needs no fetching.
+            // So short a chain would take no writes. If its members are cut off, no replica could join it, and those left
+            // out couldn't form another chain either. So give up: the next attempt has a target that needs no fetching.
             self.failed_fetch = Some(self.epoch());
             return self.return_to_watching();
         }

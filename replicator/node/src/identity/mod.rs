@@ -339,7 +339,10 @@ impl NodeIdentity {
         let committed = running.strategy.progress().committed.unwrap_or_default();
         let mut answers = self.ask(&voters).await;
         let is_preferred = |disk| members.iter().any(|member| member.disk == disk && member.is_preferred());
-        answers.sort_by_key(|answer| rank_successor(is_preferred(answer.disk), answer.last_log_index, committed));
+        answers.sort_by_cached_key(|answer| {
+            let rank = rank_successor(is_preferred(answer.disk), answer.last_log_index, committed);
+            (running.strategy.leaves_out(answer.disk), rank)
+        });
         let mut handed = HandoverResult::Nobody;
         for answer in answers.iter().filter(|answer| !answer.disk_full) {
             let able = |member: &&Member| member.disk == answer.disk && member.voter && !member.witness;
