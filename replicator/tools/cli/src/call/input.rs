@@ -108,7 +108,7 @@ impl RequestArgs {
     }
 
     /// Reads the request. With --stdin, starts to read one request per line instead.
-    /// Opens the source of requests. Also returns whether to read the answers as a service's answers.
+    /// Also returns whether to read the answers as a service's answers.
     pub(super) async fn open(&self, client: &Client) -> Result<(Input, bool), Failure> {
         if self.stdin {
             let is_service = interface::fetch_interface(client).await?.is_some();
