@@ -108,7 +108,7 @@ pub struct NodeFlags {
     pub votes: Option<bool>,
     /// Take the primary role whenever this node has been healthy for a while, unless another preferred node has it
     #[arg(long, env = "REPLICATOR_PREFER_PRIMARY", value_name = "BOOL")]
-    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub prefer_primary: Option<bool>,
     /// Another node of the cluster. Repeat the flag for each one
     #[arg(long = "peer", env = "REPLICATOR_PEERS", value_name = "NAME=HOST:PORT", value_delimiter = ',')]
