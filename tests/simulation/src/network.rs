@@ -100,6 +100,13 @@ pub(crate) fn forget_connection(from: usize, hosts: usize, rank: usize, work: im
     lock(&pipes[rank]).is_forgotten = true;
 }
 
+/// Lets all open connections lose their further bytes from host `from` to host `to`, in silence.
+pub(crate) fn forget_connections(from: usize, to: usize) {
+    let links = lock(&CONNECTIONS);
+    let pipes = links.iter().filter(|link| (link.from, link.to) == (from, to)).filter_map(|link| link.pipe.upgrade());
+    pipes.for_each(|pipe| lock(&pipe).is_forgotten = true);
+}
+
 /// One direction of a connection.
 #[derive(Default)]
 struct Pipe {

@@ -170,7 +170,7 @@ pub(crate) trait World {
 /// Injects the seed's faults for a while, or only `chosen` ones, and demands progress meanwhile. Returns how many.
 pub(crate) fn inject_faults(cluster: &mut impl World, chosen: Option<&[u64]>) -> usize {
     // Many faults keep the logs short and the members few, so other runs have few faults. That depends on the seed alone,
-    // so that a run has the same faults with and without a planted one.
+    // so that a run begins alike with and without a planted fault. Demands for progress count towards `FAULTS`.
     let pause_ms = events::with_numbers_of(u64::MAX, || pick([300, 2_000, 6_000, 20_000]));
     let (end_ns, mut count) = (system::now_ns() + system::ns(FAULTS), 0);
     let mut undemanded = Duration::ZERO;

@@ -13,6 +13,7 @@
 //! | `hide-positions` | ends the reports of what nodes store and apply, which depend on the seed during `trickle` |
 //! | `transfer NODE SUCCESSOR`, `remove NODE MEMBER` | an operator's call |
 //! | `kill NODE`, `wipe NODE`, `restart NODE`, `cut FROM TO MS` | a fault, or its end |
+//! | `forget FROM TO` | the open connections lose all further bytes in this direction, in silence |
 //! | `wait MS` | lets this time pass |
 //! | `await MS TEXT` | lets time pass until a change begins with the text, which must take at most this long |
 
@@ -32,7 +33,7 @@ use crate::{
     clients,
     cluster::Cluster,
     events::{fail, succeed, tell},
-    history, links, machine,
+    history, links, machine, network,
     node::{Mode, Settings, name},
     system::lock,
     ways,
@@ -102,6 +103,7 @@ impl Story {
             ["wipe", at] => self.cluster.wipe(host(at)),
             ["restart", at] => self.cluster.crash(host(at), Duration::ZERO, false),
             ["cut", from, to, ms] => ways::cut(host(from), host(to), Duration::from_millis(number(ms))),
+            ["forget", from, to] => network::forget_connections(host(from), host(to)),
             ["wait", ms] => self.cluster.run_for(Duration::from_millis(number(ms))),
             ["await", ms, ref text @ ..] => self.await_change(number(ms), &text.join(" ")),
             [call, at, ref arguments @ ..] => self.call(call, host(at), arguments),

@@ -18,7 +18,8 @@ fn simulate(arguments: &[&str]) -> Output {
 #[test]
 fn clusters_keep_their_promises_with_fixed_seeds() {
     let output = simulate(&["--seeds", "1..5"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && report.contains("progress_shown="), "{report}");
 }
 
 /// `UPDATE_GOLDEN=1` records the results anew.
