@@ -171,7 +171,8 @@ impl Coordinator {
         if trouble.is_some() || configuration.chain.iter().any(|member| self.is_silent(member.disk)) {
             return trouble; // An attempt would leave out a member that only this coordinator doesn't hear.
         }
-        let requested = self.request.filter(|_| self.blocked_primary().is_none()).map(|_| Reason::Requested);
+        let is_possible = self.candidate_obstacle().is_none() && self.blocked_primary().is_none();
+        let requested = self.request.filter(|_| is_possible).map(|_| Reason::Requested);
         requested
             .or_else(|| self.find_slow_member(configuration))
             .or_else(|| self.joiners().first().copied().map(Reason::Learner))

@@ -244,8 +244,9 @@ impl Coordinator {
             }
             self.effects.push(CoordinatorEffect::ChangeDone(request));
         } else if self.candidate_obstacle().is_some() {
-            if self.reason == Some(Reason::Requested) {
-                self.request = Some((request, self.now)); // The candidate has missed the attempt, and may return.
+            // The wait begins anew if the candidate has missed the attempt, or has joined and must apply its log.
+            if matches!(self.reason, Some(Reason::Requested | Reason::Learner(_))) {
+                self.request = Some((request, self.now));
             }
         } else if self.reason == Some(Reason::Requested) {
             // The chain was changed for this request, and another attempt would have the same result.
