@@ -346,7 +346,8 @@ pub trait Strategy: Send + Sync + 'static {
         None
     }
 
-    /// Whether this is a chain that `disk` isn't a member of. A transfer to that disk must wait until it has joined.
+    /// Whether this is a chain that `disk` isn't a member of. Only operators should transfer the role to such a disk,
+    /// because that ends its rejoin delay.
     fn leaves_out(&self, disk: DiskId) -> bool {
         self.chain().is_some_and(|chain| chain.members.iter().all(|member| member.disk != disk))
     }

@@ -408,11 +408,10 @@ impl Comparison {
         let others: Vec<_> = others.collect();
         let delays = self.running.delays();
         self.rounds.reached.write_rounds = delays.write.div_duration_f64(PERIOD + delays.round_trip) as usize;
-        let PrimaryCandidates { unable, mut successors } =
+        let PrimaryCandidates { unable, successors } =
             self.rounds.reached.evaluate_round(committed.unwrap_or_default(), own, &others);
         strategy.set_unfit_primaries(unable);
-        successors.sort_by_cached_key(|disk| strategy.leaves_out(*disk));
-        for disk in successors.into_iter().filter(|_| self.running.is_primary()) {
+        for disk in successors.into_iter().filter(|disk| self.running.is_primary() && !strategy.leaves_out(*disk)) {
             match strategy.transfer(disk).await {
                 Ok(()) => {
                     return tracing::warn!(to = %disk, "this node can't answer clients: handing the primary's part over");

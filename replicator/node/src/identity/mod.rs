@@ -339,14 +339,15 @@ impl NodeIdentity {
         let committed = running.strategy.progress().committed.unwrap_or_default();
         let mut answers = self.ask(&voters).await;
         let is_preferred = |disk| members.iter().any(|member| member.disk == disk && member.is_preferred());
-        answers.sort_by_cached_key(|answer| {
-            let rank = rank_successor(is_preferred(answer.disk), answer.last_log_index, committed);
-            (running.strategy.leaves_out(answer.disk), rank)
-        });
+        answers.sort_by_key(|answer| rank_successor(is_preferred(answer.disk), answer.last_log_index, committed));
         let mut handed = HandoverResult::Nobody;
         for answer in answers.iter().filter(|answer| !answer.disk_full) {
             let able = |member: &&Member| member.disk == answer.disk && member.voter && !member.witness;
             let Some(member) = members.iter().find(able) else { continue };
+            handed = HandoverResult::NotYet;
+            if running.strategy.leaves_out(member.disk) {
+                continue;
+            }
             match running.strategy.transfer(member.disk).await {
                 Ok(()) => {
                     tracing::warn!(to = member.node, "{why}: handing the primary's part over");
@@ -356,7 +357,6 @@ impl NodeIdentity {
                     tracing::info!(to = member.node, %error, "{why}, and the primary's part stays here for now")
                 }
             }
-            handed = HandoverResult::NotYet;
         }
         handed
     }
