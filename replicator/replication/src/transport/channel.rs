@@ -177,7 +177,9 @@ impl PeerChannel {
                 tokio::select! {
                     biased;
                     _ = bulk.ping() => {}
-                    silence = bulk.wait_for_silence(&bulk.connection.arrivals, PROBE_MAX) => drop(bulk.give_up(silence)),
+                    silence = bulk.wait_for_silence(&bulk.connection.arrivals, PROBE_MAX), if is_idle => {
+                        drop(bulk.give_up(silence));
+                    }
                 }
             });
         }
