@@ -246,6 +246,18 @@ fn no_error_is_kept_under_a_key() {
 }
 
 #[test]
+fn erasure_removes_an_expired_key_although_no_request_has_followed() {
+    let mut bell = statemachine::testing::Harness::<Hosted<Bell>>::new(b"").unwrap();
+    let ann = bell.connect().session;
+    let _ = bell.request(ann, br#"{"$once": "secret", "greet": {}}"#);
+    for (hours, is_kept) in [(23, true), (2, false)] {
+        bell.advance(hours * 3_600_000_000);
+        bell = bell.erase().unwrap();
+        assert_eq!(String::from_utf8_lossy(&bell.snapshot().concat()).contains("secret"), is_kept);
+    }
+}
+
+#[test]
 fn each_call_knows_its_user() {
     let mut bell = waiting();
     let ann = User::from("openid:https://id.example#7");
