@@ -245,7 +245,9 @@ impl Coordinator {
             self.effects.push(CoordinatorEffect::ChangeDone(request));
         } else if self.candidate_obstacle().is_some() {
             // The wait begins anew if the candidate has missed the attempt, or has joined and must apply its log.
-            if matches!(self.reason, Some(Reason::Requested | Reason::Learner(_))) {
+            let has_joined =
+                |disk| self.reason == Some(Reason::Learner(disk)) && configuration.member_id(disk).is_some();
+            if self.reason == Some(Reason::Requested) || self.candidate().is_some_and(has_joined) {
                 self.request = Some((request, self.now));
             }
         } else if self.reason == Some(Reason::Requested) {
