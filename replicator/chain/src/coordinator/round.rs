@@ -182,6 +182,11 @@ impl Coordinator {
         }
     }
 
+    /// Whether there is no attempt, or one that has asked only learners so far.
+    pub(super) const fn leaves_members_alone(&self) -> bool {
+        matches!(self.stage, Stage::Watching | Stage::Sealing(Round { learners_first: true, .. }))
+    }
+
     /// Asks the members to promise too, when learners that can join have done so, as their beats show. Their answers
     /// come later if they are writing new entries to their logs all the time. An attempt that has become necessary for
     /// another reason doesn't wait for learners.

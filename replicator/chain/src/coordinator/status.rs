@@ -129,9 +129,8 @@ impl Coordinator {
     pub(super) fn request_change(&mut self, request: ChangeRequest) {
         let awaits_first_beat = self.eligible().any(|disk| !self.is_alive(disk) && !self.is_silent(disk));
         // A transfer that waits for its candidate gives way to a request that is possible now.
-        let gives_way = matches!(self.stage, Stage::Watching)
-            && self.candidate_obstacle().is_some()
-            && self.check_request(request).is_ok();
+        let gives_way =
+            self.leaves_members_alone() && self.candidate_obstacle().is_some() && self.check_request(request).is_ok();
         if !self.leading || self.request.is_some() && !gives_way || awaits_first_beat {
             return; // The caller repeats the request.
         }
@@ -199,12 +198,17 @@ impl Coordinator {
     pub(super) fn refuse_stalled_change(&mut self) {
         let Some((_, arrived)) = self.request else { return };
         let limit = self.cold_ticks();
+        if let Some(why) = self.candidate_obstacle().filter(|_| self.leaves_members_alone()) {
+            self.last_blocked = self.now;
+            if self.now - arrived >= limit {
+                self.refuse_change(why);
+            }
+            return;
+        }
         if let Some(disk) = self.blocked_primary() {
             self.last_blocked = self.now;
-            if let Some(why) = self.candidate_obstacle().filter(|_| self.now - arrived >= limit) {
-                self.refuse_change(why);
-            } else if self.now - arrived >= limit + limit / 2 {
-                // Probes may need `limit` to notice that a cut has ended. The requester waits twice as long.
+            // Probes may need `limit` to notice that a cut has ended. The requester waits twice as long.
+            if self.now - arrived >= limit + limit / 2 {
                 self.refuse_change(format!("no order that begins with {disk} avoids the links that are stuck"));
             }
             return;

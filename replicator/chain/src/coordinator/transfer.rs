@@ -26,13 +26,12 @@ impl Coordinator {
         self.bad_links.remove_mended(self.now, |a, b| is_probed(a, b) && !self.distances.is_cut(a, b));
     }
 
-    /// The candidate, if it isn't ready or bad links keep it from the head of the chain.
+    /// The candidate, if bad links keep it from the head of the chain.
     pub(super) fn blocked_primary(&self) -> Option<DiskId> {
         let (head, members): (_, Vec<_>) = (self.waiting_primary()?, self.eligible().collect());
         let order = self.bad_links.choose_order(&members, Some(head));
         let would_part = matches!(order[..], [a, b] if self.distances.is_cut(a, b));
-        let lacks_links = order.first() != Some(&head) || order.len() < members.len() || would_part;
-        (lacks_links || self.candidate_obstacle().is_some()).then_some(head)
+        (order.first() != Some(&head) || order.len() < members.len() || would_part).then_some(head)
     }
 
     /// Why the current request waits for its candidate. None if the candidate is ready, or the request is no transfer.
