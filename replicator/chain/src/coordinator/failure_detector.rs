@@ -233,6 +233,16 @@ impl Coordinator {
         })
     }
 
+    /// Marks the links between living members as bad if their probes fail.
+    pub(super) fn record_failed_probes(&mut self) {
+        let alive: Vec<DiskId> = self.eligible().filter(|disk| self.is_certainly_alive(*disk)).collect();
+        for &from in &alive {
+            for &to in alive.iter().filter(|to| **to != from && self.distances.misses(from, **to)) {
+                self.bad_links.report_failed_probe(from, to, self.now, &self.timing);
+            }
+        }
+    }
+
     /// Notes whether all members have received the next entry to commit, or whether it is moving towards them.
     pub(super) fn update_all_received(&mut self) {
         let Some(configuration) = self.configuration() else { return };

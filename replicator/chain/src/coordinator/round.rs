@@ -90,6 +90,8 @@ impl Coordinator {
                 self.bad_links.keep_for_first_attempt(a, b, until, &self.timing);
                 self.bad_links.record_attempt(a, b, self.now, &self.timing);
             }
+            // A cut may be the cause, although no member has reported its link yet. The same order would stall again.
+            Some(Reason::Stalled(_)) => self.record_failed_probes(),
             Some(Reason::Slow(disk)) => self.slow_disks.record_attempt(disk, self.now, &self.timing),
             _ => {}
         }

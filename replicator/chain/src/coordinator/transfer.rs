@@ -15,12 +15,7 @@ impl Coordinator {
         if self.waiting_primary().is_none() {
             return;
         }
-        let alive: Vec<DiskId> = self.eligible().filter(|disk| self.is_certainly_alive(*disk)).collect();
-        for &from in &alive {
-            for &to in alive.iter().filter(|to| **to != from && self.distances.misses(from, **to)) {
-                self.bad_links.report_failed_probe(from, to, self.now, &self.timing);
-            }
-        }
+        self.record_failed_probes();
         // One end's word must do if the other one sends no reports, like a node of release 0.5.
         let is_probed = |a, b| self.distances.measured(a, b).or(self.distances.measured(b, a)).is_some();
         self.bad_links.remove_mended(self.now, |a, b| is_probed(a, b) && !self.distances.is_cut(a, b));

@@ -286,6 +286,17 @@ fn hanging_disk_of_a_live_process_is_detected() {
 }
 
 #[test]
+fn stalled_chain_avoids_a_link_whose_probes_fail() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    harness.replica(1).last = Some(Position::new(1, 9));
+    for _ in 0..6 {
+        report_probes(&mut harness, 1, &[3]);
+        harness.ticks(20);
+    }
+    assert_eq!(harness.chain(), ["1.1", "3.1", "2.1"]);
+}
+
+#[test]
 fn chain_without_entries_is_not_reported_as_stuck() {
     let mut harness = Harness::new(&[1, 2]);
     for disk in [1, 2] {
