@@ -27,6 +27,13 @@ pub(crate) struct Mistakes {
     pub(crate) removed: BTreeSet<DiskId>,
     /// Disks of nodes that were started with the name of another one.
     namesakes: BTreeSet<DiskId>,
+    /// Each transfer holds a clone until it is answered, or its node ends.
+    transfers: Arc<()>,
+}
+
+/// Whether a transfer still waits for its answer.
+pub(crate) fn is_transferring(cluster: &Cluster) -> bool {
+    Arc::strong_count(&cluster.mistakes.transfers) > 1
 }
 
 /// Asks the primary to give its role to this host.
@@ -34,8 +41,9 @@ pub(crate) fn transfer(cluster: &mut Cluster, to: usize) {
     let Some(from) = find_primary(cluster) else { return };
     let Some(strategy) = cluster.strategy(from) else { return };
     tell(format!("{} shall be the primary instead of {}", name(to), name(from)));
-    let disk = cluster.hosts[to].disk.id;
+    let (disk, unanswered) = (cluster.hosts[to].disk.id, cluster.mistakes.transfers.clone());
     cluster.spawn(from, async move {
+        let _unanswered = unanswered;
         if let Err(error) = strategy.transfer(disk).await {
             tell(format!("it isn't: {error}"));
         }
@@ -148,7 +156,7 @@ pub(crate) fn tidy_up(cluster: &mut Cluster) {
     let Some(primary) = find_primary(cluster) else { return };
     let Some(strategy) = cluster.strategy(primary) else { return };
     let members: BTreeSet<_> = strategy.view().borrow().members.iter().map(|member| member.disk).collect();
-    let Mistakes { removed, namesakes } = &cluster.mistakes;
+    let Mistakes { removed, namesakes, .. } = &cluster.mistakes;
     let unwanted: Vec<_> = namesakes.union(removed).filter(|disk| members.contains(disk)).copied().collect();
     let own = cluster.hosts[primary].disk.id;
     let successor = members.iter().find(|disk| **disk != own && !unwanted.contains(disk)).copied();
