@@ -413,6 +413,7 @@ fn witness_reports_its_role_and_redirects_clients() {
         let refused = cluster.node(3).await?.session(0).await.err().context("a witness has opened a session")?;
         ensure!(reason(&refused) == Some(ErrorReason::NotReady), "{refused:?}");
         ensure!(refused.message().contains("witness") && refused.message().contains("replica"), "{refused:?}");
+        run(&replicator(), &["query", "--endpoints", &cluster[3].client_address, "get x"], &[]).await?.exits(0)?;
         cluster.kill(&[3])?;
         cluster.restart(3).await?;
         wait_until("the witness has started", async || {

@@ -133,6 +133,9 @@ impl Requests {
     /// If that takes longer than `deadline`, the machine has halted, or a required confirmation by the primary is
     /// missing.
     pub async fn wait_for_consistency(&self, must_see: ReadConsistency, deadline: Instant) -> Result<(), NodeError> {
+        if self.is_witness {
+            self.running_replica()?; // A witness applies nothing, so it redirects the client instead of waiting.
+        }
         let index = match must_see {
             ReadConsistency::Acknowledged => self.read_index(deadline).await?,
             ReadConsistency::Index(index) => index,
