@@ -36,20 +36,19 @@ pub(super) fn normalise(file: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> 
     Ok(fs::read(result)?)
 }
 
-/// Fails if the database is damaged. An empty FTS3 or FTS4 index is no damage: exports have those after an erasure.
+/// Fails if the database is damaged. An FTS3 or FTS4 index that differs from its content is no damage: modules neither
+/// read nor update it, so exports have such indexes.
 fn check_integrity(source: &Connection) -> anyhow::Result<()> {
-    let is_empty_index = |fault: &str| {
-        let index = |version| fault.strip_prefix(&format!("malformed inverted index for FTS{version} table main."));
-        index(3).or(index(4)).is_some_and(|index| {
-            let select = format!("select count(*) = 0 from {}", quoted(&format!("{index}_segdir")));
-            source.query_row(&select, [], |row| row.get(0)).unwrap_or(false)
-        })
+    let is_unused_index = |fault: &str| {
+        let rest = fault.strip_prefix("malformed").or_else(|| fault.strip_prefix("unable to validate the"));
+        let version = rest.and_then(|rest| rest.strip_prefix(" inverted index for FTS"));
+        version.is_some_and(|version| version.starts_with(['3', '4']))
     };
     for fault in source.prepare("pragma integrity_check")?.query_map([], |row| row.get::<_, String>(0))? {
         let fault = fault?;
         // One row can list many faults, after a line with the name of the database.
         let first = Vec::from_iter(fault.lines().take(2)).join("\n");
-        ensure!(fault == "ok" || is_empty_index(&fault), "the database is damaged: {first}");
+        ensure!(fault == "ok" || is_unused_index(&fault), "the database is damaged: {first}");
     }
     Ok(())
 }
@@ -185,16 +184,17 @@ mod tests {
     }
 
     #[test]
-    fn index_that_an_erasure_has_emptied_is_no_damage() {
-        for module in ["fts3", "fts4"] {
+    fn outdated_index_is_damage_only_if_modules_can_use_it() {
+        for (module, change, is_sound) in [
+            ("fts3(a)", "delete from old_content where rowid = 1", true),
+            ("fts4(a)", "delete from old_segdir", true),
+            ("fts4(a, content=texts)", "drop table texts", true),
+            ("fts5(a)", "delete from old_content where rowid = 1", false),
+        ] {
             let source = Connection::open_in_memory().unwrap();
-            source.execute_batch(&format!("create virtual table old using {module}")).unwrap();
-            source
-                .execute_batch("insert into old values ('a'), ('b'); delete from old_content where docid = 1")
-                .unwrap();
-            assert!(check_integrity(&source).is_err(), "{module}");
-            source.execute_batch("delete from old_segdir").unwrap();
-            check_integrity(&source).unwrap();
+            source.execute_batch(&format!("create table texts (a); create virtual table old using {module}")).unwrap();
+            source.execute_batch(&format!("insert into old (rowid, a) values (1, 'x'), (2, 'y'); {change}")).unwrap();
+            assert_eq!(check_integrity(&source).is_ok(), is_sound, "{module}");
         }
     }
 
