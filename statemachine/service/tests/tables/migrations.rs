@@ -192,7 +192,10 @@ fn migrations_run_at_the_time_of_their_swap_with_new_random_numbers() {
 fn migration_drops_imported_table_whose_module_is_missing() {
     let mut machine = first();
     crate::erasure::import_after(&mut machine, "create virtual table old using fts4; insert into old values ('a')");
-    machine = swap(machine, &[FIRST, "create table new as select c0content from old_content; drop table old"]).unwrap();
+    // Every migration must also work in a new cluster, which has imported nothing.
+    let copy = "create table if not exists old_content (c0content);
+                create table new as select c0content from old_content; drop table if exists old";
+    machine = swap(machine, &[FIRST, copy]).unwrap();
     assert_eq!(machine.rows("select * from new"), json!([["a"]]));
     assert_eq!(machine.rows("select name from sqlite_schema where name like 'old%'"), json!([]));
 }
