@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpSocket, TcpStream},
-    sync::{Mutex as Turn, mpsc, watch},
+    sync::{mpsc, watch},
     task::JoinHandle,
     time::{Instant, sleep, sleep_until, timeout},
 };
@@ -123,9 +123,9 @@ impl Connection {
 struct Line {
     /// 0 means that there is no limit.
     bytes_per_sec: AtomicU64,
-    /// When the line has transmitted everything so far. A connection holds the lock while it transmits, and the others
-    /// wait for their turn.
-    free_at: Turn<Option<Instant>>,
+    /// When the line has transmitted everything that connections have reserved time for. They don't wait for each
+    /// other's timers, whose delays would add up on a busy machine.
+    free_at: Mutex<Option<Instant>>,
 }
 
 impl Line {
@@ -137,12 +137,15 @@ impl Line {
     async fn transmit(&self, bytes: usize) {
         let speed = self.bytes_per_sec.load(Ordering::Acquire);
         let Some(duration_us) = (bytes as u64 * 1_000_000).checked_div(speed) else { return };
-        let mut free_at = self.free_at.lock().await;
+        wait_until_due(self.reserve(Duration::from_micros(duration_us))).await;
+    }
+
+    /// Reserves the next free time of the line, and returns its end.
+    fn reserve(&self, duration: Duration) -> Instant {
+        let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
         let earliest = Instant::now().checked_sub(TIMER_LATENESS_MAX);
         let begins = (*free_at).max(earliest).unwrap_or_else(Instant::now);
-        let ends = begins + Duration::from_micros(duration_us);
-        *free_at = Some(ends);
-        sleep_until(ends).await;
+        *free_at.insert(begins + duration)
     }
 }
 

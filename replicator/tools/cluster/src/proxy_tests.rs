@@ -81,6 +81,15 @@ async fn connections_share_a_thin_line_evenly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn connection_that_is_not_scheduled_does_not_block_the_line() {
+    let shared = Shared::default();
+    shared.set_bandwidth(Some(1_000));
+    let mut starved = Box::pin(shared.to_nodes.transmit(1_000));
+    assert!(futures::poll!(&mut starved).is_pending());
+    timeout(Duration::from_secs(2), shared.to_nodes.transmit(1_000)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn end_of_a_connection_is_delayed_like_its_bytes() {
     let shared = Shared::default();
     shared.delay_us.store(400_000, Ordering::Release);
