@@ -111,10 +111,22 @@ fn flood_is_an_overload_with_a_far_majority_too() {
 
 #[test]
 fn one_long_pause_does_not_make_a_method_expensive() {
-    let mut model = Model::new(Duration::from_millis(2), 1_024);
-    model.run(5_000, CHEAP);
-    model.run(1, Duration::from_millis(50));
-    assert!(model.backlog.cost(METHOD) < 0.000_1, "{}", model.backlog.cost(METHOD));
+    for earlier in [10, 50, 5_000] {
+        let mut model = Model::new(Duration::from_millis(2), 1_024);
+        model.run(earlier, CHEAP);
+        model.run(1, Duration::from_millis(150));
+        assert!(model.backlog.cost(METHOD) < 0.000_1, "{earlier}: {}", model.backlog.cost(METHOD));
+    }
+}
+
+#[test]
+fn long_executions_that_recur_make_a_method_expensive() {
+    let mut model = Model::new(Duration::from_millis(2), 1);
+    for _ in 0..10 {
+        model.run(1, Duration::from_millis(150));
+        model.run(49, CHEAP);
+    }
+    assert!((0.002_5..0.003_5).contains(&model.backlog.cost(METHOD)), "{}", model.backlog.cost(METHOD));
 }
 
 #[test]
