@@ -255,11 +255,10 @@ impl Fault {
                 let primary = injector.cluster.wait_primary().await?;
                 let other = (primary + 1 + victims[0] % (nodes - 1)) % nodes;
                 match whose {
-                    0 => injector.fill_disks(&[primary])?,
-                    1 => injector.fill_disks(&[other])?,
-                    _ => injector.fill_disks(&all)?,
+                    0 => injector.fill_disks(&[primary], time).await?,
+                    1 => injector.fill_disks(&[other], time).await?,
+                    _ => injector.fill_disks(&all, time).await?,
                 }
-                injector.stay_full(time).await?;
                 if coin {
                     injector.demand_progress().await?;
                 }

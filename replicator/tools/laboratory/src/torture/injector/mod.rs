@@ -253,20 +253,16 @@ impl<'a> FaultInjector<'a> {
         Ok(fs::write(self.cluster[index].clock_file(), ahead_s.to_string())?)
     }
 
-    /// Fills the disks of these nodes once. The nodes may use what they free afterwards, and the space that they had
-    /// reserved.
-    pub(super) fn fill_disks(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
+    /// Fills the disks of these nodes once, and waits for `time`. Reads must be answered meanwhile. The nodes may use
+    /// what they free afterwards, and the space that they had reserved.
+    pub(super) async fn fill_disks(&mut self, nodes: &[usize], time: Duration) -> anyhow::Result<()> {
+        let log_ends: Vec<_> = nodes.iter().map(|&index| (index, self.cluster[index].log_bytes())).collect();
         for &index in nodes {
             self.full.insert(index);
             self.note(format!("fill {}", self.cluster[index].name));
             self.run.statistics().filled += 1;
             self.disks[index].fill(0)?;
         }
-        Ok(())
-    }
-
-    /// Waits with full disks for `time`. Reads must be answered meanwhile.
-    pub(super) async fn stay_full(&mut self, time: Duration) -> anyhow::Result<()> {
         let answered_reads = || self.run.load.ledger().answered_reads().values().sum::<u64>();
         let reads_before = answered_reads();
         let mut noticed = BTreeSet::new();
@@ -283,6 +279,12 @@ impl<'a> FaultInjector<'a> {
             waited = waiting => waited,
             never = self.watch_full_disks(&mut noticed) => never,
         };
+        // A node may have made room before its status was read.
+        for (index, log_end) in log_ends {
+            if self.cluster[index].log_since(log_end)?.contains("the disk is full") {
+                noticed.insert(index);
+            }
+        }
         self.run.statistics().noticed += noticed.len() as u64;
         waited.context("with full disks")
     }
