@@ -23,7 +23,7 @@ const EXTRA_DECAY: f64 = 1.0 / 8.0;
 /// The smallest window of a method that was never executed, and that of other methods.
 const WINDOW_UNKNOWN: u32 = 8;
 const WINDOW_MIN: u32 = 64;
-/// From this many recent executions on, the longest doesn't count towards a method's mean cost.
+/// The fewest durations among which the longest can be told as an outlier.
 const TRIMMED_COUNT_MIN: f64 = 8.0;
 /// Windows follow the last two periods of this length, and the reported shares of time halve with each.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -61,8 +61,9 @@ struct CostEstimate {
     /// The sum and number of recent durations. Their mean includes long executions that recur.
     time: f64,
     count: f64,
-    /// The largest part of `time`. A node that has just started has too few durations to outweigh it.
+    /// The longest duration. The mean omits it until the history is full, as too few others would outweigh it.
     longest: f64,
+    has_full_history: bool,
     /// A moving average that ignores outliers. It follows a method that has become expensive within a few executions.
     latest: f64,
 }
@@ -70,7 +71,7 @@ struct CostEstimate {
 impl CostEstimate {
     fn add(&mut self, took: f64) {
         if self.count >= 2_048.0 || self.time >= 2.0 {
-            (self.time, self.count, self.longest) = (self.time / 2.0, self.count / 2.0, self.longest / 2.0);
+            (self.time, self.count, self.has_full_history) = (self.time / 2.0, self.count / 2.0, true);
         }
         (self.time, self.count, self.longest) = (self.time + took, self.count + 1.0, self.longest.max(took));
         self.latest += (took.min(16.0 * self.latest + 0.001) - self.latest) / 16.0;
@@ -81,7 +82,7 @@ impl CostEstimate {
     }
 
     fn cost(&self) -> f64 {
-        let mean = if self.count >= TRIMMED_COUNT_MIN {
+        let mean = if !self.has_full_history && self.count >= TRIMMED_COUNT_MIN {
             (self.time - self.longest) / (self.count - 1.0)
         } else {
             self.time / self.count.max(1.0)

@@ -123,10 +123,10 @@ fn one_long_pause_does_not_make_a_method_expensive() {
 fn long_executions_that_recur_make_a_method_expensive() {
     let mut model = Model::new(Duration::from_millis(2), 1);
     for _ in 0..10 {
-        model.run(1, Duration::from_millis(150));
+        model.run(1, Duration::from_secs(1));
         model.run(49, CHEAP);
     }
-    assert!((0.002_5..0.003_5).contains(&model.backlog.cost(METHOD)), "{}", model.backlog.cost(METHOD));
+    assert!((0.01..0.025).contains(&model.backlog.cost(METHOD)), "{}", model.backlog.cost(METHOD));
 }
 
 #[test]
