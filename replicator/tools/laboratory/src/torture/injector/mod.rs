@@ -281,7 +281,7 @@ impl<'a> FaultInjector<'a> {
         };
         // A node may have made room before its status was read.
         for (index, log_end) in log_ends {
-            if self.cluster[index].log_since(log_end)?.contains("the disk is full") {
+            if self.cluster[index].log_since(log_end)?.contains("disk is full") {
                 noticed.insert(index);
             }
         }
