@@ -23,7 +23,7 @@ const EXTRA_DECAY: f64 = 1.0 / 8.0;
 /// The smallest window of a method that was never executed, and that of other methods.
 const WINDOW_UNKNOWN: u32 = 8;
 const WINDOW_MIN: u32 = 64;
-/// The fewest durations among which the longest can be told as an outlier.
+/// How many executions a method needs before its longest one is left out of the mean as an outlier.
 const TRIMMED_COUNT_MIN: f64 = 8.0;
 /// Windows follow the last two periods of this length, and the reported shares of time halve with each.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -61,7 +61,7 @@ struct CostEstimate {
     /// The sum and number of recent durations. Their mean includes long executions that recur.
     time: f64,
     count: f64,
-    /// The longest duration. The mean omits it until the history is full, as too few others would outweigh it.
+    /// The longest execution. The mean omits it until the history is full, because it would dominate a short history.
     longest: f64,
     has_full_history: bool,
     /// A moving average that ignores outliers. It follows a method that has become expensive within a few executions.

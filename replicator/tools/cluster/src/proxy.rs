@@ -123,8 +123,8 @@ impl Connection {
 struct Line {
     /// 0 means that there is no limit.
     bytes_per_sec: AtomicU64,
-    /// When the line has transmitted everything that connections have reserved time for. They don't wait for each
-    /// other's timers, whose delays would add up on a busy machine.
+    /// The end of the last reservation. Each connection reserves transmission time and then sleeps on its own timer,
+    /// so that late timers don't add up on a busy machine.
     free_at: Mutex<Option<Instant>>,
 }
 
