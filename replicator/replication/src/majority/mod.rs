@@ -94,6 +94,10 @@ use crate::{
     transport::{Arrivals, Envelope, Peers},
 };
 
+/// The default `tracing` filter for openraft. It hides the details of each start, election and failed heartbeat. It also
+/// hides refused membership changes, which openraft logs as errors: their callers explain or retry them.
+pub const RAFT_LOG_FILTER: &str = "openraft=error,openraft::raft::api::management=off";
+
 /// How many times openraft is told of the newest image, which it must know before a purge, and how long it may take
 /// each time. After that, the purge is postponed.
 const IMAGE_KNOWN_TRIES: usize = 10;

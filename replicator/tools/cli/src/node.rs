@@ -15,6 +15,7 @@ use replicator_node::{
     config::{LogFormat, NodeConfig, NodeFlags},
     set_folder_aside,
 };
+use replicator_replication::majority::RAFT_LOG_FILTER;
 use replicator_server::RunningServers;
 use replicator_storage::restrict_umask;
 use replicator_tls::{Role, Tls};
@@ -214,8 +215,7 @@ fn log_to_stderr(levels: &str, format: LogFormat) -> Result<(), Failure> {
         );
         output::print_remark(if matches!(format, LogFormat::Json) { Format::Json } else { Format::Table }, &told);
     }
-    // By default, hide openraft's details about each start, election and failed heartbeat.
-    let levels = if levels.contains(['=', ',']) { levels.to_owned() } else { format!("{levels},openraft=error") };
+    let levels = if levels.contains(['=', ',']) { levels.to_owned() } else { format!("{levels},{RAFT_LOG_FILTER}") };
     let filter = tracing_subscriber::EnvFilter::try_new(&levels)
         .map_err(|error| Failure::Usage(format!("log = {levels:?}: {error}; try info, or info,replicator=debug")))?;
     let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
