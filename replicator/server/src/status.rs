@@ -1,7 +1,7 @@
 //! Converts a node's status for operators.
 
 use bytes::Bytes;
-use replicator_node::{Divergence, Node, NodeCondition, StartReport};
+use replicator_node::{Divergence, Node, NodeCondition, NodeStatus, StartReport};
 use replicator_proto::replicator::v1 as pb;
 use replicator_replication::{ChainView, Images as _, Member, Placement, ReplicaRole};
 use replicator_types::{DiskId, LogIndex};
@@ -19,14 +19,11 @@ pub(super) async fn status(
     let mut status = node.status();
     let mut state_hash = 0;
     if state_hash_wanted && status.applied.active_module().is_some() {
-        let hashed = node.requests.state_hash().await.map_err(|error| errors::error_with_details(node, error))?;
-        status = node.status();
-        // The response must contain the digest and index of the hashed state, but more entries may have been applied
-        // since.
-        if status.applied.index() != Some(hashed.1) {
-            return Err(Status::aborted("the state changed while it was hashed; ask again, or pause the writes"));
-        }
-        state_hash = hashed.0.0;
+        let (hash, applied) =
+            node.requests.state_hash().await.map_err(|error| errors::error_with_details(node, error))?;
+        // More entries may have been applied since, but the response describes the state that was hashed.
+        status = NodeStatus { applied, ..node.status() };
+        state_hash = hash.0;
     }
     let previous = status.applied.previous_module().map(bytes_of).unwrap_or_default();
     let chain = status.chain.take().map(|chain| chain_message(chain, &status.members));

@@ -205,6 +205,28 @@ fn purged_log_is_replayed_and_exported_from_its_image() {
 }
 
 #[test]
+fn state_hashed_during_writes_equals_the_replayed_state_at_its_index() {
+    scenario(async |s| {
+        let mut cluster = s.cluster(1, &module("counter")).await?;
+        let (client, load) = (cluster.client()?, Load::unpaced(&cluster, 0).await?);
+        let mut statuses = Vec::new();
+        for _ in 0..20 {
+            load.advance(1).await?;
+            statuses.push(client.status(&cluster[0].client_address, true).await?);
+        }
+        load.stop().await?;
+        cluster[0].shut_down().await?;
+        for status in statuses.iter().step_by(7) {
+            let at = status.applied_log_index.to_string();
+            let replayed = json(&["replay", &text(&cluster[0].data_dir), "--until", &at]).await?;
+            ensure!(replayed["state_digest"] == format!("{:016x}", status.state_digest), "{replayed}\n{status:?}");
+            ensure!(replayed["state_hash"] == format!("{:016x}", status.state_hash), "{replayed}\n{status:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn running_node_and_damaged_log_are_refused() {
     scenario(async |s| {
         let mut cluster = s.cluster(1, &module("counter")).await?;

@@ -240,7 +240,7 @@ async fn executed_requests_are_answered_while_the_machine_is_rebuilt() {
 
     renew(&node, &running).await;
     assert_eq!(sessions(), 2);
-    assert!(node.requests.state_hash().await.expect("it answers").1 > hash.1);
+    assert!(node.requests.state_hash().await.expect("it answers").1.index() > hash.1.index());
 
     let expected = node.applier.state.borrow().active_module().expect("a history");
     let missing = Command::Activate { module: ModuleHash([9; 32]), expected };
@@ -267,7 +267,7 @@ async fn rebuilt_machine_stops_at_the_engine_barrier() {
     let barrier = state.position.expect("it has applied it");
     let later = Position { index: LogIndex(barrier.index.0 + 9), ..barrier };
     node.applier.send_work(Work::Apply(vec![(later, None)], oneshot::channel().0)).await;
-    assert_eq!(node.requests.state_hash().await.expect("it answers").1, barrier.index);
+    assert_eq!(node.requests.state_hash().await.expect("it answers").1.position, Some(barrier));
 }
 
 /// Stores the newest image of the node again, with right checksums, after `change` has changed its content.

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use replicator_environment::{ClientMemory, Environment, HeldMemory, catch_panic};
 use replicator_machine::{Command, Entry, Machine, Outcome, PushCursor, RequestRefusal, RequestResult};
 use replicator_storage::Log;
-use replicator_types::{Digest, Lineage, LogIndex, Position, Seed, Sequence, SessionId, User, is_planted};
+use replicator_types::{Digest, Lineage, Position, Seed, Sequence, SessionId, User, is_planted};
 use tokio::{
     runtime::Handle,
     sync::{Mutex, mpsc, oneshot, watch},
@@ -513,13 +513,15 @@ impl Requests {
         self.check_halted().err().unwrap_or_else(busy)
     }
 
-    /// Returns the hash of the machine's whole state, and the log index that the state reflects. This takes long,
-    /// because all of the state is read.
+    /// Returns the hash of the machine's whole state, and the position, digest and module of that same state. This
+    /// takes long, because all of the state is read.
     ///
     /// # Errors
     /// If the machine has halted.
-    pub async fn state_hash(&self) -> Result<(Digest, LogIndex), NodeError> {
-        self.ask_machine(true, |machine, _| (machine.state_hash(), machine.applied().unwrap_or_default().index)).await
+    pub async fn state_hash(&self) -> Result<(Digest, AppliedState), NodeError> {
+        // The apply thread publishes after each batch, so between batches the published state is the machine's.
+        let published = self.applier.state.clone();
+        self.ask_machine(true, move |machine, _| (machine.state_hash(), published.borrow().clone())).await
     }
 
     /// Periodically proposes ticks while this node is the primary and there are sessions. They advance the session
