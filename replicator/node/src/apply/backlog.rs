@@ -23,8 +23,8 @@ const EXTRA_DECAY: f64 = 1.0 / 8.0;
 /// The smallest window of a method that was never executed, and that of other methods.
 const WINDOW_UNKNOWN: u32 = 8;
 const WINDOW_MIN: u32 = 64;
-/// How many executions a method needs before its longest one is left out of the mean as an outlier.
-const TRIMMED_COUNT_MIN: f64 = 8.0;
+/// What each execution leaves of a method's longest one. Two outliers that are far apart thus both count little.
+const LONGEST_DECAY: f64 = 1.0 - 1.0 / 4_096.0;
 /// Windows follow the last two periods of this length, and the reported shares of time halve with each.
 const PERIOD: Duration = Duration::from_secs(2);
 /// The time over which the machine's utilisation is averaged.
@@ -61,9 +61,8 @@ struct CostEstimate {
     /// The sum and number of recent durations. Their mean includes long executions that recur.
     time: f64,
     count: f64,
-    /// The longest execution. The mean omits it until the history is full, because it would dominate a short history.
-    longest: f64,
-    has_full_history: bool,
+    /// The longest recent duration. It stays out of `time` and `count` until a longer one takes its place.
+    longest: Option<f64>,
     /// A moving average that ignores outliers. It follows a method that has become expensive within a few executions.
     latest: f64,
 }
@@ -71,22 +70,21 @@ struct CostEstimate {
 impl CostEstimate {
     fn add(&mut self, took: f64) {
         if self.count >= 2_048.0 || self.time >= 2.0 {
-            (self.time, self.count, self.has_full_history) = (self.time / 2.0, self.count / 2.0, true);
+            (self.time, self.count) = (self.time / 2.0, self.count / 2.0);
         }
-        (self.time, self.count, self.longest) = (self.time + took, self.count + 1.0, self.longest.max(took));
+        if let Some(longest) = self.longest {
+            (self.time, self.count) = (self.time + took.min(longest), self.count + 1.0);
+        }
+        self.longest = Some(took.max(LONGEST_DECAY * self.longest.unwrap_or_default()));
         self.latest += (took.min(16.0 * self.latest + 0.001) - self.latest) / 16.0;
     }
 
-    fn is_known(&self) -> bool {
-        self.count > 0.0
+    const fn is_known(&self) -> bool {
+        self.longest.is_some()
     }
 
     fn cost(&self) -> f64 {
-        let mean = if !self.has_full_history && self.count >= TRIMMED_COUNT_MIN {
-            (self.time - self.longest) / (self.count - 1.0)
-        } else {
-            self.time / self.count.max(1.0)
-        };
+        let mean = if self.count > 0.0 { self.time / self.count } else { self.longest.unwrap_or_default() };
         self.latest.max(mean)
     }
 }

@@ -111,22 +111,44 @@ fn flood_is_an_overload_with_a_far_majority_too() {
 
 #[test]
 fn one_long_pause_does_not_make_a_method_expensive() {
-    for earlier in [10, 50, 5_000] {
-        let mut model = Model::new(Duration::from_millis(2), 1_024);
-        model.run(earlier, CHEAP);
-        model.run(1, Duration::from_millis(150));
-        assert!(model.backlog.cost(METHOD) < 0.000_1, "{earlier}: {}", model.backlog.cost(METHOD));
+    for pause in [150, 2_200, 60_000].map(Duration::from_millis) {
+        for earlier in [0, 1, 10, 50, 2_049, 5_000] {
+            let mut model = Model::new(Duration::from_millis(2), 1_024);
+            model.run(earlier, CHEAP);
+            model.run(1, pause);
+            for later in 0..3_000 {
+                let (cost, is_only_execution) = (model.backlog.cost(METHOD), earlier + later == 0);
+                assert_eq!(cost > 0.000_1, is_only_execution, "{earlier} before {pause:?}, {later} after: {cost}");
+                model.run(1, CHEAP);
+            }
+        }
+    }
+}
+
+#[test]
+fn pauses_that_are_far_apart_do_not_make_a_method_expensive() {
+    let mut model = Model::new(Duration::from_millis(2), 1);
+    for _ in 0..3 {
+        model.run(20_000, CHEAP);
+        model.run(1, Duration::from_secs(3));
+        assert!(model.backlog.cost(METHOD) < 0.000_1, "{}", model.backlog.cost(METHOD));
     }
 }
 
 #[test]
 fn long_executions_that_recur_make_a_method_expensive() {
-    let mut model = Model::new(Duration::from_millis(2), 1);
-    for _ in 0..10 {
-        model.run(1, Duration::from_secs(1));
-        model.run(49, CHEAP);
+    for long in [150, 1_000].map(Duration::from_millis) {
+        let mut model = Model::new(Duration::from_millis(2), 1);
+        for round in 0..40 {
+            model.run(1, long);
+            let highest = model.backlog.cost(METHOD);
+            model.run(49, CHEAP);
+            let ratios = [highest, model.backlog.cost(METHOD)].map(|cost| cost / (long / 50).as_secs_f64());
+            // The estimate is the true mean after each long execution, and falls until the next.
+            let is_right = (0.95..1.05).contains(&ratios[0]) && ratios[1] > 0.49;
+            assert!(round == 0 || is_right, "{long:?} in round {round}: {ratios:?}");
+        }
     }
-    assert!((0.01..0.025).contains(&model.backlog.cost(METHOD)), "{}", model.backlog.cost(METHOD));
 }
 
 #[test]
