@@ -11,7 +11,12 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, raft::Vote
 use replicator_types::{DiskId, is_planted};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Majority, MajorityRaft, elections::VOTE_MAX, network::Links, types::Vote};
+use super::{
+    Majority, MajorityRaft,
+    elections::VOTE_MAX,
+    network::Links,
+    types::{Address, Vote},
+};
 use crate::{ChangeError, transport::PeerChannel};
 
 /// How long a successor that answers heartbeats may store nothing. Two round trips and two of the leader's flushes are
@@ -159,7 +164,8 @@ async fn end_leadership(raft: MajorityRaft, links: Links, term: u64, to: DiskId)
             if !leads() {
                 return;
             }
-            tracing::warn!(%to, "the next primary hasn't taken over in time; the voters elect one");
+            let node = address(&raft, to).map(|address| address.node);
+            tracing::warn!(node, "the next primary is slow to take over; the voters may elect another one");
             // With the flag, a leader gives its vote although others still follow it.
             let last_log_id = raft.data_metrics().borrow_watched().last_log;
             let request = VoteRequest { vote: Vote::new(term + 1, to), last_log_id, leadership_transfer: true };
@@ -183,8 +189,11 @@ async fn answers(raft: &MajorityRaft, links: &Links, disk: DiskId, bound: Durati
 }
 
 fn channel(raft: &MajorityRaft, links: &Links, disk: DiskId) -> Option<PeerChannel> {
-    let address = raft.server_metrics().borrow_watched().membership_config.membership().get_node(&disk).cloned()?;
-    links.peers.member(disk, &address.peer).ok()
+    links.peers.member(disk, &address(raft, disk)?.peer).ok()
+}
+
+fn address(raft: &MajorityRaft, disk: DiskId) -> Option<Address> {
+    raft.server_metrics().borrow_watched().membership_config.membership().get_node(&disk).cloned()
 }
 
 #[cfg(test)]
