@@ -20,7 +20,7 @@ const EXTRA_STEP_MAX: f64 = 0.025;
 const EXTRA_MAX: f64 = 1.0;
 /// How fast the extra budget shrinks. It is stable if the machine is idle for this part of its busy time.
 const EXTRA_DECAY: f64 = 1.0 / 8.0;
-/// The smallest window of a method that was never executed, and that of other methods.
+/// The smallest window of a method with fewer recent executions than this, and that of other methods.
 const WINDOW_UNKNOWN: u32 = 8;
 const WINDOW_MIN: u32 = 64;
 /// What each execution leaves of a method's longest one. Two outliers that are far apart thus both count little.
@@ -79,8 +79,9 @@ impl CostEstimate {
         self.latest += (took.min(16.0 * self.latest + 0.001) - self.latest) / 16.0;
     }
 
-    const fn is_known(&self) -> bool {
-        self.longest.is_some()
+    /// Whether the mean rests on enough executions that the longest one can be taken for an outlier.
+    fn is_known(&self) -> bool {
+        self.count >= f64::from(WINDOW_UNKNOWN - 1)
     }
 
     fn cost(&self) -> f64 {

@@ -126,6 +126,20 @@ fn one_long_pause_does_not_make_a_method_expensive() {
 }
 
 #[test]
+fn few_cheap_executions_do_not_let_many_expensive_requests_into_the_log() {
+    let long = Duration::from_millis(170);
+    for history in [&[CHEAP][..], &[CHEAP, long], &[long, CHEAP], &[CHEAP, CHEAP, long, CHEAP]] {
+        let mut model = Model::new(Duration::from_millis(2), 1);
+        for cost in history {
+            model.run(1, *cost);
+        }
+        model.clients = 100;
+        let most = model.run(100, long);
+        assert!(most <= WINDOW_UNKNOWN as usize, "{most} after {history:?}");
+    }
+}
+
+#[test]
 fn pauses_that_are_far_apart_do_not_make_a_method_expensive() {
     let mut model = Model::new(Duration::from_millis(2), 1);
     for _ in 0..3 {
