@@ -243,6 +243,19 @@ impl Coordinator {
         }
     }
 
+    /// Marks all links of `disk` whose probes fail as bad, if two of them are bad already. Only neighbours report their
+    /// link, so each further cut would cost another order that is stuck. Probes alone don't count, because they still
+    /// fail for a while after a cut or a restart.
+    pub(super) fn record_further_cuts(&mut self, disk: DiskId) {
+        let others = self.eligible().filter(|other| *other != disk && self.is_certainly_alive(*other));
+        let cut: Vec<DiskId> = others.filter(|other| self.distances.is_cut(disk, *other)).collect();
+        if cut.iter().filter(|other| self.bad_links.is_bad_link(disk, **other)).count() >= 2 {
+            for other in cut {
+                self.bad_links.report_failed_probe(disk, other, self.now, &self.timing);
+            }
+        }
+    }
+
     /// Notes whether all members have received the next entry to commit, or whether it is moving towards them.
     pub(super) fn update_all_received(&mut self) {
         let Some(configuration) = self.configuration() else { return };

@@ -85,6 +85,8 @@ impl Coordinator {
     fn record_reason(&mut self) {
         match self.reason {
             Some(Reason::Stuck(a, b)) => {
+                self.record_further_cuts(a);
+                self.record_further_cuts(b);
                 // This attempt, finding the next stuck link and the grant for it take about twelve round trips.
                 let until = self.now + 4 * self.allowance_ticks();
                 self.bad_links.keep_for_first_attempt(a, b, until, &self.timing);

@@ -19,6 +19,37 @@ fn report_probes(harness: &mut Harness, by: u64, answered: &[u64]) {
 }
 
 #[test]
+fn member_that_reaches_only_the_coordinator_is_left_out_after_two_stuck_orders() {
+    let mut harness = Harness::new(&[1, 2, 3, 4, 5]);
+    report_probes(&mut harness, 1, &[9]);
+    harness.break_link(1, 2);
+    harness.ticks(1);
+    assert_eq!(harness.chain(), ["1.1", "3.1", "2.1", "4.1", "5.1"]);
+    harness.break_link(1, 3);
+    for _ in 0..20 {
+        report_probes(&mut harness, 1, &[9]);
+        harness.ticks(20);
+        assert_eq!(harness.chain(), ["3.1", "2.1", "4.1", "5.1"]);
+    }
+    report_probes(&mut harness, 1, &[2, 3, 4, 5, 9]);
+    harness.ticks(1);
+    assert_eq!((harness.epoch(), harness.chain().len()), (4, 5));
+}
+
+#[test]
+fn outdated_probes_of_other_members_do_not_keep_an_isolated_one_in_the_chain() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    for disk in [1, 2, 3] {
+        report_probes(&mut harness, disk, &[9]);
+    }
+    for successor in [2, 3] {
+        harness.break_link(1, successor);
+        harness.ticks(1);
+    }
+    assert_eq!(harness.chain(), ["3.1", "2.1"]);
+}
+
+#[test]
 fn transfer_waits_until_both_ends_of_a_stuck_link_answer_probes() {
     let mut harness = Harness::new(&[1, 2, 3]);
     harness.break_link(1, 2);
