@@ -233,25 +233,31 @@ impl Coordinator {
         })
     }
 
-    /// Marks the links between living members as bad if their probes fail.
-    pub(super) fn record_failed_probes(&mut self) {
-        let alive: Vec<DiskId> = self.eligible().filter(|disk| self.is_certainly_alive(*disk)).collect();
-        for &from in &alive {
-            for &to in alive.iter().filter(|to| **to != from && self.distances.misses(from, **to)) {
-                self.bad_links.report_failed_probe(from, to, self.now, &self.timing);
-            }
-        }
+    /// Returns the living members that `disk` doesn't reach, according to the probes of either end. Probes still fail
+    /// for a while after a cut or a restart is over, so they alone never cost the chain a member.
+    pub(super) fn members_cut_from(&self, disk: DiskId) -> Vec<DiskId> {
+        let others = self.eligible().filter(|other| *other != disk && self.is_certainly_alive(*other));
+        others.filter(|other| self.is_certainly_alive(disk) && self.distances.is_cut(disk, *other)).collect()
     }
 
-    /// Marks all links of `disk` whose probes fail as bad, if two of them are bad already. Only neighbours report their
-    /// link, so each further cut would cost another order that is stuck. Probes alone don't count, because they still
-    /// fail for a while after a cut or a restart.
-    pub(super) fn record_further_cuts(&mut self, disk: DiskId) {
-        let others = self.eligible().filter(|other| *other != disk && self.is_certainly_alive(*other));
-        let cut: Vec<DiskId> = others.filter(|other| self.distances.is_cut(disk, *other)).collect();
-        if cut.iter().filter(|other| self.bad_links.is_bad_link(disk, **other)).count() >= 2 {
-            for other in cut {
-                self.bad_links.report_failed_probe(disk, other, self.now, &self.timing);
+    /// Finds the cut link that most probably stalls the chain: the first that the next entry to commit hasn't crossed,
+    /// or else the first of all.
+    pub(super) fn find_stalling_cut(&self) -> Option<(DiskId, DiskId)> {
+        let (neighbours, next) = (self.configuration()?.chain.windows(2), self.next_commit());
+        let received = |from| Some(self.active_member_beat(from)?.link?.received);
+        let cut = neighbours.filter(|pair| self.members_cut_from(pair[0].disk).contains(&pair[1].disk));
+        cut.min_by_key(|pair| received(pair[0]) >= next).map(|pair| (pair[0].disk, pair[1].disk))
+    }
+
+    /// Marks all cut links of a member as bad once two of them have held up the chain. Otherwise an isolated member
+    /// would be tried with each neighbour in turn. `ends` are the members of the link that has just failed.
+    pub(super) fn record_further_cuts(&mut self, ends: [DiskId; 2]) {
+        for disk in ends {
+            let cut = self.members_cut_from(disk);
+            if cut.iter().filter(|other| self.bad_links.is_bad_link(disk, **other)).count() >= 2 {
+                for other in cut {
+                    self.bad_links.report_failed_probe(disk, other, self.now, &self.timing);
+                }
             }
         }
     }

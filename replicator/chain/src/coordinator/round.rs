@@ -85,15 +85,19 @@ impl Coordinator {
     fn record_reason(&mut self) {
         match self.reason {
             Some(Reason::Stuck(a, b)) => {
-                self.record_further_cuts(a);
-                self.record_further_cuts(b);
+                self.record_further_cuts([a, b]);
                 // This attempt, finding the next stuck link and the grant for it take about twelve round trips.
                 let until = self.now + 4 * self.allowance_ticks();
                 self.bad_links.keep_for_first_attempt(a, b, until, &self.timing);
                 self.bad_links.record_attempt(a, b, self.now, &self.timing);
             }
             // A cut may be the cause, although no member has reported its link yet. The same order would stall again.
-            Some(Reason::Stalled(_)) => self.record_failed_probes(),
+            Some(Reason::Stalled(_)) => {
+                if let Some((a, b)) = self.find_stalling_cut() {
+                    self.bad_links.report_failed_probe(a, b, self.now, &self.timing);
+                    self.record_further_cuts([a, b]);
+                }
+            }
             Some(Reason::Slow(disk)) => self.slow_disks.record_attempt(disk, self.now, &self.timing),
             _ => {}
         }

@@ -15,7 +15,11 @@ impl Coordinator {
         if self.waiting_primary().is_none() {
             return;
         }
-        self.record_failed_probes();
+        for disk in self.eligible().collect::<Vec<_>>() {
+            for other in self.members_cut_from(disk) {
+                self.bad_links.report_failed_probe(disk, other, self.now, &self.timing);
+            }
+        }
         // One end's word must do if the other one sends no reports, like a node of release 0.5.
         let is_probed = |a, b| self.distances.measured(a, b).or(self.distances.measured(b, a)).is_some();
         self.bad_links.remove_mended(self.now, |a, b| is_probed(a, b) && !self.distances.is_cut(a, b));

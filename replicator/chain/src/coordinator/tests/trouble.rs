@@ -328,6 +328,22 @@ fn stalled_chain_avoids_a_link_whose_probes_fail() {
 }
 
 #[test]
+fn stall_with_outdated_probes_does_not_leave_one_copy() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    harness.replica(1).last = Some(Position::new(1, 9));
+    for _ in 0..6 {
+        for disk in [1, 2, 3] {
+            report_probes(&mut harness, disk, &[9]);
+        }
+        harness.ticks(20);
+    }
+    assert_eq!(harness.chain(), ["1.1", "3.1", "2.1"]);
+    harness.break_link(1, 3);
+    harness.ticks(1);
+    assert_eq!(harness.chain(), ["3.1", "2.1"]);
+}
+
+#[test]
 fn chain_without_entries_is_not_reported_as_stuck() {
     let mut harness = Harness::new(&[1, 2]);
     for disk in [1, 2] {
