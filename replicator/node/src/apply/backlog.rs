@@ -20,11 +20,13 @@ const EXTRA_STEP_MAX: f64 = 0.025;
 const EXTRA_MAX: f64 = 1.0;
 /// How fast the extra budget shrinks. It is stable if the machine is idle for this part of its busy time.
 const EXTRA_DECAY: f64 = 1.0 / 8.0;
-/// The smallest window of a method with fewer recent executions than this, and that of other methods.
+/// A method's cost is *known* if its mean rests on this many recent executions.
+const KNOWN_EXECUTIONS: f64 = 7.0;
+/// The smallest window of a method whose cost isn't known, and of one whose cost is.
 const WINDOW_UNKNOWN: u32 = 8;
 const WINDOW_MIN: u32 = 64;
-/// What each execution leaves of a method's longest one. Two outliers that are far apart thus both count little.
-const LONGEST_DECAY: f64 = 1.0 - 1.0 / 4_096.0;
+/// Each execution multiplies a method's longest duration by this factor, so that an old outlier is forgotten.
+const LONGEST_DECAY: f64 = 1.0 - 1.0 / 5_000.0;
 /// Windows follow the last two periods of this length, and the reported shares of time halve with each.
 const PERIOD: Duration = Duration::from_secs(2);
 /// The time over which the machine's utilisation is averaged.
@@ -79,9 +81,8 @@ impl CostEstimate {
         self.latest += (took.min(16.0 * self.latest + 0.001) - self.latest) / 16.0;
     }
 
-    /// Whether the mean rests on enough executions that the longest one can be taken for an outlier.
     fn is_known(&self) -> bool {
-        self.count >= f64::from(WINDOW_UNKNOWN - 1)
+        self.count >= KNOWN_EXECUTIONS
     }
 
     fn cost(&self) -> f64 {

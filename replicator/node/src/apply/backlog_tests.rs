@@ -159,7 +159,7 @@ fn long_executions_that_recur_make_a_method_expensive() {
             model.run(49, CHEAP);
             let ratios = [highest, model.backlog.cost(METHOD)].map(|cost| cost / (long / 50).as_secs_f64());
             // The estimate is the true mean after each long execution, and falls until the next.
-            let is_right = (0.95..1.05).contains(&ratios[0]) && ratios[1] > 0.49;
+            let is_right = (0.95..1.05).contains(&ratios[0]) && ratios[1] > 0.5;
             assert!(round == 0 || is_right, "{long:?} in round {round}: {ratios:?}");
         }
     }

@@ -267,7 +267,8 @@ async fn rebuilt_machine_stops_at_the_engine_barrier() {
     let barrier = state.position.expect("it has applied it");
     let later = Position { index: LogIndex(barrier.index.0 + 9), ..barrier };
     node.applier.send_work(Work::Apply(vec![(later, None)], oneshot::channel().0)).await;
-    assert_eq!(node.requests.state_hash().await.expect("it answers").1.position, Some(barrier));
+    let applied = node.requests.ask_machine(true, |machine, _| machine.applied());
+    assert_eq!(applied.await.expect("it answers"), Some(barrier));
 }
 
 /// Stores the newest image of the node again, with right checksums, after `change` has changed its content.
