@@ -234,7 +234,7 @@ impl Coordinator {
     }
 
     /// Returns the living members that `disk` doesn't reach, according to the probes of either end. Probes still fail
-    /// for a while after a cut or a restart is over, so they alone never cost the chain a member.
+    /// for a while after a cut or a restart is over.
     pub(super) fn members_cut_from(&self, disk: DiskId) -> Vec<DiskId> {
         let others = self.eligible().filter(|other| *other != disk && self.is_certainly_alive(*other));
         others.filter(|other| self.is_certainly_alive(disk) && self.distances.is_cut(disk, *other)).collect()

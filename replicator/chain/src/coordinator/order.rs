@@ -15,7 +15,7 @@ const ORDERS_MAX: usize = 10_000;
 const PROBE_LAG: Duration = Duration::from_millis(3_500);
 
 /// A link between two replicas that was reported as stuck. All times are in ticks.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct BadLink {
     /// Tick at which the link no longer counts as bad, unless a replica reports it again.
     until: u64,
@@ -28,7 +28,7 @@ struct BadLink {
 }
 
 /// Pairs of disks whose link was stuck lately, although both were alive.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct BadLinks {
     pairs: BTreeMap<(DiskId, DiskId), BadLink>,
 }

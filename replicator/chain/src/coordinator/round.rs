@@ -98,6 +98,7 @@ impl Coordinator {
                     self.record_further_cuts([a, b]);
                 }
             }
+            Some(Reason::Requested) if self.candidate().is_some() => self.bad_links = self.links_with_cuts(),
             Some(Reason::Slow(disk)) => self.slow_disks.record_attempt(disk, self.now, &self.timing),
             _ => {}
         }
@@ -446,8 +447,10 @@ impl Coordinator {
         };
         let mut order = self.bad_links.choose_order(&disks, head);
         // Two replicas stay together until their probes show that the cut lasts. Then one copy is better than no writes.
+        // A stall of a longer chain says nothing about their link, as the member that is left out may have caused it.
         if let [first, second] = order[..]
             && self.record.least_chain <= 1
+            && (configuration.chain.len() <= 2 || !matches!(self.reason, Some(Reason::Stalled(_))))
             && order.iter().all(|disk| self.is_alive(*disk))
             && self.bad_links.is_bad_link(first, second)
             && self.distances.is_cut(first, second)

@@ -7,18 +7,25 @@
 
 use replicator_types::DiskId;
 
-use super::{ChangeRequest, Coordinator, Stage};
+use super::{BadLinks, ChangeRequest, Coordinator, Stage};
 
 impl Coordinator {
-    /// Brings the bad links in line with the probes while a transfer waits.
+    /// Returns the bad links together with all whose probes fail. Only the transfer's own attempt uses these: one for
+    /// another reason would leave out members for probes that may be outdated.
+    pub(super) fn links_with_cuts(&self) -> BadLinks {
+        let mut links = self.bad_links.clone();
+        for disk in self.eligible() {
+            for other in self.members_cut_from(disk) {
+                links.report_failed_probe(disk, other, self.now, &self.timing);
+            }
+        }
+        links
+    }
+
+    /// Forgets the bad links whose probes are answered, while a transfer waits.
     pub(super) fn update_links_for_transfer(&mut self) {
         if self.waiting_primary().is_none() {
             return;
-        }
-        for disk in self.eligible().collect::<Vec<_>>() {
-            for other in self.members_cut_from(disk) {
-                self.bad_links.report_failed_probe(disk, other, self.now, &self.timing);
-            }
         }
         // One end's word must do if the other one sends no reports, like a node of release 0.5.
         let is_probed = |a, b| self.distances.measured(a, b).or(self.distances.measured(b, a)).is_some();
@@ -28,7 +35,7 @@ impl Coordinator {
     /// The candidate, if bad links keep it from the head of the chain.
     pub(super) fn blocked_primary(&self) -> Option<DiskId> {
         let (head, members): (_, Vec<_>) = (self.waiting_primary()?, self.eligible().collect());
-        let order = self.bad_links.choose_order(&members, Some(head));
+        let order = self.links_with_cuts().choose_order(&members, Some(head));
         let would_part = matches!(order[..], [a, b] if self.distances.is_cut(a, b));
         (order.first() != Some(&head) || order.len() < members.len() || would_part).then_some(head)
     }

@@ -317,6 +317,35 @@ fn hanging_disk_of_a_live_process_is_detected() {
 }
 
 #[test]
+fn hanging_disk_and_outdated_probes_do_not_leave_one_copy() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    harness.replica(1).last = Some(Position::new(1, 9));
+    harness.replica(3).answers = false;
+    for _ in 0..6 {
+        report_probes(&mut harness, 2, &[9]);
+        harness.ticks(20);
+    }
+    assert_eq!(harness.chain(), ["1.1", "2.1"]);
+}
+
+#[test]
+fn transfer_to_an_isolated_member_does_not_make_it_the_only_copy() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    for disk in [1, 2, 3] {
+        report_probes(&mut harness, disk, &[9]);
+    }
+    harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(3))));
+    harness.ticks(1);
+    for neighbour in [2, 1] {
+        harness.break_link(neighbour, 3);
+        harness.ticks(5);
+    }
+    let mut chain = harness.chain();
+    chain.sort();
+    assert!(chain.len() >= 2 && chain[..2] == ["1.1", "2.1"], "{chain:?}");
+}
+
+#[test]
 fn stalled_chain_avoids_a_link_whose_probes_fail() {
     let mut harness = Harness::new(&[1, 2, 3]);
     harness.replica(1).last = Some(Position::new(1, 9));
