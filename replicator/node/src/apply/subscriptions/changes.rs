@@ -56,6 +56,7 @@ pub(crate) struct StateChanges(Arc<Mutex<TakenChanges>>);
 
 impl StateChanges {
     #[inline]
+    #[deny(clippy::wildcard_enum_match_arm, reason = "each new outcome needs a decision")]
     pub(crate) fn record(&self, index: LogIndex, applied: &AppliedEntry) {
         match applied.outcome {
             Outcome::Executed { .. }
@@ -65,10 +66,21 @@ impl StateChanges {
             | Outcome::Ticked { expired: 0 }
             | Outcome::LoggedIn
             | Outcome::LoggedOut { .. }
+            | Outcome::ActivationRefused(_)
+            | Outcome::LimitsRefused(_)
+            | Outcome::UpgradeRefused { .. }
+            | Outcome::FetchMarked { .. }
             | Outcome::FetchAnswered { .. } => {}
             Outcome::SessionClosed { .. } | Outcome::Ticked { .. } => self.lock().add(Dependency::SessionEnd, index),
             // Swaps, limits, recoveries and so on can change any result, and the module names no parts for them.
-            _ => {
+            Outcome::Genesis
+            | Outcome::Recovered { .. }
+            | Outcome::Activated { .. }
+            | Outcome::Upgraded
+            | Outcome::SetBack { .. }
+            | Outcome::LevelRaised { .. }
+            | Outcome::LimitsSet
+            | Outcome::Erased => {
                 let mut changes = self.lock();
                 changes.last = index;
                 changes.add_everything();
