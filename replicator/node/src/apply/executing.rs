@@ -17,6 +17,8 @@ const LOGGED_BYTES: u64 = 64;
 /// How much fuel counts as one byte of log towards the next image. An entry counts by its size or its fuel, whichever
 /// gives more bytes. By size alone, a restart could replay short but expensive requests for minutes.
 const FUEL_PER_BYTE: u64 = 200;
+/// A swap that takes this long makes an image due at once, as each restart would repeat it.
+const COSTLY_SWAP: Duration = Duration::from_millis(500);
 /// How long results may wait for the rest of their batch.
 const RESULTS_DELAY_MAX: Duration = Duration::from_millis(5);
 
@@ -82,6 +84,9 @@ impl ApplyLoop {
         }
         let applied = self.machine.apply(position, &entry)?;
         let took = self.end_entry();
+        if matches!(entry.command, Command::Activate { .. } | Command::SetLimits { .. }) && took >= COSTLY_SWAP {
+            self.state.last_costly_swap = Some(position.index);
+        }
         let is_old = self.reported.includes(position.index);
         if is_old {
             self.old_traps = self.machine.traps();

@@ -58,6 +58,8 @@ pub struct AppliedState {
     /// Bytes of entries applied since the last image was started, or since the machine was created. An entry that has
     /// used much fuel counts as more bytes than it has (`FUEL_PER_BYTE` in `executing.rs`).
     pub bytes_since_image: u64,
+    /// The last entry whose swap has taken so long that a restart shouldn't repeat it.
+    pub last_costly_swap: Option<LogIndex>,
     /// The cluster's feature level; 0 before the genesis entry.
     pub level: u8,
     /// How much is in use of each limit that the application's data can exhaust.
@@ -75,6 +77,7 @@ pub(crate) struct SlowState {
     pub(crate) awaited_engine: Option<String>,
     /// The bytes of entries applied since the last image was started, rounded down so that the value rarely changes.
     pub(crate) bytes_since_image: u64,
+    pub(crate) last_costly_swap: Option<LogIndex>,
     pub(crate) fetches: PendingFetches,
     pub(crate) last_erasure: Erasure,
 }
@@ -88,6 +91,7 @@ impl SlowState {
             modules: state.modules.clone(),
             awaited_engine: state.awaited_engine.clone(),
             bytes_since_image: bytes >> beyond << beyond,
+            last_costly_swap: state.last_costly_swap,
             fetches: state.fetches.clone(),
             last_erasure: state.last_erasure,
         }

@@ -104,15 +104,21 @@ impl NodeImages {
         let mut slow_state = self.applier.slow_state.clone();
         self.due_at.store(self.first_due(self.config.log_bytes), Ordering::Relaxed);
         let mut not_before = tokio::time::Instant::now();
-        while slow_state.wait_for(|now| self.is_due(now.bytes_since_image)).await.is_ok() {
+        // The last costly swap after which an image was attempted.
+        let mut covered_swap = None;
+        loop {
+            let due =
+                slow_state.wait_for(|now| self.is_due(now.bytes_since_image) || now.last_costly_swap > covered_swap);
+            let Ok(swap) = due.await.map(|now| now.last_costly_swap) else { return };
             tokio::time::sleep_until(not_before).await;
             not_before = tokio::time::Instant::now() + BETWEEN;
             match self.take_image_and_purge(&running).await {
                 Ok(_) => {}
                 Err(TakeImageError::Halted) => return,
-                Err(error) if error.is_busy() => {}
+                Err(error) if error.is_busy() => continue,
                 Err(error) => tracing::warn!(%error, "failed to take an image; the log isn't purged, and grows"),
             }
+            covered_swap = swap;
         }
     }
 
