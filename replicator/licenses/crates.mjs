@@ -13,7 +13,15 @@ import { basename, dirname, join } from "node:path";
 const NOTICE_FILE = /^((un)?licen[cs]e|copying|copyright|notice)(?![a-z])(?!.*\.rs$)/i;
 const NOT_LINKED = /^(tests?|examples|benches)\//;
 /** Crates with code in C or assembly, for which we have checked that the notices cover that code. */
-const WITH_C = ["chrono-tz", "libmimalloc-sys", "libsqlite3-sys", "ring", "rquickjs-sys", "wasmtime"];
+const WITH_C = [
+  "chrono-tz",
+  "libmimalloc-sys",
+  "libsqlite3-sys",
+  "ring",
+  "rquickjs-sys",
+  "wasmtime",
+  "wasmtime-internal-fiber",
+];
 /** Words that only the full text of a licence has. @type {Record<string, string>} */
 const WORDS = {
   "Apache-2.0": "Grant of Patent License",

@@ -12,14 +12,13 @@ use crate::{
     guest::{Failure, GlobalBits, Guest, HEADER_BYTES, Input, Setup, user_field},
     halt::Halt,
     history::first_level,
+    host_memory::Rank,
     image::{Head, ImageError},
     limits::{Limits, PAGE_BYTES},
     load::ModuleInfo,
-    memory::Pin,
-    outcome::{QueryOutcome, RequestResult, Trap, TrapKind},
+    outcome::{QueryOutcome, RequestResult, Trap},
     query::{self, DetachedQuery, QueryInstance},
     rollback::{CopyDuration, Journal},
-    room,
     shadow::FrozenMemory,
     stack,
     swap::{Swap, SwapError},
@@ -81,6 +80,8 @@ pub(crate) struct Application {
     /// Number of traps in calls for log entries, except for those with which the module refused a request on purpose.
     pub(crate) traps: u64,
     pub(crate) last_trap: Option<Trap>,
+    /// Log lines that say where calls of the current entry have run out of fuel. The place is no part of a result.
+    pub(crate) trap_places: Vec<String>,
     /// Fuel used by calls for log entries, except for those after whose traps it isn't exact.
     pub(crate) fuel: u64,
     /// Fuel used by the last call, for an entry or a query.
@@ -113,6 +114,7 @@ impl Application {
             view,
             traps: 0,
             last_trap,
+            trap_places: Vec::new(),
             fuel: 0,
             last_call_fuel: 0,
             level: first_level(),
@@ -251,7 +253,7 @@ impl Application {
         fetch_bytes_max: u64,
     ) -> Result<Option<Result<Output, Trap>>, Halt> {
         if self.journal.is_torn {
-            self.take_copy(room::wait_for)?;
+            self.take_copy(Rank::Log)?;
         }
         let called = self.live.apply(call);
         self.last_call_fuel = self.live.fuel_used()?;
@@ -265,7 +267,7 @@ impl Application {
                 }
                 self.fuel = self.fuel.wrapping_add(self.last_call_fuel);
                 if self.journal.record_call(call, called.fingerprint, self.last_call_fuel, self.live.memory().len()) {
-                    self.take_copy(room::wait_for)?;
+                    self.take_copy(Rank::Log)?;
                 }
                 Ok(Some(Ok(called.output)))
             }
@@ -285,6 +287,7 @@ impl Application {
             self.traps += 1;
             self.last_trap = Some(trap.clone());
         }
+        self.trap_places.extend(self.live.locate_trap(&trap));
         self.roll_back()?;
         Ok((trap.message.len() <= reply_bytes_max).then_some(Err(trap)))
     }
@@ -303,14 +306,14 @@ impl Application {
             }
         }
         if self.journal.is_slow_to_replay(self.live.memory().len()) {
-            self.take_copy(room::wait_for)?;
+            self.take_copy(Rank::Log)?;
         }
         Ok(())
     }
 
     /// Takes a new rollback copy, which the instance for queries follows.
-    fn take_copy(&mut self, reserve: room::Reserve) -> Result<(), Halt> {
-        let written = self.journal.take_copy(&mut self.live, reserve).inspect_err(|_| self.view = None)?;
+    fn take_copy(&mut self, rank: Rank) -> Result<(), Halt> {
+        let written = self.journal.take_copy(&mut self.live, rank).inspect_err(|_| self.view = None)?;
         if let Some(view) = &mut self.view {
             view.follow(self.live.memory(), &written);
         }
@@ -319,8 +322,8 @@ impl Application {
 
     /// Makes the rollback copy, and so the memory's file, equal to the live state.
     #[inline]
-    fn update_copy(&mut self, reserve: room::Reserve) -> Result<(), Halt> {
-        if self.journal.calls.is_empty() { Ok(()) } else { self.take_copy(reserve) }
+    fn update_copy(&mut self, rank: Rank) -> Result<(), Halt> {
+        if self.journal.calls.is_empty() { Ok(()) } else { self.take_copy(rank) }
     }
 
     /// Continues with other limits. `request_bytes` must be unchanged.
@@ -329,7 +332,7 @@ impl Application {
         self.live.set_limits(limits);
         // A rollback replays the calls since the last copy. With other limits they could have other results, so take a
         // new copy.
-        self.take_copy(room::wait_for)
+        self.take_copy(Rank::Log)
     }
 
     /// Replaces the module by the one of `swap`, which takes over the logical state. Returns the size of that state.
@@ -346,9 +349,9 @@ impl Application {
     /// Returns a copy of the live instance that another thread can use while this one goes on.
     pub(crate) fn detached_copy(&mut self) -> Result<Guest, Halt> {
         self.journal.make_room_for_rehearsal();
-        self.take_copy(room::reserve)?;
+        self.take_copy(Rank::Swap)?;
         let fork = self.fork()?;
-        fork.file().pin_view(fork.memory().len(), Pin::Always)?;
+        fork.file().pin_view(fork.memory().len())?;
         self.journal.shorten_copy_interval();
         Ok(fork)
     }
@@ -356,21 +359,21 @@ impl Application {
     /// Returns a copy of the live instance, for use until the next call. Calls to it have no effect on the state.
     pub(crate) fn fork(&mut self) -> Result<Guest, Halt> {
         self.view = None; // A swap may need its memory, and a successor needs another one.
-        self.update_copy(room::wait_for)?;
-        QueryInstance::new(&self.live)?.into_fork(&mut self.live)
+        self.update_copy(Rank::Log)?;
+        query::fork(&mut self.live, false)
     }
 
     /// Returns the module's part of an image: its memory, readable from another thread, its globals and its input
     /// address.
     pub(crate) fn freeze(&mut self) -> Result<(FrozenMemory, Vec<GlobalBits>, u64), Halt> {
         self.journal.longest_copy = CopyDuration::default();
-        self.take_copy(room::wait_for)?;
+        self.take_copy(Rank::Log)?;
         Ok((self.journal.freeze(), self.journal.globals.clone(), self.live.input as u64))
     }
 
     /// Returns numbers that identify the content of memory and globals, without reading all of it.
     pub(crate) fn fingerprint(&mut self) -> Result<Vec<u64>, Halt> {
-        self.update_copy(room::wait_for)?;
+        self.update_copy(Rank::Log)?;
         let mut numbers = vec![self.journal.memory_bytes as u64, self.journal.page_sum()];
         numbers.extend_from_slice(&self.journal.globals);
         Ok(numbers)
@@ -405,9 +408,9 @@ impl Application {
         let (fuel, user) = (query::fuel_limit(self.live.limits.query_fuel, user), self.user_field(user));
         let input = Input { header: &context.header(&user), user: &user, payload: request };
         let mut detach = || {
-            self.update_copy(room::reserve)?;
+            self.update_copy(Rank::Query)?;
             self.journal.shorten_copy_interval();
-            DetachedQuery::new(QueryInstance::new(&self.live)?.into_fork(&mut self.live)?, &input, fuel)
+            DetachedQuery::new(query::fork(&mut self.live, true)?, &input, fuel)
         };
         detach().unwrap_or_else(|halt| DetachedQuery::failed(query::failure(&halt)))
     }
@@ -418,21 +421,17 @@ impl Application {
     }
 
     fn try_query(&mut self, input: &Input<'_>, fuel: u64, limit: u64) -> Result<Option<QueryOutcome>, Halt> {
-        self.update_copy(room::reserve)?;
+        self.update_copy(Rank::Query)?;
         let view = match &mut self.view {
             Some(view) => view,
             empty => empty.insert(QueryInstance::new(&self.live)?),
         };
-        let (called, is_reusable) = view.query(&mut self.live, input, fuel)?;
+        let (outcome, is_reusable) = view.query(&mut self.live, input, fuel, limit)?;
         self.last_call_fuel = fuel.saturating_sub(view.guest.fuel_left()?);
         if !is_reusable {
             self.view = None;
         }
-        let lacks_fuel = matches!(&called, Err(Failure::Trap(trap)) if trap.kind == TrapKind::OutOfFuel);
-        if lacks_fuel && fuel < limit {
-            return Ok(None);
-        }
-        query::outcome(called, self.live.wants_users).map(Some)
+        Ok(outcome)
     }
 
     pub(crate) fn info(&self) -> &ModuleInfo {
@@ -486,7 +485,7 @@ mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
     use super::*;
-    use crate::engine;
+    use crate::{engine, host_memory::tests::Container, outcome::TrapKind, query::QueryEnd};
 
     fn prepared() -> Arc<CompiledModule> {
         let module = wat::parse_str(include_str!("../tests/machine/guest.wat")).unwrap();
@@ -520,14 +519,15 @@ mod tests {
 
     #[test]
     fn query_that_lacks_host_memory_fails_alone() {
+        let container = Container::enter(100);
         let mut application = begun(8);
         assert!(matches!(query(&mut application, b"g"), RequestResult::Reply(_)), "it grows the memory");
         query(&mut application, b"c");
-        application.view.as_mut().expect("queries use it again").guest.lack_memory();
+        container.fill_for(1);
         assert!(matches!(query(&mut application, b"c"), RequestResult::Reply(_)), "it needs no more memory");
         let RequestResult::Trap(trap) = query(&mut application, b"g") else { panic!("it got memory") };
         assert_eq!(trap.kind, TrapKind::OutOfMemory);
-        assert!(trap.message.contains("the container is full"), "{trap}");
+        assert!(trap.message.contains("limited to 512 MiB"), "{trap}");
         assert!(matches!(query(&mut application, b"g"), RequestResult::Reply(_)), "there is memory again");
         assert!(call(&mut application, b"m").expect("the state is intact").is_ok());
     }
@@ -558,15 +558,16 @@ mod tests {
 
     #[test]
     fn short_lack_of_memory_fails_a_query_and_only_delays_entries() {
+        let container = Container::enter(100);
         let mut application = with_one_copy();
-        room::REFUSALS.set(1);
+        container.fill_for(1);
         assert!(
             matches!(query(&mut application, b"c"), RequestResult::Trap(trap) if trap.kind == TrapKind::OutOfMemory)
         );
         assert!(call(&mut application, b"c").unwrap().is_ok());
-        room::REFUSALS.set(1);
+        container.fill_for(1);
         application.freeze().expect("the rollback copy waits for memory");
-        assert_eq!(room::REFUSALS.get(), 0);
+        assert!(container.full_readings.load(std::sync::atomic::Ordering::Relaxed) < 0, "it has asked again");
     }
 
     fn marked(application: &mut Application) -> Vec<std::ops::Range<usize>> {
@@ -574,20 +575,70 @@ mod tests {
         application.live.marks().ranges(size)
     }
 
+    fn answer(query: DetachedQuery) -> RequestResult {
+        match query.run() {
+            QueryEnd::Answered(QueryOutcome::Answered { result, .. }) => result,
+            end => panic!("{end:?}"),
+        }
+    }
+
     #[test]
     fn detached_query_fails_alone_if_the_host_has_no_room_for_its_pages() {
+        let container = Container::enter(100);
         let mut application = begun(8);
         let [lost, kept] = [(); 2].map(|()| application.detach_query(&CONTEXT, None, b"c"));
         let before = query(&mut application, b"c");
         assert!(call(&mut application, b"c").unwrap().is_ok());
-        room::REFUSALS.set(1);
+        container.fill_for(1);
         assert_ne!(query(&mut application, b"c"), before, "the state goes on");
-        let QueryOutcome::Answered { result: RequestResult::Trap(trap), .. } = lost.run() else {
-            panic!("it has a reply")
-        };
-        assert!(trap.kind == TrapKind::OutOfMemory && trap.message.contains("no room"), "{trap}");
-        assert!(matches!(kept.run(), QueryOutcome::Answered { result, .. } if result == before));
+        let RequestResult::Trap(trap) = answer(lost) else { panic!("it has a reply") };
+        assert!(trap.kind == TrapKind::OutOfMemory && trap.message.contains("limited to 512 MiB"), "{trap}");
+        assert_eq!(answer(kept), before);
         assert_eq!(application.live.file().pinned_views(), 0);
+    }
+
+    #[test]
+    fn running_query_ends_when_it_is_dropped_or_a_request_needs_its_memory() {
+        let container = Container::enter(100);
+        let mut application = begun(8);
+        let mut endless = [(); 2].map(|()| application.detach_query(&CONTEXT, None, b"l"));
+        assert!(endless.iter_mut().all(|query| query.step().1.is_none()));
+        let [dropped, revoked] = endless;
+        drop(dropped);
+        assert_eq!(application.live.file().pinned_views(), 1);
+        container.fill_for(1);
+        assert!(call(&mut application, b"m").unwrap().is_ok());
+        assert_eq!(revoked.run(), QueryEnd::GaveWay);
+        assert_eq!(application.live.file().pinned_views(), 0);
+    }
+
+    #[test]
+    fn next_query_gets_the_same_view_without_its_changes() {
+        let mut application = begun(8);
+        let grows = application.detach_query(&CONTEXT, None, b"g");
+        for request in [b"c", b"m"] {
+            assert!(call(&mut application, request).unwrap().is_ok());
+        }
+        application.take_copy(Rank::Log).unwrap();
+        assert!(matches!(answer(grows), RequestResult::Reply(_)));
+        assert_eq!(application.live.file().spare_views(), 1);
+        let next = query::fork(&mut application.live, true).unwrap();
+        assert_eq!(application.live.file().spare_views(), 0);
+        assert!(next.memory() == application.memory());
+    }
+
+    #[test]
+    fn large_write_of_a_query_is_refused_before_it_happens() {
+        let _container = Container::enter(10);
+        let text = include_str!("../tests/machine/guest.wat").replace("(export \"rsm_query\")", "");
+        let filling = r#"(func (export "rsm_query") (param i32 i32) (result i64) (drop (memory.grow (i32.const 512)))
+            (memory.fill (i32.const 0) (i32.const 1) (i32.const 0x2000000)) unreachable))"#;
+        let module = wat::parse_str(text.trim_end().strip_suffix(')').unwrap().to_owned() + filling).unwrap();
+        let limits = Limits { request_bytes: 100, ..Limits::default() };
+        let prepared = engine::precompile(&module).unwrap();
+        let mut application = Application::begin(prepared, &limits, b"", Setup::default()).unwrap();
+        let result = answer(application.detach_query(&CONTEXT, None, b""));
+        assert!(matches!(&result, RequestResult::Trap(trap) if trap.kind == TrapKind::OutOfMemory), "{result:?}");
     }
 
     fn pages(application: &Application) -> usize {
@@ -648,7 +699,7 @@ mod tests {
             for request in [b"c", b"m", b"u", b"g", b"c"] {
                 call(&mut application, request).unwrap().ok();
             }
-            application.take_copy(room::wait_for).unwrap();
+            application.take_copy(Rank::Log).unwrap();
             application
         };
         let (twice, mut once) = (run(), crate::imitation::ImitatedHost::SecondCopyUpTo(0).runs(run));

@@ -11,6 +11,8 @@ use wasmtime::{Memory, Store, Trap};
 /// The part of a module's initial memory that the engine doesn't know of.
 #[derive(Default)]
 pub(crate) struct InitialMemory {
+    /// Whether the engine writes no segments itself.
+    pub(crate) is_separate: bool,
     pages: u64,
     /// The address and the bytes of each data segment, in the module's order.
     segments: Vec<(u32, Vec<u8>)>,
@@ -22,7 +24,7 @@ pub(crate) struct InitialMemory {
 pub(crate) fn separate(wasm: &[u8]) -> Result<(Vec<u8>, InitialMemory), BinaryReaderError> {
     let segments = plain_segments(wasm)?;
     let is_separate = segments.is_some();
-    let mut memory = InitialMemory { pages: 0, segments: segments.unwrap_or_default() };
+    let mut memory = InitialMemory { is_separate, pages: 0, segments: segments.unwrap_or_default() };
     let mut module = Module::new();
     for payload in Parser::new(0).parse_all(wasm) {
         match payload? {

@@ -18,11 +18,12 @@ use crate::{
     code_store::Compiler,
     data::{self, InitialMemory},
     guest,
-    halt::Halt,
+    halt::{Halt, HostMemoryError},
     instrument,
     load::{self, LoadError, ModuleInfo, Shape},
     marking,
-    memory::{HostMemoryCreator, HostMemoryError},
+    memory::HostMemoryCreator,
+    names::FunctionNames,
     patience::retry_shortage,
     stack,
 };
@@ -70,6 +71,7 @@ pub struct CompiledModule {
     code: Code,
     pub(crate) info: ModuleInfo,
     pub(crate) program: Program,
+    pub(crate) names: FunctionNames,
 }
 
 /// What all modules have in common that differ only in their data ([`crate::data`]).
@@ -144,7 +146,7 @@ pub(crate) fn prepare(hash: ModuleHash, bytes: &[u8]) -> Result<Arc<CompiledModu
     let program = Program { module: code.module.clone(), memory };
     info.excess = info.excess.or_else(|| code.excess.clone());
     guest::describe(&program, &mut info)?;
-    let prepared = Arc::new(CompiledModule { hash, code, info, program });
+    let prepared = Arc::new(CompiledModule { hash, code, info, program, names: FunctionNames::of(bytes) });
     Ok(if is_cached { CACHE.put(prepared) } else { prepared })
 }
 
@@ -239,7 +241,7 @@ fn config() -> Config {
         .consume_fuel(true)
         .operator_cost(marking::operator_costs())
         .epoch_interruption(false)
-        .async_stack_size(stack::apply_stack_bytes()) // unused, but it must not be less than the next value
+        .async_stack_size(stack::apply_stack_bytes()) // for long queries
         .max_wasm_stack(stack::wasm_stack_bytes())
         .memory_may_move(false)
         .memory_reservation(4 << 30)

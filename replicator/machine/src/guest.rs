@@ -11,26 +11,28 @@ use replicator_types::{USER_BYTES_MAX, User};
 use wasmtime::{Global, TypedFunc, Val, WasmParams, WasmResults};
 use xxhash_rust::xxh3::xxh3_64;
 
-#[cfg(test)]
-use crate::memory::HostMemoryError;
 use crate::{
     decode::{Output, decode},
     engine::CompiledModule,
     halt::Halt,
+    host_memory::{Lease, Rank},
     limits::{Limits, PAGE_BYTES},
     load::{LoadError, ModuleInfo},
     marks::WriteMarks,
-    memory::MemoryFile,
+    memory::{MemoryFile, ViewOf},
     outcome::{Trap, TrapKind},
-    room, stack,
+    page_set::discard,
+    stack,
 };
 
 mod describing;
+mod fuel_checks;
 mod instance;
 mod pipe;
 mod setup;
 
 pub(crate) use describing::{describe, interface};
+use fuel_checks::{SLICE_FUEL, Slices};
 pub(crate) use instance::{Instance, bits};
 use instance::{engine_failed, unchecked};
 pub(crate) use pipe::{Fuel, Pipe};
@@ -43,6 +45,8 @@ const USER_FIELD_BYTES_MAX: usize = 4 + USER_BYTES_MAX + 4;
 /// Fixed fuel cost of a call of `rsm_snapshot`, `rsm_restore` or the pipe, which stands for the host's own work.
 const CALL_FUEL: u64 = 1_000;
 const PANIC_FUEL: u64 = 100_000;
+/// The fuel of `rsm_where`.
+const WHERE_FUEL: u64 = 5_000_000;
 /// The fuel for another instance of a module that is active already. The limit may have been lowered since its first
 /// one, and this one must not fail.
 const UNLIMITED_FUEL: u64 = u64::MAX;
@@ -127,13 +131,21 @@ impl Guest {
         Self::new(prepared, limits, UNLIMITED_FUEL, None)
     }
 
-    /// Creates an instance over a private view of the live memory. The view may contain the module's data segments at
-    /// first: discard them, and then grow the view to the live size.
-    pub(crate) fn view(&self) -> Result<Self, Halt> {
-        let mut view =
-            Self::new(Arc::clone(&self.prepared), &self.limits, UNLIMITED_FUEL, Some(Arc::clone(self.file())))?;
+    /// Creates an instance over a private view of the live memory, with the module's initial size.
+    pub(crate) fn view(&self, may_be_spare: bool) -> Result<Self, Halt> {
+        let view_of = ViewOf { file: Arc::clone(self.file()), may_be_spare };
+        let mut view = Self::new(Arc::clone(&self.prepared), &self.limits, UNLIMITED_FUEL, Some(view_of))?;
+        if !self.prepared.program.memory.is_separate {
+            discard(view.memory_mut())?; // Instantiation has written the module's data segments.
+        }
         view.set_stack_budget(self.stack_budget);
         Ok(Self { input: self.input, may_fetch: self.may_fetch, ..view })
+    }
+
+    /// Drops an instance over a pinned view, and keeps the view as a spare one.
+    pub(crate) fn recycle_view(mut self) {
+        let Instance { store, memory, file, marks, .. } = &mut self.instance;
+        file.recycle_view(memory.data_mut(store), marks);
     }
 
     /// Creates an instance that takes over the first `bytes` bytes of this one's memory. After that, this instance must
@@ -141,19 +153,14 @@ impl Guest {
     pub(crate) fn successor(&self, bytes: usize) -> Result<Self, Halt> {
         // Create the instance on a copy-on-write view first, so that its data segments are written to private pages,
         // which are then dropped.
-        let mut guest = self.view()?;
+        let mut guest = self.view(false)?;
         guest.grow_to(bytes)?;
         guest.file().make_view_live(bytes)?;
         Ok(guest)
     }
 
     /// Creates an instance, which costs fuel for the module's data segments.
-    fn new(
-        prepared: Arc<CompiledModule>,
-        limits: &Limits,
-        fuel: u64,
-        view_of: Option<Arc<MemoryFile>>,
-    ) -> Result<Self, Halt> {
+    fn new(prepared: Arc<CompiledModule>, limits: &Limits, fuel: u64, view_of: Option<ViewOf>) -> Result<Self, Halt> {
         let mut instance = Instance::new(&prepared.program, limits.memory_bytes(), fuel, view_of)?;
         Ok(Self {
             globals: instance.mutable_globals(&prepared.program.module),
@@ -259,10 +266,10 @@ impl Guest {
         }
     }
 
-    /// Lets the memory of this temporary instance grow to `bytes_max`, as far as `reserve` finds room on this host.
-    pub(crate) fn allow_growth(&mut self, bytes_max: usize, reserve: room::Reserve) {
+    /// Lets the memory of this temporary instance grow to `bytes_max`, as far as the host grants that to `rank`.
+    pub(crate) fn allow_growth(&mut self, bytes_max: usize, rank: Rank) {
         let host = self.instance.store.data_mut();
-        (host.memory_bytes_max, host.reserves_growth, host.reserve) = (bytes_max, true, reserve);
+        (host.memory_bytes_max, host.growth_rank) = (bytes_max, Some(rank));
     }
 
     /// Returns whether the limit has stopped the memory from growing since the last call of this method.
@@ -308,12 +315,6 @@ impl Guest {
         self.instance.set_stack_budget(bytes);
     }
 
-    /// Lets queries find that the host has no more memory.
-    #[cfg(test)]
-    pub(crate) fn lack_memory(&mut self) {
-        self.instance.store.data_mut().reserve = |_| Err(HostMemoryError("the container is full".to_owned()));
-    }
-
     /// Calls the module for a log entry (`rsm_apply`).
     #[inline(never)]
     pub(crate) fn apply(&mut self, input: &Input<'_>) -> Result<CallResult, Failure> {
@@ -336,10 +337,18 @@ impl Guest {
     /// Calls `rsm_query` with the arguments from [`Self::put_input`]. The host doesn't touch the memory meanwhile.
     #[inline(never)]
     pub(crate) fn call_query(&mut self, arguments: (u32, u32)) -> wasmtime::Result<u64> {
-        self.instance.store.data_mut().reserves_growth = true;
+        self.instance.store.data_mut().growth_rank = Some(Rank::Query);
         let region = self.query.call(&mut self.instance.store, arguments);
-        self.instance.store.data_mut().reserves_growth = false;
+        self.instance.store.data_mut().growth_rank = None;
         region
+    }
+
+    /// Like [`Self::call_query`], but pauses after each slice of fuel. Large writes are promised to `lease`.
+    pub(crate) async fn call_query_in_slices(&mut self, arguments: (u32, u32), lease: Lease) -> wasmtime::Result<u64> {
+        let store = &mut self.instance.store;
+        store.data_mut().slices = Some(Slices { lease, fuel_left: store.get_fuel()?, promised_bytes: 0 });
+        store.fuel_async_yield_interval(Some(SLICE_FUEL))?;
+        self.query.call_async(store, arguments).await
     }
 
     /// Reads the output of a query, or its trap. `region` is the result of [`Self::call_query`].
@@ -429,12 +438,34 @@ impl Guest {
         }
     }
 
-    /// Reads the guest's panic message, `{u32 len; UTF-8}`. None if it is malformed.
     fn panic_message(&mut self) -> Option<String> {
-        let panic_buf = self.panic_buf.clone()?;
+        self.ask_for_text(&self.panic_buf.clone()?, (), PANIC_FUEL)
+    }
+
+    /// Returns a log line that says where the last call has run out of fuel, if that is its `trap` and is known. The
+    /// module is called for that, so the caller undoes its writes afterwards.
+    #[cold]
+    pub(crate) fn locate_trap(&mut self, trap: &Trap) -> Option<String> {
+        if trap.kind != TrapKind::OutOfFuel {
+            return None;
+        }
+        let stack = std::mem::take(&mut self.instance.store.data_mut().exhausted_in);
+        // The export has no wrapper, so instrumentation has given it the stack budget as a parameter.
+        let export = self.instance.function("rsm_where").ok();
+        let place = export.and_then(|export| self.ask_for_text(&export, self.stack_budget, WHERE_FUEL));
+        Some(format!("{} {}", trap.message, place.or_else(|| self.prepared.names.describe(&stack))?))
+    }
+
+    /// Calls an export that returns the address of `{u32 len; UTF-8}`. None if the text is empty or malformed.
+    fn ask_for_text<P: WasmParams + Sync>(
+        &mut self,
+        export: &TypedFunc<P, u32>,
+        arguments: P,
+        fuel: u64,
+    ) -> Option<String> {
         let fuel_left = self.instance.store.get_fuel().ok()?;
-        self.instance.store.set_fuel(PANIC_FUEL).ok()?;
-        let called = panic_buf.call(&mut self.instance.store, ()).inspect_err(|error| drop(self.instance.trap(error)));
+        self.instance.store.set_fuel(fuel).ok()?;
+        let called = self.instance.call_to_end(export, arguments).inspect_err(|error| drop(self.instance.trap(error)));
         self.instance.store.set_fuel(fuel_left).ok()?; // The caller counts only what the trapped call has used.
         let address = called.ok()? as usize;
         let (len, text) = self.memory().get(address..)?.split_first_chunk()?;

@@ -2,7 +2,7 @@
 
 use replicator_types::{ModuleHash, Position};
 
-use crate::{load::LoadError, memory::HostMemoryError};
+use crate::load::LoadError;
 
 /// An error that is fatal to this node, and never a logged result. The node stops applying entries and reports it.
 ///
@@ -93,6 +93,18 @@ pub enum Halt {
     /// The machine has halted earlier, and can't continue.
     #[error("halted earlier: {0}")]
     Halted(String),
+}
+
+/// The host can't provide memory that the logged limits allow. The message says why. This halts the machine, and never
+/// becomes a result.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct HostMemoryError(pub(crate) String);
+
+impl From<rustix::io::Errno> for HostMemoryError {
+    fn from(error: rustix::io::Errno) -> Self {
+        Self(format!("the host can't give the module memory that it may have: {error}"))
+    }
 }
 
 impl From<HostMemoryError> for Halt {

@@ -156,7 +156,9 @@ impl Machine {
             }
             (_, Some(state)) => {
                 let applied = state.apply(position, entry, &mut self.digest);
-                record_halt(&mut self.halted, applied)?
+                let mut applied = record_halt(&mut self.halted, applied)?;
+                applied.logs.append(&mut state.application.trap_places);
+                applied
             }
         };
         // If this entry has executed a request, the running digest already includes the outcome, which contains that

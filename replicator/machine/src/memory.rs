@@ -16,17 +16,16 @@
 //!
 //! A page of a view shows later changes of the file as long as the view hasn't written it. So it is only used on the
 //! apply thread, between entries, or while that thread waits. Only a *pinned* view keeps its content, and may be used
-//! on another thread while the machine goes on ([`MemoryFile::pin_view`]).
+//! on another thread while the machine goes on ([`pinned`]).
 
 use std::{
     cell::RefCell,
-    hint::black_box,
     ops::Range,
     os::fd::OwnedFd,
     ptr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU8, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
 };
 
@@ -38,30 +37,35 @@ use rustix::{
 };
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
-use crate::{marks::WriteMarks, patience::retry_shortage, room};
+use self::pinned::PinnedView;
+use crate::{
+    halt::HostMemoryError,
+    host_memory::{HostMemory, Rank},
+    marks::WriteMarks,
+    patience::retry_shortage,
+};
 
-/// The host can't provide memory that the logged limits allow. The message says why. This halts the machine, and never
-/// becomes a result.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct HostMemoryError(pub(crate) String);
-
-impl From<io::Errno> for HostMemoryError {
-    fn from(error: io::Errno) -> Self {
-        Self(format!("the host can't give the module memory that it may have: {error}"))
-    }
-}
+mod pinned;
 
 thread_local! {
     /// The arguments and results of `new_memory`, which wasmtime calls on the same thread inside of `Instance::new`.
     static CREATION: RefCell<Creation> = RefCell::default();
 }
 
+/// Asks for a view of a live memory.
+#[derive(Clone)]
+pub(crate) struct ViewOf {
+    pub(crate) file: Arc<MemoryFile>,
+    /// Whether the view may be a spare one. Then it must be pinned before guest code runs, as more than its size may
+    /// be accessible until then.
+    pub(crate) may_be_spare: bool,
+}
+
 /// The memories of an instance that is being created.
 #[derive(Default)]
 struct Creation {
     /// The file of which the module's memory is a view, or None for a live memory.
-    view_of: Option<Arc<MemoryFile>>,
+    view_of: Option<ViewOf>,
     /// The file of the module's memory, which is created first.
     file: Option<Arc<MemoryFile>>,
     marks: Option<WriteMarks>,
@@ -70,7 +74,7 @@ struct Creation {
 /// Creates an instance with `make`. Its memory is a view of the live memory `view_of`, or else a new live memory. Also
 /// returns the memory's file and its marks.
 pub(crate) fn with_memory<T>(
-    view_of: Option<Arc<MemoryFile>>,
+    view_of: Option<ViewOf>,
     make: impl FnOnce() -> T,
 ) -> (T, Option<(Arc<MemoryFile>, WriteMarks)>) {
     CREATION.set(Creation { view_of, ..Creation::default() });
@@ -79,26 +83,8 @@ pub(crate) fn with_memory<T>(
     (made, file.zip(marks))
 }
 
-/// Drops the private pages among `pages`, a part of a private mapping. The file's pages take their place.
-pub(crate) fn discard(pages: &mut [u8]) -> Result<(), HostMemoryError> {
-    assert!(pages.len().is_multiple_of(rustix::param::page_size()), "{} bytes are whole pages", pages.len());
-    // SAFETY: the kernel refuses an address within a page, so only the bytes of the slice change. Any content is valid.
-    unsafe { madvise(pages.as_mut_ptr().cast(), pages.len(), Advice::LinuxDontNeed) }?;
-    Ok(())
-}
-
-/// For how long a pinned view keeps its content.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pin {
-    /// Until it is dropped.
-    Always,
-    /// As long as the host has room for the old pages. Then it loses its content, at any moment. So only guest code may
-    /// use the view until [`MemoryFile::keep_pinned`] has returned true.
-    WhileRoom,
-}
-
 /// The file behind a live memory, and its mappings. Except for those about the view, the methods are only for the
-/// thread that owns the live instance. Any thread may [`read`](Self::read) and [`keep_pinned`](Self::keep_pinned).
+/// thread that owns the live instance. Any thread may [`read`](Self::read) and [`recycle_view`](Self::recycle_view).
 #[derive(Debug)]
 pub(crate) struct MemoryFile {
     fd: OwnedFd,
@@ -110,8 +96,10 @@ pub(crate) struct MemoryFile {
     live_bytes: AtomicUsize,
     /// Base address of the newest copy-on-write view of the file, or 0 if there is none.
     view: AtomicUsize,
-    /// The addresses at which pinned views show the file.
-    pinned: Mutex<Vec<(Range<usize>, Pin)>>,
+    pinned: Mutex<Vec<PinnedView>>,
+    /// The address space of views that have no instance and no private pages, but still have their page tables.
+    spare_views: Mutex<Vec<AddressSpace>>,
+    pub(crate) budget: Arc<HostMemory>,
 }
 
 impl MemoryFile {
@@ -122,7 +110,8 @@ impl MemoryFile {
         let bytes = files_max.map_or(capacity, |max| max.min(capacity));
         ftruncate(&fd, bytes as u64)?; // the file is sparse: pages exist once they are written
         let [live, live_bytes, view] = [const { AtomicUsize::new(0) }; 3];
-        Ok(Self { fd, bytes, capacity, live, live_bytes, view, pinned: Mutex::default() })
+        let (pinned, spare_views, budget) = (Mutex::default(), Mutex::default(), HostMemory::current());
+        Ok(Self { fd, bytes, capacity, live, live_bytes, view, pinned, spare_views, budget })
     }
 
     /// Makes the live memory, of `bytes` bytes, a private mapping. Pages written from now on aren't in the file.
@@ -143,60 +132,6 @@ impl MemoryFile {
         self.live.store(base, Ordering::Relaxed);
         self.live_bytes.store(bytes, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Makes the view, which has `bytes` bytes, keep its content from now on: it gets a private copy of each page
-    /// before [`Self::write`] changes it. The live memory must be a private mapping, so that nothing else writes there.
-    ///
-    /// The caller holds the store that owns the view's instance.
-    pub(crate) fn pin_view(&self, bytes: usize, pin: Pin) -> Result<(), HostMemoryError> {
-        let base = self.view();
-        let flags = MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE;
-        // The live memory may grow, but a view that grows must find zeros.
-        let beyond = ptr::with_exposed_provenance_mut(base + bytes);
-        // SAFETY: the range is within the view's mapping. Nothing refers to these bytes, which aren't accessible.
-        unsafe { mmap_anonymous(beyond, self.capacity - bytes, ProtFlags::empty(), flags) }?;
-        self.view.store(0, Ordering::Relaxed);
-        self.pinned().push((base..base + bytes, pin));
-        Ok(())
-    }
-
-    /// Makes the pinned view at the address `base` keep its content in any case. Returns false if it has lost it.
-    pub(crate) fn keep_pinned(&self, base: usize) -> bool {
-        self.pinned().iter_mut().find(|(view, _)| view.start == base).map(|(_, pin)| *pin = Pin::Always).is_some()
-    }
-
-    pub(crate) fn pinned_views(&self) -> usize {
-        self.pinned().len()
-    }
-
-    fn pinned(&self) -> MutexGuard<'_, Vec<(Range<usize>, Pin)>> {
-        self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Gives each pinned view a private copy of the pages with these bytes of the file. If the host has no room for
-    /// that, frees the pages of those views that may lose their content.
-    fn copy_to_pinned_views(&self, bytes: Range<usize>) {
-        let page = rustix::param::page_size();
-        let mut pinned = self.pinned();
-        pinned.retain(|(view, pin)| {
-            if *pin == Pin::Always || room::reserve_spare(bytes.len()).is_ok() {
-                return true;
-            }
-            // SAFETY: the range is mapped, and stays so while the lock is held. Only guest code uses it, for which any
-            // content is valid at any moment.
-            let _ = unsafe { madvise(ptr::with_exposed_provenance_mut(view.start), view.len(), Advice::LinuxDontNeed) };
-            false
-        });
-        for (view, _) in pinned.iter() {
-            let (start, end) = (view.start + bytes.start / page * page, view.end.min(view.start + bytes.end));
-            for address in (start..end).step_by(page) {
-                // SAFETY: the address is writable, and stays so while the lock is held. The view's thread may use the
-                // byte meanwhile, but an atomic OR with zero neither changes it nor undoes a write.
-                let byte = unsafe { AtomicU8::from_ptr(ptr::with_exposed_provenance_mut(address)) };
-                byte.fetch_or(black_box(0), Ordering::Relaxed); // The compiler would turn a visible zero into a read.
-            }
-        }
     }
 
     /// Maps the file at `base`, in reserved space or over an earlier mapping, and makes its first `bytes` bytes
@@ -263,6 +198,10 @@ impl MemoryFile {
     }
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Repeats a read or write until it has transferred `bytes` bytes. `transfer` gets the number transferred so far.
 fn transfer_all(bytes: usize, mut transfer: impl FnMut(usize) -> io::Result<usize>) -> io::Result<()> {
     let mut done = 0;
@@ -308,12 +247,34 @@ unsafe impl MemoryCreator for HostMemoryCreator {
     }
 }
 
+/// Reserved addresses. Dropping them unmaps whatever is there.
+#[derive(Debug)]
+struct AddressSpace(Range<usize>);
+
+impl AddressSpace {
+    fn reserve(bytes: usize) -> io::Result<Self> {
+        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+        // SAFETY: this creates a new mapping at an address that the kernel chooses.
+        let base = unsafe { mmap_anonymous(ptr::null_mut(), bytes, ProtFlags::empty(), flags) }?.expose_provenance();
+        Ok(Self(base..base + bytes))
+    }
+}
+
+impl Drop for AddressSpace {
+    fn drop(&mut self) {
+        // SAFETY: this value owns the mapping, and nobody can access it any more.
+        let unmapped = unsafe { munmap(ptr::with_exposed_provenance_mut(self.0.start), self.0.len()) };
+        debug_assert!(unmapped.is_ok(), "our own mapping can be unmapped");
+    }
+}
+
 struct Mapping {
     base: *mut u8,
+    /// The addresses from `base` on, with the guard. None only while the mapping is dropped.
+    space: Option<AddressSpace>,
     /// Size of the accessible part of the mapping. Invariant: at most `capacity`.
     size: usize,
     capacity: usize,
-    guard: usize,
     file: Arc<MemoryFile>,
     is_view: bool,
 }
@@ -325,20 +286,21 @@ unsafe impl Sync for Mapping {}
 
 impl Mapping {
     /// Creates a view of the live memory `view_of`, or a live memory with a new file.
-    fn new(
-        view_of: Option<Arc<MemoryFile>>,
-        size: usize,
-        capacity: usize,
-        guard: usize,
-    ) -> Result<Self, HostMemoryError> {
+    fn new(view_of: Option<ViewOf>, size: usize, capacity: usize, guard: usize) -> Result<Self, HostMemoryError> {
         let is_view = view_of.is_some();
-        let file = view_of.map_or_else(|| MemoryFile::new(capacity).map(Arc::new), Ok)?;
-        let reserve = MapFlags::PRIVATE | MapFlags::NORESERVE;
-        // SAFETY: this creates a new mapping at an address that the kernel chooses.
-        let base = unsafe { mmap_anonymous(ptr::null_mut(), capacity + guard, ProtFlags::empty(), reserve) }?;
-        let mut mapping = Self { base: base.cast(), size: 0, capacity, guard, file, is_view };
-        let sharing = if is_view { MapFlags::PRIVATE } else { MapFlags::SHARED };
-        mapping.file.map(base.expose_provenance(), 0, sharing)?;
+        let spare =
+            view_of.as_ref().filter(|view| view.may_be_spare).and_then(|view| lock(&view.file.spare_views).pop());
+        let file = view_of.map_or_else(|| MemoryFile::new(capacity).map(Arc::new), |view| Ok(view.file))?;
+        let space = match spare {
+            Some(spare) => spare,
+            None => {
+                let space = AddressSpace::reserve(capacity + guard)?;
+                file.map(space.0.start, 0, if is_view { MapFlags::PRIVATE } else { MapFlags::SHARED })?;
+                space
+            }
+        };
+        let base = ptr::with_exposed_provenance_mut(space.0.start);
+        let mut mapping = Self { base, space: Some(space), size: 0, capacity, file, is_view };
         mapping.make_accessible(size)?;
         let place = if is_view { &mapping.file.view } else { &mapping.file.live };
         place.store(base.expose_provenance(), Ordering::Relaxed);
@@ -355,7 +317,7 @@ impl Mapping {
                         self.file.bytes >> 10
                     )));
                 }
-                room::wait_for((size - self.size).min(GROWTH_RESERVE_BYTES_MAX))?;
+                self.file.budget.grant(Rank::Log, (size - self.size).min(GROWTH_RESERVE_BYTES_MAX))?;
                 self.file.live_bytes.store(size, Ordering::Relaxed);
             } else {
                 self.map_beyond_file(size)?;
@@ -376,7 +338,7 @@ impl Mapping {
     /// written there would be created twice, and one copy would remain in the file.
     fn map_beyond_file(&self, size: usize) -> Result<(), HostMemoryError> {
         let shared = self.file.live_bytes.load(Ordering::Relaxed);
-        if (self.size..size).contains(&shared) {
+        if (self.size..size).contains(&shared) && !self.file.is_pinned(self.base.addr()) {
             let flags = MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE;
             // SAFETY: the range is within this mapping. Nothing refers to these bytes, which weren't accessible.
             unsafe { mmap_anonymous(self.base.add(shared).cast(), self.capacity - shared, ProtFlags::empty(), flags) }?;
@@ -410,11 +372,8 @@ impl Drop for Mapping {
             // Reset the address of the newest view, unless another view has replaced this one.
             let base = self.base.expose_provenance();
             let _ = self.file.view.compare_exchange(base, 0, Ordering::Relaxed, Ordering::Relaxed);
-            self.file.pinned().retain(|(view, _)| view.start != base);
+            self.file.release_view(self.space.take().expect("a mapping is dropped once"));
         }
-        // SAFETY: this value owns the mapping, and nobody can access it any more.
-        let unmapped = unsafe { munmap(self.base.cast(), self.capacity + self.guard) };
-        debug_assert!(unmapped.is_ok(), "our own mapping can be unmapped");
     }
 }
 

@@ -3,9 +3,16 @@
 use rustix::param::page_size;
 
 use super::*;
+use crate::page_set::discard;
 
 fn mapping(view_of: Option<&Mapping>, size: usize) -> Mapping {
-    Mapping::new(view_of.map(|live| Arc::clone(&live.file)), size, 1 << 30, 32 << 20).unwrap()
+    Mapping::new(
+        view_of.map(|live| ViewOf { file: Arc::clone(&live.file), may_be_spare: false }),
+        size,
+        1 << 30,
+        32 << 20,
+    )
+    .unwrap()
 }
 
 fn bytes(mapping: &mut Mapping) -> &mut [u8] {

@@ -2,11 +2,14 @@
 
 use std::{mem, ops::Range};
 
-use rustix::param::page_size;
+use rustix::{
+    mm::{Advice, madvise},
+    param::page_size,
+};
 
 use crate::{
+    halt::HostMemoryError,
     marks::{add_range, overhang},
-    memory::{HostMemoryError, discard},
 };
 
 const WORD_PAGES: usize = u64::BITS as usize;
@@ -25,14 +28,23 @@ impl PrivatePages {
     /// it changes nothing. Returns the size of the pages that are new in the set.
     pub(crate) fn add(&mut self, marked: &[Range<usize>], memory_bytes: usize) -> usize {
         let (size, before) = (page_size(), self.bytes);
-        self.words.resize((memory_bytes / size).div_ceil(WORD_PAGES), 0);
         for range in marked {
             for page in range.start / size..overhang(range, memory_bytes).end.div_ceil(size) {
-                self.bytes += if self.contains(page) { 0 } else { size };
-                self.words[page / WORD_PAGES] |= 1 << (page % WORD_PAGES);
+                self.insert(page);
             }
         }
         self.bytes - before
+    }
+
+    /// Adds the page with this number. Returns whether it is new in the set.
+    pub(crate) fn insert(&mut self, page: usize) -> bool {
+        if self.contains(page) {
+            return false;
+        }
+        self.words.resize(self.words.len().max(page / WORD_PAGES + 1), 0);
+        self.words[page / WORD_PAGES] |= 1 << (page % WORD_PAGES);
+        self.bytes += page_size();
+        true
     }
 
     fn contains(&self, page: usize) -> bool {
@@ -60,4 +72,12 @@ impl PrivatePages {
         self.bytes = 0;
         ranges.into_iter().try_for_each(|range| discard(&mut memory[range]))
     }
+}
+
+/// Drops the private pages among `pages`, a part of a private mapping. The file's pages take their place.
+pub(crate) fn discard(pages: &mut [u8]) -> Result<(), HostMemoryError> {
+    assert!(pages.len().is_multiple_of(rustix::param::page_size()), "{} bytes are whole pages", pages.len());
+    // SAFETY: the kernel refuses an address within a page, so only the bytes of the slice change. Any content is valid.
+    unsafe { madvise(pages.as_mut_ptr().cast(), pages.len(), Advice::LinuxDontNeed) }?;
+    Ok(())
 }

@@ -8,22 +8,24 @@
 //! A query that isn't over after [`BRIEF_FUEL`] can start again as a [`DetachedQuery`], on a view of its own that
 //! doesn't change.
 
+mod detached;
+
 use std::ops::Range;
 
 use replicator_types::User;
 
+pub use self::detached::{DetachedQuery, QueryEnd};
 use crate::{
     decode::Output,
     guest::{CallResult, Failure, Guest, Input},
     halt::Halt,
     imitation::ImitatedHost,
     marks::overhang,
-    memory::{Pin, discard},
     outcome::{QueryOutcome, RequestResult, Trap, TrapKind},
     page_set::PrivatePages,
 };
 
-/// The fuel of a brief query: one or two milliseconds of computing, several times what detaching a query costs.
+/// The fuel of a brief query: half a millisecond of computing, about what detaching a query costs.
 const BRIEF_FUEL: u64 = 1 << 21;
 
 /// The most memory that the instance for queries keeps in private pages, so that the next queries can write to them
@@ -59,15 +61,7 @@ pub(crate) struct QueryInstance {
 
 impl QueryInstance {
     pub(crate) fn new(live: &Guest) -> Result<Self, Halt> {
-        let mut guest = live.view()?;
-        discard(guest.memory_mut())?; // instantiation may have written the module's data segments
-        Ok(Self { guest, private: PrivatePages::default() })
-    }
-
-    /// Updates this instance to the live state, and returns it as an independent copy.
-    pub(crate) fn into_fork(mut self, live: &mut Guest) -> Result<Guest, Halt> {
-        self.synchronise(live)?;
-        Ok(self.guest)
+        Ok(Self { guest: live.view(false)?, private: PrivatePages::default() })
     }
 
     /// Updates the private pages after the `written` ranges of the `live` memory were copied to the file.
@@ -78,23 +72,27 @@ impl QueryInstance {
         }
     }
 
-    /// Answers a query with `fuel`. Also returns whether this instance can be used again: not if the query has grown
-    /// its memory, nor after an error.
-    pub(crate) fn query(&mut self, live: &mut Guest, input: &Input<'_>, fuel: u64) -> Result<(Called, bool), Halt> {
-        self.synchronise(live)?;
+    /// Answers a query with `fuel`, or returns None if that runs out below the `limit`. Also returns whether this
+    /// instance can be used again: not if the query has grown its memory, nor after an error.
+    pub(crate) fn query(
+        &mut self,
+        live: &mut Guest,
+        input: &Input<'_>,
+        fuel: u64,
+        limit: u64,
+    ) -> Result<(Option<QueryOutcome>, bool), Halt> {
+        synchronise(&mut self.guest, live)?;
         let arguments = self.guest.put_input(input, fuel)?;
         let region = self.guest.call_query(arguments);
-        let called = self.guest.take_query_output(region);
+        let answered = match self.guest.take_query_output(region) {
+            Err(Failure::Trap(trap)) if trap.kind == TrapKind::OutOfFuel && fuel < limit => None,
+            called => Some(outcome(called, &mut self.guest)?),
+        };
         let is_reusable = self.guest.memory().len() == live.memory().len();
         if is_reusable {
             self.undo_writes(live.memory())?;
         }
-        Ok((called, is_reusable))
-    }
-
-    fn synchronise(&mut self, live: &mut Guest) -> Result<(), Halt> {
-        self.guest.grow_to(live.memory().len())?;
-        self.guest.set_globals(live.globals())
+        Ok((answered, is_reusable))
     }
 
     fn undo_writes(&mut self, live: &[u8]) -> Result<(), Halt> {
@@ -115,59 +113,29 @@ impl QueryInstance {
     }
 }
 
-/// What the module has returned for a query.
-pub(crate) type Called = Result<CallResult, Failure>;
-
-/// A query that any thread can answer while the machine goes on. It reads the state as it was when it was created.
-///
-/// Until it is dropped, it keeps the old content of each page that log entries change. If the host lacks the memory for
-/// that, the query fails, and entries don't wait for it.
-pub struct DetachedQuery(Detached);
-
-enum Detached {
-    /// An instance over a pinned view, and the arguments of its call. Its input is in place.
-    Ready(Box<Guest>, (u32, u32)),
-    /// The module can't be called.
-    Failed(QueryOutcome),
+/// Returns an independent copy of the `live` instance, whose memory must equal its file.
+pub(crate) fn fork(live: &mut Guest, may_be_spare: bool) -> Result<Guest, Halt> {
+    let mut fork = live.view(may_be_spare)?;
+    synchronise(&mut fork, live)?;
+    Ok(fork)
 }
 
-impl DetachedQuery {
-    /// Prepares a query for `fork`, the newest view of the memory's file.
-    pub(crate) fn new(mut fork: Guest, input: &Input<'_>, fuel: u64) -> Result<Self, Halt> {
-        let arguments = fork.put_input(input, fuel)?;
-        fork.file().pin_view(fork.memory().len(), Pin::WhileRoom)?;
-        Ok(Self(Detached::Ready(Box::new(fork), arguments)))
-    }
-
-    pub(crate) const fn failed(outcome: QueryOutcome) -> Self {
-        Self(Detached::Failed(outcome))
-    }
-
-    /// Answers the query. The thread needs a stack of [`crate::apply_stack_bytes`].
-    #[must_use]
-    pub fn run(self) -> QueryOutcome {
-        let (mut guest, arguments) = match self.0 {
-            Detached::Ready(guest, arguments) => (guest, arguments),
-            Detached::Failed(outcome) => return outcome,
-        };
-        let base = guest.memory().as_ptr().addr();
-        let region = guest.call_query(arguments);
-        if !guest.file().keep_pinned(base) {
-            let reason = "it has no room to keep the state that the query reads, as requests change so much of it";
-            return failure(&Halt::HostMemory(reason.to_owned()));
-        }
-        outcome(guest.take_query_output(region), guest.wants_users).unwrap_or_else(|halt| failure(&halt))
-    }
+fn synchronise(view: &mut Guest, live: &mut Guest) -> Result<(), Halt> {
+    view.grow_to(live.memory().len())?;
+    view.set_globals(live.globals())
 }
 
-/// Converts what the module has returned for a query.
-pub(crate) fn outcome(called: Called, wants_users: bool) -> Result<QueryOutcome, Halt> {
+/// Converts what `guest` has just returned for a query.
+fn outcome(called: Result<CallResult, Failure>, guest: &mut Guest) -> Result<QueryOutcome, Halt> {
     let (result, output) = match called {
         Ok(called) => (RequestResult::Reply(called.output.reply.clone()), called.output),
-        Err(Failure::Trap(trap)) => (RequestResult::Trap(trap), Output::default()),
+        Err(Failure::Trap(trap)) => {
+            let logs = guest.locate_trap(&trap).into_iter().collect();
+            (RequestResult::Trap(trap), Output { logs, ..Output::default() })
+        }
         Err(Failure::Halt(halt)) => return Err(halt),
     };
-    let is_for_all = output.is_for_all || !wants_users;
+    let is_for_all = output.is_for_all || !guest.wants_users;
     Ok(QueryOutcome::Answered {
         result,
         is_for_all,

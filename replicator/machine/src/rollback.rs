@@ -25,6 +25,7 @@
 
 use std::{
     ops::Range,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -34,9 +35,9 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::{
     guest::{CallFingerprint, GlobalBits, Guest, HEADER_BYTES, Input},
     halt::Halt,
+    host_memory::{HostMemory, Rank},
     page_set::PrivatePages,
     page_sums::PageSums,
-    room,
     shadow::{FrozenMemory, PAGE_BYTES, Shadow},
 };
 
@@ -110,7 +111,7 @@ impl CopyDuration {
 }
 
 /// Returns how much CPU time the current thread has used.
-fn thread_time() -> Duration {
+pub(crate) fn thread_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
@@ -124,8 +125,8 @@ enum SecondCopy {
 }
 
 impl SecondCopy {
-    fn small() -> Self {
-        Self::Small { bytes_max: room::second_copy_bytes_max().min(ONCE_PRIVATE_BYTES_MAX) as usize }
+    fn small(budget: &HostMemory) -> Self {
+        Self::Small { bytes_max: budget.second_copy_bytes_max().min(ONCE_PRIVATE_BYTES_MAX) as usize }
     }
 }
 
@@ -136,6 +137,7 @@ pub(crate) struct Journal {
     /// The pages of the live memory that were written before the last copy or rollback, and not dropped since.
     private: PrivatePages,
     second_copy: SecondCopy,
+    budget: Arc<HostMemory>,
     /// Whether the last copy was interrupted by an error or a panic, which the machine survives in a query. The shadow
     /// then has only some of the pages, and is useless until the next copy.
     pub(crate) is_torn: bool,
@@ -165,14 +167,16 @@ impl Journal {
         guest.file().make_live_private(size)?;
         let marked = guest.marks().ranges(size);
         guest.marks().clear(&marked);
+        let budget = Arc::clone(&guest.file().budget);
         let mut journal = Self {
             shadow: Shadow::new(guest.file(), size, &pages),
             private: PrivatePages::default(),
-            second_copy: if room::keeps_memory_once() {
-                SecondCopy::small()
+            second_copy: if budget.keeps_memory_once() {
+                SecondCopy::small(&budget)
             } else {
                 SecondCopy::Whole { checked_bytes: 0 }
             },
+            budget,
             is_torn: false,
             memory_bytes: size,
             globals: guest.globals().collect(),
@@ -195,9 +199,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Takes a new rollback copy, and returns the ranges of the file that it has written. `reserve` is asked for the
-    /// memory that the next calls need.
-    pub(crate) fn take_copy(&mut self, guest: &mut Guest, reserve: room::Reserve) -> Result<Vec<Range<usize>>, Halt> {
+    /// Takes a new rollback copy, and returns the ranges of the file that it has written. The memory that the next
+    /// calls need is requested with `rank`.
+    pub(crate) fn take_copy(&mut self, guest: &mut Guest, rank: Rank) -> Result<Vec<Range<usize>>, Halt> {
         self.is_torn = true;
         let began = (Instant::now(), thread_time());
         let size = guest.memory().len();
@@ -206,6 +210,11 @@ impl Journal {
         self.sums.update(guest.memory(), &written);
         #[cfg(test)]
         assert_ne!(PANICS_AFTER.get(), Some("finding pages"));
+        let written_bytes: usize = written.iter().map(Range::len).sum();
+        if self.shadow.is_frozen() {
+            // The image keeps the old pages in any case, but queries make room for them.
+            let _ = self.budget.grant(Rank::Image, written_bytes);
+        }
         self.shadow.update(guest.memory(), &written)?;
         #[cfg(test)]
         assert_ne!(PANICS_AFTER.get(), Some("moving pages"));
@@ -216,14 +225,13 @@ impl Journal {
         }
         self.memory_bytes = size;
         self.globals = guest.globals().collect();
-        let written_bytes: usize = written.iter().map(Range::len).sum();
         self.adapt_copy_interval(written_bytes / PAGE_BYTES, guest);
         self.calls.clear();
         (self.bytes, self.fuel, self.is_torn) = (0, 0, false);
         self.longest_copy = self.longest_copy.max(CopyDuration::since(began));
         if let SecondCopy::Small { .. } = self.second_copy {
             // The next calls may write as many pages again, and each takes memory until the next copy.
-            reserve(written_bytes)?;
+            self.budget.grant(rank, written_bytes)?;
         }
         Ok(written)
     }
@@ -231,8 +239,8 @@ impl Journal {
     /// Keeps the memory once from now on if the host couldn't otherwise hold what the rehearsal of a swap builds: an
     /// instance of each module, and perhaps the serialised state. The next copy frees the memory.
     pub(crate) fn make_room_for_rehearsal(&mut self) {
-        if room::free_host_memory() < 3 * self.memory_bytes as u64 {
-            self.second_copy = SecondCopy::small();
+        if self.budget.available() < 3 * self.memory_bytes as u64 {
+            self.second_copy = SecondCopy::small(&self.budget);
         }
     }
 
@@ -242,15 +250,15 @@ impl Journal {
         let added = self.private.add(marked, size);
         if let SecondCopy::Whole { checked_bytes } = self.second_copy {
             let bytes = self.shadow.bytes.max(self.private.bytes).max(checked_bytes);
-            let is_allowed = bytes == checked_bytes || bytes as u64 <= room::second_copy_bytes_max();
-            self.second_copy = if is_allowed && (added == 0 || room::reserve(added).is_ok()) {
+            let is_allowed = bytes == checked_bytes || bytes as u64 <= self.budget.second_copy_bytes_max();
+            self.second_copy = if is_allowed && (added == 0 || self.budget.try_grant(Rank::Log, added).is_ok()) {
                 SecondCopy::Whole { checked_bytes: bytes }
             } else {
                 tracing::info!(
                     mib = bytes >> 20,
                     "this node has too little memory to keep the module's memory twice, so it keeps it once, which makes writes slower"
                 );
-                SecondCopy::small()
+                SecondCopy::small(&self.budget)
             };
         }
         matches!(self.second_copy, SecondCopy::Small { bytes_max } if self.private.bytes > bytes_max)

@@ -21,8 +21,9 @@ use std::{
 use rustix::io;
 
 use crate::{
+    halt::HostMemoryError,
     marks::{OVERHANG_BYTES, add_range, overhang},
-    memory::{HostMemoryError, MemoryFile},
+    memory::MemoryFile,
 };
 
 /// The size of a chunk: a wasm page, so that each memory is a whole number of chunks.

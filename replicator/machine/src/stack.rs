@@ -8,10 +8,10 @@ use std::{
 };
 
 use crate::{
+    host_memory::system,
     instrument::{NATIVE_BYTES_MAX, UNCOUNTED_BYTES},
     load::LARGE_PROGRAMS_LEVEL,
     patience::retry_shortage,
-    room,
 };
 
 /// The stack budget of one call from the host, in bytes as computed from the module's code. An interpreter is one
@@ -38,7 +38,7 @@ pub fn apply_stack_bytes() -> usize {
 
 /// Returns the stack space for wasm on this host.
 pub(crate) fn wasm_stack_bytes() -> usize {
-    static BYTES: LazyLock<usize> = LazyLock::new(|| native_bytes(room::physical_memory(), room::is_strict()));
+    static BYTES: LazyLock<usize> = LazyLock::new(|| native_bytes(system::physical_memory(), system::is_strict()));
     *BYTES
 }
 

@@ -19,9 +19,10 @@ use crate::{
     entry::Genesis,
     guest::{Fuel, Guest, SETUP_LEVEL, Setup},
     halt::Halt,
+    host_memory::Rank,
     limits::{Limits, PAGE_BYTES},
     load::LoadError,
-    room, stack,
+    stack,
 };
 
 mod export;
@@ -71,14 +72,14 @@ struct Allowance {
 impl Allowance {
     /// Returns the allowance at a feature `level` for taking over from `fork`. Lets the memory of `fork` grow beyond
     /// the limit if the level allows that, as a module without a pipe may need room for its whole snapshot.
-    fn grant(fork: &mut Guest, level: u8, reserve: room::Reserve) -> Self {
+    fn grant(fork: &mut Guest, level: u8, rank: Rank) -> Self {
         let (limit, memory) = (fork.limits.memory_bytes() as u64, fork.memory().len() as u64);
         fork.set_stack_budget(stack::budget_bytes(level));
         if level < PIPE_LEVEL {
             return Self { may_use_pipe: false, fuel: 0, fuel_per_byte: FUEL_PER_BYTE, snapshot_bytes_max: limit };
         }
         let snapshot_bytes_max = limit.max(SNAPSHOT_GROWTH_MAX * memory);
-        fork.allow_growth((memory + snapshot_bytes_max).min(MEMORY_BYTES_MAX) as usize, reserve);
+        fork.allow_growth((memory + snapshot_bytes_max).min(MEMORY_BYTES_MAX) as usize, rank);
         let fuel_per_byte = GROWING_FUEL_PER_BYTE;
         Self { may_use_pipe: true, fuel: fuel_per_byte * memory, fuel_per_byte, snapshot_bytes_max }
     }
@@ -126,8 +127,8 @@ impl Swap {
     /// Creates an instance of the new module, which takes over the logical state of `fork`, a copy of the running one.
     pub(crate) fn run(self, mut fork: Guest) -> Result<Successor, SwapError> {
         let mut guest = self.create_instance()?;
-        let reserve = if self.is_rehearsal { room::reserve_spare } else { room::wait_for };
-        let (schema, allowance) = (fork.info().schema(), Allowance::grant(&mut fork, self.level, reserve));
+        let rank = if self.is_rehearsal { Rank::Swap } else { Rank::Log };
+        let (schema, allowance) = (fork.info().schema(), Allowance::grant(&mut fork, self.level, rank));
         let mut export_allowance = allowance;
         if self.is_erasure && self.level >= SETUP_LEVEL {
             fork.put_erasure(self.setup.time_us);
@@ -142,7 +143,7 @@ impl Swap {
         let mut guest = Guest::live(Arc::clone(&self.incoming), &self.limits).map_err(refused_at_begin)?;
         guest.set_stack_budget(stack::budget_bytes(self.level));
         if self.is_rehearsal {
-            guest.allow_growth(self.limits.memory_bytes(), room::reserve_spare);
+            guest.allow_growth(self.limits.memory_bytes(), Rank::Swap);
         }
         if self.level >= SETUP_LEVEL {
             guest.put_setup(self.setup);

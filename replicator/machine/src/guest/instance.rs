@@ -1,19 +1,26 @@
 //! An instance of a module and its store: finds its exports, and classifies errors of calls.
 
-use std::sync::Arc;
+use std::{
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
 
 use wasmtime::{Extern, Global, Memory, Module, ResourceLimiter, Store, TypedFunc, Val, WasmParams, WasmResults};
 
-use super::GlobalBits;
+use super::{
+    GlobalBits,
+    fuel_checks::{Slices, watch_fuel},
+};
 use crate::{
     engine::{self, Program},
     halt::Halt,
+    host_memory::{HostMemory, Rank},
     instrument,
     load::LoadError,
     marks::WriteMarks,
-    memory::{MemoryFile, with_memory},
+    memory::{MemoryFile, ViewOf, with_memory},
     outcome::TrapKind,
-    room,
 };
 
 /// An instance of a module. Its store contains all state that the instance can change.
@@ -37,18 +44,21 @@ impl Instance {
         program: &Program,
         memory_bytes_max: usize,
         fuel: u64,
-        view_of: Option<Arc<MemoryFile>>,
+        view_of: Option<ViewOf>,
     ) -> Result<Self, Halt> {
         let host = Host {
             memories: 0,
             memory_bytes_max,
             limit_reached: false,
             is_full: false,
-            reserves_growth: false,
-            reserve: room::reserve,
+            growth_rank: None,
+            budget: HostMemory::current(),
+            slices: None,
+            exhausted_in: Vec::new(),
         };
         let mut store = Store::new(engine::engine(), host);
         store.limiter(|host| host);
+        store.call_hook(watch_fuel);
         store.set_fuel(fuel).map_err(engine_failed)?;
         let is_view = view_of.is_some();
         let (exports, created) = with_memory(view_of, || wasmtime::Instance::new(&mut store, &program.module, &[]));
@@ -88,6 +98,23 @@ impl Instance {
         }
     }
 
+    /// Calls a function to its end, also after a call in slices.
+    pub(super) fn call_to_end<P: WasmParams + Sync>(
+        &mut self,
+        function: &TypedFunc<P, u32>,
+        arguments: P,
+    ) -> wasmtime::Result<u32> {
+        if self.store.data().slices.is_none() {
+            return function.call(&mut self.store, arguments);
+        }
+        let mut call = pin!(function.call_async(&mut self.store, arguments));
+        loop {
+            if let Poll::Ready(result) = call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                return result;
+            }
+        }
+    }
+
     /// Returns the value of an exported global, if it is an address.
     pub(crate) fn address(&mut self, name: &str) -> Option<usize> {
         let global = self.exports.get_global(&mut self.store, name)?;
@@ -115,7 +142,7 @@ impl Instance {
     }
 }
 
-/// The host data of a store: its memory limit.
+/// The host data of a store.
 pub(crate) struct Host {
     /// How many memories instantiation has created: first the module's, then the one with the marks.
     memories: u8,
@@ -124,10 +151,14 @@ pub(crate) struct Host {
     pub(crate) limit_reached: bool,
     /// Whether the memory tried to grow beyond the limit, or beyond the maximum in the module.
     pub(crate) is_full: bool,
-    /// Whether `reserve` is asked before the memory grows: in a query, and in the temporary instances of a swap.
-    pub(crate) reserves_growth: bool,
-    /// Checks that the system allows this process so many more bytes.
-    pub(crate) reserve: room::Reserve,
+    /// The rank with which `budget` is asked before the memory grows: in a brief query, and in the temporary instances
+    /// of a swap.
+    pub(super) growth_rank: Option<Rank>,
+    budget: Arc<HostMemory>,
+    /// Set once the store has made a call in slices. wasmtime allows no other calls after that.
+    pub(super) slices: Option<Slices>,
+    /// The call stack when the fuel last ran out, as function indexes from the innermost on.
+    pub(super) exhausted_in: Vec<u32>,
 }
 
 impl ResourceLimiter for Host {
@@ -141,8 +172,8 @@ impl ResourceLimiter for Host {
         let granted = desired <= self.memory_bytes_max;
         // The memory of a query comes on top of what this host needs for the state. If there isn't enough, the query
         // must fail: the system would kill the process, and then those of the nodes that get the same query next.
-        if granted && self.reserves_growth {
-            (self.reserve)(desired.saturating_sub(size))?;
+        if granted && let Some(rank) = self.growth_rank {
+            self.budget.grant(rank, desired.saturating_sub(size))?;
         }
         self.limit_reached |= !granted;
         self.is_full |= !granted || own_max.is_some_and(|max| desired > max);

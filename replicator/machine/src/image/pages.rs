@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     halt::Halt,
-    room,
+    host_memory::{HostMemory, Rank},
     shadow::{CHUNK_BYTES, FrozenMemory, PAGE_BYTES, is_zero},
 };
 
@@ -67,7 +67,7 @@ pub(super) fn read(
             return Err(frames.malformed(format!("page {first} and so on, beyond the memory")));
         }
         let run = if let Some(memory) = &mut memory {
-            room::reserve(place.len()).map_err(Halt::from)?;
+            HostMemory::current().grant(Rank::Image, place.len()).map_err(Halt::from)?;
             &mut memory[place]
         } else {
             scratch.resize(place.len(), 0);

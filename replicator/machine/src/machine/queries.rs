@@ -39,7 +39,7 @@ impl Machine {
         self.query_as(None, session, request)
     }
 
-    /// Answers a query like [`Machine::query_as`], unless it computes for more than a millisecond or two. Then returns
+    /// Answers a query like [`Machine::query_as`], unless it computes for more than half a millisecond. Then returns
     /// None, and [`Machine::detach_query`] can start it again. Its time is `earliest_us` if the log's is earlier.
     ///
     /// # Errors

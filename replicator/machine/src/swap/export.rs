@@ -16,10 +16,11 @@ use crate::{
     activation::ActivationRefusal,
     guest::{Failure, Fuel, Guest, Pipe},
     halt::Halt,
+    host_memory::Rank,
     limits::Limits,
     outcome::{Trap, TrapKind},
     patience::retry_shortage,
-    room, stack,
+    stack,
 };
 
 /// How many chunks the exporting module may be ahead of the reader.
@@ -38,7 +39,7 @@ impl StateReader<'_> {
     /// Starts the export of `fork`, with the allowance of the newest rules, and at least the default fuel.
     pub(crate) fn start(mut fork: Guest) -> Result<Self, Halt> {
         fork.limits.snapshot_fuel = fork.limits.snapshot_fuel.max(Limits::default().snapshot_fuel);
-        let allowance = Allowance::grant(&mut fork, PIPE_LEVEL, room::reserve_spare);
+        let allowance = Allowance::grant(&mut fork, PIPE_LEVEL, Rank::Swap);
         Ok(Self { export: Export::start(fork, allowance)?, machine: PhantomData })
     }
 

@@ -7,8 +7,8 @@ use std::{
 
 use bytes::Bytes;
 use replicator_machine::{
-    AppliedEntry, Command, Entry, Genesis, Halt, Limits, Machine, ModuleSource, Outcome, QueryOutcome, RequestRefusal,
-    RequestResult, Trap, bench::ImitatedHost, engine_fingerprint,
+    AppliedEntry, Command, DetachedQuery, Entry, Genesis, Halt, Limits, Machine, ModuleSource, Outcome, QueryEnd,
+    QueryOutcome, RequestRefusal, RequestResult, Trap, bench::ImitatedHost, engine_fingerprint,
 };
 use replicator_types::{ClusterId, Lineage, ModuleHash, Position, Seed, Sequence, SessionId};
 use sha2::Digest as _;
@@ -218,4 +218,11 @@ pub(crate) fn number(bytes: &[u8]) -> u64 {
     let mut number = [0; 8];
     number[..bytes.len()].copy_from_slice(bytes);
     u64::from_le_bytes(number)
+}
+
+pub(crate) fn outcome_of(query: DetachedQuery) -> QueryOutcome {
+    match query.run() {
+        QueryEnd::Answered(outcome) => outcome,
+        QueryEnd::GaveWay => panic!("the host lacks memory"),
+    }
 }

@@ -130,7 +130,7 @@ fn check_steps(steps: &[Step]) {
     let mut node = Node::with(&MODULE, limits());
     let (mut client, mut memory, mut detached) = (node.open(), vec![0; BYTES], Vec::new());
     let finish = |(query, write, memory): (DetachedQuery, Write, Vec<u8>)| {
-        check_result(&result_of(query.run()), write, &memory);
+        check_result(&result_of(outcome_of(query)), write, &memory);
     };
     for step in steps {
         match *step {
@@ -182,7 +182,7 @@ fn detached_queries_keep_their_states_while_requests_and_a_swap_go_on() {
         for value in 0..50 {
             node.reply(&mut client, &fill(value).encode());
             let (expected, query) = (node.query(&READ.encode()), detach(&mut node, fill(99)));
-            scope.spawn(move || assert_eq!(result_of(query.run()), expected));
+            scope.spawn(move || assert_eq!(result_of(outcome_of(query)), expected));
         }
     });
     let (expected, query) = (node.query(&READ.encode()), detach(&mut node, READ));
@@ -190,7 +190,7 @@ fn detached_queries_keep_their_states_while_requests_and_a_swap_go_on() {
     let module = node.modules.add(&[&MODULE[..], &[0, 2, 1, b'x']].concat());
     node.apply(Command::Activate { module, expected: hash(&MODULE) });
     assert_eq!(node.query(&READ.encode()), hashed(&vec![0; BYTES]));
-    assert_eq!(result_of(query.run()), expected);
+    assert_eq!(result_of(outcome_of(query)), expected);
 }
 
 #[test]
@@ -212,8 +212,56 @@ fn only_a_query_that_may_use_more_fuel_counts_as_long() {
         let whole = node.machine.query(None, b"l").unwrap();
         assert!(matches!(result_of(whole.clone()), RequestResult::Trap(trap) if trap.kind == TrapKind::OutOfFuel));
         assert_eq!(node.machine.query_briefly(None, None, b"l", 0).unwrap(), (!is_long).then(|| whole.clone()));
-        assert_eq!(node.machine.detach_query(None, None, b"l", 0).unwrap().run(), whole);
+        assert_eq!(outcome_of(node.machine.detach_query(None, None, b"l", 0).unwrap()), whole);
         let brief = node.machine.query_briefly(None, None, b"c", 0).unwrap();
         assert_eq!(brief.map(result_of), Some(RequestResult::Reply(vec![0; 8].into())), "the attempt has no effect");
     }
+}
+
+/// wasmtime 49 checks the fuel after a bulk write. The pages would then have no marks, and outlast the rollback.
+#[test]
+fn call_that_runs_out_of_fuel_within_a_bulk_write_has_no_effect() {
+    let fill = Write { operation: 10, address: START, length: 1_000, value: 7, then: 0 };
+    let mut measuring = Node::with(&MODULE, limits());
+    measuring.query(&fill.encode());
+    let fuel = measuring.machine.last_call_fuel() + 5_000;
+    let mut node = Node::with(&MODULE, Limits { apply_fuel: fuel, query_fuel: fuel, ..limits() });
+    let mut client = node.open();
+    node.reply(&mut client, &fill.encode());
+    let expected = node.query(&READ.encode());
+    for operation in [10, 11] {
+        let write = Write { operation, address: START + 16_384, length: 40_000, ..fill };
+        let applied = node.send(&mut client, &write.encode());
+        assert_eq!(applied.logs, ["out of fuel in write"]);
+        let Outcome::Executed { result, .. } = applied.outcome else { panic!("it wasn't executed") };
+        let results = [result, node.query(&write.encode()), result_of(outcome_of(detach(&mut node, write)))];
+        let messages = results.map(|result| match result {
+            RequestResult::Trap(trap) => trap.message,
+            RequestResult::Reply(_) => panic!("the fuel was enough"),
+        });
+        assert_eq!(messages, ["out of fuel"; 3]);
+        let queried = outcome_of(detach(&mut node, write));
+        assert!(matches!(queried, QueryOutcome::Answered { logs, .. } if logs == applied.logs));
+        assert_eq!(node.query(&READ.encode()), expected);
+        assert_eq!(result_of(outcome_of(detach(&mut node, READ))), expected);
+        assert_eq!(RequestResult::Reply(node.reply(&mut client, &READ.encode())), expected);
+    }
+}
+
+#[test]
+fn query_in_slices_needs_exactly_the_fuel_of_a_whole_one() {
+    let fill = Write { operation: 10, address: START, length: BYTES as u32, value: 7, then: 0 };
+    let mut measuring = Node::with(&MODULE, limits());
+    measuring.query(&fill.encode());
+    let used = measuring.machine.last_call_fuel();
+    let mut outcomes: Vec<_> = (used - 60..used + 2)
+        .map(|query_fuel| {
+            let mut node = Node::with(&MODULE, Limits { query_fuel, ..limits() });
+            let whole = node.query(&fill.encode());
+            assert_eq!(result_of(outcome_of(detach(&mut node, fill))), whole, "{query_fuel}");
+            matches!(whole, RequestResult::Reply(_))
+        })
+        .collect();
+    outcomes.dedup();
+    assert_eq!(outcomes, [false, true]);
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use replicator_environment::catch_panic;
-use replicator_machine::with_apply_stack;
+use replicator_machine::QueryEnd;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     time::timeout_at,
@@ -91,7 +91,7 @@ impl Requests {
         let (finish, finished) = oneshot::channel::<(_, Duration)>();
         let run = move || {
             let began = Instant::now();
-            let outcome = catch_panic(|| with_apply_stack(|| query.run()));
+            let outcome = catch_panic(|| query.run());
             drop(permit); // A query keeps its place until it ends, even if its client has left.
             let _ = finish.send((outcome, began.elapsed())); // Fails only if the client no longer waits.
         };
@@ -101,7 +101,8 @@ impl Requests {
             |_| not_ready("the query takes longer than the call may; make it faster, or allow the call more time");
         let (outcome, took) = timeout_at(deadline.into(), finished).await.map_err(late)?.map_err(|_| no_thread())?;
         let outcome = match outcome {
-            Ok(started) => Ok(started.map_err(|_| no_thread())?),
+            Ok(QueryEnd::Answered(outcome)) => Ok(outcome),
+            Ok(QueryEnd::GaveWay) => return Err(not_ready("other work takes the memory that the query needs")),
             Err(panicked) => Err(panicked),
         };
         let delivered = timeout_at(deadline.into(), self.applier.finish_query(origin, outcome, took)).await;

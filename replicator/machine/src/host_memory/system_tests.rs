@@ -21,28 +21,23 @@ fn parent_cgroups_limit_memory_in_both_versions() {
     let rooms = |named: &str| {
         ControlGroup::find_all(named, &root).iter().filter_map(ControlGroup::allowance).collect::<Vec<_>>()
     };
-    assert_eq!(
-        rooms("4:memory:/host/path\n1:cpu:/\n0::/pods/one\n"),
-        [MemoryAllowance { limit: 1_000_000, left: 450_000 }]
-    );
+    assert_eq!(rooms("4:memory:/host/path\n1:cpu:/\n0::/pods/one\n"), [Allowance::of_group(1_000_000, 450_000)]);
     write(&root.join("memory"), &[("memory.limit_in_bytes", "2000000\n")]);
-    assert_eq!(rooms("4:cpu,memory:/host/path\n"), [MemoryAllowance { limit: 2_000_000, left: 1_999_995 }]);
+    assert_eq!(rooms("4:cpu,memory:/host/path\n"), [Allowance::of_group(2_000_000, 1_999_995)]);
     assert_eq!(rooms("nonsense\n0::/elsewhere\n"), []);
     fs::remove_dir_all(root).unwrap();
 }
 
 #[test]
 fn reserved_memory_is_never_granted() {
-    assert_eq!(grant(None, 1 << 40).unwrap(), UNLIMITED);
-    let room = |left| Some(MemoryAllowance { limit: 1_600, left });
-    assert_eq!(grant(room(1_000), 100).unwrap(), 200);
-    assert_eq!(grant(room(200), 100).unwrap(), 0);
-    let words = grant(Some(MemoryAllowance { limit: 512 << 20, left: 33 << 20 }), 2 << 20).unwrap_err().to_string();
+    assert_eq!([1_000, 100, 0].map(|left| Allowance::of_group(1_600, left).free), [900, 0, -100]);
+    let words = Allowance::of_group(512 << 20, 33 << 20).shortage().to_string();
     assert!(words.contains("512 MiB") && words.contains("33 MiB"), "{words}");
 }
 
 #[test]
 fn installed_memory_is_read_in_bytes() {
-    assert_eq!(installed_bytes("MemTotal:        2000 kB\nMemFree:   1 kB\n"), Some(2_048_000));
-    assert_eq!(installed_bytes("MemFree:   1 kB\n"), None);
+    let computer = Allowance::of_computer("MemTotal:        2000 kB\nMemAvailable:   1 kB\nSwapFree: 2 kB\n");
+    assert_eq!((computer.size, computer.free + RESERVED_BYTES), (2_048_000, 3_072));
+    assert_eq!(Allowance::of_computer("MemFree:   1 kB\n").size, UNLIMITED as i64);
 }
