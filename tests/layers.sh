@@ -17,6 +17,7 @@ without() { # without CRATE BANNED...: checks that the crate doesn't depend on t
 }
 without replicator-types tokio tonic prost wasmtime openraft
 without replicator-chain tokio tonic prost wasmtime openraft replicator-machine replicator-storage
+without replicator-scheduler tokio tonic prost wasmtime openraft rustix replicator-environment
 without replicator-machine tokio tonic prost openraft replicator-storage
 without replicator-storage tokio tonic prost wasmtime openraft replicator-machine
 without replicator-offline tokio tonic prost openraft replicator-chain replicator
@@ -35,6 +36,10 @@ only() { # only PATTERN DESCRIPTION FOLDER...
   fi
 }
 only '\bopenraft::' openraft replication/src/majority
+if git grep -nE '::now\(|\.elapsed\(' -- replicator/scheduler/src ':!*tests*'; then
+  echo "layers: the scheduler reads no clock"
+  failed=1
+fi
 # Only some folders may open files. Imports may span several lines: `use std::{fs, …};`.
 may_open='input/src/encoding|storage|tools|src|tls|environment/src/clock_ahead|node/src/config|web/src/users/fetch'
 files=$(git ls-files 'replicator/*.rs' | grep -vE "tests|/benches/|^replicator/($may_open)[/.]" | xargs awk '

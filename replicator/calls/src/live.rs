@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt as _, Stream, StreamExt as _, stream};
-use replicator_node::{LiveQuery, LiveResult, Node, NodeError, QueryRequest, ResultTag};
+use replicator_node::{CallerId, LiveQuery, LiveResult, Node, NodeError, QueryRequest, ResultTag};
 use replicator_proto::replicator::v1::{self as pb, watch_response};
 use replicator_types::User;
 use tonic::Status;
@@ -31,6 +31,7 @@ fn tag_in(bytes: &[u8]) -> Result<Option<ResultTag>, NodeError> {
 /// can no longer answer.
 pub async fn results(
     node: &Arc<Node>,
+    caller: CallerId,
     queries: Vec<TaggedQuery>,
     deadline: Instant,
 ) -> Result<impl Stream<Item = Result<(usize, LiveResult), NodeError>> + Send + use<>, NodeError> {
@@ -38,7 +39,7 @@ pub async fn results(
         let why = format!("{} queries; at most {QUERIES_MAX} are watched over one stream", queries.len());
         return Err(NodeError::Malformed(why));
     }
-    let live = node.requests.watch(queries, deadline).await?;
+    let live = node.requests.watch(caller, queries, deadline).await?;
     let results = live.into_iter().enumerate().map(|(number, query)| {
         stream::unfold(query, move |mut query: LiveQuery| async move {
             let ended = || NodeError::NotReady("this node no longer evaluates the query; go on at another node".into());
@@ -61,6 +62,7 @@ pub async fn results(
 pub async fn watch(
     node: Arc<Node>,
     user: Option<User>,
+    caller: CallerId,
     request: pb::WatchRequest,
     deadline: Instant,
 ) -> Result<impl Stream<Item = Result<pb::WatchResponse, Status>> + Send, NodeError> {
@@ -75,7 +77,7 @@ pub async fn watch(
         queries.push((QueryRequest { session, user: user.clone(), request: query.request }, tag_in(&query.known_tag)?));
         numbers.push(query.number);
     }
-    let results = results(&node, queries, deadline).await?;
+    let results = results(&node, caller, queries, deadline).await?;
     let beats = tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
     let results = tokio_stream::StreamExt::timeout_repeating(results, beats);
     Ok(results.map(move |result| match result {

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, mem, sync::Arc, time::Instant};
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, stream::FuturesUnordered};
 use replicator_environment::{MemoryFull, contain_panics};
-use replicator_node::{Node, NodeError, QueryAnswer, QueryRequest, ReadConsistency};
+use replicator_node::{CallerId, Node, NodeError, QueryAnswer, QueryRequest, ReadConsistency};
 use replicator_proto::replicator::v1::{self as pb, query_result};
 use replicator_types::{Lineage, LogIndex, User};
 use tonic::{Status, Streaming};
@@ -49,6 +49,7 @@ pub fn query_response(node: &Node, answered: QueryAnswer) -> Result<pb::QueryRes
 pub async fn query(
     node: &Node,
     user: Option<User>,
+    caller: CallerId,
     query: pb::QueryRequest,
     deadline: Instant,
 ) -> Result<pb::QueryResponse, pb::Error> {
@@ -57,13 +58,13 @@ pub async fn query(
     let counted = node.requests.client_memory().count(Bytes::copy_from_slice(&read.request));
     read.request = counted.map_err(|full| errors::error_with_details(node, full.into()))?;
     if must_see == ReadConsistency::Acknowledged {
-        return query_response(node, node.requests.query_one(read, deadline).await);
+        return query_response(node, node.requests.query_one(caller, read, deadline).await);
     }
     node.requests
         .wait_for_consistency(must_see, deadline)
         .await
         .map_err(|error| errors::error_with_details(node, error))?;
-    let mut answers = node.requests.query(&[read], deadline).await;
+    let mut answers = node.requests.query(caller, &[read], deadline).await;
     query_response(node, answers.pop().expect("one read has one answer"))
 }
 
@@ -97,9 +98,9 @@ async fn wait_for_group(node: Arc<Node>, must_see: ReadConsistency, queries: Gro
     }
 }
 
-async fn answer(node: Arc<Node>, queries: Group) -> Vec<pb::QueryResult> {
+async fn answer(node: Arc<Node>, caller: CallerId, queries: Group) -> Vec<pb::QueryResult> {
     let (numbers, reads): (Vec<u64>, Vec<QueryRequest>) = queries.into_iter().unzip();
-    let answers = node.requests.query(&reads, Instant::now() + DEADLINE).await;
+    let answers = node.requests.query(caller, &reads, Instant::now() + DEADLINE).await;
     numbers.into_iter().zip(answers).map(|(number, answered)| result(number, query_response(&node, answered))).collect()
 }
 
@@ -172,6 +173,7 @@ fn next_group(waiting: &mut VecDeque<(u64, QueryRequest)>, asked: usize, bytes: 
 pub fn query_all(
     node: Arc<Node>,
     user: Option<User>,
+    caller: CallerId,
     memory: CallMemory,
     mut requests: Streaming<pb::QueryStreamRequest>,
     count: impl Fn(usize) + Send + 'static,
@@ -185,7 +187,7 @@ pub fn query_all(
         while open || queries > 0 {
             while let Some(group) = next_group(&mut waiting, asked, bytes) {
                 asked += group.len();
-                under_way.push(answer(node.clone(), group));
+                under_way.push(answer(node.clone(), caller, group));
             }
             let mut results = Vec::new();
             tokio::select! {

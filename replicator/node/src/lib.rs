@@ -52,6 +52,8 @@ use self::{
     start::FoundingCall,
     writes::CommitWatch,
 };
+pub use replicator_scheduler::CallerId;
+
 pub use self::{
     apply::{
         AppliedState, LATENCY_BOUNDS_US, LONG_EXECUTION, LatencyHistogram, LongExecution, PushTarget, QueryAnswer,
@@ -80,8 +82,8 @@ pub use self::{
     repair::{DamagedLogs, NodeLogs},
     replica::RunningReplica,
     requests::{
-        AppliedIndex, CallerId, CurrentState, ExecutedRequest, FindMethod, Health, LiveQuery, LiveResult, MachineLoad,
-        MethodLabels, MethodTime, Pipeline, PipelineResult, ReadConsistency, Request, Requests, ResultTag,
+        Activity, AppliedIndex, CurrentState, ExecutedRequest, FindMethod, Health, LiveQuery, LiveResult, MachineLoad,
+        MethodLabels, MethodLoad, Pipeline, PipelineResult, ReadConsistency, Request, Requests, ResultTag,
         RulesVersion, UpgradeError,
     },
     restart::StartReport,

@@ -15,8 +15,8 @@ use futures::{StreamExt as _, future::BoxFuture, stream};
 use replicator_environment::{ConnectionSlots, SlotHolder};
 use replicator_machine::{Limits, LogOut};
 use replicator_node::{
-    ActivateError, ActivationResult, AdmissionError, ClusterSettings, EraseError, FoundingError, Node, ReadLogError,
-    RunningReplica, SetLimitsError, UpgradeError,
+    ActivateError, ActivationResult, AdmissionError, CallerId, ClusterSettings, EraseError, FoundingError, Node,
+    ReadLogError, RunningReplica, SetLimitsError, UpgradeError,
 };
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
 use replicator_replication::{ChangeError, Member, Placement, ReplicaRole};
@@ -464,9 +464,10 @@ impl AdminService for AdminApi {
         let user = user.map_err(|error| invalid_argument(error.to_string()))?;
         self.node.changes.record_query(call_about(&request, ChangeList::Queries, "send queries as", &user)).await;
         let request = request.into_inner().request;
+        let caller = CallerId::new(user.as_str(), ());
         let query = pb::QueryRequest { request, ..pb::QueryRequest::default() };
         let pb::QueryResponse { response, log_index, node_id, .. } =
-            query::query(&self.node, Some(user), query, deadline).await?;
+            query::query(&self.node, Some(user), caller, query, deadline).await?;
         Ok(Response::new(pb::QueryAsResponse { response, log_index, node_id }))
     }
 

@@ -27,7 +27,7 @@ use super::{
     query, session,
     stream::{self, parse},
     subscribe,
-    users::{AdmittedCaller, Subscriber, Users, user_of},
+    users::{AdmittedCaller, Subscriber, Users},
 };
 
 pub(super) struct ClientApi {
@@ -110,7 +110,7 @@ impl ClientApi {
         call: CallContext,
         request: pb::QueryRequest,
     ) -> Result<pb::QueryResponse, Status> {
-        Ok(query::query(&self.node, call.user, request, call.deadline).await?)
+        Ok(query::query(&self.node, call.user, call.caller, request, call.deadline).await?)
     }
 
     /// Admits the use of a session by an anonymous caller, who may have opened it at another node.
@@ -227,9 +227,16 @@ impl ReplicatorService for ClientApi {
         &self,
         request: Request<Streaming<pb::QueryStreamRequest>>,
     ) -> Result<Response<Self::QueryStreamStream>, Status> {
-        let (count, user) = (counting(&request), user_of(request.extensions()));
+        let (count, CallContext { user, caller, .. }) = (counting(&request), self.context_of_request(&request));
         let memory = memory_of(request.extensions());
-        Ok(Response::new(Box::pin(query::query_all(self.node.clone(), user, memory, request.into_inner(), count))))
+        Ok(Response::new(Box::pin(query::query_all(
+            self.node.clone(),
+            user,
+            caller,
+            memory,
+            request.into_inner(),
+            count,
+        ))))
     }
 
     async fn describe_application(
@@ -247,8 +254,8 @@ impl ReplicatorService for ClientApi {
     type WatchStream = Answers<pb::WatchResponse>;
 
     async fn watch(&self, request: Request<pb::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (deadline, user) = (deadline(&request), user_of(request.extensions()));
-        let results = live::watch(self.node.clone(), user, request.into_inner(), deadline).await;
+        let CallContext { deadline, user, caller, .. } = self.context_of_request(&request);
+        let results = live::watch(self.node.clone(), user, caller, request.into_inner(), deadline).await;
         self.respond(results.map(|results| Box::pin(results) as _))
     }
 
@@ -258,11 +265,11 @@ impl ReplicatorService for ClientApi {
         &self,
         request: Request<pb::SubscribeRequest>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let (deadline, user) = (deadline(&request), user_of(request.extensions()));
+        let CallContext { deadline, user, caller, .. } = self.context_of_request(&request);
         let (node, application, topics) =
             (self.node.clone(), self.application.clone(), request.get_ref().topics.clone());
         let memory = memory_of(request.extensions());
-        let subscriber = Subscriber { node, application, user, topics, memory: memory.clone() };
+        let subscriber = Subscriber { node, application, user, caller, topics, memory: memory.clone() };
         let rules = subscriber.check().await?;
         let events = subscribe::subscribe(self.node.clone(), memory, request.into_inner(), deadline).await;
         let events = events.map(|events| subscriber.watch_permission(rules, events));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use replicator_node::{MethodLabels, Node};
 
-use crate::{http::Application, interface::Kind};
+use crate::http::Application;
 
 /// Gives the node the methods of each module that becomes active.
 pub(super) async fn label_methods(node: Arc<Node>, application: Application) {
@@ -15,8 +15,8 @@ pub(super) async fn label_methods(node: Arc<Node>, application: Application) {
         // Without a description, all requests count as one method.
         let described = application.description(&node, module).await.ok();
         let methods = described.iter().filter_map(|described| described.interface.as_ref());
-        let requests = methods.flat_map(|interface| &interface.methods).filter(|method| method.kind != Kind::Query);
-        node.requests.label_methods(labels_of(requests.map(|method| method.name.clone()).collect()));
+        let names = methods.flat_map(|interface| &interface.methods).map(|method| method.name.clone());
+        node.requests.label_methods(labels_of(names.collect()));
     }
 }
 

@@ -12,12 +12,12 @@ use tokio::{
 };
 
 use super::{
-    AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, LongExecutions, OwnOutcome, QueryWork,
-    ReportedEntries, SlowState, StateChanges, SubscriptionHub, WORK_MAX, Waiters,
+    AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, LongExecutions, OwnOutcome, ReportedEntries,
+    SlowState, StateChanges, SubscriptionHub, WORK_MAX, Waiters, query_queue::QueryQueue,
 };
 use crate::{quarantine::Quarantine, shelf::ModuleCache};
 
-/// How many of its clients' requests a node may wait for at once, and their maximum total size.
+/// The common places for its clients' requests that a node has, and their total size. Sessions have as many again.
 const WAITERS_MAX: usize = 32_768;
 const WAITING_BYTES_MAX: usize = 512 << 20;
 
@@ -58,7 +58,7 @@ pub(crate) enum Work {
 #[derive(Clone)]
 pub(crate) struct ApplyHandle {
     work: mpsc::Sender<Work>,
-    pub(crate) queries: mpsc::Sender<QueryWork>,
+    pub(super) queries: Arc<QueryQueue>,
     pub(crate) state: watch::Receiver<AppliedState>,
     pub(crate) slow_state: watch::Receiver<SlowState>,
     pub(crate) changes: StateChanges,
@@ -80,7 +80,7 @@ impl ApplyHandle {
         environment: &Environment,
     ) -> io::Result<Self> {
         let (work, queue) = mpsc::channel(WORK_MAX);
-        let (queries, asked) = mpsc::channel(WORK_MAX);
+        let (queries, asked) = QueryQueue::new();
         let (published, state) = watch::channel(AppliedState::default());
         let (published_slow_state, slow_state) = watch::channel(SlowState::default());
         let waiters = Arc::new(Waiters::new(WAITERS_MAX, WAITING_BYTES_MAX));

@@ -3,12 +3,12 @@
 //! It applies committed entries in order, sends outcomes to waiting clients and pushes to subscribers, and runs queries
 //! in short turns between batches. A module that uses all its fuel delays only this thread.
 
-mod backlog;
 mod executing;
 mod handle;
 mod latency;
 mod long;
 mod queries;
+mod query_queue;
 mod renewal;
 mod state;
 mod subscriptions;
@@ -19,6 +19,7 @@ use std::{mem, sync::Arc, time::Duration};
 use replicator_environment::{ClientMemory, Faults};
 use replicator_machine::{Halt, Machine, Push};
 use replicator_replication::{CommittedEntry, UnreadableEntry, transport::DigestAt};
+use replicator_scheduler::{GROUP_TIME, MachineTurns};
 use replicator_storage::StorageError;
 use replicator_types::{Digest, LogIndex, Position, Seed};
 use tokio::{
@@ -27,11 +28,11 @@ use tokio::{
 };
 
 pub(crate) use self::{
-    backlog::MethodId,
     handle::{ApplyHandle, Work},
     latency::ExecutionTimes,
     long::{LongExecutions, ReportedEntries},
-    queries::{EvaluatedQuery, QueryTime, QueryWork},
+    queries::{EvaluatedQuery, QueryTime},
+    query_queue::Turn,
     renewal::CommittedLog,
     subscriptions::{Dependency, StateChanges, SubscriptionHub, TakenChanges},
     waiters::{Admissions, EntryKind, EntryOutcome, EntryResult, OutcomesSender, ReplyTo, Waiters},
@@ -43,17 +44,13 @@ pub use self::{
     state::AppliedState,
     subscriptions::{PushTarget, Subscription, SubscriptionEvent},
 };
-use self::{state::SlowState, waiters::OwnOutcome};
+use self::{query_queue::QueryReceiver, state::SlowState, waiters::OwnOutcome};
 use crate::{quarantine::Quarantine, shelf::ModuleCache};
 
 /// How many queries may have pushes that wait to be forwarded to the other nodes.
 pub(crate) const QUERIES_WAITING_MAX: usize = 1_024;
 /// How many messages may be queued for the apply loop.
 const WORK_MAX: usize = 1_024;
-/// Waiting queries and the log take turns. A turn of queries lasts as long as the log's turn before it, within these
-/// bounds.
-const QUERIES_TURN_MIN: Duration = Duration::from_millis(5);
-const QUERIES_TURN_MAX: Duration = Duration::from_millis(100);
 
 struct ApplyLoop {
     machine: Machine,
@@ -127,12 +124,11 @@ struct BatchResult {
 }
 
 impl ApplyLoop {
-    async fn run(mut self, mut queue: mpsc::Receiver<Work>, mut queries: mpsc::Receiver<QueryWork>) {
+    async fn run(mut self, mut queue: mpsc::Receiver<Work>, queries: QueryReceiver) {
         let mut batch = Vec::with_capacity(WORK_MAX);
-        // The remaining time of the queries' turn. Until it is over, queries come before log entries.
-        let mut turn = Duration::ZERO;
+        let mut turns = MachineTurns::default();
         loop {
-            let mut group = if turn.is_zero() { None } else { queries.try_recv().ok() };
+            let mut group = if turns.prefers_queries() { queries.pop() } else { None };
             if group.is_none() {
                 group = tokio::select! {
                     biased;
@@ -140,28 +136,29 @@ impl ApplyLoop {
                         0 => return,
                         _ => None,
                     },
-                    Some(group) = queries.recv() => {
-                        turn = QUERIES_TURN_MIN;
+                    group = queries.next() => {
+                        turns.begin_queries(Duration::ZERO);
                         Some(group)
                     }
                 };
             }
             let (began, is_log) = (Instant::now(), group.is_none());
-            let handled = if let Some(group) = group {
-                let end = began + turn.max(QUERIES_TURN_MIN);
-                let answered = if self.machine_dropped { Ok(()) } else { self.query(group, end) };
-                turn = turn.saturating_sub(began.elapsed());
+            let handled = if let Some((caller, group)) = group {
+                let answered = if self.machine_dropped { Ok(()) } else { self.query(group, began + GROUP_TIME) };
+                let took = began.elapsed();
+                queries.charge(caller, took);
+                turns.charge_queries(took);
                 answered
             } else {
                 let handled = self.handle(&mut batch).await;
-                turn = began.elapsed().clamp(QUERIES_TURN_MIN, QUERIES_TURN_MAX);
+                turns.begin_queries(began.elapsed());
                 handled
             };
             if handled.is_err() {
                 drop(queries);
                 return self.stop_applying(queue).await;
             }
-            if turn.is_zero() || is_log && !queries.is_empty() {
+            if !turns.prefers_queries() || is_log && !queries.is_empty() {
                 tokio::task::yield_now().await; // The task that reads the log runs on this thread too.
             }
         }

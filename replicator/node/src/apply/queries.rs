@@ -8,10 +8,11 @@ use replicator_environment::{Panicked, catch_panic};
 use replicator_machine::{
     DetachedQuery, Halt, Push, QueryOutcome, RequestRefusal, RequestResult, StatePart, Trap, TrapKind,
 };
+use replicator_scheduler::CallerId;
 use replicator_types::{LogIndex, SessionId, User};
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{ApplyHandle, ApplyLoop, Halted, LongExecution};
+use super::{ApplyHandle, ApplyLoop, Halted, LongExecution, Turn};
 use crate::error::NodeError;
 
 /// A query for the module.
@@ -74,7 +75,7 @@ pub(crate) struct QueryOrigin {
 type Detached = Result<(DetachedQuery, QueryOrigin), NodeError>;
 
 /// What the apply loop does for queries in one step, with the channel for the reply.
-pub(crate) enum QueryWork {
+pub(super) enum QueryWork {
     /// Answers queries that arrived together, or only the first ones if the time is short. None stands for a long one.
     /// The answers end before the first query that needs a more recent time, so there may be none.
     Answer(Vec<QueryRequest>, QueryTime, oneshot::Sender<Vec<Option<EvaluatedQuery>>>),
@@ -84,32 +85,39 @@ pub(crate) enum QueryWork {
     Finish(QueryOrigin, Result<QueryOutcome, Panicked>, Duration, oneshot::Sender<EvaluatedQuery>),
 }
 
-/// Each of these returns None if the machine has halted, or its state isn't trusted.
+/// Each of these returns None if the machine has halted, if its state isn't trusted, or if too many queries wait.
 impl ApplyHandle {
     pub(crate) async fn answer_brief_queries(
         &self,
+        turn: Turn,
         reads: Vec<QueryRequest>,
         time: QueryTime,
     ) -> Option<Vec<Option<EvaluatedQuery>>> {
-        self.ask_for_queries(|reply| QueryWork::Answer(reads, time, reply)).await
+        self.ask_for_queries(turn, |reply| QueryWork::Answer(reads, time, reply)).await
     }
 
-    pub(crate) async fn detach_query(&self, read: QueryRequest, earliest_us: i64) -> Option<Detached> {
-        self.ask_for_queries(|reply| QueryWork::Detach(read, earliest_us, reply)).await
+    pub(crate) async fn detach_query(
+        &self,
+        caller: CallerId,
+        read: QueryRequest,
+        earliest_us: i64,
+    ) -> Option<Detached> {
+        self.ask_for_queries(Turn::Granted(caller), |reply| QueryWork::Detach(read, earliest_us, reply)).await
     }
 
     pub(crate) async fn finish_query(
         &self,
+        caller: CallerId,
         origin: QueryOrigin,
         outcome: Result<QueryOutcome, Panicked>,
         took: Duration,
     ) -> Option<EvaluatedQuery> {
-        self.ask_for_queries(|reply| QueryWork::Finish(origin, outcome, took, reply)).await
+        self.ask_for_queries(Turn::Granted(caller), |reply| QueryWork::Finish(origin, outcome, took, reply)).await
     }
 
-    async fn ask_for_queries<T>(&self, work: impl FnOnce(oneshot::Sender<T>) -> QueryWork) -> Option<T> {
+    async fn ask_for_queries<T>(&self, turn: Turn, work: impl FnOnce(oneshot::Sender<T>) -> QueryWork) -> Option<T> {
         let (reply, replied) = oneshot::channel();
-        self.queries.send(work(reply)).await.ok()?;
+        self.queries.push(turn, work(reply));
         replied.await.ok()
     }
 }
@@ -123,6 +131,7 @@ impl ApplyLoop {
         }
         match work {
             QueryWork::Answer(reads, time, reply) => self.answer_group(reads, time, reply, end)?,
+            QueryWork::Detach(.., reply) if reply.is_closed() => {}
             QueryWork::Detach(read, earliest_us, reply) => {
                 let detached = self.detach(&read, earliest_us).map_err(|halt| self.publish_halt(halt.to_string()))?;
                 let _ = reply.send(detached);

@@ -14,15 +14,13 @@ use std::{
 };
 
 use replicator_machine::{Outcome, RequestRefusal};
+use replicator_scheduler::{Amount, Backlog, Places};
 use replicator_types::{Digest, DiskId, Epoch, Position, Seed, SessionId, is_planted};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use self::admissions::{AbandonedEntry, Admission};
+use self::admissions::{AbandonedEntry, Admission, Place};
 pub(crate) use self::admissions::{Added, Admissions, EntryKind};
-use super::{
-    backlog::Backlog,
-    latency::{ExecutionTimes, RequestMetrics},
-};
+use super::latency::{ExecutionTimes, RequestMetrics};
 use crate::error::NodeError;
 
 /// The outcome of an entry on this replica.
@@ -66,7 +64,7 @@ pub(crate) type OwnOutcome = (oneshot::Sender<EntryResult>, EntryOutcome);
 
 struct EntryWaiter {
     reply: ReplyTo,
-    bytes: usize,
+    place: Place,
     admission: Admission,
     /// How often the entry was sent to any primary. If it was sent, it may be executed although no outcome arrives
     /// (safety rule 14).
@@ -142,7 +140,8 @@ impl Hasher for SeedHasher {
 #[derive(Default)]
 struct Waitlist {
     entries: BySeed<EntryWaiter>,
-    bytes: usize,
+    request_places: Places,
+    session_places: Places,
     answers: RequestMetrics,
     backlog: Backlog,
     /// How many of the `entries` wait for room in the log.
@@ -158,7 +157,7 @@ struct Waitlist {
 impl Waitlist {
     fn remove(&mut self, seed: Seed) -> Option<EntryWaiter> {
         let waiter = self.entries.remove(&seed)?;
-        self.bytes -= waiter.bytes;
+        self.release_place(waiter.place);
         self.release(waiter.admission);
         Some(waiter)
     }
@@ -167,8 +166,6 @@ impl Waitlist {
 /// The entries for which clients of this node wait. Limited in number and bytes.
 pub(crate) struct Waiters {
     waiting: Mutex<Waitlist>,
-    entries_max: usize,
-    bytes_max: usize,
     /// Tells the proposer that held requests may fit into the log now.
     room: Notify,
     has_orphans: Notify,
@@ -176,7 +173,10 @@ pub(crate) struct Waiters {
 
 impl Waiters {
     pub(crate) fn new(entries_max: usize, bytes_max: usize) -> Self {
-        Self { waiting: Mutex::default(), entries_max, bytes_max, room: Notify::new(), has_orphans: Notify::new() }
+        let places = || Places::new(Amount { count: entries_max, bytes: bytes_max });
+        let waiting =
+            Mutex::new(Waitlist { request_places: places(), session_places: places(), ..Waitlist::default() });
+        Self { waiting, room: Notify::new(), has_orphans: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Waitlist> {
@@ -202,15 +202,12 @@ impl Waiters {
         waiting.advance(arrived_at);
         let mut added = Added { count: 0, admitted: 0 };
         for (seed, bytes, kind, reply) in entries {
-            let is_full = waiting.entries.len() >= self.entries_max || waiting.bytes + bytes > self.bytes_max;
-            if is_full && kind != EntryKind::Node {
-                break;
-            }
+            let Some(place) = waiting.take_place(kind, bytes) else { break };
             let admission = waiting.admit_or_hold(kind, arrived_at);
             added.admitted += usize::from(!matches!(admission, Admission::Held(_)));
             let waiter = EntryWaiter {
                 reply,
-                bytes,
+                place,
                 admission,
                 proposed: 0,
                 primary: None,
@@ -222,7 +219,6 @@ impl Waiters {
                 sent_at: None,
             };
             waiting.entries.insert(seed, waiter);
-            waiting.bytes += bytes;
             added.count += 1;
         }
         added
@@ -388,9 +384,11 @@ impl Waiters {
     pub(crate) fn clear(&self) {
         let entries = {
             let mut waiting = self.lock();
-            waiting.bytes = 0;
             let entries = std::mem::take(&mut waiting.entries);
-            entries.values().for_each(|waiter| waiting.release(waiter.admission));
+            for waiter in entries.values() {
+                waiting.release_place(waiter.place);
+                waiting.release(waiter.admission);
+            }
             entries
         };
         for waiter in entries.into_values() {

@@ -1,5 +1,6 @@
+use replicator_scheduler::{CallerId, MethodId};
+
 use super::*;
-use crate::apply::MethodId;
 
 const SEED: Seed = Seed([7; 16]);
 
@@ -176,8 +177,25 @@ fn session_that_is_opened_after_its_caller_gave_up_is_an_orphan() {
 fn outcomes_for_one_pipeline_are_sent_together() {
     let (waiters, (sender, mut outcomes)) = (Waiters::new(10, 1_000), mpsc::unbounded_channel());
     let (sender, seeds) = (Arc::new(sender), [1, 2, 3].map(|number| Seed([number; 16])));
-    let entry = |(number, seed)| (seed, 1, EntryKind::Request(MethodId(0)), ReplyTo::Many(sender.clone(), number));
+    let entry = |(number, seed)| {
+        (seed, 1, EntryKind::Request(CallerId::default(), MethodId(0)), ReplyTo::Many(sender.clone(), number))
+    };
     waiters.add_all((7..).zip(seeds).map(entry), Instant::now());
     assert!(waiters.complete(seeds.map(|seed| (seed, done(Outcome::Genesis))).into_iter(), Instant::now()).is_empty());
     assert!(outcomes.try_recv().unwrap().iter().map(|(number, _)| *number).eq(7..10));
+}
+
+#[test]
+fn flood_of_requests_leaves_places_for_other_callers_and_for_sessions() {
+    let waiters = Waiters::new(100, 1_000);
+    let add = |caller, numbers: std::ops::Range<u8>| {
+        let kind = EntryKind::Request(CallerId::new(caller, 0), MethodId(0));
+        let entries = numbers.map(|number| (Seed([number; 16]), 1, kind, ReplyTo::One(oneshot::channel().0)));
+        waiters.add_all(entries, Instant::now()).count
+    };
+    for _ in 0..2 {
+        assert_eq!([add("ann", 20..200), add("bob", 10..20), add("ann", 200..210)], [100, 10, 0]);
+        assert!(waiters.add(Seed([255; 16]), 10).is_some());
+        waiters.clear();
+    }
 }

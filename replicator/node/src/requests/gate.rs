@@ -1,106 +1,55 @@
-//! Holds back the requests for which the log has no room, lets them in when it is their turn, and refuses those that
-//! would wait too long.
-//!
-//! A held request was never proposed, so its refusal is certain to mean that it has no effect (safety rule 14). The
-//! held requests of a session are refused together, so none is admitted behind a gap.
+//! Connects the scheduler's gate, which holds back requests, with the proposer's queue and the waiting clients.
 
 use std::{
     collections::VecDeque,
     time::{Duration, Instant},
 };
 
-use replicator_types::SessionId;
+use replicator_scheduler::{Backlog, HeldRequests};
 
-use super::{
-    proposals::Proposal,
-    turns::{CallerId, Turns},
-};
-use crate::apply::{Admissions, MethodId, Waiters};
+use super::proposals::Proposal;
+use crate::apply::{Admissions, Waiters};
 
-/// How long a session may have to wait for its turn. After an overload, the queue is gone within this time. Only the
-/// measured work of the machine counts towards it, not the time for disks and the network.
-const WAIT_MAX: Duration = Duration::from_millis(750);
-/// So many sessions may wait for as long as their deadlines allow, so that a few calls of a slow method all succeed.
-const PATIENT_LANES: usize = 8;
+pub(super) type Gate = replicator_scheduler::Gate<Proposal>;
 
-/// What decides when a client's request enters the log.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Ticket {
-    pub(super) caller: CallerId,
-    pub(super) session: SessionId,
-    pub(super) method: MethodId,
-    pub(super) deadline: Instant,
+/// Moves the entries with tickets from `queue`, in which they have arrived from the index `new` on, to the gate. Appends
+/// the held entries for which there is room.
+pub(super) fn pass(gate: &mut Gate, queue: &mut VecDeque<Proposal>, new: usize, waiters: &Waiters, now: Instant) {
+    if gate.is_empty() && queue.range(new..).all(|proposal| proposal.ticket.is_none()) {
+        return;
+    }
+    let mut held = HeldProposals(waiters.admissions(now));
+    for proposal in queue.split_off(new) {
+        match proposal.ticket {
+            Some(ticket) => gate.hold(ticket, proposal, held.backlog()),
+            None => queue.push_back(proposal),
+        }
+    }
+    gate.pass(&mut held, now, |proposal| queue.push_back(proposal));
 }
 
-/// The held requests, each with its deadline.
-#[derive(Default)]
-pub(super) struct Gate(Turns<(Instant, Proposal)>);
+struct HeldProposals<'a>(Admissions<'a>);
 
-impl Gate {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.len() == 0
+impl HeldRequests<Proposal> for HeldProposals<'_> {
+    fn backlog(&self) -> &Backlog {
+        self.0.backlog()
     }
 
-    /// Takes the entries with tickets out of `queue`, in which they have arrived from the index `new` on. Appends the
-    /// held entries for which there is room.
-    pub(super) fn pass(&mut self, queue: &mut VecDeque<Proposal>, new: usize, waiters: &Waiters, now: Instant) {
-        if self.is_empty() && queue.range(new..).all(|proposal| proposal.ticket.is_none()) {
-            return;
-        }
-        let mut admissions = waiters.admissions(now);
-        for proposal in queue.split_off(new) {
-            let Some(Ticket { caller, session, method, deadline }) = proposal.ticket else {
-                queue.push_back(proposal);
-                continue;
-            };
-            self.0.push(caller, session, (method, (deadline, proposal)), |method| admissions.backlog().cost(method));
-        }
-        // Searching for requests whose clients have gone reads all, so it waits until there are enough.
-        if self.0.len() > admissions.held() + admissions.held() / 8 {
-            self.0.retain(|(_, proposal)| admissions.contains(proposal.seed));
-        }
-        self.admit(queue, &mut admissions, now);
-        if admissions.backlog().is_saturated(now) {
-            self.shed(&mut admissions, now);
-        }
+    fn count_wanted(&self) -> usize {
+        self.0.held()
     }
 
-    fn admit(&mut self, queue: &mut VecDeque<Proposal>, admissions: &mut Admissions<'_>, now: Instant) {
-        while let Some((method, (deadline, proposal))) = self.0.first() {
-            let (backlog, is_wanted) = (admissions.backlog(), admissions.contains(proposal.seed));
-            let answered_in = backlog.wait_behind(backlog.cost(*method));
-            if is_wanted && backlog.is_saturated(now) && now + answered_in > *deadline {
-                refuse(self.0.remove_first_lane(), admissions, answered_in);
-                continue;
-            }
-            if is_wanted && !admissions.admit(proposal.seed) {
-                return;
-            }
-            let popped = self.0.pop(|method| admissions.backlog().cost(method));
-            queue.extend(popped.filter(|_| is_wanted).map(|(_, proposal)| proposal));
-        }
+    fn is_wanted(&self, proposal: &Proposal) -> bool {
+        self.0.contains(proposal.seed)
     }
 
-    /// Refuses the sessions with the last turns, until the others can be served in time. A session's own earlier
-    /// requests don't count, because its client has chosen to send that many.
-    fn shed(&mut self, admissions: &mut Admissions<'_>, now: Instant) {
-        let mut ahead = self.0.round_cost(|method| admissions.backlog().cost(method));
-        while let Some((method, (deadline, _))) = self.0.last() {
-            let backlog = admissions.backlog();
-            let answered_in = backlog.wait_behind(ahead);
-            ahead -= backlog.cost(*method);
-            let is_crowded = self.0.lanes() > PATIENT_LANES && backlog.wait_behind(ahead) > WAIT_MAX;
-            if !is_crowded && now + answered_in <= *deadline {
-                return;
-            }
-            // The requests that stay decide when there is room again, not those that are refused too.
-            refuse(self.0.remove_last_lane(), admissions, answered_in.min(WAIT_MAX));
-        }
+    fn admit(&mut self, proposal: &Proposal) -> bool {
+        self.0.admit(proposal.seed)
     }
-}
 
-fn refuse(lane: VecDeque<(MethodId, (Instant, Proposal))>, admissions: &mut Admissions<'_>, retry_after: Duration) {
-    admissions.refuse(lane.into_iter().map(|(_, (_, proposal))| proposal.seed), retry_after);
+    fn refuse(&mut self, proposal: Proposal, retry_after: Duration) {
+        self.0.refuse(proposal.seed, retry_after);
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 use bytes::Bytes;
 use replicator_machine::{Outcome, RequestResult};
-use replicator_types::{Digest, DiskId, Epoch, Position, Seed};
+use replicator_scheduler::{CallerId, MethodId, Ticket};
+use replicator_types::{Digest, DiskId, Epoch, Position, Seed, SessionId};
 use tokio::sync::oneshot;
 
 use super::*;
@@ -39,7 +40,7 @@ impl Model {
         self.sent += 1;
         let (seed, method) = (Seed(u128::from(self.sent).to_be_bytes()), MethodId(0));
         let (reply, outcome) = oneshot::channel();
-        let entry = (seed, 1, EntryKind::Request(method), ReplyTo::One(reply));
+        let entry = (seed, 1, EntryKind::Request(CallerId::new(caller, 0), method), ReplyTo::One(reply));
         let is_held = self.waiters.add_all([entry].into_iter(), self.now).admitted == 0;
         let (caller, session, deadline) = (CallerId::new(caller, 0), SessionId([session; 16]), self.now + within);
         let ticket = is_held.then_some(Ticket { caller, session, method, deadline });
@@ -49,7 +50,7 @@ impl Model {
     }
 
     fn pass(&mut self, new: usize) {
-        self.gate.pass(&mut self.log, new, &self.waiters, self.now);
+        pass(&mut self.gate, &mut self.log, new, &self.waiters, self.now);
         let admitted = self.log.range(new..).map(|proposal| proposal.seed);
         self.waiters.mark_proposed(DiskId(1), true, Epoch(1), admitted);
     }
@@ -139,7 +140,7 @@ fn client_that_gives_up_makes_no_room_in_the_log_and_leaves_no_queue() {
     let in_log = model.log.len();
     model.waiters.give_up_all(import.iter().map(|(seed, _)| *seed));
     let (bob, _outcome) = model.send("bob", 1, DEADLINE);
-    assert_eq!((model.log.len(), model.gate.0.len()), (in_log, 1));
+    assert_eq!((model.log.len(), model.gate.len()), (in_log, 1));
     assert_eq!(model.execute_all()[in_log..], [bob]);
 }
 

@@ -1,12 +1,19 @@
-//! Labels requests with their methods, by a function from the layer above, and reports which methods take the
-//! machine's time.
+//! Labels requests and queries with their methods, by a function from the layer above, and reports for each method
+//! what runs, what waits, and how much time it has taken.
 
-use std::{sync::PoisonError, time::Instant};
+use std::{
+    sync::{
+        Arc, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
 
+use replicator_scheduler::MethodId;
 use replicator_types::ModuleHash;
 
 use super::Requests;
-use crate::apply::MethodId;
+use crate::apply::{EvaluatedQuery, QueryRequest};
 
 /// A report names at most this many methods, and none with less than this part of the time.
 const NAMED_MAX: usize = 3;
@@ -22,27 +29,113 @@ pub struct MethodLabels {
     pub find: FindMethod,
 }
 
-impl Default for MethodLabels {
+/// The labels of one module, and the counters of its queries for each [`MethodId`].
+pub(super) struct Methods {
+    labels: MethodLabels,
+    queries: Vec<QueryCounters>,
+}
+
+#[derive(Default)]
+struct QueryCounters {
+    /// The queries that are under way, and the long ones among them that have started.
+    under_way: AtomicU64,
+    running: AtomicU64,
+    total_ns: AtomicU64,
+}
+
+impl QueryCounters {
+    fn add_time(&self, took: Duration) {
+        self.total_ns.fetch_add(took.as_nanos() as u64, Relaxed);
+    }
+
+    fn activity(&self) -> Activity {
+        let (running, total_seconds) = (self.running.load(Relaxed), self.total_ns.load(Relaxed) as f64 / 1e9);
+        Activity { running, waiting: self.under_way.load(Relaxed).saturating_sub(running), total_seconds }
+    }
+}
+
+impl Default for Methods {
     fn default() -> Self {
-        Self { names: Vec::new(), find: Box::new(|_| None) }
+        Self::new(MethodLabels { names: Vec::new(), find: Box::new(|_| None) })
     }
 }
 
-impl MethodLabels {
+impl Methods {
+    fn new(labels: MethodLabels) -> Self {
+        Self { queries: (0..=labels.names.len()).map(|_| QueryCounters::default()).collect(), labels }
+    }
+
     pub(super) fn label(&self, request: &[u8]) -> MethodId {
-        MethodId((self.find)(request).map_or(0, |index| index + 1))
+        MethodId((self.labels.find)(request).map_or(0, |index| index + 1))
     }
 }
 
-/// The machine's time for the requests of one method from this node's clients.
-#[derive(Debug, Clone, PartialEq)]
-pub struct MethodTime {
-    /// None for the requests whose method is unknown.
-    pub name: Option<String>,
-    /// The time since the module became active, or the node started.
+/// Counts a group of queries as under way, until it is dropped.
+pub(super) struct CountedQueries(Arc<Methods>, Vec<MethodId>);
+
+impl CountedQueries {
+    fn counters(&self) -> impl Iterator<Item = &QueryCounters> {
+        self.1.iter().map(|method| &self.0.queries[method.0])
+    }
+
+    /// Adds the times of the answers to the first queries. None stands for a long one.
+    pub(super) fn add_times(&self, answers: &[Option<EvaluatedQuery>]) {
+        for (counters, answer) in self.counters().zip(answers) {
+            counters.add_time(answer.as_ref().map_or(Duration::ZERO, |answer| answer.took));
+        }
+    }
+
+    /// Counts the first query as running.
+    pub(super) fn start(&self) -> RunningQuery {
+        let running = RunningQuery(self.0.clone(), self.1[0]);
+        running.counters().running.fetch_add(1, Relaxed);
+        running
+    }
+}
+
+impl Drop for CountedQueries {
+    fn drop(&mut self) {
+        self.counters().for_each(|counters| _ = counters.under_way.fetch_sub(1, Relaxed));
+    }
+}
+
+/// Counts a long query as running, until it is dropped.
+pub(super) struct RunningQuery(Arc<Methods>, MethodId);
+
+impl RunningQuery {
+    fn counters(&self) -> &QueryCounters {
+        &self.0.queries[self.1.0]
+    }
+
+    pub(super) fn add_time(&self, took: Duration) {
+        self.counters().add_time(took);
+    }
+}
+
+impl Drop for RunningQuery {
+    fn drop(&mut self) {
+        self.counters().running.fetch_sub(1, Relaxed);
+    }
+}
+
+/// The requests or the queries of one method, from this node's clients.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Activity {
+    /// The requests that are in the log and not applied yet, or the long queries that have started.
+    pub running: u64,
+    pub waiting: u64,
+    /// The module's time since it became active, or the node started.
     pub total_seconds: f64,
-    /// The method's part of the time in which the machine was busy during the last seconds.
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct MethodLoad {
+    /// None for the calls whose method is unknown.
+    pub name: Option<String>,
+    /// The requests' part of the time in which the machine was busy during the last seconds.
     pub share: f64,
+    pub requests: Activity,
+    pub queries: Activity,
 }
 
 /// The load of a node's machine.
@@ -52,8 +145,8 @@ pub struct MachineLoad {
     pub is_overloaded: bool,
     /// How many requests wait for room in the log.
     pub held: usize,
-    pub methods: Vec<MethodTime>,
-    /// The part of the time that queries take, like [`MethodTime::share`].
+    pub methods: Vec<MethodLoad>,
+    /// The part of the time that queries take, like [`MethodLoad::share`].
     pub query_share: f64,
 }
 
@@ -83,17 +176,30 @@ impl Requests {
 
     /// Labels all further requests by `labels`, and measures their costs anew.
     pub fn label_methods(&self, labels: MethodLabels) {
-        *self.labels.write().unwrap_or_else(PoisonError::into_inner) = labels;
+        *self.labels.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Methods::new(labels));
         self.applier.waiters.forget_methods();
+    }
+
+    pub(super) fn count_queries(&self, reads: &[QueryRequest]) -> CountedQueries {
+        let methods = self.labels.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let ids = reads.iter().map(|read| methods.label(&read.request)).collect();
+        let counted = CountedQueries(methods, ids);
+        counted.counters().for_each(|counters| _ = counters.under_way.fetch_add(1, Relaxed));
+        counted
     }
 
     #[must_use]
     pub fn machine_load(&self) -> MachineLoad {
         let (time_use, held) = self.applier.waiters.time_use(Instant::now());
-        let labels = self.labels.read().unwrap_or_else(PoisonError::into_inner);
-        let names = std::iter::once(None).chain(labels.names.iter().cloned().map(Some));
-        let times = time_use.methods.into_iter().chain(std::iter::repeat((0.0, 0.0)));
-        let methods = names.zip(times).map(|(name, (total_seconds, share))| MethodTime { name, total_seconds, share });
+        let known = self.labels.read().unwrap_or_else(PoisonError::into_inner);
+        let names = std::iter::once(None).chain(known.labels.names.iter().cloned().map(Some));
+        let methods = names.zip(&known.queries).enumerate().map(|(id, (name, queries))| {
+            let used = time_use.methods.get(id).copied().unwrap_or_default();
+            let waiting = held.get(&MethodId(id)).copied().unwrap_or_default();
+            let requests = Activity { running: used.in_log.into(), waiting, total_seconds: used.total_seconds };
+            MethodLoad { name, share: used.share, requests, queries: queries.activity() }
+        });
+        let held = held.values().sum::<u64>() as usize;
         let (is_overloaded, query_share) = (time_use.is_overloaded, time_use.query_share);
         MachineLoad { is_overloaded, held, methods: methods.collect(), query_share }
     }
@@ -105,7 +211,8 @@ mod tests {
 
     #[test]
     fn overload_names_the_largest_causes_first() {
-        let method = |name: Option<&str>, share| MethodTime { name: name.map(Into::into), total_seconds: 1.0, share };
+        let method =
+            |name: Option<&str>, share| MethodLoad { name: name.map(Into::into), share, ..MethodLoad::default() };
         let methods = vec![method(None, 0.15), method(Some("quick"), 0.05), method(Some("work"), 0.3)];
         let load = MachineLoad { is_overloaded: true, held: 0, methods, query_share: 0.5 };
         let text = load.describe_overload().expect("it is overloaded");

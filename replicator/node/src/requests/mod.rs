@@ -20,7 +20,6 @@ mod proposer;
 mod queries;
 mod reads;
 mod sessions;
-mod turns;
 mod upgrading;
 
 use std::{
@@ -32,6 +31,7 @@ use std::{
 use bytes::Bytes;
 use replicator_environment::{ClientMemory, Environment, HeldMemory, catch_panic};
 use replicator_machine::{Command, Entry, Machine, Outcome, PushCursor, RequestRefusal, RequestResult};
+use replicator_scheduler::{CallerId, Ticket};
 use replicator_storage::Log;
 use replicator_types::{Digest, Lineage, Position, Seed, Sequence, SessionId, User, is_planted};
 use tokio::{
@@ -41,8 +41,8 @@ use tokio::{
 
 use self::{
     current::Contact,
-    gate::Ticket,
     live::LiveQueries,
+    methods::Methods,
     proposals::{Closed, Proposal, Proposals},
     proposer::Proposer,
     queries::SingleRead,
@@ -52,10 +52,9 @@ pub use self::{
     current::{AppliedIndex, CurrentState, RulesVersion},
     health::Health,
     live::{LiveQuery, LiveResult, ResultTag},
-    methods::{FindMethod, MachineLoad, MethodLabels, MethodTime},
+    methods::{Activity, FindMethod, MachineLoad, MethodLabels, MethodLoad},
     pipeline::{Pipeline, PipelineResult},
     queries::ReadConsistency,
-    turns::CallerId,
     upgrading::UpgradeError,
 };
 use crate::{
@@ -128,7 +127,7 @@ struct RequestBatch<'a> {
     /// Whether entries name their user. They do so even if the active module ignores users, because another module may
     /// be active when they are executed.
     names_users: bool,
-    labels: RwLockReadGuard<'a, MethodLabels>,
+    labels: RwLockReadGuard<'a, Arc<Methods>>,
 }
 
 /// Converts an entry's outcome to the result for its client.
@@ -155,12 +154,12 @@ pub struct Requests {
     refused_session_at: std::sync::Mutex<Option<Instant>>,
     proposals: Arc<Proposals>,
     forwarders: given::Forwarders,
-    labels: RwLock<MethodLabels>,
+    labels: RwLock<Arc<Methods>>,
     /// Sends reads to the task that requests their log index. Set when this node becomes a member.
     reads: OnceLock<mpsc::Sender<ReadWaiter>>,
     /// Reads that arrived one by one, and wait a moment to be answered together.
     singles: std::sync::Mutex<Vec<SingleRead>>,
-    long_queries: queries::LongQueries,
+    query_pool: Arc<queries::QueryPool>,
     query_clock: queries::QueryClock,
     live: Arc<LiveQueries>,
     health: watch::Sender<Health>,
@@ -194,7 +193,7 @@ impl Requests {
             labels: RwLock::default(),
             reads: OnceLock::new(),
             singles: std::sync::Mutex::default(),
-            long_queries: queries::LongQueries::default(),
+            query_pool: Arc::default(),
             query_clock: queries::QueryClock::default(),
             live,
             health: watch::Sender::new(Health::default()),

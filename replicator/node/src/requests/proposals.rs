@@ -10,10 +10,10 @@ use std::{
 
 use bytes::Bytes;
 use replicator_environment::HeldMemory;
+use replicator_scheduler::Ticket;
 use replicator_types::Seed;
 use tokio::sync::Notify;
 
-use super::gate::Ticket;
 use crate::apply::EntryKind;
 
 /// The approximate size of the queue: a batch is accepted while there are fewer entries.
@@ -31,7 +31,7 @@ pub(super) struct Proposal {
 impl Proposal {
     /// Returns the kind of a client's entry, before it is admitted.
     pub(super) fn kind(&self) -> EntryKind {
-        self.ticket.map_or(EntryKind::Session, |ticket| EntryKind::Request(ticket.method))
+        self.ticket.map_or(EntryKind::Session, |ticket| EntryKind::Request(ticket.caller, ticket.method))
     }
 }
 

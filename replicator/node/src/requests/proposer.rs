@@ -25,7 +25,7 @@ use tokio::{sync::watch, time::Instant};
 
 use self::unapplied::Unapplied;
 use super::{
-    gate::Gate,
+    gate::{self, Gate},
     pacer::{Pacer, spacing},
     proposals::Proposals,
 };
@@ -180,7 +180,7 @@ impl Proposer {
             if room {
                 self.proposals.take(&mut state.pending.queue);
             }
-            gate.pass(&mut state.pending.queue, new, &self.waiters, now.into_std());
+            gate::pass(&mut gate, &mut state.pending.queue, new, &self.waiters, now.into_std());
             if let Some(answered) = answered {
                 pacer.on_batch_applied(answered, state.pending.waiting());
             }

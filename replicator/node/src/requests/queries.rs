@@ -1,6 +1,7 @@
 //! Answers queries, alone or in groups, after making sure that this replica's state is recent enough for them.
 
 mod long;
+mod pool;
 mod time;
 
 use std::{
@@ -9,19 +10,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::{
-    TryFutureExt as _,
-    future::{join, join_all},
-};
+use futures::{TryFutureExt as _, future::join_all};
 use replicator_environment::contain_panics;
 use replicator_machine::RequestRefusal;
+use replicator_scheduler::CallerId;
 use replicator_types::LogIndex;
 use tokio::sync::oneshot;
 
-pub(super) use self::{long::LongQueries, time::QueryClock};
+pub(super) use self::{pool::QueryPool, time::QueryClock};
 use super::Requests;
 use crate::{
-    apply::{EvaluatedQuery, QueryAnswer, QueryRequest},
+    apply::{EvaluatedQuery, QueryAnswer, QueryRequest, Turn},
     error::NodeError,
 };
 
@@ -41,6 +40,7 @@ const GRACE: Duration = Duration::from_millis(50);
 
 /// A read that arrived alone, and the channel for its answer.
 pub(super) struct SingleRead {
+    caller: CallerId,
     read: QueryRequest,
     deadline: Instant,
     answer: oneshot::Sender<QueryAnswer>,
@@ -52,11 +52,11 @@ impl Requests {
     ///
     /// # Errors
     /// If this replica can't answer in time, or the module fails.
-    pub async fn query_one(self: &Arc<Self>, read: QueryRequest, deadline: Instant) -> QueryAnswer {
+    pub async fn query_one(self: &Arc<Self>, caller: CallerId, read: QueryRequest, deadline: Instant) -> QueryAnswer {
         let (answer, answered) = oneshot::channel();
         let is_first = {
             let mut waiting = self.singles.lock().unwrap_or_else(PoisonError::into_inner);
-            waiting.push(SingleRead { read, deadline, answer });
+            waiting.push(SingleRead { caller, read, deadline, answer });
             waiting.len() == 1
         };
         if is_first {
@@ -69,35 +69,24 @@ impl Requests {
 
     async fn ask_singles(self: Arc<Self>) {
         tokio::task::yield_now().await; // Other reads may be about to arrive.
-        let mut singles = mem::take(&mut *self.singles.lock().unwrap_or_else(PoisonError::into_inner));
+        let singles = mem::take(&mut *self.singles.lock().unwrap_or_else(PoisonError::into_inner));
         let deadline = singles.iter().map(|single| single.deadline).max().unwrap_or_else(Instant::now);
-        let reached = self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await;
-        singles.retain(|single| !single.answer.is_closed());
-        let answers = match reached {
-            Ok(()) if singles.len() == 1 => Vec::new(),
-            Ok(()) => self.answer_first(singles.iter().map(|single| single.read.clone()).collect(), deadline).await,
-            Err(error) => vec![Some(Err(error)); singles.len()],
-        };
-        let mut long = Vec::new();
-        for (single, answered) in singles.drain(..answers.len()).zip(answers) {
-            match answered {
-                Some(answered) => drop(single.answer.send(answered)), // Fails only if the client no longer waits.
-                None => long.push(self.answer_single(single, true)),
-            }
+        match self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
+            Ok(()) => drop(join_all(singles.into_iter().map(|single| self.answer_single(single))).await),
+            Err(error) => singles.into_iter().for_each(|single| drop(single.answer.send(Err(error.clone())))),
         }
-        // The rest is answered one by one: a single read, or reads that take too long for one turn of the machine.
-        join(join_all(long), join_all(singles.into_iter().map(|single| self.answer_single(single, false)))).await;
     }
 
     /// Answers a read, unless its client gives up first.
-    async fn answer_single(&self, SingleRead { read, deadline, mut answer }: SingleRead, is_long: bool) {
+    async fn answer_single(&self, SingleRead { caller, read, deadline, mut answer }: SingleRead) {
         let answered = async {
-            if !is_long && let Some(Some(answered)) = self.answer_first(vec![read.clone()], deadline).await.pop() {
-                return answered;
+            match self.answer_first(caller, vec![read.clone()], deadline).await.pop().flatten() {
+                Some(answered) => answered,
+                None => Box::pin(self.answer_long(caller, &read, true, deadline)).await.result,
             }
-            Box::pin(self.answer_long(read, true, deadline)).await.result
         };
         tokio::select! {
+            biased;
             () = answer.closed() => {}
             answered = answered => drop(answer.send(answered)),
         }
@@ -105,11 +94,11 @@ impl Requests {
 
     /// Answers each of the reads from this replica's current state. [`Self::wait_for_consistency`] makes sure in
     /// advance that the state is recent enough. Reads that can't be answered in time get an error.
-    pub async fn query(&self, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
+    pub async fn query(&self, caller: CallerId, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
         if let Err(error) = self.wait_for_replay(deadline).await {
             return vec![Err(error); reads.len()];
         }
-        let mut answers = self.answer(reads, deadline).await;
+        let mut answers = self.answer(caller, reads, deadline).await;
         // Maybe this replica just doesn't know a new session yet. So repeat these reads after it has caught up.
         let is_unknown =
             |answer: &QueryAnswer| matches!(answer, Err(NodeError::Refused(RequestRefusal::SessionExpired)));
@@ -117,7 +106,7 @@ impl Requests {
         if !unknown.is_empty() {
             let again: Vec<QueryRequest> = unknown.iter().map(|&read| reads[read].clone()).collect();
             let answered = match self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
-                Ok(()) => self.answer(&again, deadline).await,
+                Ok(()) => self.answer(caller, &again, deadline).await,
                 Err(error) => vec![Err(error); again.len()],
             };
             for (read, answer) in unknown.into_iter().zip(answered) {
@@ -155,70 +144,59 @@ impl Requests {
         Err(NodeError::NotReady(format!("this replica is behind: it has applied {applied}, not {index}")))
     }
 
-    async fn answer(&self, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
-        let answers = self.answer_brief(reads, deadline).await;
-        self.add_long(answers, reads, true, deadline, |evaluated| evaluated.result).await
-    }
-
-    /// Completes the `answers` to the first of `reads` with those of the long queries, which run at the same time.
-    async fn add_long<T>(
-        &self,
-        answers: Vec<Option<T>>,
-        reads: &[QueryRequest],
-        may_read_time: bool,
-        deadline: Instant,
-        convert: impl Fn(EvaluatedQuery) -> T,
-    ) -> Vec<T> {
+    async fn answer(&self, caller: CallerId, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
+        let answers = self.answer_brief(caller, reads, deadline).await;
         let long = reads.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
-        let long: Vec<_> = long.map(|(read, _)| self.answer_long(read.clone(), may_read_time, deadline)).collect();
-        let mut long = join_all(long).await.into_iter().map(convert);
+        let long: Vec<_> = long.map(|(read, _)| self.answer_long(caller, read, true, deadline)).collect();
+        let mut long = join_all(long).await.into_iter().map(|evaluated| evaluated.result);
         answers.into_iter().filter_map(|answer| answer.or_else(|| long.next())).collect()
     }
 
     /// Answers each of the reads, except for the long ones.
-    async fn answer_brief(&self, reads: &[QueryRequest], deadline: Instant) -> Vec<Option<QueryAnswer>> {
-        let mut answers = self.answer_first(reads.to_vec(), deadline).await;
+    async fn answer_brief(
+        &self,
+        caller: CallerId,
+        reads: &[QueryRequest],
+        deadline: Instant,
+    ) -> Vec<Option<QueryAnswer>> {
+        let mut answers = self.answer_first(caller, reads.to_vec(), deadline).await;
         if answers.len() < reads.len() {
             // The remaining reads are sent to the machine in groups as large as the one that it has just answered.
             let groups = reads[answers.len()..].chunks(answers.len());
-            let answered = join_all(groups.map(|group| Box::pin(self.answer_brief(group, deadline)))).await;
+            let answered = join_all(groups.map(|group| Box::pin(self.answer_brief(caller, group, deadline)))).await;
             answers.extend(answered.into_iter().flatten());
         }
         answers
     }
 
-    /// Answers the first of these reads: at least one, and as many as the machine manages before it returns to the log.
+    /// Answers the first of these reads: at least one, and as many as the machine manages in one turn of their caller.
     /// None stands for a long one. An error applies to all of them.
-    async fn answer_first(&self, reads: Vec<QueryRequest>, deadline: Instant) -> Vec<Option<QueryAnswer>> {
+    async fn answer_first(
+        &self,
+        caller: CallerId,
+        reads: Vec<QueryRequest>,
+        deadline: Instant,
+    ) -> Vec<Option<QueryAnswer>> {
         let count = reads.len();
-        match self.send_to_machine(reads, deadline).await {
+        match self.send_to_machine(Turn::Awaited(caller), reads, deadline).await {
             Ok(answered) => answered.into_iter().map(|answered| Some(answered?.result)).collect(),
             Err(error) => vec![Some(Err(error)); count],
         }
     }
 
-    /// Answers the first of these reads, long ones included, and returns the results with details, such as how long
-    /// each took.
-    pub(super) async fn answer_timed(
+    /// Like [`Self::answer_first`], but returns details, such as how long each query took.
+    pub(super) async fn send_to_machine(
         &self,
-        reads: Vec<QueryRequest>,
-        may_read_time: bool,
-        deadline: Instant,
-    ) -> Result<Vec<EvaluatedQuery>, NodeError> {
-        let answers = self.send_to_machine(reads.clone(), deadline).await?;
-        Ok(self.add_long(answers, &reads, may_read_time, deadline, |evaluated| evaluated).await)
-    }
-
-    async fn send_to_machine(
-        &self,
+        turn: Turn,
         reads: Vec<QueryRequest>,
         deadline: Instant,
     ) -> Result<Vec<Option<EvaluatedQuery>>, NodeError> {
         self.running_replica()?;
+        let counted = &self.count_queries(&reads);
         let send = |reads, time| async move {
             let answered =
-                tokio::time::timeout_at(deadline.into(), self.applier.answer_brief_queries(reads, time)).await;
-            answered.ok().flatten().ok_or_else(|| self.why_no_answer())
+                tokio::time::timeout_at(deadline.into(), self.applier.answer_brief_queries(turn, reads, time)).await;
+            answered.ok().flatten().inspect(|answers| counted.add_times(answers)).ok_or_else(|| self.why_no_answer())
         };
         let mut time = self.query_time(self.clocks.estimate());
         if time.compare_at_us.is_some() {

@@ -160,7 +160,8 @@ fn write_load(page: &mut MetricsText, load: &MachineLoad) {
         "Whether requests were refused, or have waited for long, in the last seconds because the module is busy.";
     page.flag("overloaded", help, load.is_overloaded);
     page.gauge("requests_held", "Requests that wait outside of the log until the module has time.", load.held as f64);
-    let times = load.methods.iter().map(|method| (method.name.as_deref().unwrap_or("(other)"), method.total_seconds));
+    let times =
+        load.methods.iter().map(|method| (method.name.as_deref().unwrap_or("(other)"), method.requests.total_seconds));
     let help = "How long the module took for the requests of this node's clients, since it became active.";
     page.by_label(("method_seconds_total", "counter"), help, "method", times);
 }

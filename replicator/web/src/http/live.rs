@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use replicator_node::{LiveResult, Node, QueryRequest, ResultTag};
+use replicator_node::{CallerId, LiveResult, Node, QueryRequest, ResultTag};
 use replicator_types::User;
 use serde::Deserialize;
 use tonic::codegen::http::{HeaderMap, header::ACCEPT};
@@ -35,11 +35,12 @@ pub(crate) fn is_live(headers: &HeaderMap) -> bool {
 pub(super) async fn events(
     node: &Arc<Node>,
     user: Option<User>,
+    caller: CallerId,
     request: Bytes,
     headers: &HeaderMap,
 ) -> Result<Answer, HttpError> {
     let query = (QueryRequest { session: None, user, request }, None);
-    let results = live::results(node, vec![query], Instant::now() + DEADLINE).await;
+    let results = live::results(node, caller, vec![query], Instant::now() + DEADLINE).await;
     let texts = results.map(|results| {
         let node = node.clone();
         let results =
@@ -59,13 +60,14 @@ pub(super) async fn events(
 pub(super) async fn results(
     node: &Arc<Node>,
     user: Option<User>,
+    caller: CallerId,
     queries: Vec<PageQuery>,
 ) -> Result<impl Stream<Item = Text> + Send + use<>, HttpError> {
     let wanted = queries.into_iter().map(|query| {
         let known = tag_of(&query.known);
         (QueryRequest { session: None, user: user.clone(), request: query.request.into() }, known)
     });
-    let results = live::results(node, wanted.collect(), Instant::now() + DEADLINE).await;
+    let results = live::results(node, caller, wanted.collect(), Instant::now() + DEADLINE).await;
     let results = results.map_err(|error| HttpError::from(errors::error_with_details(node, error)))?;
     let node = node.clone();
     Ok(results.map(move |result| {

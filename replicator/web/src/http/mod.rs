@@ -36,8 +36,9 @@ use tonic::{
     codegen::{
         Service,
         http::{
-            self, Extensions, Method, Request, StatusCode,
+            self, Method, Request, StatusCode,
             header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, RANGE},
+            request::Parts,
         },
     },
 };
@@ -223,9 +224,10 @@ impl HttpApi {
         Self { sessions: Sessions::new(node.clone()), node, application, pages, users, compressor: Arc::default() }
     }
 
-    fn subscriber(&self, extensions: &Extensions, topics: Vec<String>) -> Subscriber {
+    fn subscriber(&self, parts: &Parts, topics: Vec<String>) -> Subscriber {
         let (node, application) = (self.node.clone(), self.application.clone());
-        Subscriber { node, application, user: user_of(extensions), topics, memory: memory_of(extensions) }
+        let (user, caller) = (user_of(&parts.extensions), self.caller_of(parts).id);
+        Subscriber { node, application, user, caller, topics, memory: memory_of(&parts.extensions) }
     }
 
     async fn answer(&self, request: Request<Body>) -> Result<Answer, HttpError> {
@@ -246,10 +248,10 @@ impl HttpApi {
                         Err(status) => return reconnect_answer(&parts.headers, status.into()),
                     }
                 }
-                return events(self.subscriber(&parts.extensions, topics), &parts.headers).await;
+                return events(self.subscriber(&parts, topics), &parts.headers).await;
             }
             Route::Watch => {
-                let subscriber = self.subscriber(&parts.extensions, Vec::new());
+                let subscriber = self.subscriber(&parts, Vec::new());
                 let items = match parts.method {
                     Method::POST => WatchedItems::in_body(&read(body, DEADLINE_MAX, &memory).await?, &memory)?,
                     _ => WatchedItems::in_url(query),
@@ -292,16 +294,16 @@ impl HttpApi {
                         )
                     }
                 };
-                let user = user_of(&parts.extensions);
+                let (user, caller) = (user_of(&parts.extensions), self.caller_of(&parts).id);
                 if is_live(&parts.headers) {
-                    return live::events(&self.node, user, request.into(), &parts.headers).await;
+                    return live::events(&self.node, user, caller, request.into(), &parts.headers).await;
                 }
                 let request = pb::QueryRequest {
                     request: request.into(),
                     consistency: pb::Consistency::Linearizable.into(),
                     ..pb::QueryRequest::default()
                 };
-                let answered = query::query(&self.node, user, request, Instant::now() + time_max).await?;
+                let answered = query::query(&self.node, user, caller, request, Instant::now() + time_max).await?;
                 Ok(self.with_position(module_answer(answered.response), answered.log_index))
             }
             _ => Ok(json_answer(StatusCode::OK, described.text.clone())),

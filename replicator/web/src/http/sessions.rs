@@ -15,11 +15,9 @@ use replicator_environment::contain_panics;
 use replicator_machine::RequestRefusal;
 use replicator_node::{CallerId, Node, NodeError, Request};
 use replicator_proto::replicator::v1 as pb;
+use replicator_scheduler::{Amount, Places};
 use replicator_types::{Sequence, SessionId, User};
-use tokio::{
-    runtime::Handle,
-    sync::{OwnedSemaphorePermit, Semaphore},
-};
+use tokio::runtime::Handle;
 use tonic::Status;
 
 use super::{HttpCaller, answer::HttpError};
@@ -29,7 +27,7 @@ use crate::{errors, memory::overloaded};
 /// to live is very short.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// Maximum number of concurrent calls from anonymous callers. Each needs a session, whose number is limited.
+/// The common places for concurrent calls from anonymous callers. Each needs a session, whose number is limited.
 const ANONYMOUS_MAX: usize = 512;
 
 /// A session that no call uses.
@@ -49,7 +47,26 @@ struct SessionPool {
     node: Arc<Node>,
     /// The session that was used last is at the back.
     idle: Mutex<VecDeque<IdleSession>>,
-    anonymous: Arc<Semaphore>,
+    anonymous: Mutex<Places>,
+}
+
+/// Counts a call of an anonymous caller, until it is dropped.
+struct AnonymousPlace(Arc<SessionPool>, CallerId);
+
+impl AnonymousPlace {
+    fn take(pool: &Arc<SessionPool>, caller: CallerId) -> Option<Self> {
+        let mut places = pool.anonymous.lock().unwrap_or_else(PoisonError::into_inner);
+        places.has_room(Some(caller), 0).then(|| {
+            places.take(Some(caller), 0);
+            Self(pool.clone(), caller)
+        })
+    }
+}
+
+impl Drop for AnonymousPlace {
+    fn drop(&mut self) {
+        self.0.anonymous.lock().unwrap_or_else(PoisonError::into_inner).release(Some(self.1), 0);
+    }
 }
 
 /// A request that is executed to its end: by its caller's task, or by a new one if the caller disconnects. Otherwise its
@@ -80,7 +97,7 @@ impl Drop for Execution {
 
 impl Sessions {
     pub fn new(node: Arc<Node>) -> Self {
-        let anonymous = Arc::new(Semaphore::new(ANONYMOUS_MAX));
+        let anonymous = Mutex::new(Places::new(Amount { count: ANONYMOUS_MAX, bytes: 0 }));
         Self(Arc::new(SessionPool { node, idle: Mutex::default(), anonymous }))
     }
 
@@ -91,13 +108,13 @@ impl Sessions {
         request: Bytes,
         time_max: Duration,
     ) -> Result<pb::ExecuteResponse, HttpError> {
-        let permit = match caller.admitted.is_anonymous {
+        let place = match caller.admitted.is_anonymous {
             false => None,
-            true => Some(self.0.anonymous.clone().try_acquire_owned().map_err(|_| {
+            true => Some(AnonymousPlace::take(&self.0, caller.id).ok_or_else(|| {
                 Status::resource_exhausted("too many calls of anonymous callers are under way: try again, or log in")
             })?),
         };
-        Ok(self.begin(permit, caller.admitted.user, caller.id, request, time_max)?.await?)
+        Ok(self.begin(place, caller.admitted.user, caller.id, request, time_max)?.await?)
     }
 
     /// Executes a request as if `user` had sent it.
@@ -113,7 +130,7 @@ impl Sessions {
 
     fn begin(
         &self,
-        permit: Option<OwnedSemaphorePermit>,
+        place: Option<AnonymousPlace>,
         user: Option<User>,
         caller: CallerId,
         request: Bytes,
@@ -123,7 +140,7 @@ impl Sessions {
         let (pool, request) =
             (self.0.clone(), self.0.node.requests.client_memory().count(request).map_err(overloaded)?);
         Ok(Execution(Some(Box::pin(async move {
-            let _permit = permit;
+            let _place = place;
             pool.execute(user, caller, request, Instant::now() + time_max).await
         }))))
     }

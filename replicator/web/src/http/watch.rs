@@ -89,7 +89,7 @@ pub(super) async fn watch(
     subscriber.topics = topics;
     let is_compressed = positions.is_some() && accepts_gzip(headers);
     let messages = async {
-        let (node, user) = (subscriber.node.clone(), subscriber.user.clone());
+        let (node, user, caller) = (subscriber.node.clone(), subscriber.user.clone(), subscriber.caller);
         let events = match positions {
             None => {
                 add_empty_topic(&mut subscriber.topics);
@@ -103,7 +103,7 @@ pub(super) async fn watch(
                 follow(subscriber, &positions, refused.collect()).await?.boxed()
             }
         };
-        let results = live::results(&node, user, queries).await?;
+        let results = live::results(&node, user, caller, queries).await?;
         Ok(add_cluster_changes(node, pages.clone(), stream::select(events, results)))
     };
     let messages = messages.await;

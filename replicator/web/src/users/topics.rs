@@ -10,7 +10,7 @@ use std::{
 
 use futures::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use replicator_calls::current_state;
-use replicator_node::{Node, RulesVersion};
+use replicator_node::{CallerId, Node, RulesVersion};
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::{User, is_planted};
 use serde_json::Value;
@@ -27,6 +27,7 @@ pub struct Subscriber {
     pub node: Arc<Node>,
     pub application: Application,
     pub user: Option<User>,
+    pub caller: CallerId,
     pub topics: Vec<String>,
     pub memory: CallMemory,
 }
@@ -106,7 +107,8 @@ impl Subscriber {
         for topic in self.topics.iter().filter(|topic| !topic.is_empty()) {
             let request = format!("{{{}:[{}]}}", Value::from(method), Value::from(topic.as_str()));
             let request = pb::QueryRequest { request: request.into(), consistency, ..pb::QueryRequest::default() };
-            let answer = query::query(&self.node, self.user.clone(), request, Instant::now() + DEADLINE).await;
+            let answer =
+                query::query(&self.node, self.user.clone(), self.caller, request, Instant::now() + DEADLINE).await;
             let refusal = match answer.map_err(Status::from) {
                 Ok(answer) if answer.response[..] == *br#"{"ok":true}"# => continue,
                 Ok(_) => {

@@ -2,18 +2,17 @@
 //! entries whose clients have given up, because they take the machine's time too, and may open sessions.
 
 use std::{
+    collections::BTreeMap,
     sync::MutexGuard,
     time::{Duration, Instant},
 };
 
 use replicator_machine::Outcome;
+use replicator_scheduler::{Backlog, CallerId, Charge, MethodId, Places, TimeUse};
 use replicator_types::{Seed, SessionId};
 
 use super::{EntryOutcome, EntryWaiter, Waiters, Waitlist};
-use crate::{
-    apply::backlog::{Backlog, Charge, MethodId, TimeUse},
-    error::NodeError,
-};
+use crate::error::NodeError;
 
 /// A held request that waits longer than this for a busy machine shows that the node is overloaded. It ends no wait.
 const LONG_WAIT: Duration = Duration::from_millis(500);
@@ -32,10 +31,10 @@ const FOLLOWED_MAX: usize = 65_536;
 pub(crate) enum EntryKind {
     /// An entry of the node itself or of an operator, such as a tick. No limit applies.
     Node,
-    /// A client's command that begins, extends or ends a session or a login. It never waits for room in the log.
+    /// A client's command that begins, extends or ends a session or a login. Requests never delay or displace it.
     Session,
     /// A client's request.
-    Request(MethodId),
+    Request(CallerId, MethodId),
 }
 
 /// The result of [`Waiters::add_all`].
@@ -62,10 +61,46 @@ pub(super) struct AbandonedEntry {
     lost_at: Instant,
 }
 
+/// The place that an entry has taken.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Place {
+    kind: EntryKind,
+    /// The caller of a request, if other requests were held or had taken the common places.
+    caller: Option<CallerId>,
+    bytes: usize,
+}
+
 impl Waitlist {
+    fn places(&mut self, kind: EntryKind) -> Option<&mut Places> {
+        match kind {
+            EntryKind::Node => None,
+            EntryKind::Session => Some(&mut self.session_places),
+            EntryKind::Request(..) => Some(&mut self.request_places),
+        }
+    }
+
+    /// Takes a place for a new entry. None if there is none for its caller.
+    pub(super) fn take_place(&mut self, kind: EntryKind, bytes: usize) -> Option<Place> {
+        let is_busy = self.held > 0 || !self.request_places.has_room(None, bytes);
+        let caller = match kind {
+            EntryKind::Request(caller, _) if is_busy => Some(caller),
+            _ => None,
+        };
+        if let Some(places) = self.places(kind) {
+            places.has_room(caller, bytes).then(|| places.take(caller, bytes))?;
+        }
+        Some(Place { kind, caller, bytes })
+    }
+
+    pub(super) fn release_place(&mut self, Place { kind, caller, bytes }: Place) {
+        if let Some(places) = self.places(kind) {
+            places.release(caller, bytes);
+        }
+    }
+
     /// Admits a new entry, unless the backlog is full or other requests are held.
     pub(super) fn admit_or_hold(&mut self, kind: EntryKind, now: Instant) -> Admission {
-        let EntryKind::Request(method) = kind else { return Admission::Free };
+        let EntryKind::Request(_, method) = kind else { return Admission::Free };
         if self.held == 0
             && let Some(charge) = self.backlog.admit(method, now)
         {
@@ -176,14 +211,12 @@ impl Admissions<'_> {
         true
     }
 
-    /// Refuses held requests, because the machine is busy for about `retry_after`.
-    pub(crate) fn refuse(&mut self, seeds: impl Iterator<Item = Seed>, retry_after: Duration) {
-        for seed in seeds {
-            let Some(waiter) = self.waiting.remove(seed) else { continue };
-            assert_eq!(waiter.proposed, 0, "the held request {seed} was proposed (14)");
-            self.waiting.backlog.note_overload(self.now);
-            waiter.reply.send(Err(NodeError::busy(retry_after)));
-        }
+    /// Refuses a held request, because the machine is busy for about `retry_after`.
+    pub(crate) fn refuse(&mut self, seed: Seed, retry_after: Duration) {
+        let Some(waiter) = self.waiting.remove(seed) else { return };
+        assert_eq!(waiter.proposed, 0, "the held request {seed} was proposed (14)");
+        self.waiting.backlog.note_overload(self.now);
+        waiter.reply.send(Err(NodeError::busy(retry_after)));
     }
 }
 
@@ -222,10 +255,16 @@ impl Waiters {
         self.lock().backlog.is_stalled(now)
     }
 
-    /// Returns how the machine's time is used, and how many requests are held.
-    pub(crate) fn time_use(&self, now: Instant) -> (TimeUse, usize) {
+    /// Returns how the machine's time is used, and how many requests of each method are held.
+    pub(crate) fn time_use(&self, now: Instant) -> (TimeUse, BTreeMap<MethodId, u64>) {
         let waiting = self.lock();
-        (waiting.backlog.time_use(now), waiting.held)
+        let mut held = BTreeMap::new();
+        for waiter in waiting.entries.values() {
+            if let Admission::Held(method) = waiter.admission {
+                *held.entry(method).or_default() += 1;
+            }
+        }
+        (waiting.backlog.time_use(now), held)
     }
 
     /// Forgets what was learned about the methods, because another module is active.

@@ -13,7 +13,7 @@
 //! If the queries and their results need more memory than they may have, the largest ones are dropped. The streams of
 //! their watchers end.
 
-mod schedule;
+mod queries;
 #[cfg(test)]
 mod tests;
 mod watched;
@@ -28,22 +28,29 @@ use std::{
 
 use futures::{FutureExt as _, future::OptionFuture};
 use replicator_environment::contain_panics;
+use replicator_scheduler::{CallerId, LIVE_INTERVAL_MIN, LiveId};
 use replicator_types::LogIndex;
 use tokio::sync::{Notify, Semaphore};
 
 pub use self::watcher::{LiveQuery, LiveResult, ResultTag};
 use self::{
-    schedule::{Next, Queries, QueryId},
-    watched::INTERVAL_MIN,
+    queries::{Group, LongEvaluation, Next, Queries},
     watcher::Results,
 };
 use super::{ReadConsistency, Requests};
-use crate::{apply::QueryRequest, error::NodeError};
+use crate::{
+    apply::{QueryRequest, Turn},
+    error::NodeError,
+};
 
 /// Maximum number of watchers on a node.
 const WATCHERS_MAX: usize = 65_536;
 /// How long a group of queries may wait for the machine, which may be busy with an activation.
 const BUSY_MAX: Duration = Duration::from_secs(10);
+/// How long one attempt at a long query may take. Its fuel and its watchers end it sooner.
+const LONG_MAX: Duration = Duration::from_hours(1);
+/// The pause of a long query that has got no place.
+const LONG_RETRY: Duration = Duration::from_secs(1);
 /// How often the queries that may read the time are evaluated while the log's time is old.
 const TIME_PERIOD: Duration = Duration::from_millis(600);
 
@@ -77,16 +84,22 @@ impl LiveQueries {
 
     /// Adds a watcher. Its results must include all entries up to `must_see`, and the first one must differ from
     /// `known`. None if a limit is reached.
-    fn watch(self: &Arc<Self>, query: QueryRequest, must_see: LogIndex, known: Option<ResultTag>) -> Option<LiveQuery> {
+    fn watch(
+        self: &Arc<Self>,
+        caller: CallerId,
+        query: QueryRequest,
+        must_see: LogIndex,
+        known: Option<ResultTag>,
+    ) -> Option<LiveQuery> {
         let permit = self.room.clone().try_acquire_owned().ok()?;
-        let results = self.add(QueryRequest { user: None, ..query.clone() }, must_see)?;
+        let results = self.add(caller, QueryRequest { user: None, ..query.clone() }, must_see)?;
         let own = query.user.is_some().then_some(query);
-        Some(LiveQuery { live: self.clone(), results, must_see, known, own, _permit: permit })
+        Some(LiveQuery { live: self.clone(), caller, results, must_see, known, own, _permit: permit })
     }
 
     /// Adds a watcher for one query, and wakes the task if the query must be evaluated. None if a limit is reached.
-    fn add(&self, query: QueryRequest, must_see: LogIndex) -> Option<Results> {
-        let results = self.queries().add(query, must_see)?;
+    fn add(&self, caller: CallerId, query: QueryRequest, must_see: LogIndex) -> Option<Results> {
+        let results = self.queries().add(caller, query, must_see)?;
         if results.first.is_some() {
             self.wake.notify_one();
         }
@@ -94,7 +107,7 @@ impl LiveQueries {
     }
 
     /// Removes a watcher. After the last one, wakes the task so that it ends.
-    fn leave(&self, query: QueryId) {
+    fn leave(&self, query: LiveId) {
         if self.queries().leave(query) {
             self.wake.notify_one();
         }
@@ -109,12 +122,13 @@ impl Requests {
     /// If this replica can't answer in time, or has too many watchers.
     pub async fn watch(
         self: &Arc<Self>,
+        caller: CallerId,
         queries: Vec<(QueryRequest, Option<ResultTag>)>,
         deadline: Instant,
     ) -> Result<Vec<LiveQuery>, NodeError> {
         self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
         let must_see = self.applied().borrow().index().unwrap_or_default();
-        let watched = queries.into_iter().map(|(query, known)| self.live.watch(query, must_see, known));
+        let watched = queries.into_iter().map(|(query, known)| self.live.watch(caller, query, must_see, known));
         let watched: Option<Vec<_>> = watched.collect();
         if !mem::replace(&mut self.live.queries().is_evaluated, true) {
             tokio::spawn(self.live.clone().contain_panics(self.clone().evaluate_live_queries()));
@@ -150,30 +164,69 @@ impl Requests {
                     }
                 }
                 Next::Evaluate(group) => {
-                    let may_read_time = self.live.queries().may_read_time(&group);
-                    match self.answer_timed(group.queries.clone(), may_read_time, Instant::now() + BUSY_MAX).await {
-                        Ok(results) => {
-                            let evaluating: Duration = results.iter().map(|result| result.took).sum();
-                            let (evaluated, is_update) = (Instant::now(), group.is_update);
-                            self.live.queries().publish(group, results, index, evaluated);
-                            // Let the watchers' tasks run first, so that the time for sending the results is measured
-                            // too.
-                            tokio::task::yield_now().await;
-                            if is_update {
-                                self.live.queries().rest(choosing + evaluating + evaluated.elapsed());
-                            }
-                        }
-                        Err(_) if self.running_replica().is_err() => {
-                            self.live.queries().clear(); // The watchers continue at another node.
-                            return;
-                        }
-                        Err(_) => {
-                            self.live.queries().publish(group, Vec::new(), index, began);
-                            tokio::time::sleep(INTERVAL_MIN).await; // The machine is busy.
-                        }
+                    if self.evaluate_group(group, index, choosing).await.is_err() {
+                        return self.live.queries().clear(); // The watchers continue at another node.
                     }
                 }
             }
         }
+    }
+
+    /// Evaluates the brief queries of a group, and starts a task for each long one. `choosing` is the time that the
+    /// group has taken so far. Fails if this node can no longer answer.
+    async fn evaluate_group(
+        self: &Arc<Self>,
+        group: Group,
+        applied: LogIndex,
+        choosing: Duration,
+    ) -> Result<(), NodeError> {
+        // Rests limit the time for updates, but not that for first results.
+        let is_update = group.is_update;
+        let turn = if is_update { Turn::Granted(CallerId::SHARED) } else { Turn::Awaited(CallerId::SHARED) };
+        let results = match self.send_to_machine(turn, group.queries.clone(), Instant::now() + BUSY_MAX).await {
+            Ok(results) => results,
+            Err(_) => {
+                self.running_replica()?;
+                tokio::time::sleep(LIVE_INTERVAL_MIN).await; // The machine is busy.
+                Vec::new()
+            }
+        };
+        let (evaluating, evaluated) =
+            (results.iter().flatten().map(|result| result.took).sum::<Duration>(), Instant::now());
+        let long = self.live.queries().publish(group, results, applied, evaluated);
+        let long_count = long.len() as u32;
+        for evaluation in long {
+            tokio::spawn(self.clone().evaluate_long(evaluation));
+        }
+        // Let the watchers' tasks run first, so that the time for sending the results is measured too.
+        tokio::task::yield_now().await;
+        if is_update {
+            self.live.queries().turns.rest(choosing + evaluating + evaluated.elapsed(), long_count, Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Evaluates a long query, unless its watchers leave first. Sends them away if this node can no longer answer.
+    async fn evaluate_long(self: Arc<Self>, evaluation: LongEvaluation) {
+        let LongEvaluation { id, caller, query, may_read_time, abandoned } = evaluation;
+        let evaluating = async {
+            loop {
+                let evaluated = self.answer_long(caller, &query, may_read_time, Instant::now() + LONG_MAX).await;
+                self.running_replica().ok()?;
+                if !matches!(evaluated.result, Err(NodeError::NotReady(_))) {
+                    self.live.queries().publish_long(id, evaluated, Instant::now());
+                    return Some(());
+                }
+                tokio::time::sleep(LONG_RETRY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = abandoned => return,
+            published = AssertUnwindSafe(contain_panics(evaluating)).catch_unwind() => if !matches!(published, Ok(Some(()))) {
+                self.live.queries().remove(id);
+            },
+        }
+        self.live.wake.notify_one();
     }
 }

@@ -4,7 +4,6 @@ use replicator_machine::{StatePart, Trap, TrapKind};
 use replicator_types::{SessionId, User};
 
 use super::{
-    schedule::Group,
     watched::{PARTS_MAX, query_bytes, tag_of},
     *,
 };
@@ -40,7 +39,7 @@ struct Node(Arc<LiveQueries>);
 
 impl Node {
     fn watch(&self, query: QueryRequest, must_see: u64) -> LiveQuery {
-        self.0.watch(query, LogIndex(must_see), None).unwrap()
+        self.0.watch(CallerId::default(), query, LogIndex(must_see), None).unwrap()
     }
 
     fn next(&self, applied: u64, now: Instant) -> Next {
@@ -58,7 +57,7 @@ impl Node {
     fn publish(&self, queries: &[QueryRequest], is_update: bool, results: Vec<EvaluatedQuery>, now: Instant) {
         let applied = results.iter().filter_map(|result| result.result.as_ref().ok()).map(|(_, index)| *index).max();
         let group = Group { queries: queries.to_vec(), is_update };
-        self.0.queries().publish(group, results, applied.unwrap_or_default(), now);
+        self.0.queries().publish(group, results.into_iter().map(Some).collect(), applied.unwrap_or_default(), now);
     }
 }
 
@@ -82,8 +81,8 @@ fn identical_queries_are_evaluated_once_and_told_once() {
 
     // The machine has applied an entry that doesn't change the result. The node learns that only by evaluating the
     // query again.
-    assert_eq!(node.next(3, now), Next::Wait(Some(now + INTERVAL_MIN)));
-    let later = now + INTERVAL_MIN;
+    assert_eq!(node.next(3, now), Next::Wait(Some(now + LIVE_INTERVAL_MIN)));
+    let later = now + LIVE_INTERVAL_MIN;
     assert_eq!(node.next(3, later), update(&bids));
     node.publish(&bids, true, vec![reply("7", 3, 0)], later);
     assert_eq!(next(&mut watchers[0]), None);
@@ -111,7 +110,7 @@ fn new_watcher_waits_for_a_recent_enough_result() {
     assert_eq!(next(&mut first), None, "it has this result");
 
     let tag = tag_of(&Ok(Bytes::from_static(b"7")));
-    let mut known = node.0.watch(query("bids"), LogIndex(3), Some(tag)).unwrap();
+    let mut known = node.0.watch(CallerId::default(), query("bids"), LogIndex(3), Some(tag)).unwrap();
     assert_eq!(next(&mut known), None, "it has this result from another node");
 }
 
@@ -133,8 +132,8 @@ fn new_watchers_do_not_wake_the_others() {
     assert!(!old.results.updates.has_changed().unwrap());
 
     // The latest reply is the one that the old watcher has, but two of the new watchers still have others.
-    assert_eq!(node.next(4, now + INTERVAL_MIN), update(&bids));
-    node.publish(&bids, true, vec![reply("1", 4, 0)], now + INTERVAL_MIN);
+    assert_eq!(node.next(4, now + LIVE_INTERVAL_MIN), update(&bids));
+    node.publish(&bids, true, vec![reply("1", 4, 0)], now + LIVE_INTERVAL_MIN);
     let latest = || Some(("1".to_owned(), 4));
     assert_eq!(new.iter_mut().map(next).collect::<Vec<_>>(), [latest(), latest(), None]);
     assert_eq!(next(&mut old), None);
@@ -164,9 +163,9 @@ fn slow_queries_leave_the_machine_to_others() {
     let _watchers = both.clone().map(|query| node.watch(query, 1));
     assert_eq!(node.introduce(1, now), both);
     node.publish(&both, false, vec![reply("", 1, 100), reply("", 1, 1)], now);
-    let rest = now + 2 * INTERVAL_MIN;
-    node.0.queries().rest_until = Some(rest);
-    assert_eq!(node.next(2, now + INTERVAL_MIN), Next::Wait(Some(rest)));
+    let rest = now + 2 * LIVE_INTERVAL_MIN;
+    node.0.queries().turns.rest(Duration::ZERO, 0, rest);
+    assert_eq!(node.next(2, now + LIVE_INTERVAL_MIN), Next::Wait(Some(rest)));
     assert_eq!(node.next(2, rest), update(&both[1..]));
 }
 
@@ -201,7 +200,7 @@ fn trap_is_a_result_that_may_change() {
 fn watchers_that_leave_make_room() {
     let (node, now) = node();
     let watchers: Vec<LiveQuery> = (0..WATCHERS_MAX).map(|_| node.watch(query("bids"), 1)).collect();
-    assert!(node.0.watch(query("bids"), LogIndex(1), None).is_none());
+    assert!(node.0.watch(CallerId::default(), query("bids"), LogIndex(1), None).is_none());
     drop(watchers);
     let mut watcher = node.watch(query("bids"), 1);
 
@@ -242,7 +241,7 @@ fn largest_queries_are_dropped_when_results_grow_beyond_the_limit() {
     assert_eq!(watchers.each_mut().map(is_sent_away), [false, true, false]);
 
     let long = QueryRequest { request: vec![b'x'; BYTES_MAX].into(), ..query("") };
-    assert!(node.0.watch(long, LogIndex(2), None).is_none(), "requests count too");
+    assert!(node.0.watch(CallerId::default(), long, LogIndex(2), None).is_none(), "requests count too");
     node.publish(&all[2..], true, vec![EvaluatedQuery { result: Err(NodeError::Overloaded), ..reply("", 0, 0) }], now);
     assert_eq!(watchers.each_mut().map(is_sent_away), [false, true, true]);
 }
@@ -263,11 +262,17 @@ fn reply_of_parts(text: &'static str, index: u64, parts: &[u64]) -> EvaluatedQue
 }
 
 impl Node {
+    /// Reports that these queries have turned out to be long.
+    fn detach(&self, queries: &[QueryRequest], applied: u64) -> Vec<LongEvaluation> {
+        let (group, results) = (Group { queries: queries.to_vec(), is_update: true }, queries.iter().map(|_| None));
+        self.0.queries().publish(group, results.collect(), LogIndex(applied), Instant::now())
+    }
+
     /// Takes a change of the entry at `index`, and returns the next step after all pauses.
     fn after(&self, changed: Dependency, index: u64) -> Next {
         let named = vec![(changed, LogIndex(index))];
         self.0.queries().outdate(TakenChanges { is_everything: false, named, last: LogIndex(index) });
-        self.next(index, Instant::now() + INTERVAL_MIN)
+        self.next(index, Instant::now() + LIVE_INTERVAL_MIN)
     }
 }
 
@@ -329,7 +334,7 @@ fn ended_sessions_and_other_machines_outdate_queries_with_parts() {
     assert_eq!(node.after(Dependency::SessionEnd, 2), update(&both[..1]));
     node.publish(&both[..1], true, vec![reply_of_parts("", 2, &[1])], now);
     node.0.queries().outdate(TakenChanges { is_everything: true, ..TakenChanges::default() });
-    assert_eq!(node.next(2, now + INTERVAL_MIN), update(&both), "even at the same index");
+    assert_eq!(node.next(2, now + LIVE_INTERVAL_MIN), update(&both), "even at the same index");
 }
 
 #[test]
@@ -351,12 +356,60 @@ fn time_outdates_only_queries_that_may_read_it() {
     let results = vec![unmarked(Vec::new()), reply("7", 2, 0), unmarked(vec![StatePart(1)])];
     node.publish(&node.introduce(2, now), false, results, now);
     assert!(node.0.queries().depends_on_time());
-    assert!(!node.0.queries().may_read_time(&Group { queries: queries[1..].to_vec(), is_update: true }));
+    let long = node.detach(&queries[1..], 2);
+    assert!(long.iter().all(|long| !long.may_read_time));
 
     node.0.queries().outdate_time();
-    assert_eq!(node.next(2, now + INTERVAL_MIN), update(&queries[..1]));
+    assert_eq!(node.next(2, now + LIVE_INTERVAL_MIN), update(&queries[..1]));
     assert_eq!(next(&mut node.watch(query("clock"), 2)), None, "a new watcher gets no result with an old time");
     node.publish(&queries[..1], true, vec![unmarked(Vec::new())], now);
     drop(clock);
     assert!(!node.0.queries().depends_on_time());
+}
+
+#[test]
+fn long_query_delays_no_other_and_ends_with_its_last_watcher() {
+    let (node, now) = node();
+    let both = [query("report"), query("count")];
+    let [report, _count] = both.clone().map(|query| node.watch(query, 1));
+    let mut long = node.detach(&both[..1], 1).remove(0);
+    node.publish(&both[1..], false, vec![reply("1", 1, 0)], now);
+    assert_eq!(node.after(part(1), 2), update(&both[1..]));
+    assert!((&mut long.abandoned).now_or_never().is_none());
+    drop(report);
+    assert!(long.abandoned.now_or_never().is_some());
+}
+
+#[test]
+fn long_query_is_outdated_only_by_its_own_changes_during_its_evaluation() {
+    let named = |id, index| TakenChanges {
+        is_everything: false,
+        named: vec![(part(id), LogIndex(index))],
+        last: LogIndex(index),
+    };
+    let other_machine = TakenChanges { is_everything: true, ..TakenChanges::default() };
+    for (changes, is_outdated) in
+        [(named(7, 3), true), (named(7, 2), false), (named(8, 3), false), (other_machine, true)]
+    {
+        let (node, now) = node();
+        let (report, mut watcher) = ([query("report")], node.watch(query("report"), 1));
+        let long = node.detach(&report, 1).remove(0);
+        node.0.queries().outdate(changes);
+        assert_eq!(node.after(part(9), 4), Next::Wait(None));
+        node.0.queries().publish_long(long.id, reply_of_parts("1", 2, &[7]), now);
+        assert_eq!(next(&mut watcher), Some(("1".to_owned(), 2)));
+        assert_eq!(node.after(part(9), 5), if is_outdated { update(&report) } else { Next::Wait(None) });
+    }
+}
+
+#[test]
+fn watcher_that_comes_during_a_long_evaluation_gets_the_next_one() {
+    let (node, now) = node();
+    let (report, _first) = ([query("report")], node.watch(query("report"), 1));
+    let long = node.detach(&report, 1).remove(0);
+    let mut second = node.watch(query("report"), 2);
+    assert_eq!(node.next(2, now), Next::Wait(None));
+    node.0.queries().publish_long(long.id, reply("1", 1, 400), now);
+    assert_eq!(next(&mut second), None);
+    assert_eq!(node.introduce(2, now), report);
 }

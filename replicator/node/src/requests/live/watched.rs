@@ -1,9 +1,6 @@
 //! A live query with its latest result, which it passes to its watchers.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use replicator_machine::StatePart;
@@ -23,10 +20,6 @@ const QUERY_BYTES: usize = 1 << 10;
 const PART_BYTES: usize = 64;
 /// A query that names more parts depends on every entry.
 pub(super) const PARTS_MAX: usize = 1_000;
-/// Minimum interval between two evaluations of a query.
-pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// After its evaluation, a query pauses for this many times as long, so that a slow one rarely delays the others.
-const REST_OF_QUERY: u32 = 20;
 
 /// A watcher that waits for its first result.
 pub(super) struct Newcomer {
@@ -45,10 +38,6 @@ pub(super) struct Watched {
     /// it equals `result`.
     pub(super) is_behind: bool,
     pub(super) newcomers: Vec<Newcomer>,
-    /// Whether the query is in the queue of queries with new watchers.
-    pub(super) is_awaited: bool,
-    /// When the query may be evaluated again because of changes.
-    pub(super) due: Instant,
     /// The parts that the latest evaluation has named.
     parts: Vec<StatePart>,
     /// Whether the latest result may change as time passes. True until the first evaluation.
@@ -68,8 +57,6 @@ impl Watched {
             result: watch::Sender::new(None),
             is_behind: false,
             newcomers: Vec::new(),
-            is_awaited: false,
-            due: Instant::now(),
             parts: Vec::new(),
             may_read_time: true,
         }
@@ -103,8 +90,8 @@ impl Watched {
 
     /// Passes a result to the new watchers that wait for one. An update also goes to the other watchers, unless they
     /// know the reply. The machine had applied at least the entries up to `applied`.
-    pub(super) fn publish(&mut self, evaluated: EvaluatedQuery, applied: LogIndex, is_update: bool, now: Instant) {
-        let EvaluatedQuery { result, is_for_all, is_timeless, took, parts } = evaluated;
+    pub(super) fn publish(&mut self, evaluated: EvaluatedQuery, applied: LogIndex, is_update: bool) {
+        let EvaluatedQuery { result, is_for_all, is_timeless, parts, .. } = evaluated;
         self.may_read_time = !is_timeless && parts.is_empty();
         self.parts = if result.is_ok() && parts.len() <= PARTS_MAX { parts } else { Vec::new() };
         let (reply, index) = match result {
@@ -112,9 +99,6 @@ impl Watched {
             Err(error) => (Err(error), applied),
         };
         let is_update = is_update || self.evaluated().is_none();
-        if is_update {
-            self.due = now + INTERVAL_MIN.max(REST_OF_QUERY * took);
-        }
         let known = self.result.borrow().clone().filter(|known| known.has_reply(&reply, is_for_all));
         let is_known = known.is_some() && !self.is_behind;
         let latest = match known {

@@ -7,10 +7,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_scheduler::{CallerId, LiveId};
 use replicator_types::LogIndex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
-use super::{LiveQueries, schedule::QueryId};
+use super::LiveQueries;
 use crate::{apply::QueryRequest, error::NodeError};
 
 /// A hash of a result, which is equal on every node.
@@ -67,7 +68,7 @@ impl LiveResult {
 
 /// The results of a query for one watcher.
 pub(super) struct Results {
-    pub(super) id: QueryId,
+    pub(super) id: LiveId,
     /// The first result, unless a recent enough one was already known.
     pub(super) first: Option<oneshot::Receiver<LiveResult>>,
     /// The results for all watchers.
@@ -90,6 +91,7 @@ impl Results {
 /// A client's view of a live query.
 pub struct LiveQuery {
     pub(super) live: Arc<LiveQueries>,
+    pub(super) caller: CallerId,
     pub(super) results: Results,
     /// The next result must include all entries up to this index: at first all that were acknowledged before the client
     /// began to watch, later all that the last result included.
@@ -117,7 +119,7 @@ impl LiveQuery {
             let result = self.results.next(is_new).await?;
             self.must_see = result.index;
             if let Some(query) = self.own.take_if(|_| !result.is_for_all) {
-                let anonymous = mem::replace(&mut self.results, self.live.add(query, result.index)?);
+                let anonymous = mem::replace(&mut self.results, self.live.add(self.caller, query, result.index)?);
                 self.live.leave(anonymous.id);
             } else if self.known != Some(result.tag) {
                 self.known = Some(result.tag);

@@ -1,131 +1,95 @@
-//! Answers long queries on threads of their own, so that the log and other queries don't wait for them.
+//! Answers long queries on other threads, so that the log and other queries don't wait for them.
 //!
-//! A query that the apply thread has given up waits for a free place. Then it starts again, from the state of that
-//! moment. This state is between the query's arrival and its answer, so the query stays linearizable.
+//! A query that the apply thread has given up waits for a place. Then it starts again, from the state of that moment.
+//! This state is between the query's arrival and its answer, so the query stays linearizable. The same holds for a
+//! further start, after other work has taken the query's memory.
 
-use std::{
-    num::NonZero,
-    sync::Arc,
-    thread,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use replicator_environment::catch_panic;
 use replicator_machine::QueryEnd;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
-    time::timeout_at,
-};
+use replicator_scheduler::CallerId;
+use tokio::time::timeout_at;
 
 use crate::{
     apply::{EvaluatedQuery, QueryRequest},
     error::NodeError,
-    requests::Requests,
+    requests::{Requests, methods::CountedQueries},
 };
 
-/// As many long queries run at once as the node has cores, within these bounds. With few cores, more threads keep some
-/// reports from blocking all other long queries. Each one makes the pages that requests write more expensive.
-const RUNNING_MIN: usize = 8;
-const RUNNING_MAX: usize = 32;
-/// How many long queries may wait for a thread.
-const WAITING_MAX: usize = 1_024;
+/// The pause of a query that has lost its memory, besides the time that it has wasted. Doubles up to the maximum.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Limits the long queries of a node.
-pub(in crate::requests) struct LongQueries {
-    running: Arc<Semaphore>,
-    waiting: Semaphore,
-}
+const NO_PLACE: &str = "too many long queries are running; try again, or another node";
+const NO_MEMORY: &str = "other work takes the memory that the query needs; try again, or another node";
+const NO_THREAD: &str = "the system gives no thread for a long query; try again, or another node";
+const TOO_SLOW: &str = "the query takes longer than the call may; make it faster, or allow the call more time";
 
-impl Default for LongQueries {
-    fn default() -> Self {
-        let cores = thread::available_parallelism().map_or(1, NonZero::get);
-        Self::new(cores.clamp(RUNNING_MIN, RUNNING_MAX), WAITING_MAX)
-    }
-}
-
-impl LongQueries {
-    fn new(running_max: usize, waiting_max: usize) -> Self {
-        Self { running: Arc::new(Semaphore::new(running_max)), waiting: Semaphore::new(waiting_max) }
-    }
-
-    /// Waits until one more query may run. None if too many wait already.
-    async fn admit(&self) -> Option<OwnedSemaphorePermit> {
-        let _waiting = self.waiting.try_acquire().ok()?;
-        self.running.clone().acquire_owned().await.ok()
-    }
+fn not_ready(reason: &str) -> NodeError {
+    NodeError::NotReady(reason.into())
 }
 
 impl Requests {
     /// Answers a query that has turned out to be long. If it `may_read_time`, the time is advanced first, which costs
-    /// less than a second evaluation.
-    pub(super) async fn answer_long(
+    /// less than a second evaluation. Dropping the future ends the query.
+    pub(in crate::requests) async fn answer_long(
         &self,
-        read: QueryRequest,
+        caller: CallerId,
+        read: &QueryRequest,
         may_read_time: bool,
         deadline: Instant,
     ) -> EvaluatedQuery {
-        let began = Instant::now();
-        let answered = self.run_long(read, may_read_time, deadline).await;
-        answered.unwrap_or_else(|error| EvaluatedQuery::failed(error, began.elapsed()))
+        let (counted, mut backoff) = (self.count_queries(std::slice::from_ref(read)), BACKOFF_MIN);
+        let error = loop {
+            let wasted = match self.try_long(caller, read, &counted, may_read_time, deadline).await {
+                Ok(Attempt::Answered(evaluated)) => return evaluated,
+                Ok(Attempt::GaveWay { wasted }) => wasted,
+                Err(error) => break error,
+            };
+            if Instant::now() + backoff + wasted >= deadline {
+                break not_ready(NO_MEMORY);
+            }
+            tokio::time::sleep(backoff + wasted).await;
+            backoff = BACKOFF_MAX.min(2 * backoff);
+        };
+        EvaluatedQuery::failed(error, Duration::ZERO)
     }
 
-    async fn run_long(
+    async fn try_long(
         &self,
-        read: QueryRequest,
+        caller: CallerId,
+        read: &QueryRequest,
+        counted: &CountedQueries,
         may_read_time: bool,
         deadline: Instant,
-    ) -> Result<EvaluatedQuery, NodeError> {
-        let not_ready = |reason: &str| NodeError::NotReady(reason.into());
-        let admitted = timeout_at(deadline.into(), self.long_queries.admit()).await.ok().flatten();
-        let permit =
-            admitted.ok_or_else(|| not_ready("too many long queries are running; try again, or another node"))?;
+    ) -> Result<Attempt, NodeError> {
+        let place = timeout_at(deadline.into(), self.query_pool.place(caller)).await.ok().flatten();
+        let place = place.ok_or_else(|| not_ready(NO_PLACE))?;
         let time = if may_read_time {
             self.advance_query_time(deadline).await
         } else {
             self.query_time(self.clocks.estimate())
         };
-        let detached =
-            timeout_at(deadline.into(), self.applier.detach_query(read, time.earliest_us)).await.ok().flatten();
-        let (query, origin) = detached.ok_or_else(|| self.why_no_answer())??;
+        let detached = timeout_at(deadline.into(), self.applier.detach_query(caller, read.clone(), time.earliest_us));
+        let (query, origin) = detached.await.ok().flatten().ok_or_else(|| self.why_no_answer())??;
 
-        let (finish, finished) = oneshot::channel::<(_, Duration)>();
-        let run = move || {
-            let began = Instant::now();
-            let outcome = catch_panic(|| query.run());
-            drop(permit); // A query keeps its place until it ends, even if its client has left.
-            let _ = finish.send((outcome, began.elapsed())); // Fails only if the client no longer waits.
-        };
-        let no_thread = || not_ready("the system gives no thread for a long query; try again, or another node");
-        self.environment.threads.start_low_priority("long-query", Box::new(run)).map_err(|_| no_thread())?;
-        let late =
-            |_| not_ready("the query takes longer than the call may; make it faster, or allow the call more time");
-        let (outcome, took) = timeout_at(deadline.into(), finished).await.map_err(late)?.map_err(|_| no_thread())?;
-        let outcome = match outcome {
+        let running = self.query_pool.run(query, place, counted.start(), &*self.environment.threads);
+        let finished = timeout_at(deadline.into(), running.map_err(|_| not_ready(NO_THREAD))?).await;
+        let (end, took) = finished.ok().and_then(Result::ok).ok_or_else(|| not_ready(TOO_SLOW))?;
+        let outcome = match end {
+            Ok(QueryEnd::GaveWay) => return Ok(Attempt::GaveWay { wasted: took }),
             Ok(QueryEnd::Answered(outcome)) => Ok(outcome),
-            Ok(QueryEnd::GaveWay) => return Err(not_ready("other work takes the memory that the query needs")),
             Err(panicked) => Err(panicked),
         };
-        let delivered = timeout_at(deadline.into(), self.applier.finish_query(origin, outcome, took)).await;
-        delivered.ok().flatten().ok_or_else(|| self.why_no_answer())
+        let delivered = timeout_at(deadline.into(), self.applier.finish_query(caller, origin, outcome, took)).await;
+        delivered.ok().flatten().map(Attempt::Answered).ok_or_else(|| self.why_no_answer())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::pin::pin;
-
-    use futures::FutureExt as _;
-
-    use super::*;
-
-    #[test]
-    fn queries_beyond_the_limits_wait_or_are_refused() {
-        let queries = LongQueries::new(1, 1);
-        let running = queries.admit().now_or_never().flatten().expect("the first one runs");
-        let mut waiting = pin!(queries.admit());
-        assert!(waiting.as_mut().now_or_never().is_none(), "the second one waits");
-        assert!(matches!(queries.admit().now_or_never(), Some(None)), "the third one is refused");
-        drop(running);
-        assert!(matches!(waiting.now_or_never(), Some(Some(_))));
-    }
+enum Attempt {
+    Answered(EvaluatedQuery),
+    /// Other work has taken the query's memory, after the query had computed for `wasted`.
+    GaveWay {
+        wasted: Duration,
+    },
 }

@@ -5,33 +5,11 @@
 //! next. A caller's part is divided among its connections, and a connection's part among its sessions, so more of these
 //! bring little advantage.
 
-use std::{
-    collections::{BTreeMap, VecDeque, btree_map::Entry},
-    hash::{DefaultHasher, Hash, Hasher},
-};
+use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 
 use replicator_types::SessionId;
 
-use crate::apply::MethodId;
-
-/// Tells apart the callers that take turns while the machine is busy.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CallerId {
-    caller: u64,
-    connection: u64,
-}
-
-impl CallerId {
-    /// Identifies a `caller`, such as a user or an address, and one of its connections.
-    pub fn new(caller: impl Hash, connection: impl Hash) -> Self {
-        fn hash_of(value: impl Hash) -> u64 {
-            let mut hasher = DefaultHasher::new();
-            value.hash(&mut hasher);
-            hasher.finish()
-        }
-        Self { caller: hash_of(caller), connection: hash_of(connection) }
-    }
-}
+use crate::{CallerId, MethodId};
 
 /// Estimates the seconds that the machine takes for a request of a method.
 pub(super) trait Costs: Fn(MethodId) -> f64 + Copy {}
@@ -55,6 +33,8 @@ pub(super) struct Turns<T> {
     connection_counts: BTreeMap<u64, u64>,
     /// How many lanes begin with a request of each method.
     first_methods: BTreeMap<MethodId, u64>,
+    /// The cost of each method on which the turns are based, give or take a factor of two.
+    assumed_ns: BTreeMap<MethodId, u64>,
     virtual_ns: u64,
     arrivals: u64,
     len: usize,
@@ -68,6 +48,7 @@ impl<T> Default for Turns<T> {
             lane_counts: BTreeMap::new(),
             connection_counts: BTreeMap::new(),
             first_methods: BTreeMap::new(),
+            assumed_ns: BTreeMap::new(),
             virtual_ns: 0,
             arrivals: 0,
             len: 0,
@@ -95,7 +76,7 @@ impl<T> Turns<T> {
         if is_new_connection {
             increment(&mut self.connection_counts, caller.caller);
         }
-        let (cost_ns, parts) = (nanoseconds(costs(request.0)), self.parts(caller));
+        let (cost_ns, parts) = (self.follow_cost(request.0, costs), self.parts(caller));
         // A connection without waiting requests gets an early turn, so that a quiet client hardly notices a busy one.
         let turn_ns = match is_new_connection {
             true => cost_ns.saturating_mul((parts - 1).max(1)) / 2,
@@ -103,6 +84,26 @@ impl<T> Turns<T> {
         };
         self.schedule(session, request.0, self.virtual_ns.saturating_add(turn_ns));
         self.lanes.insert(session, Lane { caller, requests: VecDeque::from([request]) });
+    }
+
+    /// Returns the cost of a method in nanoseconds. If that has changed much, the turns of its lanes are stretched to
+    /// match. Otherwise a burst that has arrived before its cost was known would come before all other callers.
+    fn follow_cost(&mut self, method: MethodId, costs: impl Costs) -> u64 {
+        let cost_ns = nanoseconds(costs(method));
+        let assumed_ns = self.assumed_ns.entry(method).or_insert(cost_ns);
+        let ratio = cost_ns as f64 / *assumed_ns as f64;
+        if !(0.5..=2.0).contains(&ratio) {
+            *assumed_ns = cost_ns;
+            let stretch = |((mut end_ns, arrival), session): ((u64, u64), SessionId)| {
+                if self.lanes[&session].requests[0].0 == method {
+                    let left_ns = end_ns.saturating_sub(self.virtual_ns) as f64 * ratio;
+                    end_ns = self.virtual_ns.saturating_add(left_ns as u64);
+                }
+                ((end_ns, arrival), session)
+            };
+            self.order = std::mem::take(&mut self.order).into_iter().map(stretch).collect();
+        }
+        cost_ns
     }
 
     /// Returns by how much a caller's time is divided for one session of this connection.
@@ -140,11 +141,11 @@ impl<T> Turns<T> {
         let (caller, next) = (lane.caller, lane.requests.front().map(|(method, _)| *method));
         self.len -= 1;
         decrement(&mut self.first_methods, method);
-        let passed_ns = nanoseconds(costs(method)) / self.connection_counts.len() as u64;
+        let passed_ns = self.follow_cost(method, costs) / self.connection_counts.len() as u64;
         self.virtual_ns = self.virtual_ns.saturating_add(passed_ns).min(end_ns).max(self.virtual_ns);
         match next {
             Some(next) => {
-                let turn_ns = nanoseconds(costs(next)).saturating_mul(self.parts(caller));
+                let turn_ns = self.follow_cost(next, costs).saturating_mul(self.parts(caller));
                 self.schedule(session, next, end_ns.saturating_add(turn_ns));
             }
             None => drop(self.remove_lane(session)),

@@ -47,11 +47,11 @@ const OVERLOADED_LATELY: Duration = Duration::from_secs(3);
 
 /// Numbers the methods of the active module from 1. 0 stands for requests whose method is unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MethodId(pub(crate) usize);
+pub struct MethodId(pub usize);
 
 /// A request's part of the backlog.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Charge {
+pub struct Charge {
     method: MethodId,
     /// How many requests of the method were in the log with this one.
     depth: u32,
@@ -112,17 +112,27 @@ impl MethodLoad {
 
 /// How the machine's time is used.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct TimeUse {
-    pub(crate) is_overloaded: bool,
-    /// For each [`MethodId`]: the seconds that this node's requests have taken, and their part of the recent busy time.
-    pub(crate) methods: Vec<(f64, f64)>,
+pub struct TimeUse {
+    pub is_overloaded: bool,
+    /// Indexed by [`MethodId`].
+    pub methods: Vec<MethodUse>,
     /// The part of the recent busy time that queries have taken.
-    pub(crate) query_share: f64,
+    pub query_share: f64,
+}
+
+/// What the requests of this node's clients for one method take.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct MethodUse {
+    /// How many requests are admitted and not applied yet.
+    pub in_log: u32,
+    pub total_seconds: f64,
+    /// The method's part of the recent busy time.
+    pub share: f64,
 }
 
 /// The admitted requests that aren't applied yet, and the load of the machine.
 #[derive(Debug, Default)]
-pub(crate) struct Backlog {
+pub struct Backlog {
     methods: Vec<MethodLoad>,
     /// The estimated time for all admitted requests.
     work: f64,
@@ -161,7 +171,7 @@ impl Backlog {
     }
 
     /// Adds a request to the backlog. None if it must wait.
-    pub(super) fn admit(&mut self, method: MethodId, now: Instant) -> Option<Charge> {
+    pub fn admit(&mut self, method: MethodId, now: Instant) -> Option<Charge> {
         if self.work >= BUDGET + self.extra {
             self.limited_since.get_or_insert(now);
             return None;
@@ -178,7 +188,7 @@ impl Backlog {
     }
 
     /// Removes a request from the backlog, whether it was applied or not.
-    pub(super) fn release(&mut self, charge: Charge) {
+    pub fn release(&mut self, charge: Charge) {
         let load = self.method(charge.method);
         load.in_log -= 1;
         let cost = load.estimate.cost();
@@ -186,7 +196,7 @@ impl Backlog {
     }
 
     /// Records that the machine has got committed entries, which may end a pause.
-    pub(super) fn begin_batch(&mut self, now: Instant) {
+    pub fn begin_batch(&mut self, now: Instant) {
         self.batch_began = Some(now);
         let waited = self.awaited_since.map(|since| now.saturating_duration_since(since));
         if let Some(pause) = waited.filter(|waited| *waited >= PAUSE_MIN) {
@@ -195,12 +205,12 @@ impl Backlog {
         }
     }
 
-    pub(super) const fn end_batch(&mut self) {
+    pub const fn end_batch(&mut self) {
         self.batch_began = None;
     }
 
     /// Learns from an applied request. `took` is None if the module didn't execute it, for example a repeated one.
-    pub(super) fn on_applied(&mut self, charge: Charge, took: Option<Duration>) {
+    pub fn on_applied(&mut self, charge: Charge, took: Option<Duration>) {
         let load = self.method(charge.method);
         load.depths[0] = load.depths[0].max(charge.depth);
         if let Some(took) = took.map(|took| took.as_secs_f64()) {
@@ -212,7 +222,7 @@ impl Backlog {
 
     /// Updates the estimates after some entries were applied. `executed` and `queried` are the machine's total times
     /// for entries and for queries.
-    pub(super) fn on_results(&mut self, now: Instant, executed: Duration, queried: Duration) {
+    pub fn on_results(&mut self, now: Instant, executed: Duration, queried: Duration) {
         self.work = self.methods.iter().map(|load| f64::from(load.in_log) * load.estimate.cost()).sum();
         self.awaited_since = self.methods.iter().any(|load| load.in_log > 0).then_some(now);
         let paused = std::mem::take(&mut self.paused);
@@ -237,7 +247,7 @@ impl Backlog {
     }
 
     /// Begins another period if the current one is over.
-    pub(super) fn advance(&mut self, now: Instant) {
+    pub fn advance(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(*self.period_began.get_or_insert(now));
         if passed < PERIOD {
             return;
@@ -251,7 +261,7 @@ impl Backlog {
     }
 
     /// Forgets what was learned about the methods, because another module is active.
-    pub(super) fn forget_methods(&mut self) {
+    pub fn forget_methods(&mut self) {
         for load in &mut self.methods {
             *load = MethodLoad { in_log: load.in_log, ..MethodLoad::default() };
         }
@@ -259,24 +269,24 @@ impl Backlog {
     }
 
     /// The estimated time for one request of a method. 0 if none was executed yet.
-    pub(crate) fn cost(&self, MethodId(index): MethodId) -> f64 {
+    pub fn cost(&self, MethodId(index): MethodId) -> f64 {
         self.methods.get(index).map_or(0.0, |load| load.estimate.cost())
     }
 
     /// Whether the machine is the reason why requests wait, and not the disks or the network.
-    pub(crate) fn is_saturated(&self, now: Instant) -> bool {
+    pub fn is_saturated(&self, now: Instant) -> bool {
         let has_entries = self.batch_began.is_some() || self.has_recent_results(now);
         self.utilisation >= SATURATED && has_entries && !self.is_catching_up(now)
     }
 
     /// Whether the machine is saturated, or is in one long execution that its utilisation doesn't include yet.
-    pub(super) fn is_busy(&self, now: Instant) -> bool {
+    pub fn is_busy(&self, now: Instant) -> bool {
         let is_long = self.batch_began.is_some_and(|began| now >= began + PAUSE_MIN) && !self.has_recent_results(now);
         self.is_saturated(now) || (is_long && !self.is_catching_up(now))
     }
 
     /// Whether admitted requests have waited for [`STALL_MIN`] while the machine got no entries.
-    pub(super) fn is_stalled(&self, now: Instant) -> bool {
+    pub fn is_stalled(&self, now: Instant) -> bool {
         self.batch_began.is_none() && self.awaited_since.is_some_and(|since| now >= since + STALL_MIN)
     }
 
@@ -290,21 +300,25 @@ impl Backlog {
 
     /// Estimates how long a request waits for its execution behind the backlog and `ahead` seconds of other requests
     /// of this node. The machine also works for other nodes, and answers queries.
-    pub(crate) fn wait_behind(&self, ahead: f64) -> Duration {
+    pub fn wait_behind(&self, ahead: f64) -> Duration {
         let share = (self.own_utilisation / self.utilisation.max(SATURATED)).clamp(OWN_SHARE_MIN, 1.0);
         Duration::from_secs_f64((self.work + ahead.max(0.0)) / share)
     }
 
     /// Records that a request was refused, or has waited for long, because the machine is busy.
-    pub(super) fn note_overload(&mut self, now: Instant) {
+    pub fn note_overload(&mut self, now: Instant) {
         self.overloaded_at = Some(now);
     }
 
-    pub(super) fn time_use(&self, now: Instant) -> TimeUse {
+    pub fn time_use(&self, now: Instant) -> TimeUse {
         let share = |time: f64| if self.recent_busy > 0.0 { (time / self.recent_busy).min(1.0) } else { 0.0 };
         TimeUse {
             is_overloaded: self.overloaded_at.is_some_and(|at| now.saturating_duration_since(at) < OVERLOADED_LATELY),
-            methods: self.methods.iter().map(|load| (load.total, share(load.recent))).collect(),
+            methods: self
+                .methods
+                .iter()
+                .map(|load| MethodUse { in_log: load.in_log, total_seconds: load.total, share: share(load.recent) })
+                .collect(),
             query_share: share(self.recent_queries),
         }
     }

@@ -58,7 +58,7 @@ fn log_holds_few_expensive_requests() {
     assert!(model.run(500, EXPENSIVE) < 8);
     assert!(model.backlog.is_saturated(model.now));
     let TimeUse { methods, .. } = model.backlog.time_use(model.now);
-    assert!(methods[1].0 > 5.0 && methods[1].1 > 0.95, "{methods:?}");
+    assert!(methods[1].total_seconds > 5.0 && methods[1].share > 0.95, "{methods:?}");
 }
 
 #[test]

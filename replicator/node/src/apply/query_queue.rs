@@ -1,0 +1,82 @@
+//! Passes work for queries to the apply thread, in the order that the scheduler chooses.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use replicator_scheduler::{BriefQueue, CallerId};
+use tokio::sync::Notify;
+
+use super::queries::QueryWork;
+
+/// Says for whom work is done, and whether it must wait for this caller's turn.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Turn {
+    Awaited(CallerId),
+    /// The work has got its turn from the queue of long or of live queries.
+    Granted(CallerId),
+}
+
+pub(super) struct QueryQueue {
+    /// None once the apply loop answers no more queries.
+    waiting: Mutex<Option<BriefQueue<QueryWork>>>,
+    has_work: Notify,
+}
+
+impl QueryQueue {
+    pub(super) fn new() -> (Arc<Self>, QueryReceiver) {
+        let queue = Arc::new(Self { waiting: Mutex::new(Some(BriefQueue::default())), has_work: Notify::new() });
+        (queue.clone(), QueryReceiver(queue))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<BriefQueue<QueryWork>>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds work. Work that is refused, now or later, is dropped with its channel for the reply.
+    pub(super) fn push(&self, turn: Turn, work: QueryWork) {
+        match (self.lock().as_mut(), turn) {
+            (Some(waiting), Turn::Awaited(caller)) => drop(waiting.push(caller, work)),
+            (Some(waiting), Turn::Granted(caller)) => waiting.push_scheduled(caller, work),
+            (None, _) => {}
+        }
+        self.has_work.notify_one();
+    }
+}
+
+/// The apply loop's end of the queue. Dropping it refuses all work.
+pub(super) struct QueryReceiver(Arc<QueryQueue>);
+
+impl QueryReceiver {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.lock().as_ref().is_none_or(BriefQueue::is_empty)
+    }
+
+    pub(super) fn pop(&self) -> Option<(CallerId, QueryWork)> {
+        self.0.lock().as_mut()?.pop()
+    }
+
+    /// Waits for work. Cancel safe.
+    pub(super) async fn next(&self) -> (CallerId, QueryWork) {
+        tokio::task::coop::consume_budget().await; // The task that reads the log runs on this thread too.
+        loop {
+            if let Some(next) = self.pop() {
+                return next;
+            }
+            self.0.has_work.notified().await;
+        }
+    }
+
+    pub(super) fn charge(&self, caller: CallerId, took: Duration) {
+        if let Some(waiting) = self.0.lock().as_mut() {
+            waiting.charge(caller, took);
+        }
+    }
+}
+
+impl Drop for QueryReceiver {
+    fn drop(&mut self) {
+        *self.0.lock() = None;
+    }
+}

@@ -1,0 +1,191 @@
+//! The places and threads of long queries.
+//!
+//! There is a thread of low priority for each core. It makes one step of the query whose turn is next, and puts the
+//! query back. A query whose caller no longer waits is dropped instead, which ends it.
+
+use std::{
+    io,
+    num::NonZero,
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use replicator_environment::{Panicked, Threads, catch_panic};
+use replicator_machine::{DetachedQuery, QueryEnd};
+use replicator_scheduler::{CallerId, FairQueue, LongQueue};
+use tokio::sync::oneshot;
+
+use crate::requests::methods::RunningQuery;
+
+const THREADS_MAX: usize = 32;
+/// A thread ends after it has had no work for this long.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// How a query has ended, and its CPU time.
+type Finished = (Result<QueryEnd, Panicked>, Duration);
+
+pub(in crate::requests) struct QueryPool {
+    state: Mutex<State>,
+    has_work: Condvar,
+    threads_max: usize,
+}
+
+struct State {
+    /// Each waiting query is told by its channel that it may start. If it is refused, the channel is dropped.
+    places: LongQueue<oneshot::Sender<()>>,
+    /// The started queries that are on no thread.
+    ready: FairQueue<Job>,
+    threads: usize,
+    idle_threads: usize,
+}
+
+/// A started query. It must not be dropped while the pool is locked.
+struct Job {
+    query: DetachedQuery,
+    took: Duration,
+    counted: RunningQuery,
+    _place: Place,
+    finished: oneshot::Sender<Finished>,
+}
+
+/// The place of a query, or its claim to one. Dropping it frees either.
+pub(super) struct Place {
+    pool: Arc<QueryPool>,
+    caller: CallerId,
+    granted: oneshot::Receiver<()>,
+    is_granted: bool,
+}
+
+impl Default for QueryPool {
+    fn default() -> Self {
+        // With two threads at least, one step that writes much doesn't delay all others.
+        let threads_max = thread::available_parallelism().map_or(1, NonZero::get).clamp(2, THREADS_MAX);
+        let state =
+            State { places: LongQueue::new(threads_max), ready: FairQueue::default(), threads: 0, idle_threads: 0 };
+        Self { state: Mutex::new(state), has_work: Condvar::new(), threads_max }
+    }
+}
+
+impl QueryPool {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until a query of `caller` may start. None if it is refused, because too many wait.
+    pub(super) async fn place(self: &Arc<Self>, caller: CallerId) -> Option<Place> {
+        let (grant, granted) = oneshot::channel();
+        let mut place = Place { pool: self.clone(), caller, granted, is_granted: false };
+        {
+            let mut state = self.lock();
+            drop(state.places.push(caller, grant));
+            state.grant_places();
+        }
+        place.is_granted = (&mut place.granted).await.is_ok();
+        place.is_granted.then_some(place)
+    }
+
+    /// Runs a query until it ends, or until the returned channel is dropped.
+    pub(super) fn run(
+        self: &Arc<Self>,
+        query: DetachedQuery,
+        place: Place,
+        counted: RunningQuery,
+        threads: &dyn Threads,
+    ) -> io::Result<oneshot::Receiver<Finished>> {
+        let (finished, receiver) = oneshot::channel();
+        let mut state = self.lock();
+        state.ready.push(place.caller, Job { query, took: Duration::ZERO, counted, _place: place, finished });
+        let needs_thread = state.ready.len() > state.idle_threads && state.threads < self.threads_max;
+        state.threads += usize::from(needs_thread);
+        drop(state);
+        self.has_work.notify_one();
+        if needs_thread {
+            let pool = self.clone();
+            let started = threads.start_low_priority("long-query", Box::new(move || pool.work()));
+            started.inspect_err(|_| self.lock().threads -= 1)?;
+        }
+        Ok(receiver)
+    }
+
+    fn work(&self) {
+        while let Some((caller, mut job)) = self.next_job() {
+            if job.finished.is_closed() {
+                continue;
+            }
+            let stepped = catch_panic(|| job.query.step());
+            let took = stepped.as_ref().map_or(Duration::ZERO, |(took, _)| *took);
+            job.took += took;
+            job.counted.add_time(took);
+            let mut state = self.lock();
+            state.ready.charge(caller, took);
+            state.places.charge(caller, took);
+            let Some(end) = stepped.map(|(_, end)| end).transpose() else {
+                state.ready.push(caller, job);
+                continue;
+            };
+            if end == Ok(QueryEnd::GaveWay) {
+                state.places.note_shortage();
+            }
+            drop(state);
+            let _ = job.finished.send((end, job.took)); // Fails only if the caller no longer waits.
+        }
+    }
+
+    /// Waits for a query to make a step of. None if this thread shall end.
+    fn next_job(&self) -> Option<(CallerId, Job)> {
+        let mut state = self.lock();
+        state.idle_threads += 1;
+        let waited = self.has_work.wait_timeout_while(state, IDLE_MAX, |state| state.ready.is_empty());
+        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        state.idle_threads -= 1;
+        let next = state.ready.pop();
+        state.threads -= usize::from(next.is_none());
+        next
+    }
+}
+
+impl State {
+    fn grant_places(&mut self) {
+        while let Some((_, grant)) = self.places.start() {
+            grant.send(()).expect("a place leaves the queue before its receiver is dropped");
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut state = self.pool.lock();
+        if self.is_granted || self.granted.try_recv().is_ok() {
+            state.places.end(self.caller);
+            state.grant_places();
+        } else {
+            self.granted.close();
+            state.places.remove(self.caller, oneshot::Sender::is_closed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn queries_beyond_the_limits_wait_or_are_refused_and_those_that_leave_make_room() {
+        let (pool, ann) = (Arc::new(QueryPool::default()), CallerId::new("ann", 0));
+        let take_all = || std::iter::from_fn(|| pool.place(ann).now_or_never().flatten()).collect::<Vec<_>>();
+        let running = take_all();
+        let mut waiting: Vec<_> = (0..1_024).map(|_| Box::pin(pool.place(ann))).collect();
+        assert!(waiting.iter_mut().all(|place| place.now_or_never().is_none()));
+        assert!(matches!(pool.place(ann).now_or_never(), Some(None)), "one more is refused");
+        assert!(matches!(pool.place(CallerId::new("bob", 0)).now_or_never(), Some(Some(_))));
+
+        let places = running.len();
+        drop(running);
+        assert!(matches!(waiting.remove(0).now_or_never(), Some(Some(_))));
+        drop(waiting); // Some have got places that they have never seen.
+        assert_eq!(take_all().len(), places);
+    }
+}

@@ -1,0 +1,238 @@
+//! A queue that serves the caller which has used the least time, and of its connections again the one with the least.
+//!
+//! This is start-time fair queueing (Goyal, Vin and Cheng, 1996), with costs that are charged after the work. Each
+//! account has a virtual time, which grows by the time that it uses. An account that was idle begins at the queue's own
+//! virtual time, so nobody can save up turns.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use crate::CallerId;
+
+/// Idle accounts are first searched for when there are this many accounts.
+const SWEEP_MIN: usize = 64;
+
+/// Waiting work, each piece represented by a `T`. The work of one connection keeps its order.
+pub struct FairQueue<T> {
+    callers: Shares<Shares<VecDeque<T>>>,
+    len: usize,
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        Self { callers: Shares::default(), len: 0 }
+    }
+}
+
+impl<T> FairQueue<T> {
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn push(&mut self, id: CallerId, work: T) {
+        self.resize(id, 1).push_back(work);
+    }
+
+    /// Adds `work`. If more than `len_max` pieces wait then, returns the newest one of the caller that has the most.
+    pub(crate) fn push_within(&mut self, id: CallerId, work: T, len_max: usize) -> Option<T> {
+        self.push(id, work);
+        if self.len <= len_max {
+            return None;
+        }
+        let (caller, connections) = self.callers.longest()?;
+        let busiest = CallerId { caller, connection: connections.longest()?.0 };
+        self.resize(busiest, -1).pop_back()
+    }
+
+    /// Takes the work whose turn is next. Its time must be [charged](Self::charge).
+    pub fn pop(&mut self) -> Option<(CallerId, T)> {
+        self.pop_where(|_| true, |_| true)
+    }
+
+    /// Like [`Self::pop`], but passes over the callers and connections that aren't eligible.
+    pub(crate) fn pop_where(
+        &mut self,
+        is_eligible_caller: impl Fn(u64) -> bool,
+        is_eligible: impl Fn(CallerId) -> bool,
+    ) -> Option<(CallerId, T)> {
+        let callers = self.callers.in_order().filter(|(caller, _)| is_eligible_caller(*caller));
+        let id = callers
+            .flat_map(|(caller, shares)| shares.in_order().map(move |(connection, _)| CallerId { caller, connection }))
+            .find(|id| is_eligible(*id))?;
+        Some((id, self.resize(id, -1).pop_front()?))
+    }
+
+    /// Removes the first work of a connection that `is_wanted`.
+    pub(crate) fn remove(&mut self, id: CallerId, is_wanted: impl Fn(&T) -> bool) -> Option<T> {
+        let connections = &self.callers.accounts.get(&id.caller)?.content;
+        let place = connections.accounts.get(&id.connection)?.content.iter().position(is_wanted)?;
+        self.resize(id, -1).remove(place)
+    }
+
+    /// Counts time that was used for a connection.
+    pub fn charge(&mut self, id: CallerId, took: Duration) {
+        // Even work without a measurable time counts a little, so that callers take turns.
+        let took_ns = took.as_nanos().max(1_000);
+        self.callers.charge(id.caller, took_ns).charge(id.connection, took_ns);
+    }
+
+    /// Returns the work of a connection, whose number of pieces the caller changes by `change`.
+    fn resize(&mut self, id: CallerId, change: isize) -> &mut VecDeque<T> {
+        self.len = self.len.strict_add_signed(change);
+        let work = self.callers.resize(id.caller, change).resize(id.connection, change);
+        work.shrink_to(4 * work.len() + 4); // An idle account may stay for long.
+        work
+    }
+}
+
+/// The accounts of the callers, or of one caller's connections.
+#[derive(Default)]
+struct Shares<C> {
+    accounts: BTreeMap<u64, Account<C>>,
+    /// The keys of the accounts with waiting work: by their turns, and by their amounts of work.
+    by_turn: BTreeMap<Turn, u64>,
+    by_len: BTreeSet<(usize, u64)>,
+    /// The time that each account with work would have got if all were served at once.
+    virtual_ns: u128,
+    arrivals: u64,
+    /// The number of accounts after the last search for idle ones.
+    swept_len: usize,
+}
+
+/// An account's virtual time, and its place among those with an equal one.
+type Turn = (u128, u64);
+
+#[derive(Default)]
+struct Account<C> {
+    turn: Turn,
+    /// How many pieces of work wait.
+    len: usize,
+    content: C,
+}
+
+impl<C: Default> Shares<C> {
+    fn in_order(&self) -> impl Iterator<Item = (u64, &C)> {
+        self.by_turn.values().map(|key| (*key, &self.accounts[key].content))
+    }
+
+    fn longest(&self) -> Option<(u64, &C)> {
+        self.by_len.last().map(|(_, key)| (*key, &self.accounts[key].content))
+    }
+
+    fn resize(&mut self, key: u64, change: isize) -> &mut C {
+        self.sweep();
+        let account = self.accounts.entry(key).or_default();
+        if !self.by_len.remove(&(account.len, key)) {
+            self.arrivals += 1;
+            account.turn = (account.turn.0.max(self.virtual_ns), self.arrivals);
+            self.by_turn.insert(account.turn, key);
+        }
+        account.len = account.len.strict_add_signed(change);
+        if account.len == 0 {
+            self.by_turn.remove(&account.turn);
+        } else {
+            self.by_len.insert((account.len, key));
+        }
+        &mut account.content
+    }
+
+    fn charge(&mut self, key: u64, took_ns: u128) -> &mut C {
+        self.sweep();
+        let start = (self.virtual_ns, 0);
+        let account = self.accounts.entry(key).or_insert_with(|| Account { turn: start, ..Account::default() });
+        if account.len > 0 {
+            self.by_turn.remove(&account.turn);
+        }
+        // Newcomers begin at the virtual time, so it must neither lag behind the other accounts, nor run ahead of them.
+        let least = self.by_turn.first_key_value().map_or(account.turn.0, |(turn, _)| turn.0.min(account.turn.0));
+        account.turn.0 += took_ns;
+        let advanced = self.virtual_ns + took_ns / (self.by_turn.len() as u128 + 1);
+        self.virtual_ns = advanced.clamp(least, account.turn.0).max(self.virtual_ns);
+        if account.len > 0 {
+            self.by_turn.insert(account.turn, key);
+        }
+        &mut account.content
+    }
+
+    /// Forgets the idle accounts that are like new ones, whenever the number of accounts has doubled.
+    fn sweep(&mut self) {
+        if self.accounts.len() >= SWEEP_MIN.max(2 * self.swept_len) {
+            self.accounts.retain(|_, account| account.len > 0 || account.turn.0 > self.virtual_ns);
+            self.swept_len = self.accounts.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Serves `turns` pieces of work, each of which is its cost in milliseconds, and is followed by an equal one.
+    /// Returns the time for each cost.
+    fn serve(queue: &mut FairQueue<u64>, turns: usize) -> BTreeMap<u64, u64> {
+        let mut used = BTreeMap::new();
+        for _ in 0..turns {
+            let (id, ms) = queue.pop().unwrap();
+            queue.charge(id, Duration::from_millis(ms));
+            queue.push(id, ms);
+            *used.entry(ms).or_default() += ms;
+        }
+        used
+    }
+
+    #[test]
+    fn callers_get_equal_time_whatever_their_costs_and_connections() {
+        let mut queue = FairQueue::default();
+        (0..50).for_each(|connection| queue.push(CallerId::new("ann", connection), 20));
+        serve(&mut queue, 1_000); // Bob saves up nothing meanwhile.
+        (0..2).for_each(|_| queue.push(CallerId::new("bob", 0), 1));
+        let used = serve(&mut queue, 2_000);
+        assert!(used[&20].abs_diff(used[&1]) <= 20, "{used:?}");
+    }
+
+    #[test]
+    fn occasional_caller_comes_next_however_long_a_flood_lasts() {
+        let (mut queue, bob) = (FairQueue::default(), CallerId::new("bob", 0));
+        (0..10).for_each(|_| queue.push(CallerId::new("ann", 0), 1));
+        for round in 0..100 {
+            serve(&mut queue, 10);
+            queue.push(bob, 5);
+            serve(&mut queue, 1);
+            assert_eq!(queue.pop(), Some((bob, 5)), "round {round}");
+            queue.charge(bob, Duration::from_millis(5));
+        }
+    }
+
+    #[test]
+    fn stream_of_new_callers_starves_nobody_and_leaves_few_accounts() {
+        let (mut queue, bob, mut served) = (FairQueue::default(), CallerId::new("bob", 0), 0);
+        queue.push(bob, ());
+        (0..3).for_each(|caller| queue.push(CallerId::new(caller, 0), ()));
+        for caller in 3..10_000 {
+            let (id, ()) = queue.pop().unwrap();
+            queue.charge(id, Duration::from_millis(1));
+            served += usize::from(id == bob);
+            queue.push(if id == bob { bob } else { CallerId::new(caller, 0) }, ());
+        }
+        assert!(served >= 2_000, "{served}");
+        assert!(queue.callers.accounts.len() <= SWEEP_MIN);
+    }
+
+    #[test]
+    fn full_queue_refuses_the_newest_work_of_the_busiest_connection() {
+        let mut queue = FairQueue::default();
+        let [busy, quiet, bob] = [("ann", 0), ("ann", 1), ("bob", 0)].map(|(name, number)| CallerId::new(name, number));
+        let arrivals = [busy, busy, busy, quiet, bob, busy].into_iter().enumerate();
+        let refused: Vec<_> = arrivals.filter_map(|(number, id)| queue.push_within(id, number, 4)).collect();
+        assert_eq!(refused, [2, 5]);
+        assert_eq!((queue.remove(busy, |work| *work == 1), queue.len()), (Some(1), 3));
+    }
+}

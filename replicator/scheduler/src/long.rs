@@ -1,0 +1,127 @@
+//! Decides which long queries may start.
+//!
+//! A started query takes memory, and makes the pages that requests write more expensive. So there are few *places*.
+//! The common ones go to the callers that have used the least time. Some more are kept for connections and callers
+//! without a started query, so that these wait for nobody's reports. Started queries then take turns, step by step.
+//!
+//! When a query loses its memory, the common places shrink to those in use. They return one by one.
+
+use std::time::Duration;
+
+use crate::{CallerId, FairQueue};
+
+/// The fewest common places while memory suffices. With more threads, there is one for each.
+const COMMON_MIN: usize = 8;
+/// The further places for the first query of a connection, and for the first one of a caller.
+const CONNECTION_PLACES: usize = 4;
+const CALLER_PLACES: usize = 24;
+/// How many long queries may wait for a place.
+const WAITING_MAX: usize = 1_024;
+/// What a start is charged, so that several free places don't all go to one caller.
+const START_TIME: Duration = Duration::from_millis(1);
+/// A common place returns after queries have computed for this long without a lack of memory.
+const RECOVERY_TIME: Duration = Duration::from_secs(1);
+
+/// The long queries that wait for a place, each represented by a `T`.
+pub struct LongQueue<T> {
+    waiting: FairQueue<T>,
+    /// The caller of each started query.
+    started: Vec<CallerId>,
+    /// The number of common places. Invariant: `1 <= common <= common_max`.
+    common: usize,
+    common_max: usize,
+    /// The time of all queries since `common` last changed.
+    computed: Duration,
+}
+
+impl<T> LongQueue<T> {
+    #[must_use]
+    pub fn new(threads: usize) -> Self {
+        let common = threads.max(COMMON_MIN);
+        Self {
+            waiting: FairQueue::default(),
+            started: Vec::new(),
+            common,
+            common_max: common,
+            computed: Duration::ZERO,
+        }
+    }
+
+    /// Adds a query. Returns the query that is refused for it, if too many wait.
+    pub fn push(&mut self, caller: CallerId, query: T) -> Option<T> {
+        self.waiting.push_within(caller, query, WAITING_MAX)
+    }
+
+    /// Removes a waiting query whose caller has left.
+    pub fn remove(&mut self, caller: CallerId, is_abandoned: impl Fn(&T) -> bool) {
+        self.waiting.remove(caller, is_abandoned);
+    }
+
+    /// Takes the next query that may start. It has a place until [`Self::end`].
+    pub fn start(&mut self) -> Option<(CallerId, T)> {
+        let started = &self.started;
+        let (caller, query) = match started.len().checked_sub(self.common) {
+            None => self.waiting.pop(),
+            Some(0..CONNECTION_PLACES) => self.waiting.pop_where(|_| true, |id| !started.contains(&id)),
+            Some(CONNECTION_PLACES..CALLER_PLACES) => {
+                self.waiting.pop_where(|caller| started.iter().all(|id| id.caller != caller), |_| true)
+            }
+            Some(_) => None,
+        }?;
+        self.started.push(caller);
+        self.waiting.charge(caller, START_TIME);
+        Some((caller, query))
+    }
+
+    /// Counts the time of a step of a started query.
+    pub fn charge(&mut self, caller: CallerId, took: Duration) {
+        self.waiting.charge(caller, took);
+        self.computed += took;
+        if self.computed >= RECOVERY_TIME {
+            (self.common, self.computed) = (self.common_max.min(self.common + 1), Duration::ZERO);
+        }
+    }
+
+    /// Records that a started query has lost its memory to other work.
+    pub fn note_shortage(&mut self) {
+        (self.common, self.computed) = (self.common.min(self.started.len()).saturating_sub(1).max(1), Duration::ZERO);
+    }
+
+    /// Frees the place of a started query.
+    pub fn end(&mut self, caller: CallerId) {
+        let place = self.started.iter().position(|id| *id == caller).expect("a query ends once after its start");
+        self.started.swap_remove(place);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn starts(queue: &mut LongQueue<()>, callers: impl Iterator<Item = CallerId>) -> usize {
+        callers.for_each(|caller| _ = queue.push(caller, ()));
+        std::iter::from_fn(|| queue.start()).count()
+    }
+
+    #[test]
+    fn endless_reports_leave_places_for_other_connections_and_callers() {
+        let mut queue = LongQueue::new(2);
+        assert_eq!(starts(&mut queue, (0..2_000).map(|_| CallerId::new("ann", 0))), 8);
+        assert_eq!(starts(&mut queue, (1..100).map(|connection| CallerId::new("ann", connection))), 4);
+        assert_eq!(starts(&mut queue, (0..5).map(|connection| CallerId::new("bob", connection))), 1);
+        assert_eq!(starts(&mut queue, (0..100).map(|caller| CallerId::new(caller, 0))), 19);
+    }
+
+    #[test]
+    fn fewer_queries_start_for_a_while_after_a_lack_of_memory() {
+        let (mut queue, ann) = (LongQueue::new(2), CallerId::new("ann", 0));
+        assert_eq!(starts(&mut queue, (0..100).map(|_| ann)), 8);
+        for _ in 0..5 {
+            queue.note_shortage();
+            queue.end(ann);
+            assert!(queue.start().is_none());
+        }
+        (0..20).for_each(|_| queue.charge(ann, RECOVERY_TIME));
+        assert_eq!(starts(&mut queue, std::iter::empty()), 5);
+    }
+}

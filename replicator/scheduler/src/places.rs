@@ -1,0 +1,119 @@
+//! Limits how much work may be under way, so that the busiest caller is refused first.
+//!
+//! Up to a common limit, places go to whoever comes. Beyond it there is a reserve, in which a caller gets a place only
+//! while it holds less than remains free. So no caller can fill the reserve, and a caller that holds much shrinks while
+//! others grow. Network switches share their buffers in this way (Choudhury and Hahne, 1998).
+
+use std::collections::{BTreeMap, btree_map::Entry};
+
+use crate::CallerId;
+
+/// The common limit divided by this number is the size of the reserve.
+const RESERVE_SHARE: usize = 4;
+/// A connection of a busy caller may use the first half of the reserve, while this many times its own amount is free.
+const CONNECTION_RATIO: usize = 64;
+
+/// A number of pieces of work, and their size.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Amount {
+    pub count: usize,
+    pub bytes: usize,
+}
+
+impl Amount {
+    /// Returns the amount with one more piece of `bytes`.
+    const fn with(self, bytes: usize) -> Self {
+        Self { count: self.count + 1, bytes: self.bytes + bytes }
+    }
+
+    const fn without(self, bytes: usize) -> Self {
+        Self { count: self.count - 1, bytes: self.bytes - bytes }
+    }
+}
+
+/// The work that is under way. Work without a caller costs less to count, and gets nothing of the reserve.
+#[derive(Debug, Default)]
+pub struct Places {
+    common: Amount,
+    taken: Amount,
+    callers: BTreeMap<u64, Amount>,
+    connections: BTreeMap<CallerId, Amount>,
+}
+
+impl Places {
+    #[must_use]
+    pub fn new(common: Amount) -> Self {
+        Self { common, ..Self::default() }
+    }
+
+    /// Whether there is a place for a piece of work of `bytes`.
+    #[must_use]
+    #[inline]
+    pub fn has_room(&self, caller: Option<CallerId>, bytes: usize) -> bool {
+        let fits = |measure: fn(Amount) -> usize| {
+            let (taken, common) = (measure(self.taken.with(bytes)), measure(self.common));
+            taken <= common
+                || caller.is_some_and(|id| {
+                    let held = |amount: Option<&Amount>| amount.copied().map_or(0, measure);
+                    let (used, reserve) = (taken - common, common / RESERVE_SHARE);
+                    used + held(self.callers.get(&id.caller)) <= reserve
+                        || used + CONNECTION_RATIO * held(self.connections.get(&id)) <= reserve / 2
+                })
+        };
+        fits(|amount| amount.count) && fits(|amount| amount.bytes)
+    }
+
+    #[inline]
+    pub fn take(&mut self, caller: Option<CallerId>, bytes: usize) {
+        self.change(caller, |amount| amount.with(bytes));
+    }
+
+    /// Frees a place that was taken with the same arguments.
+    #[inline]
+    pub fn release(&mut self, caller: Option<CallerId>, bytes: usize) {
+        self.change(caller, |amount| amount.without(bytes));
+    }
+
+    fn change(&mut self, caller: Option<CallerId>, changed: impl Fn(Amount) -> Amount + Copy) {
+        self.taken = changed(self.taken);
+        if let Some(id) = caller {
+            change_entry(self.callers.entry(id.caller), changed);
+            change_entry(self.connections.entry(id), changed);
+        }
+    }
+}
+
+fn change_entry<K: Ord>(entry: Entry<'_, K, Amount>, changed: impl Fn(Amount) -> Amount) {
+    match entry {
+        Entry::Vacant(entry) => _ = entry.insert(changed(Amount::default())),
+        Entry::Occupied(mut entry) => match changed(*entry.get()) {
+            Amount { count: 0, .. } => _ = entry.remove(),
+            amount => _ = entry.insert(amount),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes places until one is refused, and returns their number.
+    fn fill(places: &mut Places, name: &str, connection: u32, bytes: usize) -> usize {
+        let caller = Some(CallerId::new(name, connection));
+        (0..).map_while(|_| places.has_room(caller, bytes).then(|| places.take(caller, bytes))).count()
+    }
+
+    #[test]
+    fn flood_over_many_connections_leaves_places_for_other_callers() {
+        for (common, bytes) in [(Amount { count: 800, bytes: 1 << 20 }, 1), (Amount { count: 9_999, bytes: 8_000 }, 10)]
+        {
+            let mut places = Places::new(common);
+            assert_eq!(fill(&mut places, "ann", 0, bytes), 800);
+            assert_eq!((1..500).map(|connection| fill(&mut places, "ann", connection, bytes)).sum::<usize>(), 100);
+            assert_eq!(["bob", "cy"].map(|name| fill(&mut places, name, 0, bytes)), [50, 25]);
+
+            (0..100).for_each(|_| places.release(Some(CallerId::new("ann", 0)), bytes));
+            assert_eq!(["ann", "bob"].map(|name| fill(&mut places, name, 0, bytes)), [0, 38], "the busiest shrinks");
+        }
+    }
+}
