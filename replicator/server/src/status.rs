@@ -1,7 +1,9 @@
 //! Converts a node's status for operators.
 
+use std::cmp::Reverse;
+
 use bytes::Bytes;
-use replicator_node::{Divergence, Node, NodeCondition, NodeStatus, StartReport};
+use replicator_node::{Divergence, MethodLoad, Node, NodeCondition, NodeStatus, StartReport};
 use replicator_proto::replicator::v1 as pb;
 use replicator_replication::{ChainView, Images as _, Member, Placement, ReplicaRole};
 use replicator_types::{DiskId, LogIndex};
@@ -53,6 +55,7 @@ pub(super) async fn status(
         starting: status.starting,
         excluded: status.excluded,
         overloaded: status.load.is_overloaded,
+        busy_methods: busy_methods(&status.load.methods),
         unready: Some(node.why_not_ready().unwrap_or_default()),
         detail: [&faults[..], &status.advice[..]].concat().join("; "),
         faults,
@@ -99,6 +102,24 @@ pub(super) async fn status(
         host_memory_limit_bytes: replicator_machine::host_memory_limit().unwrap_or_default(),
         pending_fetches: status.applied.fetches.len() as u64,
     })
+}
+
+/// Lists the methods with calls that run or wait, with the most calls first.
+fn busy_methods(methods: &[MethodLoad]) -> Vec<pb::BusyMethod> {
+    let mut busy: Vec<&MethodLoad> = methods.iter().filter(|method| count_calls(method) > 0).collect();
+    busy.sort_by_key(|method| Reverse(count_calls(method)));
+    let messages = busy.into_iter().map(|method| pb::BusyMethod {
+        name: method.name.clone().unwrap_or_default(),
+        running_requests: method.requests.running,
+        waiting_requests: method.requests.waiting,
+        running_queries: method.queries.running,
+        waiting_queries: method.queries.waiting,
+    });
+    messages.collect()
+}
+
+fn count_calls(MethodLoad { requests, queries, .. }: &MethodLoad) -> u64 {
+    requests.running + requests.waiting + queries.running + queries.waiting
 }
 
 fn member(member: &Member, matched: LogIndex) -> pb::Member {
@@ -182,5 +203,23 @@ fn divergence_message(found: &Divergence) -> pb::Divergence {
             preview: request.preview.clone(),
         }),
         found_us: found.found_us,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator_node::Activity;
+
+    use super::*;
+
+    #[test]
+    fn busiest_method_is_first_and_idle_ones_are_omitted() {
+        let method = |name: &str, waiting| {
+            let queries = Activity { running: 0, waiting, total_seconds: 1.0 };
+            MethodLoad { name: Some(name.to_owned()), share: 0.0, requests: Activity::default(), queries }
+        };
+        let busy = busy_methods(&[method("count", 1), method("search", 0), method("report", 9)]);
+        let busy: Vec<_> = busy.iter().map(|method| (method.name.as_str(), method.waiting_queries)).collect();
+        assert_eq!(busy, [("report", 9), ("count", 1)]);
     }
 }

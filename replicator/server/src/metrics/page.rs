@@ -4,7 +4,7 @@
 //! state machine stands still.
 
 use replicator_environment::{CertificateUse, ConnectionSlots};
-use replicator_node::{MachineLoad, Node, NodeCondition, NodeStatus};
+use replicator_node::{Activity, MachineLoad, MethodLoad, Node, NodeCondition, NodeStatus};
 use replicator_replication::{Images as _, ReplicaRole};
 
 use super::text::MetricsText;
@@ -160,10 +160,41 @@ fn write_load(page: &mut MetricsText, load: &MachineLoad) {
         "Whether requests were refused, or have waited for long, in the last seconds because the module is busy.";
     page.flag("overloaded", help, load.is_overloaded);
     page.gauge("requests_held", "Requests that wait outside of the log until the module has time.", load.held as f64);
-    let times =
-        load.methods.iter().map(|method| (method.name.as_deref().unwrap_or("(other)"), method.requests.total_seconds));
+    let times = load.methods.iter().map(|method| (method_label(method), method.requests.total_seconds));
     let help = "How long the module took for the requests of this node's clients, since it became active.";
     page.by_label(("method_seconds_total", "counter"), help, "method", times);
+    let times = load.methods.iter().map(|method| (method_label(method), method.queries.total_seconds));
+    let help = "How long the module took for queries on all threads, including live ones, since it became active.";
+    page.by_label(("method_query_seconds_total", "counter"), help, "method", times);
+    let help = "Requests of this node's clients: running from the log until they are applied, waiting before.";
+    write_activity(page, "method_requests", help, load, |method| method.requests);
+    let help = "Queries under way, including live ones: running if they are long and have started, or else waiting.";
+    write_activity(page, "method_queries", help, load, |method| method.queries);
+}
+
+/// Writes a gauge of the running and waiting calls of each method. `select` chooses requests or queries.
+fn write_activity(
+    page: &mut MetricsText,
+    name: &str,
+    help: &str,
+    load: &MachineLoad,
+    select: fn(&MethodLoad) -> Activity,
+) {
+    page.head(name, "gauge", help);
+    for method in &load.methods {
+        let activity = select(method);
+        // Most methods only ever get one kind of calls, and the node keeps an hour of each series.
+        if method.name.is_some() && activity == Activity::default() {
+            continue;
+        }
+        for (state, count) in [("running", activity.running), ("waiting", activity.waiting)] {
+            page.sample(name, &[("method", method_label(method)), ("state", state)], count as f64);
+        }
+    }
+}
+
+fn method_label(method: &MethodLoad) -> &str {
+    method.name.as_deref().unwrap_or("(other)")
 }
 
 fn write_fetches(page: &mut MetricsText, fetches: &Fetches, status: &NodeStatus) {
@@ -217,5 +248,40 @@ fn write_certificates(page: &mut MetricsText, node: &Node) {
     if !expiries.is_empty() {
         let help = "When each certificate of this node expires, in seconds since 1970.";
         page.by_label(("certificate_expiry_timestamp_seconds", "gauge"), help, "certificate", expiries);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_and_queries_have_separate_series_by_method() {
+        let (unused, busy) = (Activity::default(), Activity { running: 2, waiting: 5, total_seconds: 1.5 });
+        let finished = Activity { total_seconds: 0.5, ..unused };
+        let methods = [(None, unused, unused), (Some("add"), finished, unused), (Some("report"), unused, busy)];
+        let methods = methods.map(|(name, requests, queries)| MethodLoad {
+            name: name.map(str::to_owned),
+            share: 0.0,
+            requests,
+            queries,
+        });
+        let mut page = MetricsText::default();
+        write_load(
+            &mut page,
+            &MachineLoad { is_overloaded: false, held: 0, methods: methods.into(), query_share: 0.0 },
+        );
+        for expected in [
+            r#"replicator_method_seconds_total{method="add"} 0.5"#,
+            r#"replicator_method_seconds_total{method="report"} 0"#,
+            r#"replicator_method_query_seconds_total{method="report"} 1.5"#,
+            r#"replicator_method_requests{method="add",state="running"} 0"#,
+            r#"replicator_method_queries{method="report",state="running"} 2"#,
+            r#"replicator_method_queries{method="report",state="waiting"} 5"#,
+            r#"replicator_method_queries{method="(other)",state="waiting"} 0"#,
+        ] {
+            assert!(page.0.lines().any(|line| line == expected), "{expected} is not in {}", page.0);
+        }
+        assert!(!page.0.contains(r#"replicator_method_queries{method="add""#), "{}", page.0);
     }
 }

@@ -5,6 +5,7 @@ mod outage;
 mod placement;
 mod problems;
 mod survey;
+mod work;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -27,6 +28,7 @@ pub(super) use self::{
     placement::placement_lines,
     problems::problem_lines,
     survey::{Surveyor, longest_round_trip},
+    work::work_lines,
 };
 use super::{ClusterArgs, Failure, chain, connections, module::nodes::short, output, watch};
 
@@ -218,6 +220,7 @@ fn text(nodes: &[NodeSurvey]) -> String {
         .chain(program_lines(nodes))
         .chain(chain::lines(nodes))
         .chain(placement_lines(answers(nodes).map(|(_, status)| status)))
+        .chain(answers(nodes).flat_map(|(_, status)| work_lines(status)))
         .chain(describe_fetches(nodes))
         .chain(describe_held_upgrade(nodes))
         .chain(describe_blocked_upgrade(nodes))

@@ -199,10 +199,11 @@ impl Sample {
                 }
             }
         }
+        let work: String = self.answers().flat_map(status::work_lines).map(|line| line + "\n").collect();
         let placement: String = status::placement_lines(self.answers()).into_iter().map(|line| line + "\n").collect();
         let refusal = self.write_refusal.iter().map(|why| format!("{yellow}no writes:{yellow:#} {why}\n"));
         let refusal = refusal.collect::<String>();
-        format!("{head}\n{refusal}{}{placement}{}", output::table_text(&mut table), output::remarks(remarks))
+        format!("{head}\n{refusal}{}{placement}{work}{}", output::table_text(&mut table), output::remarks(remarks))
     }
 }
 

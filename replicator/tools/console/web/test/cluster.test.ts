@@ -7,6 +7,7 @@ import { ChangeLog } from "../src/cluster/changes";
 import { CLIENTS, layOut } from "../src/cluster/layout";
 import { describePlacement } from "../src/cluster/placement";
 import { explainRate, scaleOf } from "../src/cluster/rates";
+import { describeWork, type NodeStatus } from "../src/cluster/status";
 import { faulty, follow, healthy, link, member, node, repeat, sample, silent } from "./samples";
 
 const summary = ({ service, nodes }: Agreement) => `${service}: ${nodes.map(({ condition }) => condition).join(", ")}`;
@@ -170,4 +171,11 @@ test("nodes don't cover each other, and fit into the window", () => {
     }
   }
   ok(layOut({ isChain: false, replicas: [], witnesses: [], others: ["n1"] }, 340, 100).boxes.has(CLIENTS));
+});
+
+test("a node's running and waiting calls are listed by method", () => {
+  const report = { name: "report", running_requests: 0, waiting_requests: 0, running_queries: 8, waiting_queries: 16 };
+  const status = { busy_methods: [report, { ...report, name: "", running_queries: 0 }] } as NodeStatus;
+  equal(describeWork(status, "queries"), "report (8 running, 16 waiting), other (0 running, 16 waiting)");
+  equal(describeWork(status, "requests"), "none");
 });

@@ -16,7 +16,7 @@ export const node = (node_id: string, primary: string, epoch: number, index: num
     ...{ node_id, endpoint: node_id, cluster_id: "c", lineage: 1, mode: "majority", detail: "", refusal: "", chain: null },
     ...{ state: node_id === primary ? "primary" : "follower", primary_node_id: primary, epoch },
     ...{ committed_log_index: index, last_log_index: index, applied_log_index: index, members: ["n1", "n2", "n3"].map(member) },
-    ...{ faults: [], advice: [], round_trips: [], flush_us: 0 },
+    ...{ faults: [], advice: [], round_trips: [], flush_us: 0, busy_methods: [] },
     ...more,
   }) as NodeStatus;
 

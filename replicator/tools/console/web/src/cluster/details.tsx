@@ -5,7 +5,7 @@ import { bytes, count, seconds } from "../view/units";
 import type { AgreedNode } from "./agreement";
 import { faults, setFault } from "./live";
 import { describeRoundTrips, promotion } from "./placement";
-import { describeModule, type NodeStatus, stateOf } from "./status";
+import { describeModule, describeWork, type NodeStatus, stateOf } from "./status";
 
 /** The details of one node, and what can be done with it. */
 export function Details({ node, style, close }: { node: AgreedNode; style: Record<string, string>; close: () => void }) {
@@ -60,7 +60,7 @@ export function Details({ node, style, close }: { node: AgreedNode; style: Recor
 }
 
 /** The facts that mean nothing for a witness. */
-const OF_REPLICAS = ["Log", "Newest image", "Memory", "Sessions", "Module"];
+const OF_REPLICAS = ["Log", "Newest image", "Memory", "Sessions", "Module", "Requests", "Queries"];
 
 function Facts({ node }: { node: NodeStatus }) {
   const trouble = node.advice.length > 0 ? node.faults.join("; ") : node.detail;
@@ -78,6 +78,8 @@ function Facts({ node }: { node: NodeStatus }) {
     ["Module", describeModule(node.module)],
     ["Program", node.build],
     ["Address", node.endpoint],
+    ["Requests", describeWork(node, "requests")],
+    ["Queries", describeWork(node, "queries")],
   ];
   return (
     <dl>

@@ -17,6 +17,16 @@ export interface ImageTransfer {
   entered: boolean;
 }
 
+/** The calls of one method that a node hasn't answered yet. */
+export interface BusyMethod {
+  /** Empty for calls whose method is unknown. */
+  name: string;
+  running_requests: number;
+  waiting_requests: number;
+  running_queries: number;
+  waiting_queries: number;
+}
+
 /** The status of a node that answers. */
 export interface NodeStatus {
   endpoint: string;
@@ -31,6 +41,7 @@ export interface NodeStatus {
   advice: string[];
   round_trips: { node_id: string; round_trip_us: number }[];
   flush_us: number;
+  busy_methods: BusyMethod[];
   refusal: string;
   excluded: boolean;
   starting: boolean;
@@ -89,6 +100,15 @@ export const stateOf = (node: NodeStatus | SilentNode) =>
 /** The longest round trip that any of the nodes has measured. */
 export const longestRoundTripMs = (nodes: NodeStatus[]) =>
   Math.max(0, ...nodes.flatMap(({ round_trips }) => round_trips.map(({ round_trip_us }) => round_trip_us / 1_000)));
+
+/** Lists the requests or queries that run or wait at a node, by method. */
+export function describeWork({ busy_methods }: NodeStatus, kind: "requests" | "queries") {
+  const parts = busy_methods.flatMap((method) => {
+    const [running, waiting] = [method[`running_${kind}`], method[`waiting_${kind}`]];
+    return running + waiting > 0 ? [`${method.name || "other"} (${running} running, ${waiting} waiting)`] : [];
+  });
+  return parts.join(", ") || "none";
+}
 
 /** Shortens a module's description to its name and version. */
 export function describeModule(description: string) {
