@@ -63,6 +63,8 @@ data:
       if [ -e "$removed" ]; then rm -r "${removed%/removed}"; fi
     done
     if [ -e removed ]; then set -- --rejoin "$@"; fi
+    # fsGroup opens all folders to the pod's group at each mount, but a node only uses a private cache.
+    if [ -d cache ]; then chmod -R go= cache; fi
     exec replicator node "$@"
   stop: |
     #!/bin/sh

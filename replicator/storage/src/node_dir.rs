@@ -23,6 +23,9 @@ use crate::{
 
 /// The prefix of the folders made by [`NodeDir::set_aside`]. A number follows.
 const SET_ASIDE: &str = "set-aside-";
+/// The folder for compiled modules in a container, whose only volume is the data folder. Any command may create it,
+/// also before the node's first start.
+const CACHE_DIR: &str = "cache";
 
 /// An open and locked data folder. Clones share it. The lock is held until all clones, and every log opened in the
 /// folder, are dropped.
@@ -454,7 +457,7 @@ fn content(path: &Path) -> Result<Option<String>, StorageError> {
 
 /// Whether a file's name belongs to a node's data, and not to what a blank folder may contain.
 fn is_content(name: &str) -> bool {
-    name != LOCK_FILE && name != spare::SPARE_FILE && name != "lost+found" && !is_set_aside(name)
+    ![LOCK_FILE, spare::SPARE_FILE, CACHE_DIR, "lost+found"].contains(&name) && !is_set_aside(name)
 }
 
 /// Whether the name belongs to a folder made by [`NodeDir::set_aside`].

@@ -105,6 +105,20 @@ fn setting_a_folder_aside_deletes_nothing() {
 }
 
 #[test]
+fn code_cache_of_the_container_image_leaves_a_folder_blank() {
+    let mut image = include_str!("../../../package/Containerfile").lines();
+    let cache = image.find_map(|line| line.strip_prefix("ENV XDG_CACHE_HOME=/data/")).expect("it is on the volume");
+    let scratch = folder();
+    let cache = scratch.path().join(cache).join("replicator");
+    fs::create_dir_all(&cache).unwrap();
+    assert!(open_dir(scratch.path()).unwrap().created());
+    assert!(NodeDir::verify(scratch.path()).unwrap().is_whole());
+    assert!(NodeDir::set_aside(scratch.path()).unwrap().is_some());
+    assert!(cache.is_dir(), "a node that rejoins keeps its compiled modules");
+    NodeDir::open_for_restore(scratch.path(), NODE, |_| vec![1]).unwrap();
+}
+
+#[test]
 fn all_files_are_private_to_their_owner() {
     let scratch = folder();
     let path = scratch.path().join(NODE);

@@ -12,7 +12,7 @@ use std::{
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     process,
-    sync::LazyLock,
+    sync::{LazyLock, Once},
     thread,
     time::{Duration, Instant, SystemTime},
 };
@@ -38,9 +38,26 @@ struct UserCache;
 impl UserCache {
     fn folder() -> Option<&'static CodeCache> {
         static FOLDER: LazyLock<Option<CodeCache>> =
-            LazyLock::new(|| CodeCache::open(&base(|name| env::var_os(name))?.join("replicator")).ok());
+            LazyLock::new(|| open_below(base(|name| env::var_os(name))).inspect_err(warn_once).ok());
         FOLDER.as_ref()
     }
+}
+
+/// Opens this program's folder in `base`, the folder for caches. An error names the path.
+fn open_below(base: Option<PathBuf>) -> io::Result<CodeCache> {
+    let path = base.ok_or_else(|| io::Error::other("the user has no home folder"))?.join("replicator");
+    CodeCache::open(&path).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+}
+
+/// Logs the first failure of the cache in this process.
+fn warn_once(error: &io::Error) {
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| {
+        tracing::warn!(
+            %error,
+            "can't cache compiled modules, so each start compiles them; set XDG_CACHE_HOME to a private folder"
+        );
+    });
 }
 
 // SAFETY: only processes of this user can write into the folder, and `CodeCache::write` is the only function of this
@@ -52,7 +69,7 @@ unsafe impl CodeStore for UserCache {
 
     fn write(&self, key: &str, code: &[u8]) {
         if let Some(Err(error)) = Self::folder().map(|folder| folder.write(key, code)) {
-            tracing::debug!(%error, "a compiled module can't be stored for later");
+            warn_once(&error);
         }
     }
 
@@ -201,6 +218,13 @@ mod tests {
         assert!(CodeCache::open(&shared).is_err());
         std::os::unix::fs::symlink(&private, &link).unwrap();
         assert!(CodeCache::open(&link).is_err());
+    }
+
+    #[test]
+    fn error_of_unusable_cache_names_the_folder() {
+        let error = open_below(Some("/dev/null".into())).unwrap_err().to_string();
+        assert!(error.starts_with("/dev/null/replicator: "), "{error}");
+        assert!(open_below(None).is_err());
     }
 
     #[test]
