@@ -333,6 +333,26 @@ fn bench_applications_runs_each_load_and_compares_with_a_baseline() {
 }
 
 #[test]
+#[ignore = "keeps all cores busy: make test-all"]
+fn bench_mixed_load_refuses_no_call_of_the_quiet_caller() {
+    scenario(async |s| {
+        let mixed = "bench applications --loads mixed --orders 2000 --nodes 1 --seconds 2 --rounds 1 -o json";
+        let mixed: Vec<&str> = mixed.split(' ').collect();
+        let value = run_in_test_dir(s, &mixed).await?.exits(0)?.json()?;
+        let (_, figures) = loads_and_figures(&value)?;
+        ensure!(figures.len() == 12, "{value}");
+        for figure in figures {
+            match figure["unit"].as_str() {
+                Some("ms") => above_zero(figure, &["median"])?,
+                Some("calls") => ensure!(figure["median"].as_f64() == Some(0.0), "{figure}"),
+                _ => {}
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "depends on speed: make test-all"]
 fn bench_replay_applies_the_whole_log_and_soak_limits_disk_usage() {
     scenario(async |s| {

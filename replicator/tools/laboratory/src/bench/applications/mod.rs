@@ -4,6 +4,7 @@
 
 mod calls;
 mod listeners;
+mod mixed;
 mod overload;
 mod queries;
 
@@ -29,9 +30,12 @@ use super::{
 
 /// Enough fuel for a query of some seconds.
 const QUERY_FUEL: u64 = 100_000_000_000;
+/// The longest measurement of all loads but `mixed`. Some need a session or a key for each call.
+const SECONDS_MAX: u32 = 60;
 
 #[derive(Debug, Args)]
 #[command(after_help = "  replicator bench applications
+  replicator bench applications --loads mixed --seconds 600 --rounds 1
   replicator bench applications --loads events,live --baseline /opt/old/bin/replicator")]
 pub(super) struct ApplicationsArgs {
     /// The loads to run. Default: all
@@ -41,8 +45,8 @@ pub(super) struct ApplicationsArgs {
     /// folder `modules` beside it, if it has them
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
-    /// Duration of each measurement in seconds
-    #[arg(long, value_name = "S", default_value = "3", value_parser = clap::value_parser!(u32).range(1..=60))]
+    /// Duration of each measurement in seconds: up to 60, or 3600 for `mixed`
+    #[arg(long, value_name = "S", default_value = "3", value_parser = clap::value_parser!(u32).range(1..=3_600))]
     seconds: u32,
     /// How often each load runs
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -59,6 +63,9 @@ pub(super) struct ApplicationsArgs {
     /// For `live`: number of different live queries
     #[arg(long, value_name = "N", default_value = "10000", value_parser = clap::value_parser!(u32).range(1..=16_000))]
     live_queries: u32,
+    /// For `mixed`: number of orders in the shop
+    #[arg(long, value_name = "N", default_value = "300000", value_parser = clap::value_parser!(u32).range(1..))]
+    orders: u32,
     /// Number of replicas to start: 1, 3 or 5 in majority mode
     #[arg(long, default_value_t = 3, value_name = "N")]
     nodes: usize,
@@ -82,6 +89,8 @@ enum Scenario {
     Live,
     /// Writes of 1,024 clients over streams
     Writes,
+    /// A quiet caller of a shop, beside floods of reports and imports, and 1,000 live queries
+    Mixed,
 }
 
 /// What a load has measured: names, units and values. Each run of a load has the same names.
@@ -93,6 +102,7 @@ impl Scenario {
             Self::Overload | Self::LongQuery | Self::Memory => state::MODULE,
             Self::Calls | Self::Events | Self::Live => "tally",
             Self::Writes => "echo",
+            Self::Mixed => "shop-tables",
         }
     }
 
@@ -105,6 +115,7 @@ impl Scenario {
             Self::Calls => calls::measure(cluster, primary, args.keys, seconds).await,
             Self::Events => listeners::events(cluster, primary, args.listeners as usize, seconds).await,
             Self::Live => listeners::live_queries(cluster, primary, args.live_queries.into(), args.seconds).await,
+            Self::Mixed => mixed::measure(cluster, primary, args.orders, seconds).await,
             Self::Writes => {
                 let writes = Load { servers: cluster.pids(), ..Load::new(1_024, seconds, Work::Bytes(128)) };
                 let measured = load::run(&writes, &cluster.builder_of(primary), Arc::default()).await?;
@@ -118,6 +129,9 @@ impl Scenario {
 }
 
 pub(super) async fn run(args: ApplicationsArgs) -> Result<(), Failure> {
+    if args.seconds > SECONDS_MAX && args.loads != [Scenario::Mixed] {
+        return Err(Failure::Usage(format!("--seconds can be above {SECONDS_MAX} only with --loads mixed")));
+    }
     // Each listener is an open file. If the limit can't be raised, their connections report it.
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
