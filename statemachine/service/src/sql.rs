@@ -67,6 +67,7 @@ mod statements;
 mod stream;
 mod tables;
 mod traces;
+mod trap_site;
 mod varint;
 mod vfs;
 
@@ -83,6 +84,7 @@ pub use self::{
     dependencies::follow_tables,
     functions::{changes, last_insert_rowid},
     statements::with_statement,
+    trap_site::TrapSite,
 };
 pub use self::{
     error::{Error, ErrorKind, Result},

@@ -11,6 +11,17 @@ static int push_constant(struct JSParseState *s, JSValue value, bool as_atom);
 #define EMIT_PUSH_CONST_JSParseState original_push_constant(JSParseState
 #define EMIT_PUSH_CONST_s push_constant(s
 
+// QuickJS polls for interrupts at each jump and call, but here fuel ends a script. So the interpreter notes the target
+// of the jump instead, which costs less. Otherwise a loop without calls would have no line in `engine_find_frame`.
+// `sf` and `pc` are variables of the interpreter; other functions see these constants.
+static struct JSStackFrame *const sf = NULL;
+static uint8_t *const pc = NULL;
+static inline void note_jump(struct JSStackFrame *frame, uint8_t *target);
+#define js_poll_interrupts(...) POLL_##__VA_ARGS__)
+#define POLL_JSContext original_poll_interrupts(JSContext
+#define POLL_caller_ctx (false
+#define POLL_ctx (note_jump(sf, pc), false
+
 #include "quickjs.c"
 
 #include "collector.c"
@@ -21,6 +32,45 @@ bool engine_keep_literal(JSValue value);
 // Compiles a constant. A literal with a placeholder for a secret isn't interned, so no other string has its address.
 static int push_constant(JSParseState *s, JSValue value, bool as_atom) {
     return original_push_constant(s, value, as_atom && !(s->is_module && engine_keep_literal(js_dup(value))));
+}
+
+static inline void note_jump(JSStackFrame *frame, uint8_t *target) {
+    // The byte before `cur_pc` belongs to the current instruction.
+    if (frame) frame->cur_pc = target + 1;
+}
+
+// `RunningFrame` in src/quickjs.rs.
+typedef struct {
+    char function[100], file[256];
+    int line;
+} RunningFrame;
+
+// Fills `found`, which has only zeros, with the innermost running function whose file `is_wanted`. Returns false if
+// there is none. Neither allocates nor runs a script, so it works after a trap.
+bool engine_find_frame(JSContext *ctx, bool is_wanted(const RunningFrame *), RunningFrame *found) {
+    JSAtom last_file = JS_ATOM_NULL;
+    for (JSStackFrame *frame = ctx->rt->current_stack_frame; frame; frame = frame->prev_frame) {
+        JSFunctionBytecode *code = JS_GetFunctionBytecode(frame->cur_func);
+        // Reading the file's name for each call of a deep recursion would take too much fuel.
+        if (!code || code->filename == last_file) continue;
+        last_file = code->filename;
+        JS_AtomGetStr(ctx, found->file, sizeof found->file, code->filename);
+        if (!is_wanted(found)) continue;
+
+        int column;
+        bool has_begun = frame->cur_pc > code->byte_code_buf;
+        found->line = find_line_num(ctx, code, has_begun ? frame->cur_pc - code->byte_code_buf - 1 : 0, &column);
+
+        JSProperty *property;
+        JSShapeProperty *kind = find_own_property(&property, JS_VALUE_GET_OBJ(frame->cur_func), JS_ATOM_name);
+        if (kind && !(kind->flags & JS_PROP_TMASK) && JS_VALUE_GET_TAG(property->u.value) == JS_TAG_STRING) {
+            JSString *name = JS_VALUE_GET_STRING(property->u.value);
+            if (name->is_wide_char) utf8_encode_buf16(found->function, sizeof found->function, str16(name), name->len);
+            else utf8_encode_buf8(found->function, sizeof found->function, str8(name), name->len);
+        }
+        return true;
+    }
+    return false;
 }
 
 // Returns the top-level variables of all evaluated modules, as a flat array: file, name, value, file, name, value, …

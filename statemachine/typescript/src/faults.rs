@@ -1,12 +1,17 @@
-//! Describes exceptions, with the lines of the author's files.
+//! Describes exceptions and the lack of fuel, with the lines of the author's files.
 
-use std::{fmt::Write as _, panic};
+use std::{
+    ffi::CStr,
+    fmt::{self, Display, Write as _},
+    panic,
+};
 
+use service::sql::TrapSite;
 use statemachine::abi;
 
 use crate::{
     js::{self, Kind, Value},
-    quickjs::{JS_IsError, JS_NewError},
+    quickjs::{JS_IsError, JS_NewError, RunningFrame, engine_find_frame},
     runtime,
 };
 
@@ -28,8 +33,11 @@ impl<'a> Frame<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let line = line.trim().strip_prefix("at ")?;
         let (function, place) = line.strip_suffix(')').and_then(|line| line.split_once(" (")).unwrap_or(("", line));
-        Some(Self { function, place: place.rsplit_once(':')?.0 })
-            .filter(|frame| !frame.place.starts_with(RUNTIME) && !frame.place.starts_with('<'))
+        Some(Self { function, place: place.rsplit_once(':')?.0 }).filter(|frame| !frame.is_internal())
+    }
+
+    fn is_internal(&self) -> bool {
+        self.place.starts_with(RUNTIME) || self.place.starts_with('<')
     }
 
     fn is_authors(&self) -> bool {
@@ -51,6 +59,32 @@ pub(crate) fn location() -> Option<String> {
     let error = unsafe { Value::checked(JS_NewError(js::context())) };
     let stack = text_of(error.and_then(|error| error.get("stack")))?;
     stack.lines().filter_map(Frame::parse).find(Frame::is_authors).map(|frame| frame.place.to_owned())
+}
+
+/// Returns where the call has run out of fuel. Unlike [`location`], this allocates nothing, so it works after a trap.
+pub(crate) fn trap_site() -> TrapSite {
+    extern "C" fn is_wanted(running: &RunningFrame) -> bool {
+        let frame = Frame { function: "", place: until_nul(&running.file) };
+        !frame.is_internal() && frame.is_authors()
+    }
+    let mut frame = RunningFrame { function: [0; _], file: [0; _], line: 0 };
+    // SAFETY: the context is valid, and a trap leaves the stack with the interpreter's frames as it is.
+    let is_found = !js::context().is_null() && unsafe { engine_find_frame(js::context(), is_wanted, &mut frame) };
+    TrapSite::current(is_found.then_some(&frame))
+}
+
+impl Display for RunningFrame {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (file, line) = (until_nul(&self.file), self.line);
+        match until_nul(&self.function) {
+            "" => write!(out, "{file}:{line}"),
+            function => write!(out, "{function} ({file}:{line})"),
+        }
+    }
+}
+
+fn until_nul(bytes: &[u8]) -> &str {
+    CStr::from_bytes_until_nul(bytes).unwrap_or_default().to_str().unwrap_or_default()
 }
 
 /// Describes an exception: `FILE:LINE: MESSAGE`, and then its calls. The place is the innermost in the author's files.

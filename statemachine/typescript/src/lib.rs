@@ -59,6 +59,7 @@ exports! {
     fn rsm_write_state() { GUEST.write_state() }
     fn rsm_read_state(schema) -> i32 { GUEST.read_state(schema) }
     fn rsm_panic_buf() -> i32 { abi::panic_buf() }
+    fn rsm_where() -> i32 { faults::trap_site().into_address() }
     fn engine_buffer(len) -> i32 { commands::allocate(len as usize) as i32 }
     fn engine_command(_ptr, len) -> i64 { commands::execute(len as usize) }
 }

@@ -7,7 +7,20 @@ include!(concat!(env!("RQUICKJS_SYS"), "/src/bindings/wasm32-unknown-unknown.rs"
 include!(concat!(env!("RQUICKJS_SYS"), "/src/inlines/ptr_32_nan_boxing.rs"));
 include!(concat!(env!("RQUICKJS_SYS"), "/src/inlines/common.rs"));
 
+/// A call of a script's function. The names end in a NUL.
+#[repr(C)]
+pub struct RunningFrame {
+    pub function: [u8; 100],
+    pub file: [u8; 256],
+    pub line: i32,
+}
+
 unsafe extern "C" {
+    pub fn engine_find_frame(
+        ctx: *mut JSContext,
+        is_wanted: extern "C" fn(&RunningFrame) -> bool,
+        found: &mut RunningFrame,
+    ) -> bool;
     pub fn engine_module_variables(ctx: *mut JSContext) -> JSValue;
     pub fn engine_object_like(ctx: *mut JSContext, model: JSValue, values: *const JSValue) -> JSValue;
     pub fn engine_latin1(value: JSValue, length: *mut size_t) -> *const u8;

@@ -1,4 +1,4 @@
-//! Tests a module whose tables have filled its memory.
+//! Tests a module whose tables have filled its memory, or whose SQL uses up its fuel.
 
 use anyhow::{Result, ensure};
 use replicator_tests::{Cluster, module, scenario, wait_until};
@@ -33,5 +33,21 @@ fn full_database_can_be_read_swapped_and_emptied() {
         cluster.replicator(&["call", "fill", "--accounts", "150000"]).await?.exits(0)?;
         ensure!(sql(&cluster, "pragma integrity_check").await?.contains(r#"[["ok"]]"#));
         Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles a module with SQLite: make test-all"]
+fn out_of_fuel_names_the_statement() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("bank")).await?;
+        let endless = "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n";
+        ensure!(sql(&cluster, endless).await?.contains("more computing time"));
+        wait_until("the node logs the statement", async || {
+            let log = cluster[0].log_since(0)?;
+            ensure!(log.contains(&format!("out of fuel in the statement: {endless}")), "{log}");
+            Ok(())
+        })
+        .await
     });
 }

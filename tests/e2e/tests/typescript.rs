@@ -152,6 +152,33 @@ fn mistakes_are_named_with_their_lines() {
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
+fn out_of_fuel_names_the_line_and_the_statement() {
+    scenario(async |s| {
+        let app = Folder::new(s, "endless").await?;
+        app.copy_in("endless").await?;
+        let statement = "count (work.ts:35), in the statement: \
+            with recursive n(i) as (select ? union all select i + 1 from n) select count(*) from n";
+        let expected = [
+            ("loop", "nextWorkday (work.ts:5)"),
+            ("arithmetic", "withoutCalls (work.ts:10)"),
+            ("regex", "backtrack (work.ts:13)"),
+            ("sort", "work.ts:17"),
+            ("library", "inLibrary (work.ts:24)"),
+            ("job", "afterAwait (work.ts:29)"),
+            ("statement", statement),
+            ("report", statement),
+        ];
+        let tested = app.run("test").await?.exits(1)?.stdout;
+        for (name, site) in expected {
+            let result = tested.split("app.test.ts: ").find(|result| result.starts_with(name));
+            ensure!(result.is_some_and(|text| text.contains(&format!("out of fuel in {site}"))), "{name}: {tested}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
 fn tests_control_users_time_fetches_and_webhooks() {
     scenario(async |s| {
         let app = Folder::new(s, "desk").await?;

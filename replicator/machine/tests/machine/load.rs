@@ -99,6 +99,17 @@ fn module_must_have_exactly_one_memory() {
 }
 
 #[test]
+fn rsm_where_of_any_type_is_accepted_as_by_earlier_releases() {
+    for export in [
+        r#"(func (export "rsm_where") (result i32) (i32.const 0))"#,
+        r#"(func (export "rsm_where") (param f32))"#,
+        r#"(global (export "rsm_where") i32 (i32.const 1))"#,
+    ] {
+        load::check(&wat::parse_str(format!("(module {MEMORY} {} {export})", EXPORTS.concat())).unwrap()).unwrap();
+    }
+}
+
+#[test]
 fn every_required_export_must_have_its_type() {
     for (missing, _) in EXPORTS.iter().enumerate() {
         let others: Vec<&str> =

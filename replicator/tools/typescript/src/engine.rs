@@ -157,15 +157,19 @@ impl Instance {
     fn call_export(&mut self, export: &str, arguments: &[u64]) -> Result<u64> {
         self.0.call(export, arguments, FUEL).map_err(|error| {
             let reason = match error {
-                SandboxError::Trap(TrapKind::OutOfFuel) => Some("it doesn't end; look for an endless loop".to_owned()),
-                _ => self.panic_message().filter(|message| !message.is_empty()),
+                SandboxError::Trap(TrapKind::OutOfFuel) => {
+                    let site = self.read_message("rsm_where").unwrap_or_default();
+                    Some(format!("it doesn't end; look for an endless loop {site}").trim_end().to_owned())
+                }
+                _ => self.read_message("rsm_panic_buf").filter(|message| !message.is_empty()),
             };
             reason.into_iter().fold(anyhow!(error), anyhow::Error::context)
         })
     }
 
-    fn panic_message(&mut self) -> Option<String> {
-        let address = self.0.call("rsm_panic_buf", &[], FUEL).ok()? as u32;
+    /// Reads the text whose address `export` returns.
+    fn read_message(&mut self, export: &str) -> Option<String> {
+        let address = self.0.call(export, &[], FUEL).ok()? as u32;
         let (length, text) = self.memory().get(address as usize..)?.split_first_chunk()?;
         Some(String::from_utf8_lossy(text.get(..u32::from_le_bytes(*length) as usize)?).into_owned())
     }

@@ -40,6 +40,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     let Arguments { app, schema, migrations, events, web, accounts, tables } = arguments;
     let web = web.as_ref().map(web::section).transpose()?;
     let tables = tables.as_ref().map(tables::definition).transpose()?;
+    let where_export = tables.is_some().then(tables::where_export);
     let arm = |method| arm(method, tables.is_some());
     let mut accepted: Vec<u32> = migrations.iter().map(|(schema, _)| *schema).collect();
     accepted.sort_unstable();
@@ -165,6 +166,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
         }
 
         ::service::__private::export!(::service::Hosted<#state>, piped);
+        #where_export
         #web
     })
 }

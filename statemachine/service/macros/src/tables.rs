@@ -32,6 +32,19 @@ pub(crate) fn definition(folder: &LitStr) -> Result<Tokens> {
     })
 }
 
+/// Generates the export that names the statement in which a call has run out of fuel.
+pub(crate) fn where_export() -> Tokens {
+    quote! {
+        #[cfg(target_arch = "wasm32")]
+        const _: () = {
+            #[unsafe(no_mangle)]
+            extern "C" fn rsm_where() -> i32 {
+                ::service::sql::TrapSite::current(::core::option::Option::None).into_address()
+            }
+        };
+    }
+}
+
 /// Returns the names and paths of a folder's migrations, by their numbers.
 fn list(folder: &Path) -> std::result::Result<BTreeMap<u64, (String, PathBuf)>, String> {
     let unreadable = |error| format!("can't read the folder of migrations {}: {error}", folder.display());

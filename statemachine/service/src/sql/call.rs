@@ -7,6 +7,7 @@ use std::{
 };
 
 use rand::rngs::ChaCha12Rng;
+use rusqlite::ffi;
 use statemachine::{Context as Entry, setup};
 
 use super::{
@@ -131,6 +132,11 @@ pub(super) fn select(database: Option<Rc<Database>>) {
 pub(super) fn database() -> Rc<Database> {
     CALL.with(|call| call.database.borrow().clone())
         .expect("SQL runs only in a service with #[service(tables = \"…\")], or in `Harness::with_tables`")
+}
+
+/// Returns the connection of the current call, if it has one. Works after a trap too.
+pub(super) fn raw_connection() -> Option<*mut ffi::sqlite3> {
+    CALL.with(|call| Some(call.database.try_borrow().ok()?.as_ref()?.handle))
 }
 
 pub(super) fn is_query() -> bool {

@@ -28,6 +28,8 @@ pub(super) struct Database {
     begin: RefCell<Statement<'static>>,
     commit: RefCell<Statement<'static>>,
     pub(super) connection: Rc<Connection>,
+    /// The handle of `connection`. rusqlite panics if it is asked for the handle while it prepares a statement.
+    pub(super) handle: *mut ffi::sqlite3,
     pub(super) file: File,
     /// How many rows the connection had changed before the current call.
     earlier_changes: Cell<u64>,
@@ -54,7 +56,10 @@ impl Database {
         let lasting: &'static Connection = unsafe { &*Rc::as_ptr(&connection) };
         let prepare = |sql| call::written_by(Author::Framework, || lasting.prepare(sql)).map(RefCell::new);
         let (begin, commit, statements) = (prepare("begin")?, prepare("commit")?, Statements::new(lasting));
-        let database = Rc::new(Self { statements, begin, commit, connection, file, earlier_changes: Cell::new(0) });
+        // SAFETY: the handle is only used to read, while the connection is open.
+        let handle = unsafe { connection.handle() };
+        let database =
+            Rc::new(Self { statements, begin, commit, connection, handle, file, earlier_changes: Cell::new(0) });
         call::select(Some(database.clone()));
         Ok(database)
     }

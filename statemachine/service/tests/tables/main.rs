@@ -7,6 +7,7 @@ mod migrations;
 mod operator;
 mod state;
 mod transactions;
+mod trap_site;
 mod values;
 
 use std::time::Duration;
