@@ -11,7 +11,6 @@ use crate::{
     fetches,
     guest::{Failure, GlobalBits, Guest, HEADER_BYTES, Input, Setup, user_field},
     halt::Halt,
-    history::first_level,
     host_memory::Rank,
     image::{Head, ImageError},
     limits::{Limits, PAGE_BYTES},
@@ -19,6 +18,7 @@ use crate::{
     outcome::{QueryOutcome, RequestResult, Trap},
     query::{self, DetachedQuery, QueryInstance},
     rollback::{CopyDuration, Journal},
+    rules::Rules,
     shadow::FrozenMemory,
     stack,
     swap::{Swap, SwapError},
@@ -69,9 +69,6 @@ impl Context {
     }
 }
 
-/// The feature level from which on modules can have timers with calls of their own, and fetches.
-const TIMERS_LEVEL: u8 = 3;
-
 /// The live instance of the module, and the state for rollback and queries.
 pub(crate) struct Application {
     live: Guest,
@@ -86,9 +83,7 @@ pub(crate) struct Application {
     pub(crate) fuel: u64,
     /// Fuel used by the last call, for an entry or a query.
     pub(crate) last_call_fuel: u64,
-    /// The cluster's feature level. From level 2 on, a trap for lack of memory names the limit. From level 3 on,
-    /// modules with timers may begin fetches. From level 5 on, calls have a larger stack budget.
-    level: u8,
+    rules: Rules,
     /// The calls for log entries since [`Machine::take_calls`](crate::Machine::take_calls). None if they aren't
     /// recorded.
     pub(crate) recorded: Option<Vec<RecordedCall>>,
@@ -105,7 +100,7 @@ pub struct RecordedCall {
 
 impl Application {
     fn from_guest(mut live: Guest) -> Result<Self, Halt> {
-        live.set_stack_budget(stack::budget_bytes(first_level()));
+        live.set_stack_budget(stack::budget_bytes(Rules::FIRST));
         let journal = Journal::new(&mut live)?;
         let (view, last_trap, recorded) = (None, None, None);
         Ok(Self {
@@ -117,7 +112,7 @@ impl Application {
             trap_places: Vec::new(),
             fuel: 0,
             last_call_fuel: 0,
-            level: first_level(),
+            rules: Rules::FIRST,
             recorded,
         })
     }
@@ -190,18 +185,18 @@ impl Application {
         Ok(live)
     }
 
-    /// Sets the cluster's feature level, which affects what the module may do.
-    pub(crate) fn set_level(&mut self, level: u8) {
-        self.level = level;
+    /// Continues with the rules of another feature level.
+    pub(crate) fn set_rules(&mut self, rules: Rules) {
+        self.rules = rules;
         self.live.may_fetch = self.has_timers();
         // The calls that a rollback repeats have succeeded, so a larger budget doesn't change their results.
-        self.live.set_stack_budget(stack::budget_bytes(level));
+        self.live.set_stack_budget(stack::budget_bytes(rules));
         self.view = None;
     }
 
     /// Whether each timer of the module runs in a call of its own, and the module may begin fetches.
     pub(crate) fn has_timers(&self) -> bool {
-        self.level >= TIMERS_LEVEL && self.info().wants_timers()
+        self.rules.has_timers && self.info().wants_timers()
     }
 
     /// Calls the module for a log entry. A trap leaves no effect. Fetches of more than `fetch_bytes_max` bytes are a
@@ -282,7 +277,7 @@ impl Application {
         if trap.kind.has_exact_fuel() {
             self.fuel = self.fuel.wrapping_add(self.last_call_fuel);
         }
-        let trap = if self.level > first_level() { self.live.name_memory_limit(trap) } else { trap };
+        let trap = if self.rules.names_memory_limit { self.live.name_memory_limit(trap) } else { trap };
         if trap.answer().is_none() {
             self.traps += 1;
             self.last_trap = Some(trap.clone());
@@ -341,7 +336,7 @@ impl Application {
     pub(crate) fn activate(&mut self, swap: Swap) -> Result<u64, SwapError> {
         let successor = swap.run(self.fork()?)?;
         self.live = successor.guest;
-        self.set_level(self.level);
+        self.set_rules(self.rules);
         self.journal.reset_for_module(&mut self.live)?;
         Ok(successor.state_bytes)
     }

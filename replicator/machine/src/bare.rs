@@ -18,6 +18,7 @@ use crate::{
     load::{self, LoadError, ModuleInfo},
     marks::overhang,
     outcome::{Push, Trap, TrapKind},
+    rules::Rules,
     stack,
 };
 
@@ -119,7 +120,7 @@ impl BareModule {
         let program = if is_counted { &self.counted } else { &self.plain };
         let instance = Instance::new(program, pages as usize * PAGE_BYTES, fuel, None);
         let mut instance = instance.map_err(|halt| halt.to_string())?;
-        instance.set_stack_budget(stack::budget_bytes(self.level));
+        instance.set_stack_budget(stack::budget_bytes(Rules::at(self.level)));
         let globals = instance.mutable_globals(&program.module);
         let step = |(name, arguments): &(&str, Vec<u32>)| {
             instance.store.set_fuel(fuel).map_err(|error| error.to_string())?;

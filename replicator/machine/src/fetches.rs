@@ -22,9 +22,6 @@ mod encoding;
 /// Overhead that each fetch counts in addition to its request, so that their number is limited too.
 const FETCH_OVERHEAD_BYTES: u64 = 1 << 10;
 
-/// The feature level from which on fetches have a [`FetchMark`].
-pub const FETCH_MARKS_LEVEL: u8 = 5;
-
 /// Says whether a fetch may have been sent. The primary logs it only for fetches that must not be sent twice.
 ///
 /// The lowest bit is the answer. The others are random, so that a late copy of a

@@ -36,7 +36,7 @@ use fuel_checks::{SLICE_FUEL, Slices};
 pub(crate) use instance::{Instance, bits};
 use instance::{engine_failed, unchecked};
 pub(crate) use pipe::{Fuel, Pipe};
-pub(crate) use setup::{SETUP_LEVEL, Setup};
+pub(crate) use setup::Setup;
 
 /// Size of the header that precedes each request, without the user field.
 pub(crate) const HEADER_BYTES: usize = 64;

@@ -3,7 +3,16 @@
 use replicator_types::{FEATURE_LEVEL, Lineage, LogIndex, ModuleHash, Position, Seed, is_planted};
 use serde::{Deserialize, Serialize};
 
-use crate::{activation::ActivationRefusal, entry::Genesis, halt::Halt, limits::Limit};
+use crate::{
+    activation::ActivationRefusal,
+    engine::SharedModule,
+    entry::Genesis,
+    guest::Setup,
+    halt::Halt,
+    limits::Limit,
+    rules::{Rules, first_level},
+    swap::Swap,
+};
 
 /// How many modules the history keeps, each with the position of its activation. Beyond it, the oldest one except the
 /// first is dropped. No node has to replay as many activations from its log.
@@ -60,15 +69,6 @@ pub(crate) struct HistoryMetadata {
     pub(crate) erasure: Erasure,
 }
 
-/// The feature level at the start of every history.
-pub(crate) const fn first_level() -> u8 {
-    1
-}
-
-/// The feature level from which on the limits also count the memory around short replies, and bound the output of all
-/// calls for one entry together.
-pub(crate) const OVERHEAD_LEVEL: u8 = 4;
-
 impl HistoryMetadata {
     pub(crate) fn begin(genesis: Genesis, time_us: i64) -> Self {
         let (history, lineages) = (History::begin(&genesis), vec![genesis.lineage]);
@@ -88,6 +88,16 @@ impl HistoryMetadata {
     #[inline]
     pub(crate) fn lineage(&self) -> Lineage {
         *self.lineages.last().expect("a history has a lineage")
+    }
+
+    #[inline]
+    pub(crate) const fn rules(&self) -> Rules {
+        Rules::at(self.level)
+    }
+
+    /// Describes a swap to `incoming` with the present limits, at a feature `level`.
+    pub(crate) fn swap(&self, incoming: SharedModule, level: u8, setup: Setup) -> Swap {
+        Swap::new(incoming, self.genesis.limits.clone(), self.genesis.app_config.clone(), Rules::at(level), setup)
     }
 
     /// Checks that this program knows the feature level, and that the limits are in their ranges.
@@ -118,7 +128,7 @@ impl HistoryMetadata {
     pub(crate) fn clock(&self) -> impl Iterator<Item = u64> {
         let lineages = self.lineages.iter().map(|lineage| lineage.0);
         let limits = Limit::ALL.into_iter().map(|limit| self.limit(limit));
-        let raised = [u64::from(self.level)].into_iter().chain(limits).filter(|_| self.level > first_level());
+        let raised = [u64::from(self.level)].into_iter().chain(limits).filter(|_| self.rules().changes_limits);
         [self.time_us as u64, self.clock_us, self.ticked_at_us as u64].into_iter().chain(lineages).chain(raised)
     }
 }

@@ -55,6 +55,7 @@ mod presenter;
 mod pushes;
 mod query;
 mod rollback;
+mod rules;
 mod sandbox;
 mod sessions;
 mod shadow;
@@ -67,7 +68,7 @@ pub use application::RecordedCall;
 pub use code_store::{CodeLock, CodeStore, Compiler};
 pub use engine::{CompiledModule, SharedModule, engine_fingerprint, precompile};
 pub use entry::{Command, Entry, Genesis};
-pub use fetches::{FETCH_MARKS_LEVEL, FetchMark, PendingFetch, PendingFetches};
+pub use fetches::{FetchMark, PendingFetch, PendingFetches};
 pub use halt::Halt;
 pub use history::{Erasure, ModuleSpan};
 pub use host_memory::{free_host_memory, host_memory_limit, keep_memory_once};
@@ -76,8 +77,8 @@ pub use limits::Limits;
 pub use load::{LoadError, ModuleInfo};
 pub use logins::{LOGINS_MAX, LogOut, Login, LoginTable, USER_LOGINS_MAX};
 pub use machine::{
-    CHECKPOINT_ENTRIES, ERASURE_LEVEL, LogTime, Machine, ModuleSource, SURVEY_PAGE_BYTES, StateHashes, StatePartHashes,
-    Stats, is_checkpoint,
+    CHECKPOINT_ENTRIES, LogTime, Machine, ModuleSource, SURVEY_PAGE_BYTES, StateHashes, StatePartHashes, Stats,
+    is_checkpoint,
 };
 pub use outcome::{AppliedEntry, Outcome, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
 pub use parts::StatePart;
@@ -85,6 +86,7 @@ pub use presenter::{Presenter, Shown};
 pub use pushes::{CursorExpired, PushCursor, RetainedPush};
 pub use query::{DetachedQuery, QueryEnd};
 pub use rollback::CopyDuration;
+pub use rules::Rules;
 pub use sandbox::{Sandbox, SandboxError};
 pub use stack::{apply_stack_bytes, with_apply_stack};
-pub use swap::{PIPE_LEVEL, Rehearsal, StateReader, SwapError};
+pub use swap::{Rehearsal, StateReader, SwapError};

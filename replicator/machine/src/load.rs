@@ -9,20 +9,17 @@ use wasmparser::{
     WasmFeatures,
 };
 
-use crate::{description, limits::Limits};
+use crate::{description, limits::Limits, rules::Rules};
 
 mod body;
 mod functions;
 
 pub(crate) use functions::check_functions;
 
-/// The feature level from which on modules may have the sizes and the depth of calls that interpreters and Go need.
-pub const LARGE_PROGRAMS_LEVEL: u8 = 5;
-
 pub const MODULE_BYTES_MAX: usize = 16 << 20;
 /// Go has about one function for each KB of code, so [`MODULE_BYTES_MAX`] is its limit.
 pub const FUNCTIONS_MAX: usize = 16_000;
-/// [`FUNCTIONS_MAX`] below [`LARGE_PROGRAMS_LEVEL`].
+/// [`FUNCTIONS_MAX`] without the rule `runs_large_programs`.
 const FIRST_FUNCTIONS_MAX: u64 = 10_000;
 pub const BODY_BYTES_MAX: usize = 256 << 10;
 /// Local variables of one function, without its parameters.
@@ -32,7 +29,7 @@ pub const LOCALS_MAX: u32 = 5_000;
 pub const OPERANDS_MAX: u64 = 2_048;
 /// Depth of nested blocks. A `switch` has one for each case, and a function in Go one for each call.
 pub const NESTING_MAX: usize = 4_096;
-/// [`NESTING_MAX`] below [`LARGE_PROGRAMS_LEVEL`].
+/// [`NESTING_MAX`] without the rule `runs_large_programs`.
 const FIRST_NESTING_MAX: u64 = 1_024;
 pub const BR_TABLE_TARGETS_MAX: u32 = 8_192;
 /// Estimated compile cost of one function: the values that its instructions produce and pass, plus each local once for
@@ -133,7 +130,7 @@ pub struct ModuleInfo {
     pub mutable_globals: usize,
     /// The initial size of the memory, in pages of 64 KiB.
     pub memory_pages_min: u64,
-    /// Why clusters below [`LARGE_PROGRAMS_LEVEL`] can't activate the module, if it exceeds one of their limits.
+    /// Why clusters without the rule `runs_large_programs` can't activate the module, if it exceeds one of their limits.
     pub excess: Option<String>,
 }
 
@@ -180,9 +177,12 @@ impl ModuleInfo {
     ///
     /// A genesis entry needs no such check: a program that refuses its module halts, and so has no other result.
     pub(crate) fn check_level(&self, level: u8) -> Result<(), LoadError> {
-        let Some(excess) = self.excess.as_ref().filter(|_| level < LARGE_PROGRAMS_LEVEL) else { return Ok(()) };
+        let Some(excess) = self.excess.as_ref().filter(|_| !Rules::at(level).runs_large_programs) else {
+            return Ok(());
+        };
+        let needed = Rules::level_of(|rules| rules.runs_large_programs);
         Err(LoadError::Form(format!(
-            "it needs feature level {LARGE_PROGRAMS_LEVEL}, so finish the upgrade of all nodes first. At level {level}, {excess}"
+            "it needs feature level {needed}, so finish the upgrade of all nodes first. At level {level}, {excess}"
         )))
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     entry::{Command, Entry, Genesis},
     fetches::PendingFetches,
     halt::Halt,
-    history::{HistoryMetadata, ModuleSpan, first_level},
+    history::{HistoryMetadata, ModuleSpan},
     image::{
         Head, Image, ImageError, ImageUnavailable,
         reading::{self, Tables},
@@ -48,14 +48,9 @@ mod survey;
 mod swaps;
 mod timers;
 
-pub use erasure::ERASURE_LEVEL;
-
 pub use checkpoint::{CHECKPOINT_ENTRIES, is_checkpoint};
 use commands::load_active_module;
 pub use survey::{SURVEY_PAGE_BYTES, StateHashes, StatePartHashes};
-
-/// The feature level from which on there are sessions that modules don't learn of.
-const SHARED_SESSIONS_LEVEL: u8 = 3;
 
 /// Looks up modules by their hash, usually in the node's module store.
 pub trait ModuleSource: Send + Sync {
@@ -359,7 +354,7 @@ impl Machine {
         let logins = if is_planted("lost-logins") { Default::default() } else { logins };
         let fetches = if is_planted("lost-fetches") { Default::default() } else { fetches };
         let Head { position, digest, metadata, .. } = head;
-        application.set_level(metadata.level);
+        application.set_rules(metadata.rules());
         let (awaits_engine, image) = (false, Weak::new());
         let state =
             State { metadata, awaits_engine, application, sessions, logins, fetches, pushes, output_bytes: 0, image };
@@ -422,8 +417,7 @@ impl Machine {
     /// such entries.
     #[must_use]
     pub fn wants_users(&self) -> bool {
-        let names_users =
-            |state: &State| state.metadata.level > first_level() && state.application.info().wants_users();
+        let names_users = |state: &State| state.metadata.rules().names_users && state.application.info().wants_users();
         self.state.as_ref().is_some_and(names_users)
     }
 
@@ -432,7 +426,7 @@ impl Machine {
     #[must_use]
     pub fn hides_shared_sessions(&self) -> bool {
         let hides_sessions =
-            |state: &State| state.metadata.level >= SHARED_SESSIONS_LEVEL && state.application.info().is_sessionless();
+            |state: &State| state.metadata.rules().hides_shared_sessions && state.application.info().is_sessionless();
         self.state.as_ref().is_some_and(hides_sessions)
     }
 

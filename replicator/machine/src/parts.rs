@@ -8,9 +8,6 @@ use crate::outcome::{AppliedEntry, Push};
 /// The first half of the receiver of a push that names a part.
 const PREFIX: &[u8; 8] = b"rsm-part";
 
-/// The feature level from which on such pushes aren't retained.
-pub(crate) const PARTS_LEVEL: u8 = 5;
-
 /// The module's id of a part of its state. A log entry names the parts that it changes, and a query those that it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StatePart(pub u64);

@@ -13,10 +13,7 @@ use replicator_types::LogIndex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::{
-    outcome::Push,
-    parts::{PARTS_LEVEL, StatePart},
-};
+use crate::{outcome::Push, parts::StatePart, rules::Rules};
 
 mod encoding;
 
@@ -92,7 +89,7 @@ impl RetainedPushes {
     /// feature level.
     #[inline]
     pub(crate) fn keep(&mut self, index: LogIndex, pushes: &[Push], level: u8) {
-        let is_retained = |push| level < PARTS_LEVEL || StatePart::named_by(push).is_none();
+        let is_retained = |push| !Rules::at(level).knows_parts || StatePart::named_by(push).is_none();
         for (ordinal, push) in (0u32..).zip(pushes).filter(|(_, push)| is_retained(*push)) {
             self.add(RetainedPush { cursor: PushCursor { index, ordinal }, push: push.clone() });
         }
@@ -212,6 +209,8 @@ fn cost(payload: &Bytes) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const PARTS_LEVEL: u8 = 5;
 
     fn push(text: &'static str) -> Push {
         Push { to: [7; 16], payload: Bytes::from_static(text.as_bytes()) }

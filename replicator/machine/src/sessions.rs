@@ -29,9 +29,9 @@ use replicator_types::{Digest, LogIndex, Position, Sequence, SessionId, is_plant
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_128};
 
 use crate::{
-    history::OVERHEAD_LEVEL,
     limits::Limits,
     outcome::{Outcome, RequestRefusal, RequestResult},
+    rules::Rules,
 };
 
 mod encoding;
@@ -55,7 +55,7 @@ impl StoredSize {
     /// Returns how much counts towards the limit `kept_reply_bytes` at this feature level.
     #[inline]
     pub(crate) const fn counted_bytes(self, level: u8) -> u64 {
-        self.result_bytes + if level >= OVERHEAD_LEVEL { self.outcomes * OUTCOME_OVERHEAD_BYTES } else { 0 }
+        self.result_bytes + if Rules::at(level).counts_overhead { self.outcomes * OUTCOME_OVERHEAD_BYTES } else { 0 }
     }
 }
 

@@ -10,24 +10,24 @@ use std::{
 use crate::{
     host_memory::system,
     instrument::{NATIVE_BYTES_MAX, UNCOUNTED_BYTES},
-    load::LARGE_PROGRAMS_LEVEL,
     patience::retry_shortage,
+    rules::Rules,
 };
 
 /// The stack budget of one call from the host, in bytes as computed from the module's code. An interpreter is one
 /// function that counts for 50 KB, so it can nest 2,500 calls.
 pub(crate) const BUDGET_BYTES: u32 = 128 << 20;
 
-/// The stack budget below [`LARGE_PROGRAMS_LEVEL`].
+/// The stack budget without the rule `runs_large_programs`.
 pub(crate) const FIRST_BUDGET_BYTES: u32 = 4 << 20;
 
 /// Stack space for the host's own frames.
 const HOST_BYTES: usize = 2 << 20;
 
-/// Returns the stack budget at a feature `level`. A call that succeeds with a small budget has the same result, and
+/// Returns the stack budget under these `rules`. A call that succeeds with a small budget has the same result, and
 /// uses the same fuel, with a larger one.
-pub(crate) const fn budget_bytes(level: u8) -> u32 {
-    if level >= LARGE_PROGRAMS_LEVEL { BUDGET_BYTES } else { FIRST_BUDGET_BYTES }
+pub(crate) const fn budget_bytes(rules: Rules) -> u32 {
+    if rules.runs_large_programs { BUDGET_BYTES } else { FIRST_BUDGET_BYTES }
 }
 
 /// Returns the stack size of a thread that calls a [`crate::Machine`]: about 1 GiB. Only pages in use take up memory.

@@ -16,12 +16,12 @@ use bytes::Bytes;
 use crate::{
     activation::ActivationRefusal,
     engine::CompiledModule,
-    entry::Genesis,
-    guest::{Fuel, Guest, SETUP_LEVEL, Setup},
+    guest::{Fuel, Guest, Setup},
     halt::Halt,
     host_memory::Rank,
     limits::{Limits, PAGE_BYTES},
     load::LoadError,
+    rules::Rules,
     stack,
 };
 
@@ -33,12 +33,9 @@ use export::Export;
 pub use export::StateReader;
 pub use rehearsal::Rehearsal;
 
-/// The feature level from which on modules may use a pipe, and the limits of a swap grow with the module's memory.
-pub const PIPE_LEVEL: u8 = 5;
-
-/// Fuel that each byte of the state adds to the limits for snapshots and restores, before [`PIPE_LEVEL`].
+/// Fuel that each byte of the state adds to the limits for snapshots and restores, without the rule `has_pipes`.
 pub(crate) const FUEL_PER_BYTE: u64 = 64;
-/// Fuel that each byte of the state adds from [`PIPE_LEVEL`] on, and each byte of the active module's memory too. A
+/// Fuel that each byte of the state adds with the rule `has_pipes`, and each byte of the active module's memory too. A
 /// module may work through all of its memory before it writes the first byte, or after it has read the last one.
 const GROWING_FUEL_PER_BYTE: u64 = 256;
 /// Further fuel for the snapshot of an erasure, for each byte of the memory. The module may rewrite compressed indexes.
@@ -70,12 +67,12 @@ struct Allowance {
 }
 
 impl Allowance {
-    /// Returns the allowance at a feature `level` for taking over from `fork`. Lets the memory of `fork` grow beyond
-    /// the limit if the level allows that, as a module without a pipe may need room for its whole snapshot.
-    fn grant(fork: &mut Guest, level: u8, rank: Rank) -> Self {
+    /// Returns the allowance under these `rules` for taking over from `fork`. Lets the memory of `fork` grow beyond
+    /// the limit if the rules allow that, as a module without a pipe may need room for its whole snapshot.
+    fn grant(fork: &mut Guest, rules: Rules, rank: Rank) -> Self {
         let (limit, memory) = (fork.limits.memory_bytes() as u64, fork.memory().len() as u64);
-        fork.set_stack_budget(stack::budget_bytes(level));
-        if level < PIPE_LEVEL {
+        fork.set_stack_budget(stack::budget_bytes(rules));
+        if !rules.has_pipes {
             return Self { may_use_pipe: false, fuel: 0, fuel_per_byte: FUEL_PER_BYTE, snapshot_bytes_max: limit };
         }
         let snapshot_bytes_max = limit.max(SNAPSHOT_GROWTH_MAX * memory);
@@ -96,7 +93,7 @@ pub(crate) struct Swap {
     /// The limits of the new instance.
     limits: Limits,
     config: Bytes,
-    level: u8,
+    rules: Rules,
     setup: Setup,
     is_erasure: bool,
     /// Whether the swap fails at once if this host lacks memory. Otherwise it waits for some.
@@ -113,10 +110,15 @@ pub(crate) struct Successor {
 }
 
 impl Swap {
-    /// Describes a swap to `incoming`, with the limits and the configuration of `genesis`, at a feature `level`.
-    pub(crate) fn new(incoming: Arc<CompiledModule>, genesis: &Genesis, level: u8, setup: Setup) -> Self {
-        let (limits, config) = (genesis.limits.clone(), genesis.app_config.clone());
-        Self { incoming, limits, config, level, setup, is_erasure: false, is_rehearsal: false }
+    /// Describes a swap to `incoming`, which gets these `limits` and the application's `config`.
+    pub(crate) fn new(
+        incoming: Arc<CompiledModule>,
+        limits: Limits,
+        config: Bytes,
+        rules: Rules,
+        setup: Setup,
+    ) -> Self {
+        Self { incoming, limits, config, rules, setup, is_erasure: false, is_rehearsal: false }
     }
 
     /// Makes this swap an erasure.
@@ -128,9 +130,9 @@ impl Swap {
     pub(crate) fn run(self, mut fork: Guest) -> Result<Successor, SwapError> {
         let mut guest = self.create_instance()?;
         let rank = if self.is_rehearsal { Rank::Swap } else { Rank::Log };
-        let (schema, allowance) = (fork.info().schema(), Allowance::grant(&mut fork, self.level, rank));
+        let (schema, allowance) = (fork.info().schema(), Allowance::grant(&mut fork, self.rules, rank));
         let mut export_allowance = allowance;
-        if self.is_erasure && self.level >= SETUP_LEVEL {
+        if self.is_erasure && self.rules.gives_setup {
             fork.put_erasure(self.setup.time_us);
             export_allowance.fuel += ERASURE_FUEL_PER_BYTE * fork.memory().len() as u64;
         }
@@ -141,11 +143,11 @@ impl Swap {
     /// Creates an instance of the new module, and initialises it with the application's configuration.
     fn create_instance(&self) -> Result<Guest, SwapError> {
         let mut guest = Guest::live(Arc::clone(&self.incoming), &self.limits).map_err(refused_at_begin)?;
-        guest.set_stack_budget(stack::budget_bytes(self.level));
+        guest.set_stack_budget(stack::budget_bytes(self.rules));
         if self.is_rehearsal {
             guest.allow_growth(self.limits.memory_bytes(), Rank::Swap);
         }
-        if self.level >= SETUP_LEVEL {
+        if self.rules.gives_setup {
             guest.put_setup(self.setup);
         }
         match guest.begin(&self.config) {

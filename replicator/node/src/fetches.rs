@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use replicator_machine::{Command, FETCH_MARKS_LEVEL, FetchMark, Outcome, PendingFetches};
+use replicator_machine::{Command, FetchMark, Outcome, PendingFetches, Rules};
 use replicator_replication::ReplicaRole;
 use replicator_types::FetchId;
 use tokio::sync::watch;
@@ -71,7 +71,7 @@ impl FetchQueue {
     /// Whether the cluster has the feature level for [`Self::mark`].
     #[must_use]
     pub fn can_mark(&self) -> bool {
-        self.applier.state.borrow().level >= FETCH_MARKS_LEVEL
+        Rules::at(self.applier.state.borrow().level).marks_fetches
     }
 
     /// Changes the mark of a request if it is `from`. Returns whether the request has the mark `to` now, so the call

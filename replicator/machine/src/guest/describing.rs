@@ -22,7 +22,7 @@ struct Allowance {
 
 /// The fuel is the default of `apply_fuel`, which `_initialize` has in a cluster.
 const ALLOWANCE: Allowance = Allowance { fuel: 1_000_000_000, stack_bytes: BUDGET_BYTES };
-/// The allowance for a description below [`crate::load::LARGE_PROGRAMS_LEVEL`].
+/// The allowance for a description without the rule `runs_large_programs`.
 const FIRST_ALLOWANCE: Allowance = Allowance { fuel: 10_000_000, stack_bytes: FIRST_BUDGET_BYTES };
 /// Memory of the temporary instance in pages, unless the module's initial memory is larger.
 const PAGES: u64 = 1_024;

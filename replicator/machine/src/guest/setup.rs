@@ -8,9 +8,6 @@ use replicator_types::Seed;
 
 use super::Guest;
 
-/// The feature level from which on the new instance of a swap gets its [`Setup`].
-pub(crate) const SETUP_LEVEL: u8 = 6;
-
 /// The time and the seed for the initialisation and the restore of an instance.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Setup {

@@ -87,8 +87,8 @@ impl FunctionChecks<'_> {
         Ok(sizes)
     }
 
-    /// Checks a size of a `function`, or of all functions. `first` is its limit below
-    /// [`super::LARGE_PROGRAMS_LEVEL`].
+    /// Checks a size of a `function`, or of all functions. `first` is its limit without
+    /// the rule `runs_large_programs`.
     fn at_most(
         &mut self,
         function: Option<u32>,

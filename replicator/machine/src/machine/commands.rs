@@ -13,15 +13,15 @@ use crate::{
     digest::RunningDigest,
     engine::{self, CompiledModule},
     entry::{Command, Entry, Genesis},
-    fetches::{FETCH_MARKS_LEVEL, PendingFetches},
+    fetches::PendingFetches,
     guest::Setup,
     halt::Halt,
-    history::{HistoryMetadata, OVERHEAD_LEVEL},
+    history::HistoryMetadata,
     logins::Logins,
     outcome::{AppliedEntry, Outcome, RequestRefusal, RequestResult, Trap},
     pushes::RetainedPushes,
     sessions::Sessions,
-    swap::{Swap, SwapError},
+    swap::SwapError,
 };
 
 impl State {
@@ -96,7 +96,7 @@ impl State {
             }
             Command::AnswerFetch { fetch, answer } => self.answer_fetch(context, fetch, answer)?,
             Command::MarkFetch { fetch, from, to } => {
-                let has_mark = self.metadata.level >= FETCH_MARKS_LEVEL && self.fetches.mark(fetch, *from, *to);
+                let has_mark = self.metadata.rules().marks_fetches && self.fetches.mark(fetch, *from, *to);
                 Outcome::FetchMarked { has_mark }.into()
             }
             Command::Erase { before } => self.erase(position, entry.seed, *before)?.into(),
@@ -151,7 +151,7 @@ impl State {
         seed: Seed,
     ) -> Result<u64, SwapError> {
         let module = incoming.hash;
-        let swap = Swap::new(incoming, &self.metadata.genesis, level, self.setup(seed));
+        let swap = self.metadata.swap(incoming, level, self.setup(seed));
         let state_bytes = self.application.activate(swap)?;
         self.metadata.history.set_active(at, module);
         Ok(state_bytes)
@@ -215,7 +215,7 @@ impl State {
                 session.stored().counted_bytes(level),
             ),
         };
-        if reply_bytes_max == 0 && metadata.level >= OVERHEAD_LEVEL {
+        if reply_bytes_max == 0 && metadata.rules().counts_overhead {
             return Ok(RequestRefusal::RepliesFull { max: metadata.kept_reply_bytes_max() }.into());
         }
         let mut context = *context;
@@ -311,7 +311,7 @@ impl State {
         }
         self.metadata.lineages.push(lineage);
         self.logins = Logins::default();
-        if self.metadata.level >= FETCH_MARKS_LEVEL {
+        if self.metadata.rules().marks_fetches {
             self.fetches.mark_all_sent();
         }
         let open = self.sessions.ids();
@@ -342,7 +342,7 @@ impl State {
     /// Whether the current entry must put off further timers and expiries. The output of all its calls is in memory at
     /// once, and each call may have `output_bytes`.
     pub(super) fn is_output_full(&self) -> bool {
-        self.metadata.level >= OVERHEAD_LEVEL && self.output_bytes >= self.metadata.genesis.limits.output_bytes.into()
+        self.metadata.rules().counts_overhead && self.output_bytes >= self.metadata.genesis.limits.output_bytes.into()
     }
 
     /// Calls the module for an event that isn't a request. A reply is ignored, and a trap leaves no effect. The caller

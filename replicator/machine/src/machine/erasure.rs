@@ -4,16 +4,7 @@
 use replicator_types::{LogIndex, Position, Seed};
 
 use super::{Machine, State};
-use crate::{
-    activation::ActivationRefusal,
-    halt::Halt,
-    history::Erasure,
-    outcome::Outcome,
-    swap::{Swap, SwapError},
-};
-
-/// The feature level from which on a cluster can erase.
-pub const ERASURE_LEVEL: u8 = 5;
+use crate::{activation::ActivationRefusal, halt::Halt, history::Erasure, outcome::Outcome, swap::SwapError};
 
 impl State {
     /// Lets a new instance of the module take over its logical state, and drops the replies and pushes of entries
@@ -23,12 +14,7 @@ impl State {
             return Ok(Outcome::ActivationRefused(ActivationRefusal::Repeated));
         }
         self.metadata.history.record_applied(seed);
-        let swap = Swap::new(
-            self.application.compiled_module(),
-            &self.metadata.genesis,
-            self.metadata.level,
-            self.setup(seed),
-        );
+        let swap = self.metadata.swap(self.application.compiled_module(), self.metadata.level, self.setup(seed));
         match self.application.activate(swap.erasing()) {
             Ok(_) => {}
             Err(SwapError::Refused(refusal)) => return Ok(Outcome::ActivationRefused(refusal)),

@@ -5,10 +5,10 @@ use replicator_types::{FEATURE_LEVEL, Seed};
 use super::{Machine, State};
 use crate::{
     halt::Halt,
-    history::{HistoryMetadata, first_level},
+    history::HistoryMetadata,
     limits::{Fullness, Limit, LimitUse, LimitsRefusal, PAGE_BYTES, SESSION_TTL_TICKS_MIN},
     outcome::Outcome,
-    swap::{Swap, SwapError},
+    swap::SwapError,
 };
 
 impl State {
@@ -18,7 +18,7 @@ impl State {
             return Err(Halt::FeatureLevel { needed: level, known: FEATURE_LEVEL });
         }
         self.metadata.level = self.metadata.level.max(level);
-        self.application.set_level(self.metadata.level);
+        self.application.set_rules(self.metadata.rules());
         Ok(Outcome::LevelRaised { level: self.metadata.level })
     }
 
@@ -43,7 +43,7 @@ impl State {
         changes: &[(Limit, u64)],
     ) -> Result<HistoryMetadata, LimitsRefusal> {
         let level = self.metadata.level;
-        if level == first_level() {
+        if !self.metadata.rules().changes_limits {
             return Err(LimitsRefusal::Level { level });
         }
         if seed.is_some_and(|seed| self.metadata.history.was_applied(seed)) {
@@ -76,7 +76,7 @@ impl State {
         } else {
             // An instance can't change its input buffer. So a new instance takes over the state, as at an activation.
             let module = self.application.compiled_module();
-            self.application.activate(Swap::new(module, &changed.genesis, changed.level, self.setup(seed)))?;
+            self.application.activate(changed.swap(module, changed.level, self.setup(seed)))?;
         }
         if limits.tick_us > before.tick_us {
             self.sessions.extend_deadlines(limits.tick_us * SESSION_TTL_TICKS_MIN, self.metadata.clock_us);

@@ -10,7 +10,7 @@ use crate::{
     guest::Setup,
     halt::Halt,
     limits::Limit,
-    swap::{Rehearsal, StateReader, Swap, SwapError},
+    swap::{Rehearsal, StateReader, SwapError},
 };
 
 impl Machine {
@@ -39,7 +39,7 @@ impl Machine {
         self.check_not_halted()?;
         let (setup, state) = (self.trial_setup(now_us), self.begun());
         state.check_replacement(&incoming, state.metadata.level)?;
-        let swap = Swap::new(incoming, &state.metadata.genesis, state.metadata.level, setup);
+        let swap = state.metadata.swap(incoming, state.metadata.level, setup);
         Ok(Rehearsal::new(swap, state.application.detached_copy()?))
     }
 
@@ -50,7 +50,7 @@ impl Machine {
     pub fn rehearse_erasure(&mut self, now_us: i64) -> Result<Rehearsal, Halt> {
         self.check_not_halted()?;
         let (setup, state) = (self.trial_setup(now_us), self.begun());
-        let swap = Swap::new(state.application.compiled_module(), &state.metadata.genesis, state.metadata.level, setup);
+        let swap = state.metadata.swap(state.application.compiled_module(), state.metadata.level, setup);
         Ok(Rehearsal::new(swap.erasing(), state.application.detached_copy()?))
     }
 
@@ -67,7 +67,7 @@ impl Machine {
         let Some(changed) = changed.filter(|changed| changed.genesis.limits.request_bytes != request_bytes) else {
             return Ok(None);
         };
-        let swap = Swap::new(state.application.compiled_module(), &changed.genesis, changed.level, setup);
+        let swap = changed.swap(state.application.compiled_module(), changed.level, setup);
         Ok(Some(Rehearsal::new(swap, state.application.detached_copy()?)))
     }
 

@@ -11,7 +11,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use super::{Allowance, PIPE_LEVEL, SwapError};
+use super::{Allowance, SwapError};
 use crate::{
     activation::ActivationRefusal,
     guest::{Failure, Fuel, Guest, Pipe},
@@ -20,6 +20,7 @@ use crate::{
     limits::Limits,
     outcome::{Trap, TrapKind},
     patience::retry_shortage,
+    rules::Rules,
     stack,
 };
 
@@ -39,7 +40,7 @@ impl StateReader<'_> {
     /// Starts the export of `fork`, with the allowance of the newest rules, and at least the default fuel.
     pub(crate) fn start(mut fork: Guest) -> Result<Self, Halt> {
         fork.limits.snapshot_fuel = fork.limits.snapshot_fuel.max(Limits::default().snapshot_fuel);
-        let allowance = Allowance::grant(&mut fork, PIPE_LEVEL, Rank::Swap);
+        let allowance = Allowance::grant(&mut fork, Rules::NEWEST, Rank::Swap);
         Ok(Self { export: Export::start(fork, allowance)?, machine: PhantomData })
     }
 

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use replicator_machine::{TrapKind, bare::BareModule, load::LARGE_PROGRAMS_LEVEL, with_apply_stack};
+use replicator_machine::{TrapKind, bare::BareModule, with_apply_stack};
 
 use crate::corpus::files;
 
@@ -187,7 +187,7 @@ fn no_frame_uses_more_stack_than_calculated_and_the_deepest_recursion_fits() {
     println!("at most {:.0} % of what is covered", worst * 100.0);
     // The largest budget fills hundreds of MiB of stack, so it is tried only with the largest frames.
     if let Some(mut trial) = worst_module {
-        trial.level = LARGE_PROGRAMS_LEVEL;
+        trial.level = crate::harness::LARGE_PROGRAMS_LEVEL;
         let steps = with_apply_stack(|| trial.run(true, &[("rsm_panic_buf", vec![])], 64, 1 << 40)).unwrap().unwrap();
         assert_eq!(steps[0].result, Err(TrapKind::StackOverflow));
     }

@@ -220,6 +220,9 @@ pub(crate) fn number(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(number)
 }
 
+/// The feature level from which on modules may be large, and calls deep.
+pub(crate) const LARGE_PROGRAMS_LEVEL: u8 = 5;
+
 pub(crate) fn outcome_of(query: DetachedQuery) -> QueryOutcome {
     match query.run() {
         QueryEnd::Answered(outcome) => outcome,

@@ -3,12 +3,12 @@
 
 use replicator_machine::{
     ActivationRefusal, Command, Limits, Machine, Outcome, QueryOutcome, RequestResult, Sandbox, SandboxError,
-    SwapError, TrapKind, load::LARGE_PROGRAMS_LEVEL, precompile, with_apply_stack,
+    SwapError, TrapKind, precompile, with_apply_stack,
 };
 
 use crate::{
     corpus::files,
-    harness::{Node, hash, number, outcome_of},
+    harness::{LARGE_PROGRAMS_LEVEL, Node, hash, number, outcome_of},
 };
 
 fn module(fields: &str) -> Vec<u8> {

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use replicator_machine::Rules;
 use replicator_replication::{
     Member, Placement, ReplicaRole, Strategy as _,
     transport::{Envelope, Hello, HelloAnswer, Join, JoinAnswer},
@@ -242,7 +243,7 @@ impl NodeIdentity {
     async fn refuses_program(&self, running: &RunningReplica, join: &Join) -> Option<String> {
         let level = self.requests.applied().borrow().level;
         let is_member = running.members().iter().any(|member| member.disk == join.disk);
-        if level <= 1 || is_member || !running.is_primary() || join.peer_address.is_empty() {
+        if Rules::at(level) == Rules::FIRST || is_member || !running.is_primary() || join.peer_address.is_empty() {
             return None;
         }
         let known = self.addresses.channel(&join.peer_address).ok()?.feature_level(None, LEVEL_MAX).await.ok()?;

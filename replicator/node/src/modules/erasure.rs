@@ -7,7 +7,7 @@ use std::{
 };
 
 use replicator_environment::Environment;
-use replicator_machine::{ActivationRefusal, Command, ERASURE_LEVEL, Outcome};
+use replicator_machine::{ActivationRefusal, Command, Outcome, Rules};
 use replicator_types::LogIndex;
 
 use super::{
@@ -49,9 +49,11 @@ impl Modules {
     }
 
     async fn erase_before(&self, before: LogIndex, deadline: Instant) -> Result<LogIndex, EraseError> {
-        if self.applier.state.borrow().level < ERASURE_LEVEL {
+        if !Rules::at(self.applier.state.borrow().level).erases {
             let running = self.replica.running()?;
-            return Err(EraseError::Unsupported(self.lacking_level(&running, ERASURE_LEVEL).await));
+            return Err(EraseError::Unsupported(
+                self.lacking_level(&running, Rules::level_of(|rules| rules.erases)).await,
+            ));
         }
         self.rehearse(Change::Erasure, deadline).await.map_err(|error| match error {
             RehearsalError::Node(error) => error.into(),

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use replicator_machine::{
-    Command, Outcome,
+    Command, Outcome, Rules,
     limits::{Limit, LimitUse, LimitsRefusal},
 };
 use replicator_types::LogIndex;
@@ -13,9 +13,6 @@ use super::{
     rehearsal::{Change, RehearsalError},
 };
 use crate::error::NodeError;
-
-/// The feature level from which on limits can be changed.
-pub(crate) const LIMITS_LEVEL: u8 = 2;
 
 /// Why limits weren't changed.
 #[derive(Debug, thiserror::Error)]
@@ -57,9 +54,9 @@ impl Modules {
     /// has changed.
     pub async fn set_limits(&self, changes: Vec<(Limit, u64)>, deadline: Instant) -> Result<LogIndex, SetLimitsError> {
         let level = self.caught_up(deadline).await?.level;
-        if level < LIMITS_LEVEL {
+        if !Rules::at(level).changes_limits {
             let running = self.replica.running()?;
-            let lacking = self.lacking_level(&running, LIMITS_LEVEL).await;
+            let lacking = self.lacking_level(&running, Rules::level_of(|rules| rules.changes_limits)).await;
             return Err(SetLimitsError::Unsupported { lacking });
         }
         // Only this limit needs a new instance. Other changes mustn't wait for a rehearsal that is running.

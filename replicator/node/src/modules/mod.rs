@@ -27,7 +27,6 @@ use replicator_storage::{DiskLog, StorageError};
 use replicator_types::ModuleHash;
 use tokio::sync::mpsc;
 
-pub(crate) use self::limits::LIMITS_LEVEL;
 pub use self::{
     activation::{ActivateError, ActivationResult},
     erasure::EraseError,

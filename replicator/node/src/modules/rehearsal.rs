@@ -17,8 +17,8 @@ use futures::{
 };
 use replicator_environment::catch_panic;
 use replicator_machine::{
-    ActivationRefusal, Genesis, Halt, ModuleSource as _, ModuleSpan, PIPE_LEVEL, SwapError, free_host_memory,
-    limits::Limit, precompile, with_apply_stack,
+    ActivationRefusal, Genesis, Halt, ModuleSource as _, ModuleSpan, Rules, SwapError, free_host_memory, limits::Limit,
+    precompile, with_apply_stack,
 };
 use replicator_replication::Member;
 use replicator_types::ModuleHash;
@@ -85,7 +85,7 @@ impl Modules {
         };
         let needed = rehearsed?;
         // Programs before this level don't know the question.
-        if needed == 0 || self.applier.state.borrow().level < PIPE_LEVEL {
+        if needed == 0 || !Rules::at(self.applier.state.borrow().level).has_pipes {
             return Ok(());
         }
         let answers = join_all(peers.into_iter().filter(|member| !member.witness).map(async |member| {

@@ -15,6 +15,7 @@ use std::{
     time::Instant,
 };
 
+use replicator_machine::Rules;
 use replicator_types::{LogIndex, ModuleHash, Position, is_planted};
 use tokio::sync::watch;
 
@@ -110,12 +111,12 @@ impl Requests {
         current.ok_or_else(|| NodeError::NotReady("this node runs no module now".to_owned()))
     }
 
-    /// Whether the cluster has reached a feature level. Levels only rise, so only a no needs the latest state.
-    pub(super) async fn has_level(&self, level: u8, deadline: Instant) -> Result<bool, NodeError> {
-        if self.applier.state.borrow().level < level {
+    /// Whether the cluster has a rule. Levels only rise, so only a no needs the latest state.
+    pub(super) async fn has_rule(&self, holds: fn(Rules) -> bool, deadline: Instant) -> Result<bool, NodeError> {
+        if !holds(Rules::at(self.applier.state.borrow().level)) {
             self.latest(deadline).await?;
         }
-        Ok(self.applier.state.borrow().level >= level)
+        Ok(holds(Rules::at(self.applier.state.borrow().level)))
     }
 
     /// Waits until this replica has caught up once since its start. That is enough for reads that accept an old state:

@@ -10,9 +10,6 @@ use replicator_types::{LoginHash, User};
 use super::Requests;
 use crate::error::NodeError;
 
-/// The feature level from which on the cluster stores logins.
-const LOGINS_LEVEL: u8 = 3;
-
 impl Requests {
     /// Whether the cluster can store logins. It can't while a member runs an older program, or an operator holds the
     /// upgrade.
@@ -20,7 +17,7 @@ impl Requests {
     /// # Errors
     /// As [`Self::latest`].
     pub async fn supports_logins(&self, deadline: Instant) -> Result<bool, NodeError> {
-        self.has_level(LOGINS_LEVEL, deadline).await
+        self.has_rule(|rules| rules.stores_logins, deadline).await
     }
 
     /// Stores that a user has logged in. `login` is the SHA-256 of a new random secret that only the user's browser

@@ -30,7 +30,7 @@ use std::{
 
 use bytes::Bytes;
 use replicator_environment::{ClientMemory, Environment, HeldMemory, catch_panic};
-use replicator_machine::{Command, Entry, Machine, Outcome, PushCursor, RequestRefusal, RequestResult};
+use replicator_machine::{Command, Entry, Machine, Outcome, PushCursor, RequestRefusal, RequestResult, Rules};
 use replicator_scheduler::{CallerId, Ticket};
 use replicator_storage::Log;
 use replicator_types::{Digest, Lineage, Position, Seed, Sequence, SessionId, User, is_planted};
@@ -76,8 +76,6 @@ const READERS_MAX: usize = 1_024;
 const ASK_MAX: Duration = Duration::from_secs(10);
 /// Live queries may take one part in this many of the memory for clients.
 const LIVE_SHARE: usize = 4;
-/// The feature level from which on entries name the user.
-const USERS_LEVEL: u8 = 2;
 /// The largest encoded entry. It must fit a log record.
 pub(crate) const ENTRY_BYTES_MAX: usize = 12 << 20;
 
@@ -312,7 +310,7 @@ impl Requests {
         let read = || {
             let state = self.applier.state.borrow();
             let bytes_max = state.genesis.as_ref().map_or(0, |genesis| u64::from(genesis.limits.request_bytes));
-            (state.level >= USERS_LEVEL, bytes_max)
+            (Rules::at(state.level).names_users, bytes_max)
         };
         let (mut names_users, mut request_bytes_max) = read();
         if (has_user && !names_users || bytes as u64 > request_bytes_max) && !is_planted("lost-user") {

@@ -15,6 +15,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use replicator_environment::Clock;
+use replicator_machine::Rules;
 use replicator_replication::{
     GroupView, Member, ProposalOutcome, ReplicaRole,
     transport::{BatchOrder, Envelope, ForwardResult},
@@ -38,8 +39,6 @@ use crate::{
 
 /// With this many batches in flight, small ones no longer overlap them.
 const OVERLAP_MAX: usize = 256;
-/// The feature level from which on a primary keeps forwarded batches in order.
-const ORDER_LEVEL: u8 = 6;
 /// The delay after a refusal before the next attempt.
 const BACKOFF: Duration = Duration::from_millis(20);
 /// Entries are proposed again after this long without an answer, plus the measured time of a write. Doubles with each
@@ -267,7 +266,7 @@ impl Proposer {
             propose(&self.running, &*self.log, batch).await.map(|fate| (fate, LogIndex(0))).boxed()
         } else {
             order.number += 1;
-            let own_order = (self.applied.borrow().level >= ORDER_LEVEL).then_some(*order);
+            let own_order = Rules::at(self.applied.borrow().level).orders_batches.then_some(*order);
             order.follows = own_order.is_some();
             let envelope = self.running.envelope_to(primary.disk);
             let crossings = CROSSINGS_PER_MEMBER * u32::try_from(view.members.len()).unwrap_or(1);

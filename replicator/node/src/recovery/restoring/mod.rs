@@ -22,7 +22,7 @@ use std::{
 
 use bytes::Bytes;
 use replicator_environment::Environment;
-use replicator_machine::{Command, Entry, ImageError, Machine, ModuleSource, Outcome, limits::Limit};
+use replicator_machine::{Command, Entry, ImageError, Machine, ModuleSource, Outcome, Rules, limits::Limit};
 use replicator_storage::{NodeDir, SavedSnapshot, SavedSnapshotHead, StorageError};
 use replicator_types::{Lineage, ModuleHash, Position, Seed, codec};
 
@@ -32,7 +32,6 @@ use super::{Recovered, plan::PendingOperation};
 use crate::{
     changes::record_offline,
     config::{Mode, NodeConfig},
-    modules::LIMITS_LEVEL,
 };
 
 /// Why a snapshot can't be restored.
@@ -224,7 +223,10 @@ fn commands(limits: &[(Limit, u64)]) -> Vec<Command> {
     match limits {
         [] => Vec::new(),
         limits => {
-            vec![Command::RaiseLevel { level: LIMITS_LEVEL }, Command::SetLimits { changes: limits.to_vec() }]
+            vec![
+                Command::RaiseLevel { level: Rules::level_of(|rules| rules.changes_limits) },
+                Command::SetLimits { changes: limits.to_vec() },
+            ]
         }
     }
 }
