@@ -18,6 +18,7 @@ without() { # without CRATE BANNED...: checks that the crate doesn't depend on t
 without replicator-types tokio tonic prost wasmtime openraft
 without replicator-chain tokio tonic prost wasmtime openraft replicator-machine replicator-storage
 without replicator-scheduler tokio tonic prost wasmtime openraft rustix replicator-environment
+without replicator-module tokio tonic prost wasmtime rustix
 without replicator-machine tokio tonic prost openraft replicator-storage
 without replicator-storage tokio tonic prost wasmtime openraft replicator-machine
 without replicator-offline tokio tonic prost openraft replicator-chain replicator
@@ -110,6 +111,33 @@ if [ -n "$upward" ]; then
   echo "layers: a component of the node knows what stands above it; see ARCHITECTURE.md"
   failed=1
 fi
+# The top modules of these crates must not import each other in a circle. Tests may import all.
+for crate in module runtime machine; do
+  imports=$(git ls-files "replicator/$crate/src/*.rs" | grep -v 'tests\.rs$\|/lib\.rs$' | xargs awk '
+    function imports(name) { # A name from the root of the crate would hide its module, so it counts as a circle.
+      print module, name
+      if (name !~ /^[a-z]/) print name, module
+    }
+    FNR == 1 { module = FILENAME; sub(".*/src/", "", module); is_top = module !~ "/"; sub("[/.].*", "", module); tested = 0 }
+    /^mod tests [{]$/ { tested = 1 }
+    tested || /^ *\/\// { next }
+    is_top { gsub(/super::/, "crate::") }
+    list || /crate::[{]/ {
+      list = list $0
+      if (!sub(/[}];.*/, "", list)) next
+      sub(/.*crate::[{]/, "", list)
+      while (gsub(/[{][^{}]*[}]/, "", list)) {}
+      for (i = split(list, names, ","); i > 0; i--) if (match(names[i], /[A-Za-z_]+/)) imports(substr(names[i], RSTART, RLENGTH))
+      list = ""
+      next
+    }
+    { while (match($0, /crate::[A-Za-z_]+/)) { imports(substr($0, RSTART + 7, RLENGTH - 7)); $0 = substr($0, RSTART + RLENGTH) } }
+  ')
+  if ! tsort <<<"$imports" >/dev/null; then
+    echo "layers: these modules of $crate import each other in a circle"
+    failed=1
+  fi
+done
 if cargo tree --locked -q -e features -p replicator -p chat | grep planted-bugs; then
   echo "layers: the programs would have deliberate faults, which only the simulation may have"
   failed=1

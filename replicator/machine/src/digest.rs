@@ -4,12 +4,11 @@
 //! entries don't count, as they reach neither the module nor a client. An executed request is added without its own
 //! `digest` field, which is the result of this calculation.
 
-use replicator_types::{Digest, Position, codec};
-
-use crate::{
+use replicator_module::{
     activation::ActivationRefusal,
     outcome::{Outcome, Push, RequestResult},
 };
+use replicator_types::{Digest, Position, codec};
 
 /// The current digest, and a buffer for the next calculation.
 #[derive(Debug, Default)]

@@ -1,17 +1,14 @@
 //! The entries of the log: commands, with the time and the random seed from the node that proposed them.
 
 use bytes::Bytes;
+use replicator_module::limits::{Limit, Limits};
 use replicator_types::{
     ClusterId, FetchId, Lineage, LogIndex, LoginHash, ModuleHash, Seed, Sequence, SessionId, User,
     codec::{self, CodecError, Format},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    fetches::FetchMark,
-    limits::{Limit, Limits},
-    logins::LogOut,
-};
+use crate::{fetches::FetchMark, logins::LogOut};
 
 /// An entry of the replicated log. It contains everything that can affect the result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

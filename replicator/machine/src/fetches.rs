@@ -6,21 +6,15 @@
 //! network. The machine never looks inside requests and answers.
 
 use bytes::Bytes;
+use replicator_runtime::{Context, NewFetch, fetch_cost};
 use replicator_types::{FetchId, LogIndex, Seed};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{
-    application::Context,
-    outcome::{Trap, TrapKind},
-    shared_map::SharedMap,
-};
+use crate::shared_map::SharedMap;
 
 mod encoding;
-
-/// Overhead that each fetch counts in addition to its request, so that their number is limited too.
-const FETCH_OVERHEAD_BYTES: u64 = 1 << 10;
 
 /// Says whether a fetch may have been sent. The primary logs it only for fetches that must not be sent twice.
 ///
@@ -41,14 +35,6 @@ impl FetchMark {
     }
 }
 
-/// A fetch that a call of the module begins.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NewFetch {
-    /// The module's own id of the fetch, which it gets back with the answer.
-    pub(crate) token: [u8; 16],
-    pub(crate) request: Bytes,
-}
-
 /// A fetch without an answer so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingFetch {
@@ -66,7 +52,7 @@ pub struct PendingFetch {
 
 impl PendingFetch {
     fn cost(&self) -> u64 {
-        cost(&self.request)
+        fetch_cost(&self.request)
     }
 
     /// Returns a hash of the fetch, as a part of the table's fingerprint.
@@ -183,27 +169,6 @@ impl PendingFetches {
     pub(crate) fn hash(&self) -> Option<u64> {
         self.iter().map(|(id, fetch)| fetch.fingerprint(id)).reduce(u64::wrapping_add)
     }
-}
-
-/// Returns how much a fetch with this request counts towards the limit on pending fetches.
-const fn cost(request: &Bytes) -> u64 {
-    request.len() as u64 + FETCH_OVERHEAD_BYTES
-}
-
-/// Checks that these fetches need at most `free_bytes` of the limit on pending fetches.
-///
-/// # Errors
-/// The trap that undoes the call.
-pub(crate) fn check_room(fetches: &[NewFetch], free_bytes: u64) -> Result<(), Trap> {
-    let bytes: u64 = fetches.iter().map(|fetch| cost(&fetch.request)).sum();
-    if bytes <= free_bytes {
-        return Ok(());
-    }
-    let message = format!(
-        "fetches of {bytes} bytes, where {free_bytes} are free: the limit kept_reply_bytes also applies to the fetches \
-         that wait for their answers"
-    );
-    Err(Trap::with_message(TrapKind::OutputTooLarge, message))
 }
 
 /// Derives a fetch's id from its place in the log, and from the entry's random seed. Other servers get the id, so it

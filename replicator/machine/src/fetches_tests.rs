@@ -1,7 +1,7 @@
+use replicator_runtime::CallKind;
 use replicator_types::{Position, Sequence, SessionId};
 
 use super::*;
-use crate::application::CallKind;
 
 fn begin(fetches: &mut PendingFetches, index: u64, seed: u8, ordinal: usize) -> FetchId {
     let context = Context {
@@ -53,12 +53,4 @@ fn deadlines_stay_when_log_time_is_set_back() {
     fetches.set_back(1_000);
     assert_eq!(fetches.get(&id).map(|fetch| fetch.began_us), Some(4_000));
     assert_consistent(&fetches);
-}
-
-#[test]
-fn fetches_beyond_the_limit_are_refused() {
-    let fetches = vec![NewFetch { token: [0; 16], request: Bytes::from_static(&[0; 76]) }; 2];
-    assert_eq!(check_room(&fetches, 2_200), Ok(()));
-    let trap = check_room(&fetches, 2_199).unwrap_err();
-    assert!(trap.message.starts_with("fetches of 2200 bytes, where 2199 are free"), "{trap}");
 }

@@ -1,18 +1,15 @@
 //! The replicated metadata of a cluster: its genesis entry, log time, past and active modules, and wasm engine.
 
+use replicator_module::{
+    activation::ActivationRefusal,
+    limits::Limit,
+    rules::{Rules, first_level},
+};
+use replicator_runtime::{Halt, Setup, SharedModule, Swap};
 use replicator_types::{FEATURE_LEVEL, Lineage, LogIndex, ModuleHash, Position, Seed, is_planted};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    activation::ActivationRefusal,
-    engine::SharedModule,
-    entry::Genesis,
-    guest::Setup,
-    halt::Halt,
-    limits::Limit,
-    rules::{Rules, first_level},
-    swap::Swap,
-};
+use crate::entry::Genesis;
 
 /// How many modules the history keeps, each with the position of its activation. Beyond it, the oldest one except the
 /// first is dropped. No node has to replay as many activations from its log.

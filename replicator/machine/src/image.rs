@@ -1,7 +1,7 @@
 //! Images: a replica's complete state at one log position (`docs/formats.md`).
 //!
 //! An [`Image`] is taken between two entries, in a few milliseconds. Any thread can write it while the machine
-//! continues: the memory comes from the frozen shadow ([`crate::shadow`]), and unchanged parts of the session table and
+//! continues: the memory comes from the frozen shadow (`runtime/src/shadow.rs`), and unchanged parts of the session table and
 //! the retained pushes are shared. A machine restored from an image is equal to the original in everything that affects
 //! results: memory, globals, sessions with their outcomes, pushes, time and digest. The restore doesn't run any code of
 //! the module.
@@ -10,6 +10,7 @@
 
 use std::{io, sync::Arc};
 
+use replicator_runtime::{CompiledModule, FrozenMemory, GlobalBits, Halt, SavedInstance};
 use replicator_types::{
     Digest, ModuleHash, Position,
     codec::{self, CodecError, Format},
@@ -17,28 +18,18 @@ use replicator_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    engine::CompiledModule,
     fetches::PendingFetches,
-    guest::GlobalBits,
-    halt::Halt,
+    frames::{FrameKind, FrameWriter, IMAGE_VERSION, IMAGE_VERSION_MIN},
     history::HistoryMetadata,
     logins::LoginTable,
     pushes::{PushCursor, RetainedPushes},
     sessions::Sessions,
-    shadow::FrozenMemory,
 };
 
-pub(crate) mod frames;
 mod pages;
 pub(crate) mod reading;
 
-use frames::{FrameKind, FrameWriter};
 pub use reading::ImageChecker;
-
-/// The newest format version of an image and its head that this program reads. It is written from feature level 6 on.
-pub const IMAGE_VERSION: u8 = 7;
-/// The oldest format version of an image that this program reads. It has no field for the feature level, which is 1.
-pub(crate) const IMAGE_VERSION_MIN: u8 = 2;
 
 /// A machine's state at one position, which any thread can write.
 ///
@@ -90,57 +81,6 @@ pub enum ImageUnavailable {
     Halt(#[from] Halt),
 }
 
-/// Why a machine can't be restored from an image.
-#[derive(Debug, thiserror::Error)]
-pub enum ImageError {
-    /// Reading the image has failed.
-    #[error("the image can't be read, at byte {offset}: {source}")]
-    Read {
-        /// Offset at which the read failed.
-        offset: u64,
-        /// The error of the reader.
-        source: io::Error,
-    },
-    /// The image is truncated.
-    #[error("the image is cut off at byte {offset}; fetch it again, or take another one")]
-    Truncated {
-        /// Offset at which the image ends.
-        offset: u64,
-    },
-    #[error("this is no image: its first bytes are not those of one")]
-    NotAnImage,
-    /// Another version of replicator wrote the image, in an unknown format.
-    #[error(
-        "image format version {found}, this program reads versions up to {IMAGE_VERSION}; use the program that wrote it"
-    )]
-    Version {
-        /// The format version of the image.
-        found: u8,
-    },
-    /// The image contains an invalid value.
-    #[error("the image has an invalid value, which ends at byte {offset}: {what}")]
-    Malformed {
-        /// Offset up to which the image was read.
-        offset: u64,
-        /// Description of the invalid value.
-        what: String,
-    },
-    /// The content doesn't match its hash.
-    #[error(
-        "the image is damaged: its content hash is {found:032x}, it was written with {written:032x}; fetch it again"
-    )]
-    Damaged {
-        /// The hash in the image.
-        written: u128,
-        /// The hash of the content.
-        found: u128,
-    },
-    /// The image seems valid, but this program or node can't continue from it: the engine differs, the module is
-    /// missing, or there is too little memory.
-    #[error(transparent)]
-    Refused(#[from] Halt),
-}
-
 /// The first frame of an image: all values of fixed size, and the sizes of everything else.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Head {
@@ -173,6 +113,11 @@ impl Head {
     /// the level refuse the image.
     pub(crate) fn version(&self) -> u8 {
         (self.metadata.level + 1).clamp(IMAGE_VERSION_MIN, IMAGE_VERSION)
+    }
+
+    pub(crate) fn instance(&self) -> SavedInstance<'_> {
+        let limits = &self.metadata.genesis.limits;
+        SavedInstance { limits, memory_bytes: self.memory_bytes, globals: &self.globals, input: self.input }
     }
 
     fn encode(&self) -> Vec<u8> {

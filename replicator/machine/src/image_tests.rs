@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use replicator_module::{limits::Limits, load};
+use replicator_runtime::{engine_fingerprint, precompile};
 use replicator_types::{ClusterId, Lineage, Seed, codec};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::*;
 use crate::{
-    engine,
     entry::{Command, Entry, Genesis},
+    frames::ImageError,
     history::History,
-    limits::Limits,
     machine::{Machine, ModuleSource},
 };
 
@@ -21,7 +22,7 @@ struct OneModule(Bytes);
 
 impl ModuleSource for OneModule {
     fn module(&self, hash: &ModuleHash) -> Option<Bytes> {
-        (engine::hash(&self.0) == *hash).then(|| self.0.clone())
+        (load::hash(&self.0) == *hash).then(|| self.0.clone())
     }
 }
 
@@ -42,10 +43,10 @@ fn head() -> Head {
     let genesis = Genesis {
         cluster: ClusterId([1; 16]),
         lineage: Lineage(7),
-        module: engine::hash(&modules().0),
+        module: load::hash(&modules().0),
         app_config: Bytes::new(),
         limits: Limits { retained_push_bytes: 300, ..limits },
-        engine: engine::engine_fingerprint(),
+        engine: engine_fingerprint(),
     };
     let mut machine = Machine::new(modules());
     let entry = Entry { time_us: 5, seed: Seed::default(), command: Command::Genesis(Box::new(genesis)) };
@@ -74,7 +75,7 @@ fn forged(head: &Head, sections: &[Section]) -> Vec<u8> {
 fn read(bytes: &[u8]) -> Result<Machine, ImageError> {
     let restored = Machine::from_image(&mut &bytes[..], modules());
     if !matches!(restored, Err(ImageError::Refused(Halt::EngineMismatch { .. } | Halt::ModuleMissing(_)))) {
-        let module = engine::prepare(engine::hash(&modules().0), &modules().0).expect("it is valid");
+        let module = precompile(&modules().0).expect("it is valid");
         let checked = ImageChecker { module }.check(&mut &bytes[..]);
         assert_eq!(checked.err().map(|error| error.to_string()), restored.as_ref().err().map(ToString::to_string));
     }
@@ -292,17 +293,17 @@ fn image_is_checked_against_the_upgraded_engine() {
     let upgraded = head_with(|head| {
         head.metadata.genesis.engine = "the first one".to_owned();
         head.metadata.history = History::begin(&head.metadata.genesis);
-        assert!(head.metadata.history.upgrade("the first one", &engine::engine_fingerprint()));
+        assert!(head.metadata.history.upgrade("the first one", &engine_fingerprint()));
     });
     let mut machine = read(&forged(&upgraded, &[])).expect("this program is the one to go on with it");
-    assert_eq!((machine.engine(), machine.awaits_engine()), (Some(&*engine::engine_fingerprint()), None));
+    assert_eq!((machine.engine(), machine.awaits_engine()), (Some(&*engine_fingerprint()), None));
     assert_eq!(machine.genesis().map(|genesis| &*genesis.engine), Some("the first one"));
     let entry = |command| Entry { time_us: 6, seed: Seed::default(), command };
     machine.apply(Position::new(1, 2), &entry(Command::Tick)).expect("it goes on");
     // A repeated copy of the earlier upgrade.
-    let again = Command::Upgrade { from: "the first one".to_owned(), to: engine::engine_fingerprint() };
+    let again = Command::Upgrade { from: "the first one".to_owned(), to: engine_fingerprint() };
     let again = machine.apply(Position::new(1, 3), &entry(again)).expect("it goes on").outcome;
-    assert_eq!(again, crate::Outcome::UpgradeRefused { engine: engine::engine_fingerprint() });
+    assert_eq!(again, crate::Outcome::UpgradeRefused { engine: engine_fingerprint() });
 }
 
 #[test]

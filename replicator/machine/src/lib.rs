@@ -8,85 +8,56 @@
 //! [`ModuleSource`].
 //!
 //! ```text
-//! Entry ──▶ machine ──▶ sessions (once only) ──▶ application ──▶ guest (wasm) ──▶ Outcome, pushes
-//!                                                  │ trap: rollback        │ queries: a view of the same memory
-//!                                                  └── shadow ──▶ Image, written by another thread
+//! Entry ──▶ machine ──▶ sessions (once only) ──▶ the runtime's Application ──▶ Outcome, pushes, digest
 //! ```
+//!
+//! The crates above this one get what they need of `module` and `runtime` from here.
 //!
 //! A machine lives on one thread, whose stack must have [`apply_stack_bytes`].
 
-pub mod description;
-pub mod entry;
-pub mod limits;
-pub mod load;
+#![forbid(unsafe_code)]
 
-#[doc(hidden)]
-pub mod bare;
+pub mod entry;
+
 #[doc(hidden)]
 pub mod bench;
 
-mod activation;
-mod application;
-mod code_store;
-mod data;
-mod decode;
 mod digest;
-mod engine;
 mod fetches;
-mod guest;
-mod halt;
+mod frames;
 mod history;
-mod host_memory;
 mod image;
-mod imitation;
-mod instrument;
 mod logins;
 mod machine;
-mod marking;
-mod marks;
-mod memory;
-mod names;
-mod outcome;
-mod page_set;
-mod page_sums;
-mod parts;
-mod patience;
-mod presenter;
 mod pushes;
-mod query;
-mod rollback;
-mod rules;
-mod sandbox;
 mod sessions;
-mod shadow;
 mod shared_map;
-mod stack;
-mod swap;
 
-pub use activation::ActivationRefusal;
-pub use application::RecordedCall;
-pub use code_store::{CodeLock, CodeStore, Compiler};
-pub use engine::{CompiledModule, SharedModule, engine_fingerprint, precompile};
 pub use entry::{Command, Entry, Genesis};
 pub use fetches::{FetchMark, PendingFetch, PendingFetches};
-pub use halt::Halt;
+pub use frames::{IMAGE_VERSION, ImageError};
 pub use history::{Erasure, ModuleSpan};
-pub use host_memory::{free_host_memory, host_memory_limit, keep_memory_once};
-pub use image::{IMAGE_VERSION, Image, ImageChecker, ImageError, ImageSummary, ImageUnavailable};
-pub use limits::Limits;
-pub use load::{LoadError, ModuleInfo};
+pub use image::{Image, ImageChecker, ImageSummary, ImageUnavailable};
 pub use logins::{LOGINS_MAX, LogOut, Login, LoginTable, USER_LOGINS_MAX};
 pub use machine::{
     CHECKPOINT_ENTRIES, LogTime, Machine, ModuleSource, SURVEY_PAGE_BYTES, StateHashes, StatePartHashes, Stats,
     is_checkpoint,
 };
-pub use outcome::{AppliedEntry, Outcome, Push, QueryOutcome, RequestRefusal, RequestResult, Trap, TrapKind};
-pub use parts::StatePart;
-pub use presenter::{Presenter, Shown};
 pub use pushes::{CursorExpired, PushCursor, RetainedPush};
-pub use query::{DetachedQuery, QueryEnd};
-pub use rollback::CopyDuration;
-pub use rules::Rules;
-pub use sandbox::{Sandbox, SandboxError};
-pub use stack::{apply_stack_bytes, with_apply_stack};
-pub use swap::{Rehearsal, StateReader, SwapError};
+pub use replicator_module::{
+    activation::ActivationRefusal,
+    description,
+    limits::{self, Limits},
+    load::{self, LoadError, ModuleInfo},
+    outcome::{AppliedEntry, LimitsRefusal, Outcome, Push, QueryOutcome, RequestRefusal, RequestResult},
+    parts::StatePart,
+    rules::Rules,
+    trap::{Trap, TrapKind},
+};
+#[doc(hidden)]
+pub use replicator_runtime::bare;
+pub use replicator_runtime::{
+    CodeLock, CodeStore, CompiledModule, Compiler, CopyDuration, DetachedQuery, Halt, Presenter, QueryEnd,
+    RecordedCall, Rehearsal, Sandbox, SandboxError, SharedModule, Shown, StateReader, SwapError, apply_stack_bytes,
+    engine_fingerprint, free_host_memory, host_memory_limit, keep_memory_once, precompile, with_apply_stack,
+};

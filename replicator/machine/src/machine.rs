@@ -15,28 +15,28 @@ use std::{
 };
 
 use bytes::Bytes;
+use replicator_module::{
+    limits::Fullness,
+    load::ModuleInfo,
+    outcome::{AppliedEntry, Outcome, RequestRefusal},
+    trap::Trap,
+};
+use replicator_runtime::{Application, CopyDuration, Halt, RecordedCall, SwapError, engine_fingerprint};
 use replicator_types::{Digest, Lineage, ModuleHash, Position, SessionId, is_planted};
 
 use crate::{
-    application::{Application, RecordedCall},
     digest::RunningDigest,
-    engine,
     entry::{Command, Entry, Genesis},
     fetches::PendingFetches,
-    halt::Halt,
+    frames::ImageError,
     history::{HistoryMetadata, ModuleSpan},
     image::{
-        Head, Image, ImageError, ImageUnavailable,
+        Head, Image, ImageUnavailable,
         reading::{self, Tables},
     },
-    limits::Fullness,
-    load::ModuleInfo,
     logins::{LoginTable, Logins},
-    outcome::{AppliedEntry, Outcome, RequestRefusal, Trap},
     pushes::{CursorExpired, PushCursor, RetainedPush, RetainedPushes},
-    rollback::CopyDuration,
     sessions::Sessions,
-    swap::SwapError,
 };
 
 mod checkpoint;
@@ -184,7 +184,7 @@ impl Machine {
         self.check_not_halted()?;
         if self.state.as_ref().is_some_and(|state| state.awaits_engine) {
             let awaited = self.engine().unwrap_or_default().to_owned();
-            return Err(Halt::AwaitsEngine { awaited, ours: engine::engine_fingerprint() });
+            return Err(Halt::AwaitsEngine { awaited, ours: engine_fingerprint() });
         }
         match self.applied {
             Some(applied) if given.index <= applied.index || given.epoch < applied.epoch => {

@@ -9,11 +9,11 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
+use replicator_module::{outcome::Push, parts::StatePart, rules::Rules};
+use replicator_runtime::PUSH_OVERHEAD_BYTES;
 use replicator_types::LogIndex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
-
-use crate::{outcome::Push, parts::StatePart, rules::Rules};
 
 mod encoding;
 
@@ -21,9 +21,6 @@ mod encoding;
 const CHUNK_PUSHES: usize = 512;
 /// Size at which a chunk is full. Each push counts with its payload and [`PUSH_OVERHEAD_BYTES`].
 const CHUNK_BYTES: u64 = 64 << 10;
-
-/// Overhead that each push counts in addition to its payload, so that empty pushes are limited too.
-pub(crate) const PUSH_OVERHEAD_BYTES: u64 = 64;
 
 /// The position of a push in the history: the entry, and the push's ordinal in it.
 ///

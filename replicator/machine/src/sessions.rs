@@ -25,14 +25,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use replicator_types::{Digest, LogIndex, Position, Sequence, SessionId, is_planted};
-use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_128};
-
-use crate::{
+use replicator_module::{
     limits::Limits,
     outcome::{Outcome, RequestRefusal, RequestResult},
     rules::Rules,
 };
+use replicator_types::{Digest, LogIndex, Position, Sequence, SessionId, is_planted};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_128};
 
 mod encoding;
 

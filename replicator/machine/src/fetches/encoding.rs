@@ -6,10 +6,7 @@ use bytes::Bytes;
 use replicator_types::{FetchId, LogIndex};
 
 use super::{FetchMark, PendingFetch, PendingFetches};
-use crate::image::{
-    ImageError,
-    frames::{FrameKind, FrameWriter, Records},
-};
+use crate::frames::{FrameKind, FrameWriter, ImageError, Records};
 
 /// Set in a record's ordinal if a mark follows the request. So a fetch without a mark has the same record and the same
 /// fingerprint at all feature levels.

@@ -4,15 +4,10 @@
 
 use std::io;
 
-use super::{
-    ImageError,
-    frames::{FrameKind, FrameReader, FrameWriter},
-};
-use crate::{
-    halt::Halt,
-    host_memory::{HostMemory, Rank},
-    shadow::{CHUNK_BYTES, FrozenMemory, PAGE_BYTES, is_zero},
-};
+use replicator_module::layout::PAGE_BYTES;
+use replicator_runtime::{CHUNK_BYTES, FrozenMemory, grant_to_image, is_zero};
+
+use crate::frames::{FrameKind, FrameReader, FrameWriter, ImageError};
 
 const RUN_PAGES: usize = 256;
 /// Size of the page number with which a run begins.
@@ -67,7 +62,7 @@ pub(super) fn read(
             return Err(frames.malformed(format!("page {first} and so on, beyond the memory")));
         }
         let run = if let Some(memory) = &mut memory {
-            HostMemory::current().grant(Rank::Image, place.len()).map_err(Halt::from)?;
+            grant_to_image(place.len())?;
             &mut memory[place]
         } else {
             scratch.resize(place.len(), 0);

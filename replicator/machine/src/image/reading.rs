@@ -5,14 +5,16 @@
 
 use std::{io::Read, sync::Arc};
 
-use super::{
-    Head, ImageError,
-    frames::{FrameKind, FrameReader, Records},
-    pages,
-};
+use replicator_module::limits::REQUEST_BYTES_MAX;
+use replicator_runtime::{Application, CompiledModule, Halt};
+
+use super::{Head, pages};
 use crate::{
-    application::Application, engine::CompiledModule, fetches::PendingFetches, halt::Halt, limits::REQUEST_BYTES_MAX,
-    logins::Logins, pushes::RetainedPushes, sessions::Sessions,
+    fetches::PendingFetches,
+    frames::{FrameKind, FrameReader, ImageError, Records},
+    logins::Logins,
+    pushes::RetainedPushes,
+    sessions::Sessions,
 };
 
 /// Maximum payload size of the first frame: the application's configuration, and the other fields.
@@ -36,7 +38,7 @@ pub(crate) fn read(
     let prepared = prepare(&head)?;
     let tables = read_tables(&mut frames, &head, true)?;
     let fill = |memory: &mut [u8]| pages::read(&mut frames, head.memory_bytes, Some(memory));
-    let application = Application::restore(prepared, &head, fill)?;
+    let application = Application::restore(prepared, head.instance(), fill)?;
     frames.finish()?;
     Ok((head, tables, application))
 }
@@ -58,7 +60,7 @@ impl ImageChecker {
         let head = read_head(&mut frames)?;
         head.metadata.check_supported()?;
         read_tables(&mut frames, &head, false)?;
-        Application::instance_for(self.module, &head)?;
+        head.instance().check(self.module)?;
         pages::read(&mut frames, head.memory_bytes, None)?;
         frames.finish()
     }

@@ -5,10 +5,7 @@ use std::{io, sync::Arc};
 use replicator_types::{LoginHash, User};
 
 use super::{Login, LoginTable, Logins};
-use crate::image::{
-    ImageError,
-    frames::{FrameKind, FrameWriter, Records},
-};
+use crate::frames::{FrameKind, FrameWriter, ImageError, Records};
 
 impl Logins {
     /// Reads `count` logins, and passes each to `keep`.

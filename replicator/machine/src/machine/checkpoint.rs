@@ -2,19 +2,17 @@
 //!
 //! The running digest covers every answer and push. State that a module has written but not yet returned is only in its
 //! memory. So at a checkpoint a replica hashes whatever is cheap to read: the sum over the memory's pages
-//! ([`crate::page_sums`]), the globals, a few numbers of each session, the number of retained pushes, the clocks, and
+//! (`runtime/src/page_sums.rs`), the globals, a few numbers of each session, the number of retained pushes, the clocks, and
 //! the history of modules. This takes a rollback copy, which would be due soon anyway. [`crate::Machine::state_hash`]
 //! reads every byte instead, and is for operators.
 //!
 //! The log alone decides where checkpoints are, so all replicas have the same ones.
 
+use replicator_runtime::Halt;
 use replicator_types::{Digest, LogIndex, Position};
 
 use super::{Machine, record_halt, survey::hash_of};
-use crate::{
-    entry::{Command, Entry},
-    halt::Halt,
-};
+use crate::entry::{Command, Entry};
 
 /// Replicas compare their states (a checkpoint) at every multiple of this log index: 37 times a second at 150,000
 /// entries a second.

@@ -3,25 +3,27 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use replicator_module::{
+    activation::ActivationRefusal,
+    load,
+    outcome::{AppliedEntry, Outcome, RequestRefusal, RequestResult},
+    trap::Trap,
+};
+use replicator_runtime::{
+    Application, CallKind, CompiledModule, Context, Halt, Setup, SwapError, engine_fingerprint, prepare,
+};
 use replicator_types::{Lineage, ModuleHash, Position, Seed, Sequence, SessionId, User};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::{ModuleSource, State};
 use crate::{
-    activation::ActivationRefusal,
-    application::{Application, CallKind, Context},
     digest::RunningDigest,
-    engine::{self, CompiledModule},
     entry::{Command, Entry, Genesis},
     fetches::PendingFetches,
-    guest::Setup,
-    halt::Halt,
     history::HistoryMetadata,
     logins::Logins,
-    outcome::{AppliedEntry, Outcome, RequestRefusal, RequestResult, Trap},
     pushes::RetainedPushes,
     sessions::Sessions,
-    swap::SwapError,
 };
 
 impl State {
@@ -136,9 +138,9 @@ impl State {
     }
 
     pub(super) fn check_replacement(&self, incoming: &CompiledModule, level: u8) -> Result<(), ActivationRefusal> {
-        incoming.info.check_level(level)?;
-        incoming.info.fits(&self.metadata.genesis.limits)?;
-        incoming.info.can_replace(self.application.info())
+        incoming.info().check_level(level)?;
+        incoming.info().fits(&self.metadata.genesis.limits)?;
+        incoming.info().can_replace(self.application.info())
     }
 
     /// Replaces the active module from position `at` on, by the rules of the feature `level`. Returns the size of the
@@ -150,7 +152,7 @@ impl State {
         level: u8,
         seed: Seed,
     ) -> Result<u64, SwapError> {
-        let module = incoming.hash;
+        let module = incoming.hash();
         let swap = self.metadata.swap(incoming, level, self.setup(seed));
         let state_bytes = self.application.activate(swap)?;
         self.metadata.history.set_active(at, module);
@@ -397,7 +399,7 @@ pub(super) fn load_active_module(
     modules: &dyn ModuleSource,
 ) -> Result<Arc<CompiledModule>, Halt> {
     let history = &metadata.history;
-    let ours = engine::engine_fingerprint();
+    let ours = engine_fingerprint();
     if history.engine() != ours {
         return Err(Halt::EngineMismatch { logged: history.engine().to_owned(), ours });
     }
@@ -408,11 +410,11 @@ pub(super) fn load_active_module(
 /// Loads, checks and compiles a module.
 fn load(wanted: ModuleHash, modules: &dyn ModuleSource) -> Result<Arc<CompiledModule>, Halt> {
     let bytes = modules.module(&wanted).ok_or(Halt::ModuleMissing(wanted))?;
-    let found = engine::hash(&bytes);
+    let found = load::hash(&bytes);
     if found != wanted {
         return Err(Halt::ModuleDamaged { wanted, found });
     }
-    engine::prepare(found, &bytes)
+    prepare(found, &bytes)
 }
 
 /// Bytes of replies that each session may store even if the limit for all sessions is exhausted. So a client that

@@ -1,10 +1,12 @@
 //! Erases the traces of data that the module has deleted: in its freed memory and its buffers, in stored replies, and in
 //! retained pushes.
 
+use replicator_module::{activation::ActivationRefusal, outcome::Outcome};
+use replicator_runtime::{Halt, SwapError};
 use replicator_types::{LogIndex, Position, Seed};
 
 use super::{Machine, State};
-use crate::{activation::ActivationRefusal, halt::Halt, history::Erasure, outcome::Outcome, swap::SwapError};
+use crate::history::Erasure;
 
 impl State {
     /// Lets a new instance of the module take over its logical state, and drops the replies and pushes of entries

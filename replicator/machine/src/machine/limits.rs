@@ -1,15 +1,14 @@
 //! Changes the feature level and the limits, and returns the current use of the limits.
 
+use replicator_module::{
+    limits::{Fullness, Limit, LimitUse, PAGE_BYTES, SESSION_TTL_TICKS_MIN},
+    outcome::{LimitsRefusal, Outcome},
+};
+use replicator_runtime::{Halt, SwapError};
 use replicator_types::{FEATURE_LEVEL, Seed};
 
 use super::{Machine, State};
-use crate::{
-    halt::Halt,
-    history::HistoryMetadata,
-    limits::{Fullness, Limit, LimitUse, LimitsRefusal, PAGE_BYTES, SESSION_TTL_TICKS_MIN},
-    outcome::Outcome,
-    swap::SwapError,
-};
+use crate::history::HistoryMetadata;
 
 impl State {
     /// Raises the cluster's feature level. Halts if this program doesn't support the new level.

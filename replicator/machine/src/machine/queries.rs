@@ -7,15 +7,11 @@
 
 use std::sync::{Arc, Weak};
 
+use replicator_module::outcome::{QueryOutcome, RequestRefusal};
+use replicator_runtime::{Application, Context, DetachedQuery, Halt, brief_fuel};
 use replicator_types::{Seed, SessionId, User};
 
 use super::Machine;
-use crate::{
-    application::{Application, Context},
-    halt::Halt,
-    outcome::{QueryOutcome, RequestRefusal},
-    query::{DetachedQuery, brief_fuel},
-};
 
 impl Machine {
     /// Answers a query from the state at [`Machine::applied`], without changing it.

@@ -2,16 +2,11 @@
 //!
 //! All methods here panic before the genesis entry.
 
+use replicator_module::limits::Limit;
+use replicator_runtime::{Halt, Rehearsal, Setup, SharedModule, StateReader, SwapError};
 use replicator_types::{FEATURE_LEVEL, ModuleHash, Seed};
 
 use super::{Machine, State};
-use crate::{
-    engine::SharedModule,
-    guest::Setup,
-    halt::Halt,
-    limits::Limit,
-    swap::{Rehearsal, StateReader, SwapError},
-};
 
 impl Machine {
     fn begun(&mut self) -> &mut State {
@@ -40,7 +35,7 @@ impl Machine {
         let (setup, state) = (self.trial_setup(now_us), self.begun());
         state.check_replacement(&incoming, state.metadata.level)?;
         let swap = state.metadata.swap(incoming, state.metadata.level, setup);
-        Ok(Rehearsal::new(swap, state.application.detached_copy()?))
+        Ok(state.application.rehearse(swap)?)
     }
 
     /// Prepares the rehearsal of an erasure at `now_us`.
@@ -51,7 +46,7 @@ impl Machine {
         self.check_not_halted()?;
         let (setup, state) = (self.trial_setup(now_us), self.begun());
         let swap = state.metadata.swap(state.application.compiled_module(), state.metadata.level, setup);
-        Ok(Rehearsal::new(swap.erasing(), state.application.detached_copy()?))
+        state.application.rehearse(swap.erasing())
     }
 
     /// Prepares the rehearsal of the swap that these changes of limits need. None if they need none, or would be
@@ -68,7 +63,7 @@ impl Machine {
             return Ok(None);
         };
         let swap = changed.swap(state.application.compiled_module(), changed.level, setup);
-        Ok(Some(Rehearsal::new(swap, state.application.detached_copy()?)))
+        Ok(Some(state.application.rehearse(swap)?))
     }
 
     /// Starts to export the application's logical state, as the active module writes it for a swap. The module runs in
@@ -77,7 +72,7 @@ impl Machine {
     /// # Errors
     /// If this host lacks memory.
     pub fn state_reader(&mut self) -> Result<StateReader<'_>, SwapError> {
-        Ok(StateReader::start(self.begun().application.fork()?)?)
+        Ok(self.begun().application.state_reader()?)
     }
 
     /// Returns everything that [`Self::state_reader`] reads.

@@ -4,14 +4,14 @@
 //! so that a failing timer doesn't delay the others.
 
 use bytes::Bytes;
+use replicator_module::{
+    outcome::{AppliedEntry, Outcome, RequestRefusal},
+    trap::Trap,
+};
+use replicator_runtime::{CallKind, Context, Halt};
 use replicator_types::{FetchId, Sequence, SessionId};
 
 use super::State;
-use crate::{
-    application::{CallKind, Context},
-    halt::Halt,
-    outcome::{AppliedEntry, Outcome, RequestRefusal, Trap},
-};
 
 /// Maximum number of timers that an entry runs. The next tick runs the others.
 const TIMERS_MAX: u64 = 1_000;

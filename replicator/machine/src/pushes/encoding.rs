@@ -3,16 +3,11 @@
 use std::io;
 
 use bytes::Bytes;
+use replicator_module::outcome::Push;
 use replicator_types::LogIndex;
 
 use super::{PushCursor, RetainedPush, RetainedPushes};
-use crate::{
-    image::{
-        ImageError,
-        frames::{FrameKind, FrameWriter, Records},
-    },
-    outcome::Push,
-};
+use crate::frames::{FrameKind, FrameWriter, ImageError, Records};
 
 impl RetainedPushes {
     /// Reads `count` pushes, and passes each to `keep`. They must all come after `trimmed`, the last push that was

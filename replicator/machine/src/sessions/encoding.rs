@@ -5,17 +5,15 @@
 use std::{collections::VecDeque, io};
 
 use bytes::Bytes;
+use replicator_module::{
+    limits::{Limits, SESSION_WINDOW_MAX},
+    outcome::RequestResult,
+    trap::{Trap, TrapKind},
+};
 use replicator_types::{Digest, Position, SessionId, codec, is_planted};
 
 use super::{SHARED, Session, Sessions, StoredOutcome};
-use crate::{
-    image::{
-        ImageError,
-        frames::{FrameKind, FrameWriter, Records},
-    },
-    limits::{Limits, SESSION_WINDOW_MAX},
-    outcome::{RequestResult, Trap, TrapKind},
-};
+use crate::frames::{FrameKind, FrameWriter, ImageError, Records};
 
 /// Tag of an outcome that is a reply. The tag of a trap is 1 plus the number of its kind.
 const REPLY: u8 = 0;

@@ -1,9 +1,9 @@
 //! Tests feature levels, changes of limits and erasures on a running machine.
 
 use replicator_machine::{
-    ActivationRefusal, Command, Halt, ImageError, Machine, Outcome, PushCursor, RequestRefusal, RequestResult,
-    TrapKind,
-    limits::{Limit, LimitUse, LimitsRefusal},
+    ActivationRefusal, Command, Halt, ImageError, LimitsRefusal, Machine, Outcome, PushCursor, RequestRefusal,
+    RequestResult, TrapKind,
+    limits::{Limit, LimitUse},
 };
 use replicator_types::{FEATURE_LEVEL, LogIndex, Seed, codec};
 

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use replicator_machine::{
-    Command, Outcome, Rules,
-    limits::{Limit, LimitUse, LimitsRefusal},
+    Command, LimitsRefusal, Outcome, Rules,
+    limits::{Limit, LimitUse},
 };
 use replicator_types::LogIndex;
 

@@ -1,0 +1,185 @@
+//! Shares compiled modules between processes, so that a machine compiles each module once.
+
+use std::{
+    fmt::Debug,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::OnceLock,
+    time::Duration,
+};
+
+use replicator_module::load::hash;
+use replicator_types::ModuleHash;
+use wasmtime::{Engine, Module};
+use xxhash_rust::xxh3::xxh3_128;
+
+/// Length of the checksum before the code. It detects damage by the disk.
+const SUM_BYTES: usize = size_of::<u128>();
+
+/// How long a process waits for another one to compile a module: several times as long as that should take. The other
+/// process may be stopped, or have a low priority.
+const PATIENCE: Duration = Duration::from_secs(2);
+const PATIENCE_PER_BYTE: Duration = Duration::from_micros(8);
+
+static COMPILER: OnceLock<Compiler> = OnceLock::new();
+
+/// How this process compiles modules.
+#[derive(Debug, Default)]
+pub struct Compiler {
+    /// Whether to compile on all cores. Not for nodes, whose threads have different priorities.
+    pub is_parallel: bool,
+    /// Where compiled modules are stored.
+    pub store: Option<Box<dyn CodeStore>>,
+}
+
+impl Compiler {
+    /// Makes this the compiler of the process. Without effect if a module was compiled before.
+    pub fn install(self) {
+        let _ = COMPILER.set(self);
+    }
+
+    pub(crate) fn installed() -> &'static Self {
+        COMPILER.get_or_init(Self::default)
+    }
+
+    /// Returns the stored code of an `instrumented` module, or else compiles and stores it. Of several processes that
+    /// need the same code, one compiles it while the others wait.
+    pub(crate) fn load_or_else<E>(
+        &self,
+        engine: &Engine,
+        instrumented: &[u8],
+        compile: impl FnOnce(&[u8]) -> Result<Module, E>,
+    ) -> Result<Module, E> {
+        let Some(store) = &self.store else { return compile(instrumented) };
+        let code = hash(instrumented);
+        if let Some(module) = self.load(engine, code) {
+            return Ok(module);
+        }
+        let _lock = store.lock(&key(engine, code), PATIENCE + PATIENCE_PER_BYTE * instrumented.len() as u32);
+        match self.load(engine, code) {
+            Some(module) => Ok(module),
+            None => compile(instrumented).inspect(|module| self.save(engine, code, module)),
+        }
+    }
+
+    /// Returns a stored module. `code` is the hash of the instrumented module.
+    fn load(&self, engine: &Engine, code: ModuleHash) -> Option<Module> {
+        let stored = self.store.as_ref()?.read(&key(engine, code))?;
+        let (sum, code) = stored.split_first_chunk::<SUM_BYTES>()?;
+        if *sum != xxh3_128(code).to_le_bytes() {
+            return None;
+        }
+        // SAFETY: this program has written the code for this engine, as `CodeStore` guarantees.
+        unsafe { Module::deserialize(engine, code) }.ok()
+    }
+
+    /// Stores a compiled module.
+    fn save(&self, engine: &Engine, code: ModuleHash, module: &Module) {
+        let Some(store) = &self.store else { return };
+        if let Ok(compiled) = module.serialize() {
+            let sum = xxh3_128(&compiled).to_le_bytes();
+            store.write(&key(engine, code), &[&sum[..], &compiled].concat());
+        }
+    }
+}
+
+/// Stores compiled modules outside of this process. A module that can't be read or written is just compiled again.
+///
+/// # Safety
+/// What [`CodeStore::read`] returns runs as native code. So it must return only what this user's `replicator` has
+/// written with the same key, or a damaged form of it.
+pub unsafe trait CodeStore: Debug + Send + Sync {
+    /// Returns what was written with this key, which consists of letters, digits and `-`.
+    fn read(&self, key: &str) -> Option<Vec<u8>>;
+
+    /// Stores `code`, and may delete what was written long ago.
+    fn write(&self, key: &str, code: &[u8]);
+
+    /// Waits until no other process or thread has locked this key, and locks it. Returns None if the store has no
+    /// locks, or after `patience`.
+    fn lock(&self, _key: &str, _patience: Duration) -> Option<CodeLock> {
+        None
+    }
+}
+
+/// Holds a lock of a [`CodeStore`] until it is dropped.
+pub type CodeLock = Box<dyn Debug>;
+
+/// Identifies a compiled module: by its source, and by everything that affects the code, such as the version of wasmtime
+/// and the features of the processor.
+fn key(engine: &Engine, code: ModuleHash) -> String {
+    let mut hasher = DefaultHasher::new();
+    engine.precompile_compatibility_hash().hash(&mut hasher);
+    format!("{code}-{:016x}", hasher.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        collections::BTreeMap,
+        sync::{Arc, Mutex},
+    };
+
+    use super::*;
+    use crate::engine::engine;
+
+    #[derive(Debug, Clone, Default)]
+    struct Stored(Arc<Mutex<BTreeMap<String, Vec<u8>>>>);
+
+    // SAFETY: it returns what was written.
+    unsafe impl CodeStore for Stored {
+        fn read(&self, key: &str) -> Option<Vec<u8>> {
+            self.0.lock().unwrap().get(key).cloned()
+        }
+
+        fn write(&self, key: &str, code: &[u8]) {
+            self.0.lock().unwrap().insert(key.to_owned(), code.to_owned());
+        }
+    }
+
+    /// A store to which another process adds its code while this one waits for the lock.
+    #[derive(Debug)]
+    struct Contended {
+        own: Stored,
+        other: Stored,
+    }
+
+    // SAFETY: it returns what was written.
+    unsafe impl CodeStore for Contended {
+        fn read(&self, key: &str) -> Option<Vec<u8>> {
+            self.own.read(key)
+        }
+
+        fn write(&self, _: &str, _: &[u8]) {}
+
+        fn lock(&self, key: &str, _: Duration) -> Option<CodeLock> {
+            self.own.write(key, &self.other.read(key)?);
+            Some(Box::new(()))
+        }
+    }
+
+    #[test]
+    fn module_that_another_process_has_just_compiled_is_not_compiled_again() {
+        let (other, wasm) = (Stored::default(), wat::parse_str(r#"(module (func (export "run")))"#).unwrap());
+        let first = Compiler { store: Some(Box::new(other.clone())), ..Compiler::default() };
+        first.load_or_else(engine(), &wasm, |wasm| Module::new(engine(), wasm)).unwrap();
+        let store = Contended { own: Stored::default(), other };
+        let second = Compiler { store: Some(Box::new(store)), ..Compiler::default() };
+        second.load_or_else(engine(), &wasm, |_| Err("it was compiled again")).unwrap();
+    }
+
+    #[test]
+    fn stored_module_is_loaded_unless_it_is_damaged() {
+        let stored = Stored::default();
+        let compiler = Compiler { store: Some(Box::new(stored.clone())), ..Compiler::default() };
+        let (code, other) = (ModuleHash([1; 32]), ModuleHash([2; 32]));
+        let module = Module::new(engine(), wat::parse_str(r#"(module (func (export "run")))"#).unwrap()).unwrap();
+        compiler.save(engine(), code, &module);
+        let loaded = compiler.load(engine(), code).expect("it was stored");
+        assert_eq!(loaded.text(), module.text());
+        assert!(compiler.load(engine(), other).is_none());
+        for damage in [|file: &mut Vec<u8>| file[99] ^= 1, |file: &mut Vec<u8>| file.truncate(5)] {
+            stored.0.lock().unwrap().values_mut().for_each(damage);
+            assert!(compiler.load(engine(), code).is_none());
+        }
+    }
+}

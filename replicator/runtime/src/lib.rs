@@ -1,0 +1,62 @@
+//! Runs a module: compiles it, calls it, undoes its traps, answers queries from views of its memory, and swaps it.
+//!
+//! ```text
+//! Application ──▶ guest (an instance) ──▶ live memory ── written pages ──▶ shadow (a file in memory)
+//!                                                                            ├──▶ rollback after a trap
+//!                                                                            ├──▶ views, for queries and swaps
+//!                                                                            └──▶ frozen memory, for an image
+//! ```
+//!
+//! Fuel, traps and swaps decide results, so they are deterministic. The host's clock and memory affect only speed, and
+//! whether a query fails or the node halts ([`Halt`]).
+//!
+//! All unsafe code of the machine is here. The functions that map memory rely on their callers, so they stay private.
+
+#[doc(hidden)]
+pub mod bare;
+#[doc(hidden)]
+pub mod bench;
+
+mod application;
+mod code_store;
+mod compile;
+mod costs;
+mod decode;
+mod engine;
+mod guest;
+mod halt;
+mod host_memory;
+mod imitation;
+mod marks;
+mod memory;
+mod page_set;
+mod page_sums;
+mod patience;
+mod presenter;
+mod program;
+mod query;
+mod rollback;
+mod sandbox;
+mod shadow;
+mod stack;
+mod swap;
+
+pub use self::{
+    application::{Application, CallKind, Context, RecordedCall, RestoreError, SavedInstance},
+    code_store::{CodeLock, CodeStore, Compiler},
+    compile::{precompile, prepare},
+    costs::{NewFetch, PUSH_OVERHEAD_BYTES, fetch_cost},
+    decode::Output,
+    engine::engine_fingerprint,
+    guest::{GlobalBits, Setup},
+    halt::Halt,
+    host_memory::{free_host_memory, grant_to_image, host_memory_limit, keep_memory_once},
+    presenter::{Presenter, Shown},
+    program::{CompiledModule, SharedModule},
+    query::{DetachedQuery, QueryEnd, brief_fuel},
+    rollback::CopyDuration,
+    sandbox::{Sandbox, SandboxError},
+    shadow::{CHUNK_BYTES, FrozenMemory, is_zero},
+    stack::{apply_stack_bytes, with_apply_stack},
+    swap::{Rehearsal, StateReader, Swap, SwapError},
+};

@@ -1,0 +1,130 @@
+//! Long queries, which run in short steps on any thread while the machine goes on.
+//!
+//! The module is called on a stack of its own, and wasmtime suspends it after each slice of fuel. So the call can wait
+//! between two steps without a thread, and ends when it is dropped. It uses exactly as much fuel as in one piece.
+//!
+//! The query reads a pinned view ([`crate::memory`]). The pages that it writes there, and the old content of those that
+//! log entries change, are a [`Lease`] of the host's memory.
+
+use std::{
+    mem::MaybeUninit,
+    pin::Pin,
+    task::{Context, Poll, Waker},
+    time::{Duration, Instant},
+};
+
+use replicator_module::outcome::QueryOutcome;
+
+use super::{failure, outcome};
+use crate::{
+    guest::{Guest, Input},
+    halt::Halt,
+    host_memory::{Lease, Revocation},
+    rollback::thread_time,
+};
+
+/// How long a step lasts. Page faults limit the memory that a query can take in this time to a few MiB.
+const STEP_TIME: Duration = Duration::from_millis(2);
+/// A step also ends after this many slices, as the clock of a simulation stands still.
+const STEP_SLICES_MAX: usize = 256;
+
+/// A query that reads the state as it was when the query was created.
+pub struct DetachedQuery {
+    call: Pin<Box<dyn Future<Output = QueryEnd> + Send>>,
+    /// None if the module can't be called.
+    lease: Option<Lease>,
+}
+
+/// How a detached query has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum QueryEnd {
+    Answered(QueryOutcome),
+    /// Other work has taken the query's memory. Another attempt may succeed.
+    GaveWay,
+}
+
+impl From<&Revocation> for QueryEnd {
+    fn from(revocation: &Revocation) -> Self {
+        match revocation {
+            Revocation::GaveWay => Self::GaveWay,
+            Revocation::TooLarge(error) => Self::Answered(failure(&error.clone().into())),
+        }
+    }
+}
+
+impl DetachedQuery {
+    /// Prepares a query for `fork`, the newest view of the memory's file.
+    pub(crate) fn new(mut fork: Guest, input: &Input<'_>, fuel: u64) -> Result<Self, Halt> {
+        let arguments = fork.put_input(input, fuel)?;
+        let lease = fork.file().lease_view(fork.memory().len())?;
+        Ok(Self { call: Box::pin(call(fork, arguments, lease.clone())), lease: Some(lease) })
+    }
+
+    pub fn failed(outcome: QueryOutcome) -> Self {
+        Self { call: Box::pin(async { QueryEnd::Answered(outcome) }), lease: None }
+    }
+
+    /// Computes for about two milliseconds. Returns the CPU time of that, and the query's end if it was reached. No
+    /// step may follow the end.
+    pub fn step(&mut self) -> (Duration, Option<QueryEnd>) {
+        let (began, thread_began, faults) = (Instant::now(), thread_time(), page_faults());
+        let mut end = None;
+        for _ in 0..STEP_SLICES_MAX {
+            end = self.revoked().or_else(|| self.run_slice());
+            if end.is_some() || began.elapsed() >= STEP_TIME {
+                break;
+            }
+        }
+        if let Some(lease) = &self.lease {
+            // Faults of reads take no memory, but they are few: each maps many pages.
+            lease.add((page_faults() - faults) * rustix::param::page_size());
+            lease.check();
+        }
+        // The simulation replaces `Instant`, but not the CPU clock, and needs repeatable results.
+        (thread_time().saturating_sub(thread_began).min(began.elapsed()), end.or_else(|| self.revoked()))
+    }
+
+    /// Makes all steps.
+    #[must_use]
+    pub fn run(mut self) -> QueryEnd {
+        loop {
+            if let (_, Some(end)) = self.step() {
+                return end;
+            }
+        }
+    }
+
+    fn revoked(&self) -> Option<QueryEnd> {
+        self.lease.as_ref()?.revocation().map(QueryEnd::from)
+    }
+
+    fn run_slice(&mut self) -> Option<QueryEnd> {
+        match self.call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(end) => Some(end),
+            Poll::Pending => None,
+        }
+    }
+}
+
+async fn call(mut guest: Guest, arguments: (u32, u32), lease: Lease) -> QueryEnd {
+    let region = guest.call_query_in_slices(arguments, lease.clone()).await;
+    lease.end(); // From here on, the host may read the view.
+    if let Some(revocation) = lease.revocation() {
+        return revocation.into();
+    }
+    let called = guest.take_query_output(region);
+    let outcome = outcome(called, &mut guest).unwrap_or_else(|halt| failure(&halt));
+    guest.recycle_view();
+    QueryEnd::Answered(outcome)
+}
+
+/// Returns how many page faults the current thread has had without reading a disk.
+fn page_faults() -> usize {
+    let mut usage = MaybeUninit::<libc::rusage>::zeroed();
+    // SAFETY: the call writes only to `usage`, which consists of numbers, and so is valid even if the call fails.
+    let usage = unsafe {
+        libc::getrusage(libc::RUSAGE_THREAD, usage.as_mut_ptr());
+        usage.assume_init()
+    };
+    usage.ru_minflt as usize
+}
