@@ -48,6 +48,8 @@ enum State {
 
 struct Query {
     caller: CallerId,
+    /// The caller of the newest watcher. As one caller, shared long queries would keep each other from their places.
+    last_watcher: CallerId,
     state: State,
     /// The estimated time of an evaluation on the apply thread.
     cost: Duration,
@@ -72,8 +74,16 @@ pub struct LiveQueue {
 impl LiveQueue {
     /// Records a watcher of a query, which may be new. A query that several callers watch counts for none of them.
     pub fn watch(&mut self, id: LiveId, caller: CallerId) {
-        let new = Query { caller, state: State::Current, cost: COST_MIN, rested_at: None, is_awaited: false };
+        let new = Query {
+            caller,
+            last_watcher: caller,
+            state: State::Current,
+            cost: COST_MIN,
+            rested_at: None,
+            is_awaited: false,
+        };
         let query = self.queries.entry(id).or_insert(new);
+        query.last_watcher = caller;
         if query.caller.caller != caller.caller {
             query.caller = CallerId::SHARED;
         }
@@ -102,9 +112,11 @@ impl LiveQueue {
         self.queries[&id].state == State::Current
     }
 
-    /// Records that a query goes on as a long one, and returns its caller. It gets no turn until it is evaluated.
-    pub fn detach(&mut self, id: LiveId) -> CallerId {
-        self.set_state(id, State::Long).caller
+    /// Records that a query goes on as a long one. It gets no turn until it is evaluated. Returns for whom it runs, and
+    /// whether an update was due: a stream of new watchers would otherwise put that off for ever.
+    pub fn detach(&mut self, id: LiveId) -> (CallerId, bool) {
+        let is_due = self.queries[&id].state == State::Due;
+        (self.set_state(id, State::Long).last_watcher, is_due)
     }
 
     /// Records an evaluation that took so long. The query is current now. `is_update` is false if only new watchers

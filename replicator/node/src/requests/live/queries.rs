@@ -263,9 +263,10 @@ impl Queries {
     fn detach(&mut self, id: LiveId, applied: LogIndex, is_update: bool) -> LongEvaluation {
         self.unlist(id);
         let ((_wanted, abandoned), watched) = (oneshot::channel(), &self.watched[&id]);
-        self.long.insert(id, PendingResult { applied, is_update, is_outdated: false, _wanted });
+        let (caller, is_due) = self.turns.detach(id);
+        self.long.insert(id, PendingResult { applied, is_update: is_update || is_due, is_outdated: false, _wanted });
         let (query, may_read_time) = (watched.query.clone(), watched.may_read_time);
-        LongEvaluation { id, caller: self.turns.detach(id), query, may_read_time, abandoned }
+        LongEvaluation { id, caller, query, may_read_time, abandoned }
     }
 
     /// Stores the result of a long query.

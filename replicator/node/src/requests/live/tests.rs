@@ -413,3 +413,17 @@ fn watcher_that_comes_during_a_long_evaluation_gets_the_next_one() {
     assert_eq!(next(&mut second), None);
     assert_eq!(node.introduce(2, now), report);
 }
+
+#[test]
+fn new_watchers_of_a_long_query_do_not_put_off_its_update() {
+    let (node, now) = node();
+    let mut old = node.watch(query("report"), 1);
+    node.publish(&[query("report")], false, vec![reply("1", 1, 0)], now);
+    assert!(next(&mut old).is_some());
+    let (_new, later) = (node.watch(query("report"), 2), now + LIVE_INTERVAL_MIN);
+    node.0.queries().turns.rest(LIVE_INTERVAL_MIN, 0, later);
+    let group = Group { queries: node.introduce(2, later), is_update: false };
+    let long = node.0.queries().publish(group, vec![None], LogIndex(2), later).remove(0);
+    node.0.queries().publish_long(long.id, reply("2", 2, 0), later);
+    assert_eq!(next(&mut old), Some(("2".to_owned(), 2)));
+}
