@@ -294,7 +294,9 @@ impl Application {
     /// If the module is refused, nothing changes. An image that is being written isn't affected.
     pub fn activate(&mut self, swap: Swap) -> Result<u64, SwapError> {
         let successor = swap.run(self.fork()?)?;
+        let old_file = Arc::clone(self.live.file());
         self.live = successor.guest;
+        old_file.leave_to_leases(self.journal.memory_bytes);
         self.set_rules(self.rules);
         self.journal.reset_for_module(&mut self.live)?;
         Ok(successor.state_bytes)

@@ -81,6 +81,7 @@ struct Ledger {
     /// The leases that can be revoked, oldest first.
     leases: BTreeMap<u64, Holding>,
     next_lease: u64,
+    revocations: u64,
 }
 
 /// The memory of a lease.
@@ -157,18 +158,22 @@ impl HostMemory {
         bytes: i64,
         headroom: impl Fn(Allowance) -> i64,
     ) -> Option<(MutexGuard<'_, Ledger>, Reading)> {
-        {
-            let mut ledger = self.ledger();
-            ledger.granted += bytes;
-            let spare = ledger.reading.map(|old| old.tightest().free - headroom(old.tightest()) - ledger.promised());
-            if spare.is_some_and(|spare| ledger.granted <= (spare / 4).min(UNCHECKED_BYTES_MAX)) {
-                return None;
+        let mut ledger = self.ledger();
+        ledger.granted += bytes;
+        let spare = ledger.reading.map(|old| old.tightest().free - headroom(old.tightest()) - ledger.promised());
+        if spare.is_some_and(|spare| ledger.granted <= (spare / 4).min(UNCHECKED_BYTES_MAX)) {
+            return None;
+        }
+        loop {
+            let revocations = ledger.revocations;
+            drop(ledger); // The log shall not wait while a thread of low priority reads.
+            let reading = (self.read)();
+            ledger = self.ledger();
+            if ledger.revocations == revocations {
+                (ledger.reading, ledger.granted) = (Some(reading), bytes);
+                return Some((ledger, reading));
             }
         }
-        // The lock is free meanwhile, so that the log doesn't wait for a thread of low priority.
-        let (reading, mut ledger) = ((self.read)(), self.ledger());
-        (ledger.reading, ledger.granted) = (Some(reading), bytes);
-        Some((ledger, reading))
     }
 
     /// Begins an empty lease. If it is revoked, any thread calls `free`, but never after [`Lease::end`] has returned.
@@ -232,7 +237,7 @@ impl Ledger {
         let bytes = holding.bytes();
         holding.revocation.set(revocation).expect("a lease leaves the ledger only once");
         (holding.free)();
-        self.reading = None;
+        (self.reading, self.revocations) = (None, self.revocations + 1);
         bytes
     }
 }

@@ -226,6 +226,6 @@ pub(crate) const LARGE_PROGRAMS_LEVEL: u8 = 5;
 pub(crate) fn outcome_of(query: DetachedQuery) -> QueryOutcome {
     match query.run() {
         QueryEnd::Answered(outcome) => outcome,
-        QueryEnd::GaveWay => panic!("the host lacks memory"),
+        QueryEnd::GaveWay | QueryEnd::TooLarge(_) => panic!("the host lacks memory"),
     }
 }

@@ -31,7 +31,7 @@ pub(crate) use self::{
     handle::{ApplyHandle, Work},
     latency::ExecutionTimes,
     long::{LongExecutions, ReportedEntries},
-    queries::{EvaluatedQuery, QueryTime},
+    queries::{EvaluatedQuery, QueryOrigin, QueryTime},
     query_queue::Turn,
     renewal::CommittedLog,
     subscriptions::{Dependency, StateChanges, SubscriptionHub, TakenChanges},

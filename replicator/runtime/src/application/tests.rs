@@ -93,7 +93,8 @@ fn marked(application: &mut Application) -> Vec<std::ops::Range<usize>> {
 
 fn answer(query: DetachedQuery) -> RequestResult {
     match query.run() {
-        QueryEnd::Answered(QueryOutcome::Answered { result, .. }) => result,
+        QueryEnd::Answered(QueryOutcome::Answered { result, .. })
+        | QueryEnd::TooLarge(QueryOutcome::Answered { result, .. }) => result,
         end => panic!("{end:?}"),
     }
 }
@@ -241,4 +242,14 @@ fn restored_memory_has_only_the_pages_of_its_image() {
     assert_eq!((restored.memory().len(), pages(&restored)), (300 << 16, 1));
     assert!(call(&mut restored, b"u").unwrap().is_err());
     assert!(restored.live.file().pages(0..1).is_ok() && pages(&restored) < 8, "nor does a rollback add any");
+}
+
+#[test]
+fn memory_of_a_replaced_module_counts_for_the_queries_that_still_read_it() {
+    let _container = Container::enter(100);
+    let mut application = begun(8);
+    let (_query, bytes) = (application.detach_query(&CONTEXT, None, b"l"), application.memory().len() as u64);
+    let limits = application.live.limits.clone();
+    application.activate(Swap::new(prepared(), limits, Bytes::new(), Rules::FIRST, Setup::default())).unwrap();
+    assert_eq!(crate::free_host_memory(), (100 << 20) + bytes);
 }

@@ -112,6 +112,12 @@ impl MemoryFile {
         Ok(())
     }
 
+    /// Divides the file's `bytes` among the leases of its views, because only these keep it from now on.
+    pub(crate) fn leave_to_leases(&self, bytes: usize) {
+        let leases: Vec<Lease> = lock(&self.pinned).iter().filter_map(|view| view.lease.clone()).collect();
+        leases.iter().for_each(|lease| lease.add(bytes / leases.len()));
+    }
+
     pub(crate) fn pinned_views(&self) -> usize {
         lock(&self.pinned).len()
     }

@@ -41,13 +41,15 @@ pub enum QueryEnd {
     Answered(QueryOutcome),
     /// Other work has taken the query's memory. Another attempt may succeed.
     GaveWay,
+    /// The query didn't fit into the free memory, although no other query held much. The outcome says so.
+    TooLarge(QueryOutcome),
 }
 
 impl From<&Revocation> for QueryEnd {
     fn from(revocation: &Revocation) -> Self {
         match revocation {
             Revocation::GaveWay => Self::GaveWay,
-            Revocation::TooLarge(error) => Self::Answered(failure(&error.clone().into())),
+            Revocation::TooLarge(error) => Self::TooLarge(failure(&error.clone().into())),
         }
     }
 }

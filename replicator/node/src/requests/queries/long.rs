@@ -4,14 +4,18 @@
 //! This state is between the query's arrival and its answer, so the query stays linearizable. The same holds for a
 //! further start, after other work has taken the query's memory.
 
-use std::time::{Duration, Instant};
+use std::{
+    slice,
+    time::{Duration, Instant},
+};
 
 use replicator_machine::QueryEnd;
 use replicator_scheduler::CallerId;
 use tokio::time::timeout_at;
 
+use super::pool::Finished;
 use crate::{
-    apply::{EvaluatedQuery, QueryRequest},
+    apply::{EvaluatedQuery, QueryOrigin, QueryRequest},
     error::NodeError,
     requests::{Requests, methods::CountedQueries},
 };
@@ -19,11 +23,14 @@ use crate::{
 /// The pause of a query that has lost its memory, besides the time that it has wasted. Doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// A query fails once it was too large this often. Other work may have taken the memory only for a moment.
+const TOO_LARGE_MAX: u32 = 3;
 
 const NO_PLACE: &str = "too many long queries are running; try again, or another node";
 const NO_MEMORY: &str = "other work takes the memory that the query needs; try again, or another node";
 const NO_THREAD: &str = "the system gives no thread for a long query; try again, or another node";
-const TOO_SLOW: &str = "the query takes longer than the call may; make it faster, or allow the call more time";
+const TOO_SLOW: &str =
+    "the query takes longer than the call may; make it faster, send fewer at once, or allow the call more time";
 
 fn not_ready(reason: &str) -> NodeError {
     NodeError::NotReady(reason.into())
@@ -39,30 +46,47 @@ impl Requests {
         may_read_time: bool,
         deadline: Instant,
     ) -> EvaluatedQuery {
-        let (counted, mut backoff) = (self.count_queries(std::slice::from_ref(read)), BACKOFF_MIN);
-        let error = loop {
-            let wasted = match self.try_long(caller, read, &counted, may_read_time, deadline).await {
-                Ok(Attempt::Answered(evaluated)) => return evaluated,
-                Ok(Attempt::GaveWay { wasted }) => wasted,
-                Err(error) => break error,
-            };
-            if Instant::now() + backoff + wasted >= deadline {
-                break not_ready(NO_MEMORY);
-            }
-            tokio::time::sleep(backoff + wasted).await;
-            backoff = BACKOFF_MAX.min(2 * backoff);
-        };
-        EvaluatedQuery::failed(error, Duration::ZERO)
+        let answered = self.repeat_long(caller, read, may_read_time, deadline).await;
+        answered.unwrap_or_else(|error| EvaluatedQuery::failed(error, Duration::ZERO))
     }
 
-    async fn try_long(
+    /// Starts a query until it keeps its memory to its end.
+    async fn repeat_long(
+        &self,
+        mut caller: CallerId,
+        read: &QueryRequest,
+        may_read_time: bool,
+        deadline: Instant,
+    ) -> Result<EvaluatedQuery, NodeError> {
+        let (counted, mut backoff, mut too_large) = (self.count_queries(slice::from_ref(read)), BACKOFF_MIN, 0);
+        loop {
+            let (origin, (end, took)) = self.run_long(caller, read, &counted, may_read_time, deadline).await?;
+            too_large += u32::from(matches!(end, Ok(QueryEnd::TooLarge(_))));
+            let has_time = Instant::now() + backoff + 2 * took < deadline;
+            let outcome = match end {
+                Ok(QueryEnd::GaveWay | QueryEnd::TooLarge(_)) if has_time && too_large < TOO_LARGE_MAX => {
+                    tokio::time::sleep(backoff + took).await;
+                    // Repeated queries count as one caller, so that they wait for each other's memory.
+                    (caller, backoff) = (CallerId::SHARED, BACKOFF_MAX.min(2 * backoff));
+                    continue;
+                }
+                Ok(QueryEnd::GaveWay) => return Err(not_ready(NO_MEMORY)),
+                Ok(QueryEnd::Answered(outcome) | QueryEnd::TooLarge(outcome)) => Ok(outcome),
+                Err(panicked) => Err(panicked),
+            };
+            let delivered = timeout_at(deadline.into(), self.applier.finish_query(caller, origin, outcome, took)).await;
+            return delivered.ok().flatten().ok_or_else(|| self.why_no_answer());
+        }
+    }
+
+    async fn run_long(
         &self,
         caller: CallerId,
         read: &QueryRequest,
         counted: &CountedQueries,
         may_read_time: bool,
         deadline: Instant,
-    ) -> Result<Attempt, NodeError> {
+    ) -> Result<(QueryOrigin, Finished), NodeError> {
         let place = timeout_at(deadline.into(), self.query_pool.place(caller)).await.ok().flatten();
         let place = place.ok_or_else(|| not_ready(NO_PLACE))?;
         let time = if may_read_time {
@@ -75,21 +99,6 @@ impl Requests {
 
         let running = self.query_pool.run(query, place, counted.start(), &*self.environment.threads);
         let finished = timeout_at(deadline.into(), running.map_err(|_| not_ready(NO_THREAD))?).await;
-        let (end, took) = finished.ok().and_then(Result::ok).ok_or_else(|| not_ready(TOO_SLOW))?;
-        let outcome = match end {
-            Ok(QueryEnd::GaveWay) => return Ok(Attempt::GaveWay { wasted: took }),
-            Ok(QueryEnd::Answered(outcome)) => Ok(outcome),
-            Err(panicked) => Err(panicked),
-        };
-        let delivered = timeout_at(deadline.into(), self.applier.finish_query(caller, origin, outcome, took)).await;
-        delivered.ok().flatten().map(Attempt::Answered).ok_or_else(|| self.why_no_answer())
+        Ok((origin, finished.ok().and_then(Result::ok).ok_or_else(|| not_ready(TOO_SLOW))?))
     }
-}
-
-enum Attempt {
-    Answered(EvaluatedQuery),
-    /// Other work has taken the query's memory, after the query had computed for `wasted`.
-    GaveWay {
-        wasted: Duration,
-    },
 }

@@ -23,7 +23,7 @@ const THREADS_MAX: usize = 32;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// How a query has ended, and its CPU time.
-type Finished = (Result<QueryEnd, Panicked>, Duration);
+pub(super) type Finished = (Result<QueryEnd, Panicked>, Duration);
 
 pub(in crate::requests) struct QueryPool {
     state: Mutex<State>,
