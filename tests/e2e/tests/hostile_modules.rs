@@ -259,6 +259,61 @@ fn requests_and_queries_are_answered_while_endless_queries_run() {
 }
 
 #[test]
+fn endless_queries_are_shown_across_a_swap_and_end_when_their_client_leaves() {
+    scenario(async |s| {
+        let module = s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?;
+        let cluster = s.cluster_with(1, &module, &["--query-fuel", "1000000000000"]).await?;
+        let (node, mut endless) = (cluster.node(0).await?, JoinSet::new());
+        for mut node in vec![node; 40] {
+            let query = within(Duration::from_secs(60), QueryRequest { request: "l".into(), ..Default::default() });
+            endless.spawn(async move { node.query(query).await });
+        }
+        let shows = async |expected| {
+            let busy = cluster.status(0).await?.busy_methods;
+            let shown = busy.first().filter(|method| method.running_queries > 0);
+            ensure!(shown.map(|method| method.running_queries + method.waiting_queries) == expected, "{busy:?}");
+            Ok(())
+        };
+        wait_until("the queries run or wait", async || shows(Some(40)).await).await?;
+        activate(s, &cluster, HOSTILE).await?;
+        shows(Some(40)).await?;
+        endless.shutdown().await;
+        wait_until("the queries have ended", async || shows(None).await).await
+    });
+}
+
+/// Activates `text` as the second version.
+async fn activate(s: &Scenario, cluster: &Cluster, text: &str) -> Result<()> {
+    let module = s.file("next.wasm", wat::parse_str(text.replace("version=1", "version=2"))?)?;
+    cluster.replicator(&["module", "activate", "--skip-check", &module.display().to_string()]).await?.exits(0)?;
+    Ok(())
+}
+
+#[test]
+#[ignore = "computes for seconds: make test-all"]
+fn image_follows_a_costly_swap() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?).await?;
+        // 300 million square roots, each of which waits for the one before.
+        let restore = "(param i32 i32 i32 i32) (result i32)";
+        let slow = format!(
+            "{restore} (local $turn i32) (local $x f64)
+             (loop $next local.get $x f64.const 7 f64.add {} local.set $x
+               (br_if $next (i32.lt_u (local.tee $turn (i32.add (local.get $turn) (i32.const 1))) (i32.const 30000000))))
+             (f64.store (i32.const 600) (local.get $x))",
+            "f64.sqrt ".repeat(10)
+        );
+        activate(s, &cluster, &HOSTILE.replacen(restore, &slow, 1)).await?;
+        wait_until("an image follows", async || {
+            let log = cluster[0].log_since(0)?;
+            ensure!(log.split_once("activated another").is_some_and(|(_, after)| after.contains("took an image")));
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
 #[ignore = "depends on speed: make test-all"]
 fn long_queries_do_not_block_writes() {
     scenario(async |s| {

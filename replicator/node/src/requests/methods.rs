@@ -2,6 +2,7 @@
 //! what runs, what waits, and how much time it has taken.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -32,7 +33,7 @@ pub struct MethodLabels {
 /// The labels of one module, and the counters of its queries for each [`MethodId`].
 pub(super) struct Methods {
     labels: MethodLabels,
-    queries: Vec<QueryCounters>,
+    queries: Vec<Arc<QueryCounters>>,
 }
 
 #[derive(Default)]
@@ -62,7 +63,20 @@ impl Default for Methods {
 
 impl Methods {
     fn new(labels: MethodLabels) -> Self {
-        Self { queries: (0..=labels.names.len()).map(|_| QueryCounters::default()).collect(), labels }
+        Self { queries: (0..=labels.names.len()).map(|_| Arc::default()).collect(), labels }
+    }
+
+    fn names(&self) -> impl Iterator<Item = Option<&String>> {
+        std::iter::once(None).chain(self.labels.names.iter().map(Some))
+    }
+
+    /// Returns the methods of the next module. Those that stay keep counting the queries that are under way.
+    fn followed_by(&self, labels: MethodLabels) -> Self {
+        let (old, mut next): (BTreeMap<_, _>, _) = (self.names().zip(&self.queries).collect(), Self::new(labels));
+        next.queries =
+            next.names().map(|name| old.get(&name).map_or_else(Arc::default, |old| Arc::clone(old))).collect();
+        next.queries.iter().for_each(|counters| counters.total_ns.store(0, Relaxed));
+        next
     }
 
     pub(super) fn label(&self, request: &[u8]) -> MethodId {
@@ -75,7 +89,7 @@ pub(super) struct CountedQueries(Arc<Methods>, Vec<MethodId>);
 
 impl CountedQueries {
     fn counters(&self) -> impl Iterator<Item = &QueryCounters> {
-        self.1.iter().map(|method| &self.0.queries[method.0])
+        self.1.iter().map(|method| &*self.0.queries[method.0])
     }
 
     /// Adds the times of the answers to the first queries. None stands for a long one.
@@ -176,7 +190,8 @@ impl Requests {
 
     /// Labels all further requests by `labels`, and measures their costs anew.
     pub fn label_methods(&self, labels: MethodLabels) {
-        *self.labels.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Methods::new(labels));
+        let methods = self.labels.read().unwrap_or_else(PoisonError::into_inner).followed_by(labels);
+        *self.labels.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(methods);
         self.applier.waiters.forget_methods();
     }
 
@@ -192,12 +207,11 @@ impl Requests {
     pub fn machine_load(&self) -> MachineLoad {
         let (time_use, held) = self.applier.waiters.time_use(Instant::now());
         let known = self.labels.read().unwrap_or_else(PoisonError::into_inner);
-        let names = std::iter::once(None).chain(known.labels.names.iter().cloned().map(Some));
-        let methods = names.zip(&known.queries).enumerate().map(|(id, (name, queries))| {
+        let methods = known.names().zip(&known.queries).enumerate().map(|(id, (name, queries))| {
             let used = time_use.methods.get(id).copied().unwrap_or_default();
             let waiting = held.get(&MethodId(id)).copied().unwrap_or_default();
             let requests = Activity { running: used.in_log.into(), waiting, total_seconds: used.total_seconds };
-            MethodLoad { name, share: used.share, requests, queries: queries.activity() }
+            MethodLoad { name: name.cloned(), share: used.share, requests, queries: queries.activity() }
         });
         let held = held.values().sum::<u64>() as usize;
         let (is_overloaded, query_share) = (time_use.is_overloaded, time_use.query_share);
