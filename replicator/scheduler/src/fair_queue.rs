@@ -15,7 +15,7 @@ use crate::CallerId;
 const SWEEP_MIN: usize = 64;
 
 /// Waiting work, each piece represented by a `T`. The work of one connection keeps its order.
-pub struct FairQueue<T> {
+pub(crate) struct FairQueue<T> {
     callers: Shares<Shares<VecDeque<T>>>,
     len: usize,
 }
@@ -27,17 +27,11 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    #[must_use]
-    pub const fn len(&self) -> usize {
-        self.len
-    }
-
-    #[must_use]
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub fn push(&mut self, id: CallerId, work: T) {
+    pub(crate) fn push(&mut self, id: CallerId, work: T) {
         self.resize(id, 1).push_back(work);
     }
 
@@ -53,7 +47,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Takes the work whose turn is next. Its time must be [charged](Self::charge).
-    pub fn pop(&mut self) -> Option<(CallerId, T)> {
+    pub(crate) fn pop(&mut self) -> Option<(CallerId, T)> {
         self.pop_where(|_| true, |_| true)
     }
 
@@ -78,7 +72,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Counts time that was used for a connection.
-    pub fn charge(&mut self, id: CallerId, took: Duration) {
+    pub(crate) fn charge(&mut self, id: CallerId, took: Duration) {
         // Even work without a measurable time counts a little, so that callers take turns.
         let took_ns = took.as_nanos().max(1_000);
         self.callers.charge(id.caller, took_ns).charge(id.connection, took_ns);
@@ -233,6 +227,6 @@ mod tests {
         let arrivals = [busy, busy, busy, quiet, bob, busy].into_iter().enumerate();
         let refused: Vec<_> = arrivals.filter_map(|(number, id)| queue.push_within(id, number, 4)).collect();
         assert_eq!(refused, [2, 5]);
-        assert_eq!((queue.remove(busy, |work| *work == 1), queue.len()), (Some(1), 3));
+        assert_eq!((queue.remove(busy, |work| *work == 1), queue.len), (Some(1), 3));
     }
 }

@@ -8,11 +8,11 @@
 //!                                                 ├─▶ MachineTurns ──▶ the apply thread
 //! queries ─────────────────────┬──▶ BriefQueue ───┘                       │ not over after half a millisecond
 //! live queries ──▶ LiveQueue ──┘                                          ▼
-//!                                                  LongQueue ──▶ FairQueue of steps ──▶ a thread for each core
+//!                                                  LongQueue ──▶ StepQueue ──▶ a thread for each core
 //! ```
 //!
 //! A request can't be taken back once it is in the log, so it is ordered by its estimated cost. Queries are ordered by
-//! the time that their callers have really used ([`FairQueue`]). Sessions and logins pass none of these queues.
+//! the time that their callers have really used (`fair_queue.rs`). Sessions and logins pass none of these queues.
 //!
 //! This crate has no threads, locks or clock. The node reports what has happened and when, and asks what is next.
 
@@ -22,16 +22,18 @@ mod live;
 mod long;
 mod places;
 mod requests;
+mod steps;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use self::fair_queue::FairQueue;
 pub use self::{
     brief::{BriefQueue, GROUP_TIME, MachineTurns},
-    fair_queue::FairQueue,
     live::{LIVE_INTERVAL_MIN, LiveGroup, LiveId, LiveQueue},
     long::LongQueue,
     places::{Amount, Places},
     requests::{Backlog, Charge, Gate, HeldRequests, MethodId, MethodUse, Ticket, TimeUse},
+    steps::{Started, StepQueue},
 };
 
 /// Tells apart the callers that take turns.

@@ -8,8 +8,8 @@ use std::{
 
 use proptest::prelude::*;
 use replicator_scheduler::{
-    Amount, Backlog, BriefQueue, CallerId, Charge, FairQueue, Gate, HeldRequests, LiveGroup, LiveQueue, LongQueue,
-    MachineTurns, MethodId, Places, Ticket,
+    Amount, Backlog, BriefQueue, CallerId, Charge, Gate, HeldRequests, LiveGroup, LiveQueue, LongQueue, MachineTurns,
+    MethodId, Places, StepQueue, Ticket,
 };
 use replicator_types::SessionId;
 
@@ -90,8 +90,7 @@ struct Node {
     turns: MachineTurns,
     brief: BriefQueue<Queries>,
     long: LongQueue<Work>,
-    /// The started long queries, with their remaining times.
-    steps: FairQueue<(Work, Duration)>,
+    steps: StepQueue<Work>,
     /// Until when the thread for long queries has computed.
     long_until: Instant,
     live: LiveQueue,
@@ -111,7 +110,7 @@ impl Node {
             turns: MachineTurns::default(),
             brief: BriefQueue::default(),
             long: LongQueue::new(1),
-            steps: FairQueue::default(),
+            steps: StepQueue::default(),
             long_until: now,
             live: LiveQueue::default(),
             watched: BTreeMap::new(),
@@ -215,19 +214,17 @@ impl Node {
 
     fn step_long_query(&mut self) {
         while let Some((caller, work)) = self.long.start() {
-            self.steps.push(caller, (work, work.cost));
+            self.steps.start(caller, work);
         }
         self.long_until += 2 * MS;
-        let Some((caller, (work, left))) = self.steps.pop() else { return };
-        self.steps.charge(caller, 2 * MS);
-        self.long.charge(caller, 2 * MS);
-        match left.checked_sub(2 * MS) {
-            Some(left) => self.steps.push(caller, (work, left)),
-            None => {
-                self.long.end(caller);
-                self.finish(work);
-            }
+        let Some(mut started) = self.steps.pop() else { return };
+        self.steps.charge(&mut started, 2 * MS);
+        self.long.charge(started.caller, 2 * MS);
+        if started.took <= started.query.cost {
+            return self.steps.put_back(started);
         }
+        self.long.end(started.caller);
+        self.finish(started.query);
     }
 
     fn finish(&mut self, work: Work) {

@@ -13,7 +13,7 @@ use std::{
 
 use replicator_environment::{Panicked, Threads, catch_panic};
 use replicator_machine::{DetachedQuery, QueryEnd};
-use replicator_scheduler::{CallerId, FairQueue, LongQueue};
+use replicator_scheduler::{CallerId, LongQueue, Started, StepQueue};
 use tokio::sync::oneshot;
 
 use crate::requests::methods::RunningQuery;
@@ -35,7 +35,7 @@ struct State {
     /// Each waiting query is told by its channel that it may start. If it is refused, the channel is dropped.
     places: LongQueue<oneshot::Sender<()>>,
     /// The started queries that are on no thread.
-    ready: FairQueue<Job>,
+    ready: StepQueue<Job>,
     threads: usize,
     idle_threads: usize,
 }
@@ -43,7 +43,6 @@ struct State {
 /// A started query. It must not be dropped while the pool is locked.
 struct Job {
     query: DetachedQuery,
-    took: Duration,
     counted: RunningQuery,
     _place: Place,
     finished: oneshot::Sender<Finished>,
@@ -62,7 +61,7 @@ impl Default for QueryPool {
         // With two threads at least, one step that writes much doesn't delay all others.
         let threads_max = thread::available_parallelism().map_or(1, NonZero::get).clamp(2, THREADS_MAX);
         let state =
-            State { places: LongQueue::new(threads_max), ready: FairQueue::default(), threads: 0, idle_threads: 0 };
+            State { places: LongQueue::new(threads_max), ready: StepQueue::default(), threads: 0, idle_threads: 0 };
         Self { state: Mutex::new(state), has_work: Condvar::new(), threads_max }
     }
 }
@@ -95,7 +94,7 @@ impl QueryPool {
     ) -> io::Result<oneshot::Receiver<Finished>> {
         let (finished, receiver) = oneshot::channel();
         let mut state = self.lock();
-        state.ready.push(place.caller, Job { query, took: Duration::ZERO, counted, _place: place, finished });
+        state.ready.start(place.caller, Job { query, counted, _place: place, finished });
         let needs_thread = state.ready.len() > state.idle_threads && state.threads < self.threads_max;
         state.threads += usize::from(needs_thread);
         drop(state);
@@ -109,31 +108,31 @@ impl QueryPool {
     }
 
     fn work(&self) {
-        while let Some((caller, mut job)) = self.next_job() {
+        while let Some(mut started) = self.next_job() {
+            let job = &mut started.query;
             if job.finished.is_closed() {
                 continue;
             }
             let stepped = catch_panic(|| job.query.step());
             let took = stepped.as_ref().map_or(Duration::ZERO, |(took, _)| *took);
-            job.took += took;
             job.counted.add_time(took);
             let mut state = self.lock();
-            state.ready.charge(caller, took);
-            state.places.charge(caller, took);
+            state.ready.charge(&mut started, took);
+            state.places.charge(started.caller, took);
             let Some(end) = stepped.map(|(_, end)| end).transpose() else {
-                state.ready.push(caller, job);
+                state.ready.put_back(started);
                 continue;
             };
             if end == Ok(QueryEnd::GaveWay) {
                 state.places.note_shortage();
             }
             drop(state);
-            let _ = job.finished.send((end, job.took)); // Fails only if the caller no longer waits.
+            let _ = started.query.finished.send((end, started.took)); // Fails only if the caller no longer waits.
         }
     }
 
     /// Waits for a query to make a step of. None if this thread shall end.
-    fn next_job(&self) -> Option<(CallerId, Job)> {
+    fn next_job(&self) -> Option<Started<Job>> {
         let mut state = self.lock();
         state.idle_threads += 1;
         let waited = self.has_work.wait_timeout_while(state, IDLE_MAX, |state| state.ready.is_empty());

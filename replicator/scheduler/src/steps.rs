@@ -1,0 +1,103 @@
+//! Decides which of the started long queries makes the next step.
+//!
+//! Callers take turns by time. Every other step of a caller goes to its query that has had the least time, so that a
+//! page passes reports. The rest go to its oldest query: with equal parts, all its reports could miss their deadlines.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use crate::{CallerId, FairQueue};
+
+/// A long query that has started, represented by a `T`.
+pub struct Started<T> {
+    pub query: T,
+    pub caller: CallerId,
+    /// The time of its steps so far.
+    pub took: Duration,
+    /// The query's place in the order of starts.
+    number: u64,
+}
+
+/// The started queries that wait for a thread. [`crate::LongQueue`] limits them to a few dozen.
+pub struct StepQueue<T> {
+    ready: Vec<Started<T>>,
+    /// A turn for each query in `ready`.
+    turns: FairQueue<()>,
+    /// The callers whose next step goes to their oldest query.
+    favour_oldest: BTreeSet<u64>,
+    starts: u64,
+}
+
+impl<T> Default for StepQueue<T> {
+    fn default() -> Self {
+        Self { ready: Vec::new(), turns: FairQueue::default(), favour_oldest: BTreeSet::new(), starts: 0 }
+    }
+}
+
+impl<T> StepQueue<T> {
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.ready.len()
+    }
+
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.ready.is_empty()
+    }
+
+    pub fn start(&mut self, caller: CallerId, query: T) {
+        self.starts += 1;
+        self.put_back(Started { query, caller, took: Duration::ZERO, number: self.starts });
+    }
+
+    /// Takes the query whose step is next.
+    pub fn pop(&mut self) -> Option<Started<T>> {
+        let caller = self.turns.pop()?.0.caller;
+        let own = self.ready.iter().enumerate().filter(|(_, started)| started.caller.caller == caller);
+        let (place, _) = if self.favour_oldest.remove(&caller) {
+            own.min_by_key(|(_, started)| started.number)
+        } else {
+            self.favour_oldest.extend(own.clone().nth(1).map(|_| caller));
+            own.min_by_key(|(_, started)| (started.took, started.number))
+        }?;
+        Some(self.ready.swap_remove(place))
+    }
+
+    /// Counts the time of a step.
+    pub fn charge(&mut self, started: &mut Started<T>, took: Duration) {
+        started.took += took;
+        self.turns.charge(started.caller, took);
+    }
+
+    /// Adds a query that needs a further step.
+    pub fn put_back(&mut self, started: Started<T>) {
+        self.turns.push(started.caller, ());
+        self.ready.push(started);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Makes `count` steps, and returns how many of them each query got.
+    fn steps(queue: &mut StepQueue<usize>, count: usize) -> [usize; 7] {
+        let mut steps = [0; 7];
+        for _ in 0..count {
+            let mut started = queue.pop().unwrap();
+            steps[started.query] += 1;
+            queue.charge(&mut started, Duration::from_millis(2));
+            queue.put_back(started);
+        }
+        steps
+    }
+
+    #[test]
+    fn oldest_and_newest_query_share_the_time_of_their_caller() {
+        let mut queue = StepQueue::default();
+        (0..5).for_each(|query| queue.start(CallerId::new("ann", query), query));
+        queue.start(CallerId::new("bob", 0), 5);
+        assert_eq!(steps(&mut queue, 164), [42, 10, 10, 10, 10, 82, 0]);
+        queue.start(CallerId::new("ann", 0), 6);
+        assert_eq!(steps(&mut queue, 20), [5, 0, 0, 0, 0, 10, 5]);
+    }
+}
