@@ -19,7 +19,7 @@ const LOGGED_BYTES: u64 = 64;
 const FUEL_PER_BYTE: u64 = 200;
 /// A swap that takes this long makes an image due at once, as each restart would repeat it.
 const COSTLY_SWAP: Duration = Duration::from_millis(500);
-/// How long results may wait for the rest of their batch.
+/// How long results and queries may wait for the rest of a batch.
 const RESULTS_DELAY_MAX: Duration = Duration::from_millis(5);
 
 impl ApplyLoop {
@@ -37,7 +37,9 @@ impl ApplyLoop {
             let is_due = self.entry_began >= publish_at || self.machine.modules().last() != self.state.modules.last();
             if is_due && results.is_live && !self.quarantine.is_silent() {
                 self.publish_results(results);
+                self.answer_queries(self.log_began.elapsed())?;
                 self.end_entry();
+                self.log_began = self.entry_began;
                 publish_at = self.entry_began + RESULTS_DELAY_MAX;
             }
             if self.image_position.is_some_and(|image_position| position.index <= image_position.index) {

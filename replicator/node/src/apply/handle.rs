@@ -6,6 +6,7 @@ use futures::{FutureExt, future::BoxFuture};
 use replicator_environment::{ClientMemory, Environment};
 use replicator_machine::{Image, ImageUnavailable, Machine, Push};
 use replicator_replication::{ApplySink, CommittedEntry};
+use replicator_scheduler::MachineTurns;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
@@ -107,10 +108,13 @@ impl ApplyHandle {
             entry_began: Instant::now(),
             times: ExecutionTimes::default(),
             long_executions: long_executions.clone(),
+            queries: asked,
+            turns: MachineTurns::default(),
+            log_began: Instant::now(),
         };
         let changes = applying.hub.changes.clone();
         let stack_bytes = replicator_machine::apply_stack_bytes();
-        environment.threads.start_apply("apply", stack_bytes, applying.run(queue, asked).boxed())?;
+        environment.threads.start_apply("apply", stack_bytes, applying.run(queue).boxed())?;
         Ok(Self {
             work,
             queries,

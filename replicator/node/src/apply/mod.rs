@@ -1,7 +1,7 @@
 //! The apply loop, which owns the machine and runs on its own thread.
 //!
 //! It applies committed entries in order, sends outcomes to waiting clients and pushes to subscribers, and runs queries
-//! in short turns between batches. A module that uses all its fuel delays only this thread.
+//! in short turns between entries. A module that uses all its fuel delays only this thread.
 
 mod executing;
 mod handle;
@@ -80,6 +80,10 @@ struct ApplyLoop {
     entry_began: Instant,
     times: ExecutionTimes,
     long_executions: LongExecutions,
+    queries: QueryReceiver,
+    turns: MachineTurns,
+    /// When the present turn of the log began.
+    log_began: Instant,
 }
 
 /// Why the machine can't apply further entries. A machine that serves clients then halts for good. A machine that was
@@ -106,9 +110,6 @@ pub(crate) enum ApplyError {
     Requested(String),
 }
 
-/// The machine has halted, and the reason was published.
-struct Halted;
-
 /// The results of a batch of entries.
 #[derive(Default)]
 struct BatchResult {
@@ -124,49 +125,51 @@ struct BatchResult {
 }
 
 impl ApplyLoop {
-    async fn run(mut self, mut queue: mpsc::Receiver<Work>, queries: QueryReceiver) {
+    async fn run(mut self, mut queue: mpsc::Receiver<Work>) {
         let mut batch = Vec::with_capacity(WORK_MAX);
-        let mut turns = MachineTurns::default();
         loop {
-            let mut group = if turns.prefers_queries() { queries.pop() } else { None };
-            if group.is_none() {
-                group = tokio::select! {
-                    biased;
-                    count = queue.recv_many(&mut batch, WORK_MAX) => match count {
-                        0 => return,
-                        _ => None,
-                    },
-                    group = queries.next() => {
-                        turns.begin_queries(Duration::ZERO);
-                        Some(group)
-                    }
-                };
-            }
-            let (began, is_log) = (Instant::now(), group.is_none());
-            let handled = if let Some((caller, group)) = group {
-                let answered = if self.machine_dropped { Ok(()) } else { self.query(group, began + GROUP_TIME) };
-                let took = began.elapsed();
-                queries.charge(caller, took);
-                turns.charge_queries(took);
-                answered
-            } else {
-                let handled = self.handle(&mut batch).await;
-                turns.begin_queries(began.elapsed());
-                handled
+            let handled = tokio::select! {
+                biased;
+                count = queue.recv_many(&mut batch, WORK_MAX) => match count {
+                    0 => return,
+                    _ => self.handle(&mut batch).await,
+                },
+                () = self.queries.wait_for_work() => self.answer_queries(Duration::ZERO).map_err(ApplyError::from),
             };
-            if handled.is_err() {
-                drop(queries);
+            if let Err(error) = handled {
+                self.publish_halt(error.to_string());
                 return self.stop_applying(queue).await;
             }
-            if !turns.prefers_queries() || is_log && !queries.is_empty() {
+            if !self.turns.prefers_queries() {
                 tokio::task::yield_now().await; // The task that reads the log runs on this thread too.
             }
         }
     }
 
-    async fn handle(&mut self, batch: &mut Vec<Work>) -> Result<(), Halted> {
+    /// Gives the log a turn, and then the queries.
+    async fn handle(&mut self, batch: &mut Vec<Work>) -> Result<(), ApplyError> {
+        self.log_began = Instant::now();
         for work in batch.drain(..) {
-            self.handle_one(work).await.map_err(|error| self.publish_halt(error.to_string()))?;
+            self.handle_one(work).await?;
+        }
+        let log_time = self.log_began.elapsed();
+        if !self.queries.is_empty() {
+            tokio::task::yield_now().await; // The task that reads the log can get the next entries meanwhile.
+        }
+        Ok(self.answer_queries(log_time)?)
+    }
+
+    /// Gives waiting queries their turn, after the log has had `log_time`. All applied entries must be published.
+    fn answer_queries(&mut self, log_time: Duration) -> Result<(), Halt> {
+        self.turns.begin_queries(log_time);
+        while self.turns.prefers_queries()
+            && let Some((caller, work)) = self.queries.pop()
+        {
+            let began = Instant::now();
+            self.query(work, began + GROUP_TIME)?;
+            let took = began.elapsed();
+            self.queries.charge(caller, took);
+            self.turns.charge_queries(took);
         }
         Ok(())
     }
@@ -262,14 +265,14 @@ impl ApplyLoop {
 
     /// Publishes the reason for a halt. Call it before the waiters are dropped, because their calls then look up the
     /// reason.
-    fn publish_halt(&self, halt: String) -> Halted {
+    fn publish_halt(&self, halt: String) {
         tracing::error!(halt, "the state machine has halted; this node answers no client until it is restarted");
         self.published.send_modify(|state| state.halted = Some(halt));
-        Halted
     }
 
     /// Stops applying entries for good. Clients get no more answers, but the process continues to replicate.
     async fn stop_applying(mut self, mut queue: mpsc::Receiver<Work>) {
+        drop(self.queries);
         self.waiters.clear();
         // Free the machine's memory: other processes can use it, or its size was the reason for the halt.
         self.machine = Machine::new(self.shelf.clone());

@@ -1,4 +1,4 @@
-//! Answers brief queries on the apply thread, between batches of log entries. A long one is given up, and later
+//! Answers brief queries on the apply thread, between log entries. A long one is given up, and later
 //! detached for another thread. Its outcome comes back here, and is delivered like any other.
 
 use std::{sync::Weak, time::Duration};
@@ -12,7 +12,7 @@ use replicator_scheduler::CallerId;
 use replicator_types::{LogIndex, SessionId, User};
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{ApplyHandle, ApplyLoop, Halted, LongExecution, Turn};
+use super::{ApplyHandle, ApplyLoop, LongExecution, Turn};
 use crate::error::NodeError;
 
 /// A query for the module.
@@ -124,16 +124,16 @@ impl ApplyHandle {
 
 impl ApplyLoop {
     /// Does a step for queries, whose turn lasts until `end`. A reply can only fail if its caller no longer waits.
-    pub(super) fn query(&mut self, work: QueryWork, end: Instant) -> Result<(), Halted> {
+    pub(super) fn query(&mut self, work: QueryWork, end: Instant) -> Result<(), Halt> {
         // While the state isn't trusted, queries are dropped. Their callers find the reason in the node's state.
-        if self.quarantine.is_silent() {
+        if self.machine_dropped || self.quarantine.is_silent() {
             return Ok(());
         }
         match work {
             QueryWork::Answer(reads, time, reply) => self.answer_group(reads, time, reply, end)?,
             QueryWork::Detach(.., reply) if reply.is_closed() => {}
             QueryWork::Detach(read, earliest_us, reply) => {
-                let detached = self.detach(&read, earliest_us).map_err(|halt| self.publish_halt(halt.to_string()))?;
+                let detached = self.detach(&read, earliest_us)?;
                 let _ = reply.send(detached);
             }
             QueryWork::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
@@ -152,14 +152,14 @@ impl ApplyLoop {
         time: QueryTime,
         answers: oneshot::Sender<Vec<Option<EvaluatedQuery>>>,
         end: Instant,
-    ) -> Result<(), Halted> {
+    ) -> Result<(), Halt> {
         let mut answered = Vec::with_capacity(reads.len());
         let mut began = Instant::now();
         for read in reads {
             if answers.is_closed() || self.quarantine.is_silent() {
                 return Ok(());
             }
-            let attempt = self.answer(&read, time).map_err(|halt| self.publish_halt(halt.to_string()))?;
+            let attempt = self.answer(&read, time)?;
             let now = Instant::now();
             let took = now - began;
             self.times.queried.add(took);

@@ -57,13 +57,9 @@ impl QueryReceiver {
         self.0.lock().as_mut()?.pop()
     }
 
-    /// Waits for work. Cancel safe.
-    pub(super) async fn next(&self) -> (CallerId, QueryWork) {
+    pub(super) async fn wait_for_work(&self) {
         tokio::task::coop::consume_budget().await; // The task that reads the log runs on this thread too.
-        loop {
-            if let Some(next) = self.pop() {
-                return next;
-            }
+        while self.is_empty() {
             self.0.has_work.notified().await;
         }
     }

@@ -3,7 +3,7 @@
 //! A request becomes a log entry with a random seed, for which the client's call waits ([`crate::apply`]). Once the
 //! machine has time for it ([`gate`]), the entry is sent to the current primary ([`proposer`]), and the client gets the
 //! result of this replica's own machine. A read first waits for its log index ([`reads`]), and is answered between
-//! batches of entries ([`queries`]). Decisions about a caller wait until this replica has caught up ([`current`]).
+//! entries ([`queries`]). Decisions about a caller wait until this replica has caught up ([`current`]).
 
 mod current;
 mod ephemerals;
