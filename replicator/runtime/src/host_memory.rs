@@ -187,8 +187,14 @@ impl HostMemory {
     }
 
     /// How many bytes work of any rank could get, including those of leases.
-    pub(crate) fn available(&self) -> u64 {
+    fn available(&self) -> u64 {
         ((self.read)().tightest().free + self.ledger().used()).max(0) as u64
+    }
+
+    /// Whether there is room for what a swap of a memory of `bytes` builds: an instance of each module, and perhaps the
+    /// serialised state.
+    pub(crate) fn has_room_for_swap(&self, bytes: usize) -> bool {
+        self.available() >= 3 * bytes as u64
     }
 
     pub(crate) fn keeps_memory_once(&self) -> bool {
@@ -284,6 +290,13 @@ impl Lease {
             let is_too_large = is_alone && victim == self.number;
             let revocation = if is_too_large { Revocation::TooLarge(tightest.shortage()) } else { Revocation::GaveWay };
             needed -= ledger.revoke(victim, revocation);
+        }
+    }
+
+    pub(crate) fn give_way(&self) {
+        let mut ledger = self.budget.ledger();
+        if ledger.leases.contains_key(&self.number) {
+            ledger.revoke(self.number, Revocation::GaveWay);
         }
     }
 

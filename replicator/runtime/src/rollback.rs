@@ -237,10 +237,10 @@ impl Journal {
         Ok(written)
     }
 
-    /// Keeps the memory once from now on if the host couldn't otherwise hold what the rehearsal of a swap builds: an
-    /// instance of each module, and perhaps the serialised state. The next copy frees the memory.
+    /// Keeps the memory once from now on if the host has no room for the rehearsal of a swap. The next copy frees
+    /// the memory.
     pub(crate) fn make_room_for_rehearsal(&mut self) {
-        if self.budget.available() < 3 * self.memory_bytes as u64 {
+        if !self.budget.has_room_for_swap(self.memory_bytes) {
             self.second_copy = SecondCopy::small(&self.budget);
         }
     }

@@ -253,3 +253,13 @@ fn memory_of_a_replaced_module_counts_for_the_queries_that_still_read_it() {
     application.activate(Swap::new(prepared(), limits, Bytes::new(), Rules::FIRST, Setup::default())).unwrap();
     assert_eq!(crate::free_host_memory(), (100 << 20) + bytes);
 }
+
+#[test]
+fn queries_give_up_the_memory_of_a_replaced_module_if_the_next_swap_needs_it() {
+    let _container = Container::enter(1);
+    let mut application = begun(8);
+    assert!(call(&mut application, b"m").unwrap().is_ok());
+    let (query, limits) = (application.detach_query(&CONTEXT, None, b"c"), application.live.limits.clone());
+    application.activate(Swap::new(prepared(), limits, Bytes::new(), Rules::FIRST, Setup::default())).unwrap();
+    assert_eq!(query.run(), QueryEnd::GaveWay);
+}

@@ -112,10 +112,15 @@ impl MemoryFile {
         Ok(())
     }
 
-    /// Divides the file's `bytes` among the leases of its views, because only these keep it from now on.
+    /// Divides the file's `bytes` among the leases of its views, because only these keep it from now on. If the
+    /// next swap may need that memory, they give way now: a file is freed only when its last view is dropped.
     pub(crate) fn leave_to_leases(&self, bytes: usize) {
         let leases: Vec<Lease> = lock(&self.pinned).iter().filter_map(|view| view.lease.clone()).collect();
-        leases.iter().for_each(|lease| lease.add(bytes / leases.len()));
+        if self.budget.has_room_for_swap(bytes) {
+            leases.iter().for_each(|lease| lease.add(bytes / leases.len()));
+        } else {
+            leases.iter().for_each(Lease::give_way);
+        }
     }
 
     pub(crate) fn pinned_views(&self) -> usize {
