@@ -439,7 +439,7 @@ impl Coordinator {
         disks.extend(members().filter(|(old, new)| old != new).map(|(old, _)| old.disk));
         disks.extend(candidates.keys().filter(|disk| configuration.member_id(**disk).is_none()));
         let head = match self.candidate() {
-            Some(disk) if self.candidate_obstacle().is_none() => Some(disk),
+            Some(disk) if self.candidate_obstacle().is_none() && self.can_head(disk, &disks) => Some(disk),
             _ if disks.first().is_some_and(|first| self.unable.contains(first)) => {
                 disks.iter().copied().find(|disk| !self.unable.contains(disk))
             }

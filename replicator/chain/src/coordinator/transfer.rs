@@ -7,11 +7,11 @@
 
 use replicator_types::DiskId;
 
-use super::{BadLinks, ChangeRequest, Coordinator, Stage};
+use super::{BadLinks, ChangeRequest, Coordinator, Reason, Stage};
 
 impl Coordinator {
-    /// Returns the bad links together with all whose probes fail. Only the transfer's own attempt uses these: one for
-    /// another reason would leave out members for probes that may be outdated.
+    /// Returns the bad links together with all whose probes fail. They are recorded only when the transfer's own
+    /// attempt begins: an earlier one for another reason would leave out members for probes that may be outdated.
     pub(super) fn links_with_cuts(&self) -> BadLinks {
         let mut links = self.bad_links.clone();
         for disk in self.eligible() {
@@ -20,6 +20,14 @@ impl Coordinator {
             }
         }
         links
+    }
+
+    /// Whether the current attempt may put the candidate `head` before the other `disks`. An attempt for another reason
+    /// leaves that to the transfer if two neighbours would then be cut from each other.
+    pub(super) fn can_head(&self, head: DiskId, disks: &[DiskId]) -> bool {
+        let is_cut = |pair: &[DiskId]| self.distances.is_cut(pair[0], pair[1]);
+        matches!(self.reason, Some(Reason::Requested))
+            || !self.bad_links.choose_order(disks, Some(head)).windows(2).any(is_cut)
     }
 
     /// Forgets the bad links whose probes are answered, while a transfer waits.

@@ -346,6 +346,22 @@ fn transfer_to_an_isolated_member_does_not_make_it_the_only_copy() {
 }
 
 #[test]
+fn learner_that_joins_during_a_blocked_transfer_brings_no_cut_into_the_chain() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    report_probes(&mut harness, 1, &[2, 4]);
+    harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(2))));
+    harness.ticks(1);
+    assert_eq!(harness.chain(), ["1.1", "2.1", "3.1"]);
+    harness.add(4);
+    for _ in 0..30 {
+        report_probes(&mut harness, 1, &[2, 4]);
+        harness.ticks(1);
+        assert!(!harness.chain().join(" ").contains("1.1 3.1"), "{:?}", harness.chain());
+    }
+    assert_eq!(harness.chain(), ["2.1", "1.1", "4.1", "3.1"]);
+}
+
+#[test]
 fn stalled_chain_avoids_a_link_whose_probes_fail() {
     let mut harness = Harness::new(&[1, 2, 3]);
     harness.replica(1).last = Some(Position::new(1, 9));
