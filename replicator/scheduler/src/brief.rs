@@ -8,6 +8,8 @@ use crate::{CallerId, FairQueue};
 pub const GROUP_TIME: Duration = Duration::from_millis(5);
 /// The longest turn of all queries together.
 const TURN_MAX: Duration = Duration::from_millis(100);
+/// In a long batch of entries, the log gets this many times as much time as the queries.
+const CATCH_UP_RATIO: u32 = 8;
 /// How many groups of queries may wait.
 const WAITING_MAX: usize = 65_536;
 
@@ -16,6 +18,8 @@ const WAITING_MAX: usize = 65_536;
 pub struct MachineTurns {
     /// The remaining time of the queries' turn.
     left: Duration,
+    /// The time of all queries since the log's last batch began.
+    in_batch: Duration,
 }
 
 impl MachineTurns {
@@ -30,8 +34,23 @@ impl MachineTurns {
         self.left = log_time.clamp(GROUP_TIME, TURN_MAX);
     }
 
+    pub const fn begin_batch(&mut self) {
+        self.in_batch = Duration::ZERO;
+    }
+
+    /// Returns how much of `log_time` counts for a turn of queries within a batch, or None if the log goes on. A long
+    /// batch means that the node is behind, and with only half of the time it might never catch up.
+    #[must_use]
+    pub fn turn_within_batch(&self, log_time: Duration) -> Option<Duration> {
+        if self.in_batch < TURN_MAX {
+            return Some(log_time);
+        }
+        Some(log_time / CATCH_UP_RATIO).filter(|time| *time >= GROUP_TIME)
+    }
+
     pub const fn charge_queries(&mut self, took: Duration) {
         self.left = self.left.saturating_sub(took);
+        self.in_batch = self.in_batch.saturating_add(took);
     }
 }
 
@@ -70,5 +89,30 @@ impl<T> BriefQueue<T> {
 
     pub fn charge(&mut self, caller: CallerId, took: Duration) {
         self.waiting.charge(caller, took);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flood_of_queries_takes_half_of_a_short_batch_and_little_of_a_long_one() {
+        let (mut turns, ms) = (MachineTurns::default(), Duration::from_millis(1));
+        for (batch_ms, expected_ms) in [(4_100, 600), (50, 50)] {
+            turns.begin_batch();
+            let (mut log_time, mut queried_ms) = (Duration::ZERO, 0);
+            for _ in 0..batch_ms / 5 {
+                log_time += 5 * ms;
+                let Some(time) = turns.turn_within_batch(log_time) else { continue };
+                turns.begin_queries(time);
+                while turns.prefers_queries() {
+                    turns.charge_queries(ms);
+                    queried_ms += 1;
+                }
+                log_time = Duration::ZERO;
+            }
+            assert_eq!(queried_ms, expected_ms);
+        }
     }
 }

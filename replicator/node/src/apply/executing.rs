@@ -37,9 +37,11 @@ impl ApplyLoop {
             let is_due = self.entry_began >= publish_at || self.machine.modules().last() != self.state.modules.last();
             if is_due && results.is_live && !self.quarantine.is_silent() {
                 self.publish_results(results);
-                self.answer_queries(self.log_began.elapsed())?;
+                if let Some(log_time) = self.turns.turn_within_batch(self.log_began.elapsed()) {
+                    self.answer_queries(log_time)?;
+                    self.log_began = Instant::now();
+                }
                 self.end_entry();
-                self.log_began = self.entry_began;
                 publish_at = self.entry_began + RESULTS_DELAY_MAX;
             }
             if self.image_position.is_some_and(|image_position| position.index <= image_position.index) {

@@ -149,6 +149,7 @@ impl ApplyLoop {
     /// Gives the log a turn, and then the queries.
     async fn handle(&mut self, batch: &mut Vec<Work>) -> Result<(), ApplyError> {
         self.log_began = Instant::now();
+        self.turns.begin_batch();
         for work in batch.drain(..) {
             self.handle_one(work).await?;
         }
