@@ -81,6 +81,7 @@ struct Ledger {
     /// The leases that can be revoked, oldest first.
     leases: BTreeMap<u64, Holding>,
     next_lease: u64,
+    /// How many leases were revoked. A reading during which this changes may miss their memory, and is repeated.
     revocations: u64,
 }
 
@@ -293,6 +294,7 @@ impl Lease {
         }
     }
 
+    /// Revokes this lease, unless it has ended. Its query may start again.
     pub(crate) fn give_way(&self) {
         let mut ledger = self.budget.ledger();
         if ledger.leases.contains_key(&self.number) {

@@ -47,6 +47,16 @@ impl CallerId {
     /// Stands for work that is done for several callers at once.
     pub const SHARED: Self = Self { caller: 1, connection: 0 };
 
+    /// The caller of all queries that start again after a lack of memory.
+    const REPEATER: u64 = 2;
+
+    /// Returns the id with which a query of this caller starts again after a lack of memory. All such queries count as
+    /// one caller, so that they wait for each other's memory. Their real callers take turns as its connections.
+    #[must_use]
+    pub const fn repeating(self) -> Self {
+        Self { caller: Self::REPEATER, connection: self.caller }
+    }
+
     /// Identifies a `caller`, such as a user or an address, and one of its connections.
     pub fn new(caller: impl Hash, connection: impl Hash) -> Self {
         fn hash_of(value: impl Hash) -> u64 {

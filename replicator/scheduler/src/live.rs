@@ -48,7 +48,8 @@ enum State {
 
 struct Query {
     caller: CallerId,
-    /// The caller of the newest watcher. As one caller, shared long queries would keep each other from their places.
+    /// The newest watcher, for whom the query runs if it is long. If all shared queries ran as [`CallerId::SHARED`], a
+    /// few slow ones would hold the places that the others need.
     last_watcher: CallerId,
     state: State,
     /// The estimated time of an evaluation on the apply thread.
@@ -72,7 +73,8 @@ pub struct LiveQueue {
 }
 
 impl LiveQueue {
-    /// Records a watcher of a query, which may be new. A query that several callers watch counts for none of them.
+    /// Records a watcher of a query, which may be new. The brief evaluations of a query that several callers watch
+    /// count for none of them.
     pub fn watch(&mut self, id: LiveId, caller: CallerId) {
         let new = Query {
             caller,
@@ -86,6 +88,7 @@ impl LiveQueue {
         query.last_watcher = caller;
         if query.caller.caller != caller.caller {
             query.caller = CallerId::SHARED;
+            query.last_watcher.connection = id; // The query may outlive this watcher, whose connection keeps its place.
         }
     }
 

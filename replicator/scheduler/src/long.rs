@@ -60,12 +60,13 @@ impl<T> LongQueue<T> {
     /// Takes the next query that may start. It has a place until [`Self::end`].
     pub fn start(&mut self) -> Option<(CallerId, T)> {
         let started = &self.started;
+        let has_none = |caller| started.iter().all(|id| id.caller != caller);
         let (caller, query) = match started.len().checked_sub(self.common) {
             None => self.waiting.pop(),
-            Some(0..CONNECTION_PLACES) => self.waiting.pop_where(|_| true, |id| !started.contains(&id)),
-            Some(CONNECTION_PLACES..CALLER_PLACES) => {
-                self.waiting.pop_where(|caller| started.iter().all(|id| id.caller != caller), |_| true)
-            }
+            Some(0..CONNECTION_PLACES) => self
+                .waiting
+                .pop_where(|caller| caller != CallerId::REPEATER || has_none(caller), |id| !started.contains(&id)),
+            Some(CONNECTION_PLACES..CALLER_PLACES) => self.waiting.pop_where(has_none, |_| true),
             Some(_) => None,
         }?;
         self.started.push(caller);
@@ -123,5 +124,16 @@ mod tests {
         }
         (0..20).for_each(|_| queue.charge(ann, RECOVERY_TIME));
         assert_eq!(starts(&mut queue, std::iter::empty()), 5);
+    }
+
+    #[test]
+    fn repeated_queries_share_one_further_place_by_turns() {
+        let (mut queue, [ann, bob]) = (LongQueue::new(2), ["ann", "bob"].map(|name| CallerId::new(name, 0)));
+        assert_eq!(starts(&mut queue, (0..100).map(|_| ann)), 8);
+        assert_eq!(starts(&mut queue, (0..100).map(|_| ann.repeating())), 1);
+        assert_eq!(starts(&mut queue, [bob.repeating()].into_iter()), 0);
+        queue.charge(ann.repeating(), START_TIME);
+        queue.end(ann.repeating());
+        assert_eq!(queue.start(), Some((bob.repeating(), ())));
     }
 }

@@ -1,9 +1,10 @@
 //! Decides which of the started long queries makes the next step.
 //!
-//! Callers take turns by time. Every other step of a caller goes to its query that has had the least time, so that a
-//! page passes reports. The rest go to its oldest query: with equal parts, all its reports could miss their deadlines.
+//! Callers take turns by time. Half of a caller's steps go to its oldest query: with equal parts, all its reports could
+//! miss their deadlines. A quarter goes to its query that has had the least time, so that a page passes reports. The
+//! rest go round, so that no query stands still.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{CallerId, FairQueue};
 
@@ -19,17 +20,18 @@ pub struct Started<T> {
 
 /// The started queries that wait for a thread. [`crate::LongQueue`] limits them to a few dozen.
 pub struct StepQueue<T> {
+    /// In the order in which they began to wait.
     ready: Vec<Started<T>>,
     /// A turn for each query in `ready`.
     turns: FairQueue<()>,
-    /// The callers whose next step goes to their oldest query.
-    favour_oldest: BTreeSet<u64>,
+    /// How many steps each caller has got since it has several queries in `ready`.
+    steps: BTreeMap<u64, u64>,
     starts: u64,
 }
 
 impl<T> Default for StepQueue<T> {
     fn default() -> Self {
-        Self { ready: Vec::new(), turns: FairQueue::default(), favour_oldest: BTreeSet::new(), starts: 0 }
+        Self { ready: Vec::new(), turns: FairQueue::default(), steps: BTreeMap::new(), starts: 0 }
     }
 }
 
@@ -52,14 +54,15 @@ impl<T> StepQueue<T> {
     /// Takes the query whose step is next.
     pub fn pop(&mut self) -> Option<Started<T>> {
         let caller = self.turns.pop()?.0.caller;
-        let own = self.ready.iter().enumerate().filter(|(_, started)| started.caller.caller == caller);
-        let (place, _) = if self.favour_oldest.remove(&caller) {
-            own.min_by_key(|(_, started)| started.number)
-        } else {
-            self.favour_oldest.extend(own.clone().nth(1).map(|_| caller));
-            own.min_by_key(|(_, started)| (started.took, started.number))
+        let mut own = self.ready.iter().enumerate().filter(|(_, started)| started.caller.caller == caller);
+        let step = self.steps.remove(&caller).unwrap_or(0);
+        self.steps.extend(own.clone().nth(1).map(|_| (caller, step + 1)));
+        let (place, _) = match step % 4 {
+            0 => own.min_by_key(|(_, started)| (started.took, started.number)),
+            2 => own.next(),
+            _ => own.min_by_key(|(_, started)| started.number),
         }?;
-        Some(self.ready.swap_remove(place))
+        Some(self.ready.remove(place))
     }
 
     /// Counts the time of a step.
@@ -92,12 +95,12 @@ mod tests {
     }
 
     #[test]
-    fn oldest_and_newest_query_share_the_time_of_their_caller() {
+    fn oldest_and_newest_query_get_most_of_the_time_and_none_stands_still() {
         let mut queue = StepQueue::default();
         (0..5).for_each(|query| queue.start(CallerId::new("ann", query), query));
         queue.start(CallerId::new("bob", 0), 5);
         assert_eq!(steps(&mut queue, 164), [42, 10, 10, 10, 10, 82, 0]);
         queue.start(CallerId::new("ann", 0), 6);
-        assert_eq!(steps(&mut queue, 20), [5, 0, 0, 0, 0, 10, 5]);
+        assert_eq!(steps(&mut queue, 32), [8, 1, 1, 1, 1, 16, 4]);
     }
 }

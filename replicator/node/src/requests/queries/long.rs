@@ -53,12 +53,13 @@ impl Requests {
     /// Starts a query until it keeps its memory to its end.
     async fn repeat_long(
         &self,
-        mut caller: CallerId,
+        first_caller: CallerId,
         read: &QueryRequest,
         may_read_time: bool,
         deadline: Instant,
     ) -> Result<EvaluatedQuery, NodeError> {
         let (counted, mut backoff, mut too_large) = (self.count_queries(slice::from_ref(read)), BACKOFF_MIN, 0);
+        let mut caller = first_caller;
         loop {
             let (origin, (end, took)) = self.run_long(caller, read, &counted, may_read_time, deadline).await?;
             too_large += u32::from(matches!(end, Ok(QueryEnd::TooLarge(_))));
@@ -66,8 +67,7 @@ impl Requests {
             let outcome = match end {
                 Ok(QueryEnd::GaveWay | QueryEnd::TooLarge(_)) if has_time && too_large < TOO_LARGE_MAX => {
                     tokio::time::sleep(backoff + took).await;
-                    // Repeated queries count as one caller, so that they wait for each other's memory.
-                    (caller, backoff) = (CallerId::SHARED, BACKOFF_MAX.min(2 * backoff));
+                    (caller, backoff) = (first_caller.repeating(), BACKOFF_MAX.min(2 * backoff));
                     continue;
                 }
                 Ok(QueryEnd::GaveWay) => return Err(not_ready(NO_MEMORY)),
