@@ -276,7 +276,11 @@ fn endless_queries_are_shown_across_a_swap_and_end_when_their_client_leaves() {
         };
         wait_until("the queries run or wait", async || shows(Some(40)).await).await?;
         activate(s, &cluster, HOSTILE).await?;
-        shows(Some(40)).await?;
+        // The node reads the new module's methods after it has answered the activation.
+        for _ in 0..20 {
+            shows(Some(40)).await?;
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
         endless.shutdown().await;
         wait_until("the queries have ended", async || shows(None).await).await
     });

@@ -343,9 +343,9 @@ fn bench_mixed_load_refuses_no_call_of_the_quiet_caller() {
         ensure!(figures.len() == 12, "{value}");
         for figure in figures {
             match figure["unit"].as_str() {
-                Some("ms") => above_zero(figure, &["median"])?,
                 Some("calls") => ensure!(figure["median"].as_f64() == Some(0.0), "{figure}"),
-                _ => {}
+                _ if figure.to_string().contains("failed reports") => {}
+                _ => above_zero(figure, &["median"])?,
             }
         }
         Ok(())
