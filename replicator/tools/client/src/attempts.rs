@@ -25,7 +25,7 @@ use crate::{
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 /// The longest pause between two attempts. An election takes 450 to 600 ms, so a longer pause would only delay the
 /// recovery.
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 /// The longest pause that a node can ask for.
 const LONGEST_ASKED_PAUSE: Duration = Duration::from_secs(60);
 /// The longest time until an attempt is overdue. It ends nothing: it only lets the next attempt begin.

@@ -16,11 +16,11 @@ use replicator_types::{Digest, Epoch, Lineage, LogIndex, Sequence, SessionId};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
     task::JoinHandle,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep_until, timeout_at},
 };
 
 use crate::{
-    attempts::{after, unknown_despite},
+    attempts::{LONGEST_PAUSE, after, unknown_despite},
     call::{call, call_in, send},
     client::{Client, service},
     error::{Error, Result},
@@ -384,12 +384,20 @@ impl Session {
         was_sent: bool,
     ) -> Result<Executed> {
         let (sequence, began) = (message.sequence, Instant::now());
-        match send::<Executions>(&self.client, deadline, Some(sequence), message).await {
-            Err(error @ (Error::Unavailable { .. } | Error::OutcomeUnknown { .. })) => Err(error),
-            // The earlier copy may still find room.
-            Err(full @ Error::WindowFull { .. }) if was_sent => Err(unknown_despite(&full, sequence, began)),
-            answer => {
-                self.record_outcome(sequencer, sequence, answer.map(|response| Executed::new(sequence, response)))
+        loop {
+            match send::<Executions>(&self.client, deadline, Some(sequence), message).await {
+                Err(error @ (Error::Unavailable { .. } | Error::OutcomeUnknown { .. })) => return Err(error),
+                // The earlier copy may still find room, so only room ends the doubt. Each attempt is a log entry.
+                Err(full @ Error::WindowFull { .. }) if was_sent => {
+                    Box::pin(sleep_until(deadline.min(after(LONGEST_PAUSE)))).await;
+                    if Instant::now() >= deadline {
+                        return Err(unknown_despite(&full, sequence, began));
+                    }
+                }
+                answer => {
+                    let outcome = answer.map(|response| Executed::new(sequence, response));
+                    return self.record_outcome(sequencer, sequence, outcome);
+                }
             }
         }
     }

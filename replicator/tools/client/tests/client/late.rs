@@ -127,6 +127,27 @@ async fn refusal_by_a_limit_is_final_only_when_all_attempts_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unknown_outcome_waits_for_room_with_few_attempts() {
+    let cluster = Cluster::start(2).await;
+    let session = open(builder(&cluster).deadline(SECOND * 10)).await;
+    cluster.state().is_full = true;
+    cluster.everywhere(&[Fault::Silent]);
+    assert!(session.execute("x").await.unwrap_err().is_outcome_unknown());
+
+    let (began, before) = (tokio::time::Instant::now(), cluster.state().received.len());
+    assert!(session.resolve().await.unwrap_err().is_outcome_unknown());
+    assert!(began.elapsed() >= SECOND * 10);
+    assert!(cluster.state().received.len() - before <= 41);
+
+    let make_room = async {
+        sleep(SECOND * 3).await;
+        cluster.state().is_full = false;
+    };
+    let found = tokio::join!(session.resolve(), make_room).0;
+    assert!(matches!(found.as_deref(), Ok([(Sequence(1), Ok(_))])), "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn silent_node_is_left_after_two_seconds() {
     for way in Way::ALL {
         let cluster = Cluster::start(3).await;
