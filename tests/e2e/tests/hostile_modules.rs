@@ -262,7 +262,8 @@ fn requests_and_queries_are_answered_while_endless_queries_run() {
 fn endless_queries_are_shown_across_a_swap_and_end_when_their_client_leaves() {
     scenario(async |s| {
         let module = s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?;
-        let cluster = s.cluster_with(1, &module, &["--query-fuel", "1000000000000"]).await?;
+        let cluster =
+            s.cluster_with(1, &module, &["--query-fuel", "1000000000000", "--request-bytes", "50000"]).await?;
         let (node, mut endless) = (cluster.node(0).await?, JoinSet::new());
         for mut node in vec![node; 40] {
             let query = within(Duration::from_secs(60), QueryRequest { request: "l".into(), ..Default::default() });
@@ -297,7 +298,8 @@ async fn activate(s: &Scenario, cluster: &Cluster, text: &str) -> Result<()> {
 #[ignore = "computes for seconds: make test-all"]
 fn image_follows_a_costly_swap() {
     scenario(async |s| {
-        let cluster = s.cluster(1, &s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?).await?;
+        let module = s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?;
+        let cluster = s.cluster_with(1, &module, &["--request-bytes", "50000"]).await?;
         // 300 million square roots, each of which waits for the one before.
         let restore = "(param i32 i32 i32 i32) (result i32)";
         let slow = format!(
