@@ -48,16 +48,28 @@ enum State {
 
 struct Query {
     caller: CallerId,
-    /// The newest watcher, for whom the query runs if it is long. If all shared queries ran as [`CallerId::SHARED`], a
-    /// few slow ones would hold the places that the others need.
-    last_watcher: CallerId,
+    /// The time of the last evaluation. None before the first one.
+    took: Option<Duration>,
     state: State,
-    /// The estimated time of an evaluation on the apply thread.
-    cost: Duration,
     /// When the query's rest ends. None before its first result.
     rested_at: Option<Instant>,
     /// Whether the query is in [`LiveQueue::first_results`].
     is_awaited: bool,
+}
+
+impl Query {
+    /// The estimated time of an evaluation on the apply thread.
+    fn cost(&self) -> Duration {
+        self.took.unwrap_or_default().clamp(COST_MIN, COST_OF_LONG)
+    }
+
+    /// Returns the id with which the query runs if it is long. The id differs for each power of ten of its time, so that
+    /// a page gets a place of its own beside reports. A shared query doesn't depend on how busy any one watcher is.
+    fn long_caller(&self) -> CallerId {
+        let magnitude = self.took.map(|took| took.as_millis().clamp(1, 1_000).ilog10());
+        let own = CallerId::new((self.caller.caller, magnitude), (self.caller.connection, magnitude));
+        if self.caller == CallerId::SHARED { own } else { CallerId { caller: self.caller.caller, ..own } }
+    }
 }
 
 /// The live queries of a node. The two fair queues may have ids that need no turn any more.
@@ -73,22 +85,12 @@ pub struct LiveQueue {
 }
 
 impl LiveQueue {
-    /// Records a watcher of a query, which may be new. The brief evaluations of a query that several callers watch
-    /// count for none of them.
+    /// Records a watcher of a query, which may be new. A query that several callers watch counts for none of them.
     pub fn watch(&mut self, id: LiveId, caller: CallerId) {
-        let new = Query {
-            caller,
-            last_watcher: caller,
-            state: State::Current,
-            cost: COST_MIN,
-            rested_at: None,
-            is_awaited: false,
-        };
+        let new = Query { caller, took: None, state: State::Current, rested_at: None, is_awaited: false };
         let query = self.queries.entry(id).or_insert(new);
-        query.last_watcher = caller;
         if query.caller.caller != caller.caller {
             query.caller = CallerId::SHARED;
-            query.last_watcher.connection = id; // The query may outlive this watcher, whose connection keeps its place.
         }
     }
 
@@ -119,14 +121,14 @@ impl LiveQueue {
     /// whether an update was due: a stream of new watchers would otherwise put that off for ever.
     pub fn detach(&mut self, id: LiveId) -> (CallerId, bool) {
         let is_due = self.queries[&id].state == State::Due;
-        (self.set_state(id, State::Long).last_watcher, is_due)
+        (self.set_state(id, State::Long).long_caller(), is_due)
     }
 
     /// Records an evaluation that took so long. The query is current now. `is_update` is false if only new watchers
     /// got the result.
     pub fn record_result(&mut self, id: LiveId, took: Duration, is_update: bool, now: Instant) {
         let query = self.set_state(id, State::Current);
-        query.cost = took.clamp(COST_MIN, COST_OF_LONG);
+        query.took = Some(took);
         if is_update || query.rested_at.is_none() {
             query.rested_at = Some(now + LIVE_INTERVAL_MIN.max(REST_OF_QUERY * took));
         }
@@ -190,8 +192,8 @@ impl LiveQueue {
                 false => query.state != State::Long && has_newcomers(id),
             };
             if is_needed {
-                queue.charge(caller, query.cost);
-                cost += query.cost;
+                queue.charge(caller, query.cost());
+                cost += query.cost();
                 ids.push(id);
             }
         }
@@ -207,5 +209,27 @@ impl LiveQueue {
             self.resting.insert((query.rested_at, id));
         }
         query
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::LongQueue;
+
+    #[test]
+    fn live_page_gets_a_place_beside_the_live_reports_and_floods_of_its_watchers() {
+        let [ann, bob] = ["ann", "bob"].map(|name| CallerId::new(name, 0));
+        for (watchers, flood) in [(&[ann][..], 0), (&[bob, ann], 0), (&[bob, ann], 40), (&[ann, bob], 40)] {
+            let (mut live, mut long, page) = (LiveQueue::default(), LongQueue::new(2), 50);
+            (0..flood).for_each(|connection| _ = long.push(CallerId::new("ann", connection), None));
+            for id in 0..=page {
+                while long.start().is_some() {}
+                watchers.iter().for_each(|watcher| live.watch(id, *watcher));
+                live.set_state(id, State::Current).took = Some(Duration::from_millis(if id == page { 3 } else { 500 }));
+                long.push(live.detach(id).0, Some(id));
+            }
+            assert_eq!(long.start().and_then(|(_, id)| id), Some(page), "{watchers:?} {flood}");
+        }
     }
 }
