@@ -5,6 +5,7 @@ mod pool;
 mod time;
 
 use std::{
+    collections::BTreeMap,
     mem,
     sync::{Arc, PoisonError},
     time::{Duration, Instant},
@@ -71,19 +72,40 @@ impl Requests {
         tokio::task::yield_now().await; // Other reads may be about to arrive.
         let singles = mem::take(&mut *self.singles.lock().unwrap_or_else(PoisonError::into_inner));
         let deadline = singles.iter().map(|single| single.deadline).max().unwrap_or_else(Instant::now);
-        match self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
-            Ok(()) => drop(join_all(singles.into_iter().map(|single| self.answer_single(single))).await),
-            Err(error) => singles.into_iter().for_each(|single| drop(single.answer.send(Err(error.clone())))),
+        if let Err(error) = self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
+            return singles.into_iter().for_each(|single| drop(single.answer.send(Err(error.clone()))));
         }
+        let mut groups: BTreeMap<CallerId, Vec<SingleRead>> = BTreeMap::new();
+        for single in singles.into_iter().filter(|single| !single.answer.is_closed()) {
+            groups.entry(single.caller).or_default().push(single);
+        }
+        join_all(groups.into_iter().map(|(caller, group)| self.answer_singles(caller, group, deadline))).await;
+    }
+
+    /// Answers the reads of one connection. They share a turn of the machine, and those that need more go on alone.
+    async fn answer_singles(&self, caller: CallerId, singles: Vec<SingleRead>, deadline: Instant) {
+        let reads = || singles.iter().map(|single| single.read.clone()).collect();
+        let answers = if singles.len() > 1 { self.answer_first(caller, reads(), deadline).await } else { Vec::new() };
+        let mut answers = answers.into_iter();
+        let mut rest = Vec::new();
+        for single in singles {
+            match answers.next() {
+                Some(Some(answered)) => drop(single.answer.send(answered)), // Fails only if the client has left.
+                attempt => rest.push((single, attempt.is_some())),
+            }
+        }
+        join_all(rest.into_iter().map(|(single, is_long)| self.answer_single(single, is_long))).await;
     }
 
     /// Answers a read, unless its client gives up first.
-    async fn answer_single(&self, SingleRead { caller, read, deadline, mut answer }: SingleRead) {
+    async fn answer_single(&self, SingleRead { caller, read, deadline, mut answer }: SingleRead, is_long: bool) {
         let answered = async {
-            match self.answer_first(caller, vec![read.clone()], deadline).await.pop().flatten() {
-                Some(answered) => answered,
-                None => Box::pin(self.answer_long(caller, &read, true, deadline)).await.result,
+            if !is_long
+                && let Some(Some(answered)) = self.answer_first(caller, vec![read.clone()], deadline).await.pop()
+            {
+                return answered;
             }
+            Box::pin(self.answer_long(caller, &read, true, deadline)).await.result
         };
         tokio::select! {
             biased;
