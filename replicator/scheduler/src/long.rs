@@ -74,13 +74,15 @@ impl<T> LongQueue<T> {
         Some((caller, query))
     }
 
-    /// Counts the time of a step of a started query.
-    pub fn charge(&mut self, caller: CallerId, took: Duration) {
+    /// Counts the time of a step of a started query. Returns whether a place has returned.
+    pub fn charge(&mut self, caller: CallerId, took: Duration) -> bool {
+        let before = self.common;
         self.waiting.charge(caller, took);
         self.computed += took;
         if self.computed >= RECOVERY_TIME {
             (self.common, self.computed) = (self.common_max.min(self.common + 1), Duration::ZERO);
         }
+        self.common > before
     }
 
     /// Records that a started query has lost its memory to other work.
@@ -122,7 +124,7 @@ mod tests {
             queue.end(ann);
             assert!(queue.start().is_none());
         }
-        (0..20).for_each(|_| queue.charge(ann, RECOVERY_TIME));
+        assert_eq!((0..20).filter(|_| queue.charge(ann, RECOVERY_TIME)).count(), 5);
         assert_eq!(starts(&mut queue, std::iter::empty()), 5);
     }
 

@@ -23,8 +23,8 @@ use crate::{
 /// The pause of a query that has lost its memory, besides the time that it has wasted. Doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// A query fails once it was too large this often. Other work may have taken the memory only for a moment.
-const TOO_LARGE_MAX: u32 = 3;
+/// A query fails once it has been too large for this long. An image or a swap takes memory only for a while.
+const TOO_LARGE_MAX: Duration = Duration::from_secs(4);
 
 const NO_PLACE: &str = "too many long queries are running; try again, or another node";
 const NO_MEMORY: &str = "other work takes the memory that the query needs; try again, or another node";
@@ -58,14 +58,15 @@ impl Requests {
         may_read_time: bool,
         deadline: Instant,
     ) -> Result<EvaluatedQuery, NodeError> {
-        let (counted, mut backoff, mut too_large) = (self.count_queries(slice::from_ref(read)), BACKOFF_MIN, 0);
-        let mut caller = first_caller;
+        let (counted, mut backoff) = (self.count_queries(slice::from_ref(read)), BACKOFF_MIN);
+        let (mut caller, mut too_large_since) = (first_caller, None);
         loop {
             let (origin, (end, took)) = self.run_long(caller, read, &counted, may_read_time, deadline).await?;
-            too_large += u32::from(matches!(end, Ok(QueryEnd::TooLarge(_))));
+            let stays_too_large = matches!(end, Ok(QueryEnd::TooLarge(_)))
+                && too_large_since.get_or_insert_with(Instant::now).elapsed() >= TOO_LARGE_MAX;
             let has_time = Instant::now() + backoff + 2 * took < deadline;
             let outcome = match end {
-                Ok(QueryEnd::GaveWay | QueryEnd::TooLarge(_)) if has_time && too_large < TOO_LARGE_MAX => {
+                Ok(QueryEnd::GaveWay | QueryEnd::TooLarge(_)) if has_time && !stays_too_large => {
                     tokio::time::sleep(backoff + took).await;
                     (caller, backoff) = (first_caller.repeating(), BACKOFF_MAX.min(2 * backoff));
                     continue;

@@ -118,7 +118,9 @@ impl QueryPool {
             job.counted.add_time(took);
             let mut state = self.lock();
             state.ready.charge(&mut started, took);
-            state.places.charge(started.caller, took);
+            if state.places.charge(started.caller, took) {
+                state.grant_places();
+            }
             let Some(end) = stepped.map(|(_, end)| end).transpose() else {
                 state.ready.put_back(started);
                 continue;
