@@ -47,12 +47,13 @@ async fn fill(cluster: &Cluster, seed: &mut u64) -> Result<()> {
     Ok(())
 }
 
-/// The number of images that `replicator snapshot list` finds in a stopped node's folder.
-async fn images(node: &NodeProcess) -> Result<usize> {
+/// The sizes of the images that `replicator snapshot list` finds in a stopped node's folder.
+async fn images(node: &NodeProcess) -> Result<Vec<u64>> {
     let data_dir = node.data_dir.display().to_string();
     let listed = run(&replicator(), ["snapshot", "list", "--data-dir", &data_dir, "-o", "json"], &[]).await?;
     let listed = listed.exits(0)?.json()?;
-    Ok(listed["images"].as_array().with_context(|| format!("no images in {listed}"))?.len())
+    let sizes = listed["images"].as_array().and_then(|all| all.iter().map(|one| one["data_bytes"].as_u64()).collect());
+    sizes.with_context(|| format!("no images in {listed}"))
 }
 
 /// The third node starts with an empty folder, and fetches the state over connections that break. Returns how many
@@ -74,7 +75,7 @@ async fn take(cluster: &mut Cluster, proxies: &[Proxy], limits: &[u64]) -> Resul
         let status = cluster.status(2).await;
         let restart = status.ok().and_then(|status| status.restart);
         if let Some(whole) = restart.and_then(|restart| restart.whole_state).filter(|whole| whole.entered) {
-            return Ok(whole);
+            return Ok((vec![whole.bytes], whole.bytes_total));
         }
         if looks % KILL_AT == 0 && kills < 5 {
             cluster.kill(&[2])?;
@@ -82,18 +83,20 @@ async fn take(cluster: &mut Cluster, proxies: &[Proxy], limits: &[u64]) -> Resul
             // An image is either installed completely or not at all. The listing reads only manifests, so the restarted
             // node is what checks the bytes.
             let found = images(&cluster[2]).await?;
-            ensure!(found <= 1, "{found} images");
             cluster[2].start(&[])?;
+            if let Some(&bytes) = found.first() {
+                return Ok((found, bytes)); // The transfer was complete, so the new process has none to show.
+            }
         }
         anyhow::bail!("{looks} looks")
     })
     .await;
-    let whole = whole?;
-    ensure!(whole.bytes == whole.bytes_total && whole.bytes > 100_000_000, "{whole:?}");
+    let (received, total) = whole?;
+    ensure!(received == [total] && total > 100_000_000, "{received:?} of {total} bytes");
     let (cuts, carried) = (count(Proxy::cuts) - cuts, count(Proxy::carried) - carried);
     // Killing the receiver breaks connections too.
-    let most = whole.bytes_total + (cuts + kills + 2) * IN_VAIN_BYTES_MAX;
-    ensure!(carried <= most, "{carried} bytes came for {} with {cuts} cuts and {kills} kills", whole.bytes_total);
+    let most = total + (cuts + kills + 2) * IN_VAIN_BYTES_MAX;
+    ensure!(carried <= most, "{carried} bytes came for {total} with {cuts} cuts and {kills} kills");
     cluster.wait_serves(2).await?;
     cluster.verify().await?;
     Ok((cuts, kills))

@@ -135,7 +135,8 @@ impl NodeImages {
                 info.position
             )));
         }
-        let by: Vec<&str> = answers.iter().map(|(node, _)| node.as_str()).collect();
+        let mut by: Vec<&str> = answers.iter().map(|(node, _)| node.as_str()).collect();
+        by.dedup(); // A peer answers at each of its addresses.
         tracing::info!(position = %info.position, from = from.node, confirmed_by = by.join(", "), "chose an image");
         Ok(())
     }
@@ -230,17 +231,15 @@ impl NodeImages {
         let (pieces, mut coming) = mpsc::channel::<ImagePiece>(PIECES_AHEAD);
         let (progress, from) = (self.catch_up.clone(), from.to_owned());
         let (position, resumed_at) = (receiver.manifest().position(), receiver.resume_at());
-        progress.send_replace(Some(ImageTransfer { from: from.clone(), position, ..ImageTransfer::default() }));
+        let report = move |receiver: &ImageReceiver| {
+            let (bytes, took) = ((receiver.resume_at(), receiver.manifest().data_bytes), began.elapsed());
+            progress.send_replace(Some(ImageTransfer { from: from.clone(), position, bytes, took, is_loaded: false }));
+        };
+        report(&receiver); // A resumed transfer may lack no piece at all.
         let taking = run_low_priority(&*self.environment.threads, "image-receive", move || {
             while let Some(piece) = coming.blocking_recv() {
                 receiver.take(&piece)?;
-                progress.send_replace(Some(ImageTransfer {
-                    from: from.clone(),
-                    position,
-                    bytes: (receiver.resume_at(), receiver.manifest().data_bytes),
-                    took: began.elapsed(),
-                    is_loaded: false,
-                }));
+                report(&receiver);
             }
             Ok::<_, StorageError>(receiver)
         });

@@ -411,6 +411,8 @@ impl Transfer {
     fn check(&self, what: &str) {
         assert_eq!(self.images().newest(), None, "{what}: the machine hasn't entered it");
         assert_eq!(self.installed(), std::slice::from_ref(&self.manifest), "{what}");
+        let shown = self.images().catch_up().map(|transfer| transfer.bytes);
+        assert_eq!(shown, Some((self.manifest.data_bytes, self.manifest.data_bytes)), "{what}");
         let left = files(&self.folder());
         let (images, others): (Vec<_>, Vec<_>) = left.iter().partition(|file| file.ends_with(".image"));
         assert!(images.len() == 1 && others.len() == 1, "{what} left {left:?}");
@@ -497,6 +499,23 @@ fn transfer_cut_at_any_byte_resumes_and_installs_atomically() {
         println!("{} cuts on the way there", there.cuts);
         assert!(there.cuts > 100, "only {} cuts of {to} bytes there broke anything", there.cuts);
     });
+}
+
+#[tokio::test]
+async fn transfer_that_was_killed_after_its_last_piece_shows_all_its_bytes() {
+    let mut transfer = Transfer::prepare(IMAGE_BYTES).await;
+    let mut receiver = transfer.images().store.receive(transfer.manifest.clone()).expect("room");
+    let channel = transfer.images().addresses.channel(SERVER.1).expect("an address");
+    transfer.wires.limit(u64::MAX, u64::MAX);
+    let mut parts = channel.fetch_image(CLUSTER, position(), None, 0, false).await.expect("it has an image");
+    while let Some(part) = parts.next().await.expect("nothing is cut") {
+        if let replicator_replication::transport::ImagePart::Piece(piece) = part {
+            receiver.take(&piece).expect("room");
+        }
+    }
+    drop(receiver);
+    transfer.restart();
+    assert!(transfer.complete("killed at the end").await < OVERHEAD_BYTES);
 }
 
 #[test]
