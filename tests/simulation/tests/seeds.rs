@@ -39,7 +39,8 @@ fn stories_of_majority_mode_match_their_recorded_results() {
 /// In seed 539999921 the beats of the last member all come late. In seed 612655062 the last two members are cut apart.
 /// In seed 617175729 only a slow learner can replace a member whose disk hangs. In seed 396364162 a transfer meets a
 /// coordinator that has just restarted. In seed 342743726 a chain stalls before a member reports its cut link.
-/// In seed 716046014 a chain's primary reaches only the coordinator.
+/// In seed 716046014 a chain's primary reaches only the coordinator. In seed 619496657 a primary with a fast clock sends
+/// a large entry to a follower with a slow one.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
@@ -56,6 +57,7 @@ fn seeds_that_once_found_a_fault_find_none() {
         "396364162",
         "342743726",
         "716046014",
+        "619496657",
     ] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));

@@ -3,9 +3,15 @@
 //! An append is answered when it has crossed the link and is durable. The sender can't know how long that takes. So
 //! while bytes arrive or its disk works, the receiver keeps sending *progress notes*, which are messages without a
 //! value. The sender ends a stream that owes it an answer and is silent. Otherwise it could never purge those entries.
+//!
+//! The receiver may be alive all the same, and only send its notes too rarely. The next stream would then end within
+//! the same large entry, and so on for ever. So the limit doubles after each silent stream, as TCP's timeout does.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
     task::{Poll, Waker, ready},
     time::Duration,
 };
@@ -20,13 +26,17 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::{Arrivals, Envelope, Frame, Lane, PeerChannel, PeerRequest, TransportError};
 
-/// The interval between two progress notes. A stream that ends by mistake sends its large entry again, perhaps for
-/// ever, so many notes must be missed before that.
+/// The interval between two progress notes. A stream that ends by mistake sends its large entry again, so many notes
+/// must be missed before that.
 const NOTE_PERIOD: Duration = Duration::from_millis(250);
 /// The interval between the sender's checks.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long the receiver may send neither a due answer nor a progress note. The route's allowance is added.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// How often [`SILENCE_MAX`] may double.
+const DOUBLINGS_MAX: u32 = 3;
+/// A stream's first answers may be those to a probe and a commit notice. Only later ones prove progress.
+const OPENING_ANSWERS: usize = 2;
 /// A disk that completes no flush for this long hangs, and causes no more progress notes.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
 /// The first protocol version whose senders know progress notes.
@@ -93,8 +103,34 @@ impl PeerChannel {
         let answers = call.within(SILENCE_MAX, open).await?.map(|answer| answer.map_err(TransportError::from));
         let watched = call.clone();
         let outage = async move { watched.wait_for_outage().await }.boxed();
-        let check = move |silence| (silence > SILENCE_MAX + call.route().allowance()).then(|| call.give_up(silence));
-        Ok(unanswered.watch(answers, outage.fuse(), check).boxed())
+        let limit = if lane == Lane::Bulk { call.route().silence_limit.clone() } else { SilenceLimit::default() };
+        let restored = limit.clone();
+        let check = move |silence: Duration| {
+            limit.ends_stream(silence.saturating_sub(call.route().allowance())).then(|| call.give_up(silence))
+        };
+        Ok(restored.restore_on_progress(unanswered.watch(answers, outage.fuse(), check)).boxed())
+    }
+}
+
+/// How long the streams of entries to one peer may be silent. Counts the doublings of [`SILENCE_MAX`].
+#[derive(Debug, Clone, Default)]
+pub(super) struct SilenceLimit(Arc<AtomicU32>);
+
+impl SilenceLimit {
+    /// Returns whether `silence` is too long. If so, the next stream gets more time.
+    fn ends_stream(&self, silence: Duration) -> bool {
+        let double = |count: u32| (silence > SILENCE_MAX * (1 << count)).then_some(DOUBLINGS_MAX.min(count + 1));
+        self.0.fetch_update(Relaxed, Relaxed, double).is_ok()
+    }
+
+    /// Passes the answers on, and returns to the shortest limit when they prove progress.
+    fn restore_on_progress<T, E>(self, answers: impl Stream<Item = Result<T, E>>) -> impl Stream<Item = Result<T, E>> {
+        answers.enumerate().map(move |(earlier, answer)| {
+            if earlier == OPENING_ANSWERS && answer.is_ok() {
+                self.0.store(0, Relaxed);
+            }
+            answer
+        })
     }
 }
 
@@ -218,5 +254,16 @@ mod tests {
         assert!(timeout(100 * PERIOD, answers.next()).await.is_err());
         drop(answers);
         assert!(requests.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn silent_streams_get_ever_more_time_until_one_makes_progress() {
+        let (limit, mut ends) = (SilenceLimit::default(), Vec::new());
+        for answers in [0, 1, 2, 0, 0, 3, 0] {
+            let answers = stream::repeat(Ok(())).take(answers).chain(stream::iter([Err(())]));
+            limit.clone().restore_on_progress(answers).count().await;
+            ends.extend((0..99).find(|seconds| limit.ends_stream(*seconds * PERIOD)));
+        }
+        assert_eq!(ends, [5, 9, 17, 33, 33, 5, 9]);
     }
 }

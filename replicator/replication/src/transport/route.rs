@@ -15,7 +15,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::Arrivals;
+use super::{Arrivals, appends::SilenceLimit};
 
 /// How many samples give the round trip.
 pub(super) const SAMPLES: usize = 3;
@@ -33,6 +33,7 @@ const OPEN_PERIOD: Duration = Duration::from_millis(20);
 pub(super) struct Route {
     /// The arrivals of all answers from the address.
     pub(super) arrivals: Arrivals,
+    pub(super) silence_limit: SilenceLimit,
     measured: Mutex<Measured>,
     outages: watch::Sender<Outages>,
     /// When the last probe began. Locked while that probe is running.
