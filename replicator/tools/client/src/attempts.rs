@@ -25,7 +25,7 @@ use crate::{
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 /// The longest pause between two attempts. An election takes 450 to 600 ms, so a longer pause would only delay the
 /// recovery.
-pub(crate) const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 /// The longest pause that a node can ask for.
 const LONGEST_ASKED_PAUSE: Duration = Duration::from_secs(60);
 /// The longest time until an attempt is overdue. It ends nothing: it only lets the next attempt begin.
@@ -36,6 +36,11 @@ const LONGEST_WAIT: Duration = Duration::from_secs(30 * 365 * 86_400);
 /// Returns the instant `limit` from now, or [`LONGEST_WAIT`] from now if that is earlier.
 pub(crate) fn after(limit: Duration) -> Instant {
     Instant::now() + limit.min(LONGEST_WAIT)
+}
+
+/// Returns the end of the longest pause, with jitter, so that many callers don't all return at the same moment.
+pub(crate) fn after_longest_pause() -> Instant {
+    after(LONGEST_PAUSE + jitter(LONGEST_PAUSE / 2))
 }
 
 /// Waits until one of `futures` is ready, and removes it. Waits for ever if there is none.
@@ -125,6 +130,11 @@ impl<'a> Attempts<'a> {
             }
             () = start, if may_start => self.begin(kind),
         }
+    }
+
+    /// Begins the first attempt of a small call, unless a pause is due. Returns the connection if it is open already.
+    pub(crate) fn begin_at_once(&mut self) -> Option<Target> {
+        if self.has_begun() || self.paused_until > self.began { None } else { self.begin(LinkKind::General) }
     }
 
     /// Chooses the next node. Returns its connection, or begins to open one.

@@ -97,7 +97,41 @@ where
     F: FnMut(Arc<Link>, Instant) -> Fut,
     Fut: Future<Output = Attempt<T>>,
 {
+    // Nearly every call is small, has a connection, and ends with its first attempt. Nothing races with that one.
+    let mut first = None;
+    if LinkKind::of(terms.bytes) == LinkKind::General
+        && let Some(target) = attempts.begin_at_once()
+    {
+        let due = attempts.due(terms.bytes);
+        match operation(Arc::clone(&target.link), due.min(terms.deadline)).await {
+            Attempt::Ended(Ok(answer)) => {
+                attempts.answered(&target);
+                return Ok((target, answer));
+            }
+            attempt => first = Some(Box::new((target, due, attempt))),
+        }
+    }
+    Box::pin(continue_race(attempts, terms, first, operation)).await
+}
+
+/// The rest of a [`race`], after a `first` attempt without an answer, which was due at the given time.
+async fn continue_race<T, F, Fut>(
+    attempts: &mut Attempts<'_>,
+    terms: Terms<'_>,
+    first: Option<Box<(Target, Instant, Attempt<T>)>>,
+    mut operation: F,
+) -> Result<(Target, T)>
+where
+    F: FnMut(Arc<Link>, Instant) -> Fut,
+    Fut: Future<Output = Attempt<T>>,
+{
     let mut race = Race { terms, newest: None, overdue: Vec::new(), refusal: None, copy_permit: None };
+    if let Some((target, due, attempt)) = first.map(|first| *first) {
+        race.newest = Some((target, due));
+        if let Some((target, Err(failure))) = race.end_newest(attempts, attempt) {
+            race.handle_failure(attempts, &target, failure)?;
+        }
+    }
     let mut newest = pin!(None::<Fut>);
     let mut probe: Option<BoxFuture<'_, ()>> = None;
     loop {

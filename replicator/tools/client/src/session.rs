@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    attempts::{LONGEST_PAUSE, after, unknown_despite},
+    attempts::{after, after_longest_pause, unknown_despite},
     call::{call, call_in, send},
     client::{Client, service},
     error::{Error, Result},
@@ -145,7 +145,8 @@ impl Session {
     fn execute_boxed(&self, request: Bytes, limit: Duration) -> BoxFuture<'_, Result<Executed>> {
         Box::pin(async move {
             let (mut sequencer, deadline, message) = self.begin(request, limit).await?;
-            let outcome = self.settle(&mut sequencer, deadline, &message, false).await;
+            let answer = send::<Executions>(&self.client, deadline, Some(message.sequence), &message).await;
+            let outcome = self.settle(&mut sequencer, message.sequence, answer);
             if matches!(outcome, Err(Error::Unavailable { .. })) {
                 sequencer.withdraw(message.sequence);
             }
@@ -340,7 +341,7 @@ impl Session {
         while let Some((sequence, request)) = sequencer.take_over() {
             let message = self.message(sequencer, sequence, request);
             let sequence = Sequence(sequence);
-            let outcome = self.settle(sequencer, deadline, &message, true).await;
+            let outcome = self.settle(sequencer, sequence.0, self.resend(deadline, &message).await);
             if sequencer.take_over().is_some_and(|(unsettled, _)| unsettled == sequence.0) {
                 return Err(match outcome {
                     // A node may have executed the request, because it was sent before this call.
@@ -374,30 +375,31 @@ impl Session {
         pb::ExecuteRequest { session_id: self.id_bytes(), sequence, acked_below: sequencer.floor(), request }
     }
 
-    /// Sends the first unsettled request until it has its outcome. Returns [`Error::Unavailable`] if no attempt has
-    /// reached a node. `was_sent`: an earlier call has sent the request, and has got no answer.
-    async fn settle(
+    /// Sends a request to which an earlier call has got no answer.
+    async fn resend(&self, deadline: Instant, message: &pb::ExecuteRequest) -> Result<pb::ExecuteResponse> {
+        let began = Instant::now();
+        loop {
+            let answer = send::<Executions>(&self.client, deadline, Some(message.sequence), message).await;
+            // The earlier copy may still find room, so only room ends the doubt. Each attempt is a log entry.
+            let Err(full @ Error::WindowFull { .. }) = answer else { return answer };
+            sleep_until(deadline.min(after_longest_pause())).await;
+            if Instant::now() >= deadline {
+                return Err(unknown_despite(&full, message.sequence, began));
+            }
+        }
+    }
+
+    /// Records the answer to the first unsettled request, if the answer is an outcome.
+    fn settle(
         &self,
         sequencer: &mut Sequencer,
-        deadline: Instant,
-        message: &pb::ExecuteRequest,
-        was_sent: bool,
+        sequence: u64,
+        answer: Result<pb::ExecuteResponse>,
     ) -> Result<Executed> {
-        let (sequence, began) = (message.sequence, Instant::now());
-        loop {
-            match send::<Executions>(&self.client, deadline, Some(sequence), message).await {
-                Err(error @ (Error::Unavailable { .. } | Error::OutcomeUnknown { .. })) => return Err(error),
-                // The earlier copy may still find room, so only room ends the doubt. Each attempt is a log entry.
-                Err(full @ Error::WindowFull { .. }) if was_sent => {
-                    Box::pin(sleep_until(deadline.min(after(LONGEST_PAUSE)))).await;
-                    if Instant::now() >= deadline {
-                        return Err(unknown_despite(&full, sequence, began));
-                    }
-                }
-                answer => {
-                    let outcome = answer.map(|response| Executed::new(sequence, response));
-                    return self.record_outcome(sequencer, sequence, outcome);
-                }
+        match answer {
+            Err(error @ (Error::Unavailable { .. } | Error::OutcomeUnknown { .. })) => Err(error),
+            answer => {
+                self.record_outcome(sequencer, sequence, answer.map(|response| Executed::new(sequence, response)))
             }
         }
     }
