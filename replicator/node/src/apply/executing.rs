@@ -19,7 +19,7 @@ const LOGGED_BYTES: u64 = 64;
 const FUEL_PER_BYTE: u64 = 200;
 /// A swap that takes this long makes an image due at once, as each restart would repeat it.
 const COSTLY_SWAP: Duration = Duration::from_millis(500);
-/// How long results and queries may wait for the rest of a batch.
+/// How long results may wait for the rest of their batch. Queries can get a turn whenever results were published.
 const RESULTS_DELAY_MAX: Duration = Duration::from_millis(5);
 
 impl ApplyLoop {

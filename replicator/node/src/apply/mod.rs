@@ -264,9 +264,12 @@ impl ApplyLoop {
         self.waiters.clear();
     }
 
-    /// Publishes the reason for a halt. Call it before the waiters are dropped, because their calls then look up the
-    /// reason.
-    fn publish_halt(&self, halt: String) {
+    /// Publishes the reason for a halt, once. Call it before waiters or replies to queries are dropped, because their
+    /// calls then look up the reason.
+    fn publish_halt(&mut self, halt: String) {
+        if self.state.halted.replace(halt.clone()).is_some() {
+            return;
+        }
         tracing::error!(halt, "the state machine has halted; this node answers no client until it is restarted");
         self.published.send_modify(|state| state.halted = Some(halt));
     }

@@ -133,7 +133,8 @@ impl ApplyLoop {
             QueryWork::Answer(reads, time, reply) => self.answer_group(reads, time, reply, end)?,
             QueryWork::Detach(.., reply) if reply.is_closed() => {}
             QueryWork::Detach(read, earliest_us, reply) => {
-                let detached = self.detach(&read, earliest_us)?;
+                let detached =
+                    self.detach(&read, earliest_us).inspect_err(|halt| self.publish_halt(halt.to_string()))?;
                 let _ = reply.send(detached);
             }
             QueryWork::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
@@ -159,7 +160,7 @@ impl ApplyLoop {
             if answers.is_closed() || self.quarantine.is_silent() {
                 return Ok(());
             }
-            let attempt = self.answer(&read, time)?;
+            let attempt = self.answer(&read, time).inspect_err(|halt| self.publish_halt(halt.to_string()))?;
             let now = Instant::now();
             let took = now - began;
             self.times.queried.add(took);
