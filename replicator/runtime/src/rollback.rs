@@ -237,8 +237,8 @@ impl Journal {
         Ok(written)
     }
 
-    /// Keeps the memory once from now on if the host has no room for the rehearsal of a swap. The next copy frees
-    /// the memory.
+    /// Gives up the second copy of the module's memory if the host has no room for the rehearsal of a swap. Its pages
+    /// are freed when the rollback copy is next brought up to date.
     pub(crate) fn make_room_for_rehearsal(&mut self) {
         if !self.budget.has_room_for_swap(self.memory_bytes) {
             self.second_copy = SecondCopy::small(&self.budget);

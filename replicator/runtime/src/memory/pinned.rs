@@ -112,11 +112,12 @@ impl MemoryFile {
         Ok(())
     }
 
-    /// Divides the file's `bytes` among the leases of its views, because only these keep it from now on. If the
-    /// next swap may need that memory, they give way now: a file is freed only when its last view is dropped.
+    /// Records that the machine no longer uses this file, so that only the views of long queries keep its `bytes` in
+    /// memory. Their leases share that amount. If the next swap may need the memory, the queries are ended now: the
+    /// file is freed only when its last view is dropped, which would be too late for the swap.
     pub(crate) fn leave_to_leases(&self, bytes: usize) {
         let leases: Vec<Lease> = lock(&self.pinned).iter().filter_map(|view| view.lease.clone()).collect();
-        if self.budget.has_room_for_swap(bytes) {
+        if leases.is_empty() || self.budget.has_room_for_swap(bytes) {
             leases.iter().for_each(|lease| lease.add(bytes / leases.len()));
         } else {
             leases.iter().for_each(Lease::give_way);
