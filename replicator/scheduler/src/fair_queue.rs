@@ -35,6 +35,11 @@ impl<T> FairQueue<T> {
         self.resize(id, 1).push_back(work);
     }
 
+    /// Adds `work` before all other work of its connection.
+    pub(crate) fn push_front(&mut self, id: CallerId, work: T) {
+        self.resize(id, 1).push_front(work);
+    }
+
     /// Adds `work`. If more than `len_max` pieces wait then, returns the newest one of the caller that has the most.
     pub(crate) fn push_within(&mut self, id: CallerId, work: T, len_max: usize) -> Option<T> {
         self.push(id, work);

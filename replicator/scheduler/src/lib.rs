@@ -8,7 +8,7 @@
 //!                                                 ├─▶ MachineTurns ──▶ the apply thread
 //! queries ─────────────────────┬──▶ BriefQueue ───┘                       │ not over after half a millisecond
 //! live queries ──▶ LiveQueue ──┘                                          ▼
-//!                                                  LongQueue ──▶ StepQueue ──▶ a thread for each core
+//!                       a thread for each core ◀── StepQueue ◀── LongQueue, TrialQueue
 //! ```
 //!
 //! A request can't be taken back once it is in the log, so it is ordered by its estimated cost. Queries are ordered by
@@ -23,6 +23,7 @@ mod long;
 mod places;
 mod requests;
 mod steps;
+mod trials;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -34,6 +35,7 @@ pub use self::{
     places::{Amount, Places},
     requests::{Backlog, Charge, Gate, HeldRequests, MethodId, MethodUse, Ticket, TimeUse},
     steps::{Started, StepQueue},
+    trials::{TRIAL_TIME, TrialQueue},
 };
 
 /// Tells apart the callers that take turns.

@@ -63,8 +63,9 @@ impl Query {
         self.took.unwrap_or_default().clamp(COST_MIN, COST_OF_LONG)
     }
 
-    /// Returns the id with which the query runs if it is long. The id differs for each power of ten of its time, so that
-    /// a page gets a place of its own beside reports. A shared query doesn't depend on how busy any one watcher is.
+    /// Returns the caller for which the query runs if it is long. The [`crate::LongQueue`] keeps places for connections
+    /// and callers that have none. So queries whose last times differ by a power of ten count as different connections,
+    /// and a query of 50 ms doesn't wait for reports of 5 s. Shared queries count as different callers in the same way.
     fn long_caller(&self) -> CallerId {
         let magnitude = self.took.map(|took| took.as_millis().clamp(1, 1_000).ilog10());
         let own = CallerId::new((self.caller.caller, magnitude), (self.caller.connection, magnitude));

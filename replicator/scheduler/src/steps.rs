@@ -1,8 +1,10 @@
 //! Decides which of the started long queries makes the next step.
 //!
-//! Callers take turns by time. Half of a caller's steps go to its oldest query: with equal parts, all its reports could
-//! miss their deadlines. A quarter goes to its query that has had the least time, so that a page passes reports. The
-//! rest go round, so that no query stands still.
+//! Callers take turns by time. A caller's steps are divided among its queries like this:
+//!
+//! - Half go to the oldest query. If all reports advanced equally, they could all miss their deadlines.
+//! - A quarter go to the query that has had the least time, so that a page overtakes reports.
+//! - A quarter go to each query in turn, so that none stands still.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -206,10 +206,8 @@ impl Node {
         if work.cost <= BRIEF {
             return self.finish(work);
         }
-        if work.kind == Kind::LongLive {
-            self.live.detach(work.number);
-        }
-        self.log.refused.extend(self.long.push(work.caller, work));
+        let caller = if work.kind == Kind::LongLive { self.live.detach(work.number).0 } else { work.caller };
+        self.log.refused.extend(self.long.push(caller, work));
     }
 
     fn step_long_query(&mut self) {

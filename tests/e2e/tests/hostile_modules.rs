@@ -259,13 +259,19 @@ fn requests_and_queries_are_answered_while_endless_queries_run() {
 }
 
 #[test]
-fn endless_queries_are_shown_across_a_swap_and_end_when_their_client_leaves() {
+fn endless_queries_let_a_page_pass_are_shown_across_a_swap_and_end_with_their_client() {
     scenario(async |s| {
-        let module = s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?;
+        // Each query first uses 4 million fuel, so it is long.
+        let query = r#"(export "rsm_query") (param $ptr i32) (param $len i32) (result i64)
+    (local $op i32)"#;
+        let turns =
+            "(loop (br_if 0 (i32.lt_u (local.tee $op (i32.add (local.get $op) (i32.const 1))) (i32.const 600000))))";
+        ensure!(HOSTILE.contains(query));
+        let module = s.file("hostile.wasm", wat::parse_str(HOSTILE.replace(query, &format!("{query} {turns}")))?)?;
         let cluster =
             s.cluster_with(1, &module, &["--query-fuel", "1000000000000", "--request-bytes", "50000"]).await?;
-        let (node, mut endless) = (cluster.node(0).await?, JoinSet::new());
-        for mut node in vec![node; 40] {
+        let (mut node, mut endless) = (cluster.node(0).await?, JoinSet::new());
+        for mut node in vec![node.clone(); 40] {
             let query = within(Duration::from_secs(60), QueryRequest { request: "l".into(), ..Default::default() });
             endless.spawn(async move { node.query(query).await });
         }
@@ -276,6 +282,9 @@ fn endless_queries_are_shown_across_a_swap_and_end_when_their_client_leaves() {
             Ok(())
         };
         wait_until("the queries run or wait", async || shows(Some(40)).await).await?;
+        node.query(QueryRequest { request: "c".into(), ..Default::default() })
+            .await
+            .context("the caller's own page")?;
         activate(s, &cluster, HOSTILE).await?;
         // The node reads the new module's methods after it has answered the activation.
         for _ in 0..20 {

@@ -82,7 +82,8 @@ impl Requests {
         join_all(groups.into_iter().map(|(caller, group)| self.answer_singles(caller, group, deadline))).await;
     }
 
-    /// Answers the reads of one connection. They share a turn of the machine, and those that need more go on alone.
+    /// Answers the reads of one connection. They go to the machine as one group. The long reads, and the reads for
+    /// which the group's turn was too short, are then answered separately.
     async fn answer_singles(&self, caller: CallerId, singles: Vec<SingleRead>, deadline: Instant) {
         let reads = || singles.iter().map(|single| single.read.clone()).collect();
         let answers = if singles.len() > 1 { self.answer_first(caller, reads(), deadline).await } else { Vec::new() };

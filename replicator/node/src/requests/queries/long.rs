@@ -2,7 +2,7 @@
 //!
 //! A query that the apply thread has given up waits for a place. Then it starts again, from the state of that moment.
 //! This state is between the query's arrival and its answer, so the query stays linearizable. The same holds for a
-//! further start, after other work has taken the query's memory.
+//! trial while the query waits, and for a further start after other work has taken the query's memory.
 
 use std::{
     slice,
@@ -13,7 +13,7 @@ use replicator_machine::QueryEnd;
 use replicator_scheduler::CallerId;
 use tokio::time::timeout_at;
 
-use super::pool::Finished;
+use super::pool::{Finished, Place};
 use crate::{
     apply::{EvaluatedQuery, QueryOrigin, QueryRequest},
     error::NodeError,
@@ -61,7 +61,15 @@ impl Requests {
         let (counted, mut backoff) = (self.count_queries(slice::from_ref(read)), BACKOFF_MIN);
         let (mut caller, mut too_large_since) = (first_caller, None);
         loop {
-            let (origin, (end, took)) = self.run_long(caller, read, &counted, may_read_time, deadline).await?;
+            let run = |place| self.run_long(place, read, &counted, may_read_time, deadline);
+            let trial = async { run(self.query_pool.trial(caller).await?).await.ok() };
+            let (origin, (end, took)) = tokio::select! {
+                biased;
+                place = timeout_at(deadline.into(), self.query_pool.place(caller)) => {
+                    run(place.ok().flatten().ok_or_else(|| not_ready(NO_PLACE))?).await?
+                }
+                Some(answered @ (_, (Ok(QueryEnd::Answered(_)), _))) = trial, if caller == first_caller => answered,
+            };
             let stays_too_large = matches!(end, Ok(QueryEnd::TooLarge(_)))
                 && too_large_since.get_or_insert_with(Instant::now).elapsed() >= TOO_LARGE_MAX;
             let has_time = Instant::now() + backoff + 2 * took < deadline;
@@ -82,14 +90,13 @@ impl Requests {
 
     async fn run_long(
         &self,
-        caller: CallerId,
+        place: Place,
         read: &QueryRequest,
         counted: &CountedQueries,
         may_read_time: bool,
         deadline: Instant,
     ) -> Result<(QueryOrigin, Finished), NodeError> {
-        let place = timeout_at(deadline.into(), self.query_pool.place(caller)).await.ok().flatten();
-        let place = place.ok_or_else(|| not_ready(NO_PLACE))?;
+        let caller = place.caller;
         let time = if may_read_time {
             self.advance_query_time(deadline).await
         } else {

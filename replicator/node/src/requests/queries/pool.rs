@@ -1,7 +1,7 @@
 //! The places and threads of long queries.
 //!
 //! There is a thread of low priority for each core. It makes one step of the query whose turn is next, and puts the
-//! query back. A query whose caller no longer waits is dropped instead, which ends it.
+//! query back. A query whose caller no longer waits is dropped instead, which ends it. So is one whose trial is over.
 
 use std::{
     io,
@@ -13,7 +13,7 @@ use std::{
 
 use replicator_environment::{Panicked, Threads, catch_panic};
 use replicator_machine::{DetachedQuery, QueryEnd};
-use replicator_scheduler::{CallerId, LongQueue, Started, StepQueue};
+use replicator_scheduler::{CallerId, LongQueue, Started, StepQueue, TRIAL_TIME, TrialQueue};
 use tokio::sync::oneshot;
 
 use crate::requests::methods::RunningQuery;
@@ -34,6 +34,7 @@ pub(in crate::requests) struct QueryPool {
 struct State {
     /// Each waiting query is told by its channel that it may start. If it is refused, the channel is dropped.
     places: LongQueue<oneshot::Sender<()>>,
+    trials: TrialQueue<oneshot::Sender<()>>,
     /// The started queries that are on no thread.
     ready: StepQueue<Job>,
     threads: usize,
@@ -44,14 +45,16 @@ struct State {
 struct Job {
     query: DetachedQuery,
     counted: RunningQuery,
-    _place: Place,
+    place: Place,
     finished: oneshot::Sender<Finished>,
 }
 
 /// The place of a query, or its claim to one. Dropping it frees either.
 pub(super) struct Place {
     pool: Arc<QueryPool>,
-    caller: CallerId,
+    pub(super) caller: CallerId,
+    /// Whether the query may compute only for [`TRIAL_TIME`].
+    is_trial: bool,
     granted: oneshot::Receiver<()>,
     is_granted: bool,
 }
@@ -60,8 +63,8 @@ impl Default for QueryPool {
     fn default() -> Self {
         // With two threads at least, one step that writes much doesn't delay all others.
         let threads_max = thread::available_parallelism().map_or(1, NonZero::get).clamp(2, THREADS_MAX);
-        let state =
-            State { places: LongQueue::new(threads_max), ready: StepQueue::default(), threads: 0, idle_threads: 0 };
+        let (trials, ready) = Default::default();
+        let state = State { places: LongQueue::new(threads_max), trials, ready, threads: 0, idle_threads: 0 };
         Self { state: Mutex::new(state), has_work: Condvar::new(), threads_max }
     }
 }
@@ -73,11 +76,24 @@ impl QueryPool {
 
     /// Waits until a query of `caller` may start. None if it is refused, because too many wait.
     pub(super) async fn place(self: &Arc<Self>, caller: CallerId) -> Option<Place> {
+        self.claim(caller, false).await
+    }
+
+    /// Waits until a query that waits for a [place](Self::place) may have its trial.
+    pub(super) async fn trial(self: &Arc<Self>, caller: CallerId) -> Option<Place> {
+        self.claim(caller, true).await
+    }
+
+    async fn claim(self: &Arc<Self>, caller: CallerId, is_trial: bool) -> Option<Place> {
         let (grant, granted) = oneshot::channel();
-        let mut place = Place { pool: self.clone(), caller, granted, is_granted: false };
+        let mut place = Place { pool: self.clone(), caller, is_trial, granted, is_granted: false };
         {
             let mut state = self.lock();
-            drop(state.places.push(caller, grant));
+            if is_trial {
+                state.trials.push(caller, grant);
+            } else {
+                drop(state.places.push(caller, grant));
+            }
             state.grant_places();
         }
         place.is_granted = (&mut place.granted).await.is_ok();
@@ -94,7 +110,7 @@ impl QueryPool {
     ) -> io::Result<oneshot::Receiver<Finished>> {
         let (finished, receiver) = oneshot::channel();
         let mut state = self.lock();
-        state.ready.start(place.caller, Job { query, counted, _place: place, finished });
+        state.ready.start(place.caller, Job { query, counted, place, finished });
         let needs_thread = state.ready.len() > state.idle_threads && state.threads < self.threads_max;
         state.threads += usize::from(needs_thread);
         drop(state);
@@ -122,7 +138,10 @@ impl QueryPool {
                 state.grant_places();
             }
             let Some(end) = stepped.map(|(_, end)| end).transpose() else {
-                state.ready.put_back(started);
+                if !started.query.place.is_trial || started.took < TRIAL_TIME {
+                    state.ready.put_back(started);
+                }
+                drop(state);
                 continue;
             };
             if end == Ok(QueryEnd::GaveWay) {
@@ -148,7 +167,7 @@ impl QueryPool {
 
 impl State {
     fn grant_places(&mut self) {
-        while let Some((_, grant)) = self.places.start() {
+        while let Some(grant) = self.places.start().map(|(_, grant)| grant).or_else(|| self.trials.start()) {
             grant.send(()).expect("a place leaves the queue before its receiver is dropped");
         }
     }
@@ -157,13 +176,14 @@ impl State {
 impl Drop for Place {
     fn drop(&mut self) {
         let mut state = self.pool.lock();
-        if self.is_granted || self.granted.try_recv().is_ok() {
-            state.places.end(self.caller);
-            state.grant_places();
-        } else {
-            self.granted.close();
-            state.places.remove(self.caller, oneshot::Sender::is_closed);
+        self.granted.close();
+        match (self.is_granted || self.granted.try_recv().is_ok(), self.is_trial) {
+            (true, false) => state.places.end(self.caller),
+            (true, true) => state.trials.end(self.caller),
+            (false, false) => return state.places.remove(self.caller, oneshot::Sender::is_closed),
+            (false, true) => return state.trials.remove(self.caller, oneshot::Sender::is_closed),
         }
+        state.grant_places();
     }
 }
 
