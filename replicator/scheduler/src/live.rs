@@ -125,6 +125,12 @@ impl LiveQueue {
         (self.set_state(id, State::Long).long_caller(), is_due)
     }
 
+    /// Returns for whom a long query runs now. That changes when a second caller watches it.
+    #[must_use]
+    pub fn long_caller(&self, id: LiveId) -> CallerId {
+        self.queries[&id].long_caller()
+    }
+
     /// Records an evaluation that took so long. The query is current now. `is_update` is false if only new watchers
     /// got the result.
     pub fn record_result(&mut self, id: LiveId, took: Duration, is_update: bool, now: Instant) {

@@ -74,7 +74,7 @@ impl<T> LongQueue<T> {
         Some((caller, query))
     }
 
-    /// Counts the time of a step of a started query. Returns whether a place has returned.
+    /// Counts the time of a step of a started query. Returns whether there is one more common place now.
     pub fn charge(&mut self, caller: CallerId, took: Duration) -> bool {
         let before = self.common;
         self.waiting.charge(caller, took);

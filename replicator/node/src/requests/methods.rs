@@ -99,9 +99,14 @@ impl CountedQueries {
         }
     }
 
+    /// Returns the method of the first query.
+    pub(super) fn method(&self) -> MethodId {
+        self.1[0]
+    }
+
     /// Counts the first query as running.
     pub(super) fn start(&self) -> RunningQuery {
-        let running = RunningQuery(self.0.clone(), self.1[0]);
+        let running = RunningQuery(self.0.clone(), self.method());
         running.counters().running.fetch_add(1, Relaxed);
         running
     }

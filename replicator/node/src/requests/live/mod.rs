@@ -207,9 +207,10 @@ impl Requests {
     }
 
     /// Evaluates a long query, unless its watchers leave first. Sends them away if this node can no longer answer.
+    /// The query starts again when it becomes shared, as it may be waiting behind the reports of its first watcher.
     async fn evaluate_long(self: Arc<Self>, evaluation: LongEvaluation) {
-        let LongEvaluation { id, caller, query, may_read_time, abandoned } = evaluation;
-        let evaluating = async {
+        let LongEvaluation { id, mut caller, query, may_read_time } = evaluation;
+        let evaluate = async |caller| {
             loop {
                 let evaluated = self.answer_long(caller, &query, may_read_time, Instant::now() + LONG_MAX).await;
                 self.running_replica().ok()?;
@@ -220,12 +221,16 @@ impl Requests {
                 tokio::time::sleep(LONG_RETRY).await;
             }
         };
-        tokio::select! {
-            biased;
-            _ = abandoned => return,
-            published = AssertUnwindSafe(contain_panics(evaluating)).catch_unwind() => if !matches!(published, Ok(Some(()))) {
-                self.live.queries().remove(id);
-            },
+        let published = loop {
+            let evaluating = contain_panics(evaluate(*caller.borrow_and_update()));
+            tokio::select! {
+                biased;
+                changed = caller.changed() => if changed.is_err() { return },
+                published = AssertUnwindSafe(evaluating).catch_unwind() => break published,
+            }
+        };
+        if !matches!(published, Ok(Some(()))) {
+            self.live.queries().remove(id);
         }
         self.live.wake.notify_one();
     }

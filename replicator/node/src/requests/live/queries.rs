@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use replicator_scheduler::{CallerId, LiveId, LiveQueue};
 use replicator_types::LogIndex;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::{
     watched::{Newcomer, Watched},
@@ -53,12 +53,11 @@ pub(super) struct Group {
 /// The evaluation of a query that has turned out to be long.
 pub(super) struct LongEvaluation {
     pub(super) id: LiveId,
-    pub(super) caller: CallerId,
     pub(super) query: QueryRequest,
     /// Queries that don't read the time must not advance it: two long ones would outdate each other for ever.
     pub(super) may_read_time: bool,
-    /// Completes when the query has no watchers any more.
-    pub(super) abandoned: oneshot::Receiver<()>,
+    /// For whom the query runs. Closed when the query has no watcher any more.
+    pub(super) caller: watch::Receiver<CallerId>,
 }
 
 /// What the result of a [`LongEvaluation`] is stored with.
@@ -67,7 +66,8 @@ struct PendingResult {
     is_update: bool,
     /// Whether something has happened meanwhile that outdates every result.
     is_outdated: bool,
-    _wanted: oneshot::Sender<()>,
+    /// The other end of [`LongEvaluation::caller`].
+    caller: watch::Sender<CallerId>,
 }
 
 #[derive(Default)]
@@ -141,6 +141,10 @@ impl Queries {
         let watched = self.watched.get_mut(&id)?;
         watched.watchers += 1;
         self.turns.watch(id, caller);
+        if let Some(pending) = self.long.get(&id) {
+            let new = self.turns.long_caller(id);
+            pending.caller.send_if_modified(|caller| std::mem::replace(caller, new) != new);
+        }
         let updates = watched.result.subscribe();
         let has_old_time = watched.may_read_time && !self.turns.is_current(id);
         if watched.evaluated() >= Some(must_see) && !has_old_time {
@@ -262,11 +266,12 @@ impl Queries {
 
     fn detach(&mut self, id: LiveId, applied: LogIndex, is_update: bool) -> LongEvaluation {
         self.unlist(id);
-        let ((_wanted, abandoned), watched) = (oneshot::channel(), &self.watched[&id]);
-        let (caller, is_due) = self.turns.detach(id);
-        self.long.insert(id, PendingResult { applied, is_update: is_update || is_due, is_outdated: false, _wanted });
+        let ((caller, is_due), watched) = (self.turns.detach(id), &self.watched[&id]);
+        let (sender, caller) = watch::channel(caller);
+        self.long
+            .insert(id, PendingResult { applied, is_update: is_update || is_due, is_outdated: false, caller: sender });
         let (query, may_read_time) = (watched.query.clone(), watched.may_read_time);
-        LongEvaluation { id, caller, query, may_read_time, abandoned }
+        LongEvaluation { id, caller, query, may_read_time }
     }
 
     /// Stores the result of a long query.

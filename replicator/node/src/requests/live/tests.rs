@@ -375,9 +375,13 @@ fn long_query_delays_no_other_and_ends_with_its_last_watcher() {
     let mut long = node.detach(&both[..1], 1).remove(0);
     node.publish(&both[1..], false, vec![reply("1", 1, 0)], now);
     assert_eq!(node.after(part(1), 2), update(&both[1..]));
-    assert!((&mut long.abandoned).now_or_never().is_none());
+    assert!(long.caller.changed().now_or_never().is_none());
+    for (name, starts_again) in [("bob", true), ("eve", false)] {
+        drop(node.0.watch(CallerId::new(name, 0), query("report"), LogIndex(1), None));
+        assert_eq!(matches!(long.caller.changed().now_or_never(), Some(Ok(()))), starts_again);
+    }
     drop(report);
-    assert!(long.abandoned.now_or_never().is_some());
+    assert!(long.caller.has_changed().is_err());
 }
 
 #[test]

@@ -23,8 +23,10 @@ use crate::{
 /// The pause of a query that has lost its memory, besides the time that it has wasted. Doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// A query fails once it has been too large for this long. An image or a swap takes memory only for a while.
+/// A query fails once it has been too large for this long, and in this many attempts. An image or a swap takes memory
+/// only for a while.
 const TOO_LARGE_MAX: Duration = Duration::from_secs(4);
+const TOO_LARGE_ATTEMPTS: usize = 3;
 
 const NO_PLACE: &str = "too many long queries are running; try again, or another node";
 const NO_MEMORY: &str = "other work takes the memory that the query needs; try again, or another node";
@@ -59,10 +61,10 @@ impl Requests {
         deadline: Instant,
     ) -> Result<EvaluatedQuery, NodeError> {
         let (counted, mut backoff) = (self.count_queries(slice::from_ref(read)), BACKOFF_MIN);
-        let (mut caller, mut too_large_since) = (first_caller, None);
+        let (mut caller, mut too_large_at) = (first_caller, Vec::new());
         loop {
             let run = |place| self.run_long(place, read, &counted, may_read_time, deadline);
-            let trial = async { run(self.query_pool.trial(caller).await?).await.ok() };
+            let trial = async { run(self.query_pool.trial(caller, counted.method()).await?).await.ok() };
             let (origin, (end, took)) = tokio::select! {
                 biased;
                 place = timeout_at(deadline.into(), self.query_pool.place(caller)) => {
@@ -70,11 +72,10 @@ impl Requests {
                 }
                 Some(answered @ (_, (Ok(QueryEnd::Answered(_)), _))) = trial, if caller == first_caller => answered,
             };
-            let stays_too_large = matches!(end, Ok(QueryEnd::TooLarge(_)))
-                && too_large_since.get_or_insert_with(Instant::now).elapsed() >= TOO_LARGE_MAX;
+            too_large_at.extend(matches!(end, Ok(QueryEnd::TooLarge(_))).then(Instant::now));
             let has_time = Instant::now() + backoff + 2 * took < deadline;
             let outcome = match end {
-                Ok(QueryEnd::GaveWay | QueryEnd::TooLarge(_)) if has_time && !stays_too_large => {
+                Ok(QueryEnd::GaveWay | QueryEnd::TooLarge(_)) if has_time && !stays_too_large(&too_large_at) => {
                     tokio::time::sleep(backoff + took).await;
                     (caller, backoff) = (first_caller.repeating(), BACKOFF_MAX.min(2 * backoff));
                     continue;
@@ -108,5 +109,23 @@ impl Requests {
         let running = self.query_pool.run(query, place, counted.start(), &*self.environment.threads);
         let finished = timeout_at(deadline.into(), running.map_err(|_| not_ready(NO_THREAD))?).await;
         Ok((origin, finished.ok().and_then(Result::ok).ok_or_else(|| not_ready(TOO_SLOW))?))
+    }
+}
+
+/// Whether to give up a query that was too large at these `times`.
+fn stays_too_large(times: &[Instant]) -> bool {
+    times.len() >= TOO_LARGE_ATTEMPTS && times[times.len() - 1] - times[0] >= TOO_LARGE_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_outlasts_one_shortage_of_three_seconds_and_two_brief_ones() {
+        let began = Instant::now(); // Only differences to it matter.
+        let at = |second: &u64| began + Duration::from_secs(*second);
+        let fails = |seconds: &[u64]| stays_too_large(&Vec::from_iter(seconds.iter().map(at)));
+        assert_eq!([&[0, 1, 2, 3][..], &[0, 5], &[0, 2, 4]].map(fails), [false, false, true]);
     }
 }

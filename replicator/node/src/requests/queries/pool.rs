@@ -13,7 +13,7 @@ use std::{
 
 use replicator_environment::{Panicked, Threads, catch_panic};
 use replicator_machine::{DetachedQuery, QueryEnd};
-use replicator_scheduler::{CallerId, LongQueue, Started, StepQueue, TRIAL_TIME, TrialQueue};
+use replicator_scheduler::{CallerId, LongQueue, MethodId, Started, StepQueue, TRIAL_TIME, TrialQueue};
 use tokio::sync::oneshot;
 
 use crate::requests::methods::RunningQuery;
@@ -53,8 +53,8 @@ struct Job {
 pub(super) struct Place {
     pool: Arc<QueryPool>,
     pub(super) caller: CallerId,
-    /// Whether the query may compute only for [`TRIAL_TIME`].
-    is_trial: bool,
+    /// The query's method if this is only a trial, which ends after [`TRIAL_TIME`].
+    trial: Option<MethodId>,
     granted: oneshot::Receiver<()>,
     is_granted: bool,
 }
@@ -76,21 +76,21 @@ impl QueryPool {
 
     /// Waits until a query of `caller` may start. None if it is refused, because too many wait.
     pub(super) async fn place(self: &Arc<Self>, caller: CallerId) -> Option<Place> {
-        self.claim(caller, false).await
+        self.claim(caller, None).await
     }
 
     /// Waits until a query that waits for a [place](Self::place) may have its trial.
-    pub(super) async fn trial(self: &Arc<Self>, caller: CallerId) -> Option<Place> {
-        self.claim(caller, true).await
+    pub(super) async fn trial(self: &Arc<Self>, caller: CallerId, method: MethodId) -> Option<Place> {
+        self.claim(caller, Some(method)).await
     }
 
-    async fn claim(self: &Arc<Self>, caller: CallerId, is_trial: bool) -> Option<Place> {
+    async fn claim(self: &Arc<Self>, caller: CallerId, trial: Option<MethodId>) -> Option<Place> {
         let (grant, granted) = oneshot::channel();
-        let mut place = Place { pool: self.clone(), caller, is_trial, granted, is_granted: false };
+        let mut place = Place { pool: self.clone(), caller, trial, granted, is_granted: false };
         {
             let mut state = self.lock();
-            if is_trial {
-                state.trials.push(caller, grant);
+            if let Some(method) = trial {
+                state.trials.push(caller, method, grant);
             } else {
                 drop(state.places.push(caller, grant));
             }
@@ -138,7 +138,7 @@ impl QueryPool {
                 state.grant_places();
             }
             let Some(end) = stepped.map(|(_, end)| end).transpose() else {
-                if !started.query.place.is_trial || started.took < TRIAL_TIME {
+                if started.query.place.trial.is_none() || started.took < TRIAL_TIME {
                     state.ready.put_back(started);
                 }
                 drop(state);
@@ -177,11 +177,11 @@ impl Drop for Place {
     fn drop(&mut self) {
         let mut state = self.pool.lock();
         self.granted.close();
-        match (self.is_granted || self.granted.try_recv().is_ok(), self.is_trial) {
-            (true, false) => state.places.end(self.caller),
-            (true, true) => state.trials.end(self.caller),
-            (false, false) => return state.places.remove(self.caller, oneshot::Sender::is_closed),
-            (false, true) => return state.trials.remove(self.caller, oneshot::Sender::is_closed),
+        match (self.is_granted || self.granted.try_recv().is_ok(), self.trial) {
+            (true, None) => state.places.end(self.caller),
+            (true, Some(_)) => state.trials.end(self.caller),
+            (false, None) => return state.places.remove(self.caller, oneshot::Sender::is_closed),
+            (false, Some(method)) => return state.trials.remove(self.caller, method, oneshot::Sender::is_closed),
         }
         state.grant_places();
     }
