@@ -200,6 +200,9 @@ impl GroupView {
 pub struct ReplicationProgress {
     /// The last index known to be committed.
     pub committed: Option<LogIndex>,
+    /// Up to where this replica's own entries are the committed ones. A deposed primary learns `committed` while it
+    /// still has other entries at these indexes.
+    pub committed_here: Option<LogIndex>,
     /// On the primary, how long a quorum has owed an answer.
     pub quorum_silent_for: Option<Duration>,
     /// On the primary, the last index known to be durable on each member.

@@ -225,7 +225,7 @@ impl NodeIdentity {
     /// index belongs to an old copy of the folder.
     fn durable_committed_index(&self, running: &RunningReplica) -> LogIndex {
         let durable = self.logs.application.ends().durable.map_or(LogIndex(0), |at| at.index);
-        durable.min(running.strategy.progress().committed.unwrap_or_default())
+        durable.min(running.strategy.progress().committed_here.unwrap_or_default())
     }
 
     fn hello(&self) -> Hello {

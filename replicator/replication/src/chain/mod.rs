@@ -197,6 +197,7 @@ impl Strategy for Chain {
         let matched = link.map(|link| behind.map(|member_id| (member_id.disk, link.durable)).collect());
         ReplicationProgress {
             committed: chain.committed,
+            committed_here: chain.committed,
             quorum_silent_for: link.map(|link| chain.tick * link.silent_ticks),
             matched: matched.unwrap_or_default(),
         }

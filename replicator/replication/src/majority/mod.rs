@@ -370,6 +370,7 @@ impl Strategy for Majority {
         ReplicationProgress {
             quorum_silent_for: self.links.followers.quorum_silence(&self.raft),
             committed: metrics.cluster_committed.map(|id| LogIndex(id.index)),
+            committed_here: metrics.local_committed.map(|id| LogIndex(id.index)),
             matched: matched.into_iter().filter_map(|(disk, id)| Some((disk, LogIndex(id?.index)))).collect(),
         }
     }
