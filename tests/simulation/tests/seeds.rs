@@ -40,7 +40,7 @@ fn stories_of_majority_mode_match_their_recorded_results() {
 /// In seed 617175729 only a slow learner can replace a member whose disk hangs. In seed 396364162 a transfer meets a
 /// coordinator that has just restarted. In seed 342743726 a chain stalls before a member reports its cut link.
 /// In seed 716046014 a chain's primary reaches only the coordinator. In seed 619496657 a primary with a fast clock sends
-/// a large entry to a follower with a slow one.
+/// a large entry to a follower with a slow one. In seed 626725511 a fast clock lengthens the wait for a dead member.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
@@ -58,10 +58,19 @@ fn seeds_that_once_found_a_fault_find_none() {
         "342743726",
         "716046014",
         "619496657",
+        "626725511",
     ] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }
+}
+
+/// The deposed primary hears the new commit index before its own last entries are truncated.
+#[test]
+#[ignore = "takes long: make test-all"]
+fn deposed_primary_is_not_taken_for_an_old_copy() {
+    let output = simulate(&["--seed", "626725167", "--faults", "2,4,7,9", "--clients", "1", "--nodes", "real"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
 /// Runs real nodes through the faults of `script`, and returns the output.

@@ -134,8 +134,16 @@ impl Coordinator {
     }
 
     fn allowance_for(&self, disks: impl Iterator<Item = DiskId>) -> u64 {
-        let reports = &self.distances.reports;
-        let longest = reports.values().flat_map(|(report, _)| report.round_trips.values().copied()).max();
+        // A node with a fast clock reports round trips that are too long, so the other end limits them. But this node's
+        // own clock also counts the ticks.
+        let believed = |by, to, took: Duration| match self.distances.measured(to, by) {
+            Some(back) if by != self.own => took.min(back),
+            _ => took,
+        };
+        let reports = self.distances.reports.iter();
+        let longest = reports
+            .flat_map(|(by, (report, _))| report.round_trips.iter().map(|(to, took)| believed(*by, *to, *took)))
+            .max();
         let slowest = disks.map(|disk| self.storing_ticks(disk)).max();
         4 * self.timing.ticks(longest.unwrap_or_default()) + slowest.unwrap_or_default()
     }
