@@ -39,6 +39,8 @@ pub struct Rules {
     pub gives_setup: bool,
     /// A primary keeps forwarded batches in order.
     pub orders_batches: bool,
+    /// Migrations and operators' long requests get more fuel.
+    pub allows_long_work: bool,
 }
 
 impl Rules {
@@ -63,6 +65,7 @@ impl Rules {
             knows_parts: level >= 5,
             gives_setup: level >= 6,
             orders_batches: level >= 6,
+            allows_long_work: level >= 6,
         }
     }
 

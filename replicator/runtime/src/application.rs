@@ -125,19 +125,21 @@ impl Application {
     /// Initializes the module at genesis, with the largest stack budget. The feature level is still the first, but a
     /// program with a smaller budget either gets the same result, or halts.
     ///
-    /// For the same reason, the module gets `setup` only after it has failed without it. A program that doesn't know
-    /// setups halts at that failure, and the logs of such programs keep their results.
+    /// For the same reason, the module gets `setup` and its planned fuel only after it has failed without them. A program
+    /// that doesn't know setups halts at that failure, and the logs of such programs keep their results.
     pub fn begin(prepared: Arc<CompiledModule>, limits: &Limits, config: &[u8], setup: Setup) -> Result<Self, Halt> {
         prepared.info.fits(limits)?;
         let mut live = Guest::live(Arc::clone(&prepared), limits)?;
-        match live.begin(config) {
+        match live.begin(config, false) {
             Err(refusal @ Halt::ModuleRefused(_)) => {
                 drop(live);
                 live = Guest::live(prepared, limits)?;
                 if !live.put_setup(setup) {
                     return Err(refusal);
                 }
-                live.begin(config)?;
+                live.allows_long_work = true;
+                live.begin(config, false)?;
+                live.allows_long_work = false;
             }
             begun => begun?,
         }
@@ -148,6 +150,7 @@ impl Application {
     pub fn set_rules(&mut self, rules: Rules) {
         self.rules = rules;
         self.live.may_fetch = self.has_timers();
+        self.live.allows_long_work = rules.allows_long_work;
         // The calls that a rollback repeats have succeeded, so a larger budget doesn't change their results.
         self.live.set_stack_budget(stack::budget_bytes(rules));
         self.view = None;

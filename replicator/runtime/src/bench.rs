@@ -29,7 +29,7 @@ impl BenchGuest {
     pub fn new(module: &[u8], limits: &Limits, config: &[u8]) -> Self {
         let prepared = precompile(module).expect("the module is good");
         let mut guest = Guest::live(prepared, limits).expect("it can be instantiated");
-        guest.begin(config).expect("it begins");
+        guest.begin(config, false).expect("it begins");
         let mut header = [0; HEADER_BYTES];
         header[0] = 64;
         Self { guest, header, fuel: limits.apply_fuel }
@@ -82,7 +82,7 @@ pub fn swap_parts(application: &mut Application, limits: &Limits, config: &[u8],
     let incoming = precompile(module).expect("the module is good");
     let start = Instant::now();
     let mut live = Guest::live(incoming, limits).expect("it can be instantiated");
-    live.begin(config).expect("it begins");
+    live.begin(config, false).expect("it begins");
     let mut fuel = limits.restore_fuel + FUEL_PER_BYTE * bytes;
     for (number, chunk) in chunks.iter().enumerate() {
         live.put(chunk);

@@ -47,6 +47,13 @@ const USER_FIELD_BYTES_MAX: usize = 4 + USER_BYTES_MAX + 4;
 /// Fixed fuel cost of a call of `rsm_snapshot`, `rsm_restore` or the pipe, which stands for the host's own work.
 const CALL_FUEL: u64 = 1_000;
 const PANIC_FUEL: u64 = 100_000;
+/// The further fuel of long work, for each byte of the module's memory. It is enough to put all of it into a full-text
+/// index.
+pub(crate) const LONG_FUEL_PER_BYTE: u64 = 8_192;
+/// The requests of users whose names begin so are long work.
+const LONG_USER_PREFIX: &[u8] = b"operator:long:";
+/// The largest result of `rsm_plan` that counts.
+const PLANNED_REQUESTS_MAX: u32 = 10_000;
 /// The fuel of `rsm_where`.
 const WHERE_FUEL: u64 = 5_000_000;
 /// The fuel for another instance of a module that is active already. The limit may have been lowered since its first
@@ -101,6 +108,11 @@ pub(crate) struct Guest {
     pub(crate) wants_users: bool,
     /// Whether calls for log entries may begin fetches.
     pub(crate) may_fetch: bool,
+    pub(crate) allows_long_work: bool,
+    /// The fuel with which the last call for a log entry began.
+    given_fuel: u64,
+    /// The further fuel for `rsm_init` and a restore, for which the module has asked.
+    pub(crate) planned_fuel: u64,
     /// The stack budget of each call. The largest one, until [`Guest::set_stack_budget`] is called.
     stack_budget: u32,
 }
@@ -141,7 +153,7 @@ impl Guest {
             discard(view.memory_mut())?; // Instantiation has written the module's data segments.
         }
         view.set_stack_budget(self.stack_budget);
-        Ok(Self { input: self.input, may_fetch: self.may_fetch, ..view })
+        Ok(Self { input: self.input, may_fetch: self.may_fetch, allows_long_work: self.allows_long_work, ..view })
     }
 
     /// Drops an instance over a pinned view, and keeps the view as a spare one.
@@ -175,14 +187,17 @@ impl Guest {
             input: 0,
             wants_users: prepared.info.wants_users(),
             may_fetch: false,
+            allows_long_work: false,
+            given_fuel: 0,
+            planned_fuel: 0,
             stack_budget: BUDGET_BYTES,
             prepared,
             limits: limits.clone(),
         })
     }
 
-    /// Initializes the module: calls `_initialize`, `rsm_input`, and `rsm_init` with the application's configuration.
-    pub(crate) fn begin(&mut self, config: &[u8]) -> Result<(), Halt> {
+    /// Initializes the module: calls `_initialize`, `rsm_input`, `rsm_plan`, and `rsm_init` with the configuration.
+    pub(crate) fn begin(&mut self, config: &[u8], is_swap: bool) -> Result<(), Halt> {
         let refused = |call, reason: String| Halt::from(LoadError::Call { call, reason });
         let (max, fuel) = (self.limits.request_bytes, self.limits.apply_fuel);
         if config.len() > max as usize {
@@ -198,11 +213,18 @@ impl Guest {
         let len = u32::try_from(self.input_capacity()).expect("64 MiB and a header, at most");
         let address = self.run(&input, len, fuel).map_err(|failure| halted("rsm_input", failure))?;
         self.set_input(address as usize).map_err(|reason| refused("rsm_input", reason))?;
+        if self.allows_long_work
+            && let Ok(plan) = self.instance.function::<(u32, u32), u32>("rsm_plan")
+        {
+            let arguments = (is_swap.into(), self.stack_budget); // This export has no wrapper that adds the budget.
+            let requests = self.run(&plan, arguments, fuel).map_err(|failure| halted("rsm_plan", failure))?;
+            self.planned_fuel = fuel * u64::from(requests.min(PLANNED_REQUESTS_MAX));
+        }
 
         self.put(config);
         let init: TypedFunc<(u32, u32), u32> = self.instance.function("rsm_init")?;
         let arguments = (address, u32::try_from(config.len()).expect("it was just compared"));
-        match self.run(&init, arguments, fuel).map_err(|failure| halted("rsm_init", failure))? {
+        match self.run(&init, arguments, fuel + self.planned_fuel).map_err(|failure| halted("rsm_init", failure))? {
             0 => Ok(()),
             code => {
                 let reason = self.panic_message().unwrap_or_else(|| format!("it answered {code}"));
@@ -320,7 +342,11 @@ impl Guest {
     /// Calls the module for a log entry (`rsm_apply`).
     #[inline(never)]
     pub(crate) fn apply(&mut self, input: &Input<'_>) -> Result<CallResult, Failure> {
-        let arguments = self.put_input(input, self.limits.apply_fuel)?;
+        self.given_fuel = self.limits.apply_fuel;
+        if self.allows_long_work && input.user.get(4..).is_some_and(|name| name.starts_with(LONG_USER_PREFIX)) {
+            self.given_fuel += LONG_FUEL_PER_BYTE * self.memory().len() as u64;
+        }
+        let arguments = self.put_input(input, self.given_fuel)?;
         // Don't use `run` here: it needs a clone of the function, which costs as much as the call itself.
         let region = self.apply.call(&mut self.instance.store, arguments);
         self.take_output(region, self.may_fetch)
@@ -328,7 +354,7 @@ impl Guest {
 
     /// Returns how much fuel the last call for a log entry has used. After a trap, see [`TrapKind::has_exact_fuel`].
     pub(crate) fn fuel_used(&self) -> Result<u64, Halt> {
-        Ok(self.limits.apply_fuel - self.fuel_left()?)
+        Ok(self.given_fuel - self.fuel_left()?)
     }
 
     /// Returns how much fuel the last call has left.

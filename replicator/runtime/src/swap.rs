@@ -20,7 +20,7 @@ use replicator_module::{
 };
 
 use crate::{
-    guest::{Fuel, Guest, Setup},
+    guest::{Fuel, Guest, LONG_FUEL_PER_BYTE, Setup},
     halt::Halt,
     host_memory::Rank,
     program::CompiledModule,
@@ -126,11 +126,14 @@ impl Swap {
     pub(crate) fn run(self, mut fork: Guest) -> Result<Successor, SwapError> {
         let mut guest = self.create_instance()?;
         let rank = if self.is_rehearsal { Rank::Swap } else { Rank::Log };
-        let (schema, allowance) = (fork.info().schema(), Allowance::grant(&mut fork, self.rules, rank));
+        let (schema, mut allowance) = (fork.info().schema(), Allowance::grant(&mut fork, self.rules, rank));
         let mut export_allowance = allowance;
         if self.is_erasure && self.rules.gives_setup {
             fork.put_erasure(self.setup.time_us);
             export_allowance.fuel += ERASURE_FUEL_PER_BYTE * fork.memory().len() as u64;
+        }
+        if guest.planned_fuel > 0 {
+            allowance.fuel += guest.planned_fuel + LONG_FUEL_PER_BYTE * fork.memory().len() as u64;
         }
         let export = restore::restore(&mut guest, Export::start(fork, export_allowance)?, schema, allowance)?;
         Ok(Successor { guest, state_bytes: export.consumed_bytes, export_memory_bytes: export.memory_bytes })
@@ -146,7 +149,8 @@ impl Swap {
         if self.rules.gives_setup {
             guest.put_setup(self.setup);
         }
-        match guest.begin(&self.config) {
+        guest.allows_long_work = self.rules.allows_long_work;
+        match guest.begin(&self.config, true) {
             Ok(()) => Ok(guest),
             Err(Halt::ModuleRefused(_)) if guest.take_limit_reached() => Err(out_of_memory(0, &self.limits)),
             Err(halt) => Err(refused_at_begin(halt)),

@@ -415,3 +415,25 @@ fn init_refuses_invalid_modules_and_then_accepts_a_valid_one() {
         Ok(())
     });
 }
+
+#[test]
+fn module_gets_the_fuel_that_it_has_planned_for_its_setup() {
+    scenario(async |s| {
+        // The setup takes the fuel of two requests and a half.
+        let planning = |requests: u32| {
+            let exports = format!(
+                r#"(global (export "rsm_setup") i32 (i32.const 640))
+                (func (export "rsm_plan") (param i32) (result i32) (i32.const {requests}))
+                (func (export "rsm_init") (param i32 i32) (result i32) (local $i i32)
+                  (loop (br_if 0 (i32.lt_u (local.tee $i (i32.add (local.get $i) (i32.const 1))) (i32.const 7000000))))
+                  (i32.const 0))
+                (func"#
+            );
+            HOSTILE.replace(r#"(func (export "rsm_init")"#, &exports)
+        };
+        let cluster = s.cluster_with(1, &s.file("first.wasm", wat::parse_str(planning(2))?)?, &LIMITS).await?;
+        let refused = activate(s, &cluster, &planning(1)).await.expect_err("it has planned too little");
+        ensure!(format!("{refused:#}").contains("fuel"), "{refused:#}");
+        activate(s, &cluster, &planning(2)).await
+    });
+}

@@ -2,9 +2,10 @@
 //!
 //! All methods here panic before the genesis entry.
 
-use replicator_module::limits::Limit;
+use bytes::Bytes;
+use replicator_module::{limits::Limit, outcome::RequestResult};
 use replicator_runtime::{Halt, Rehearsal, Setup, SharedModule, StateReader, SwapError};
-use replicator_types::{FEATURE_LEVEL, ModuleHash, Seed};
+use replicator_types::{FEATURE_LEVEL, ModuleHash, Seed, User};
 
 use super::{Machine, State};
 
@@ -24,6 +25,19 @@ impl Machine {
     pub fn skip_time(&mut self, now_us: i64) {
         let time_us = &mut self.begun().metadata.time_us;
         *time_us = now_us.max(*time_us);
+    }
+
+    /// Executes a request without a session or a log entry. Afterwards the machine differs from the cluster's.
+    ///
+    /// # Errors
+    /// If the machine can't continue.
+    pub fn try_request(&mut self, user: &User, request: &Bytes) -> Result<RequestResult, Halt> {
+        let (at, seed, state) = (self.applied.unwrap_or_default(), self.trial_setup(0).seed, self.begun());
+        let called =
+            state.application.call_within(&state.context(at, seed), Some(user), request, usize::MAX, u64::MAX)?;
+        Ok(called
+            .expect("no reply is longer")
+            .map_or_else(RequestResult::Trap, |output| RequestResult::Reply(output.reply)))
     }
 
     /// Prepares the rehearsal of an activation of `incoming` at `now_us`. This takes some milliseconds, like an image.
