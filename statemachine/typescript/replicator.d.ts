@@ -113,7 +113,7 @@ declare module "replicator" {
     json(value: unknown): Sql;
   };
 
-  /** An error of SQLite. A failed statement has changed nothing, so a method may catch this and continue. */
+  /** An error of SQLite. A failed statement has changed nothing unless it says `or fail`, so a method may go on. */
   export class SqlError extends Error {
     /** Whether a constraint was violated, such as `unique` or `check`. */
     readonly isConstraint: boolean;

@@ -42,29 +42,43 @@
 //! anything else: its body doesn't use `self`, or the state has no fields. Other queries are evaluated after every log
 //! entry, unless they name what they read of the fields by [`depends_on`](crate::depends_on).
 
+mod backfills;
 mod call;
+mod columns;
+mod compatibility;
 mod database;
 mod dependencies;
 mod erasure;
 mod error;
 mod full_text;
 mod functions;
+mod hidden_table;
 mod import;
 mod journal;
 mod json;
 mod library;
+mod losses;
+mod migration_text;
 mod migrations;
 mod missing_modules;
+mod nested_json;
 mod operator;
+mod operator_script;
+mod orphans;
 mod pages;
 mod parameters;
 mod query;
+mod row_import;
 mod rows;
 mod rules;
+mod scans;
 mod schema;
 mod script;
 mod statements;
+mod statistics;
+mod steps;
 mod stream;
+mod surrogates;
 mod tables;
 mod traces;
 mod trap_site;
@@ -81,9 +95,11 @@ pub(crate) use self::tables::Tables;
 #[doc(hidden)]
 pub use self::{
     call::ReadOnly,
+    columns::{RowUse, find_column, is_similar, json_text},
     dependencies::follow_tables,
     functions::{changes, last_insert_rowid},
     statements::with_statement,
+    tables::plan_setup,
     trap_site::TrapSite,
 };
 pub use self::{
@@ -127,10 +143,12 @@ inventory::collect!(Registered);
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Definition {
-    /// In ascending order of their numbers.
+    /// In the order in which they run.
     pub migrations: Vec<Migration>,
     /// The statements to prepare in advance.
     pub statements: Vec<StatementText>,
+    /// Whether all `statements` are this service's. A native test may have several services.
+    pub owns_statements: bool,
 }
 
 /// A file with statements that change the schema.
@@ -148,6 +166,7 @@ pub struct Migration {
 pub struct StatementText {
     pub sql: String,
     pub at: String,
+    pub rows: RowUse,
 }
 
 impl Definition {
@@ -167,16 +186,21 @@ impl Definition {
         let statements = registered.iter().map(|Registered { sql, file, line, .. }| StatementText {
             sql: (*sql).into(),
             at: format!("{file}:{line}"),
+            rows: RowUse::Unknown,
         });
         let migrations =
             migrations.iter().map(|&(number, name, sql)| Migration { number, name: name.into(), sql: sql.into() });
-        Self { migrations: migrations.collect(), statements: statements.collect() }
+        Self {
+            migrations: migrations.collect(),
+            statements: statements.collect(),
+            owns_statements: cfg!(target_arch = "wasm32"),
+        }
     }
 
     /// Returns the migrations without empty files at the end. An author is still writing these, and couldn't once they
     /// were applied.
     fn written_migrations(&self) -> &[Migration] {
-        let is_written = |migration: &Migration| script::tokens(&migration.sql).next().is_some();
+        let is_written = |migration: &Migration| !migration_text::MigrationText::of(migration).is_empty();
         &self.migrations[..self.migrations.iter().rposition(is_written).map_or(0, |last| last + 1)]
     }
 

@@ -19,12 +19,12 @@ pub(crate) struct Decoder<'a> {
     path: Path<'a>,
     /// Whether the value is the arguments of a method. They may be a list, and unknown ones are errors.
     is_arguments: bool,
+    /// Whether SQLite may have made the JSON, in which booleans are then 0 and 1.
+    is_column: bool,
 }
 
 pub(crate) fn from_json(kind: &Type, json: &str, path: Path<'_>) -> Result<Value, String> {
-    let mut json = serde_json::Deserializer::from_str(json);
-    let value = Decoder::new(kind, path).deserialize(&mut json);
-    value.and_then(|value| json.end().map(|()| value)).map_err(|error| error.to_string())
+    Decoder::new(kind, path).read_json(json)
 }
 
 /// The name of a field, which is copied only if it contains escape sequences.
@@ -33,11 +33,25 @@ struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'a> Decoder<'a> {
     pub(crate) fn new(kind: &'a Type, path: Path<'a>) -> Self {
-        Self { kind, path, is_arguments: false }
+        Self { kind, path, is_arguments: false, is_column: false }
+    }
+
+    pub(crate) fn of_column(kind: &'a Type, path: Path<'a>) -> Self {
+        Self { is_column: true, ..Self::new(kind, path) }
+    }
+
+    /// Returns the decoder for a part of this one's value.
+    fn part<'p>(&self, kind: &'p Type, path: Path<'p>) -> Decoder<'p> {
+        Decoder { kind, path, is_arguments: false, is_column: self.is_column }
+    }
+
+    pub(crate) fn read_json(self, json: &str) -> Result<Value, String> {
+        let mut json = serde_json::Deserializer::from_str(json);
+        self.deserialize(&mut json).and_then(|value| json.end().map(|()| value)).map_err(|error| error.to_string())
     }
 
     pub(crate) fn of_arguments(kind: &'a Type, method: &'a str) -> Self {
-        Self { kind, path: Path::Root(method), is_arguments: true }
+        Self { kind, path: Path::Root(method), is_arguments: true, is_column: false }
     }
 
     fn mismatch<E: Error>(&self, found: Unexpected<'_>) -> E {
@@ -53,6 +67,7 @@ impl<'a> Decoder<'a> {
             Type::Number(limits) if limits.contains(&number) => Some(number.into()),
             Type::BigInt(limits) if limits.contains(&number) => i64::try_from(integer).ok().map(Value::big_int),
             Type::Json => Some(Value::integer(integer)),
+            Type::Boolean if self.is_column && matches!(integer, 0 | 1) => Some((integer == 1).into()),
             _ => None,
         };
         value.ok_or_else(|| self.mismatch(found))
@@ -71,9 +86,12 @@ impl<'a> Decoder<'a> {
         let mut values = vec![None; object.fields.len()];
         while let Some(Name(name)) = map.next_key()? {
             let path = Path::Field(&self.path, &name);
-            match object.fields.iter().position(|field| field.name == name) {
+            let similar = || {
+                object.fields.iter().position(|field| self.is_column && service::sql::is_similar(&field.name, &name))
+            };
+            match object.fields.iter().position(|field| field.name == name).or_else(similar) {
                 Some(at) if values[at].is_some() => return Err(Error::custom(format_args!("{path} is given twice"))),
-                Some(at) => values[at] = Some(map.next_value_seed(Decoder::new(&object.fields[at].kind, path))?),
+                Some(at) => values[at] = Some(map.next_value_seed(self.part(&object.fields[at].kind, path))?),
                 None if self.is_arguments => {
                     return Err(Error::custom(format_args!("{path} is unknown: expected {}", self.kind)));
                 }
@@ -85,7 +103,7 @@ impl<'a> Decoder<'a> {
 
     fn visit_elements<'de, A: SeqAccess<'de>>(&self, kind: &Type, mut list: A) -> Result<Vec<Value>, A::Error> {
         let mut values = Vec::new();
-        while let Some(value) = list.next_element_seed(Decoder::new(kind, Path::Element(&self.path, values.len())))? {
+        while let Some(value) = list.next_element_seed(self.part(kind, Path::Element(&self.path, values.len())))? {
             values.push(value);
         }
         Ok(values)
@@ -107,6 +125,11 @@ impl<'de> DeserializeSeed<'de> for Decoder<'_> {
                 Ok(value) => return Ok(value),
                 Err(error) => errors.push(error.to_string()),
             }
+        }
+        // A number becomes a boolean only if no variant takes it as it is.
+        let mut lenient = variants.iter().filter(|_| self.is_column);
+        if let Some(value) = lenient.find_map(|variant| self.part(variant, self.path).deserialize(&json).ok()) {
+            return Ok(value);
         }
         Err(Error::custom(format_args!("{} fits no variant: {}", self.path, errors.join("; "))))
     }
@@ -180,7 +203,7 @@ impl<'de> Visitor<'de> for Decoder<'_> {
             Type::Object(object) if self.is_arguments => {
                 let mut values = vec![None; object.fields.len()];
                 for (field, value) in object.fields.iter().zip(&mut values) {
-                    *value = list.next_element_seed(Decoder::new(&field.kind, Path::Field(&self.path, &field.name)))?;
+                    *value = list.next_element_seed(self.part(&field.kind, Path::Field(&self.path, &field.name)))?;
                     if value.is_none() {
                         return self.complete(object, values);
                     }
@@ -203,7 +226,7 @@ impl<'de> Visitor<'de> for Decoder<'_> {
         };
         let object = Value::object();
         while let Some(Name(name)) = map.next_key()? {
-            object.set(&name, map.next_value_seed(Decoder::new(kind, Path::Field(&self.path, &name)))?);
+            object.set(&name, map.next_value_seed(self.part(kind, Path::Field(&self.path, &name)))?);
         }
         Ok(object)
     }

@@ -114,7 +114,7 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let declared = DECLARED.take().ok_or("the script declares no service: call service({ app, methods })")?;
     let Declared { settings, functions, context, refusal } = declared;
     let Settings { app, version, web, has_accounts, mut interface } = settings;
-    let tables = tables.checked()?;
+    let tables = tables.without_fragments();
     interface["tables"] = json!({ "migrations": tables.migration_names() });
     let timers = timer_methods(&functions);
     let timer_words = if timers.is_empty() { "" } else { " ticks=1 timers=1" };

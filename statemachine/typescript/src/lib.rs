@@ -50,6 +50,7 @@ exports! {
         faults::set_panic_hook();
         buffer
     }
+    fn rsm_plan(is_swap) -> i32 { service::sql::plan_setup(is_swap, definition::get().tables.migration_names().len()) }
     fn rsm_init(ptr, len) -> i32 { GUEST.init(ptr, len) }
     fn rsm_apply(ptr, len) -> i64 { GUEST.apply(ptr, len) }
     fn rsm_query(ptr, len) -> i64 { GUEST.query(ptr, len) }

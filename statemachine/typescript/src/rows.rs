@@ -3,10 +3,13 @@
 use std::rc::Rc;
 
 use serde::de::{Visitor as _, value::Error};
-use service::sql::rusqlite::{Row, Statement, types::ValueRef};
+use service::sql::{
+    self, RowUse,
+    rusqlite::{Row, Statement, types::ValueRef},
+};
 
 use crate::{
-    decode::{self, Decoder},
+    decode::Decoder,
     js::{Key, SAFE_INTEGER_MAX, Value},
     types::{Path, Type},
 };
@@ -25,26 +28,26 @@ pub(crate) enum RowReader {
 
 impl RowReader {
     pub(crate) fn new(kind: Option<&Rc<Type>>, statement: &Statement<'_>) -> Self {
+        Self::fitting(kind, statement).unwrap_or_else(|why| Self::Unfit(why.into()))
+    }
+
+    fn fitting(kind: Option<&Rc<Type>>, statement: &Statement<'_>) -> sql::Result<Self> {
         let Some(kind) = kind else {
-            return Self::Untyped(statement.column_names().map(Key::new).collect());
+            RowUse::AllColumns.check(&Vec::from_iter(statement.column_names()))?;
+            return Ok(Self::Untyped(statement.column_names().map(Key::new).collect()));
         };
         let Type::Object(object) = &**kind else {
             return match statement.column_count() {
-                1 => Self::Column(kind.clone()),
-                count => Self::Unfit(format!("the row has {count} columns, so its type must be an object")),
+                1 => Ok(Self::Column(kind.clone())),
+                count => Err(sql::Error::new(format!("the row has {count} columns, so its type must be an object"))),
             };
         };
         let names: Vec<&str> = statement.column_names().collect();
         let mut columns = Vec::with_capacity(object.fields.len());
         for field in &object.fields {
-            let exact = names.iter().position(|name| *name == field.name);
-            let column = exact.or_else(|| names.iter().position(|name| name.eq_ignore_ascii_case(&field.name)));
-            if column.is_none() && !matches!(*field.kind, Type::Optional(_)) {
-                return Self::Unfit(format!("the row has no column {}, but {}", field.name, names.join(", ")));
-            }
-            columns.push(column);
+            columns.push(sql::find_column(&names, &field.name, !matches!(*field.kind, Type::Optional(_)))?);
         }
-        Self::Fields(kind.clone(), columns)
+        Ok(Self::Fields(kind.clone(), columns))
     }
 
     pub(crate) fn read(&self, row: &Row<'_>) -> Result<Value, String> {
@@ -96,11 +99,13 @@ fn typed(kind: &Type, column: ValueRef<'_>, path: Path<'_>) -> Result<Value, Str
         }
         (_, ValueRef::Integer(integer)) => decoder.visit_i64(integer),
         (_, ValueRef::Real(number)) => decoder.visit_f64(number),
-        (_, ValueRef::Blob(bytes)) => decoder.visit_bytes(bytes),
-        (Type::List(..) | Type::Record(_) | Type::Object(_) | Type::Json, ValueRef::Text(json)) => {
-            let value = decode::from_json(kind, &String::from_utf8_lossy(json), path);
+        (Type::List(..) | Type::Record(_) | Type::Object(_) | Type::Json, _) => {
+            let json =
+                sql::json_text(column).ok_or_else(|| format!("{path} must be {kind}, but is a blob without JSONB"))?;
+            let value = Decoder::of_column(kind, path).read_json(&String::from_utf8_lossy(&json));
             return value.map_err(|why| format!("can't read the JSON in {path}: {why}"));
         }
+        (_, ValueRef::Blob(bytes)) => decoder.visit_bytes(bytes),
         (_, ValueRef::Text(text)) => decoder.visit_str(&String::from_utf8_lossy(text)),
     };
     value.map_err(|error| error.to_string())

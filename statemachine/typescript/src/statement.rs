@@ -83,7 +83,11 @@ fn parameter(value: &Value) -> Result<SqlValue> {
     };
     converted.ok_or_else(|| {
         let advice = match value.kind() {
-            Kind::Object => "use sql.list() for several values, sql.json() for JSON, and getTime() for a Date",
+            Kind::Object => {
+                "use sql.list() for several values, and sql.json() for JSON. For a Date, write \
+                 datetime(${date.toISOString()}) if the column has texts like current_timestamp, and ${date.getTime()} if \
+                 it has milliseconds"
+            }
             _ => "a column holds numbers, integers of 64 bits, strings and bytes",
         };
         Thrown::type_error(format!("{} can't be a parameter of SQL: {advice}", faults::describe_value(value)))

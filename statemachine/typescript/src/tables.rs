@@ -1,7 +1,7 @@
 //! The migrations and the statements that the build has found.
 
 use serde::Deserialize;
-use service::sql::{Definition, Migration, StatementText};
+use service::sql::{Definition, Migration, RowUse, StatementText};
 
 /// Words after which a statement expects a value.
 const BEFORE_VALUES: [&str; 15] = [
@@ -17,6 +17,7 @@ pub(crate) struct Tables {
 
 #[derive(Deserialize)]
 struct File {
+    number: u64,
     name: String,
     sql: String,
 }
@@ -26,12 +27,7 @@ struct Statement {
     /// The text, with a `?` for each `${…}`.
     sql: String,
     at: String,
-}
-
-impl File {
-    fn number(&self) -> Option<u64> {
-        self.name.split(['_', '-', '.']).next()?.parse().ok()
-    }
+    rows: RowUse,
 }
 
 impl Statement {
@@ -47,17 +43,10 @@ impl Statement {
 }
 
 impl Tables {
-    /// Sorts the migrations, and drops the statements that can't be prepared in advance.
-    pub(crate) fn checked(mut self) -> Result<Self, String> {
-        if let Some(file) = self.migrations.iter().find(|file| file.number().is_none()) {
-            return Err(format!("the migration {} needs a number, as in 001_tables.sql", file.name));
-        }
-        self.migrations.sort_by_key(File::number);
-        if let Some(pair) = self.migrations.windows(2).find(|pair| pair[0].number() == pair[1].number()) {
-            return Err(format!("the migrations {} and {} have the same number", pair[0].name, pair[1].name));
-        }
+    /// Drops the statements that can't be prepared in advance.
+    pub(crate) fn without_fragments(mut self) -> Self {
         self.statements.retain(Statement::has_only_values);
-        Ok(self)
+        self
     }
 
     pub(crate) fn migration_names(&self) -> Vec<&str> {
@@ -66,14 +55,19 @@ impl Tables {
 
     pub(crate) fn definition(&'static self) -> Definition {
         let migration = |file: &'static File| Migration {
-            number: file.number().expect("the name was checked"),
+            number: file.number,
             name: file.name.clone(),
             sql: file.sql.as_str().into(),
         };
-        let statement = |Statement { sql, at }: &Statement| StatementText { sql: sql.clone(), at: at.clone() };
+        let statement = |Statement { sql, at, rows }: &Statement| StatementText {
+            sql: sql.clone(),
+            at: at.clone(),
+            rows: rows.clone(),
+        };
         Definition {
             migrations: self.migrations.iter().map(migration).collect(),
             statements: self.statements.iter().map(statement).collect(),
+            owns_statements: true,
         }
     }
 }

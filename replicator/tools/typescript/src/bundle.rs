@@ -6,6 +6,7 @@
 mod common_js;
 mod package;
 mod resolve;
+mod row_use;
 mod scan;
 mod tokens;
 
@@ -61,6 +62,7 @@ pub(crate) struct Statement {
     sql: String,
     /// `FILE:LINE`
     at: String,
+    rows: row_use::RowUse,
 }
 
 /// The module that an import means.
@@ -162,9 +164,11 @@ impl Collector<'_> {
         let (Target { name, is_common_js }, tokens) = (self.files[file].clone(), tokens(script));
         if !name.contains(PACKAGES) {
             let statements = scan::statements(&tokens).into_iter();
-            self.bundle
-                .statements
-                .extend(statements.map(|(line, sql)| Statement { sql, at: format!("{name}:{line}") }));
+            self.bundle.statements.extend(statements.map(|(line, sql, rows)| Statement {
+                sql,
+                rows,
+                at: format!("{name}:{line}"),
+            }));
             self.bundle.sources.push(file.to_owned());
         }
         let (mut imports, mut required) = (BTreeMap::new(), BTreeMap::new());

@@ -11,6 +11,8 @@
 mod bundle;
 mod engine;
 mod image;
+#[path = "../../../../statemachine/service/macros/src/migration_files.rs"]
+mod migration_files;
 mod project;
 mod strip;
 mod testing;

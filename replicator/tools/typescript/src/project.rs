@@ -8,6 +8,8 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use serde::Serialize;
 
+use crate::migration_files::{self, MigrationFile};
+
 /// The main file of a service that is named by its folder.
 pub const MAIN_FILE: &str = "app.ts";
 /// The folder beside the main file with the types for editors.
@@ -26,6 +28,7 @@ pub struct Project {
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Migration {
+    number: u64,
     name: String,
     sql: String,
 }
@@ -82,13 +85,13 @@ impl Project {
         self.main_file.parent().expect("a file's real path has a folder")
     }
 
-    /// Reads the migrations. The engine checks their numbers, and orders them.
+    /// Reads the migrations, in their order.
     pub(crate) fn migrations(&self) -> Result<Vec<Migration>> {
         let folder = self.folder().join(MIGRATIONS_FOLDER);
-        let mut files = if folder.exists() { list(&folder)? } else { Vec::new() };
-        files.retain(|file| file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("sql")));
-        let name = |file: &Path| file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        files.iter().map(|file| Ok(Migration { name: name(file), sql: read_text(file)? })).collect()
+        let files =
+            if folder.exists() { migration_files::list(&folder).map_err(anyhow::Error::msg)? } else { Vec::new() };
+        let read = |MigrationFile { number, name, path }| Ok(Migration { number, name, sql: read_text(&path)? });
+        files.into_iter().map(read).collect()
     }
 }
 
@@ -154,6 +157,44 @@ mod tests {
         write("README.md", b"");
         write(".#9_first.sql", b"");
         let read: Vec<_> = project.migrations().unwrap().into_iter().map(|one| one.name + " " + &one.sql).collect();
-        assert_eq!(read, ["10_later.SQL ä\n", "9_first.sql a"]);
+        assert_eq!(read, ["9_first.sql a", "10_later.SQL ä\n"]);
+    }
+
+    /// Returns the migrations of a folder with these files.
+    fn listed(files: &str) -> Result<Vec<MigrationFile>, String> {
+        let folder = tempfile::tempdir().unwrap();
+        for file in files.split(' ').map(|file| folder.path().join(file)) {
+            fs::create_dir_all(file.parent().unwrap()).and_then(|()| fs::write(file, "")).unwrap();
+        }
+        migration_files::list(folder.path())
+    }
+
+    #[test]
+    fn folders_of_other_tools_are_read_in_their_order() {
+        for (migrations, others) in [
+            ("7.sql 010_a.up.sql 11-b.sql 20260101_c_d.SQL", "010_a.down.sql 7.sql~ embed.go README"),
+            ("V1__a.sql V1.2__b.sql V1_10__c.sql V2.0__d.sql V10__e.sql R__a.sql R__b.sql", "U1__a.sql"),
+            ("0_init/migration.sql 20240102120000_b/migration.sql", "migration_lock.toml 0_init/snapshot.json"),
+            (
+                "0_a/up.sql 2024-01-02-120000-0000_b/up.sql 2024-01-02-120000-0001_c/up.sql 2024-02-01-090000_d/up.sql",
+                "0_a/down.sql",
+            ),
+            ("0000_calm_otter.sql", "meta/_journal.json meta/0000_snapshot.json"),
+        ] {
+            let names =
+                Vec::from_iter(listed(&format!("{migrations} {others}")).unwrap().into_iter().map(|file| file.name));
+            assert_eq!(names.join(" "), migrations);
+        }
+        let numbers = listed("001_a.sql V2.0__b.sql 2024-01-02-120000_c/up.sql").unwrap();
+        assert_eq!(Vec::from_iter(numbers.iter().map(|file| file.number)), [1, 2, 20_240_102_120_000]);
+    }
+
+    #[test]
+    fn file_that_may_be_a_migration_is_never_skipped() {
+        for wrong in
+            ["orders.sql", "v1_a.sql", "+1_a.sql", "2_a.go", "2_a.sql.txt", "V2__A.java", "old/1_a.sql", "2_a/down.sql"]
+        {
+            assert!(listed(wrong).unwrap_err().contains(wrong.split('/').next().unwrap()), "{wrong}");
+        }
     }
 }

@@ -83,6 +83,7 @@ pub(super) fn arguments_in(bytes: &[u8], has_int128: bool, memory: &HeldMemory) 
         HttpError::invalid(StatusCode::BAD_REQUEST, why)
     };
     let _parsed = hold_parsed(text, memory)?;
+    let text = &*super::surrogates::replace_halves(text);
     let value: Value = serde_json::from_slice(text).map_err(|error| wanted(&error.to_string()))?;
     match value {
         // An array of arguments, in the method's order, is accepted too, as in earlier versions.

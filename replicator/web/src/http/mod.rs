@@ -13,6 +13,8 @@ mod login;
 mod notice;
 mod pages;
 mod sessions;
+#[path = "../../../../statemachine/service/src/sql/surrogates.rs"]
+mod surrogates;
 mod topics;
 mod watch;
 mod webhook;

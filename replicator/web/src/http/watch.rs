@@ -69,7 +69,8 @@ impl WatchedItems {
     pub(super) fn in_body(body: &[u8], memory: &HeldMemory) -> Result<Self, HttpError> {
         let _parsed = hold_parsed(body, memory)?;
         let wanted = |error| format!("the body must be what the generated client sends: {error}");
-        serde_json::from_slice(body).map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, wanted(error)))
+        serde_json::from_slice(&super::surrogates::replace_halves(body))
+            .map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, wanted(error)))
     }
 }
 

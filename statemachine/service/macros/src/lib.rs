@@ -6,6 +6,7 @@ mod calls;
 #[allow(dead_code, unreachable_pub, reason = "the file is shared with the crate `replicator-input`")]
 mod encoding;
 mod methods;
+mod migration_files;
 mod node_calls;
 mod pack;
 mod tables;
@@ -40,7 +41,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     let Arguments { app, schema, migrations, events, web, accounts, tables } = arguments;
     let web = web.as_ref().map(web::section).transpose()?;
     let tables = tables.as_ref().map(tables::definition).transpose()?;
-    let where_export = tables.is_some().then(tables::where_export);
+    let table_exports = tables.is_some().then(|| tables::exports(state));
     let arm = |method| arm(method, tables.is_some());
     let mut accepted: Vec<u32> = migrations.iter().map(|(schema, _)| *schema).collect();
     accepted.sort_unstable();
@@ -166,7 +167,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
         }
 
         ::service::__private::export!(::service::Hosted<#state>, piped);
-        #where_export
+        #table_exports
         #web
     })
 }

@@ -131,6 +131,7 @@ pub(super) fn select(database: Option<Rc<Database>>) {
 /// Returns the database of the current call.
 pub(super) fn database() -> Rc<Database> {
     CALL.with(|call| call.database.borrow().clone())
+        .or_else(super::tables::create_scratch_database)
         .expect("SQL runs only in a service with #[service(tables = \"…\")], or in `Harness::with_tables`")
 }
 
@@ -158,6 +159,11 @@ pub(super) fn fill_randomly(bytes: &mut [u8]) {
         let begin = || ChaCha12Rng::from_seed(call.seed.get().unwrap_or_else(setup::next_seed));
         call.random.borrow_mut().get_or_insert_with(begin).fill_bytes(bytes);
     });
+}
+
+/// Returns a random number that is the same throughout the call. None in a setup.
+pub(super) fn lot() -> Option<u64> {
+    CALL.with(|call| call.seed.get()?.first_chunk().copied()).map(u64::from_le_bytes)
 }
 
 /// Returns the time of the call, in microseconds since 1970.

@@ -1,7 +1,7 @@
 //! A connection to a module's database, and its transactions.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     rc::Rc,
 };
 
@@ -10,8 +10,12 @@ use rusqlite::{Connection, Statement, config::DbConfig, ffi};
 use super::{
     Error, Result,
     call::{self, CALL},
-    functions, library,
+    functions,
+    hidden_table::ChangedRows,
+    library,
+    orphans::Orphans,
     rules::{self, Author},
+    script,
     statements::Statements,
     vfs::{self, File},
 };
@@ -33,6 +37,10 @@ pub(super) struct Database {
     pub(super) file: File,
     /// How many rows the connection had changed before the current call.
     earlier_changes: Cell<u64>,
+    /// Whether a script has asked for a `vacuum`, which must wait for the end of the transaction.
+    wants_vacuum: Cell<bool>,
+    /// The argument of the connection's update hook.
+    pub(super) changed_rows: OnceCell<Rc<ChangedRows>>,
 }
 
 impl Database {
@@ -44,8 +52,6 @@ impl Database {
         functions::native::remove_virtual_tables(&connection);
         connection.execute_batch(SETTINGS)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
-        // Otherwise SQLite prepares some statements again for each value of a parameter.
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         // Otherwise a wrong column in double quotes is a string.
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
         functions::register(&connection)?;
@@ -58,8 +64,18 @@ impl Database {
         let (begin, commit, statements) = (prepare("begin")?, prepare("commit")?, Statements::new(lasting));
         // SAFETY: the handle is only used to read, while the connection is open.
         let handle = unsafe { connection.handle() };
-        let database =
-            Rc::new(Self { statements, begin, commit, connection, handle, file, earlier_changes: Cell::new(0) });
+        let (earlier_changes, wants_vacuum, changed_rows) = Default::default();
+        let database = Rc::new(Self {
+            statements,
+            begin,
+            commit,
+            connection,
+            handle,
+            file,
+            earlier_changes,
+            wants_vacuum,
+            changed_rows,
+        });
         call::select(Some(database.clone()));
         Ok(database)
     }
@@ -78,6 +94,9 @@ impl Database {
     /// Commits the call's transaction, if it has one. After an error, the call must be undone.
     pub(super) fn commit(&self) -> Result<()> {
         fatal_error()?;
+        if CALL.with(|call| call.has_lost_journal.get()) {
+            return Err(Error::new("a savepoint can undo at most 1 MiB of pages"));
+        }
         if !self.connection.is_autocommit() {
             call::written_by(Author::Framework, || self.commit.borrow_mut().raw_execute())?;
             self.earlier_changes.set(self.connection.total_changes());
@@ -85,6 +104,40 @@ impl Database {
             unsafe { ffi::sqlite3_set_last_insert_rowid(self.connection.handle(), 0) };
         }
         Ok(())
+    }
+
+    /// Runs statements of the framework, which the rules don't restrict.
+    pub(super) fn execute_own(&self, sql: &str) -> Result<()> {
+        Ok(call::written_by(Author::Framework, || self.connection.execute_batch(sql))?)
+    }
+
+    /// Turns foreign keys off for the rest of the call, whose transaction must not have begun. The caller checks them
+    /// with the result.
+    pub(super) fn suspend_foreign_keys(&self) -> Result<Orphans> {
+        CALL.with(|call| call.has_changed_schema.set(true));
+        self.execute_own("pragma foreign_keys = off")?;
+        Orphans::new(&self.connection)
+    }
+
+    /// Returns whether a script's statement is a `vacuum`, which is put off until [`Self::file_for_next_connection`].
+    pub(super) fn puts_off(&self, sql: &str) -> bool {
+        let is_vacuum = script::begins_with(sql, &["vacuum"]) && !script::has_word(sql, "into") && !call::is_query();
+        if is_vacuum {
+            self.wants_vacuum.set(true);
+            CALL.with(|call| call.has_changed_schema.set(true));
+        }
+        is_vacuum
+    }
+
+    /// Returns the file, or a compact copy if a script has asked for that. Unlike a vacuum in place, the copy keeps
+    /// all rowids, and needs no journal.
+    pub(super) fn file_for_next_connection(&self) -> Result<File> {
+        if !self.wants_vacuum.get() {
+            return Ok(self.file.clone());
+        }
+        let compact = File::default();
+        vfs::open_next(&compact);
+        self.execute_own("vacuum into 'compact'").map(|()| compact)
     }
 
     /// Runs statements of the application, whose errors it may handle. Notes if the transaction can't go on after them.

@@ -9,7 +9,7 @@ use super::{
     Result,
     call::Scope,
     database::Database,
-    full_text,
+    full_text, hidden_table,
     missing_modules::Content,
     schema::{self, quoted},
     vfs::File,
@@ -22,6 +22,7 @@ pub(super) fn clean(file: &File) -> Result<()> {
     let database = Database::open(file.clone())?;
     let connection = &*database.connection;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false)?;
+    database.execute_own(hidden_table::DROP)?;
     for table in schema::virtual_tables(connection)? {
         let cleaned = match table.module.as_str() {
             "fts5" => full_text::rewrite(connection, &table.name),

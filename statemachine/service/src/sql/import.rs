@@ -1,126 +1,169 @@
-//! Imports a database file or rows. They arrive in many requests, and take effect in one.
+//! Stages the data of an import, which arrives in many requests, and imports a database file.
+//! [`row_import`](super::row_import) imports rows.
 
-use std::{collections::BTreeMap, mem};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+    rc::Rc,
+};
 
-use rusqlite::Statement;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    Error, Result,
+    Error, Result, call,
     database::Database,
-    dependencies,
-    json::parameters,
-    migrations,
-    operator::{bind, ok, refuse, run_script, shortened},
+    dependencies, hidden_table, migrations,
+    operator::ok,
     pages::Pages,
+    row_import::ImportProgress,
     schema::{self, quoted},
-    stream,
+    statistics, stream,
     tables::Store,
     vfs::File,
 };
 
-/// How much of the staged lines is read at a time.
-const BLOCK_BYTES: usize = 64 << 10;
+/// How many answers are kept for repeated requests.
+const ANSWERS_MAX: usize = 256;
 
 /// The data of the next import. It isn't part of the state, so a swap drops it.
 #[derive(Default)]
 pub(super) struct Staging {
     id: String,
     data: Pages,
-    /// The id and the answer of the last import that has succeeded. Tools repeat a request if they get no answer.
-    finished: Option<(String, String)>,
+    pub(super) progress: ImportProgress,
+    /// The ids and answers of the last imports and steps that have succeeded. Tools repeat a request without an answer.
+    answers: VecDeque<(String, String)>,
 }
 
 #[derive(Deserialize)]
 pub(super) struct Stage {
     id: String,
     offset: u64,
+    /// Whether this only frees the data of a failed import, and so must not disturb another one.
+    #[serde(default)]
+    is_end: bool,
 }
 
 #[derive(Deserialize)]
 pub(super) struct FileImport {
     id: String,
     bytes: u64,
-    /// Number of the last migration whose schema the file has.
-    applied: Option<u64>,
+    /// The last migration whose schema the file has.
+    applied: Option<MigrationName>,
     /// Whether the rows of the current database may be lost.
     #[serde(default)]
     replace: bool,
 }
 
 #[derive(Deserialize)]
-pub(super) struct RowImport {
-    id: String,
-    bytes: u64,
-    /// Statements to run before the first row.
-    before: Option<String>,
-    /// The statement to run for each row.
-    sql: String,
+#[serde(untagged)]
+enum MigrationName {
+    Number(u64),
+    Beginning(String),
 }
 
 impl Staging {
-    pub(super) fn append(&mut self, Stage { id, offset }: Stage, bytes: &[u8]) -> Result<()> {
-        if self.answer_to(&id).is_some() {
+    pub(super) fn append(
+        &mut self,
+        database: &Database,
+        Stage { id, offset, is_end }: Stage,
+        bytes: &[u8],
+    ) -> Result<()> {
+        if self.answer_to(&id).is_some() || is_end && id != self.id {
             return Ok(());
         }
         if offset == 0 {
             (self.id, self.data) = (id, Pages::default());
+            if mem::take(&mut self.progress).hidden.is_some() {
+                database.connection.execute_batch(hidden_table::DROP)?;
+            }
         } else if id != self.id || offset > self.data.len() as u64 {
             return Err(interrupted());
         }
         self.data.write_with_headroom(offset as usize, bytes).map_err(|_| Error::memory_full())
     }
 
-    fn answer_to(&self, id: &str) -> Option<&String> {
-        self.finished.as_ref().filter(|(finished, _)| finished == id).map(|(_, answer)| answer)
+    /// Returns the data of an import, which must be complete.
+    pub(super) fn open(&mut self, id: &str, bytes: u64) -> Result<(&mut Pages, &mut ImportProgress)> {
+        let is_complete = id == self.id && self.data.len() as u64 == bytes;
+        if is_complete { Ok((&mut self.data, &mut self.progress)) } else { Err(interrupted()) }
+    }
+
+    pub(super) fn answer_to(&self, id: &str) -> Option<&String> {
+        self.answers.iter().find(|(finished, _)| finished == id).map(|(_, answer)| answer)
+    }
+
+    /// Keeps an answer. The steps of one statement have ids `NAME/N`, and only the last of them is kept.
+    pub(super) fn keep_answer(&mut self, id: &str, answer: String) -> String {
+        self.answers.retain(|(finished, _)| finished.split('/').next() != id.split('/').next());
+        self.answers.truncate(ANSWERS_MAX - 1);
+        self.answers.push_front((id.to_owned(), answer.clone()));
+        answer
     }
 }
 
 fn interrupted() -> Error {
-    Error::new("data of this import is missing, as after another import or a swap: begin it again")
+    Error::new("data of this import is missing, as after another import, a swap or an erasure: begin it again")
 }
 
 /// Passes the staged data to `import`, unless that has succeeded before. Returns the answer.
-fn once(
+pub(super) fn once(
     store: &mut Store,
-    id: String,
+    id: &str,
     bytes: u64,
     import: impl FnOnce(&mut Store, Pages) -> Result<String>,
 ) -> Result<String> {
-    if let Some(answer) = store.staging.answer_to(&id) {
+    if let Some(answer) = store.staging.answer_to(id) {
         return Ok(answer.clone());
     }
-    let data = if id == store.staging.id { mem::take(&mut store.staging.data) } else { Pages::default() };
-    if data.len() as u64 != bytes {
-        return Err(interrupted());
-    }
+    let data = mem::take(store.staging.open(id, bytes)?.0);
     dependencies::announce_anything();
     let answer = import(store, data)?;
-    store.staging.finished = Some((id, answer.clone()));
-    Ok(answer)
+    Ok(store.staging.keep_answer(id, answer))
 }
 
 /// Makes the staged file the database.
 pub(super) fn file(store: &mut Store, FileImport { id, bytes, applied, replace }: FileImport) -> Result<String> {
-    once(store, id, bytes, |store, file| {
+    once(store, &id, bytes, |store, file| {
         stream::check_format(&file)?;
         if !replace {
             check_unused(store)?;
         }
-        let known_faults = store.database().statements.faults.take();
-        store.replace(file, applied)?;
-        match store.database().statements.faults.borrow().iter().find(|fault| !known_faults.contains(fault)) {
-            Some(fault) => Err(Error::new(format!("the file doesn't fit the module: {}: {}", fault.at, fault.error))),
-            None => Ok(ok(&json!({}))),
+        let mut migrations = store.definition.migrations.iter();
+        let last = match applied {
+            None => None,
+            Some(MigrationName::Number(last)) => migrations.rposition(|migration| migration.number <= last),
+            Some(MigrationName::Beginning(last)) => {
+                let is_named = |rest: &str| !rest.starts_with(char::is_alphanumeric);
+                let found = migrations.position(|migration| migration.name.strip_prefix(&last).is_some_and(is_named));
+                Some(found.ok_or_else(|| Error::new(format!("the module has no migration {last}")))?)
+            }
+        };
+        let old_tables = schema::names(&store.database().connection)?;
+        store.replace(file, last.map_or(0, |last| last + 1))?;
+        let lost = &old_tables - &schema::names(&store.database().connection)?;
+        if !lost.is_empty()
+            && let Some(table) = schema::names(&fresh_database(store)?.connection)?.intersection(&lost).next()
+        {
+            return Err(Error::new(format!("the file lacks {table}, which the module's migrations create")));
         }
+        statistics::update_all(store.database())?;
+        Ok(ok(&json!({})))
     })
+}
+
+/// Returns the database of a new cluster.
+fn fresh_database(store: &Store) -> Result<Rc<Database>> {
+    let fresh = Database::open(File::default())?;
+    migrations::migrate(&fresh, store.definition.written_migrations(), 0)?;
+    call::select(Some(store.database().clone()));
+    Ok(fresh)
 }
 
 /// Checks that no table has more rows than after the migrations.
 fn check_unused(store: &Store) -> Result<()> {
-    let fresh = Database::open(File::default())?;
-    migrations::migrate(&fresh, store.definition.written_migrations(), None)?;
+    let fresh = fresh_database(store)?;
     let (mut seeded, connection) = (BTreeMap::new(), &store.database().connection);
     for table in schema::tables(&fresh.connection)?.into_iter().filter(|table| table.kind != "view") {
         let count = format!("select count(*) from {}", quoted(&table.name));
@@ -135,47 +178,4 @@ fn check_unused(store: &Store) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Runs a statement for each staged line.
-pub(super) fn rows(store: &mut Store, RowImport { id, bytes, before, sql }: RowImport) -> Result<String> {
-    once(store, id, bytes, |store, lines| {
-        let database = store.database();
-        database.begin()?;
-        run_script(database, &before.unwrap_or_default(), &[], Some(0))?;
-        let mut statement = database.connection.prepare(&sql)?;
-        let (mut row, mut changes) = (0_u64, 0);
-        for_each_line(&lines, |line| {
-            row += 1;
-            changes += database
-                .count_changes(|| import_row(&mut statement, line))
-                .unwrap_or_else(|error| refuse(&json!({ "row": row, "message": shortened(&error) })));
-        });
-        Ok(ok(&json!({ "changes": changes })))
-    })
-}
-
-fn import_row(statement: &mut Statement<'_>, line: &[u8]) -> Result<()> {
-    let values = serde_json::from_slice(line).map_err(|error| Error::new(error.to_string()))?;
-    bind(statement, &parameters(values)?)?;
-    let mut rows = statement.raw_query();
-    while rows.next()?.is_some() {}
-    Ok(())
-}
-
-fn for_each_line(file: &Pages, mut visit: impl FnMut(&[u8])) {
-    let (mut block, mut line) = (vec![0; BLOCK_BYTES], Vec::new());
-    for offset in (0..file.len()).step_by(BLOCK_BYTES) {
-        let len = file.read(offset, &mut block);
-        for part in block[..len].split_inclusive(|byte| *byte == b'\n') {
-            line.extend_from_slice(part);
-            if line.ends_with(b"\n") {
-                visit(&line);
-                line.clear();
-            }
-        }
-    }
-    if !line.is_empty() {
-        visit(&line);
-    }
 }

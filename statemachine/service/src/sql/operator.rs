@@ -3,23 +3,23 @@
 use rusqlite::{Statement, types::Value};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
+use statemachine::Context as Entry;
 
 use super::{
-    Error, Result,
-    call::{self, CALL},
-    database::Database,
-    dependencies,
-    import::{self, FileImport, RowImport, Stage},
-    json::{Cell, parameters},
-    migrations, missing_modules, schema, script,
+    Error, Result, backfills,
+    import::{self, FileImport, Stage},
+    json::parameters,
+    losses::Losses,
+    migrations,
+    operator_script::Script,
+    row_import::{self, RowImport},
+    scans, schema,
     statements::check_parameter_count,
+    steps::Stepped,
     tables::Store,
 };
 use crate::context::{One, json};
 
-/// The user whose calls go to the database, and not to the service. No source of users gives this name, so only
-/// operators can have it: they may act as any user.
-pub(super) const USER: &str = "operator:sql";
 /// Maximum length of an error in characters. A refusal must fit the panic buffer, even if JSON escapes all of them.
 const ERROR_CHARS_MAX: usize = 600;
 
@@ -35,37 +35,76 @@ enum OperatorCall {
     ImportFile(FileImport),
     #[serde(rename = "$import_rows")]
     ImportRows(RowImport),
+    #[serde(rename = "$import_step")]
+    ImportStep(RowImport),
+    #[serde(rename = "$import_batch")]
+    ImportBatch(RowImport),
+    #[serde(rename = "$step")]
+    Step(Step),
+    #[serde(rename = "$migrations")]
+    Migrations {},
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Script {
-    sql: String,
-    /// Each statement takes as many as it has.
-    parameters: Option<Vec<Json>>,
-    /// Maximum number of rows in the answer.
-    limit: Option<u64>,
+struct Step {
+    id: String,
+    /// None for the first unfinished statement of the migrations.
+    sql: Option<String>,
+    #[serde(default)]
+    parameters: Vec<Json>,
+    after: Option<String>,
+    rows: u32,
+    #[serde(default)]
+    refuse_losses: bool,
 }
 
-/// The result of a script's last statement that has columns, and the changes of all its statements.
-#[derive(Default)]
-pub(super) struct ScriptResult {
-    columns: Vec<String>,
-    /// JSON arrays, separated by commas.
-    rows: Vec<u8>,
-    is_cut: bool,
-    changes: u64,
+/// Whether a call goes to the database, and not to the service. No source of users gives these names, so only operators
+/// can have them: they may act as any user. The host gives the second one more fuel.
+pub(super) fn is_caller(entry: &Entry) -> bool {
+    matches!(entry.user(), Some("operator:sql" | "operator:long:sql"))
 }
 
 /// Executes a request, and returns the answer. After an error, refuses the request instead.
 pub(super) fn execute(store: &mut Store, request: &[u8]) -> String {
-    let answer = parse(request).and_then(|(call, data)| match call {
-        OperatorCall::Stage(stage) => store.staging.append(stage, data).map(|()| ok(&())),
-        OperatorCall::ImportFile(import) => import::file(store, import),
-        OperatorCall::ImportRows(import) => import::rows(store, import),
-        other => read_or_write(store, other),
-    });
-    answer.and_then(|answer| store.commit().map(|()| answer)).unwrap_or_else(|error| refuse(&shortened(&error)))
+    try_execute(store, request).unwrap_or_else(|error| refuse(&shortened(&error)))
+}
+
+fn try_execute(store: &mut Store, request: &[u8]) -> Result<String> {
+    let known_faults = store.database().statements.faults.borrow().clone();
+    let answer = match parse(request)? {
+        (OperatorCall::Stage(stage), data) => {
+            store.staging.append(&store.database().clone(), stage, data).map(|()| ok(&()))
+        }
+        (OperatorCall::ImportFile(import), _) => import::file(store, import),
+        (OperatorCall::ImportRows(import), _) => row_import::finish(store, &import),
+        (OperatorCall::ImportStep(import), _) => row_import::step(store, &import, false),
+        (OperatorCall::ImportBatch(import), _) => row_import::step(store, &import, true),
+        (OperatorCall::Step(step), _) => make_step(store, step),
+        (other, _) => read_or_write(store, other),
+    }?;
+    store.commit()?;
+    store.database().statements.check_fit(|fault| known_faults.iter().any(|known| known.at == fault.at))?;
+    Ok(answer)
+}
+
+fn make_step(
+    store: &mut Store,
+    Step { id, sql, parameters: values, after, rows, refuse_losses }: Step,
+) -> Result<String> {
+    if let Some(answer) = store.staging.answer_to(&id) {
+        return Ok(answer.clone());
+    }
+    let (database, losses) = (store.database(), Losses::new(refuse_losses));
+    let progress = match sql {
+        Some(sql) => Stepped::new(&database.connection, &sql)?.step(
+            database,
+            &parameters(values)?,
+            (after.as_deref(), rows),
+            losses,
+        ),
+        None => backfills::step(database, rows, losses),
+    }?;
+    Ok(store.staging.keep_answer(&id, ok(&progress)))
 }
 
 /// Answers a query.
@@ -87,79 +126,36 @@ fn parse(request: &[u8]) -> Result<(OperatorCall, &[u8])> {
 }
 
 fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
-    let database = store.database();
+    let (database, own) = (store.database(), &store.definition.migrations);
+    let (connection, statements) = (&*database.connection, &store.definition.statements);
+    let describe_migrations = || -> Result<Json> {
+        // After a rollback, the backfill of the withdrawn version rests.
+        let is_own = |place: &String| own.iter().any(|migration| place.starts_with(&migration.name));
+        let applied = migrations::applied(connection, own)?;
+        Ok(json!({
+            "migrations": Vec::from_iter(applied.iter().map(|applied| &applied.name)),
+            "warnings": Vec::from_iter(applied.iter().filter_map(|applied| applied.warning(own))),
+            "unfinished": Vec::from_iter(backfills::unfinished(connection)?.into_iter().filter(is_own)),
+        }))
+    };
     match call {
-        OperatorCall::Sql(Script { sql, parameters: values, limit }) => {
-            let values = parameters(values.unwrap_or_default())?;
-            let ScriptResult { columns, rows, is_cut, changes } = run_script(database, &sql, &values, limit)?;
-            let (columns, rows) = (json(&columns), String::from_utf8(rows).expect("JSON is UTF-8"));
-            Ok(format!(r#"{{"ok":{{"columns":{columns},"rows":[{rows}],"changes":{changes},"is_cut":{is_cut}}}}}"#))
-        }
+        OperatorCall::Sql(script) => script.run(database),
+        OperatorCall::Migrations {} => Ok(ok(&describe_migrations()?)),
         OperatorCall::Tables {} => {
-            let applied = migrations::applied(&database.connection)?;
-            Ok(ok(&json!({
-                "tables": schema::tables(&database.connection)?,
-                "migrations": Vec::from_iter(applied.values().map(|applied| &applied.name)),
-                "statements": store.definition.statements.len(),
-                "faults": *database.statements.faults.borrow(),
-            })))
+            let mut answer = describe_migrations()?;
+            answer["tables"] = json!(schema::tables(connection)?);
+            answer["statements"] = json!(statements.len());
+            answer["faults"] = json!(*database.statements.faults.borrow());
+            answer["scans"] = json!(scans::find(connection, statements));
+            Ok(ok(&answer))
         }
         _ => Err(Error::read_only()),
     }
 }
 
-pub(super) fn run_script(database: &Database, sql: &str, values: &[Value], limit: Option<u64>) -> Result<ScriptResult> {
-    let (mut result, mut used) = (ScriptResult::default(), 0);
-    for (_, text) in script::statements(sql) {
-        let mut statement = match database.connection.prepare(text) {
-            Ok(statement) => statement,
-            Err(error) => {
-                missing_modules::retry_drop(&database.connection, text, error.into(), || database.begin())?;
-                continue;
-            }
-        };
-        let is_explain = statement.is_explain() != 0;
-        if !is_explain && (!statement.readonly() || CALL.with(|call| call.has_changed_schema.get())) {
-            database.begin()?;
-            dependencies::announce_anything();
-        }
-        let end = used + statement.parameter_count();
-        check_parameter_count(end, end.min(values.len()))?;
-        bind(&mut statement, &values[used..end])?;
-        used = end;
-        let changes = database.count_changes(|| read_rows(&mut statement, limit.unwrap_or(u64::MAX), &mut result))?;
-        result.changes += changes;
-    }
-    check_parameter_count(used, values.len()).map(|()| result)
-}
-
 pub(super) fn bind(statement: &mut Statement<'_>, values: &[Value]) -> Result<()> {
     check_parameter_count(statement.parameter_count(), values.len())?;
     (1..).zip(values).try_for_each(|(index, value): (usize, _)| Ok(statement.raw_bind_parameter(index, value)?))
-}
-
-/// Runs a statement. If it has columns, its rows replace those of `result`.
-fn read_rows(statement: &mut Statement<'_>, limit: u64, result: &mut ScriptResult) -> Result<()> {
-    let (column_count, is_read_only) = (statement.column_count(), statement.readonly() || call::is_query());
-    if column_count > 0 {
-        let columns = statement.column_names().map(String::from).collect();
-        *result = ScriptResult { columns, changes: result.changes, ..ScriptResult::default() };
-    }
-    let (mut rows, mut count) = (statement.raw_query(), 0);
-    while let Some(row) = rows.next()? {
-        if count == limit {
-            result.is_cut = true;
-            if is_read_only {
-                break;
-            }
-            continue;
-        }
-        result.rows.extend((count > 0).then_some(b','));
-        let cells = Vec::from_iter((0..column_count).map(|index| Cell(row.get_ref_unwrap(index))));
-        serde_json::to_writer(&mut result.rows, &cells).expect("values are JSON");
-        count += 1;
-    }
-    Ok(())
 }
 
 pub(super) fn ok(value: &impl Serialize) -> String {

@@ -111,6 +111,12 @@ impl Pages {
         self.write(offset, bytes)
     }
 
+    /// Frees the chunks that end before `offset`, which then read as zeros. SQLite must have no pointers to them.
+    pub(super) fn free_before(&mut self, offset: usize) {
+        let chunks = self.chunks[..offset / CHUNK_BYTES].iter_mut().rev().map_while(|chunk| chunk.take().map(Some));
+        drop(Self { chunks: chunks.collect(), len: 0 });
+    }
+
     fn allocated(&self, index: usize) -> Option<NonNull<u8>> {
         self.chunks.get(index).copied().flatten()
     }

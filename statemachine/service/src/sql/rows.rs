@@ -1,19 +1,29 @@
 //! Converts rows to the application's types.
 
+use std::cell::RefCell;
+
 use rusqlite::{Row, types::ValueRef};
 use serde::{
     Deserializer,
     de::{
-        DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor,
+        DeserializeOwned, DeserializeSeed, IntoDeserializer, MapAccess, SeqAccess, Visitor,
         value::{SeqDeserializer, StrDeserializer},
     },
     forward_to_deserialize_any,
 };
 
-use super::{Error, Result};
+use super::{Error, Result, RowUse, columns::is_similar, json_text, nested_json::NestedJson};
 
+/// Converts a row. If a column with JSON fails, tries again with a slower reader that knows SQLite's ways.
 pub(super) fn convert<T: DeserializeOwned>(row: &Row<'_>) -> Result<T> {
-    T::deserialize(Columns { row, count: row.as_ref().column_count(), next: 0, guesses_json: true })
+    let (count, failed) = (row.as_ref().column_count(), &RefCell::new(Vec::new()));
+    loop {
+        let known = failed.borrow().len();
+        let converted = T::deserialize(Columns { row, count, next: 0, guesses_json: true, fields: &[], failed });
+        if converted.is_ok() || failed.borrow().len() == known {
+            return converted;
+        }
+    }
 }
 
 /// The columns of a row.
@@ -23,6 +33,10 @@ struct Columns<'r> {
     next: usize,
     /// See [`Field::guesses_json`].
     guesses_json: bool,
+    /// The names of the fields, if the row is read as a struct.
+    fields: &'static [&'static str],
+    /// The columns that an earlier attempt couldn't convert.
+    failed: &'r RefCell<Vec<usize>>,
 }
 
 impl<'r> Columns<'r> {
@@ -30,10 +44,24 @@ impl<'r> Columns<'r> {
         Ok(self.row.as_ref().column_name(self.next)?)
     }
 
+    /// Returns the field for the next column: the one with its name, or else a similar one that has no column of its own.
+    fn key(&self) -> Result<&'r str> {
+        let name = self.name()?;
+        if self.fields.get(self.next) == Some(&name) || self.fields.contains(&name) {
+            return Ok(name);
+        }
+        let is_free = |field: &str| self.row.as_ref().column_names().all(|column| column != field);
+        Ok(self.fields.iter().copied().find(|field| is_similar(field, name) && is_free(field)).unwrap_or(name))
+    }
+
     /// Converts the next column by `read`.
     fn read<T>(&mut self, read: impl FnOnce(Field<'r>) -> Result<T>) -> Result<T> {
-        let field = Field { value: self.row.get_ref(self.next)?, guesses_json: self.guesses_json };
+        let has_failed = self.failed.borrow().contains(&self.next);
+        let field = Field { value: self.row.get_ref(self.next)?, guesses_json: self.guesses_json, has_failed };
         let value = read(field).map_err(|error| error.at(format_args!("column {}", self.name().unwrap_or_default())));
+        if value.is_err() && !has_failed {
+            self.failed.borrow_mut().push(self.next);
+        }
         self.next += 1;
         value
     }
@@ -52,7 +80,7 @@ impl<'r> Columns<'r> {
 
     /// Whether the row is a single column that contains a JSON object.
     fn is_json_object(&self) -> bool {
-        self.count == 1 && matches!(self.row.get_ref(0), Ok(ValueRef::Text([b'{', ..])))
+        self.count == 1 && self.row.get_ref(0).ok().and_then(json_text).is_some_and(|text| text.starts_with(b"{"))
     }
 }
 
@@ -123,11 +151,18 @@ impl<'r> Deserializer<'r> for Columns<'r> {
         if self.is_json_object() {
             return self.read_single(|field| field.deserialize_map(visitor));
         }
+        RowUse::AllColumns.check(&Vec::from_iter(self.row.as_ref().column_names()))?;
         visitor.visit_map(Self { guesses_json: false, ..self })
     }
 
-    fn deserialize_struct<V: Visitor<'r>>(self, _: &str, fields: &[&str], visitor: V) -> Result<V::Value> {
-        if self.is_json_object() && !fields.contains(&self.name()?) {
+    fn deserialize_struct<V: Visitor<'r>>(
+        mut self,
+        _: &str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value> {
+        self.fields = fields;
+        if self.count == 1 && !fields.contains(&self.key()?) && self.is_json_object() {
             return self.deserialize_map(visitor);
         }
         visitor.visit_map(self)
@@ -155,7 +190,7 @@ impl<'r> MapAccess<'r> for Columns<'r> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'r>>(&mut self, seed: K) -> Result<Option<K::Value>> {
-        (self.next < self.count).then(|| seed.deserialize(StrDeserializer::new(self.name()?))).transpose()
+        (self.next < self.count).then(|| seed.deserialize(StrDeserializer::new(self.key()?))).transpose()
     }
 
     fn next_value_seed<V: DeserializeSeed<'r>>(&mut self, seed: V) -> Result<V::Value> {
@@ -169,11 +204,45 @@ struct Field<'r> {
     /// Whether a type that takes anything, such as `serde_json::Value` or a tagged enum, gets a text as JSON if it is
     /// an array or an object. Not in maps, where the type may be a string of a flattened struct.
     guesses_json: bool,
+    has_failed: bool,
+}
+
+/// A byte of a blob. It is no other number, so that a list in JSONB isn't taken for its bytes.
+struct Byte(u8);
+
+impl IntoDeserializer<'_, Error> for Byte {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}
+
+impl<'de> Deserializer<'de> for Byte {
+    type Error = Error;
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value> {
+        Err(Error::new("a blob is a list of `u8`"))
+    }
+
+    fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        visitor.visit_u8(self.0)
+    }
 }
 
 type JsonParser<'r> = serde_json::Deserializer<serde_json::de::SliceRead<'r>>;
 
 impl<'r> Field<'r> {
+    /// Returns the column's JSON, if the fast way to read it has failed.
+    fn nested(&self) -> Option<NestedJson> {
+        serde_json::from_slice(&self.has_failed.then(|| json_text(self.value))??).ok().map(NestedJson)
+    }
+
     fn visit<V: Visitor<'r>>(self, visitor: V) -> Result<V::Value> {
         match self.value {
             ValueRef::Null => visitor.visit_unit(),
@@ -215,6 +284,9 @@ impl<'r> Deserializer<'r> for Field<'r> {
     forward_to_deserialize_any!(<V: Visitor<'r>> unit_struct);
 
     fn deserialize_any<V: Visitor<'r>>(self, visitor: V) -> Result<V::Value> {
+        if let Some(nested) = self.nested().filter(|_| self.guesses_json) {
+            return nested.deserialize_any(visitor).map_err(serde::de::Error::custom);
+        }
         let is_json = |text| serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok();
         match self.value {
             ValueRef::Text(text @ [b'{' | b'[', ..]) if self.guesses_json && is_json(text) => {
@@ -244,7 +316,13 @@ impl<'r> Deserializer<'r> for Field<'r> {
     }
 
     fn deserialize_seq<V: Visitor<'r>>(self, visitor: V) -> Result<V::Value> {
+        if let Some(nested) = self.nested() {
+            return nested.deserialize_any(visitor).map_err(serde::de::Error::custom);
+        }
         match self.value {
+            ValueRef::Blob(bytes) if !self.has_failed => {
+                SeqDeserializer::new(bytes.iter().copied().map(Byte)).deserialize_any(visitor)
+            }
             ValueRef::Blob(bytes) => SeqDeserializer::new(bytes.iter().copied()).deserialize_any(visitor),
             ValueRef::Text(text) => parse(text, |parser| parser.deserialize_seq(visitor)),
             _ => self.visit(visitor),
@@ -260,6 +338,9 @@ impl<'r> Deserializer<'r> for Field<'r> {
     }
 
     fn deserialize_map<V: Visitor<'r>>(self, visitor: V) -> Result<V::Value> {
+        if let Some(nested) = self.nested() {
+            return nested.deserialize_any(visitor).map_err(serde::de::Error::custom);
+        }
         match self.value {
             ValueRef::Text(text) => parse(text, |parser| parser.deserialize_any(visitor)),
             _ => self.visit(visitor),

@@ -10,12 +10,12 @@ use super::call::CALL;
 /// Who has written a statement.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Author {
-    /// The service, or an operator.
+    /// The service, or an operator's query.
     Application,
     /// The service, but the statement is only prepared, and not run. Pragmas are left out, as they act when prepared.
     Inspection,
-    /// A migration. Its connection is closed afterwards, so it may have temporary tables.
-    Migration,
+    /// A migration or an operator's request. It may leave something in the connection, which is then replaced.
+    Script,
     Framework,
 }
 
@@ -29,6 +29,12 @@ pub(super) struct Seen {
     pub(super) updated: BTreeSet<(String, String)>,
     /// The tables that lose rows or are dropped.
     pub(super) deleted: BTreeSet<String>,
+    /// The tables and views that are created or altered.
+    defined: BTreeSet<String>,
+    /// The table whose rows the statement changes itself, and not by triggers or foreign keys.
+    pub(super) target: Option<String>,
+    /// Whether a trigger or a view takes part.
+    pub(super) has_trigger: bool,
     pub(super) has_pragma: bool,
     pub(super) changes_schema: bool,
 }
@@ -46,7 +52,14 @@ impl Seen {
         self.inserted.iter().chain(updated).chain(&self.deleted).map(String::as_str).collect()
     }
 
-    fn note(&mut self, action: AuthAction<'_>) {
+    /// Returns the application's tables and views whose rows or definitions change.
+    pub(super) fn touched(&self) -> impl Iterator<Item = &str> {
+        let all = self.written().into_iter().chain(self.defined.iter().map(String::as_str));
+        all.filter(|table| !table.starts_with("sqlite_"))
+    }
+
+    fn note(&mut self, AuthContext { action, accessor, .. }: AuthContext<'_>) {
+        self.has_trigger |= accessor.is_some();
         let lower = str::to_ascii_lowercase;
         self.changes_schema |= changes_schema(action);
         match action {
@@ -57,7 +70,13 @@ impl Seen {
             }
             AuthAction::Delete { table_name } => _ = self.deleted.insert(lower(table_name)),
             AuthAction::Pragma { .. } => self.has_pragma = true,
+            AuthAction::CreateTable { table_name } | AuthAction::AlterTable { table_name, .. } => {
+                self.defined.insert(lower(table_name));
+            }
             _ => {}
+        }
+        if let (None, Some(table)) = (&self.target, written_table(action)) {
+            self.target = Some(lower(table)).filter(|table| !table.starts_with("sqlite_"));
         }
     }
 }
@@ -77,6 +96,28 @@ const READING_PRAGMAS: [&str; 10] = [
 ];
 /// Pragmas that set something in the file, or only for the current transaction.
 const SETTING_PRAGMAS: [&str; 3] = ["application_id", "defer_foreign_keys", "user_version"];
+/// Pragmas with which a script may change its connection.
+const CONNECTION_PRAGMAS: [&str; 4] =
+    ["analysis_limit", "case_sensitive_like", "legacy_alter_table", "recursive_triggers"];
+/// Pragmas that scripts for other programs often have. They change no result here, or the framework does their work.
+const IGNORED_PRAGMAS: [&str; 16] = [
+    "auto_vacuum",
+    "busy_timeout",
+    "cache_size",
+    "encoding",
+    "foreign_keys",
+    "incremental_vacuum",
+    "journal_mode",
+    "journal_size_limit",
+    "locking_mode",
+    "mmap_size",
+    "page_size",
+    "secure_delete",
+    "synchronous",
+    "temp_store",
+    "wal_autocheckpoint",
+    "wal_checkpoint",
+];
 
 pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
     CALL.with(|call| {
@@ -85,9 +126,11 @@ pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
             return Authorization::Allow;
         }
         if let Some(seen) = &mut *call.seen.borrow_mut() {
-            seen.note(action);
+            seen.note(context);
         }
-        if author != Author::Inspection && changes_schema(action) {
+        if author != Author::Inspection && changes_schema(action)
+            || author == Author::Script && changes_connection(context)
+        {
             call.has_changed_schema.set(true);
         }
         verdict(context, author).unwrap_or_else(|reason| {
@@ -98,18 +141,19 @@ pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
 }
 
 fn verdict(context: AuthContext<'_>, author: Author) -> Result<Authorization, &'static str> {
-    let is_migration = author == Author::Migration;
+    let is_script = author == Author::Script;
     match context.action {
-        AuthAction::Transaction { operation } if is_migration && operation != TransactionOperation::Rollback => {
+        AuthAction::Transaction { operation } if is_script && operation != TransactionOperation::Rollback => {
             Ok(Authorization::Ignore)
         }
+        AuthAction::Savepoint { .. } if is_script => Ok(Authorization::Allow),
         AuthAction::Transaction { .. } | AuthAction::Savepoint { .. } => {
             Err("begin, commit, rollback and savepoint aren't allowed: each request is one transaction")
         }
         AuthAction::Attach { .. } | AuthAction::Detach { .. } | AuthAction::Unknown { code: 24 | 25, .. } => {
             Err("attach and vacuum aren't allowed: a service has one database")
         }
-        AuthAction::Insert { .. } if context.database_name == Some("temp") && !is_migration => {
+        AuthAction::Insert { .. } if context.database_name == Some("temp") && !is_script => {
             Err("temporary tables, views and triggers aren't allowed, as a swap would lose them: use `with`")
         }
         AuthAction::Insert { table_name }
@@ -131,14 +175,33 @@ fn verdict(context: AuthContext<'_>, author: Author) -> Result<Authorization, &'
 
 fn pragma_verdict(name: &str, has_value: bool, author: Author) -> Result<Authorization, &'static str> {
     match name {
+        "optimize" if author == Author::Script => Ok(Authorization::Ignore),
         "optimize" => Err("pragma optimize isn't allowed, as it depends on earlier queries: use `analyze`"),
         _ if !has_value || READING_PRAGMAS.contains(&name) => Ok(Authorization::Allow),
         _ if SETTING_PRAGMAS.contains(&name) && author == Author::Inspection => Ok(Authorization::Ignore),
         _ if SETTING_PRAGMAS.contains(&name) => Ok(Authorization::Allow),
-        "legacy_alter_table" if author == Author::Migration => Ok(Authorization::Allow),
-        // Files that were written for other programs often begin with these.
-        "foreign_keys" | "journal_mode" | "synchronous" if author == Author::Migration => Ok(Authorization::Ignore),
+        _ if CONNECTION_PRAGMAS.contains(&name) && author == Author::Script => Ok(Authorization::Allow),
+        _ if IGNORED_PRAGMAS.contains(&name) && author == Author::Script => Ok(Authorization::Ignore),
         _ => Err("this pragma can't be set: the settings of the connection are fixed"),
+    }
+}
+
+fn written_table(action: AuthAction<'_>) -> Option<&str> {
+    match action {
+        AuthAction::Insert { table_name }
+        | AuthAction::Update { table_name, .. }
+        | AuthAction::Delete { table_name } => Some(table_name),
+        _ => None,
+    }
+}
+
+/// Whether an action of a script leaves something in the connection.
+fn changes_connection(context: AuthContext<'_>) -> bool {
+    match context.action {
+        AuthAction::Pragma { pragma_name, .. } => {
+            CONNECTION_PRAGMAS.iter().any(|name| name.eq_ignore_ascii_case(pragma_name))
+        }
+        _ => context.database_name == Some("temp"),
     }
 }
 
@@ -148,9 +211,6 @@ fn changes_schema(action: AuthAction<'_>) -> bool {
         AuthAction::Pragma { pragma_name, pragma_value } => {
             pragma_value.is_some() && SETTING_PRAGMAS.iter().any(|name| name.eq_ignore_ascii_case(pragma_name))
         }
-        AuthAction::Insert { table_name }
-        | AuthAction::Update { table_name, .. }
-        | AuthAction::Delete { table_name } => table_name == "sqlite_stat1",
         AuthAction::CreateIndex { .. }
         | AuthAction::CreateTable { .. }
         | AuthAction::CreateTrigger { .. }
@@ -163,6 +223,6 @@ fn changes_schema(action: AuthAction<'_>) -> bool {
         | AuthAction::DropVtable { .. }
         | AuthAction::AlterTable { .. }
         | AuthAction::Analyze { .. } => true,
-        _ => false,
+        _ => written_table(action) == Some("sqlite_stat1"),
     }
 }

@@ -1,9 +1,15 @@
 //! Reads a database's schema.
 
-use rusqlite::Connection;
+use std::collections::BTreeSet;
+
+use rusqlite::{Connection, Params};
 use serde::Serialize;
 
 use super::{Result, script};
+
+/// The condition for a `name` that is the application's, and neither SQLite's nor this crate's.
+const IS_OWN: &str =
+    "name not like 'sqlite!_%' escape '!' and name not in ('rsm_migrations', 'rsm_backfills', 'rsm_import')";
 
 /// A table or view of the application, as `$tables` describes it.
 #[derive(Serialize)]
@@ -39,13 +45,10 @@ pub(super) struct VirtualTable {
 
 /// Returns the application's tables and views, ordered by name. Leaves out the shadow tables of virtual ones.
 pub(super) fn tables(connection: &Connection) -> Result<Vec<Table>> {
-    let mut tables = connection.prepare(
-        "select list.name, list.type, schema.sql from pragma_table_list as list
-         join sqlite_schema as schema on schema.name = list.name and schema.type in ('table', 'view')
-         where list.schema = 'main' and list.type != 'shadow' and list.name != 'rsm_migrations'
-           and list.name not like 'sqlite!_%' escape '!'
-         order by list.name",
-    )?;
+    let mut tables = connection.prepare(&format!(
+        "select name, list.type, sql from pragma_table_list as list join sqlite_schema as object using (name)
+         where schema = 'main' and object.type in ('table', 'view') and list.type != 'shadow' and {IS_OWN} order by name"
+    ))?;
     let mut indexes = connection.prepare(
         "select sql from sqlite_schema where type = 'index' and tbl_name = ? and sql not null order by name",
     )?;
@@ -59,7 +62,58 @@ pub(super) fn tables(connection: &Connection) -> Result<Vec<Table>> {
     tables.collect()
 }
 
-fn columns(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Column>> {
+/// Returns the names of the application's tables and views, in lower case.
+pub(super) fn names(connection: &Connection) -> Result<BTreeSet<String>> {
+    let select = format!("select lower(name) from sqlite_schema where type in ('table', 'view') and {IS_OWN}");
+    texts(connection, &select, []).map(BTreeSet::from_iter)
+}
+
+/// Returns the names of the application's tables that are neither virtual nor shadows of such, in lower case.
+pub(super) fn ordinary_tables(connection: &Connection) -> Result<Vec<String>> {
+    // `pragma table_list` knows shadow tables exactly, but connects to each virtual table, and expands each view.
+    let select = format!("select lower(name) from sqlite_schema where type = 'table' and rootpage and {IS_OWN}");
+    let (mut names, owners) = (texts(connection, &select, [])?, virtual_tables(connection)?);
+    let suffixes = ["_data", "_idx", "_content", "_docsize", "_config", "_node", "_rowid", "_parent"];
+    names.retain(|name| {
+        !owners.iter().filter_map(|it| name.strip_prefix(&it.name)).any(|rest| suffixes.contains(&rest))
+    });
+    Ok(names)
+}
+
+/// Whether this name in lower case is that of an application's table with pages of its own.
+pub(super) fn is_ordinary(connection: &Connection, table: &str) -> Result<bool> {
+    let select =
+        format!("select 1 from sqlite_schema where type = 'table' and lower(name) = ? and rootpage and {IS_OWN}");
+    Ok(connection.prepare(&select)?.exists([table])?)
+}
+
+pub(super) fn has_rowid(connection: &Connection, table: &str) -> bool {
+    connection.prepare(&format!("select _rowid_ from {}", quoted(table))).is_ok()
+}
+
+pub(super) fn count_rows(connection: &Connection, table: &str) -> Result<i64> {
+    Ok(connection.query_row(&format!("select count(*) from main.{}", quoted(table)), [], |row| row.get(0))?)
+}
+
+/// Returns the child and the parent of each foreign key, in lower case.
+pub(super) fn foreign_keys(connection: &Connection) -> Result<BTreeSet<(String, String)>> {
+    let mut keys = connection.prepare(
+        "select lower(name), lower(\"table\") from sqlite_schema, pragma_foreign_key_list(name) where type = 'table'",
+    )?;
+    Ok(keys.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?)
+}
+
+/// Returns the first column of a statement's rows.
+pub(super) fn texts(connection: &Connection, select: &str, parameters: impl Params) -> Result<Vec<String>> {
+    Ok(connection.prepare(select)?.query_map(parameters, |row| row.get(0))?.collect::<Result<_, _>>()?)
+}
+
+/// Returns an expression that writes the values of these columns as SQL, with commas between them.
+pub(super) fn literals(columns: &[String]) -> String {
+    Vec::from_iter(columns.iter().map(|column| format!("quote({})", quoted(column)))).join(" || ', ' || ")
+}
+
+pub(super) fn columns(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Column>> {
     let mut columns = connection.prepare(
         "select name, type, \"notnull\", dflt_value, pk, hidden from pragma_table_xinfo(?) where hidden != 1",
     )?;
@@ -94,7 +148,7 @@ pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-fn unquoted(token: &str) -> String {
+pub(super) fn unquoted(token: &str) -> String {
     let inner = || token.get(1..token.len() - 1).unwrap_or_default();
     match token.get(..1) {
         Some("[") => inner().to_owned(),

@@ -1,6 +1,6 @@
 //! Divides SQL text into statements. SQLite could do that too, but it would copy the rest of the text for each.
 
-use std::{ffi::CString, iter};
+use std::{borrow::Cow, ffi::CString, iter};
 
 use rusqlite::ffi;
 
@@ -23,33 +23,64 @@ fn is_complete(statement: &str) -> bool {
 
 /// Returns the words, quoted texts and single other characters of SQL, each with its offset. Skips comments.
 pub(super) fn tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
+    tokens_and_comments(sql).filter(|(_, token)| !token.starts_with("--") && !token.starts_with("/*"))
+}
+
+pub(super) fn line_comments(sql: &str) -> impl Iterator<Item = (usize, &str)> {
+    tokens_and_comments(sql).filter(|(_, token)| token.starts_with("--"))
+}
+
+/// Returns the tokens outside of parentheses. Ends at a closing one that wasn't opened.
+pub(super) fn outer_tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
+    let outer = tokens(sql).scan(0_usize, |depth, token| {
+        *depth = (*depth + usize::from(token.1 == "(")).checked_sub(usize::from(token.1 == ")"))?;
+        Some((*depth == 0).then_some(token))
+    });
+    outer.flatten()
+}
+
+pub(super) fn has_word(sql: &str, word: &str) -> bool {
+    tokens(sql).any(|(_, token)| token.eq_ignore_ascii_case(word))
+}
+
+pub(super) fn begins_with(sql: &str, words: &[&str]) -> bool {
+    tokens(sql).next().is_some_and(|(_, first)| words.iter().any(|word| first.eq_ignore_ascii_case(word)))
+}
+
+/// Writes `limit ?` as `limit +?`. SQLite would otherwise prepare the statement again for each call.
+pub(super) fn hide_limits(sql: &str) -> Cow<'_, str> {
+    let mut hidden = Cow::Borrowed(sql);
+    for pair in Vec::from_iter(tokens(sql)).windows(2).rev() {
+        if pair[1].1 == "?" && pair[0].1.eq_ignore_ascii_case("limit") {
+            hidden.to_mut().insert(pair[1].0, '+');
+        }
+    }
+    hidden
+}
+
+fn tokens_and_comments(sql: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut end = 0;
     iter::from_fn(move || {
-        loop {
-            let rest = sql[end..].trim_start_matches(|c: char| c.is_ascii_whitespace() || c == '\u{feff}');
-            let start = sql.len() - rest.len();
-            let up_to =
-                |from: usize, text: &str| rest[from..].find(text).map_or(rest.len(), |at| from + at + text.len());
-            let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..);
-            let (len, is_comment) = match rest.as_bytes() {
-                [] => return None,
-                [b'-', b'-', ..] => (up_to(2, "\n"), true),
-                [b'/', b'*', ..] => (up_to(2, "*/"), true),
-                [b'[', ..] => (up_to(1, "]"), false),
-                [b'\'' | b'"' | b'`', ..] => {
-                    let mut len = up_to(1, &rest[..1]);
-                    while rest[len..].starts_with(&rest[..1]) {
-                        len = up_to(len + 1, &rest[..1]);
-                    }
-                    (len, false)
+        let rest = sql[end..].trim_start_matches(|c: char| c.is_ascii_whitespace() || c == '\u{feff}');
+        let start = sql.len() - rest.len();
+        let up_to = |from: usize, text: &str| rest[from..].find(text).map_or(rest.len(), |at| from + at + text.len());
+        let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..);
+        let len = match rest.as_bytes() {
+            [] => return None,
+            [b'-', b'-', ..] => up_to(2, "\n"),
+            [b'/', b'*', ..] => up_to(2, "*/"),
+            [b'[', ..] => up_to(1, "]"),
+            [b'\'' | b'"' | b'`', ..] => {
+                let mut len = up_to(1, &rest[..1]);
+                while rest[len..].starts_with(&rest[..1]) {
+                    len = up_to(len + 1, &rest[..1]);
                 }
-                bytes => (bytes.iter().take_while(|byte| is_word(byte)).count().max(1), false),
-            };
-            end = start + len;
-            if !is_comment {
-                return Some((start, &sql[start..end]));
+                len
             }
-        }
+            bytes => bytes.iter().take_while(|byte| is_word(byte)).count().max(1),
+        };
+        end = start + len;
+        Some((start, &sql[start..end]))
     })
 }
 

@@ -14,6 +14,7 @@ use statemachine::parts::depends_on_everything;
 
 use super::{
     Error, Registered, Result, StatementText, call, database::fatal_error, dependencies::Dependencies, rules::Author,
+    script,
 };
 
 /// Maximum number of cached statements that weren't known in advance. One more drops them all.
@@ -54,7 +55,12 @@ pub fn with_statement<T>(sql: &str, run: impl FnOnce(&mut Statement<'_>) -> Resu
     let database = call::database();
     let prepared = database.guard(|| database.statements.find_or_prepare(sql, false));
     // Another schema may mend the statement.
-    let prepared = prepared.inspect_err(|_| depends_on_everything())?;
+    let mut prepared = prepared.inspect_err(|_| depends_on_everything())?;
+    if prepared.dependencies.changes_schema && database.connection.is_autocommit() {
+        // A pragma acts when it is prepared, and some last only within a transaction.
+        database.begin()?;
+        prepared = database.guard(|| database.statements.find_or_prepare(sql, false))?;
+    }
     let mut statement = prepared.statement.borrow_mut();
     if !statement.readonly() || prepared.dependencies.changes_schema {
         database.begin()?;
@@ -72,12 +78,22 @@ impl Statements {
 
     /// Prepares the module's statements, and notes those that fail.
     pub(super) fn prepare_known(&self, known: &[StatementText]) {
-        for StatementText { sql, at } in known {
+        for text @ StatementText { sql, at, .. } in known {
             let prepared = call::written_by(Author::Inspection, || self.find_or_prepare(sql, true));
-            if let Err(error) = prepared.and_then(|prepared| check_uses(&prepared, at)) {
+            if let Err(error) = prepared.and_then(|prepared| check_uses(&prepared, text)) {
                 self.faults.borrow_mut().push(Fault { sql: sql.clone(), at: at.clone(), error: error.into() });
             }
         }
+    }
+
+    /// Fails if a statement of the module doesn't fit the tables, unless its fault `is_excused`. A statement that changes
+    /// the schema is always excused, as it may fit only at its own moment.
+    pub(super) fn check_fit(&self, is_excused: impl Fn(&Fault) -> bool) -> Result<()> {
+        let counts =
+            |fault: &&Fault| !is_excused(fault) && !script::begins_with(&fault.sql, &["create", "alter", "drop"]);
+        let Some(Fault { sql, at, error }) = self.faults.borrow().iter().find(counts).cloned() else { return Ok(()) };
+        let sql = Vec::from_iter(sql.split_whitespace()).join(" ");
+        Err(Error::new(format!("the schema doesn't fit the module: {at}: {error}, in: {sql:.300}")))
     }
 
     /// Returns a statement that isn't running.
@@ -86,7 +102,8 @@ impl Statements {
         if let Some(cached) = self.cache.borrow().get(&sql.len()).and_then(|similar| similar.iter().find(is_idle)) {
             return Ok(cached.clone());
         }
-        let statement = self.connection.prepare_with_flags(sql, PrepFlags::SQLITE_PREPARE_PERSISTENT)?;
+        let statement =
+            self.connection.prepare_with_flags(&script::hide_limits(sql), PrepFlags::SQLITE_PREPARE_PERSISTENT)?;
         let dependencies = Dependencies::of(self.connection, sql, &statement);
         let prepared = Rc::new(Prepared { sql: sql.into(), statement: statement.into(), dependencies, is_known });
         // The rules must see each use of a statement that changes the schema.
@@ -107,9 +124,10 @@ impl Statements {
     }
 }
 
-/// Checks that the `sql!` at this place gives a statement as many parameters as it has.
-fn check_uses(prepared: &Prepared, at: &str) -> Result<()> {
-    let is_here = |used: &&Registered| used.sql == prepared.sql && at == format!("{}:{}", used.file, used.line);
+/// Checks that the `sql!` at this place gives a statement as many parameters as it has, and that its rows can be read.
+fn check_uses(prepared: &Prepared, StatementText { at, rows, .. }: &StatementText) -> Result<()> {
+    rows.check(&Vec::from_iter(prepared.statement.borrow().column_names()))?;
+    let is_here = |used: &&Registered| used.sql == prepared.sql && *at == format!("{}:{}", used.file, used.line);
     let mut uses = inventory::iter::<Registered>().filter(is_here);
     uses.try_for_each(|used| check_parameter_count(prepared.statement.borrow().parameter_count(), used.parameters))
 }

@@ -1,18 +1,19 @@
 //! The database of a hosted service, through all calls of the host. `no_tables.rs` has the same functions.
 
-use std::{fmt, mem, rc::Rc};
+use std::{cell::Cell, fmt, mem, rc::Rc};
 
 use statemachine::{Context as Entry, Output, RecordReader};
 
 use super::{
     Definition, Result,
     call::{self, CALL, Scope},
-    database::{Database, trap_without_memory},
-    dependencies, full_text,
+    database::{self, Database, trap_without_memory},
+    dependencies, full_text, hidden_table,
     import::Staging,
     migrations, operator,
     pages::Pages,
-    stream,
+    statements::Fault,
+    statistics, stream,
     vfs::File,
 };
 use crate::{Saved, Service, context::invalid};
@@ -28,14 +29,47 @@ pub(super) struct Store {
     pub(super) staging: Staging,
 }
 
+thread_local! {
+    /// Whether the host has said that a restore follows `init`.
+    static IS_SWAP: Cell<bool> = const { Cell::new(false) };
+    /// During the `init` of a swap: the definition of the database that it gets if it runs a statement.
+    static SCRATCH: Cell<Option<fn() -> Definition>> = const { Cell::new(None) };
+}
+
+/// The export `rsm_plan` (docs/reference/guest-abi.md): each migration gets the fuel of one request.
+#[doc(hidden)]
+#[must_use]
+pub fn plan_setup(is_swap: i32, migrations: usize) -> i32 {
+    IS_SWAP.set(is_swap != 0);
+    migrations as i32
+}
+
+/// Creates the database for the `init` of a swap. None in other calls.
+#[cold]
+pub(super) fn create_scratch_database() -> Option<Rc<Database>> {
+    let mut store = Store::new(SCRATCH.take()?());
+    store.replace(Pages::default(), 0).unwrap_or_else(|error| panic!("{error}"));
+    store.database
+}
+
 impl Tables {
     /// Creates the database, and then the service's state by `begin`.
     pub(crate) fn init<S: Service>(begin: impl FnOnce() -> Result<S, String>) -> Result<(Self, S), String> {
         let Some(definition) = S::TABLES else { return Ok((Self(None), begin()?)) };
-        let (coming, staging) = Default::default();
-        let mut tables = Self(Some(Box::new(Store { definition: definition(), database: None, coming, staging })));
-        let state = tables.take_over(begin)?;
-        Ok((tables, state))
+        let (mut store, _scope) = (Box::new(Store::new(definition())), Scope::of_setup());
+        if IS_SWAP.get() {
+            // The restore replaces the database. Running all migrations for it would only lengthen the pause.
+            SCRATCH.set(Some(definition));
+            let state = begin();
+            SCRATCH.set(None);
+            return Ok((Self(Some(store)), state?));
+        }
+        store.replace(Pages::default(), 0)?;
+        // The build has no configuration, so it can learn of wrong statements only here. `begin` may create tables.
+        let fit = store.check_fit(|fault| fault.error.starts_with("no such table"));
+        let state = begin().map_err(|why| fit.map_or_else(|unfit| format!("{unfit}; and {why}"), |()| why.clone()))?;
+        store.commit()?;
+        Ok((Self(Some(store)), state))
     }
 
     /// Lets the call for a log entry use the database, until [`commit`](Self::commit).
@@ -70,7 +104,7 @@ impl Tables {
         output: &mut Output,
         last_call_us: &mut i64,
     ) -> bool {
-        let Some(store) = self.0.as_mut().filter(|_| entry.user() == Some(operator::USER)) else { return false };
+        let Some(store) = self.0.as_mut().filter(|_| operator::is_caller(entry)) else { return false };
         let _scope = store.select(Scope::of_entry(entry));
         *last_call_us = entry.time_us;
         output.reply(operator::execute(store, request).as_bytes());
@@ -79,7 +113,7 @@ impl Tables {
 
     /// Answers a query of the user `operator:sql`. Returns false for other users.
     pub(crate) fn answer_operator(&self, entry: &Entry, query: &[u8], output: &mut Output) -> bool {
-        let Some(store) = self.0.as_ref().filter(|_| entry.user() == Some(operator::USER)) else { return false };
+        let Some(store) = self.0.as_ref().filter(|_| operator::is_caller(entry)) else { return false };
         let _scope = self.enter_query(entry);
         output.reply(operator::answer(store, query).as_bytes());
         true
@@ -115,14 +149,23 @@ impl Tables {
         let Some(store) = &mut self.0 else { return convert() };
         let _scope = Scope::of_setup();
         let file = mem::take(&mut store.coming).finish()?;
-        store.replace(file, None)?;
+        store.replace(file, 0)?;
         let state = convert()?;
         store.commit()?;
+        store.check_fit(|_| false)?;
         Ok(state)
     }
 }
 
 impl Store {
+    fn new(definition: Definition) -> Self {
+        Self { definition, database: None, coming: stream::Reader::default(), staging: Staging::default() }
+    }
+
+    fn check_fit(&self, is_excused: impl Fn(&Fault) -> bool) -> Result<()> {
+        self.database().statements.check_fit(|fault| !self.definition.owns_statements || is_excused(fault))
+    }
+
     pub(super) fn database(&self) -> &Rc<Database> {
         self.database.as_ref().expect("no call comes during a restore")
     }
@@ -132,20 +175,26 @@ impl Store {
         scope
     }
 
-    /// Makes `file` the database, and migrates it. After an error, the call must be undone.
-    pub(super) fn replace(&mut self, file: Pages, assumed: Option<u64>) -> Result<()> {
+    /// Makes `file` the database, and runs the migrations that it lacks, except for the first `assumed` ones. After an
+    /// error, the call must be undone.
+    pub(super) fn replace(&mut self, file: Pages, assumed: usize) -> Result<()> {
         self.disconnect();
-        let file = File::new(file.into());
-        migrations::migrate(&*Database::open(file.clone())?, self.definition.written_migrations(), assumed)?;
+        let database = Database::open(File::new(file.into()))?;
+        database.execute_own(hidden_table::DROP)?;
+        migrations::migrate(&database, self.definition.written_migrations(), assumed)?;
+        let file = database.file_for_next_connection()?;
+        drop(database);
         self.connect(file)
     }
 
     /// Commits the call's transaction. After an error, the call must be undone.
     pub(super) fn commit(&mut self) -> Result<()> {
+        database::fatal_error()?;
+        statistics::update_by_chance(self.database())?;
         self.database().commit()?;
         if CALL.with(|call| call.has_changed_schema.get()) {
             dependencies::announce_anything();
-            self.connect(self.database().file.clone())?;
+            self.connect(self.database().file_for_next_connection()?)?;
         }
         Ok(())
     }
@@ -159,6 +208,7 @@ impl Store {
         full_text::delete_words_securely(&database.connection)?;
         database.commit()?;
         database.statements.prepare_known(&self.definition.statements);
+        self.staging.progress.hidden.iter().for_each(|hidden| hidden.watch(&database));
         self.database = Some(database);
         CALL.with(|call| call.has_changed_schema.set(false));
         Ok(())

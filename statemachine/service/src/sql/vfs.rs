@@ -26,7 +26,7 @@ const UNIX_EPOCH_MS: i64 = 210_866_760_000_000;
 pub(super) type File = Rc<RefCell<Pages>>;
 
 thread_local! {
-    /// The file to which [`connect`] is opening a connection.
+    /// The file of the next database that SQLite opens.
     static OPENING: Cell<Option<File>> = const { Cell::new(None) };
 }
 
@@ -43,8 +43,12 @@ enum Content {
     Temporary(Pages),
 }
 
-pub(super) fn connect(file: &File) -> rusqlite::Result<Connection> {
+pub(super) fn open_next(file: &File) {
     OPENING.set(Some(file.clone()));
+}
+
+pub(super) fn connect(file: &File) -> rusqlite::Result<Connection> {
+    open_next(file);
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     Connection::open_with_flags_and_vfs("tables", flags, NAME)
 }

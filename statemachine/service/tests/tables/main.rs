@@ -2,9 +2,11 @@
 #![allow(clippy::unwrap_used)]
 
 mod erasure;
+mod judge;
 mod live;
 mod migrations;
 mod operator;
+mod plans;
 mod state;
 mod transactions;
 mod trap_site;

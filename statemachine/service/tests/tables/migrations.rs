@@ -1,23 +1,27 @@
 //! Tests migrations. The versions of a service differ only in these, so each test sets them at run time.
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+};
 
 use serde::{Deserialize, Serialize, de::MapAccess};
 use serde_json::json;
 use service::{
     Context, Interface, Saved, Service, service, sql,
-    sql::{Definition, Migration},
+    sql::{Definition, Migration, RowUse, StatementText},
     testing::Harness,
 };
 
 use crate::Machine;
 
 thread_local! {
-    static MIGRATIONS: RefCell<Vec<String>> = RefCell::default();
+    pub(crate) static MIGRATIONS: RefCell<Vec<String>> = RefCell::default();
+    pub(crate) static STATEMENT: Cell<Option<&'static str>> = Cell::default();
 }
 
 #[derive(Serialize, Deserialize)]
-struct Versioned;
+pub(crate) struct Versioned;
 
 impl Service for Versioned {
     const APP: &'static str = "versioned";
@@ -30,14 +34,21 @@ impl Service for Versioned {
             |(number, sql): (u64, String)| Migration { number, name: format!("{number}.sql"), sql: sql.into() };
         Definition {
             migrations: (1..).zip(MIGRATIONS.with_borrow(Vec::clone)).map(migration).collect(),
-            statements: vec![],
+            statements: Vec::from_iter(STATEMENT.get().map(|sql| StatementText {
+                sql: sql.into(),
+                at: "lib.rs:7".into(),
+                rows: RowUse::AllColumns,
+            })),
+            owns_statements: true,
         }
     });
 
     fn begin(_: &[u8]) -> Result<Self, String> {
         Ok(Self)
     }
-    fn request<'de, A: MapAccess<'de>>(&mut self, _: &mut Context<'_>, _: &str, _: A) -> Result<(), A::Error> {
+    /// Runs statements, and answers with the changes of each that succeeds.
+    fn request<'de, A: MapAccess<'de>>(&mut self, cx: &mut Context<'_>, _: &str, mut call: A) -> Result<(), A::Error> {
+        cx.reply(&Vec::from_iter(call.next_value::<Vec<String>>()?.iter().map(|sql| sql::query(sql).execute().ok())));
         Ok(())
     }
     fn query<'de, A: MapAccess<'de>>(&self, _: &mut Context<'_>, _: &str, _: A) -> Result<(), A::Error> {
@@ -58,7 +69,7 @@ const FIRST: &str = "create table parent (id integer primary key, name text);
     create table child (parent integer references parent on delete cascade);\n";
 
 /// Returns the first version, with some rows.
-fn first() -> Machine<Versioned> {
+pub(crate) fn first() -> Machine<Versioned> {
     MIGRATIONS.set(vec![FIRST.into()]);
     let mut machine = Machine::new();
     machine.write("insert into parent values (1, 'a'), (2, 'a'); insert into child values (1)").unwrap();
@@ -198,4 +209,96 @@ fn migration_drops_imported_table_whose_module_is_missing() {
     machine = swap(machine, &[FIRST, copy]).unwrap();
     assert_eq!(machine.rows("select * from new"), json!([["a"]]));
     assert_eq!(machine.rows("select name from sqlite_schema where name like 'old%'"), json!([]));
+}
+
+#[test]
+fn only_the_up_part_runs() {
+    for (up, down) in [
+        ("-- +goose Up", "--+GOOSE down"),
+        ("-- migrate:up transaction:false", "-- migrate:down"),
+        ("-- +migrate Up", "-- +migrate Down"),
+    ] {
+        let file = format!(
+            "{up}\npragma busy_timeout = 9; savepoint a; update parent set name = \"b\" || '\n{down}';\nrelease a\n{down}\ndrop table child;"
+        );
+        let mut machine = swap(first(), &[FIRST, &file]).unwrap();
+        assert_eq!(machine.rows("select name from parent join child on id = parent"), json!([[format!("b\n{down}")]]));
+        let warnings = |machine: &mut Machine<_>| {
+            machine.operate(false, br#"{"$migrations": {}}"#).unwrap()["warnings"].to_string()
+        };
+        assert_eq!(warnings(&mut machine), "[]");
+        crate::erasure::import_after(&mut machine, "update rsm_migrations set checksum = replace(checksum, ' up', '')");
+        assert!(warnings(&mut swap(machine, &[FIRST, &file]).unwrap()).contains("has run the Down part of 2.sql"));
+    }
+}
+
+#[test]
+fn only_new_orphans_refuse_a_migration() {
+    let with_orphan = || {
+        let mut machine = first();
+        crate::erasure::import_after(&mut machine, "pragma foreign_keys = off; insert into child values (7)");
+        machine
+    };
+    swap(with_orphan(), &[FIRST, "update parent set name = 'b'; alter table child rename to kid"]).unwrap();
+    for wrong in [
+        "update child set parent = 8 where parent = 7",
+        "update child set parent = 7",
+        "delete from child; create table parent2 (id primary key); alter table child add b references parent2; insert into child values (1, 7)",
+        "alter table child add other default 9 references parent",
+    ] {
+        assert!(refusal(with_orphan(), &[FIRST, wrong]).contains("of child refers to no row of parent"), "{wrong}");
+    }
+}
+
+#[test]
+fn change_that_breaks_a_statement_is_refused() {
+    STATEMENT.set(Some("select * from parent join child on id = parent"));
+    for change in ["alter table child rename parent to owner", "alter table child add name"] {
+        assert!(refusal(first(), &[FIRST, change]).contains("doesn't fit the module: lib.rs:7"));
+        assert!(first().write(change).unwrap_err().contains("doesn't fit the module: lib.rs:7"));
+    }
+    let newer = swap(first(), &[FIRST, "alter table child add age"]).unwrap();
+    STATEMENT.set(Some("insert into child values (1)"));
+    assert!(refusal(newer, &[FIRST]).contains("2 columns but 1 values"));
+}
+
+#[test]
+fn backfill_outlasts_swaps_and_ends_before_the_next_migration() {
+    let backfill = "alter table parent add n default 0;\n-- replicator: in steps\nupdate parent set n = n + 1;";
+    let mut machine = first();
+    machine.write(&format!("{} insert into parent select i + 2, 'x' from n", crate::numbers(4_498))).unwrap();
+    machine = swap(swap(machine, &[FIRST, backfill]).unwrap(), &[FIRST]).unwrap();
+    for _ in 0..2 {
+        machine.operate(true, br#"{"$step": {"id": "a/0", "rows": 100}}"#).unwrap();
+    }
+    assert_eq!(
+        machine.rows("select sum(n), (select place from rsm_backfills) from parent"),
+        json!([[4_100, "2.sql:3"]])
+    );
+    machine.write("insert into parent values (9999, 'of the new version', 0)").unwrap();
+    machine = swap(machine, &[FIRST, backfill, "create table sums as select sum(n), max(n) from parent"]).unwrap();
+    assert_eq!(machine.rows("select * from sums"), json!([[4_500, 1]]));
+}
+
+#[test]
+fn statement_that_would_see_its_earlier_steps_is_refused() {
+    for sql in [
+        "delete from parent where id < (select avg(id) from Parent)",
+        "update parent set name = p.name from child, \"parent\" p",
+        "update parent set id = id + 9",
+        "insert into child select 1",
+    ] {
+        assert!(
+            refusal(first(), &[FIRST, &format!("-- replicator: in steps\n{sql}")]).contains("can't run in steps"),
+            "{sql}"
+        );
+    }
+    assert!(refusal(first(), &[FIRST, "-- replicator: slowly\nselect 1"]).contains("is neither"));
+}
+
+#[test]
+fn applied_file_can_be_edited_with_the_line_that_its_refusal_names() {
+    let edited = FIRST.replace("table child", "table if not exists child");
+    let line = refusal(first(), &[&edited]).split('`').nth(1).unwrap().to_owned();
+    assert_eq!(swap(first(), &[&(edited + &line)]).unwrap().rows("select * from child"), json!([[1]]));
 }

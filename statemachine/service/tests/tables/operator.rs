@@ -86,6 +86,57 @@ fn file_replaces_rows_only_if_asked_to() {
     assert_eq!(library.rows("select rowid from search('odes')"), json!([[5]]));
     assert!(import(&mut library, "c", &file, false).unwrap_err().contains("the table book has rows"));
     import(&mut library, "d", &file, true).unwrap();
-    source.write("alter table book rename title to heading").unwrap();
+    let rename = br#"{"run": [["alter table book rename title to heading"]]}"#;
+    assert_eq!(source.0.request(SessionId::default(), rename).reply(), br#"{"ok":null}"#);
     assert!(import(&mut library, "e", &source.file(), true).unwrap_err().contains("doesn't fit the module"));
+}
+
+#[test]
+fn rows_that_other_tables_would_lose_are_named_first() {
+    let mut machine = crate::migrations::first();
+    machine
+        .write("create table tag (parent references parent on delete set null); insert into tag values (1)")
+        .unwrap();
+    let mut write =
+        |sql| machine.operate(true, json!({ "$sql": { "sql": sql, "refuse_losses": true } }).to_string().as_bytes());
+    let both = "1 row of child, 1 value of tag.parent";
+    for (sql, lost, is_unasked) in [
+        ("delete from parent", "1 row of child", false),
+        ("drop table parent", both, true),
+        ("replace into parent values (1, 'b')", both, true),
+    ] {
+        let error =
+            json!({ "message": format!("foreign keys or triggers also remove {lost}"), "is_unasked": is_unasked });
+        assert_eq!(write(sql), Err(json!({ "error": error }).to_string()));
+    }
+    write("delete from parent where id = 2; drop table parent; drop table child; drop table tag").unwrap();
+}
+
+#[test]
+fn vacuum_shrinks_the_file_and_keeps_the_rowids() {
+    let mut machine = crate::migrations::first();
+    machine.write(&format!("create table t as {} select i, zeroblob(300) from n", crate::numbers(2_000))).unwrap();
+    let before = machine.file().len();
+    machine.write("delete from t where i % 10; vacuum").unwrap();
+    assert!(machine.file().len() < before / 5);
+    assert_eq!(machine.rows("select count(*) from t where rowid = i"), json!([[200]]));
+}
+
+#[test]
+fn import_in_steps_gives_no_id_that_a_request_has_got_meanwhile() {
+    for replace in [false, true] {
+        let mut library = Machine::<Library>::new();
+        library.write("create table t (id integer primary key autoincrement, a)").unwrap();
+        stage(&mut library, "a", 0, b"[1]\n[2]\n").unwrap();
+        let import =
+            json!({ "id": "a", "bytes": 8, "sql": "insert into t (a) values (?)", "replace": replace, "rows": 9 });
+        while request(&mut library, json!({ "$import_step": import })).unwrap()["rows"] != 2 {}
+        library.write("insert into t (a) values ('own')").unwrap();
+        let ended = request(&mut library, json!({ "$import_rows": import }));
+        assert_eq!(ended.is_err_and(|error| error.contains("needs_one_request")), replace);
+        assert_eq!(
+            library.rows("select min(id), a, count(*) from t"),
+            json!([[1, "own", if replace { 1 } else { 3 }]])
+        );
+    }
 }

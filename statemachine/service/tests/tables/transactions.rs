@@ -140,3 +140,10 @@ fn running_statement_can_run_again() {
     library.with_tables(|| numbers().for_each(visit)).unwrap();
     assert_eq!(pairs, [(1, 1), (1, 2), (2, 1), (2, 2)]);
 }
+
+#[test]
+fn foreign_keys_are_deferred_by_the_first_statement_too() {
+    let statements =
+        ["pragma defer_foreign_keys = on", "insert into book values (1, 5, 'a')", "insert into author values (5, 'b')"];
+    assert_eq!(Harness::<Library>::new().run(None, texts(&statements)), Ok(()));
+}

@@ -99,3 +99,27 @@ fn math_functions_exist_and_local_time_is_utc() {
     });
     assert_eq!(row, json!([4.0, 2, 2.0, null, 8.0, "2024-02-29 23:59:58"]));
 }
+
+#[test]
+fn nested_rows_are_read_as_sqlite_writes_them() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    struct Item {
+        text: String,
+        is_done: bool,
+    }
+    #[derive(Debug, PartialEq, Deserialize)]
+    struct List {
+        items: Vec<Item>,
+        sizes: Vec<u32>,
+        bytes: Vec<u8>,
+        due_at: Option<i64>,
+    }
+    Harness::<Library>::new().with_tables(|| {
+        for make in ["json", "jsonb"] {
+            let select = format!(r#"select {make}('[{{"text": "a\ud83d", "is_done": 1}}]') items, {make}('[7]') sizes, x'0b' bytes, 5 dueAt"#);
+            let items = vec![Item { text: "a\u{fffd}".into(), is_done: true }];
+            assert_eq!(sql::query(&select).fetch_one(), Ok(List { items, sizes: vec![7], bytes: vec![11], due_at: Some(5) }));
+        }
+        assert!(sql::query("select 1 id, 2 id").fetch_one::<serde_json::Value>().unwrap_err().to_string().contains("two columns id"));
+    });
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{
     resolve::Syntax,
+    row_use::RowUse,
     tokens::{Kind, Token},
 };
 
@@ -89,7 +90,7 @@ pub(super) fn properties<'a>(tokens: &[Token<'a>], object: &str) -> Vec<&'a str>
 }
 
 /// Returns the line and the text of each SQL statement that is complete in the source. Its parameters are `?`.
-pub(super) fn statements(tokens: &[Token<'_>]) -> Vec<(usize, String)> {
+pub(super) fn statements(tokens: &[Token<'_>]) -> Vec<(usize, String, RowUse)> {
     let statement_at = |at: usize| {
         let [tag, template, rest @ ..] = &tokens[at..] else { return None };
         let (true, Kind::Template(parts)) = (tag.is("sql"), &template.kind) else { return None };
@@ -98,7 +99,7 @@ pub(super) fn statements(tokens: &[Token<'_>]) -> Vec<(usize, String)> {
         if !is_executed || inner.iter().any(|token| token.is("sql")) {
             return None;
         }
-        Some((template.line, unescape(&parts.join("?"))?))
+        Some((template.line, unescape(&parts.join("?"))?, RowUse::of(&after[1..], tokens)))
     };
     (0..tokens.len()).filter_map(statement_at).collect()
 }
@@ -169,7 +170,7 @@ mod tests {
             f(sql`delete from t`
               .run())";
         let expected = [(1, "select `a` from t where b = ? and d = ?".to_owned()), (3, "delete from t".to_owned())];
-        assert_eq!(statements(&tokens(script)), expected);
+        assert_eq!(statements(&tokens(script)), expected.map(|(line, sql)| (line, sql, RowUse::Unknown)));
     }
 
     #[test]

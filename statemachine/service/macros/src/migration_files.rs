@@ -1,0 +1,114 @@
+//! Lists the migrations in a folder, as goose, dbmate, golang-migrate, sqlx, Flyway, Prisma, Drizzle and Diesel name them.
+//!
+//! What may be a migration and isn't understood is an error: skipping it would silently give other tables. The builder
+//! of services in TypeScript uses this file too, so it needs only the standard library.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// The endings of files that are never migrations: notes, and what editors and tools leave behind.
+const IGNORED: [&str; 11] = [".md", ".toml", ".lock", ".sum", ".conf", ".bak", ".orig", ".swp", "~", "#", "thumbs.db"];
+/// The endings of files that are no migrations unless their names begin with a number.
+const IGNORED_WITHOUT_NUMBER: [&str; 9] = [".txt", ".json", ".go", ".rs", ".js", ".ts", ".ini", "readme", "license"];
+
+#[derive(Debug)]
+pub(crate) struct MigrationFile {
+    /// Identifies the migration in a database. It is the version, or a hash if that has several parts.
+    pub(crate) number: u64,
+    /// The path within the folder.
+    pub(crate) name: String,
+    pub(crate) path: PathBuf,
+}
+
+/// Returns the migrations in the order in which they run.
+pub(crate) fn list(folder: &Path) -> Result<Vec<MigrationFile>, String> {
+    let mut found = Vec::new();
+    for entry in names(folder)? {
+        let name = match folder.join(&entry).is_dir() {
+            true if entry == "meta" => continue, // Drizzle's journal and snapshots.
+            true => format!("{entry}/{}", file_in(&folder.join(&entry), &entry)?),
+            false if is_ignored(&entry) => continue,
+            false if entry.to_ascii_lowercase().ends_with(".sql") => entry,
+            false => {
+                return Err(format!("{entry} isn't understood: a migration is SQL, in a file such as 001_orders.sql"));
+            }
+        };
+        let unnumbered = || format!("the migration {name} needs a number, as in 001_orders.sql");
+        found.push((version(&name).ok_or_else(unnumbered)?, name));
+    }
+    found.sort();
+    if let Some([(_, one), (_, other)]) = found.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        return Err(format!("the migrations {one} and {other} have the same number"));
+    }
+    let file = |(version, name): (Vec<i64>, String)| MigrationFile {
+        number: number(&version),
+        path: folder.join(&name),
+        name,
+    };
+    Ok(found.into_iter().map(file).collect())
+}
+
+/// Lists a folder without its hidden files.
+fn names(folder: &Path) -> Result<Vec<String>, String> {
+    let entries = fs::read_dir(folder).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let entries =
+        entries.map_err(|error| format!("can't read the folder of migrations {}: {error}", folder.display()))?;
+    let names = entries.iter().map(|entry| entry.file_name().to_string_lossy().into_owned());
+    Ok(names.filter(|name| !name.starts_with('.')).collect())
+}
+
+/// Returns the file of a migration that is a folder.
+fn file_in(folder: &Path, name: &str) -> Result<String, String> {
+    match &Vec::from_iter(names(folder)?.into_iter().filter(|file| !is_ignored(file)))[..] {
+        [file] if ["migration.sql", "up.sql"].iter().any(|known| file.eq_ignore_ascii_case(known)) => Ok(file.clone()),
+        _ => {
+            Err(format!("the folder {name} isn't understood: a migration's folder has either migration.sql or up.sql"))
+        }
+    }
+}
+
+fn is_ignored(name: &str) -> bool {
+    let lower = name.to_ascii_lowercase();
+    let ends_with = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(ending));
+    let is_undo = lower.strip_prefix('u').is_some_and(|rest| version(&format!("v{rest}")).is_some());
+    let goes_back = lower == "down.sql" || ends_with(&[".down.sql"]) || is_undo;
+    goes_back || ends_with(&IGNORED) || (ends_with(&IGNORED_WITHOUT_NUMBER) && version(name).is_none())
+}
+
+/// Returns the parts of a migration's version, without zeros at the end.
+fn version(name: &str) -> Option<Vec<i64>> {
+    let digits = |text: &str| text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
+    let shape: String = name.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
+    let mut parts: Vec<i64> = if let Some(description) = name.strip_prefix("R__") {
+        // Flyway's repeatable migrations run last, in the order of their names.
+        [i64::MAX].into_iter().chain(description.rsplit_once('.')?.0.bytes().map(i64::from)).collect()
+    } else if let Some(rest) = name.strip_prefix(['V', 'v']) {
+        rest.split_once("__")
+            .or_else(|| rest.rsplit_once('.'))?
+            .0
+            .split(['.', '_'])
+            .map(digits)
+            .collect::<Option<_>>()?
+    } else if shape.starts_with("0000-00-00") {
+        // Diesel writes the date, the time, and perhaps a counter.
+        let all = format!("{:0<18}", name[..shape.find(|c| c != '0' && c != '-')?].replace('-', ""));
+        vec![digits(&all[..14])?, digits(&all[14..])?]
+    } else {
+        vec![digits(name.split(['_', '-', '.', ' ', '/']).next()?)?]
+    };
+    parts.truncate(parts.iter().rposition(|part| *part != 0).unwrap_or(0) + 1);
+    Some(parts)
+}
+
+/// Databases store the result, so this function must never change.
+fn number(version: &[i64]) -> u64 {
+    if let [only] = version {
+        return *only as u64;
+    }
+    let bytes = version.iter().flat_map(|part| part.to_le_bytes());
+    let fnv =
+        bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
+    fnv >> 2 | 1 << 62
+}

@@ -1,0 +1,77 @@
+//! Tells whether versions without a migration can still use the database: they can if it has only added something.
+//!
+//! Only the tables that the migration touches are compared, so its cost doesn't grow with the schema.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rusqlite::Connection;
+
+use super::{
+    Result,
+    rules::Seen,
+    schema::{self, Column},
+};
+
+/// What one migration has done so far. All names are in lower case.
+pub(super) struct Compatibility {
+    /// The tables and views from before the migration that it hasn't touched.
+    untouched: BTreeSet<String>,
+    touched: BTreeMap<String, OldTable>,
+    updated: BTreeSet<(String, String)>,
+    deleted: BTreeSet<String>,
+}
+
+struct OldTable {
+    columns: Vec<Column>,
+    is_ordinary: bool,
+}
+
+impl Compatibility {
+    pub(super) fn new(connection: &Connection) -> Result<Self> {
+        let (touched, updated, deleted) = Default::default();
+        Ok(Self { untouched: schema::names(connection)?, touched, updated, deleted })
+    }
+
+    /// Call this before a statement runs.
+    pub(super) fn expect(&mut self, connection: &Connection, seen: &Seen) -> Result<()> {
+        for name in seen.touched().filter_map(|name| self.untouched.take(name)) {
+            // The columns of a view are unknown if a table of it is gone.
+            let columns = schema::columns(connection, &name).unwrap_or_default();
+            let is_ordinary = schema::is_ordinary(connection, &name)?;
+            self.touched.insert(name, OldTable { columns, is_ordinary });
+        }
+        self.updated.extend(seen.updated.iter().cloned());
+        self.deleted.extend(seen.deleted.iter().cloned());
+        Ok(())
+    }
+
+    /// Returns why earlier versions can't use the database any more, if they can't.
+    pub(super) fn find_break(&self, connection: &Connection) -> Result<Option<String>> {
+        let names = schema::names(connection)?;
+        if let Some(name) = self.touched.keys().chain(&self.untouched).find(|name| !names.contains(*name)) {
+            return Ok(Some(format!("has dropped or renamed {name}")));
+        }
+        let columns = |name| schema::columns(connection, name).unwrap_or_default();
+        Ok(self.touched.iter().find_map(|(name, old)| self.compare(name, old, &columns(name))))
+    }
+
+    fn compare(&self, name: &str, old: &OldTable, new: &[Column]) -> Option<String> {
+        for column in &old.columns {
+            let (path, key) = (format!("{name}.{}", column.name), (name.to_owned(), column.name.to_ascii_lowercase()));
+            match new.iter().find(|other| other.name.eq_ignore_ascii_case(&column.name)) {
+                None => return Some(format!("has dropped or renamed the column {path}")),
+                Some(other) if !other.declared_type.eq_ignore_ascii_case(&column.declared_type) => {
+                    return Some(format!("has changed the type of {path}"));
+                }
+                Some(_) if self.updated.contains(&key) => return Some(format!("has updated {path}")),
+                Some(_) => {}
+            }
+        }
+        let mut added = new.iter().filter(|column| old.columns.iter().all(|other| other.name != column.name));
+        if let Some(required) = added.find(|column| column.not_null && column.default.is_none() && !column.is_generated)
+        {
+            return Some(format!("has added the required column {name}.{}", required.name));
+        }
+        (old.is_ordinary && self.deleted.contains(name)).then(|| format!("has rebuilt {name}, or deleted rows of it"))
+    }
+}

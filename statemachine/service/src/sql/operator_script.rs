@@ -1,0 +1,143 @@
+//! Runs an operator's statements.
+//!
+//! In a request, they may do all that a migration may. After `pragma foreign_keys = off` anywhere in the text, all of it
+//! runs like a migration: without foreign keys, and with a check for [`Orphans`](super::orphans::Orphans) at its end.
+
+use rusqlite::{Statement, types::Value};
+use serde::Deserialize;
+use serde_json::Value as Json;
+
+use super::{
+    Result,
+    call::{self, CALL},
+    database::Database,
+    dependencies,
+    json::{Cell, parameters},
+    losses::Losses,
+    missing_modules,
+    operator::bind,
+    orphans::Orphans,
+    rules::{Author, Seen},
+    script,
+    statements::check_parameter_count,
+    statistics,
+};
+use crate::context::json;
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Script {
+    sql: String,
+    /// Each statement takes as many as it has.
+    parameters: Option<Vec<Json>>,
+    /// Maximum number of rows in the answer.
+    limit: Option<u64>,
+    #[serde(default)]
+    refuse_losses: bool,
+}
+
+/// The result of a script's last statement that has columns, and the changes of all its statements.
+#[derive(Default)]
+struct ScriptResult {
+    columns: Vec<String>,
+    /// JSON arrays, separated by commas.
+    rows: Vec<u8>,
+    is_cut: bool,
+    changes: u64,
+}
+
+impl Script {
+    pub(super) fn of(sql: &str) -> Self {
+        Self { sql: sql.to_owned(), ..Self::default() }
+    }
+
+    /// Runs the statements, and returns the answer.
+    pub(super) fn run(mut self, database: &Database) -> Result<String> {
+        let values = parameters(self.parameters.take().unwrap_or_default())?;
+        let ScriptResult { columns, rows, is_cut, changes } = match call::is_query() {
+            true => self.run_each(database, &values, None)?,
+            false => call::written_by(Author::Script, || self.write(database, &values))?,
+        };
+        let (columns, rows) = (json(&columns), String::from_utf8(rows).expect("JSON is UTF-8"));
+        Ok(format!(r#"{{"ok":{{"columns":{columns},"rows":[{rows}],"changes":{changes},"is_cut":{is_cut}}}}}"#))
+    }
+
+    fn write(&self, database: &Database, values: &[Value]) -> Result<ScriptResult> {
+        let pragmas =
+            || script::statements(&self.sql).map(|(_, sql)| sql).filter(|sql| script::begins_with(sql, &["pragma"]));
+        let is_off = |sql| ["off", "0", "false", "no", "'off'"].iter().any(|word| script::has_word(sql, word));
+        let has_no_keys = pragmas().any(|sql| script::has_word(sql, "foreign_keys") && is_off(sql));
+        let mut orphans = has_no_keys.then(|| database.suspend_foreign_keys()).transpose()?;
+        // Turning this pragma off makes SQLite forget the violations so far.
+        if orphans.is_none() && pragmas().any(|sql| script::has_word(sql, "defer_foreign_keys")) {
+            orphans = Some(Orphans::new(&database.connection)?);
+        }
+        database.begin()?;
+        let result = self.run_each(database, values, orphans.as_mut())?;
+        if let Some(orphan) = orphans.map(|orphans| orphans.find_new(&database.connection)).transpose()?.flatten() {
+            return Err(orphan.into());
+        }
+        if result.changes >= statistics::ROWS_MIN as u64 || pragmas().any(|sql| script::has_word(sql, "optimize")) {
+            statistics::update_all(database)?;
+        }
+        Ok(result)
+    }
+
+    fn run_each(
+        &self,
+        database: &Database,
+        values: &[Value],
+        mut orphans: Option<&mut Orphans>,
+    ) -> Result<ScriptResult> {
+        let (mut result, mut used, mut losses) = (ScriptResult::default(), 0, Losses::new(self.refuse_losses));
+        let (connection, limit) = (&*database.connection, self.limit.unwrap_or(u64::MAX));
+        for (_, sql) in script::statements(&self.sql).filter(|(_, sql)| !database.puts_off(sql)) {
+            let (mut statement, seen) = match Seen::during(|| connection.prepare(sql)) {
+                (Ok(statement), seen) => (statement, seen),
+                (Err(error), _) => {
+                    missing_modules::retry_drop(connection, sql, error.into(), || database.begin())?;
+                    continue;
+                }
+            };
+            let is_explain = statement.is_explain() != 0;
+            if !is_explain && (!statement.readonly() || CALL.with(|call| call.has_changed_schema.get())) {
+                database.begin()?;
+                dependencies::announce_anything();
+            }
+            let end = used + statement.parameter_count();
+            check_parameter_count(end, end.min(values.len()))?;
+            bind(&mut statement, &values[used..end])?;
+            used = end;
+            orphans.iter_mut().try_for_each(|orphans| orphans.expect(connection, sql, &seen))?;
+            let run = || database.count_changes(|| read_rows(&mut statement, limit, &mut result));
+            let changes = losses.during(connection, (sql, &seen), run)?;
+            result.changes += changes;
+        }
+        check_parameter_count(used, values.len())?;
+        losses.check(connection).map(|()| result)
+    }
+}
+
+/// Runs a statement. If it has columns, its rows replace those of `result`.
+fn read_rows(statement: &mut Statement<'_>, limit: u64, result: &mut ScriptResult) -> Result<()> {
+    let (column_count, is_read_only) = (statement.column_count(), statement.readonly() || call::is_query());
+    if column_count > 0 {
+        let columns = statement.column_names().map(String::from).collect();
+        *result = ScriptResult { columns, changes: result.changes, ..ScriptResult::default() };
+    }
+    let (mut rows, mut count) = (statement.raw_query(), 0);
+    while let Some(row) = rows.next()? {
+        if count == limit {
+            result.is_cut = true;
+            if is_read_only {
+                break;
+            }
+            continue;
+        }
+        result.rows.extend((count > 0).then_some(b','));
+        let cells = Vec::from_iter((0..column_count).map(|index| Cell(row.get_ref_unwrap(index))));
+        serde_json::to_writer(&mut result.rows, &cells).expect("values are JSON");
+        count += 1;
+    }
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! Checks a change that runs without foreign keys, such as the rebuild of a table: it must leave no new *orphan*, a row
+//! that refers to a missing parent.
+//!
+//! An imported database may have orphans already. So they are listed before the change first touches a table, and again
+//! at its end. An orphan is known by its tables and the values of its key, because rowids change in a rebuild. Only the
+//! touched tables and their children are read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rusqlite::Connection;
+
+use super::{
+    Error, Result,
+    rules::Seen,
+    schema::{self, quoted},
+    script,
+};
+
+/// The orphans from before a change. All names are in lower case.
+pub(super) struct Orphans {
+    /// The tables from before the change.
+    old_tables: BTreeSet<String>,
+    touched: BTreeSet<String>,
+    /// The tables whose orphans are in `keys`.
+    listed: BTreeSet<String>,
+    /// How many orphans there are with each table, parent and key.
+    keys: BTreeMap<[String; 3], u64>,
+    /// The errors of foreign keys that couldn't be checked.
+    mismatches: BTreeSet<String>,
+}
+
+pub(super) struct Orphan {
+    pub(super) table: String,
+    pub(super) rowid: Option<i64>,
+    parent: String,
+    /// The values of the foreign key as SQL. Empty for a table without rowids.
+    key: String,
+}
+
+impl From<Orphan> for Error {
+    fn from(Orphan { table, rowid, parent, key }: Orphan) -> Self {
+        let row = rowid.map_or_else(|| "a row".to_owned(), |rowid| format!("the row {rowid}"));
+        let key = if key.is_empty() { key } else { format!(" with the key {key}") };
+        Self::new(format!("FOREIGN KEY constraint failed: {row} of {table} refers to no row of {parent}{key}"))
+    }
+}
+
+impl Orphans {
+    pub(super) fn new(connection: &Connection) -> Result<Self> {
+        let (touched, listed, keys, mismatches) = Default::default();
+        Ok(Self { old_tables: schema::names(connection)?, touched, listed, keys, mismatches })
+    }
+
+    /// Call this before the statement `sql` runs.
+    pub(super) fn expect(&mut self, connection: &Connection, sql: &str, seen: &Seen) -> Result<()> {
+        let only_adds_column = script::begins_with(sql, &["alter"])
+            && script::has_word(sql, "add")
+            && !script::has_word(sql, "references");
+        seen.touched().filter(|_| !only_adds_column).try_for_each(|table| self.touch(connection, table))
+    }
+
+    /// Call this before a table changes.
+    pub(super) fn touch(&mut self, connection: &Connection, table: &str) -> Result<()> {
+        if !self.touched.insert(table.to_owned()) || self.old_tables.is_empty() {
+            return Ok(());
+        }
+        for related in related(connection, |name| name == table)? {
+            if self.old_tables.contains(&related) && self.listed.insert(related.clone()) {
+                let count = |orphan: Orphan| {
+                    *self.keys.entry([orphan.table, orphan.parent.to_ascii_lowercase(), orphan.key]).or_default() += 1;
+                    None
+                };
+                find(connection, &related, count).or_else(|error| match is_mismatch(&error) {
+                    true => {
+                        self.mismatches.insert(error.into());
+                        Ok(None)
+                    }
+                    false => Err(error),
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an orphan that the change has made, if there is one.
+    pub(super) fn find_new(mut self, connection: &Connection) -> Result<Option<Orphan>> {
+        let tables = schema::names(connection)?;
+        self.touched.extend(tables.difference(&self.old_tables).cloned());
+        // A table that doesn't exist both before and after may have been renamed, so its name doesn't count.
+        let lasting =
+            |name: &str| self.old_tables.get(&name.to_ascii_lowercase()).filter(|name| tables.contains(*name));
+        let mut old = BTreeMap::<_, u64>::new();
+        for ([table, parent, key], count) in self.keys {
+            *old.entry((lasting(&table), lasting(&parent), key)).or_default() += count;
+        }
+        for table in related(connection, |name| self.touched.contains(name))? {
+            let if_new = |orphan: Orphan| match old.get_mut(&(
+                lasting(&orphan.table),
+                lasting(&orphan.parent),
+                orphan.key.clone(),
+            )) {
+                Some(count @ 1..) => {
+                    *count -= 1;
+                    None
+                }
+                _ => Some(orphan),
+            };
+            match find(connection, &table, if_new) {
+                Ok(None) => {}
+                Err(error) if self.mismatches.contains(&error.to_string()) => {}
+                found => return found,
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Whether a foreign key can't be checked at all, because its parent lacks a unique index.
+fn is_mismatch(error: &Error) -> bool {
+    error.to_string().starts_with("foreign key mismatch")
+}
+
+/// Returns the tables with foreign keys that are chosen themselves, or have a chosen parent.
+fn related(connection: &Connection, is_chosen: impl Fn(&str) -> bool) -> Result<BTreeSet<String>> {
+    let keys = schema::foreign_keys(connection)?.into_iter();
+    Ok(keys.filter(|(child, parent)| is_chosen(child) || is_chosen(parent)).map(|(child, _)| child).collect())
+}
+
+/// Passes the orphans of a table to `choose`, until it returns one.
+fn find(
+    connection: &Connection,
+    table: &str,
+    mut choose: impl FnMut(Orphan) -> Option<Orphan>,
+) -> Result<Option<Orphan>> {
+    let mut check = connection.prepare(&format!("pragma main.foreign_key_check({})", quoted(table)))?;
+    let (mut rows, mut selects) = (check.raw_query(), BTreeMap::new());
+    while let Some(row) = rows.next()? {
+        let (rowid, parent, key_id): (Option<i64>, _, i64) = (row.get(1)?, row.get(2)?, row.get(3)?);
+        if rowid.is_some() && !selects.contains_key(&key_id) {
+            let columns = "select \"from\" from pragma_foreign_key_list(?) where id = ? order by seq";
+            let values = schema::literals(&schema::texts(connection, columns, (table, key_id))?);
+            let select = format!("select {values} from main.{} where _rowid_ = ?", quoted(table));
+            selects.insert(key_id, connection.prepare(&select)?);
+        }
+        let key = selects.get_mut(&key_id).map(|select| select.query_row([rowid], |row| row.get::<_, String>(0)));
+        // A rebuild may change the type of a key, so its quotes don't count.
+        let key = key.transpose()?.unwrap_or_default().replace('\'', "");
+        if let Some(chosen) = choose(Orphan { table: table.to_owned(), rowid, parent, key }) {
+            return Ok(Some(chosen));
+        }
+    }
+    Ok(None)
+}
