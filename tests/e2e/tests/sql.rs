@@ -2,7 +2,7 @@
 
 mod access;
 
-use std::fs;
+use std::{fs, os::unix::fs::MetadataExt as _};
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{Cluster, CommandOutput, Scenario, find_program, module, replicator, run, run_with, scenario};
@@ -105,11 +105,18 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     let good = format!("Debtors\r\n\r\nName;ZIP;Debt\r\n{many}");
     let refused = import("more.csv", format!("{good}Ann;1;1\r\n").as_bytes(), &["--table", "people"]).await?;
     refused.exits(1)?.complains_of(&["nothing was imported", "line 3004: UNIQUE"])?;
-    cluster.replicator(&["limits", "--apply-fuel", "5000000"]).await?.exits(0)?;
-    import("People.csv", good.as_bytes(), &[]).await?.exits(1)?.complains_of(&["3000 rows", "--apply-fuel"])?;
-    cluster.replicator(&["limits", "--apply-fuel", "1000000000"]).await?.exits(0)?;
     ensure!(rows(cluster, &["select count(*) from people"]).await? == json!([[2]]), "a part was imported");
+    // With so little fuel, the import needs steps, and the update either steps or a long request.
+    cluster.replicator(&["limits", "--apply-fuel", "20000000"]).await?.exits(0)?;
     import("People.csv", good.as_bytes(), &[]).await?.exits(0)?;
+    let update = async |factor, flags: &[&str]| {
+        let text = "update people set debt = debt * ? where length(printf('%.*c', 2000 + id % 2, 'x'))";
+        sql(cluster, &[&["--write", text, "--param", factor], flags].concat()).await
+    };
+    update("0", &["--max-pause", "1ms"]).await?.exits(1)?.complains_of(&["--max-pause"])?;
+    update("2", &[]).await?.exits(0)?.complains_of(&["will pause"])?;
+    update("0.5", &["--in-steps"]).await?.exits(0)?;
+    cluster.replicator(&["limits", "--apply-fuel", "1000000000"]).await?.exits(0)?;
     let found = rows(cluster, &["select count(*), max(zip), max(debt) from people where name like 'p%'"]).await?;
     ensure!(found == json!([[3_000, "0999", 1_999.5]]), "{found}");
 
@@ -126,6 +133,14 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
     cluster.replicator(&["export", "--file", &file]).await?.exits(0)?;
     let checked = sqlite3(&file, "pragma integrity_check; select count(*) from people").await?;
     ensure!(checked == "ok\n3002\n", "{checked}");
+    let chosen = path(s, "people.sqlite");
+    cluster.replicator(&["export", "--file", &chosen, "--tables", "People", "--mode", "640"]).await?.exits(0)?;
+    let found = sqlite3(
+        &chosen,
+        "select name, (select count(*) from people) from sqlite_schema where sql not null and name not glob 'sqlite_*'",
+    )
+    .await?;
+    ensure!((&*found, fs::metadata(&chosen)?.mode() & 0o777) == ("people|3002\n", 0o640), "{found}");
     let grow = "insert into people (name) select name || hex(zeroblob(200)) from people";
     sqlite3(&file, &format!("pragma page_size = 1024; vacuum; pragma journal_mode = wal; {grow}")).await?;
     let original = fs::read(&file)?;
@@ -150,6 +165,6 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
     let listed = cluster.replicator(&["log", "changes", "-o", "json"]).await?.exits(0)?.json()?;
     let imports = listed["changes"].as_array().context("no changes")?.iter().filter(|it| it["import_id"] != "");
     let outcomes: Value = imports.map(|import| import["outcome"].clone()).collect();
-    ensure!(outcomes == json!(["refused", "refused", "done", "done", "refused", "done"]), "{listed}");
+    ensure!(outcomes == json!(["refused", "done", "done", "refused", "done"]), "{listed}");
     Ok(())
 }

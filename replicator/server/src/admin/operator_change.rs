@@ -117,11 +117,12 @@ pub(super) fn request_as(request: &Request<pb::ExecuteAsRequest>, user: &User) -
 /// Recognises the requests of an import (docs/reference/guest-abi.md).
 fn import_step(request: &[u8]) -> Option<CallKind> {
     let start = request.strip_prefix(br#"{""#)?;
-    let name =
-        ["$stage", "$import_file", "$import_rows"].into_iter().find(|name| start.starts_with(name.as_bytes()))?;
+    let name = ["$stage", "$import_step", "$import_file", "$import_rows"]
+        .into_iter()
+        .find(|name| start.starts_with(name.as_bytes()))?;
     let head: Value = serde_json::from_slice(request.split(|byte| *byte == b'\n').next()?).ok()?;
     let id = head[name]["id"].as_str().filter(|id| (1..=64).contains(&id.len()))?.to_owned();
-    Some(if name == "$stage" { CallKind::Upload { id } } else { CallKind::Import { id } })
+    Some(if matches!(name, "$stage" | "$import_step") { CallKind::Upload { id } } else { CallKind::Import { id } })
 }
 
 fn quote(text: &[u8]) -> String {

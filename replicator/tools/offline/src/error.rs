@@ -76,6 +76,9 @@ pub enum OfflineError {
     /// The module would be compared with itself.
     #[error("module {0} is the one that runs: there is nothing to compare")]
     SameModule(ModuleHash),
+    /// A statement of a migration would fail in a step after its swap.
+    #[error("a migration would fail after the swap: {0}")]
+    Backfill(String),
     /// A module that the history needs is missing.
     #[error(
         "module {0} is not in the folder; start the node, which fetches it from its peers, or take another node's folder"

@@ -53,7 +53,7 @@ pub use replay::{Progress, Replay};
 pub use service_call::ServiceCall;
 pub use shown::ShownCall;
 pub use state::{
-    Collection, Loss, LossKind, Losses, ModuleState, Packed, ReadableState, StateDifference, StateDifferences, Table,
-    quoted,
+    Collection, IS_CONTENTLESS, Loss, LossKind, Losses, ModuleState, Packed, ReadableState, StateDifference,
+    StateDifferences, Table, quoted,
 };
 pub use tally::Tally;

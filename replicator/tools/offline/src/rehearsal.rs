@@ -21,6 +21,8 @@ pub struct Rehearsal {
     /// Hash and description of the new module.
     pub new: (ModuleHash, String),
     pub losses: Losses,
+    /// How long the swap has taken on this computer.
+    pub pause: Duration,
 }
 
 /// Lets `module` take over the state that the history has at `until`.
@@ -34,7 +36,8 @@ pub fn rehearse(
     progress: Progress<'_>,
 ) -> Result<Rehearsal, OfflineError> {
     let mut modules = Modules::with_fallback(history.modules());
-    let hash = modules.add(module);
+    let _compiled = replicator_machine::precompile(&module); // Nodes compile before the pause, too.
+    let hash = modules.add(module.clone());
     let modules = Arc::new(modules);
     let mut replay = Replay::begin(history, until, modules.clone())?;
     replay.run_to(until, progress)?;
@@ -47,10 +50,14 @@ pub fn rehearse(
     let written = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     // Migrations run at the time of the activation, however long ago the last entry was.
     machine.skip_time(UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as i64));
-    let (kept, _) = take_over(&mut machine, hash, &*modules)?;
+    let began = Instant::now();
+    machine.replace_module(hash).map_err(OfflineError::at(position))?;
+    let pause = began.elapsed();
+    crate::check::finish_backfills(&module, &mut machine)?;
+    let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let new = (hash, machine.stats().module_description);
     drop(machine);
-    Ok(Rehearsal { position, old, new, losses: Losses::between(&written, &kept)? })
+    Ok(Rehearsal { position, old, new, pause, losses: Losses::between(&written, &kept)? })
 }
 
 /// Replaces the machine's module. Returns the state that the new module writes, and how long the replacement took.

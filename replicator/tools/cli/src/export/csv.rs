@@ -1,4 +1,4 @@
-//! Writes CSV that spreadsheets show as it is.
+//! Writes CSV that spreadsheets show as it is, or plain CSV as PostgreSQL does.
 
 use std::{
     borrow::{Borrow, Cow},
@@ -6,6 +6,8 @@ use std::{
 };
 
 use serde_json::Value;
+
+use crate::import::csv::needs_quotes;
 
 /// Without this mark, Excel doesn't read a file as UTF-8.
 const BYTE_ORDER_MARK: &str = "\u{feff}";
@@ -16,55 +18,82 @@ const DIGITS_MAX: usize = 11;
 #[derive(Debug)]
 pub struct CsvWriter<W> {
     out: W,
+    style: CsvStyle,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CsvStyle {
     /// Whether to write for countries with a decimal comma, where Excel expects semicolons between cells.
-    has_semicolons: bool,
-    /// Whether an empty text is written as `""`, which tells it from null.
-    quotes_empty_text: bool,
+    pub(super) has_semicolons: bool,
+    /// Whether to write for programs, without the marks that protect values from spreadsheets.
+    pub(super) is_plain: bool,
+    /// Whether the rows are those of a table, which an import may read again. A cell `{"text": …}` is then marked as a
+    /// text, and `{"formula": …}` as no text.
+    pub(super) is_table: bool,
 }
 
 impl<W: Write> CsvWriter<W> {
-    /// Begins a file with the names of its columns.
-    pub fn begin(mut out: W, columns: &[String], has_semicolons: bool) -> io::Result<Self> {
-        out.write_all(BYTE_ORDER_MARK.as_bytes())?;
-        let mut writer = Self { out, has_semicolons, quotes_empty_text: false };
-        writer.write_row(columns.iter().map(|column| Value::from(column.as_str())))?;
-        Ok(writer)
+    /// Begins a file for spreadsheets with the names of its columns.
+    pub fn begin(out: W, columns: &[String], has_semicolons: bool) -> io::Result<Self> {
+        Self::with_style(out, columns, CsvStyle { has_semicolons, is_plain: false, is_table: false })
     }
 
-    /// Writes empty texts as `""` from now on, so that an import can tell them from null.
-    pub(super) fn quoting_empty_text(self) -> Self {
-        Self { quotes_empty_text: true, ..self }
+    pub(super) fn with_style(mut out: W, columns: &[String], style: CsvStyle) -> io::Result<Self> {
+        out.write_all(if style.is_plain { b"" } else { BYTE_ORDER_MARK.as_bytes() })?;
+        let mut writer = Self { out, style: CsvStyle { is_table: false, ..style } };
+        writer.write_row(columns.iter().map(|column| Value::from(column.as_str())))?;
+        Ok(Self { style, ..writer })
     }
 
     /// Writes a row. Null is an empty cell, and arrays and objects are written as JSON.
     pub fn write_row(&mut self, cells: impl IntoIterator<Item = impl Borrow<Value>>) -> io::Result<()> {
-        let separator = if self.has_semicolons { ";" } else { "," };
-        let mut is_blank = true;
-        for (column, cell) in cells.into_iter().enumerate() {
-            let text = self.cell_text(cell.borrow());
-            let is_quoted = text.contains([',', ';', '"', '\t', '\r', '\n'])
-                || text.trim() != text
-                || (self.quotes_empty_text && cell.borrow() == "");
-            is_blank = column == 0 && text.is_empty() && !is_quoted;
-            self.out.write_all(if column == 0 { b"" } else { separator.as_bytes() })?;
+        let separator = if self.style.has_semicolons { ";" } else { "," };
+        let (mut is_blank, mut width) = (true, 0);
+        for cell in cells {
+            let (text, is_quoted) = self.style.field(cell.borrow());
+            self.out.write_all(if width == 0 { b"" } else { separator.as_bytes() })?;
+            (is_blank, width) = (is_blank && text.is_empty() && !is_quoted, width + 1);
             match is_quoted {
                 true => write!(self.out, "\"{}\"", text.replace('"', "\"\""))?,
                 false => self.out.write_all(text.as_bytes())?,
             }
         }
-        // Readers skip empty lines.
-        self.out.write_all(if is_blank { b"\"\"\r\n" } else { b"\r\n" })
+        // Readers skip empty rows. The formula `=""` looks empty, and an import takes it for null.
+        self.out.write_all(match self.style {
+            CsvStyle { is_plain: true, .. } => b"\n",
+            CsvStyle { is_table: true, .. } if is_blank => b"\"=\"\"\"\"\"\r\n",
+            _ if is_blank && width <= 1 => b"\"\"\r\n",
+            _ => b"\r\n",
+        })
+    }
+}
+
+impl CsvStyle {
+    /// Returns the text of a cell, and whether it needs quotes.
+    pub(super) fn field(self, cell: &Value) -> (Cow<'_, str>, bool) {
+        let marked = |tag| cell.get(tag).and_then(Value::as_str).filter(|_| self.is_table);
+        let text: Cow<'_, str> = match (marked("text"), marked("formula")) {
+            (Some(text), _) if self.is_plain => return (text.into(), true),
+            (Some(text), _) => format!("'{text}").into(),
+            (_, Some(value)) if self.is_plain => value.into(),
+            (_, Some(value)) => format!("=\"{value}\"").into(),
+            _ => self.cell_text(cell),
+        };
+        let is_quoted = text.contains([',', ';', '"', '\t', '\r', '\n'])
+            || text.trim() != text
+            || (self.is_table && cell.as_str().is_some_and(needs_quotes));
+        (text, is_quoted)
     }
 
-    fn cell_text<'a>(&self, cell: &'a Value) -> Cow<'a, str> {
+    fn cell_text(self, cell: &Value) -> Cow<'_, str> {
         match cell {
             Value::Null => "".into(),
-            Value::String(text) if would_be_interpreted(text) => format!("'{text}").into(),
+            Value::String(text) if !self.is_plain && would_be_interpreted(text) => format!("'{text}").into(),
             Value::String(text) => text.into(),
             Value::Number(number) if number.is_f64() && self.has_semicolons => {
                 number.to_string().replace('.', ",").into()
             }
-            Value::Number(number) if !number.is_f64() => match number.to_string() {
+            Value::Number(number) if !number.is_f64() && !self.is_plain => match number.to_string() {
                 digits if digits.trim_start_matches('-').len() > DIGITS_MAX => format!("=\"{digits}\"").into(),
                 digits => digits.into(),
             },

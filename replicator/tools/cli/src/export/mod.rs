@@ -1,6 +1,8 @@
 //! `replicator export`: writes the data of a module as JSON lines or CSV, or its tables as a SQLite file.
 
+mod cells;
 mod csv;
+mod database;
 mod row_set;
 mod rows;
 mod state;
@@ -8,9 +10,11 @@ mod tables;
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
-    io::{self, IsTerminal as _, Write as _},
+    fs::{self, File, Permissions},
+    io::{self, IsTerminal as _},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::Context as _;
@@ -24,7 +28,7 @@ pub use self::csv::CsvWriter;
 use self::row_set::{RowSet, field_sets, names, select};
 pub(crate) use self::{
     csv::would_be_interpreted,
-    rows::{RowFormat, RowWriter},
+    rows::{COLLECTION, RowFormat, RowWriter},
     state::StateArgs,
 };
 use crate::{
@@ -48,6 +52,7 @@ Examples:
   replicator export --list
   replicator export orders --file orders.csv
   replicator export --file shop.sqlite
+  replicator export --file copy.sqlite --tables orders,items --every 1m --mode 640
   replicator export --dir all --format csv --from last-night.snapshot
   replicator export customers --at '2026-12-22 14:00' | jq .email"
 )]
@@ -72,6 +77,15 @@ pub struct ExportArgs {
     /// Replace existing files
     #[arg(long)]
     force: bool,
+    /// Put only these tables and views into a SQLite file
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    tables: Vec<String>,
+    /// Go on, and replace the SQLite file by a fresh one at this interval, such as 30s or 5m
+    #[arg(long, value_name = "TIME", value_parser = output::seconds, conflicts_with = "moment")]
+    every: Option<Duration>,
+    /// The permissions of a SQLite file, in octal. Default: 600
+    #[arg(long, value_parser = parse_mode)]
+    mode: Option<u32>,
     #[command(flatten)]
     state: StateArgs,
     #[command(flatten)]
@@ -84,6 +98,8 @@ enum FileFormat {
     Jsonl,
     /// For spreadsheets
     Csv,
+    /// CSV for programs, with all values as they are. A spreadsheet may run them as formulas
+    PlainCsv,
     /// All tables as one database file
     Sqlite,
 }
@@ -92,9 +108,21 @@ pub(super) async fn run(args: ExportArgs) -> Result<(), Failure> {
     restrict_umask();
     // Returning drops the unfinished file, which deletes it.
     match args.format() {
-        FileFormat::Sqlite => run_until_signal(args.export_database()).await?,
-        FileFormat::Jsonl | FileFormat::Csv => run_until_signal(args.export_rows()).await?,
+        FileFormat::Sqlite => match args.every {
+            // A signal is the usual end of this.
+            Some(period) => run_until_signal(args.keep_fresh(period)).await.unwrap_or(Ok(())),
+            None => run_until_signal(args.export_database(false)).await?,
+        },
+        _ if args.every.is_some() || args.mode.is_some() || !args.tables.is_empty() => {
+            Err(Failure::Usage("--tables, --every and --mode are for a SQLite file: give --file NAME.sqlite".into()))
+        }
+        _ => run_until_signal(args.export_rows()).await?,
     }
+}
+
+fn parse_mode(text: &str) -> Result<u32, &'static str> {
+    let mode = u32::from_str_radix(text, 8).ok();
+    mode.filter(|mode| (0o400..=0o777).contains(mode)).ok_or("expected permissions as for chmod, such as 640")
 }
 
 /// Whether a file's name ends with one of `extensions`, in any case of letters.
@@ -113,30 +141,46 @@ impl ExportArgs {
         }
     }
 
-    async fn export_database(&self) -> Result<(), Failure> {
+    /// Only a failure of the first export ends this. After a later one, readers keep the last file.
+    async fn keep_fresh(&self, period: Duration) -> Result<(), Failure> {
+        let mut due = tokio::time::sleep(period);
+        self.export_database(false).await?;
+        loop {
+            due.await;
+            due = tokio::time::sleep(period);
+            if let Err(failure) = self.export_database(true).await {
+                output::print_remark(self.cluster.format(), &format!("the file stays as it is: {}", failure.message()));
+            }
+        }
+    }
+
+    async fn export_database(&self, is_repeated: bool) -> Result<(), Failure> {
         let Some(path) = self.file.as_deref().filter(|_| self.collection.is_none()) else {
-            return Err(Failure::Usage("a SQLite file holds all tables: give --file, and name no collection".into()));
+            return Err(Failure::Usage(
+                "a SQLite file holds all tables, or --tables: give --file, and name no collection".into(),
+            ));
         };
         // SQLite would apply the journal of an earlier database to the new one.
         if let Some(journal) = journals_of(path).into_iter().find(|journal| journal.exists()) {
             let why = format!("{} belongs to another database: remove it, or name another file", journal.display());
             return Err(Failure::Usage(why));
         }
-        let file = NewFile::begin(path, Some(self.force))?;
-        let mut out = File::create(&file.scratch)?;
+        let file = NewFile::begin(path, Some(self.force || is_repeated))?;
+        let (out, tables) = (file.scratch.to_path_buf(), self.tables.clone());
         let read = move |replay: Replay<'_>| {
             let state = module_state(replay)?;
             let no_tables = || Failure::Usage("the module has no tables: give --format jsonl or csv".into());
             let database = state.database().ok_or_else(no_tables)?;
-            out.write_all(&database).context("can't write the database")?;
-            Ok((database.len(), names(&field_sets(&state)?)))
+            database::write(&database, &tables, &out)?;
+            Ok((out.metadata()?.len(), names(&field_sets(&state)?)))
         };
         let ((bytes, left_out), mut json) = self.state.rebuild(&self.cluster, read).await?;
-        if !left_out.is_empty() {
+        self.mode.map(|mode| fs::set_permissions(&file.scratch, Permissions::from_mode(mode))).transpose()?;
+        if !left_out.is_empty() && !is_repeated && self.tables.is_empty() {
             let note = format!("the file lacks the data outside of tables, which --dir exports: {left_out}");
             output::print_remark(self.cluster.format(), &note);
         }
-        let text = format!("{}: a database of {}", moment(&json), output::bytes(bytes as u64));
+        let text = format!("{}: a database of {}", moment(&json), output::bytes(bytes));
         json["bytes"] = bytes.into();
         file.finish_with(self.cluster.format(), json, || text)
     }
@@ -158,11 +202,13 @@ impl ExportArgs {
                 in_background(move || Ok(collections.iter().map(|one| describe(one, one.columns())).collect())).await?
             }
             (Some(dir), _) => self.write_folder(dir, collections, writer, &bar).await?,
-            (None, Some(file)) => write(collections, writer, File::create(&file.scratch)?, &bar).await?,
+            (None, Some(file)) => write(self, collections, writer, File::create(&file.scratch)?, &bar).await?,
             (None, None) if io::stdout().is_terminal() => {
-                return write(collections, writer, EscapingStdout::default(), &ProgressBar::hidden()).await.map(drop);
+                return write(self, collections, writer, EscapingStdout::default(), &ProgressBar::hidden())
+                    .await
+                    .map(drop);
             }
-            (None, None) => return write(collections, writer, io::stdout(), &bar).await.map(drop),
+            (None, None) => return write(self, collections, writer, io::stdout(), &bar).await.map(drop),
         };
         bar.finish_and_clear();
         let text = summary(&json, &described);
@@ -174,9 +220,13 @@ impl ExportArgs {
     }
 
     fn writer(&self, collections: &[RowSet]) -> Result<RowWriter, Failure> {
-        let format = if self.format() == FileFormat::Csv { RowFormat::Csv } else { RowFormat::Jsonl };
+        let format = match self.format() {
+            FileFormat::Csv => RowFormat::Csv,
+            FileFormat::PlainCsv => RowFormat::PlainCsv,
+            _ => RowFormat::Jsonl,
+        };
         let names_collection = self.collection.is_none() && self.dir.is_none() && !self.list;
-        if format == RowFormat::Csv && names_collection && collections.len() > 1 {
+        if format != RowFormat::Jsonl && names_collection && collections.len() > 1 {
             let names = names(collections);
             return Err(Failure::Usage(format!("a CSV file holds one collection: name one of {names}, or give --dir")));
         }
@@ -194,7 +244,7 @@ impl ExportArgs {
         for collection in collections {
             let name = format!("{}.{}", file_stem(collection.name(), &mut taken), writer.extension());
             let file = NewFile::begin(&dir.join(&name), Some(self.force))?;
-            described.extend(write(vec![collection], writer, File::create(&file.scratch)?, bar).await?);
+            described.extend(write(self, vec![collection], writer, File::create(&file.scratch)?, bar).await?);
             described.last_mut().expect("one collection was written")["file"] = name.into();
             files.push(file);
         }
@@ -224,14 +274,23 @@ fn file_stem(collection: &str, taken: &mut BTreeSet<String>) -> String {
 
 /// Writes the rows of `collections` to `out`, and describes each collection.
 async fn write(
+    args: &ExportArgs,
     collections: Vec<RowSet>,
     writer: RowWriter,
     mut out: impl io::Write + Send + 'static,
     bar: &ProgressBar,
 ) -> Result<Vec<Value>, Failure> {
-    let bar = bar.clone();
+    let (bar, format) = (bar.clone(), args.cluster.format());
     in_background(move || {
-        let each = |one: &RowSet| Ok(describe(one, one.write(writer, &mut out, &bar).context("can't write the rows")?));
+        let each = |one: &RowSet| {
+            let [columns, inexact] = one.write(writer, &mut out, &bar).context("can't write the rows")?;
+            for column in inexact {
+                let text =
+                    format!("{}.{column} has values that an import of this file would change or refuse", one.name());
+                output::print_remark(format, &(text + "; a SQLite file keeps all values"));
+            }
+            Ok(describe(one, columns))
+        };
         collections.iter().map(each).collect()
     })
     .await

@@ -36,11 +36,11 @@ impl RowSet {
         }
     }
 
-    /// Writes all rows, and returns the columns.
-    pub(super) fn write(&self, writer: RowWriter, out: impl Write, bar: &ProgressBar) -> io::Result<Vec<String>> {
+    /// Writes all rows. Returns the columns, and those of them that an import wouldn't get unchanged.
+    pub(super) fn write(&self, writer: RowWriter, out: impl Write, bar: &ProgressBar) -> io::Result<[Vec<String>; 2]> {
         match self {
-            Self::Table(table) => table.write(writer, out, bar).map(|()| table.columns.clone()),
-            Self::Collection(collection) => writer.write(collection, out, bar),
+            Self::Table(table) => Ok([table.columns.clone(), table.write(writer, out, bar)?]),
+            Self::Collection(collection) => Ok([writer.write(collection, out, bar)?, Vec::new()]),
         }
     }
 }

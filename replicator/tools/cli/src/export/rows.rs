@@ -8,10 +8,10 @@ use replicator_offline::{Collection, Packed};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::CsvWriter;
+use super::{CsvWriter, csv::CsvStyle};
 
 /// Name of the field that says in which collection a row is.
-const COLLECTION: &str = "$collection";
+pub(crate) const COLLECTION: &str = "$collection";
 /// How many rows are written between updates of the progress bar.
 const PROGRESS_ROWS: u64 = 1_024;
 const BUFFER_BYTES: usize = 256 << 10;
@@ -22,6 +22,8 @@ pub(crate) enum RowFormat {
     Jsonl,
     /// For spreadsheets
     Csv,
+    /// CSV for programs, with all values as they are. A spreadsheet may run them as formulas
+    PlainCsv,
 }
 
 /// How rows are written.
@@ -37,8 +39,12 @@ impl RowWriter {
     pub(super) const fn extension(self) -> &'static str {
         match self.format {
             RowFormat::Jsonl => "jsonl",
-            RowFormat::Csv => "csv",
+            RowFormat::Csv | RowFormat::PlainCsv => "csv",
         }
+    }
+
+    pub(super) fn csv_style(self, is_table: bool) -> CsvStyle {
+        CsvStyle { has_semicolons: self.has_semicolons, is_plain: self.format == RowFormat::PlainCsv, is_table }
     }
 
     /// Writes all rows of a collection, and returns its columns.
@@ -52,8 +58,8 @@ impl RowWriter {
             row
         });
         match self.format {
-            RowFormat::Csv => {
-                let mut csv = CsvWriter::begin(&mut out, &table.columns, self.has_semicolons)?;
+            RowFormat::Csv | RowFormat::PlainCsv => {
+                let mut csv = CsvWriter::with_style(&mut out, &table.columns, self.csv_style(false))?;
                 let cell = |cell: Option<Packed<'_>>| cell.map_or(Value::Null, Packed::to_cell);
                 rows.try_for_each(|row| csv.write_row(row.into_iter().map(cell)))?;
             }
@@ -73,8 +79,8 @@ impl RowWriter {
     ) -> io::Result<()> {
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
         match self.format {
-            RowFormat::Csv => {
-                let mut csv = CsvWriter::begin(&mut out, columns, self.has_semicolons)?.quoting_empty_text();
+            RowFormat::Csv | RowFormat::PlainCsv => {
+                let mut csv = CsvWriter::with_style(&mut out, columns, self.csv_style(true))?;
                 rows.try_for_each(|row| csv.write_row(row?))?;
             }
             RowFormat::Jsonl => {

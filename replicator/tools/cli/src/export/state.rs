@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Whose state is read, and of which moment.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct StateArgs {
     /// Read a saved snapshot, a stopped node's data folder or a fixture, instead of a running cluster
     #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["node", "before_activation"])]

@@ -7,16 +7,15 @@ use std::{
 
 use anyhow::Context as _;
 use indicatif::ProgressBar;
-use replicator_offline::quoted;
-use rusqlite::{Connection, OpenFlags, Row, types::ValueRef};
-use serde_json::{Number, Value};
+use replicator_offline::{IS_CONTENTLESS, quoted};
+use rusqlite::{Connection, OpenFlags, Row};
 
-use super::RowWriter;
-use crate::output;
+use super::{RowWriter, cells::CellWriter};
+use crate::{import::csv::CsvOptions, sql::protocol::Column};
 
 /// Lists the application's own tables: no views, and none that SQLite or the SDK keep for themselves.
 const OWN_TABLES: &str = "select name from pragma_table_list where schema = 'main' and type in ('table', 'virtual') \
-                          and name not glob 'sqlite_*' and name not glob 'rsm_*' order by name";
+                          and name not glob 'sqlite_*' and name not glob 'rsm_*'";
 
 /// A table in a copy of a module's database.
 pub(super) struct SqlTable {
@@ -33,8 +32,9 @@ impl SqlTable {
         let mut file = tempfile::NamedTempFile::new().context("can't create a temporary file")?;
         file.write_all(database).context("can't write a temporary file")?;
         let connection = Connection::open_with_flags(file.path(), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        let select = format!("{OWN_TABLES} except select name from sqlite_schema where {IS_CONTENTLESS} order by 1");
         let names: Vec<String> =
-            connection.prepare(OWN_TABLES)?.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
+            connection.prepare(&select)?.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
         let connection = Arc::new(Mutex::new(connection));
         let open = |name: &String| Self::open(name, &connection).with_context(|| format!("can't read table {name:?}"));
         names.iter().map(open).collect()
@@ -48,13 +48,28 @@ impl SqlTable {
         Ok(Self { name: name.to_owned(), columns, rows: rows.unsigned_abs(), connection: shared.clone() })
     }
 
-    pub(super) fn write(&self, writer: RowWriter, out: impl Write, bar: &ProgressBar) -> io::Result<()> {
+    /// Writes the rows. Returns the columns with values that an import of the file would change or refuse.
+    pub(super) fn write(&self, writer: RowWriter, out: impl Write, bar: &ProgressBar) -> io::Result<Vec<String>> {
         let connection = lock(&self.connection);
         let mut statement = connection.prepare(&select_all(&self.name)).map_err(io::Error::other)?;
-        let values = |row: &Row<'_>| (0..self.columns.len()).map(|column| row.get_ref(column).map(plain)).collect();
+        let column = |it: rusqlite::Column<'_>| Column {
+            declared_type: it.decl_type().unwrap_or_default().into(),
+            ..Column::default()
+        };
+        let (columns, options) = (Vec::from_iter(statement.columns().map(column)), CsvOptions::default());
+        let mut cells = Vec::from_iter(columns.iter().map(|column| CellWriter::new(column, writer, &options)));
+        let values =
+            |row: &Row<'_>| cells.iter_mut().enumerate().map(|(at, cells)| Ok(cells.cell(row.get_ref(at)?))).collect();
         let rows = statement.query_map([], values).map_err(io::Error::other)?;
         let rows = rows.inspect(|_| bar.inc(1)).map(|row| row.map_err(io::Error::other));
-        writer.write_table(&self.name, &self.columns, rows, out)
+        writer.write_table(&self.name, &self.columns, rows, out)?;
+        let inexact =
+            self.columns.iter().zip(cells).filter(|(_, cells)| cells.is_inexact).map(|(name, _)| name.clone());
+        // A full-text table has no column for the rowid, by which it refers to other rows.
+        let is_full_text =
+            "select 1 from sqlite_schema where name = ? and type = 'table' and not rootpage and sql like '%fts%'";
+        let is_full_text = connection.query_row(is_full_text, [&self.name], |_| Ok(())).is_ok();
+        Ok(inexact.chain((is_full_text && self.rows > 0).then(|| "rowid".to_owned())).collect())
     }
 }
 
@@ -66,21 +81,14 @@ fn select_all(table: &str) -> String {
     format!("select * from {}", quoted(table))
 }
 
-/// Converts a value to JSON. A blob becomes hexadecimal text, and infinity the text `inf`.
-fn plain(value: ValueRef<'_>) -> Value {
-    match value {
-        ValueRef::Null => Value::Null,
-        ValueRef::Integer(integer) => integer.into(),
-        ValueRef::Real(real) => Number::from_f64(real).map_or_else(|| real.to_string().into(), Value::Number),
-        ValueRef::Text(text) => String::from_utf8_lossy(text).into(),
-        ValueRef::Blob(bytes) => output::hex(bytes).into(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::export::RowFormat;
+    use crate::{
+        export::RowFormat,
+        import::{csv, json_lines},
+        sql::protocol::Table,
+    };
 
     #[test]
     fn own_tables_are_written_with_exact_values() {
@@ -99,8 +107,67 @@ mod tests {
             tables[0].write(writer, &mut out, &ProgressBar::hidden()).unwrap();
             String::from_utf8(out).unwrap()
         };
-        let csv = ["\u{feff}id,v", "1,\"\"", "2,", "3,ff0a", "4,'-inf", r#""=""9223372036854775807"""," x""#];
+        let csv =
+            ["\u{feff}id,v", "1,\"\"", "2,", "3,\\xff0a", r#"4,"=""-inf""""#, r#""=""9223372036854775807"""," x""#];
         assert_eq!(written(RowFormat::Csv).lines().collect::<Vec<_>>(), csv);
         assert!(written(RowFormat::Jsonl).ends_with("\n{\"id\":9223372036854775807,\"v\":\" x\"}\n"));
+    }
+
+    #[test]
+    fn import_gets_each_value_of_each_type_unless_the_export_says_otherwise() {
+        let values = "null|''|' a '|'4711'|'007'|'=1'|'''-'|'ff'|'inf'|'NULL'|'Total'|'\\x00'|'31.12.2026'|'2026-12-27 20:00:00+00'|x''|x'00ff'|10|20261227|1.234|-9e999|-9223372036854775807";
+        let mut inexact = Vec::new();
+        for kind in ["", "text", "integer", "real", "blob", "uuid", "datetime"] {
+            for value in values.split('|') {
+                let mut source = Connection::open_in_memory().unwrap();
+                source
+                    .execute_batch(&format!("create table t (a, v {kind}); insert into t values (null, {value})"))
+                    .unwrap();
+                let exported = SqlTable::all_of(&source.serialize("main").unwrap()).unwrap();
+                let column = |name: &str| Column { name: name.into(), declared_type: kind.into(), ..Column::default() };
+                let table = Table {
+                    name: "t".into(),
+                    sql: String::new(),
+                    indexes: Vec::new(),
+                    columns: vec![column("a"), column("v")],
+                };
+                for (format, has_semicolons) in [
+                    (RowFormat::Jsonl, false),
+                    (RowFormat::Csv, false),
+                    (RowFormat::Csv, true),
+                    (RowFormat::PlainCsv, false),
+                ] {
+                    let (writer, mut file) =
+                        (RowWriter { format, has_semicolons, names_collection: false }, Vec::new());
+                    if !exported[0].write(writer, &mut file, &ProgressBar::hidden()).unwrap().is_empty() {
+                        inexact.extend((format != RowFormat::PlainCsv).then(|| format!("{kind} {value}")));
+                        continue;
+                    }
+                    let text = str::from_utf8(&file).unwrap();
+                    let rows = if format == RowFormat::Jsonl {
+                        json_lines::read(text, &table, &[])
+                    } else {
+                        csv::read(&file, &table, &CsvOptions::default())
+                    };
+                    let read = "coalesce(unhex(?1 ->> '$[1].blob'), replace(?1 ->> '$[1].real', 'inf', '9e999') + 0, ?1 ->> 1)";
+                    source
+                        .execute(
+                            &format!("insert into t values (null, {read})"),
+                            [String::from_utf8(rows.expect(text).values).unwrap()],
+                        )
+                        .expect(text);
+                    assert!(
+                        !source
+                            .prepare("select distinct quote(v) from t limit 1 offset 1")
+                            .unwrap()
+                            .exists([])
+                            .unwrap(),
+                        "{kind} {value}: {text}"
+                    );
+                }
+            }
+        }
+        inexact.dedup();
+        assert_eq!(inexact, Vec::<String>::new());
     }
 }

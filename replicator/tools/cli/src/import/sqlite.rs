@@ -1,4 +1,4 @@
-//! Converts any SQLite file to the form that a module takes: UTF-8, pages of 4,096 bytes, no journal, no auto-vacuum.
+//! Converts any SQLite file or dump to the form that a module takes: UTF-8, pages of 4,096 bytes, no journal, no auto-vacuum.
 //!
 //! SQLite writes to a database when it recovers a journal, and creates files beside it. So it opens only a copy.
 
@@ -8,9 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use replicator_offline::quoted;
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::{Connection, config::DbConfig, limits::Limit, params_from_iter};
 
 use crate::export::journals_of;
 
@@ -20,10 +20,76 @@ const COPIES_MAX: usize = 5;
 
 /// Returns the committed content of the database `file`. Writes only into the empty folder `scratch`.
 pub(super) fn normalise(file: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
-    let (copy, result) = (scratch.join("copy"), scratch.join("result"));
+    let copy = scratch.join("copy");
     // The journals are beside the file that a link leads to.
     copy_with_journals(&file.canonicalize()?, &copy)?;
+    convert(&copy, scratch)
+}
+
+/// Like [`normalise`], for the database that the statements of a dump create.
+pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u8>> {
+    ensure!(!dump.contains('\0'), "it has a zero byte");
+    ensure!(!dump.trim_end().ends_with("-- due to errors"), "sqlite3 has met errors when it wrote the dump");
+    let copy = scratch.join("copy");
     let source = Connection::open(&copy)?;
+    source.execute_batch("pragma foreign_keys = off; pragma synchronous = off; pragma journal_mode = memory")?;
+    source.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?; // The statements must open no other file.
+    // Without the zero, SQLite would copy the rest of the text for each statement.
+    source.execute_batch(&format!("{dump}\0")).map_err(|error| match error {
+        rusqlite::Error::SqlInputError { msg, sql, offset, .. } => {
+            let before = dump.bytes().take(dump.len() + 1 - sql.len() + usize::try_from(offset).unwrap_or(0));
+            anyhow!("line {}: {msg:.300}", 1 + before.filter(|byte| *byte == b'\n').count())
+        }
+        other => other.into(),
+    })?;
+    ensure!(source.is_autocommit(), "it ends before its COMMIT, so a part is missing");
+    ensure!(source.prepare("select 1 from sqlite_schema")?.exists([])?, "it creates no table");
+    drop(source);
+    convert(&copy, scratch)
+}
+
+/// Returns what the operator should know about the database that [`normalise`] has left in `scratch`.
+pub(super) fn find_flaws(scratch: &Path) -> anyhow::Result<Vec<String>> {
+    let (database, mut flaws) = (Connection::open(scratch.join("result"))?, Vec::new());
+    database.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
+    let objects =
+        "select name, lower(sql) from sqlite_schema where type in ('table', 'view') and name not glob 'sqlite_*'";
+    for (name, sql) in text_pairs(&database, objects)? {
+        let columns =
+            text_pairs(&database, &format!("select name, type from pragma_table_info('{}')", name.replace('\'', "''")));
+        let set = Vec::from_iter(columns.iter().flatten().map(|(column, _)| quoted(column) + " = null")).join(", ");
+        let table = quoted(&name);
+        // Preparing a change also prepares its triggers.
+        let uses = [
+            format!("select * from {table}"),
+            format!("insert into {table} default values"),
+            format!("update {table} set {set}"),
+            format!("delete from {table}"),
+        ];
+        let mut uses = uses.iter().take(if sql.starts_with("create table") { uses.len() } else { 1 });
+        if let Some(error) = uses.find_map(|sql| database.prepare(sql).err()) {
+            flaws.push(format!("statements with {name} will fail: {error}"));
+        } else if sql.starts_with("create virtual") && (sql.contains("fts3") || sql.contains("fts4")) {
+            flaws.push(format!("modules can't read {name}, only drop it: they have FTS5, and neither FTS3 nor FTS4"));
+        } else if let Ok(count @ 1..) =
+            database.query_row("select count(*) from pragma_foreign_key_check(?)", [&name], |row| row.get::<_, i64>(0))
+        {
+            flaws.push(format!(
+                "{count} of the references in {name} lead to no row; `pragma foreign_key_check` lists them"
+            ));
+        }
+    }
+    Ok(flaws)
+}
+
+fn convert(copy: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
+    let (source, result) = (Connection::open(copy)?, scratch.join("result"));
+    // Another version of SQLite may have computed the expressions of an index differently.
+    let computed = "select name, sql from sqlite_schema as object where type = 'index'
+                    and -2 in (select cid from pragma_index_xinfo(object.name))";
+    text_pairs(&source, computed)?
+        .iter()
+        .try_for_each(|(name, _)| source.execute_batch(&format!("reindex main.{}", quoted(name))))?;
     check_integrity(&source)?;
     let encoding: String = source.query_row("pragma encoding", [], |row| row.get(0))?;
     if encoding == "UTF-8" {
@@ -205,5 +271,26 @@ mod tests {
         fs::write(folder.path().join("cut.db"), &source.serialize("main").unwrap()[..3 * 4096]).unwrap();
         let error = normalise(&folder.path().join("cut.db"), folder.path()).unwrap_err();
         assert!(error.to_string().contains("malformed"), "{error}");
+    }
+
+    #[test]
+    fn dump_is_taken_only_whole_and_its_flaws_are_named() {
+        let flaws = |dump: &str| {
+            let scratch = tempfile::tempdir().unwrap();
+            normalise_dump(dump, scratch.path())
+                .and_then(|_| find_flaws(scratch.path()))
+                .map_or_else(|error| error.to_string(), |all| all.concat())
+        };
+        let dump = "BEGIN TRANSACTION;\nCREATE TABLE t (id primary key, boss references t, up as (ceil(id)));\n";
+        assert_eq!(flaws(&format!("{dump}COMMIT;")), "");
+        for (end, expected) in [
+            ("", "a part is missing"),
+            ("\nINSRT", "line 4: "),
+            ("INSERT INTO t VALUES (1, 2); COMMIT;", "1 of the references in t"),
+            ("CREATE VIEW v AS SELECT \"new\"; COMMIT;", "statements with v will fail"),
+            ("COMMIT; ATTACH '' AS other;", "attached"),
+        ] {
+            assert!(flaws(&format!("{dump}{end}")).contains(expected), "{end}");
+        }
     }
 }

@@ -1,18 +1,16 @@
 //! Stages data in a module, and has it imported.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use replicator_machine::limits::Limit;
 use replicator_proto::replicator::v1 as pb;
-use serde_json::Value;
 
 use crate::{
     ClusterArgs, Failure, output, run_until_signal,
     sql::{
         live::{LiveTables, OutcomeUnknown},
         protocol::Call,
+        writer::{Effort, TableWriter, new_id},
     },
 };
 
@@ -45,37 +43,44 @@ impl<'a> Upload<'a> {
             return Err(anyhow!("the data has {data}, and the module's memory at most {memory}. {advice}").into());
         }
         let chunk_bytes = value(Limit::RequestBytes)?.saturating_sub(HEAD_BYTES).clamp(1, CHUNK_BYTES_MAX);
-        let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-        Ok(Self { id: format!("{now_ns:x}-{:x}", std::process::id()), data, chunk_bytes: chunk_bytes.try_into()? })
+        Ok(Self { id: new_id(), data, chunk_bytes: chunk_bytes.try_into()? })
     }
 
     pub(super) fn id(&self) -> String {
         self.id.clone()
     }
 
-    /// Stages the data, and sends `call`, which imports it. Returns the module's answer, and its log index.
-    pub(super) async fn import(&self, tables: &mut LiveTables, call: &Call) -> anyhow::Result<(Value, u64)> {
-        let imported = match run_until_signal(self.stage(tables)).await.flatten() {
-            Ok(()) => match run_until_signal(tables.execute_idempotent(call.encode())).await {
-                Ok(imported) => imported,
-                Err(signal) => Err(signal.context(OutcomeUnknown)),
-            },
+    pub(super) async fn stage(&self, writer: &mut TableWriter<'_>) -> anyhow::Result<()> {
+        match run_until_signal(self.send_chunks(&mut writer.tables)).await.flatten() {
             // Staged data isn't in any table, so it doesn't matter whether the last chunk has arrived.
             Err(error) if error.is::<OutcomeUnknown>() => {
-                return Err(anyhow!(
-                    "nothing was imported, as the cluster doesn't answer: `replicator status` says why"
-                ));
+                Err(anyhow!("the cluster doesn't answer: `replicator status` says why"))
             }
-            Err(error) => Err(error),
-        };
+            staged => staged,
+        }
+    }
+
+    /// Sends the call that makes the import take effect, and returns its log index.
+    pub(super) async fn conclude(
+        &self,
+        writer: &mut TableWriter<'_>,
+        call: Call,
+        effort: Effort,
+    ) -> anyhow::Result<u64> {
+        Ok(run_until_signal(writer.execute(call, effort)).await.context(OutcomeUnknown)??.1)
+    }
+
+    /// Frees the staged data if the import has failed.
+    pub(super) async fn end(self, writer: &mut TableWriter<'_>, imported: anyhow::Result<u64>) -> anyhow::Result<u64> {
         if imported.as_ref().is_err_and(|error| !error.is::<OutcomeUnknown>()) {
-            // An empty first chunk frees the staged data. If that fails, the next import frees it.
-            let _ = run_until_signal(tables.execute_once(self.chunk_request(0, &[]))).await;
+            // If this fails, the next import or swap frees the data.
+            let end = Call::Stage { id: self.id(), offset: 0, is_end: true };
+            let _ = run_until_signal(writer.tables.execute(&end, writer.migrations.is_some())).await;
         }
         imported
     }
 
-    async fn stage(&self, tables: &mut LiveTables) -> anyhow::Result<()> {
+    async fn send_chunks(&self, tables: &mut LiveTables) -> anyhow::Result<()> {
         let bar = output::bar("uploading", self.data.len() as u64, output::BYTES);
         for offset in (0..self.data.len().max(1)).step_by(self.chunk_bytes) {
             let chunk = &self.data[offset..self.data.len().min(offset + self.chunk_bytes)];
@@ -86,6 +91,6 @@ impl<'a> Upload<'a> {
     }
 
     fn chunk_request(&self, offset: usize, chunk: &[u8]) -> Bytes {
-        [&Call::Stage { id: self.id(), offset }.encode()[..], b"\n", chunk].concat().into()
+        [&Call::Stage { id: self.id(), offset, is_end: false }.encode()[..], b"\n", chunk].concat().into()
     }
 }

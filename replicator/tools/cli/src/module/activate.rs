@@ -15,7 +15,7 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::{
-    losses::{LossCheck, confirm, losses_json, losses_text},
+    losses::{LossCheck, announce_pause, confirm, losses_json, losses_text},
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
     quoted, store, upload,
 };
@@ -24,11 +24,14 @@ use crate::{
     failure::error_json,
     init,
     output::{self, Format},
+    sql::writer::{TableWriter, WriteArgs},
 };
 
 /// Timeout of one request to switch modules. It is long, because if the switch is refused, a repeated request does all
 /// of its work again.
 const SWITCH_MAX: Duration = Duration::from_secs(60);
+/// A shorter pause is announced only with --max-pause.
+const NOTABLE_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[command(
@@ -77,8 +80,11 @@ struct SwitchArgs {
     #[arg(short, long)]
     yes: bool,
     /// Don't look for losses, which takes as much memory on this computer as an activation takes on a node
-    #[arg(long, conflicts_with_all = ["dry_run", "save_dir"])]
+    #[arg(long, conflicts_with_all = ["dry_run", "save_dir", "max_pause"])]
     skip_check: bool,
+    /// Refuse if the service would pause for longer, as measured on this computer
+    #[arg(long, value_name = "SECONDS", value_parser = output::seconds)]
+    max_pause: Option<Duration>,
     /// If data is lost, save the state from before in this folder. Default: ~/.local/state/replicator
     #[arg(long, value_name = "DIR")]
     save_dir: Option<PathBuf>,
@@ -130,7 +136,32 @@ impl SwitchArgs {
                        isn't active; see `replicator module list`";
         let check = self.rehearse(nodes, incoming, expected).await?.context(nothing)?;
         check.replica.release_log().await;
+        self.check_pause(&check)?;
         check.print(&self.cluster)
+    }
+
+    fn check_pause(&self, LossCheck { rehearsal, .. }: &LossCheck) -> anyhow::Result<()> {
+        if rehearsal.pause < NOTABLE_PAUSE && self.max_pause.is_none() {
+            return Ok(());
+        }
+        announce_pause(self.cluster.format(), rehearsal.pause, self.max_pause)
+    }
+
+    /// Passes on what the active module says about its migrations, and finishes those that run in steps.
+    async fn finish_migrations(&self) -> anyhow::Result<()> {
+        let args = WriteArgs { yes: self.yes, max_pause: None };
+        let mut writer = match TableWriter::connect(&self.cluster, None, &args).await {
+            Ok(writer) => writer,
+            Err(Failure::Usage(_)) => return Ok(()), // The module has no tables.
+            Err(failure) => {
+                let text = format!("can't find out whether a migration must go on in steps: {}", failure.message());
+                output::print_remark(self.cluster.format(), &text);
+                return Ok(());
+            }
+        };
+        let Some(migrations) = &writer.migrations else { return Ok(()) };
+        migrations.warnings.iter().for_each(|warning| output::print_remark(self.cluster.format(), warning));
+        if migrations.unfinished.is_empty() { Ok(()) } else { writer.finish_migrations().await.map(drop) }
     }
 
     /// Shows what would be lost, and fails if the operator doesn't accept that. None if the losses are unknown.
@@ -143,12 +174,18 @@ impl SwitchArgs {
         if self.skip_check {
             return Ok(None);
         }
-        let (warning, check) = match self.rehearse(nodes, incoming, expected).await {
+        let rehearsed = self.rehearse(nodes, incoming, expected).await;
+        rehearsed.iter().flatten().try_for_each(|check| self.check_pause(check))?;
+        let (warning, check) = match rehearsed {
+            Err(failure) if self.max_pause.is_some() => return Err(failure),
             Ok(Some(check)) if !check.rehearsal.losses.list.is_empty() => {
                 let losses = losses_text(&check.rehearsal.losses);
                 (format!("{} loses this data:\n{}", check.rehearsal.new.1, losses.trim_end()), Some(check))
             }
             Ok(check) => return Ok(check),
+            Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::Backfill(_))) => {
+                return Err(error.into());
+            }
             // The cluster refuses the module too, and says why.
             Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::ModuleRefused(_))) => {
                 return Ok(None);
@@ -189,7 +226,7 @@ impl SwitchArgs {
         if let Some(check) = check {
             check.replica.release_log().await;
         }
-        Ok(())
+        Ok(self.finish_migrations().await?)
     }
 }
 

@@ -64,12 +64,14 @@ pub(super) async fn run(BuildArgs { source, out, output }: BuildArgs) -> Result<
     output::print(output.output, json, || format!("built {shown} ({})\n{hash}", output::bytes(module.len() as u64)))
 }
 
-/// Fails if a migration fails, or if a statement doesn't fit the tables. The statements of a service that needs a
-/// configuration are left to `module check`.
+/// Fails if a migration fails, or if a statement doesn't fit the tables. A service may lack its configuration here.
 async fn check_tables(module: &[u8]) -> Result<(), Failure> {
     let report = trial::check(Bytes::copy_from_slice(module), 0, Bytes::new()).await?;
     let refused = report.results.into_iter().filter(|result| result.finding == Finding::Refused);
-    let faults = refused.filter(|result| result.name == "statements" || result.message.contains(".sql"));
+    let is_about_tables =
+        |text: &str| [".sql", "doesn't fit the module", "out of fuel"].iter().any(|it| text.contains(it));
+    let faults =
+        refused.filter(|result| result.name == "statements" || is_about_tables(&result.message.to_lowercase()));
     let faults: Vec<String> = faults.map(|result| result.message).collect();
     if faults.is_empty() { Ok(()) } else { Err(anyhow!("{}", faults.join("\n")).into()) }
 }

@@ -62,7 +62,7 @@ impl LossCheck {
 
     /// Prints the result of a dry run.
     pub(super) fn print(&self, cluster: &ClusterArgs) -> Result<(), Failure> {
-        let Rehearsal { position, old, new, losses } = &self.rehearsal;
+        let Rehearsal { position, old, new, losses, pause } = &self.rehearsal;
         let module =
             |(hash, module): &(ModuleHash, String)| json!({ "module": module, "module_sha256": hash.to_string() });
         let json = json!({
@@ -70,6 +70,7 @@ impl LossCheck {
             "active": module(old),
             "new": module(new),
             "losses": losses_json(losses),
+            "pause_us": pause.as_micros() as u64,
             "migrates": losses.migrates,
         });
         cluster.print(json, || match losses.list.is_empty() {
@@ -139,13 +140,26 @@ pub(super) fn losses_json(losses: &Losses) -> Value {
 
 /// Asks whether the activation should go on. Where no person is at the terminal, it does.
 pub fn confirm() -> io::Result<bool> {
+    Ok(ask("Activate it anyway?")?.unwrap_or(true))
+}
+
+/// Says how long a change will pause the service, and fails if that is more than `max`.
+pub(crate) fn announce_pause(format: Format, pause: Duration, max: Option<Duration>) -> anyhow::Result<()> {
+    let text = format!("pause for about {pause:.1?}, as measured on this computer");
+    anyhow::ensure!(max.is_none_or(|max| pause <= max), "the service would {text}, which is more than --max-pause");
+    output::print_remark(format, &format!("the service will {text}"));
+    Ok(())
+}
+
+/// Asks for a yes or a no. None if no person is at the terminal.
+pub(crate) fn ask(question: &str) -> io::Result<Option<bool>> {
     let is_in_foreground = tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
     if !is_in_foreground || !io::stdout().is_terminal() || !io::stderr().is_terminal() {
-        return Ok(true);
+        return Ok(None);
     }
     let _ = tcflush(io::stdin(), QueueSelector::IFlush); // What was typed before the question is no answer.
-    write!(io::stderr(), "Activate it anyway? [y/N] ")?;
+    write!(io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
-    Ok(matches!(&*answer.trim().to_lowercase(), "y" | "yes"))
+    Ok(Some(matches!(&*answer.trim().to_lowercase(), "y" | "yes")))
 }

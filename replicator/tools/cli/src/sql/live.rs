@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replicator_client::Client;
-use replicator_offline::check::SQL_OPERATOR;
+use replicator_offline::check::{LONG_SQL_OPERATOR, SQL_OPERATOR};
 use replicator_proto::replicator::v1::{self as pb, ErrorReason};
 use serde_json::Value;
 use tonic::{Code, Request, Status};
 
-use super::protocol::{Refusal, check_has_tables, read_answer};
+use super::protocol::{Call, Refusal, ResultSet, check_has_tables, read_answer};
 use crate::{ClusterArgs, Failure, module::nodes::Admin, snapshot::online::choose, status::survey};
 
 /// How long one attempt may take. The module's fuel normally ends it long before.
@@ -57,17 +57,26 @@ impl LiveTables {
     }
 
     pub(crate) async fn query(&mut self, request: Bytes) -> anyhow::Result<(Value, u64)> {
-        self.call(CallKind::Query, request).await
-    }
-
-    /// Executes a request. Repeats it only if it certainly wasn't executed.
-    pub(crate) async fn execute_once(&mut self, request: Bytes) -> anyhow::Result<(Value, u64)> {
-        self.call(CallKind::Request, request).await
+        self.call(CallKind::Query, SQL_OPERATOR, request).await
     }
 
     /// Executes a request that the module recognises if it is repeated.
     pub(crate) async fn execute_idempotent(&mut self, request: Bytes) -> anyhow::Result<(Value, u64)> {
-        self.call(CallKind::IdempotentRequest, request).await
+        self.call(CallKind::IdempotentRequest, SQL_OPERATOR, request).await
+    }
+
+    /// Executes a call, with the fuel of a long request or of an ordinary one.
+    pub(crate) async fn execute(&mut self, call: &Call, is_long: bool) -> anyhow::Result<(Value, u64)> {
+        let kind = if matches!(call, Call::Sql { .. }) { CallKind::Request } else { CallKind::IdempotentRequest };
+        self.call(kind, if is_long { LONG_SQL_OPERATOR } else { SQL_OPERATOR }, call.encode()).await
+    }
+
+    /// Returns the texts that a query finds.
+    pub(crate) async fn texts(&mut self, sql: &str, parameters: &[&str]) -> anyhow::Result<Vec<String>> {
+        let parameters = parameters.iter().map(|text| Value::from(*text)).collect();
+        let call = Call::Sql { sql: sql.to_owned(), parameters, limit: None, refuse_losses: false };
+        let result: ResultSet = serde_json::from_value(self.query(call.encode()).await?.0)?;
+        Ok(result.rows.iter().flatten().filter_map(|text| Some(text.as_str()?.to_owned())).collect())
     }
 
     async fn admin(&mut self) -> anyhow::Result<Admin> {
@@ -83,12 +92,12 @@ impl LiveTables {
         Ok(self.admin.insert(admin).clone())
     }
 
-    async fn call(&mut self, kind: CallKind, request: Bytes) -> anyhow::Result<(Value, u64)> {
+    async fn call(&mut self, kind: CallKind, user: &str, request: Bytes) -> anyhow::Result<(Value, u64)> {
         let (end, mut is_unknown) = (Instant::now() + RETRY_MAX, false);
         loop {
             let (error, may_retry) = match self.admin().await {
                 Err(error) => (error, true),
-                Ok(admin) => match attempt(admin, kind, request.clone()).await {
+                Ok(admin) => match attempt(admin, kind, user, request.clone()).await {
                     Ok((answer, log_index)) => return Ok((read_answer(&answer)?, log_index)),
                     Err(status) if reason(&status) == Some(ErrorReason::ModuleTrapped) => {
                         return Err(Refusal::of_trap(status.message()).into());
@@ -110,13 +119,13 @@ impl LiveTables {
     }
 }
 
-async fn attempt(mut admin: Admin, kind: CallKind, request: Bytes) -> Result<(Bytes, u64), Status> {
+async fn attempt(mut admin: Admin, kind: CallKind, user: &str, request: Bytes) -> Result<(Bytes, u64), Status> {
     fn timed<T>(message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(CALL_MAX);
         request
     }
-    let user = SQL_OPERATOR.to_owned();
+    let user = user.to_owned();
     if kind == CallKind::Query {
         let answer = admin.query_as(timed(pb::QueryAsRequest { user, request })).await?.into_inner();
         return Ok((answer.response, answer.log_index));

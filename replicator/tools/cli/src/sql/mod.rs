@@ -6,6 +6,8 @@
 pub(crate) mod live;
 mod print;
 pub(crate) mod protocol;
+pub(crate) mod steps;
+pub(crate) mod writer;
 
 use std::io::{self, IsTerminal as _, Read as _};
 
@@ -21,6 +23,7 @@ use serde_json::{Number, Value, json};
 use self::{
     live::{LiveTables, OutcomeUnknown},
     protocol::{Call, Refusal, ResultSet, check_has_tables, read_answer},
+    writer::{Effort, TableWriter, WriteArgs},
 };
 use crate::{
     ClusterArgs, Failure,
@@ -39,7 +42,8 @@ Examples:
   replicator sql 'select country, count(*) from customers group by 1'
   replicator sql 'select * from orders where customer = ?' --param 7 --format csv > orders.csv
   replicator sql 'select count(*) from orders' --at '2026-12-22 14:00'
-  replicator sql --write < correction.sql"
+  replicator sql --write < correction.sql
+  replicator sql --write --in-steps 'update orders set cents = price * 100'"
 )]
 pub struct SqlArgs {
     /// The statements, in SQLite's dialect. Default: standard input
@@ -53,6 +57,14 @@ pub struct SqlArgs {
     /// Allow changes. They are replicated, and `replicator log changes` lists them
     #[arg(long, conflicts_with_all = ["from", "moment"])]
     write: bool,
+    /// Run one update or delete in many requests, so that others don't wait. They see it half done meanwhile
+    #[arg(long, requires = "write", conflicts_with = "max_pause")]
+    in_steps: bool,
+    /// Finish the migrations that run in steps, if `module activate` couldn't
+    #[arg(long, requires = "write", conflicts_with_all = ["sql", "parameters", "in_steps", "max_pause"])]
+    resume: bool,
+    #[command(flatten)]
+    writing: WriteArgs,
     /// Print at most this many rows
     #[arg(long, value_name = "N")]
     limit: Option<u32>,
@@ -70,18 +82,32 @@ pub struct SqlArgs {
 
 pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
     if args.tables {
-        let (mut schema, log_index) = args.send(&Call::Tables {}).await?;
+        let (mut schema, log_index) = args.send(Call::Tables {}).await?;
         let text = print::schema(&serde_json::from_value(schema.clone())?);
         schema["log_index"] = log_index.into();
         return args.cluster.print(schema, || text);
     }
     let parameters = args.parameters.iter().map(|text| plain_number(text).unwrap_or_else(|| text.as_str().into()));
-    let call = Call::Sql { sql: args.text()?, parameters: parameters.collect(), limit: args.limit };
-    let (result, log_index) = args.send(&call).await.map_err(add_advice)?;
-    args.print(serde_json::from_value(result)?, log_index)
+    let (result, log_index) = args.run(parameters.collect()).await.map_err(add_advice)?;
+    args.print(result, log_index)
 }
 
 impl SqlArgs {
+    async fn run(&self, parameters: Vec<Value>) -> Result<(ResultSet, u64), Failure> {
+        if !self.in_steps && !self.resume {
+            let call = Call::Sql { sql: self.text()?, parameters, limit: self.limit, refuse_losses: false };
+            let (result, log_index) = self.send(call).await?;
+            return Ok((serde_json::from_value(result)?, log_index));
+        }
+        let mut writer = TableWriter::connect(&self.cluster, self.state.node(), &self.writing).await?;
+        writer.require("work in steps")?;
+        let (changes, log_index) = match self.resume {
+            true => writer.finish_migrations().await?,
+            false => writer.run_in_steps(Some(self.text()?), &parameters).await?,
+        };
+        Ok((ResultSet { changes, ..ResultSet::default() }, log_index))
+    }
+
     /// Returns the statements, from the command line or from standard input.
     fn text(&self) -> Result<String, Failure> {
         let text = match self.sql.as_deref() {
@@ -100,14 +126,17 @@ impl SqlArgs {
     }
 
     /// Returns the module's answer, and the log index of the state that it is from.
-    async fn send(&self, call: &Call) -> Result<(Value, u64), Failure> {
+    async fn send(&self, call: Call) -> Result<(Value, u64), Failure> {
         let request = call.encode();
         if !self.state.is_live() {
             let (answer, moment) = self.state.rebuild(&self.cluster, move |replay| query(replay, &request)).await?;
             return Ok((answer, moment["log_index"].as_u64().unwrap_or_default()));
         }
-        let mut tables = LiveTables::connect(&self.cluster, self.state.node()).await?;
-        Ok(if self.write { tables.execute_once(request).await? } else { tables.query(request).await? })
+        if self.write {
+            let mut writer = TableWriter::connect(&self.cluster, self.state.node(), &self.writing).await?;
+            return Ok(writer.execute(call, Effort::Unknown).await?);
+        }
+        Ok(LiveTables::connect(&self.cluster, self.state.node()).await?.query(request).await?)
     }
 
     fn print(&self, result: ResultSet, log_index: u64) -> Result<(), Failure> {

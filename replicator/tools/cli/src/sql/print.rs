@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::protocol::{ResultSet, Schema};
 use crate::{
-    export::RowWriter,
+    export::{RowFormat, RowWriter},
     output::{self, EscapingStdout},
 };
 
@@ -43,6 +43,9 @@ pub(super) fn changes(changes: u64, log_index: u64) -> String {
 /// Prints rows as `replicator export` does.
 pub(super) fn rows(ResultSet { columns, rows, .. }: ResultSet, writer: RowWriter) -> io::Result<()> {
     let plain = |value| match value {
+        Value::Object(tagged) if writer.format == RowFormat::PlainCsv && tagged.contains_key("blob") => {
+            format!("\\x{}", tagged["blob"].as_str().unwrap_or_default()).into()
+        }
         Value::Object(tagged) => tagged.into_values().next().unwrap_or_default(),
         other => other,
     };
@@ -73,6 +76,14 @@ pub(super) fn schema(Schema { tables, migrations }: &Schema) -> String {
         }
         text.push('\n');
     }
+    let unfinished = migrations
+        .unfinished
+        .iter()
+        .map(|place| format!("{place} is unfinished: `replicator sql --write --resume` goes on"));
+    text.extend(
+        migrations.warnings.iter().cloned().chain(unfinished).map(|note| format!("-- {}\n", output::escape(&note))),
+    );
+    let migrations = &migrations.applied;
     let applied = if migrations.is_empty() { "none".to_owned() } else { output::escape(&migrations.join(", ")) };
     format!("{text}-- applied migrations: {applied}\n")
 }

@@ -1,5 +1,7 @@
 //! The calls that a module with tables answers for operators, and their answers (`docs/reference/guest-abi.md`).
 
+use std::ops::Not;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -16,28 +18,71 @@ pub(crate) enum Call {
         parameters: Vec<Value>,
         #[serde(skip_serializing_if = "Option::is_none")]
         limit: Option<u32>,
+        #[serde(skip_serializing_if = "Not::not")]
+        refuse_losses: bool,
     },
+    #[serde(rename = "$step")]
+    Step {
+        sql: Option<String>,
+        parameters: Vec<Value>,
+        id: String,
+        after: Option<String>,
+        rows: u32,
+        refuse_losses: bool,
+    },
+    #[serde(rename = "$migrations")]
+    Migrations {},
     #[serde(rename = "$tables")]
     Tables {},
     /// Appends the bytes after the request's first line to the module's staging buffer.
     #[serde(rename = "$stage")]
-    Stage { id: String, offset: usize },
+    Stage {
+        id: String,
+        offset: usize,
+        #[serde(skip_serializing_if = "Not::not")]
+        is_end: bool,
+    },
     /// Makes the staged file the database.
     #[serde(rename = "$import_file")]
-    ImportFile { id: String, bytes: usize, applied: Option<u64>, replace: bool },
-    /// Runs `before`, and then `sql` with the values of each staged line.
+    ImportFile { id: String, bytes: usize, applied: Option<Value>, replace: bool },
     #[serde(rename = "$import_rows")]
-    ImportRows { before: Option<String>, sql: String, id: String, bytes: usize },
+    ImportRows(RowImport),
+    #[serde(rename = "$import_step")]
+    ImportStep(RowImport),
+    #[serde(rename = "$import_batch")]
+    ImportBatch(RowImport),
+}
+
+/// Runs `before`, and then `sql` with the values of each staged line.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(crate) struct RowImport {
+    pub(crate) before: Option<String>,
+    pub(crate) replace: bool,
+    pub(crate) sql: String,
+    pub(crate) id: String,
+    pub(crate) bytes: usize,
+    /// The size of a step or batch.
+    pub(crate) rows: u32,
+    pub(crate) refuse_losses: bool,
 }
 
 impl Call {
+    /// Sets whether the module refuses the call if other tables would lose rows.
+    pub(super) const fn refuse_losses(&mut self, refuses: bool) {
+        match self {
+            Self::Sql { refuse_losses, .. } | Self::Step { refuse_losses, .. } => *refuse_losses = refuses,
+            Self::ImportRows(import) | Self::ImportBatch(import) => import.refuse_losses = refuses,
+            _ => {}
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         serde_json::to_vec(self).expect("a call has only strings as keys").into()
     }
 }
 
 /// The answer to [`Call::Sql`].
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ResultSet {
     pub(super) columns: Vec<String>,
     /// A value is null, a number, a string, `{"blob": HEX}`, or `{"real": "inf"}`.
@@ -52,8 +97,19 @@ pub(crate) struct ResultSet {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Schema {
     pub(crate) tables: Vec<Table>,
-    /// Names of the applied migrations.
-    pub(crate) migrations: Vec<String>,
+    #[serde(flatten)]
+    pub(crate) migrations: Migrations,
+}
+
+/// The answer to [`Call::Migrations`].
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Migrations {
+    #[serde(rename = "migrations")]
+    pub(crate) applied: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+    /// The places of the statements that still need steps.
+    pub(crate) unfinished: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -65,12 +121,14 @@ pub(crate) struct Table {
     pub(crate) columns: Vec<Column>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 pub(crate) struct Column {
     pub(crate) name: String,
     #[serde(rename = "type")]
     pub(crate) declared_type: String,
     pub(crate) not_null: bool,
+    #[serde(default, rename = "key")]
+    pub(crate) is_key: bool,
     /// The default value, as an expression in SQL.
     pub(crate) default: Option<String>,
 }
@@ -83,6 +141,12 @@ pub(crate) enum Refusal {
     /// The module has refused a row of an import. `row` counts from 1.
     #[error("{message}")]
     Row { row: usize, message: String },
+    /// Other tables would lose rows. `is_unasked`: by another statement than a `delete` or an `update`.
+    #[error("{message}")]
+    Losses { message: String, is_unasked: bool },
+    /// An import can't run in steps, for this reason.
+    #[error("{0}")]
+    NeedsOneRequest(String),
     #[error("the SQL needs more computing time than one call may use, and had no effect")]
     OutOfFuel,
     #[error("the result is larger than the cluster's limit for an answer (--output-bytes), so the SQL had no effect")]
@@ -121,12 +185,16 @@ pub(super) fn read_answer(answer: &[u8]) -> Result<Value, Refusal> {
     #[serde(untagged)]
     enum Reason {
         Text(String),
+        Losses { message: String, is_unasked: bool },
+        Steps { needs_one_request: String },
         Row { row: usize, message: String },
     }
     match serde_json::from_slice(answer) {
         Ok(Answer::Ok(value)) => Ok(value),
         Ok(Answer::Error(Reason::Text(message))) => Err(Refusal::Sql(message)),
         Ok(Answer::Error(Reason::Row { row, message })) => Err(Refusal::Row { row, message }),
+        Ok(Answer::Error(Reason::Losses { message, is_unasked })) => Err(Refusal::Losses { message, is_unasked }),
+        Ok(Answer::Error(Reason::Steps { needs_one_request })) => Err(Refusal::NeedsOneRequest(needs_one_request)),
         Err(_) => Err(Refusal::Sql(format!("the module answers {:.300}", String::from_utf8_lossy(answer)))),
     }
 }

@@ -30,7 +30,11 @@ use replicator_types::User;
 
 use crate::{DearestCall, History, OfflineError, Progress};
 
-pub use self::{floats::FloatFunction, tables::SQL_OPERATOR};
+pub(crate) use self::tables::finish_backfills;
+pub use self::{
+    floats::FloatFunction,
+    tables::{LONG_SQL_OPERATOR, SQL_OPERATOR},
+};
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

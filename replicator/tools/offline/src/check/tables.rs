@@ -4,20 +4,28 @@ use bytes::Bytes;
 use replicator_machine::{Machine, QueryOutcome, RequestResult, precompile};
 use replicator_types::User;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Finding, Report};
-use crate::{History, OfflineError, Progress, rehearse};
+use crate::{History, OfflineError, Progress, client_response, rehearse};
 
-/// The only user for whom a service describes its tables, and runs any SQL.
+/// The user for whom a service describes its tables, and runs any SQL.
 pub const SQL_OPERATOR: &str = "operator:sql";
+/// The same for requests whose fuel grows with the state.
+pub const LONG_SQL_OPERATOR: &str = "operator:long:sql";
 const TABLES_QUERY: &[u8] = br#"{"$tables": {}}"#;
 
 /// The answer to [`TABLES_QUERY`].
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Answer {
-    Ok { migrations: Vec<String>, statements: u64, faults: Vec<Fault> },
+    Ok {
+        migrations: Vec<String>,
+        statements: u64,
+        faults: Vec<Fault>,
+        #[serde(default)]
+        scans: Vec<Scan>,
+    },
     Error(String),
 }
 
@@ -28,6 +36,16 @@ struct Fault {
     /// The file and line of the statement.
     at: String,
     error: String,
+}
+
+/// A statement that reads whole tables.
+#[derive(Deserialize)]
+struct Scan {
+    sql: String,
+    at: String,
+    tables: Vec<String>,
+    /// Whether it wants only some of their rows.
+    is_selective: bool,
 }
 
 fn has_tables(module: &[u8]) -> bool {
@@ -52,10 +70,34 @@ pub(super) fn check_migrations(
                 report.add("migrations", Finding::Warn, format!("an activation would lose {loss}"));
             }
         }
+        Err(error @ OfflineError::Backfill(_)) => report.add("migrations", Finding::Refused, error.to_string()),
         Err(OfflineError::ModuleRefused(why)) => report.add("migrations", Finding::Refused, why.to_string()),
         // A fixture may lack the module that ran.
         Err(OfflineError::SameModule(_) | OfflineError::NoModule(_)) => {}
         Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Runs the statements that the migrations of the active `module` have left for later steps.
+pub(crate) fn finish_backfills(module: &[u8], machine: &mut Machine) -> Result<(), OfflineError> {
+    if !has_tables(module) {
+        return Ok(());
+    }
+    let operator = User::try_from(LONG_SQL_OPERATOR.to_owned()).expect("the name is short");
+    let mut send = |call: Value| {
+        let result = machine.try_request(&operator, &call.to_string().into()).map_err(OfflineError::Query)?;
+        let answer = client_response(&result).map_err(|trap| OfflineError::Backfill(trap.to_string()))?;
+        Ok::<Value, OfflineError>(serde_json::from_slice(answer).unwrap_or_default())
+    };
+    let mut step = 0;
+    // A module with an older SDK doesn't know the call.
+    while send(json!({ "$migrations": {} })).is_ok_and(|answer| answer["ok"]["unfinished"][0].is_string()) {
+        step += 1;
+        let answer = send(json!({ "$step": { "id": format!("rehearsal/{step}"), "rows": 100_000 } }))?;
+        if answer["ok"].is_null() {
+            return Err(OfflineError::Backfill(answer["error"].as_str().unwrap_or_default().to_owned()));
+        }
     }
     Ok(())
 }
@@ -78,9 +120,14 @@ pub(super) fn check_statements(module: &[u8], machine: &mut Machine, report: &mu
 
 fn judge(answer: Answer, report: &mut Report) {
     match answer {
-        Answer::Ok { migrations, statements, faults } if faults.is_empty() => {
+        Answer::Ok { migrations, statements, faults, scans } if faults.is_empty() => {
             let last = migrations.last().map_or("no migration", String::as_str);
             report.add("statements", Finding::Ok, format!("all {statements} fit the tables after {last}"));
+            for Scan { sql, at, tables, is_selective } in scans {
+                let (tables, sql) = (tables.join(" and "), sql.split_whitespace().collect::<Vec<_>>().join(" "));
+                let finding = if is_selective { Finding::Warn } else { Finding::Ok };
+                report.add("plans", finding, format!("{at} may read the whole table {tables}: {sql}"));
+            }
         }
         Answer::Ok { faults, .. } => {
             for Fault { sql, at, error } in faults {

@@ -1,17 +1,31 @@
 //! Converts a field to the value for a column, by the column's declared type.
 
+use std::cell::OnceCell;
+
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Number, Value, json};
 
-use super::{numbers::DecimalMark, records::Field};
+use super::{CsvOptions, dates, find_name, is_total, numbers::DecimalMark, records::Field};
 use crate::{
     export::would_be_interpreted,
     sql::{plain_number, protocol::Column},
 };
 
+/// Words that other programs write for null. The first two hardly ever mean anything else.
+const NULL_WORDS: [&str; 8] = ["\\N", "NULL", "null", "NA", "N/A", "#N/A", "NaN", "None"];
+
+/// How a file is written.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Dialect {
+    pub(crate) separator: Option<char>,
+    pub(crate) is_plain: bool,
+    /// Whether `""` is an empty text, and not a missing value. It isn't in files that quote every field.
+    pub(crate) has_empty_texts: bool,
+}
+
 /// What the fields of a column must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FieldType {
+pub(crate) enum FieldType {
     Integer,
     Real,
     /// A whole number or a fraction.
@@ -19,45 +33,61 @@ enum FieldType {
     Date,
     Text,
     Blob,
-    /// The column has no type: a plainly written number is a number, and all else is text.
+    /// The column has no type that SQLite knows: a plainly written number is a number, `\x00ff` is a blob, and all else
+    /// is text.
     Any,
 }
 
 impl FieldType {
     /// Follows SQLite's rules for the affinity of a column, and also knows dates and booleans.
-    fn of(declared: &str) -> Self {
+    pub(crate) fn of(declared: &str) -> Self {
         let declared = declared.to_ascii_uppercase();
         let has = |words: &[&str]| words.iter().any(|word| declared.contains(word));
         let types = [
-            (&["INT", "BOOL"][..], Self::Integer),
+            (&["INTERVAL", "POINT", "ENUM"][..], Self::Any),
+            (&["INT", "BOOL"], Self::Integer),
             (&["CHAR", "CLOB", "TEXT"], Self::Text),
             (&["BLOB"], Self::Blob),
             (&["REAL", "FLOA", "DOUB"], Self::Real),
             (&["NUM", "DEC", "MONEY"], Self::Numeric),
             (&["DATE", "TIME"], Self::Date),
         ];
-        let other = if declared.is_empty() || declared == "ANY" { Self::Any } else { Self::Text };
-        types.into_iter().find(|(words, _)| has(words)).map_or(other, |(_, found)| found)
+        types.into_iter().find(|(words, _)| has(words)).map_or(Self::Any, |(_, found)| found)
     }
 }
 
 /// Reads the fields of one column.
 #[derive(Debug)]
-pub(super) struct ColumnReader<'a> {
+pub(crate) struct ColumnReader<'a> {
     pub(super) column: &'a Column,
-    field_type: FieldType,
+    pub(crate) field_type: FieldType,
     /// The decimal mark that the operator has named, or that numbers in the file have shown.
     pub(super) mark: Option<DecimalMark>,
     /// The mark that goes with the file's separator.
     usual_mark: Option<DecimalMark>,
-    /// Whether `""` is an empty text, and not a missing value. It isn't in files that quote every field.
-    has_empty_texts: bool,
+    dialect: Dialect,
+    options: &'a CsvOptions,
+    is_as_is: bool,
+    /// The first doubt about how a field was read.
+    pub(super) remark: OnceCell<String>,
 }
 
 impl<'a> ColumnReader<'a> {
-    pub(super) fn new(column: &'a Column, separator: Option<char>, has_empty_texts: bool) -> Self {
-        let (field_type, usual_mark) = (FieldType::of(&column.declared_type), DecimalMark::usual_with(separator));
-        Self { column, field_type, mark: None, usual_mark, has_empty_texts }
+    pub(crate) fn new(column: &'a Column, dialect: Dialect, options: &'a CsvOptions) -> Self {
+        let is_in = |names: &[String]| names.iter().any(|name| find_name(&[&column.name], name).is_some());
+        let field_type =
+            if is_in(&options.date_column) { FieldType::Date } else { FieldType::of(&column.declared_type) };
+        let usual_mark = DecimalMark::usual_with(dialect.separator.or(dialect.is_plain.then_some(',')));
+        Self {
+            column,
+            field_type,
+            mark: None,
+            usual_mark,
+            dialect,
+            options,
+            is_as_is: is_in(&options.as_is),
+            remark: OnceCell::new(),
+        }
     }
 
     /// Learns the column's decimal mark from the first field that shows it.
@@ -70,40 +100,114 @@ impl<'a> ColumnReader<'a> {
     /// Returns the expression for the column's value in an insert. A missing value that is required is the default.
     pub(super) fn placeholder(&self) -> String {
         match &self.column.default {
-            Some(default) if self.column.not_null => format!("coalesce(?, ({default}))"),
+            Some(default) if self.column.not_null => format!("coalesce(?, ({}))", default_expression(default)),
             _ => "?".to_owned(),
         }
     }
 
-    pub(super) fn read(&self, field: &Field<'_>) -> anyhow::Result<Value> {
-        let (text, is_marked) = without_text_mark(&field.text);
-        let trimmed = text.trim();
+    pub(crate) fn read(&self, field: &Field<'_>) -> anyhow::Result<Value> {
+        let (word, null) = (Some(&*field.text).filter(|word| !field.is_quoted && !word.is_empty()), &self.options.null);
+        if word.is_some() && word == null.as_deref() {
+            return Ok(Value::Null);
+        }
+        let value = self.convert(field);
+        let Some(word) = word.filter(|word| null.is_none() && !self.is_as_is && NULL_WORDS.contains(word)) else {
+            return value;
+        };
+        if value.is_err() || NULL_WORDS[..2].contains(&word) {
+            bail!("may stand for null: give --null '{word}', or --null '' if it doesn't");
+        }
+        self.remark.get_or_init(|| {
+            format!("column {}: {word} is taken as text; --null '{word}' makes it null", self.column.name)
+        });
+        value
+    }
+
+    fn convert(&self, field: &Field<'_>) -> anyhow::Result<Value> {
+        let Dialect { is_plain, has_empty_texts, separator } = self.dialect;
+        let is_textual = matches!(self.field_type, FieldType::Text | FieldType::Any);
+        let (mut text, mut is_marked) = without_text_mark(&field.text);
+        if is_marked && is_plain && is_textual {
+            let name = &self.column.name;
+            self.remark.get_or_init(|| {
+                format!(
+                    "column {name}: {:.40} is taken as it is; --format csv removes the marks for spreadsheets",
+                    field.text
+                )
+            });
+            (text, is_marked) = (&field.text, false);
+        }
+        if is_marked
+            && field.text.starts_with('=')
+            && let Some(value) = self.formula(text)
+        {
+            return Ok(value);
+        }
+        let has_null_word = self.options.null.as_ref().is_some_and(|word| !word.is_empty());
+        let is_quoted = field.is_quoted && has_empty_texts;
         let needs_value = self.column.not_null && self.column.default.is_none();
-        let is_missing = text.is_empty() && !needs_value && !(field.is_quoted && self.has_empty_texts);
+        let may_be_empty = needs_value || is_quoted || has_null_word && is_textual;
+        if text.is_empty() && !may_be_empty {
+            return Ok(Value::Null);
+        }
+        let has_escapes = separator == Some('\t') && self.options.null.as_deref() == Some("\\N");
+        let after_apostrophe = field.text.strip_prefix('\'').filter(|_| !is_plain);
         match self.field_type {
-            _ if is_missing => Ok(Value::Null),
+            _ if self.is_as_is => Ok(text.into()),
+            _ if has_escapes && (text.contains('\\') || is_quoted) => {
+                bail!(
+                    "has a backslash or quotes, which PostgreSQL's text format reads otherwise: write the file as CSV"
+                )
+            }
+            FieldType::Text | FieldType::Any if !field.is_quoted && dates::has_foreign_zone(text) => bail!(
+                "is a time that SQLite can't read: --date-column {0:?} converts it, and --as-is {0:?} keeps it",
+                self.column.name
+            ),
             FieldType::Text => Ok(text.into()),
-            FieldType::Any if field.text.starts_with('\'') => Ok(text.into()),
-            FieldType::Any => {
-                let mark = self.usual_mark.map_or('.', DecimalMark::character);
-                Ok(plain_number(&text.replace(mark, ".")).unwrap_or_else(|| text.into()))
-            }
-            FieldType::Blob => {
-                let is_hex = trimmed.len().is_multiple_of(2) && trimmed.bytes().all(|byte| byte.is_ascii_hexdigit());
-                ensure!(is_hex, "isn't hexadecimal");
-                Ok(json!({ "blob": trimmed.to_ascii_lowercase() }))
-            }
-            _ if trimmed.is_empty() => Ok(Value::Null),
-            FieldType::Date if is_marked => Ok(text.into()),
-            FieldType::Date => date(trimmed),
-            FieldType::Integer => self.integer(trimmed),
-            FieldType::Real | FieldType::Numeric => self.real(trimmed),
+            FieldType::Any if is_plain && is_quoted => Ok(text.into()),
+            FieldType::Any => Ok(match after_apostrophe {
+                Some(rest) if is_marked || self.literal(rest).is_some() => rest.into(),
+                _ => self.literal(text).unwrap_or_else(|| text.into()),
+            }),
+            FieldType::Date if is_marked && !is_plain && self.options.date_format.is_empty() => Ok(text.into()),
+            // An apostrophe marks a text in a column of another type.
+            _ => self.typed(text.trim()).or_else(|error| after_apostrophe.map(Value::from).ok_or(error)),
+        }
+    }
+
+    /// Reads the content of `="…"`, if that is how an export marks a value which the column's type doesn't suggest.
+    fn formula(&self, text: &str) -> Option<Value> {
+        match (text, self.field_type) {
+            ("", _) if !self.column.not_null => Some(Value::Null),
+            _ if text.starts_with("\\x") => blob(text).ok(),
+            (_, FieldType::Text | FieldType::Real | FieldType::Numeric) => None,
+            ("inf" | "-inf", _) => Some(json!({ "real": text })),
+            _ => plain_number(text),
+        }
+    }
+
+    /// Reads a number or a blob in a column without a type.
+    fn literal(&self, text: &str) -> Option<Value> {
+        let mark = self.usual_mark.map_or('.', DecimalMark::character);
+        if text.starts_with("\\x") { blob(text).ok() } else { plain_number(&text.replace(mark, ".")) }
+    }
+
+    fn typed(&self, text: &str) -> anyhow::Result<Value> {
+        match self.field_type {
+            FieldType::Blob => blob(text),
+            _ if text.is_empty() => Ok(Value::Null),
+            FieldType::Date => dates::read(text, &self.options.date_format),
+            FieldType::Integer => self.integer(text),
+            _ => self.real(text),
         }
     }
 
     fn integer(&self, text: &str) -> anyhow::Result<Value> {
-        if let Some(truth) = ["false", "true"].iter().position(|word| text.eq_ignore_ascii_case(word)) {
-            return Ok(truth.into());
+        if let Ok(integer) = text.parse::<i64>() {
+            return Ok(integer.into());
+        }
+        if let Some(truth) = ["false", "true", "f", "t"].iter().position(|word| text.eq_ignore_ascii_case(word)) {
+            return Ok((truth % 2).into());
         }
         // Among whole numbers, 1.000 is no likelier to be 1 than a thousand, whatever the separator.
         let number = self.number(text, None)?;
@@ -114,8 +218,8 @@ impl<'a> ColumnReader<'a> {
     }
 
     fn real(&self, text: &str) -> anyhow::Result<Value> {
-        if matches!(text, "inf" | "-inf") {
-            return Ok(json!({ "real": text }));
+        if matches!(text, "inf" | "-inf" | "Infinity" | "-Infinity") {
+            return Ok(json!({ "real": if text.starts_with('-') { "-inf" } else { "inf" } }));
         }
         let number = self.number(text, self.usual_mark)?;
         let real = || Number::from_f64(number.parse().ok()?);
@@ -147,11 +251,29 @@ pub(super) fn without_text_mark(text: &str) -> (&str, bool) {
     after_apostrophe.or_else(in_formula).map_or((text, false), |inner| (inner, true))
 }
 
-/// Accepts only what SQLite's date functions read. They would take `31.01.2024` for null.
-fn date(text: &str) -> anyhow::Result<Value> {
-    let shape: String = text.chars().take(10).map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
-    ensure!(shape != "00000", "may be a spreadsheet's number of a day: write dates as 2026-12-31");
-    let is_iso = shape == "0000-00-00" || shape.starts_with("00:00");
-    let date = if is_iso { Some(text.into()) } else { plain_number(text) };
-    date.context("isn't a date that SQLite reads: write it as 2026-12-31 or 2026-12-31 23:59:00")
+/// Reads hexadecimal digits, with or without PostgreSQL's `\x`.
+pub(crate) fn blob(text: &str) -> anyhow::Result<Value> {
+    let digits = text.strip_prefix("\\x").unwrap_or(text);
+    ensure!(digits.len().is_multiple_of(2) && digits.bytes().all(|byte| byte.is_ascii_hexdigit()), "isn't hexadecimal");
+    Ok(json!({ "blob": digits.to_ascii_lowercase() }))
+}
+
+/// Whether an import would doubt that a field without quotes is this text.
+pub(crate) fn needs_quotes(text: &str) -> bool {
+    text.is_empty() || NULL_WORDS.contains(&text) || is_total(text) || dates::has_foreign_zone(text)
+}
+
+/// Returns the expression for a column's default. There, a name with or without quotes is a text.
+fn default_expression(default: &str) -> String {
+    let keywords = ["null", "true", "false", "current_time", "current_date", "current_timestamp"];
+    let is_word =
+        !default.starts_with(|c: char| c.is_ascii_digit()) && default.chars().all(|c| c.is_alphanumeric() || c == '_');
+    let text = match default.get(..1) {
+        Some(quote @ ("\"" | "`" | "[")) if default.ends_with(['"', '`', ']']) => {
+            default[1..default.len() - 1].replace(&quote.repeat(2), quote)
+        }
+        _ if is_word && !keywords.contains(&&*default.to_ascii_lowercase()) => default.to_owned(),
+        _ => return default.to_owned(),
+    };
+    format!("'{}'", text.replace('\'', "''"))
 }

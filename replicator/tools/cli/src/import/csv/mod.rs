@@ -2,7 +2,11 @@
 //!
 //! The table's columns guide the reading: their names show the header and the separator, and their types say what each
 //! field must be. A field that can be read in two ways is an error that names its line.
+//!
+//! A *plain* file is one that a program has written, such as PostgreSQL: its fields are taken exactly as they are. Other
+//! files may have been through a spreadsheet or an editor, which add spaces, marks and empty rows.
 
+pub(super) mod dates;
 mod fields;
 mod numbers;
 mod records;
@@ -18,11 +22,16 @@ use replicator_terminal::decode;
 use serde_json::Value;
 
 use self::{
-    fields::{ColumnReader, without_text_mark},
+    fields::without_text_mark,
     numbers::DecimalMark,
     records::{Record, Records},
 };
-use crate::{output::count, sql::protocol::Table};
+pub(crate) use self::{
+    fields::{ColumnReader, Dialect, FieldType, blob, needs_quotes},
+    records::Field,
+};
+use super::rows::Rows;
+use crate::{export::RowFormat, output::count, sql::protocol::Table};
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Among how many records the header is searched.
@@ -34,7 +43,22 @@ const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}
 
 /// What a CSV file doesn't always show by itself.
 #[derive(Debug, Clone, Default, Args)]
-pub(super) struct CsvOptions {
+pub(crate) struct CsvOptions {
+    /// How the rows are written. Default: as the file's first line suggests
+    #[arg(long, value_enum)]
+    pub(super) format: Option<RowFormat>,
+    /// The word that stands for null without quotes, such as '\N' or NULL. With '', no word does
+    #[arg(long, value_name = "WORD", allow_hyphen_values = true)]
+    null: Option<String>,
+    /// Convert dates that are written in this format of strftime, such as '%d.%m.%Y %H:%M'
+    #[arg(long, value_name = "FORMAT")]
+    date_format: Vec<String>,
+    /// Read this column as dates, although its type is another
+    #[arg(long, value_name = "NAME")]
+    date_column: Vec<String>,
+    /// Neither check nor convert the fields of this column
+    #[arg(long, value_name = "NAME")]
+    as_is: Vec<String>,
     /// The decimal mark, if the numbers of a CSV file leave it open, as 1,234 does
     #[arg(long, value_enum, value_name = "MARK")]
     decimal: Option<DecimalMark>,
@@ -46,6 +70,13 @@ pub(super) struct CsvOptions {
     pub(super) skip_column: Vec<String>,
 }
 
+impl CsvOptions {
+    /// Whether an option says how fields are converted.
+    pub(super) const fn converts(&self) -> bool {
+        self.null.is_some() || self.decimal.is_some() || !self.date_format.is_empty() || !self.date_column.is_empty()
+    }
+}
+
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Encoding {
     /// What Excel writes in Western Europe and America
@@ -53,47 +84,64 @@ enum Encoding {
     Windows1252,
 }
 
-/// The rows of a CSV file, ready for the module.
-#[derive(Debug)]
-pub(super) struct CsvRows {
-    /// The statement that inserts one row.
-    pub(super) insert: String,
-    /// The parameters of `insert`: a line with a JSON array for each row.
-    pub(super) values: Vec<u8>,
-    /// For each row, the number of its first line in the file.
-    pub(super) lines: Vec<usize>,
-    pub(super) header_line: usize,
-}
-
-impl CsvRows {
-    pub(super) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::Result<Self> {
-        let text = decode_file(file, options.encoding)?;
-        let (header, records) = find_header(&text, table)?;
-        let mut layout = Layout::of(&header, records.separator, table, options)?;
-        let records = records.filter(|record| !record.as_ref().is_ok_and(Record::is_blank));
-        layout.find_marks(records.clone().flatten(), options.decimal);
-        let mut rows =
-            Self { insert: layout.insert(table), values: Vec::new(), lines: Vec::new(), header_line: header.line };
-        let mut records = records.peekable();
-        while let Some(record) = records.next().transpose()? {
-            let values = if records.peek().is_none() { check_is_no_total(&record) } else { Ok(()) };
-            let values = values.and_then(|()| layout.read(&record)).with_context(|| format!("line {}", record.line))?;
-            serde_json::to_writer(&mut rows.values, &values)?;
-            rows.values.push(b'\n');
-            rows.lines.push(record.line);
-        }
-        Ok(rows)
+pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::Result<Rows> {
+    let text = decode_file(file, options)?;
+    let (header, mut records) = find_header(&text, table)?;
+    let is_declared_plain = options.format == Some(RowFormat::PlainCsv);
+    let is_plain = is_declared_plain || options.format.is_none() && header.line == 1 && seems_plain(file);
+    let has_empty_texts = is_declared_plain || !header.fields.iter().all(|field| field.is_quoted);
+    records.keeps_spaces = is_plain || options.null.as_deref() == Some("\\N");
+    let mut layout =
+        Layout::of(&header, Dialect { separator: records.separator, is_plain, has_empty_texts }, table, options)?;
+    let may_be_null = is_plain && layout.readers.iter().all(|(_, it)| !it.column.not_null && !it.column.is_key);
+    let (width, has_rows_of_nulls) = (layout.width, is_declared_plain || may_be_null && layout.width > 1);
+    let is_row =
+        |record: &Record<'_>| !record.is_blank(has_empty_texts) || has_rows_of_nulls && record.fields.len() == width;
+    let mut rows = Rows { insert: layout.insert(table), header_line: header.line, ..Rows::default() };
+    if may_be_null
+        && width == 1
+        && let Some(Record { line, .. }) = records.clone().flatten().find(|it| !is_row(it))
+    {
+        rows.remarks
+            .push(format!("empty lines, such as line {line}, are left out; --format plain-csv takes them as rows"));
     }
+    let records = records.filter(|record| record.as_ref().map_or(true, is_row));
+    layout.find_marks(records.clone().flatten(), options.decimal);
+    let mut records = records.peekable();
+    let mut is_guess_untold = is_plain && !is_declared_plain;
+    while let Some(record) = records.next().transpose()? {
+        let has_spaces = |field: &Field<'_>| !field.is_quoted && field.text.trim().len() < field.text.len();
+        if is_guess_untold && (record.is_blank(has_empty_texts) || record.fields.iter().any(has_spaces)) {
+            let kept = "spaces around texts and rows of nulls are kept";
+            rows.remarks.push(format!("{kept}, as in line {}; --format csv removes them", record.line));
+            is_guess_untold = false;
+        }
+        let values = if records.peek().is_none() && !is_declared_plain { check_is_no_total(&record) } else { Ok(()) };
+        rows.push(
+            record.line,
+            &values.and_then(|()| layout.read(&record)).with_context(|| format!("line {}", record.line))?,
+        );
+    }
+    rows.remarks.extend(layout.readers.into_iter().filter_map(|(_, reader)| reader.remark.into_inner()));
+    Ok(rows)
 }
 
-fn decode_file(file: &[u8], encoding: Option<Encoding>) -> anyhow::Result<Cow<'_, str>> {
+/// Whether the header is as programs write it: in UTF-8 without a mark, with bare commas and a bare line feed.
+fn seems_plain(file: &[u8]) -> bool {
+    let header = str::from_utf8(file.split(|byte| *byte == b'\n').next().unwrap_or_default());
+    header.is_ok_and(|it| {
+        !it.contains(['\u{feff}', '\0', '\r', ';', '\t', '|']) && it.split(',').all(|name| name.trim() == name)
+    })
+}
+
+pub(super) fn decode_file<'a>(file: &'a [u8], options: &CsvOptions) -> anyhow::Result<Cow<'a, str>> {
     // A zero byte in the first line is a sign of UTF-16. Later ones are in fields.
     let is_first_line_plain = |text: &&str| !text.lines().next().unwrap_or_default().contains('\0');
     if let Some(text) = str::from_utf8(file).ok().filter(is_first_line_plain) {
         return Ok(text.trim_start_matches('\u{feff}').into());
     }
     let is_unicode = file.contains(&0) || file.starts_with(b"\xef\xbb\xbf");
-    match encoding {
+    match options.encoding {
         _ if is_unicode => Ok(decode(file)?),
         None => decode(file).map_err(|error| anyhow!("{error}, or give --encoding windows-1252")),
         Some(Encoding::Windows1252) => {
@@ -144,9 +192,16 @@ fn find_header<'a>(text: &'a str, table: &Table) -> anyhow::Result<(Record<'a>, 
 /// Refuses a last row that seems to hold the sums of a report.
 fn check_is_no_total(record: &Record<'_>) -> anyhow::Result<()> {
     let Some(first) = record.fields.iter().find(|field| !field.text.is_empty()) else { return Ok(()) };
-    let is_total = !first.is_quoted && TOTALS.contains(&first.text.trim_end_matches(':').to_lowercase().as_str());
-    ensure!(!is_total, "this seems to be a row of totals: remove it, or put {:?} in quotes", first.text);
+    ensure!(
+        first.is_quoted || !is_total(&first.text),
+        "this seems to be a row of totals: remove it, or put {:?} in quotes",
+        first.text
+    );
     Ok(())
+}
+
+fn is_total(text: &str) -> bool {
+    TOTALS.iter().any(|word| word.eq_ignore_ascii_case(text.trim_end_matches(':')))
 }
 
 /// What each field of a record is for.
@@ -160,15 +215,12 @@ struct Layout<'a> {
 }
 
 impl<'a> Layout<'a> {
-    fn of(
-        header: &Record<'_>,
-        separator: Option<char>,
-        table: &'a Table,
-        options: &CsvOptions,
-    ) -> anyhow::Result<Self> {
+    fn of(header: &Record<'_>, dialect: Dialect, table: &'a Table, options: &'a CsvOptions) -> anyhow::Result<Self> {
         let (names, line) = (column_names(table), header.line);
         let skipped_names: Vec<&str> = options.skip_column.iter().map(String::as_str).collect();
-        let has_empty_texts = !header.fields.iter().all(|field| field.is_quoted);
+        for name in options.date_column.iter().chain(&options.as_is) {
+            ensure!(find_name(&names, name).is_some(), "{} has no column {name:?}", table.name);
+        }
         let mut layout = Self { readers: Vec::new(), skipped: Vec::new(), width: 0 };
         for (position, field) in header.fields.iter().enumerate() {
             let (name, _) = without_text_mark(&field.text);
@@ -179,7 +231,7 @@ impl<'a> Layout<'a> {
             } else if let Some(found) = find_name(&names, name) {
                 let is_new = layout.readers.iter().all(|(_, reader)| reader.column.name != names[found]);
                 ensure!(is_new, "line {line}: the header has the column {name:?} twice");
-                layout.readers.push((position, ColumnReader::new(&table.columns[found], separator, has_empty_texts)));
+                layout.readers.push((position, ColumnReader::new(&table.columns[found], dialect, options)));
             } else {
                 let (table, names) = (&table.name, names.join(", "));
                 bail!(

@@ -6,11 +6,11 @@ use std::borrow::Cow;
 
 use anyhow::bail;
 
-/// A field without its quotes. If it had none, the spaces around it are removed.
+/// A field without its quotes. If it had none, the spaces around it are removed, except in a plain file.
 #[derive(Debug)]
-pub(super) struct Field<'a> {
-    pub(super) text: Cow<'a, str>,
-    pub(super) is_quoted: bool,
+pub(crate) struct Field<'a> {
+    pub(crate) text: Cow<'a, str>,
+    pub(crate) is_quoted: bool,
 }
 
 #[derive(Debug)]
@@ -22,8 +22,11 @@ pub(super) struct Record<'a> {
 
 impl Record<'_> {
     /// Whether the record is an empty line, or has only empty fields. A lone `""` is a row of one column.
-    pub(super) fn is_blank(&self) -> bool {
-        !matches!(&self.fields[..], [only] if only.is_quoted) && self.fields.iter().all(|field| field.text.is_empty())
+    pub(super) fn is_blank(&self, has_empty_texts: bool) -> bool {
+        let is_text = |field: &Field<'_>| {
+            field.is_quoted && (has_empty_texts || self.fields.len() == 1 || !field.text.is_empty())
+        };
+        self.fields.iter().all(|field| field.text.trim().is_empty() && !is_text(field))
     }
 }
 
@@ -35,11 +38,12 @@ pub(super) struct Records<'a> {
     line: usize,
     /// The character between fields. None if each record has only one field.
     pub(super) separator: Option<char>,
+    pub(super) keeps_spaces: bool,
 }
 
 impl<'a> Records<'a> {
     pub(super) const fn new(text: &'a str, separator: Option<char>) -> Self {
-        Self { rest: text, line: 1, separator }
+        Self { rest: text, line: 1, separator, keeps_spaces: false }
     }
 
     fn is_field_end(&self, c: char) -> bool {
@@ -59,7 +63,11 @@ impl<'a> Records<'a> {
     fn read_fields(&mut self) -> anyhow::Result<Vec<Field<'a>>> {
         let mut fields = Vec::new();
         loop {
+            let start = self.rest;
             self.skip_spaces();
+            if self.keeps_spaces && !self.rest.starts_with('"') {
+                self.rest = start;
+            }
             fields.push(if self.rest.starts_with('"') { self.read_quoted()? } else { self.read_plain() });
             match self.separator.and_then(|separator| self.rest.strip_prefix(separator)) {
                 Some(rest) => self.rest = rest,
@@ -71,7 +79,7 @@ impl<'a> Records<'a> {
     fn read_plain(&mut self) -> Field<'a> {
         let (text, rest) = self.rest.split_at(self.rest.find(|c| self.is_field_end(c)).unwrap_or(self.rest.len()));
         self.rest = rest;
-        Field { text: text.trim_end().into(), is_quoted: false }
+        Field { text: if self.keeps_spaces { text } else { text.trim_end() }.into(), is_quoted: false }
     }
 
     fn read_quoted(&mut self) -> anyhow::Result<Field<'a>> {

@@ -21,7 +21,7 @@ fn table() -> Table {
 }
 
 fn read_with(file: impl AsRef<[u8]>, options: &CsvOptions) -> Result<Value, String> {
-    let rows = CsvRows::read(file.as_ref(), &table(), options).map_err(|error| format!("{error:#}"))?;
+    let rows = super::read(file.as_ref(), &table(), options).map_err(|error| format!("{error:#}"))?;
     Ok(serde_json::Deserializer::from_slice(&rows.values).into_iter::<Value>().map(Result::unwrap).collect())
 }
 
@@ -97,7 +97,7 @@ fn bad_row_is_named_by_its_line() {
 fn empty_field_is_null_unless_the_column_requires_a_value() {
     let file = "id,first_name,tag,stock\n1,,,\n\"\",\"\",x,3";
     assert_eq!(read(file), Ok(json!([[1, null, "", null], [null, "", "x", 3]])));
-    let rows = CsvRows::read(file.as_bytes(), &table(), &CsvOptions::default()).unwrap();
+    let rows = super::read(file.as_bytes(), &table(), &CsvOptions::default()).unwrap();
     assert!(rows.insert.ends_with("\"stock\") values (?, ?, ?, coalesce(?, (5)))"), "{}", rows.insert);
     assert_eq!(read("\"id\",\"first_name\"\n\"1\",\"\""), Ok(json!([[1, null]])));
     assert_eq!(read("first_name\n'Tis; 1,5\0\n"), Ok(json!([["'Tis; 1,5\0"]])));
@@ -116,5 +116,32 @@ fn export_is_imported_unchanged() {
             .write_table("", &columns, rows.iter().map(|row| Ok(row.as_array().unwrap().clone())), &mut file)
             .unwrap();
         assert_eq!(read(file), Ok(json!(rows)));
+    }
+}
+
+#[test]
+fn copy_of_postgresql_keeps_its_values() {
+    let file = "id,first_name,price,born,photo\nt, a ,-Infinity,2026-12-27 00:30:00.25+01,\\x00ff\n,,,,\nf,'007,1.234,2026-12-27 20:00:00+05:30,\n";
+    let first = json!([1, " a ", { "real": "-inf" }, "2026-12-26 23:30:00.25", { "blob": "00ff" }]);
+    assert_eq!(
+        read(file),
+        Ok(json!([first, [null, null, null, null, null], [0, "'007", 1.234, "2026-12-27 20:00:00+05:30", null]]))
+    );
+}
+
+#[test]
+fn doubtful_date_or_null_is_refused_with_the_flag_that_helps() {
+    let date_format = vec!["%Y%m%d".into(), "%Y-%d-%m".into()];
+    let options =
+        CsvOptions { null: Some("\\N".into()), date_format, date_column: vec!["tag".into()], ..CsvOptions::default() };
+    for (file, flag, value) in [
+        ("born\n20261227", "--date-format", json!("2026-12-27")),
+        ("born\n2026-31-12", "--date-format", json!("2026-12-31")),
+        ("tag\n2026-12-27 8:05:00 UTC", "--date-column", json!("2026-12-27 08:05:00")),
+        ("first_name\n\\N", "--null '\\N'", json!(null)),
+        ("id\n\\N", "--null '\\N'", json!(null)),
+    ] {
+        assert!(read(file).is_err_and(|error| error.starts_with("line 2") && error.contains(flag)), "{file}");
+        assert_eq!(read_with(file, &options), Ok(json!([[value]])));
     }
 }

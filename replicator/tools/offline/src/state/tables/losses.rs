@@ -38,6 +38,14 @@ impl Databases<'_> {
                 None => losses.add(old.name.clone(), LossKind::Table, self.count_rows(old)?),
             }
         }
+        let indexes = self.contentless_indexes(NEW)?;
+        for index in self.contentless_indexes(OLD)?.into_iter().filter(|index| !indexes.contains(index)) {
+            // With `columnsize=0`, an index doesn't know its rows.
+            let count =
+                self.connection
+                    .query_row(&format!("select count(*) from {OLD}.{}", quoted(&index)), [], |row| row.get(0));
+            losses.add(index, LossKind::Table, count.map_or(0, i64::cast_unsigned));
+        }
         for new in created {
             losses.grown.push((new.name.clone(), self.count_rows(new)?));
         }

@@ -14,6 +14,10 @@ const NEW: &str = "new";
 /// Size of a page of a service's database.
 const PAGE_BYTES: usize = 4_096;
 
+/// The condition for the rows of `sqlite_schema` that are full-text indexes without any content.
+pub const IS_CONTENTLESS: &str =
+    r#"type = 'table' and not rootpage and replace(replace(sql, ' ', ''), '"', '''') like '%content=''''%'"#;
+
 /// Two databases in one connection. A service without tables has an empty one.
 pub(super) struct Databases<'a> {
     connection: Connection,
@@ -84,6 +88,13 @@ impl<'a> Databases<'a> {
             })
         });
         tables?.collect()
+    }
+
+    /// Lists the full-text indexes of a database that are the only copies of their words.
+    fn contentless_indexes(&self, database: &str) -> Result<Vec<String>> {
+        let mut list =
+            self.connection.prepare(&format!("select name from {database}.sqlite_schema where {IS_CONTENTLESS}"))?;
+        list.query_map([], |row| row.get(0))?.collect()
     }
 
     fn count_rows(&self, table: &SqlTable) -> Result<u64> {

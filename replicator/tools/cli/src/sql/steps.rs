@@ -1,0 +1,75 @@
+//! Asks a module for the steps of a large statement, one after the other, so that other requests run between them.
+
+use anyhow::Context as _;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{
+    protocol::{Call, Migrations},
+    writer::{TableWriter, new_id},
+};
+use crate::{output, run_until_signal};
+
+/// How many rows a step visits, unless they need too much fuel.
+const STEP_ROWS: u32 = 2_000;
+pub(crate) const ROWS_BAR: &str = "{prefix} {wide_bar} {pos}/{len} rows";
+
+#[derive(Deserialize)]
+struct Progress {
+    changes: u64,
+    /// Where the next step begins. None after the last one.
+    after: Option<String>,
+    total: Option<u64>,
+}
+
+impl TableWriter<'_> {
+    /// Runs `sql`, or else the first unfinished statement of the migrations. Returns the number of changed rows, and the
+    /// last log index.
+    pub(super) async fn run_in_steps(
+        &mut self,
+        sql: Option<String>,
+        parameters: &[Value],
+    ) -> anyhow::Result<(u64, u64)> {
+        let (id, bar, mut changes) = (new_id(), output::bar("changing", 0, ROWS_BAR), 0);
+        let steps = async {
+            let (mut number, mut rows, mut after) = (0, STEP_ROWS, None);
+            loop {
+                let call = |rows| Call::Step {
+                    sql: sql.clone(),
+                    parameters: parameters.to_vec(),
+                    id: format!("{id}/{number}"),
+                    after: after.clone(),
+                    rows,
+                    refuse_losses: false,
+                };
+                let (answer, log_index) = self.step(&mut rows, call).await?;
+                let progress: Progress = serde_json::from_value(answer)?;
+                progress.total.inspect(|total| bar.set_length(*total));
+                bar.inc(rows.into());
+                (number, after, changes) = (number + 1, progress.after, changes + progress.changes);
+                if after.is_none() {
+                    return Ok(log_index);
+                }
+            }
+        };
+        match run_until_signal(steps).await.flatten() {
+            Err(error) if changes > 0 => {
+                Err(error.context(format!("earlier steps have changed {changes} rows, which stay so")))
+            }
+            ended => Ok((changes, ended?)),
+        }
+    }
+
+    /// Finishes the statements of migrations that run in steps. Returns the same as [`Self::run_in_steps`].
+    pub(crate) async fn finish_migrations(&mut self) -> anyhow::Result<(u64, u64)> {
+        let mut changes = 0;
+        loop {
+            let (answer, log_index) = self.tables.query(Call::Migrations {}.encode()).await?;
+            let Migrations { unfinished, .. } = serde_json::from_value(answer)?;
+            let Some(place) = unfinished.first() else { return Ok((changes, log_index)) };
+            output::print_remark(self.cluster.format(), &format!("{place} runs in steps, while the service goes on"));
+            let finished = self.run_in_steps(None, &[]).await;
+            changes += finished.context("a migration is unfinished, until `replicator sql --write --resume`")?.0;
+        }
+    }
+}

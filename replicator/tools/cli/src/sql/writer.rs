@@ -1,0 +1,162 @@
+//! Changes the tables of a running cluster, and tells the operator first what a change costs.
+//!
+//! A module refuses a request that takes rows from other tables, and the host one that needs too much fuel. Neither has
+//! an effect. So the losses can be named, or the pause measured on this computer, before the request is sent again.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{anyhow, bail, ensure};
+use bytes::Bytes;
+use clap::Args;
+use replicator_offline::{OfflineError, Replay, check::LONG_SQL_OPERATOR, client_response};
+use replicator_types::User;
+use serde_json::Value;
+
+use super::{
+    live::LiveTables,
+    protocol::{Call, Migrations, Refusal, read_answer},
+};
+use crate::{
+    ClusterArgs, Failure,
+    export::StateArgs,
+    module::losses::{announce_pause, ask},
+    output::{self, Format},
+};
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct WriteArgs {
+    /// Don't ask if foreign keys or triggers remove rows of other tables
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Try the change on this computer first, and refuse it if other requests would wait for longer
+    #[arg(long, value_name = "SECONDS", value_parser = output::seconds)]
+    pub(crate) max_pause: Option<Duration>,
+}
+
+/// How much a request may compute.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effort {
+    /// As much as any request.
+    Request,
+    /// The same, for one of many requests.
+    Step,
+    /// Any amount. If it is more than that of any request, the pause is announced.
+    Unknown,
+    /// The last request after steps, which at most reads the rows again.
+    Conclusion,
+}
+
+pub(crate) struct TableWriter<'a> {
+    pub(crate) cluster: &'a ClusterArgs,
+    pub(crate) args: &'a WriteArgs,
+    pub(crate) tables: LiveTables,
+    /// None if the module's SDK is too old to know steps, losses and long requests.
+    pub(crate) migrations: Option<Migrations>,
+    refuses_losses: bool,
+}
+
+impl<'a> TableWriter<'a> {
+    pub(crate) async fn connect(
+        cluster: &'a ClusterArgs,
+        node: Option<&str>,
+        args: &'a WriteArgs,
+    ) -> Result<Self, Failure> {
+        let mut tables = LiveTables::connect(cluster, node).await?;
+        let migrations = match tables.query(Call::Migrations {}.encode()).await {
+            Ok((answer, _)) => Some(serde_json::from_value(answer)?),
+            Err(error) if matches!(error.downcast_ref(), Some(Refusal::Sql(_))) => None,
+            Err(error) => return Err(error.into()),
+        };
+        let writer = Self { cluster, args, tables, refuses_losses: migrations.is_some(), migrations };
+        args.max_pause.map(|_| writer.require("--max-pause")).transpose()?;
+        Ok(writer)
+    }
+
+    /// Fails if the module is too old for `what`.
+    pub(crate) fn require(&self, what: &str) -> anyhow::Result<()> {
+        ensure!(self.migrations.is_some(), "{what} needs a module that was built with a newer SDK or program");
+        Ok(())
+    }
+
+    /// Executes a call. Returns the module's answer, and its log index.
+    pub(crate) async fn execute(&mut self, mut call: Call, effort: Effort) -> anyhow::Result<(Value, u64)> {
+        let mut is_rehearsed = matches!(effort, Effort::Unknown | Effort::Conclusion) && self.args.max_pause.is_some();
+        loop {
+            call.refuse_losses(self.refuses_losses);
+            let executed = async {
+                if is_rehearsed {
+                    self.rehearse(call.encode()).await?;
+                }
+                self.tables.execute(&call, is_rehearsed || effort == Effort::Conclusion).await
+            };
+            let executed = executed.await;
+            match executed.as_ref().err().and_then(anyhow::Error::downcast_ref) {
+                Some(Refusal::Losses { message, is_unasked }) if self.refuses_losses => {
+                    let further = if effort == Effort::Step { " in the next step, and perhaps more later" } else { "" };
+                    self.accept_losses(&format!("{message}{further}"), *is_unasked)?;
+                }
+                Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed && self.migrations.is_some() => {
+                    is_rehearsed = true;
+                }
+                _ => return executed,
+            }
+        }
+    }
+
+    /// Executes the step that `call` makes for so many `rows`. Halves them until the step has enough fuel.
+    pub(crate) async fn step(&mut self, rows: &mut u32, call: impl Fn(u32) -> Call) -> anyhow::Result<(Value, u64)> {
+        loop {
+            match self.execute(call(*rows), Effort::Step).await {
+                Err(error) if *rows > 1 && error.downcast_ref() == Some(&Refusal::OutOfFuel) => *rows /= 2,
+                executed => return executed,
+            }
+        }
+    }
+
+    /// Names losses. Where nobody can be asked, only those of a `delete` or an `update` are accepted.
+    fn accept_losses(&mut self, losses: &str, is_unasked: bool) -> anyhow::Result<()> {
+        output::print_remark(self.cluster.format(), losses);
+        let may_ask = !self.args.yes && self.cluster.format() == Format::Table;
+        let answer = may_ask.then(|| ask("Go on?")).transpose()?.flatten();
+        if !answer.unwrap_or(self.args.yes || !is_unasked) {
+            bail!(
+                "other tables would lose data. --yes accepts that; to rebuild a table, begin with `pragma foreign_keys = off`"
+            );
+        }
+        self.refuses_losses = false;
+        Ok(())
+    }
+
+    /// Executes a request on a copy of the state, and announces how long that has taken.
+    async fn rehearse(&self, request: Bytes) -> anyhow::Result<()> {
+        output::print_remark(self.cluster.format(), "trying the change on this computer first");
+        let (begins, has_begun) = tokio::sync::oneshot::channel();
+        let run = move |mut replay: Replay<'_>| {
+            let user = User::try_from(LONG_SQL_OPERATOR.to_owned())?;
+            replay.machine().skip_time(UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as i64));
+            let _ = begins.send(());
+            let began = Instant::now();
+            let result = replay.machine().try_request(&user, &request).map_err(OfflineError::Query)?;
+            let answer = client_response(&result).map_err(|trap| Refusal::of_trap(&trap.to_string()));
+            Ok(answer.and_then(read_answer).map(|_| began.elapsed()))
+        };
+        let too_long = async {
+            tokio::time::sleep(has_begun.await.ok().and(self.args.max_pause)?).await;
+            Some(())
+        };
+        let state = StateArgs::default();
+        let rehearsed = tokio::select! {
+            rehearsed = state.rebuild(self.cluster, run) => rehearsed,
+            Some(()) = too_long => bail!("the service would pause for more than --max-pause"),
+        };
+        let (pause, _) =
+            rehearsed.map_err(|failure| anyhow!("can't try it on this computer: {}", failure.message()))?;
+        announce_pause(self.cluster.format(), pause?, self.args.max_pause)
+    }
+}
+
+/// Returns an id by which a module recognises the repeated requests of one command.
+pub(crate) fn new_id() -> String {
+    let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+    format!("{now_ns:x}-{:x}", std::process::id())
+}
