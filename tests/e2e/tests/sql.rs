@@ -123,8 +123,14 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     let before = cluster.replicator(&["export", "people"]).await?.exits(0)?.stdout;
     ensure!(before.lines().count() == 3_002 && before.contains("0.30000000000000004"), "{before:.300}");
     let csv = cluster.replicator(&["export", "people", "--semicolons"]).await?.exits(0)?.stdout;
+    let notes = "create table notes (person references people on delete cascade); insert into notes values (1)";
+    sql(cluster, &["--write", notes]).await?.exits(0)?;
+    for without_key in [&b"name\nEve\n"[..], b"id,name\n,Eve\n"] {
+        import("people.csv", without_key, &["--replace"]).await?.exits(1)?.complains_of(&["other parents"])?;
+    }
     import("people.csv", csv.as_bytes(), &["--replace"]).await?.exits(0)?;
     ensure!(cluster.replicator(&["export", "people"]).await?.exits(0)?.stdout == before, "the rows have changed");
+    ensure!(rows(cluster, &["select * from notes"]).await? == json!([[1]]), "the child is gone");
     Ok(())
 }
 

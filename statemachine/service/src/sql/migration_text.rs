@@ -76,6 +76,11 @@ impl MigrationText {
         if let Some(mark) = &self.unknown_mark {
             return Err(Error::new(format!("`{mark}` is neither `in steps` nor `replaces CHECKSUM`")));
         }
+        let sets =
+            |pragma: &&str| script::tokens(&self.in_steps).next().is_some() && script::has_word(&self.up, pragma);
+        if let Some(pragma) = ["case_sensitive_like", "recursive_triggers"].into_iter().find(sets) {
+            return Err(Error::new(format!("pragma {pragma} wouldn't hold for the statements in steps")));
+        }
         let is_of_flyway = name.starts_with(['V', 'v', 'R']);
         let has = |mark| script::tokens(&self.up).any(|(_, token)| token.contains(mark));
         if (is_of_flyway && has("${")) || (self.uses_environment && has("$")) {

@@ -45,7 +45,7 @@ pub(super) fn migrate(database: &Database, migrations: &[Migration], assumed: us
     for place in due {
         let (migration, text) = (&migrations[place], MigrationText::of(&migrations[place]));
         let named = |error: Error| error.at(&migration.name);
-        backfills::advance(database, usize::MAX)?; // A migration may depend on all earlier ones.
+        backfills::advance(database, migrations, usize::MAX)?; // A migration may depend on all earlier ones.
         database.execute_own("pragma foreign_keys = off")?;
         database.begin().map_err(named)?;
         let run = || run(database, &migration.name, &text, &mut orphans);
@@ -61,7 +61,7 @@ pub(super) fn migrate(database: &Database, migrations: &[Migration], assumed: us
     if let Some(orphan) = orphans.find_new(connection).map_err(named)? {
         return Err(named(Error::new(format!("{} (migrations don't cascade)", Error::from(orphan)))));
     }
-    backfills::advance(database, backfills::STEPS_IN_SWAP)?;
+    backfills::advance(database, migrations, backfills::STEPS_IN_SWAP)?;
     statistics::update_all(database)
 }
 

@@ -102,7 +102,7 @@ fn make_step(
             (after.as_deref(), rows),
             losses,
         ),
-        None => backfills::step(database, rows, losses),
+        None => backfills::step(database, &store.definition.migrations, rows, losses),
     }?;
     Ok(store.staging.keep_answer(&id, ok(&progress)))
 }
@@ -129,13 +129,11 @@ fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
     let (database, own) = (store.database(), &store.definition.migrations);
     let (connection, statements) = (&*database.connection, &store.definition.statements);
     let describe_migrations = || -> Result<Json> {
-        // After a rollback, the backfill of the withdrawn version rests.
-        let is_own = |place: &String| own.iter().any(|migration| place.starts_with(&migration.name));
         let applied = migrations::applied(connection, own)?;
         Ok(json!({
             "migrations": Vec::from_iter(applied.iter().map(|applied| &applied.name)),
             "warnings": Vec::from_iter(applied.iter().filter_map(|applied| applied.warning(own))),
-            "unfinished": Vec::from_iter(backfills::unfinished(connection)?.into_iter().filter(is_own)),
+            "unfinished": backfills::unfinished(connection, own)?,
         }))
     };
     match call {

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 
 use super::{
-    Result,
+    Result, backfills,
     call::{self, CALL},
     database::Database,
     dependencies,
@@ -99,6 +99,9 @@ impl Script {
                     continue;
                 }
             };
+            if script::begins_with(sql, &["drop", "alter"]) && !script::has_word(sql, "add") {
+                seen.touched().try_for_each(|table| backfills::check_none_begun(connection, table))?;
+            }
             let is_explain = statement.is_explain() != 0;
             if !is_explain && (!statement.readonly() || CALL.with(|call| call.has_changed_schema.get())) {
                 database.begin()?;

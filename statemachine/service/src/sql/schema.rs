@@ -110,7 +110,12 @@ pub(super) fn texts(connection: &Connection, select: &str, parameters: impl Para
 
 /// Returns an expression that writes the values of these columns as SQL, with commas between them.
 pub(super) fn literals(columns: &[String]) -> String {
-    Vec::from_iter(columns.iter().map(|column| format!("quote({})", quoted(column)))).join(" || ', ' || ")
+    // `quote` would end a text at a zero byte.
+    let literal = |name: String| {
+        let in_hex = format!("'cast(' || quote(cast({name} as blob)) || ' as text)'");
+        format!("iif(typeof({name}) = 'text' and instr({name}, char(0)), {in_hex}, quote({name}))")
+    };
+    Vec::from_iter(columns.iter().map(|column| literal(quoted(column)))).join(" || ', ' || ")
 }
 
 pub(super) fn columns(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Column>> {

@@ -53,10 +53,13 @@ impl<'a> Stepped<'a> {
         };
         let named = &outer[verb..find("set").or(find("where")).unwrap_or(outer.len())];
         let is_elsewhere = |(at, _): &(usize, &str)| named.iter().all(|(own, _)| own != at);
-        if reads(connection, &Vec::from_iter(script::tokens(sql).filter(is_elsewhere)), &table)? {
+        if reads(connection, &Vec::from_iter(script::tokens(sql).filter(is_elsewhere)), &seen)? {
             return unfit(
-                "a subquery or join reads its own table or a view, which earlier steps may change. It needs no `limit`",
+                "a subquery or join reads a view, or a table that earlier steps change. Steps need no `limit`",
             );
+        }
+        if seen.deleted.contains(&table) && seen.updated.iter().any(|(updated, _)| *updated == table) {
+            return unfit("a foreign key or trigger changes rows that later steps would read");
         }
         let primary = "select lower(name) from pragma_table_info(?) where pk order by pk";
         let primary = schema::texts(connection, primary, [&table])?;
@@ -130,10 +133,10 @@ impl<'a> Stepped<'a> {
     }
 }
 
-/// Whether these tokens select from `table`, or from a view, which may read it.
-fn reads(connection: &Connection, tokens: &[(usize, &str)], table: &str) -> Result<bool> {
+/// Whether these tokens select from a table that the statement changes, or from a view, which may read one.
+fn reads(connection: &Connection, tokens: &[(usize, &str)], seen: &Seen) -> Result<bool> {
     let mut sources = schema::texts(connection, "select lower(name) from sqlite_schema where type = 'view'", [])?;
-    sources.push(table.to_owned());
+    sources.extend(seen.written().into_iter().map(String::from));
     let word =
         |at: usize| tokens.get(at).map(|(_, token)| schema::unquoted(token).to_ascii_lowercase()).unwrap_or_default();
     let first = (0..tokens.len()).find(|at| matches!(&*word(*at), "from" | "in")).unwrap_or(tokens.len());

@@ -268,6 +268,9 @@ fn backfill_outlasts_swaps_and_ends_before_the_next_migration() {
     let mut machine = first();
     machine.write(&format!("{} insert into parent select i + 2, 'x' from n", crate::numbers(4_498))).unwrap();
     machine = swap(swap(machine, &[FIRST, backfill]).unwrap(), &[FIRST]).unwrap();
+    assert_eq!(machine.operate(true, br#"{"$step": {"id": "withdrawn", "rows": 9}}"#).unwrap()["changes"], 0);
+    assert!(machine.write("drop table parent").unwrap_err().contains("2.sql:3 is still changing parent"));
+    machine = swap(machine, &[FIRST, backfill]).unwrap();
     for _ in 0..2 {
         machine.operate(true, br#"{"$step": {"id": "a/0", "rows": 100}}"#).unwrap();
     }
@@ -287,6 +290,7 @@ fn statement_that_would_see_its_earlier_steps_is_refused() {
         "update parent set name = p.name from child, \"parent\" p",
         "update parent set id = id + 9",
         "insert into child select 1",
+        "delete from parent where id in (select parent from child limit 9)",
     ] {
         assert!(
             refusal(first(), &[FIRST, &format!("-- replicator: in steps\n{sql}")]).contains("can't run in steps"),

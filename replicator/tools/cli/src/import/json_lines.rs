@@ -27,6 +27,7 @@ pub(crate) fn read(text: &str, table: &Table, skipped: &[String]) -> anyhow::Res
             let unknown = || format!("line {line}: {} has no column {key:?}: give --skip-column {key:?}", table.name);
             let at = find_name(&names, key).with_context(unknown)?;
             ensure!(columns.iter().all(|(_, other, _)| *other != at), "line {line} has the column {key:?} twice");
+            rows.columns.push((names[at].to_owned(), None));
             columns.push((key.clone(), at, FieldType::of(&table.columns[at].declared_type)));
         }
         // The parser rounds such an integer. A real number of that size is written with an exponent.

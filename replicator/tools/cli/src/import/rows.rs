@@ -26,6 +26,8 @@ const FEW_ROWS: usize = 40_000;
 pub(crate) struct Rows {
     /// The statement that inserts one row.
     pub(crate) insert: String,
+    /// The columns of `insert`, each with the first line in which it is null.
+    pub(super) columns: Vec<(String, Option<usize>)>,
     /// The parameters of `insert`: a line with a JSON array for each row.
     pub(crate) values: Vec<u8>,
     /// For each row, the number of its first line in the file.
@@ -40,6 +42,9 @@ impl Rows {
         serde_json::to_writer(&mut self.values, values).expect("values are JSON");
         self.values.push(b'\n');
         self.lines.push(line);
+        for ((_, null_line), _) in self.columns.iter_mut().zip(values).filter(|(_, value)| value.is_null()) {
+            null_line.get_or_insert(line);
+        }
     }
 }
 
@@ -55,6 +60,9 @@ pub(super) struct RowSender<'a> {
 impl RowSender<'_> {
     /// Imports the rows of the file `name`, and returns the last log index.
     pub(super) async fn send(mut self, upload: Upload<'_>, name: &str) -> anyhow::Result<u64> {
+        if self.replaces {
+            self.check_children().await.with_context(|| format!("nothing was imported from {name}"))?;
+        }
         let imported = self.import(&upload).await;
         let lines = &self.rows.lines;
         let failed = match self.batched.and_then(|rows| rows.checked_sub(1)) {
@@ -80,10 +88,7 @@ impl RowSender<'_> {
         let (sql, bytes, replace) = (self.rows.insert.clone(), self.rows.values.len(), self.replaces);
         let mut import = RowImport { sql, id: upload.id(), bytes, replace, ..RowImport::default() };
         let has_steps = self.writer.migrations.is_some();
-        if replace {
-            self.check_children().await?;
-            import.before = (!has_steps).then(|| format!("delete from {}", quoted(self.table)));
-        }
+        import.before = (replace && !has_steps).then(|| format!("delete from {}", quoted(self.table)));
         let last = || Call::ImportRows(import.clone());
         upload.stage(&mut self.writer).await?;
         let is_small =
@@ -130,19 +135,22 @@ impl RowSender<'_> {
 
     /// Fails if the rows that refer to the table wouldn't keep their parents when it is replaced.
     async fn check_children(&mut self) -> anyhow::Result<()> {
-        let keys = r#"select object.name, "from", ifnull(parent.name, ''), on_delete
+        let keys = r#"select object.name, "from", ifnull(parent.name, ''), on_delete, iif(pk, 'key', '')
             from sqlite_schema as object, pragma_foreign_key_list(object.name)
             left join pragma_table_info(?1) as parent on ifnull(parent.name = "to" collate nocase, pk = seq + 1)
             where object.type = 'table' and object.name != ?1 and "table" = ?1 collate nocase"#;
         let (table, writer) = (self.table, &mut self.writer);
-        for [child, from, to, on_delete] in writer.tables.texts(keys, &[table]).await?.as_chunks().0 {
+        for [child, from, to, on_delete, kind] in writer.tables.texts(keys, &[table]).await?.as_chunks().0 {
             let any = format!("select 'a row' from {} where {} not null limit 1", quoted(child), quoted(from));
             if writer.tables.texts(&any, &[]).await?.is_empty() {
                 continue;
             }
             if writer.migrations.is_some() {
-                let has_key = to.is_empty() || self.rows.insert.contains(&quoted(to));
-                ensure!(has_key, "it lacks the column {to}, so the rows of {child} could get other parents");
+                let risk = format!("so the rows of {child} could get other parents");
+                match self.rows.columns.iter().find(|(name, _)| name == to) {
+                    Some((_, Some(line))) => ensure!(kind != "key", "line {line} has no {to}, {risk}"),
+                    found => ensure!(found.is_some() || to.is_empty(), "it lacks the column {to}, {risk}"),
+                }
             } else {
                 // A module with an older SDK deletes the table's rows first, with all cascades.
                 ensure!(

@@ -36,11 +36,6 @@ fn service_has_the_rows_of_plain_sqlite() {
         let (service, story) = (Machine::new(), format!("SEEDS={seed}..{}\n{schema}\n", seed + 1));
         let plain = Connection::open_in_memory().unwrap();
         plain.execute_batch(&schema).unwrap();
-        // Services have this option wherever FTS5 allows it. It changes the results of an index that has got out of step
-        // with its table, as after `replace`, which fires no trigger for the row that it removes.
-        for index in ["f0", "f1", "f2"] {
-            let _ = plain.execute_batch(&format!("insert into {index} ({index}, rank) values ('secure-delete', 1)"));
-        }
         let mut pair = Pair { service, plain, migrations: vec![schema], random, story };
         for step in 0..20 {
             let table = pair.random.below(3);

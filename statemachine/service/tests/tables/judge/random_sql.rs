@@ -1,4 +1,7 @@
 //! Makes random schemas and statements. The tables `t0`, `t1` and `t2` have few keys, so that statements often collide.
+//!
+//! FTS5's results are undefined for an index without content that has got out of step with its table. So such a table
+//! never loses a row without its trigger, and doesn't refer to itself, which would nest its triggers in the wrong order.
 
 use rand::{Rng as _, SeedableRng as _, rngs::ChaCha12Rng};
 
@@ -9,12 +12,14 @@ pub(super) struct RandomSql {
     random: ChaCha12Rng,
     /// For each table: its definition after the name, and the statements that make its indexes and triggers.
     tables: Vec<(String, String)>,
+    /// For each table: whether it has an index without content.
+    needs_triggers: Vec<bool>,
     names: u32,
 }
 
 impl RandomSql {
     pub(super) fn new(seed: u64) -> Self {
-        Self { random: ChaCha12Rng::seed_from_u64(seed), tables: Vec::new(), names: 0 }
+        Self { random: ChaCha12Rng::seed_from_u64(seed), tables: Vec::new(), needs_triggers: Vec::new(), names: 0 }
     }
 
     pub(super) fn below(&mut self, end: usize) -> usize {
@@ -33,7 +38,8 @@ impl RandomSql {
     pub(super) fn schema(&mut self) -> String {
         let mut schema = "create table log (line);".to_owned();
         for at in 0..3 {
-            let (definition, (search, mut attached)) = (self.definition(at), self.search(at));
+            let parent = self.below(at + 1);
+            let (definition, (search, mut attached)) = (self.definition(parent), self.search(at, parent == at));
             attached += &self.pick(&[
                 String::new(),
                 format!("create index i{at} on t{at} (parent desc, lower(body));"),
@@ -45,13 +51,13 @@ impl RandomSql {
             ]);
             schema += &format!("create table t{at} {definition}; {search} {attached}\n");
             self.tables.push((definition, attached));
+            self.needs_triggers.push(search.contains("content"));
         }
         schema + "create view pairs as select t1.id, t0.body from t1 left join t0 on t0.id = t1.parent;"
     }
 
-    fn definition(&mut self, at: usize) -> String {
-        let (parent, deferred) =
-            (self.below(at + 1), self.pick(&["", "", "not deferrable", "deferrable initially deferred"]));
+    fn definition(&mut self, parent: usize) -> String {
+        let deferred = self.pick(&["", "", "not deferrable", "deferrable initially deferred"]);
         let key = format!(
             "references t{parent} (id) on delete {} on update {} {deferred}",
             self.pick(&ACTIONS),
@@ -72,12 +78,13 @@ impl RandomSql {
     }
 
     /// Returns a full-text index of any kind, or none, and the triggers that fill it.
-    fn search(&mut self, at: usize) -> (String, String) {
+    fn search(&mut self, at: usize, refers_to_itself: bool) -> (String, String) {
         let delete = format!("delete from f{at} where rowid = old.id;");
         let command = format!("insert into f{at} (f{at}, rowid, body) values ('delete', old.id, old.body);");
         let (options, delete) = match self.below(10) {
             0 => (self.pick(&["prefix = 2", "tokenize = trigram", "detail = none"]).to_owned(), delete),
-            1 => (format!("content = t{at}, content_rowid = id"), command),
+            _ if refers_to_itself => return Default::default(),
+            1 | 4 => (format!("content = t{at}, content_rowid = id"), command),
             2 => (self.pick(&["content = ''", "content = '', columnsize = 0"]).to_owned(), command),
             3 => ("content = '', contentless_delete = 1".to_owned(), delete),
             _ => return Default::default(),
@@ -97,7 +104,8 @@ impl RandomSql {
 
     pub(super) fn statement(&mut self, at: usize) -> String {
         let (id, other) = (1 + self.below(4), 1 + self.below(9));
-        let conflict = self.pick(&["", "", "or ignore", "or replace", "or fail"]);
+        let conflict =
+            self.pick(&["", "", "or ignore", if self.needs_triggers[at] { "" } else { "or replace" }, "or fail"]);
         let insert = format!("into t{at} (id, parent, n, body) values ({id}, {})", self.values('\''));
         match self.below(12) {
             0..3 => format!("insert {insert} on conflict (id) do update set body = excluded.body"),
@@ -112,7 +120,8 @@ impl RandomSql {
 
     pub(super) fn migration(&mut self) -> String {
         let (at, name) = (self.below(3), self.name());
-        let ((definition, attached), kept) = (self.tables[at].clone(), self.pick(&["", "where id != 1"]));
+        let ((definition, attached), kept) =
+            (self.tables[at].clone(), self.pick(&["", if self.needs_triggers[at] { "" } else { "where id != 1" }]));
         let copy = "(id, parent, n, body) select id, parent, n, body from";
         let rebuild =
             |steps| format!("pragma legacy_alter_table = on; {steps}; {attached} pragma legacy_alter_table = off;");

@@ -98,6 +98,7 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
     let is_row =
         |record: &Record<'_>| !record.is_blank(has_empty_texts) || has_rows_of_nulls && record.fields.len() == width;
     let mut rows = Rows { insert: layout.insert(table), header_line: header.line, ..Rows::default() };
+    rows.columns.extend(layout.readers.iter().map(|(_, reader)| (reader.column.name.clone(), None)));
     if may_be_null
         && width == 1
         && let Some(Record { line, .. }) = records.clone().flatten().find(|it| !is_row(it))
