@@ -10,8 +10,9 @@ use super::{
     Error, Migration, Result,
     database::Database,
     losses::Losses,
+    migration_text::MigrationText,
     rules::Seen,
-    schema,
+    script,
     steps::{Progress, Stepped},
 };
 
@@ -19,51 +20,81 @@ use super::{
 pub(super) const STEPS_IN_SWAP: usize = 2;
 const STEP_ROWS: u32 = 2_000;
 
-/// Adds a statement, which is at `place` in the migrations. Returns what it will do.
-pub(super) fn add(database: &Database, place: &str, sql: &str) -> Result<Seen> {
+/// A row of `rsm_backfills`.
+pub(super) struct Backfill {
+    id: i64,
+    /// The number of its migration.
+    number: i64,
+    pub(super) place: String,
+    sql: String,
+    target: String,
+    /// [`Progress::after`], or None before the first step.
+    after: Option<String>,
+}
+
+/// Adds a statement, which is at `place` in the migration with this `number`. Returns what it will do.
+pub(super) fn add(database: &Database, number: u64, place: &str, sql: &str) -> Result<Seen> {
     let seen = Stepped::new(&database.connection, sql)?.seen;
-    database
-        .execute_own("create table if not exists rsm_backfills (id integer primary key, place, sql, target, after)")?;
-    database
-        .connection
-        .execute("insert into rsm_backfills (place, sql, target) values (?, ?, ?)", (place, sql, &seen.target))?;
+    database.execute_own(
+        "create table if not exists rsm_backfills (id integer primary key, number, place, sql, target, after)",
+    )?;
+    let row = (number as i64, place, sql, &seen.target);
+    database.connection.execute("insert into rsm_backfills values (null, ?, ?, ?, ?, null)", row)?;
     Ok(seen)
 }
 
-/// Returns the places of the unfinished statements of the `own` migrations.
-pub(super) fn unfinished(connection: &Connection, own: &[Migration]) -> Result<Vec<String>> {
-    let is_own = |place: &String| own.iter().any(|migration| place.starts_with(&migration.name));
-    Ok(places(connection, None)?.into_iter().filter(is_own).collect())
+fn all(connection: &Connection) -> Result<Vec<Backfill>> {
+    let Ok(mut select) = connection.prepare("select * from rsm_backfills order by id") else { return Ok(Vec::new()) };
+    let backfill = |(id, number, place, sql, target, after)| Backfill { id, number, place, sql, target, after };
+    Ok(select.query_map([], |row| row.try_into().map(backfill))?.collect::<Result<_, _>>()?)
+}
+
+impl Backfill {
+    fn migration<'m>(&self, own: &'m [Migration]) -> Option<&'m Migration> {
+        own.iter().find(|migration| migration.number as i64 == self.number)
+    }
+
+    fn obstacle(&self, what: &str) -> Error {
+        Error::new(format!(
+            "{} {what}: finish it by `replicator sql --write --resume` while its version is active, or give it up by \
+             `delete from rsm_backfills where id = {}`",
+            self.place, self.id
+        ))
+    }
+}
+
+/// Returns the unfinished statements of the `own` migrations.
+pub(super) fn unfinished(connection: &Connection, own: &[Migration]) -> Result<Vec<Backfill>> {
+    Ok(all(connection)?.into_iter().filter(|backfill| backfill.migration(own).is_some()).collect())
+}
+
+/// Fails if the file of an unfinished statement no longer has it.
+pub(super) fn check_unedited(connection: &Connection, own: &[Migration]) -> Result<()> {
+    let is_edited = |backfill: &&Backfill| {
+        let text = backfill.migration(own).map(MigrationText::of);
+        text.is_some_and(|text| script::statements(&text.in_steps).all(|(_, sql)| sql.trim() != backfill.sql.trim()))
+    };
+    all(connection)?.iter().find(is_edited).map_or(Ok(()), |it| Err(it.obstacle("is unfinished, and was edited")))
 }
 
 /// Fails if a statement has begun on `table`, whose rows are about to get other rowids.
 pub(super) fn check_none_begun(connection: &Connection, table: &str) -> Result<()> {
-    let Some(place) = places(connection, Some(table))?.pop() else { return Ok(()) };
-    let advice = "finish it by `replicator sql --write --resume`, or delete it from rsm_backfills";
-    Err(Error::new(format!("{place} is still changing {table}: {advice}")))
-}
-
-/// Returns the places of all statements, or of those that have begun on a table.
-fn places(connection: &Connection, table: Option<&str>) -> Result<Vec<String>> {
-    let select = "select place from rsm_backfills where ?1 is null or target = ?1 and after not null order by id";
-    if connection.prepare(select).is_ok() { schema::texts(connection, select, [table]) } else { Ok(Vec::new()) }
+    let begun = all(connection)?.into_iter().find(|backfill| backfill.target == table && backfill.after.is_some());
+    begun.map_or(Ok(()), |begun| Err(begun.obstacle(&format!("is still changing {table}"))))
 }
 
 /// Makes a step of the first unfinished statement, if there is one.
 pub(super) fn step(database: &Database, own: &[Migration], rows: u32, losses: Losses) -> Result<Progress> {
     let connection = &*database.connection;
-    let Some(place) = unfinished(connection, own)?.into_iter().next() else { return Ok(Progress::default()) };
-    let first = "select id, sql, after from rsm_backfills where place = ? order by id";
-    let (id, sql, after): (i64, String, Option<String>) =
-        connection.query_row(first, [&place], |row| row.try_into())?;
+    let Some(Backfill { id, place, sql, after, .. }) = unfinished(connection, own)?.into_iter().next() else {
+        return Ok(Progress::default());
+    };
     let step = || Stepped::new(connection, &sql)?.step(database, &[], (after.as_deref(), rows), losses);
     let advice = format!("mend the data. Once it is active, `delete from rsm_backfills where id = {id}` gives it up");
     let progress = step().map_err(|error| Error::new(format!("{place}: {error}: {advice}")))?;
     match &progress.after {
         Some(after) => connection.execute("update rsm_backfills set after = ? where id = ?", (after, id)),
-        None if places(connection, None)?.len() > 1 => {
-            connection.execute("delete from rsm_backfills where id = ?", [id])
-        }
+        None if all(connection)?.len() > 1 => connection.execute("delete from rsm_backfills where id = ?", [id]),
         None => connection.execute("drop table rsm_backfills", []),
     }?;
     Ok(progress)

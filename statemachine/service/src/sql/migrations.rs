@@ -39,6 +39,7 @@ pub(super) struct Applied {
 pub(super) fn migrate(database: &Database, migrations: &[Migration], assumed: usize) -> Result<()> {
     let connection = &*database.connection;
     database.execute_own(CREATE)?;
+    backfills::check_unedited(connection, migrations)?;
     let due = find_due(&applied(connection, migrations)?, migrations)?;
     let (Some(&first), Some(&last)) = (due.first(), due.last()) else { return Ok(()) };
     let mut orphans = Orphans::new(connection)?;
@@ -48,7 +49,7 @@ pub(super) fn migrate(database: &Database, migrations: &[Migration], assumed: us
         backfills::advance(database, migrations, usize::MAX)?; // A migration may depend on all earlier ones.
         database.execute_own("pragma foreign_keys = off")?;
         database.begin().map_err(named)?;
-        let run = || run(database, &migration.name, &text, &mut orphans);
+        let run = || run(database, migration, &text, &mut orphans);
         let breaks = if place < assumed { Some(ASSUMED.into()) } else { call::written_by(Author::Script, run)? };
         let row = params![migration.number as i64, migration.name, text.checksum(), breaks];
         let list = || connection.execute("replace into rsm_migrations values (?, ?, ?, ?)", row).map_err(Error::from);
@@ -117,7 +118,12 @@ fn find_due(applied: &[Applied], migrations: &[Migration]) -> Result<Vec<usize>>
 }
 
 /// Runs a migration. Returns why earlier versions can't use the database any more, if they can't.
-fn run(database: &Database, name: &str, text: &MigrationText, orphans: &mut Orphans) -> Result<Option<String>> {
+fn run(
+    database: &Database,
+    Migration { number, name, .. }: &Migration,
+    text: &MigrationText,
+    orphans: &mut Orphans,
+) -> Result<Option<String>> {
     let connection = &*database.connection;
     let place = |text: &str, at| format!("{name}:{}", 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count());
     text.check(name).map_err(|error| error.at(name))?;
@@ -141,7 +147,8 @@ fn run(database: &Database, name: &str, text: &MigrationText, orphans: &mut Orph
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
     for (start, sql) in script::statements(&text.in_steps) {
         let place = place(&text.in_steps, start);
-        compatibility.expect(connection, &backfills::add(database, &place, sql).map_err(|error| error.at(&place))?)?;
+        compatibility
+            .expect(connection, &backfills::add(database, *number, &place, sql).map_err(|error| error.at(&place))?)?;
     }
     compatibility.find_break(connection)
 }

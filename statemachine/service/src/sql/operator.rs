@@ -15,7 +15,7 @@ use super::{
     row_import::{self, RowImport},
     scans, schema,
     statements::check_parameter_count,
-    steps::Stepped,
+    steps::{Progress, Stepped},
     tables::Store,
 };
 use crate::context::{One, json};
@@ -96,12 +96,14 @@ fn make_step(
     }
     let (database, losses) = (store.database(), Losses::new(refuse_losses));
     let progress = match sql {
-        Some(sql) => Stepped::new(&database.connection, &sql)?.step(
-            database,
-            &parameters(values)?,
-            (after.as_deref(), rows),
-            losses,
-        ),
+        Some(sql) => {
+            let stepped = Stepped::new(&database.connection, &sql)?;
+            let mark = stepped.table_mark(&database.connection)?;
+            let rebuilt = || Error::new("the table was rebuilt or vacuumed between two steps");
+            let after = after.as_deref().map(|after| after.strip_prefix(&mark).ok_or_else(rebuilt)).transpose()?;
+            let progress = stepped.step(database, &parameters(values)?, (after, rows), losses)?;
+            Ok(Progress { after: progress.after.map(|after| mark + &after), ..progress })
+        }
         None => backfills::step(database, &store.definition.migrations, rows, losses),
     }?;
     Ok(store.staging.keep_answer(&id, ok(&progress)))
@@ -133,7 +135,7 @@ fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
         Ok(json!({
             "migrations": Vec::from_iter(applied.iter().map(|applied| &applied.name)),
             "warnings": Vec::from_iter(applied.iter().filter_map(|applied| applied.warning(own))),
-            "unfinished": backfills::unfinished(connection, own)?,
+            "unfinished": Vec::from_iter(backfills::unfinished(connection, own)?.into_iter().map(|it| it.place)),
         }))
     };
     match call {

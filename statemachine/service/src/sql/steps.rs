@@ -41,7 +41,7 @@ pub(super) struct Progress {
 
 impl<'a> Stepped<'a> {
     pub(super) fn new(connection: &Connection, text: &'a str) -> Result<Self> {
-        let unfit = |why| Err(Error::new(format!("this can't run in steps: {why}")));
+        let unfit = |why: &str| Err(Error::new(format!("this can't run in steps: {why}")));
         let [(_, sql)] = Vec::from_iter(script::statements(text))[..] else { return unfit("give one statement") };
         let (prepared, seen) = Seen::during(|| connection.prepare(sql));
         let outer = Vec::from_iter(script::outer_tokens(sql));
@@ -53,12 +53,15 @@ impl<'a> Stepped<'a> {
         };
         let named = &outer[verb..find("set").or(find("where")).unwrap_or(outer.len())];
         let is_elsewhere = |(at, _): &(usize, &str)| named.iter().all(|(own, _)| own != at);
-        if reads(connection, &Vec::from_iter(script::tokens(sql).filter(is_elsewhere)), &seen)? {
-            return unfit(
-                "a subquery or join reads a view, or a table that earlier steps change. Steps need no `limit`",
-            );
+        let elsewhere = Vec::from_iter(script::tokens(sql).filter(is_elsewhere));
+        if let Some(source) = find_changing_source(connection, &elsewhere, &seen)? {
+            let advice = "Steps need no `limit`, and other results of the subquery can be put into a table first";
+            return unfit(&format!("a subquery or join reads {source}, which earlier steps may change. {advice}"));
         }
-        if seen.deleted.contains(&table) && seen.updated.iter().any(|(updated, _)| *updated == table) {
+        let names =
+            |column: &str| elsewhere.iter().any(|(_, word)| schema::unquoted(word).eq_ignore_ascii_case(column));
+        let updates_named = seen.updated_by_triggers.iter().any(|(updated, column)| *updated == table && names(column));
+        if updates_named || seen.deleted.contains(&table) && seen.updated.iter().any(|(updated, _)| *updated == table) {
             return unfit("a foreign key or trigger changes rows that later steps would read");
         }
         let primary = "select lower(name) from pragma_table_info(?) where pk order by pk";
@@ -80,6 +83,12 @@ impl<'a> Stepped<'a> {
             None => format!("{sql}\nwhere"),
         };
         Ok(Self { sql, seen, alias: alias.unwrap_or_else(|| quoted(&table)), table, key, head })
+    }
+
+    /// Returns a text that changes when the table is rebuilt, which may give its rows other rowids.
+    pub(super) fn table_mark(&self, connection: &Connection) -> Result<String> {
+        let select = "select rootpage || ';' from sqlite_schema where type = 'table' and lower(name) = ?";
+        Ok(schema::texts(connection, select, [&self.table])?.concat())
     }
 
     /// Makes the step over the next `rows` rows.
@@ -133,13 +142,16 @@ impl<'a> Stepped<'a> {
     }
 }
 
-/// Whether these tokens select from a table that the statement changes, or from a view, which may read one.
-fn reads(connection: &Connection, tokens: &[(usize, &str)], seen: &Seen) -> Result<bool> {
+/// Finds a table that these tokens select from and that the statement changes, or a view, which may read one.
+fn find_changing_source(connection: &Connection, tokens: &[(usize, &str)], seen: &Seen) -> Result<Option<String>> {
     let mut sources = schema::texts(connection, "select lower(name) from sqlite_schema where type = 'view'", [])?;
     sources.extend(seen.written().into_iter().map(String::from));
     let word =
         |at: usize| tokens.get(at).map(|(_, token)| schema::unquoted(token).to_ascii_lowercase()).unwrap_or_default();
     let first = (0..tokens.len()).find(|at| matches!(&*word(*at), "from" | "in")).unwrap_or(tokens.len());
-    let precedes_source = |at| matches!(&*word(at), "from" | "join" | "in" | "," | "(" | ".");
-    Ok((first..tokens.len()).any(|at| precedes_source(at) && sources.contains(&word(at + 1)) && word(at + 2) != "."))
+    let precedes_source =
+        |at| matches!(&*word(at), "from" | "join" | "in" | "," | "(") || word(at) == "." && word(at - 1) == "main";
+    Ok((first..tokens.len())
+        .find(|&at| precedes_source(at) && sources.contains(&word(at + 1)) && word(at + 2) != ".")
+        .map(|at| word(at + 1)))
 }

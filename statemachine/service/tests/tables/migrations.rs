@@ -297,6 +297,12 @@ fn statement_that_would_see_its_earlier_steps_is_refused() {
             "{sql}"
         );
     }
+    let trigger =
+        "create trigger one after update on parent begin update parent set name = 'a' where id != new.id; end;";
+    let update =
+        "-- replicator: in steps\nupdate parent set name = (select count(*) from child where child.parent = id)";
+    assert!(refusal(first(), &[FIRST, trigger, update]).contains("trigger changes rows"));
+    assert_eq!(swap(first(), &[FIRST, update]).unwrap().rows("select name from parent"), json!([["1"], ["0"]]));
     assert!(refusal(first(), &[FIRST, "-- replicator: slowly\nselect 1"]).contains("is neither"));
 }
 
@@ -305,4 +311,19 @@ fn applied_file_can_be_edited_with_the_line_that_its_refusal_names() {
     let edited = FIRST.replace("table child", "table if not exists child");
     let line = refusal(first(), &[&edited]).split('`').nth(1).unwrap().to_owned();
     assert_eq!(swap(first(), &[&(edited + &line)]).unwrap().rows("select * from child"), json!([[1]]));
+}
+
+#[test]
+fn steps_do_not_go_on_after_their_table_or_statement_has_changed() {
+    let (mut machine, sql) = (first(), "update child set parent = 2");
+    machine.write(&format!("{} insert into child select 1 from n", crate::numbers(4_000))).unwrap();
+    let step = |id, after| json!({ "$step": { "id": id, "sql": sql, "rows": 1, "after": after } }).to_string();
+    let after = machine.operate(true, step("a", json!(null)).as_bytes()).unwrap()["after"].take();
+    machine
+        .write("create table new as select * from child; drop table child; alter table new rename to child")
+        .unwrap();
+    assert!(machine.operate(true, step("b", after).as_bytes()).unwrap_err().contains("rebuilt"));
+    let backfill = format!("-- replicator: in steps\n{sql}");
+    machine = swap(machine, &[FIRST, &backfill]).unwrap();
+    assert!(refusal(machine, &[FIRST, &backfill.replace('2', "1")]).contains("is unfinished, and was edited"));
 }

@@ -45,7 +45,7 @@ pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u
     ensure!(source.is_autocommit(), "it ends before its COMMIT, so a part is missing");
     ensure!(source.prepare("select 1 from sqlite_schema")?.exists([])?, "it creates no table");
     let advice = "a dump lacks the rowids by which a migration goes on in steps: import the SQLite file";
-    ensure!(!source.table_exists(None, "rsm_backfills")?, advice);
+    ensure!(source.query_row("select 1 from rsm_backfills where after not null", [], |_| Ok(())).is_err(), advice);
     drop(source);
     convert(&copy, scratch)
 }
