@@ -1,6 +1,6 @@
 //! Follows the shop from collections to tables, and through migrations, an erasure and a full memory.
 
-use std::{fs, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{Cluster, Scenario, module, scenario, source, wait_until};
@@ -13,18 +13,31 @@ const DROP_COLUMN: &str = "alter table orders drop column payment";
 
 /// Writes a version of the shop in which `new` replaces the text `old`, and returns its path. That takes much less time
 /// than linking another module.
-fn patched(s: &Scenario, name: &str, old: &str, new: &str) -> Result<String> {
-    let mut wasm = fs::read(module("shop-tables"))?;
-    let start = wasm.windows(old.len()).position(|text| text == old.as_bytes()).context("the text is missing")?;
+fn patched(s: &Scenario, name: &str, base: &Path, old: &str, new: &str) -> Result<String> {
+    let mut wasm = fs::read(base)?;
+    let found = wasm.windows(old.len()).enumerate().filter(|(_, text)| *text == old.as_bytes());
+    let starts: Vec<usize> = found.map(|(start, _)| start).collect();
+    ensure!(!starts.is_empty(), "the text is missing");
     ensure!(new.len() <= old.len(), "the new text is too long");
-    wasm[start..][..old.len()].copy_from_slice(format!("{new:0$}", old.len()).as_bytes());
+    for start in starts {
+        wasm[start..][..old.len()].copy_from_slice(format!("{new:0$}", old.len()).as_bytes());
+    }
     Ok(s.file(&format!("{name}.wasm"), wasm)?.display().to_string())
 }
 
 /// Writes a version with another last migration. A blank one doesn't count.
 fn with_last_migration(s: &Scenario, name: &str, sql: &str) -> Result<String> {
     let file = source().join("statemachine/examples/shop-tables/migrations/003_orders_by_date.sql");
-    patched(s, name, &fs::read_to_string(file)?, sql)
+    patched(s, name, &module("shop-tables"), &fs::read_to_string(file)?, sql)
+}
+
+/// Writes a version that drops the column `payment`, and whose statements don't use it.
+fn without_payments(s: &Scenario) -> Result<String> {
+    let mut version = with_last_migration(s, "dropping", DROP_COLUMN)?;
+    for old in [", payment = ?", "total_cents, payment)"] {
+        version = patched(s, "dropping", version.as_ref(), old, &old.replace("payment", "address"))?;
+    }
+    Ok(version)
 }
 
 /// Runs `replicator`, which must succeed, and returns its output.
@@ -55,13 +68,17 @@ async fn try_faulty_versions(s: &Scenario, cluster: &Cluster) -> Result<()> {
     let refused = cluster.replicator(&["module", "activate", &failing]).await?.exits(1)?;
     refused.complains_of(&["003_orders_by_date.sql", "UNIQUE constraint failed"])?;
 
-    let dropping = with_last_migration(s, "dropping", DROP_COLUMN)?;
+    let unfit = with_last_migration(s, "unfit", DROP_COLUMN)?;
+    let causes = ["shop-tables/src/lib.rs:", "no such column: payment"];
+    cluster.replicator(&["module", "activate", &unfit]).await?.exits(1)?.complains_of(&causes)?;
+    let checked = cluster.replicator(&["module", "check", &unfit, "--log", &backup]).await?.exits(1)?.stdout;
+    ensure!(causes.iter().all(|cause| checked.contains(cause)), "{checked}");
+
+    let dropping = without_payments(s)?;
     let lost = losses(cluster, &["module", "activate", &dropping, "--dry-run"]).await?;
     ensure!(matches!(&lost[..], [one] if one.starts_with("orders.payment: 1") && one.ends_with("dropped")), "{lost:?}");
-    let checked = cluster.replicator(&["module", "check", &dropping, "--log", &backup]).await?.exits(1)?.stdout;
-    for expected in ["would lose orders.payment", "shop-tables/src/lib.rs:", "no such column: payment"] {
-        ensure!(checked.contains(expected), "{expected} is missing: {checked}");
-    }
+    let checked = cluster.replicator(&["module", "check", &dropping, "--log", &backup]).await?.stdout;
+    ensure!(checked.contains("would lose orders.payment"), "{checked}");
 
     // The order that was placed after the move gets another amount only if the migration runs after it.
     let changing = with_last_migration(s, "changing", "update orders set total_cents = 10 where total_cents = 9")?;
@@ -161,7 +178,7 @@ fn full_shop_is_read_emptied_and_swapped_but_a_dropped_column_has_no_way_back() 
         output(&cluster, &["call", PLACE]).await?;
 
         output(&cluster, &["limits", "--memory-pages", "1024"]).await?;
-        output(&cluster, &["module", "activate", &with_last_migration(s, "dropping", DROP_COLUMN)?]).await?;
+        output(&cluster, &["module", "activate", &without_payments(s)?]).await?;
         cluster
             .replicator(&["module", "rollback"])
             .await?
