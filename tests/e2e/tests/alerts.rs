@@ -154,6 +154,11 @@ async fn restart_each_and_add_one(cluster: &mut Cluster, monitor: &mut Monitor) 
     cluster.start(new).await?;
     monitor.read().await?;
     cluster.wait_serves(new).await?;
+    monitor.read().await?;
+    // The rules see the last reading for hours, and a node is in the chain a moment before its health check passes.
+    for index in 0..cluster.len() {
+        cluster.wait_status(index, "is ready", |status| status.unready().is_empty()).await?;
+    }
     monitor.read().await
 }
 
