@@ -104,6 +104,7 @@ impl PeerChannel {
                 },
                 error = call.wait_for_outage() => error,
                 error = call.watch_replaced_connection(), if lane == Lane::Control => error,
+                error = call.watch_quiet_connection(), if lane == Lane::Bulk => error,
             }
         };
         Ok(ended.boxed())

@@ -13,7 +13,7 @@ use std::{
     pin::pin,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -23,6 +23,7 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
+use http_body_util::BodyExt as _;
 use replicator_environment::{CertificateRefused, Network};
 use tokio::{
     sync::watch,
@@ -32,10 +33,10 @@ use tonic::{
     Code, Request, Status, Streaming,
     body::Body,
     client::Grpc,
-    codegen::http::{Response, uri::PathAndQuery},
+    codegen::http::{self, Response, uri::PathAndQuery},
     transport::{Channel, Endpoint},
 };
-use tower::util::MapResponse;
+use tower::util::{MapRequest, MapResponse};
 
 use super::{
     Arrivals, Frame, Frames, PEER_MESSAGE_BYTES_MAX, PeerRequest, TransportError,
@@ -55,6 +56,8 @@ const LATE_MAX: Duration = Duration::from_secs(15);
 const PING_PERIOD: Duration = Duration::from_secs(5);
 /// How long a ping may take in [`Lane::Bulk`], where it waits behind up to 4 MiB in the system's send buffer.
 const BULK_PING_MAX: Duration = Duration::from_secs(60);
+/// How many bytes may precede a ping on a quiet connection. A thin link passes them well within [`PROBE_MAX`].
+const QUIET_BYTES_MAX: usize = 32 << 10;
 
 /// One of the two connections to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,7 +163,7 @@ impl PeerChannel {
     fn call_on(&self, connection: Arc<Connection>) -> Call {
         let arrivals = Arrivals::default();
         arrivals.add_to(&connection.arrivals);
-        Call { peer: self.clone(), connection, arrivals }
+        Call { peer: self.clone(), connection, arrivals, sent_bytes: Arc::default() }
     }
 
     /// Measures the route, and keeps both lanes connected, so that an election waits for no handshake. Call this once
@@ -223,6 +226,8 @@ pub(super) struct Call {
     peer: PeerChannel,
     connection: Arc<Connection>,
     arrivals: Arrivals,
+    /// How many bytes of requests the connection has taken since [`Self::watch_quiet_connection`] last looked.
+    sent_bytes: Arc<AtomicUsize>,
 }
 
 impl Call {
@@ -238,7 +243,8 @@ impl Call {
     ) -> Result<Streaming<Bytes>, Status> {
         let arrivals = self.arrivals.clone();
         let watch = move |response: Response<Body>| response.map(|body| arrivals.watch(body));
-        let mut grpc = Grpc::new(MapResponse::new(self.connection.channel.clone(), watch))
+        let count = |request: http::Request<Body>| request.map(|body| count_bytes(body, self.sent_bytes.clone()));
+        let mut grpc = Grpc::new(MapRequest::new(MapResponse::new(self.connection.channel.clone(), watch), count))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
@@ -300,6 +306,28 @@ impl Call {
         }
     }
 
+    /// Completes when this call's connection in [`Lane::Bulk`] has died while it carried few bytes. Behind many bytes,
+    /// a late ping proves nothing.
+    pub(super) async fn watch_quiet_connection(&self) -> TransportError {
+        let mut is_drained = true;
+        loop {
+            sleep(2 * PROBE_PERIOD).await;
+            let before = self.sent_bytes.swap(0, Relaxed);
+            let dead = async move {
+                sleep(PROBE_PERIOD / 4).await; // A message that is sent with the ping may overtake it.
+                if !is_drained || before + self.sent_bytes.load(Relaxed) > QUIET_BYTES_MAX {
+                    return std::future::pending().await;
+                }
+                self.end_if_dead().await;
+            };
+            tokio::select! {
+                biased;
+                took = self.ping() => is_drained = took.is_some_and(|took| took < PROBE_PERIOD + self.route().allowance()),
+                () = dead => return self.wait_for_outage().await,
+            }
+        }
+    }
+
     /// Waits for a step of this call, for which the peer may work as long as `bound`.
     pub(super) async fn within<T>(
         &self,
@@ -344,6 +372,13 @@ impl Call {
         self.connection.is_stuck.store(true, Relaxed);
         no_answer(silence)
     }
+}
+
+fn count_bytes(body: Body, sum: Arc<AtomicUsize>) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        sum.fetch_add(frame.data_ref().map_or(0, Bytes::len), Relaxed);
+        frame
+    }))
 }
 
 fn no_answer(silence: Duration) -> TransportError {
