@@ -91,7 +91,8 @@ impl Coordinator {
     /// The round trip between two nodes. If neither has reported it, the way through this node stands in for it.
     fn round_trip(&self, a: DiskId, b: DiskId) -> Duration {
         let from_here = |disk| self.distances.measured(self.own, disk).unwrap_or_default();
-        let measured = self.distances.measured(a, b).max(self.distances.measured(b, a));
+        // The clock of `a` counts the ticks that are compared with the result. That of `b` may be faster.
+        let measured = self.distances.measured(a, b).or_else(|| self.distances.measured(b, a));
         measured.unwrap_or_else(|| from_here(a).saturating_add(from_here(b)))
     }
 
@@ -111,7 +112,7 @@ impl Coordinator {
     /// The longest round trip from `disk` to this coordinator or to a member from which it may fetch.
     pub(super) fn reach_ticks(&self, disk: DiskId) -> u64 {
         let sources = self.eligible().filter(|source| self.is_alive(*source));
-        sources.map(|source| self.round_trip_ticks(disk, source)).fold(self.distance_ticks(disk), u64::max)
+        sources.map(|source| self.round_trip_ticks(source, disk)).fold(self.distance_ticks(disk), u64::max)
     }
 
     /// How long `disk` may need to store a promise, or what it has received.

@@ -471,3 +471,14 @@ fn unheard_middle_is_left_out_if_its_successor_misses_it_too() {
     harness.step(CoordinatorEvent::Measured { by: DiskId(3), measurements: crate::Measurements::default() });
     assert_eq!(harness.chain(), ["1.1", "3.1"]);
 }
+
+#[test]
+fn fast_clock_of_a_learner_does_not_lengthen_the_wait_for_it() {
+    let mut harness = Harness::new(&[1]);
+    for (by, to, ms) in [(9, [1, 2], 400), (1, [2, 9], 400), (2, [1, 9], 2_000)] {
+        let round_trips = to.map(|disk| (DiskId(disk), std::time::Duration::from_millis(ms))).into();
+        let measurements = crate::Measurements { round_trips, ..crate::Measurements::default() };
+        harness.step(CoordinatorEvent::Measured { by: DiskId(by), measurements });
+    }
+    assert_eq!(harness.coordinator.reach_ticks(DiskId(2)), 8);
+}
