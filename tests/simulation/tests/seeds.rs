@@ -164,6 +164,12 @@ fn chain_is_repaired_although_its_coordinator_reaches_no_member() {
 
 #[test]
 #[ignore = "takes long: make test-all"]
+fn new_disk_joins_although_a_new_leader_has_undone_its_addition() {
+    check_claims("witnesses", &["undone-addition"]);
+}
+
+#[test]
+#[ignore = "takes long: make test-all"]
 fn chain_is_whole_again_soon_after_one_connection_has_died() {
     check_claims("chain", &["dead-connection"]);
 }

@@ -82,22 +82,30 @@ pub(super) fn chain_replaces_a_dead_connection(stage: &mut Stage) {
         let is_written = try_write(stage, primary);
         assert!(rank > 0 || !is_written, "the entries didn't use the dead connection");
         stage.cluster.run_for(Duration::from_secs(10));
-        let chain =
-            stage.call(async |client| Ok(client.status(&client_address(0), false).await?.chain.ok_or("no chain")?));
-        assert_eq!(chain.members.len(), replicas, "the length after connection {rank} has died");
+        assert_eq!(stage.chain().members.len(), replicas, "the length after connection {rank} has died");
         assert!(try_write(stage, primary), "a write after connection {rank} has died");
     }
+    // The connection for entries dies while another order of the chain leaves it idle.
+    let chain = stage.chain();
+    let [primary, successor] = [0, 1].map(|place| {
+        (0..replicas).find(|host| name(*host) == chain.members[place].node_id).expect("a member is a replica")
+    });
+    network::forget_connection(primary, replicas, 0, || {
+        assert!(try_write(stage, primary), "a write before the connection is idle");
+        stage.transfer(successor);
+        stage.cluster.run_for(Duration::from_secs(3));
+    });
+    stage.cluster.run_for(Duration::from_secs(10));
+    stage.transfer(primary);
+    assert_eq!(stage.chain().members[1].node_id, name(successor), "the successor");
+    assert!(try_write(stage, primary), "a write after an idle connection has died");
 }
 
 /// The primary is moved, stopped and removed, each at the first attempt.
 pub(super) fn primary_leaves_despite_distance_and_slow_disks(stage: &mut Stage) {
     const LEAVING: usize = 1;
     let transfer = |stage: &mut Stage, to: usize| {
-        let primary = stage.primary().0;
-        stage.call(async move |client| {
-            let request = pb::TransferPrimaryRequest { node_id: name(to) };
-            Ok(client.admin(&client_address(primary)).await?.transfer_primary(request).await?)
-        });
+        stage.transfer(to);
         assert_eq!(confirm_primary(stage), to, "the primary after a transfer");
     };
     // A change of this chain takes about six round trips and eight flushes, which is more than the default deadline.

@@ -107,7 +107,7 @@ fn restart_with(stage: &mut Stage, at: usize, lines: &str) {
     fs::write(file, format!("{lines}{original}")).expect("there is room");
 }
 
-fn status(stage: &mut Stage, at: usize) -> pb::StatusResponse {
+pub(super) fn status(stage: &mut Stage, at: usize) -> pb::StatusResponse {
     stage.call(async move |client| Ok(client.status(&client_address(at), false).await?))
 }
 

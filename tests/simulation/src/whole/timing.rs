@@ -23,21 +23,23 @@ use super::{
     distance,
     host::{Settings, client_address},
     operator::{self, Result},
-    overload, placement,
+    overload,
+    placement::{self, status},
 };
-use crate::{events::fail, node::name, run::World as _, system::lock, ways};
+use crate::{events::fail, network, node::name, run::World as _, system::lock, ways};
 
 /// Checks a claim on a new cluster that runs the module `counter`, or `workload` for the claim `access`.
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 18] = [
+pub(super) const CLAIMS: [(&str, Claim); 19] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
     ("removal", removal_refuses_no_call_at_other_nodes),
     ("cut-coordinator", coordinator_that_reaches_no_member_is_replaced),
     ("cut-witnesses", chain_keeps_its_copies_although_no_witness_reaches_them),
+    ("undone-addition", disk_joins_again_after_its_addition_was_undone),
     ("idle-session", only_idle_sessions_expire),
     ("downtime", downtime_expires_no_session),
     ("no-majority", calls_without_a_majority_fail_by_their_deadline),
@@ -91,12 +93,8 @@ fn dead_follower_causes_no_election(stage: &mut Stage) {
 fn transfer_refuses_no_call(stage: &mut Stage) {
     stage.pin_clients(0..stage.settings.replicas);
     for _ in 0..4 {
-        let primary = stage.primary().0;
-        let next = (primary + 1) % stage.settings.replicas;
-        stage.call(async move |client| {
-            let request = pb::TransferPrimaryRequest { node_id: name(next) };
-            Ok(client.admin(&client_address(primary)).await?.transfer_primary(request).await?)
-        });
+        let next = (stage.primary().0 + 1) % stage.settings.replicas;
+        stage.transfer(next);
         stage.advance();
         assert_eq!(stage.primary().0, next, "the primary after a transfer");
     }
@@ -127,8 +125,7 @@ fn coordinator_that_reaches_no_member_is_replaced(stage: &mut Stage) {
     };
     cut_from_members(2);
     stage.cluster.run_for(Duration::from_secs(5));
-    let chain =
-        stage.call(async |client| Ok(client.status(&client_address(0), false).await?.chain.ok_or("no chain")?));
+    let chain = stage.chain();
     assert!(chain.members.iter().all(|member| member.node_id != name(2)), "{chain:?}");
     let coordinator = [3, 4].into_iter().find(|host| name(*host) == chain.coordinator_node_id);
     cut_from_members(coordinator.unwrap_or_else(|| fail("no witness is the coordinator")));
@@ -149,6 +146,30 @@ fn chain_keeps_its_copies_although_no_witness_reaches_them(stage: &mut Stage) {
         stage.call(async |client| Ok(client.status(&client_address(2), false).await?.chain.ok_or("no chain")?));
     assert_eq!((chain.members.len(), chain.coordinator_node_id), (3, name(2)), "the length and the coordinator");
     stage.pin_clients(0..3);
+}
+
+/// For a chain with two witnesses. The coordinator adds a new disk just after it was cut off, and that disk restarts.
+fn disk_joins_again_after_its_addition_was_undone(stage: &mut Stage) {
+    const NEW: usize = 2;
+    stage.cluster.crash(NEW, STEP_MAX, false);
+    stage.cluster.run_for(Duration::from_secs(10));
+    let coordinator = if stage.chain().coordinator_node_id == name(3) { 3 } else { 4 };
+    stage.cluster.replace_disk(NEW);
+    stage.cluster.run_for(Duration::from_millis(1_280)); // The node starts after a second, and asks 300 ms later.
+    for other in (0..5).filter(|host| ![NEW, coordinator].contains(host)) {
+        network::forget_connections(coordinator, other);
+        ways::cut(coordinator, other, Duration::from_secs(4));
+    }
+    stage.cluster.run_for(Duration::from_millis(250));
+    let disk = status(stage, NEW).disk_id;
+    let votes =
+        |stage: &mut Stage, at| status(stage, at).members.iter().find(|it| it.disk_id == disk).map(|it| it.voter);
+    assert_eq!(votes(stage, NEW), Some(false), "the new disk is a learner");
+    stage.cluster.crash(NEW, Duration::from_secs(6), false);
+    stage.cluster.run_for(Duration::from_secs(5));
+    assert_eq!(votes(stage, coordinator), None, "the addition is undone");
+    stage.wait_ready();
+    assert_eq!(votes(stage, coordinator), Some(true), "the new disk is a voter");
 }
 
 fn only_idle_sessions_expire(stage: &mut Stage) {
@@ -228,6 +249,20 @@ fn overload_is_refused_and_the_rest_is_served(stage: &mut Stage) {
 }
 
 impl Stage {
+    /// Returns the chain as the first node knows it.
+    pub(super) fn chain(&mut self) -> pb::Chain {
+        self.call(async |client| Ok(client.status(&client_address(0), false).await?.chain.ok_or("no chain")?))
+    }
+
+    /// Asks the primary to pass its role to the host `to`.
+    pub(super) fn transfer(&mut self, to: usize) {
+        let primary = self.primary().0;
+        self.call(async move |client| {
+            let request = pb::TransferPrimaryRequest { node_id: name(to) };
+            Ok(client.admin(&client_address(primary)).await?.transfer_primary(request).await?)
+        });
+    }
+
     /// Runs `work` with a new client, and returns its result. An error fails the run.
     pub(super) fn call<T: Send + 'static>(
         &mut self,
