@@ -23,6 +23,8 @@ mod saving;
 mod serving;
 mod taking;
 #[cfg(test)]
+mod test_network;
+#[cfg(test)]
 mod transfer_tests;
 
 use std::{

@@ -1,0 +1,272 @@
+//! Tests the interactive mode at a terminal.
+
+use std::{
+    fs::File,
+    io::{Read, Write},
+    process::Command,
+    sync::mpsc,
+    thread,
+    time::Instant,
+};
+
+use replicator_proto::chat::v1::{TypingNotice, chat_push::Event};
+use rustix::{
+    pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
+    termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize},
+};
+
+use super::{PATIENCE, Talk, couple, wait_until};
+use crate::{User, server::Server};
+
+/// A running `chat` at a pseudo-terminal.
+struct Terminal {
+    talk: Talk,
+    master: File,
+    output: mpsc::Receiver<Vec<u8>>,
+    screen: Screen,
+}
+
+/// A terminal emulator that knows only the escape sequences of this program.
+#[derive(Default)]
+struct Screen {
+    rows: Vec<Vec<char>>,
+    row: usize,
+    column: usize,
+    /// The first bytes of an escape sequence or a character, until the others have come.
+    pending: Vec<u8>,
+}
+
+impl Screen {
+    fn write(&mut self, bytes: &[u8]) {
+        self.pending.extend(bytes);
+        let bytes = std::mem::take(&mut self.pending);
+        let text = match std::str::from_utf8(&bytes) {
+            Ok(text) => text,
+            Err(error) => {
+                self.pending = bytes[error.valid_up_to()..].to_vec();
+                std::str::from_utf8(&bytes[..error.valid_up_to()]).unwrap()
+            }
+        };
+        let mut rest = text;
+        while let Some(c) = rest.chars().next() {
+            if rest == "\x1b" {
+                self.pending.insert(0, 0x1b);
+                return;
+            }
+            if let Some(sequence) = rest.strip_prefix("\x1b[") {
+                let Some(end) = sequence.find(|c: char| c.is_ascii_alphabetic()) else {
+                    self.pending.splice(0..0, rest.bytes());
+                    return;
+                };
+                self.control(&sequence[..end], sequence.as_bytes()[end]);
+                rest = &sequence[end + 1..];
+                continue;
+            }
+            rest = &rest[c.len_utf8()..];
+            match c {
+                '\r' => self.column = 0,
+                '\n' => self.row += 1,
+                c => {
+                    self.rows.resize(self.rows.len().max(self.row + 1), Vec::new());
+                    let row = &mut self.rows[self.row];
+                    row.resize(row.len().max(self.column + 1), ' ');
+                    row[self.column] = c;
+                    self.column += 1;
+                }
+            }
+        }
+    }
+
+    fn control(&mut self, parameters: &str, end: u8) {
+        match end {
+            b'H' => {
+                let (row, column) = parameters.split_once(';').unwrap();
+                (self.row, self.column) = (row.parse::<usize>().unwrap() - 1, column.parse::<usize>().unwrap() - 1);
+            }
+            b'K' => self.rows.get_mut(self.row).into_iter().for_each(|row| row.truncate(self.column)),
+            b'J' => self.rows.clear(),
+            _ => {}
+        }
+    }
+
+    fn text(&self) -> String {
+        self.rows.iter().map(|row| row.iter().collect::<String>() + "\n").collect()
+    }
+}
+
+impl Terminal {
+    fn start(mut command: Command) -> Self {
+        let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+        grantpt(&master).unwrap();
+        unlockpt(&master).unwrap();
+        let slave = ptsname(&master, Vec::new()).unwrap().into_string().unwrap();
+        let slave = File::options().read(true).write(true).open(slave).unwrap();
+        tcsetwinsize(&slave, size(24, 80)).unwrap();
+        command.env("TERM", "xterm").env("NO_COLOR", "1");
+        let child = command.stdin(slave.try_clone().unwrap()).stdout(slave.try_clone().unwrap()).stderr(slave);
+        let child = child.spawn().unwrap();
+        drop(command); // Closes its copies of the terminal, so that reading ends when the program does.
+        let master = File::from(master);
+        let mut output = master.try_clone().unwrap();
+        let (sender, receiver) = mpsc::channel();
+        thread::spawn(move || {
+            let mut bytes = [0; 4096];
+            while let Ok(count @ 1..) = output.read(&mut bytes) {
+                if sender.send(bytes[..count].to_vec()).is_err() {
+                    return;
+                }
+            }
+        });
+        let talk = Talk { child, input: None, output: mpsc::channel().1, heard: Vec::new() };
+        Self { talk, master, output: receiver, screen: Screen::default() }
+    }
+
+    fn keys(&mut self, keys: &str) {
+        self.master.write_all(keys.as_bytes()).unwrap();
+    }
+
+    /// Waits until the terminal shows a text.
+    fn see(&mut self, wanted: &str) {
+        self.wait(wanted, |screen| screen.contains(wanted));
+    }
+
+    fn wait(&mut self, what: &str, reached: impl Fn(&str) -> bool) {
+        let end = Instant::now() + PATIENCE;
+        while !reached(&self.screen.text()) {
+            match self.output.recv_timeout(end.saturating_duration_since(Instant::now())) {
+                Ok(bytes) => self.screen.write(&bytes),
+                Err(error) => panic!("{what:?} didn't come ({error}), only\n{}", self.screen.text()),
+            }
+        }
+    }
+}
+
+fn size(rows: u16, columns: u16) -> Winsize {
+    Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }
+}
+
+#[test]
+fn terminal_keeps_messages_and_the_draft_at_every_size() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("alice · 0 unread");
+    terminal.keys("/to bob\r");
+    terminal.see("to bob: ");
+    terminal.keys("half a li");
+    terminal.see("to bob: half a li");
+    wait_until("bob is told that alice types", || server.typed_to() == ["bob"]);
+    server.deliver("bob", "alice", "in between");
+    terminal.see("#1 bob: in between");
+    server.pass("alice", Event::Typing(TypingNotice { from: "bob".to_owned(), ..Default::default() }));
+    terminal.see("bob is typing…");
+    for columns in [20, 120] {
+        tcsetwinsize(&terminal.master, size(10, columns)).unwrap();
+        terminal.wait("another size", |screen| screen.lines().count() == 10);
+        terminal.see("bob: in");
+        terminal.see("half a");
+    }
+    terminal.keys("ne\r");
+    terminal.see("#2 alice: half a line");
+    assert_eq!(server.texts("bob"), ["half a line"]);
+    terminal.keys("thrown away");
+    terminal.see("thrown away");
+    terminal.keys("\x03");
+    terminal.wait("an empty line", |screen| !screen.contains("thrown away"));
+    terminal.keys("\x1b[A\r");
+    terminal.see("#3 alice: half a line");
+    terminal.keys("\x04");
+    assert!(terminal.talk.child.wait().unwrap().success());
+    assert_eq!(server.texts("bob"), ["half a line", "half a line"]);
+}
+
+#[test]
+fn terminal_has_a_view_for_each_conversation() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    let eve = User::new(&server, "eve");
+    eve.enter();
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("alice · 0 unread");
+    terminal.keys("/to bbo\rfor bob only\r");
+    terminal.see("there is no account or group called bbo");
+    terminal.see("to whom?");
+    terminal.keys("/to bob\rhello\r");
+    terminal.see("alice: hello");
+    terminal.keys("draft");
+    terminal.see("to bob: draft");
+    server.deliver("eve", "alice", "psst");
+    terminal.see("1 by eve");
+    assert_eq!(server.unread("alice"), 1, "it wasn't shown");
+    terminal.keys("\x1ba");
+    terminal.see("#2 eve: psst");
+    terminal.see("to eve: ");
+    assert!(!terminal.screen.text().contains("hello"));
+    wait_until("it is marked", || server.unread("alice") == 0);
+    terminal.keys("\x1b[200~if ready:\r    go()\x1b[201~\r");
+    terminal.see("alice: if ready:\n        go()");
+    terminal.keys("/to bob\r");
+    terminal.see("to bob: draft");
+    terminal.keys("\x15/edit #3 no code\r");
+    wait_until("it goes to eve, whose message it is", || server.texts("eve") == ["no code"]);
+    assert_eq!(server.texts("bob"), ["hello"]);
+}
+
+#[test]
+fn terminal_asks_for_the_password_of_an_expired_login() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    // `chat` asks for passwords at its controlling terminal. `setsid --ctty` makes standard input that terminal.
+    let mut command = alice.command(&[]);
+    let mut with_terminal = Command::new("setsid");
+    with_terminal.arg("--ctty").arg(command.get_program()).env_clear();
+    with_terminal.envs(command.get_envs().filter_map(|(key, value)| Some((key, value?))));
+    with_terminal.env("PATH", "/usr/bin:/bin").env_remove("CHAT_PASSWORD");
+    command = with_terminal;
+    let mut terminal = Terminal::start(command);
+    terminal.see("alice · 0 unread");
+    alice.run(0, &["logout"]);
+    terminal.see("/login asks for the password");
+    terminal.keys("@bob not lost\r");
+    for (password, told) in [("a guess", "the password is wrong"), ("secret of alice", "logged in again")] {
+        terminal.keys("/login\r");
+        terminal.see("Password of alice: ");
+        terminal.keys(&format!("{password}\r"));
+        terminal.see(told);
+    }
+    terminal.see("to bob: not lost");
+    // Keys that are typed before the program requests the next line aren't lost either.
+    terminal.keys("@bob one\r@bob two\r/quit\r");
+    assert!(terminal.talk.child.wait().unwrap().success());
+    assert_eq!(server.texts("bob"), ["not lost", "one", "two"]);
+}
+
+#[test]
+fn terminal_keeps_the_order_of_lines_across_a_new_login() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("alice · 0 unread");
+    server.forget_sessions();
+    terminal.keys("@bob one\r@bob two\r@bob three\r");
+    terminal.see("to bob: three");
+    assert_eq!(server.texts("bob"), ["one", "two", "three"]);
+}
+
+#[test]
+fn terminal_is_restored_when_a_conversation_ends_within_a_line() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    let mut terminal = Terminal::start(alice.command(&[]));
+    let mode = |terminal: &Terminal| tcgetattr(&terminal.master).unwrap().local_modes;
+    terminal.see("alice · 0 unread");
+    server.deliver("bob", "alice", "the subscription is open");
+    terminal.see("the subscription is open");
+    terminal.keys("some words");
+    terminal.see("some words");
+    assert!(!mode(&terminal).contains(LocalModes::ECHO), "a line is being edited");
+    server.delete_account("alice");
+    terminal.see("the account alice was deleted");
+    assert!(terminal.talk.child.wait().unwrap().success());
+    assert!(mode(&terminal).contains(LocalModes::ECHO | LocalModes::ICANON));
+}
