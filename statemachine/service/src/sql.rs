@@ -76,6 +76,7 @@ mod schema;
 mod script;
 mod statements;
 mod statistics;
+mod step_conflicts;
 mod steps;
 mod stream;
 mod surrogates;

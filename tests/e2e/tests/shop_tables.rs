@@ -77,7 +77,7 @@ async fn try_faulty_versions(s: &Scenario, cluster: &Cluster) -> Result<()> {
     let dropping = without_payments(s)?;
     let lost = losses(cluster, &["module", "activate", &dropping, "--dry-run"]).await?;
     ensure!(matches!(&lost[..], [one] if one.starts_with("orders.payment: 1") && one.ends_with("dropped")), "{lost:?}");
-    let checked = cluster.replicator(&["module", "check", &dropping, "--log", &backup]).await?.stdout;
+    let checked = cluster.replicator(&["module", "check", &dropping, "--log", &backup]).await?.exits(0)?.stdout;
     ensure!(checked.contains("would lose orders.payment"), "{checked}");
 
     // The order that was placed after the move gets another amount only if the migration runs after it.

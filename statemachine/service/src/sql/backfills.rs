@@ -28,19 +28,26 @@ pub(super) struct Backfill {
     pub(super) place: String,
     sql: String,
     target: String,
-    /// [`Progress::after`], or None before the first step.
+    /// [`Progress::after`], or None while earlier statements may still add rows that this one must visit.
     after: Option<String>,
 }
 
 /// Adds a statement, which is at `place` in the migration with this `number`. Returns what it will do.
 pub(super) fn add(database: &Database, number: u64, place: &str, sql: &str) -> Result<Seen> {
-    let seen = Stepped::new(&database.connection, sql)?.seen;
+    let connection = &*database.connection;
+    let stepped = Stepped::new(connection, sql)?;
+    let target = stepped.seen.target.as_deref().unwrap_or_default();
+    let may_add_keys = |earlier: &Backfill| {
+        let seen = earlier.seen(connection);
+        seen.inserted.contains(target) || earlier.target != target && seen.written().contains(target)
+    };
+    let after = if all(connection)?.iter().any(may_add_keys) { None } else { Some(stepped.start(connection)?) };
     database.execute_own(
         "create table if not exists rsm_backfills (id integer primary key, number, place, sql, target, after)",
     )?;
-    let row = (number as i64, place, sql, &seen.target);
-    database.connection.execute("insert into rsm_backfills values (null, ?, ?, ?, ?, null)", row)?;
-    Ok(seen)
+    let row = (number as i64, place, sql, target, after);
+    connection.execute("insert into rsm_backfills values (null, ?, ?, ?, ?, ?)", row)?;
+    Ok(stepped.seen)
 }
 
 fn all(connection: &Connection) -> Result<Vec<Backfill>> {
@@ -52,6 +59,10 @@ fn all(connection: &Connection) -> Result<Vec<Backfill>> {
 impl Backfill {
     fn migration<'m>(&self, own: &'m [Migration]) -> Option<&'m Migration> {
         own.iter().find(|migration| migration.number as i64 == self.number)
+    }
+
+    fn seen(&self, connection: &Connection) -> Seen {
+        Seen::during(|| connection.prepare(&self.sql)).1
     }
 
     fn obstacle(&self, what: &str) -> Error {
@@ -77,10 +88,21 @@ pub(super) fn check_unedited(connection: &Connection, own: &[Migration]) -> Resu
     all(connection)?.iter().find(is_edited).map_or(Ok(()), |it| Err(it.obstacle("is unfinished, and was edited")))
 }
 
-/// Fails if a statement has begun on `table`, whose rows are about to get other rowids.
-pub(super) fn check_none_begun(connection: &Connection, table: &str) -> Result<()> {
-    let begun = all(connection)?.into_iter().find(|backfill| backfill.target == table && backfill.after.is_some());
-    begun.map_or(Ok(()), |begun| Err(begun.obstacle(&format!("is still changing {table}"))))
+/// Fails if an unfinished statement changes or reads `table`, which is about to lose its rowids or values.
+pub(super) fn check_unused(connection: &Connection, table: &str) -> Result<()> {
+    let user = all(connection)?.into_iter().find(|it| it.target == table || it.seen(connection).read.contains(table));
+    user.map_or(Ok(()), |user| {
+        let verb = if user.target == table { "changing" } else { "reading" };
+        Err(user.obstacle(&format!("is still {verb} {table}")))
+    })
+}
+
+/// Fails if `sql` drops or renames a table or a column that an unfinished statement may need.
+pub(super) fn check_schema_change(connection: &Connection, sql: &str, seen: &Seen) -> Result<()> {
+    if script::begins_with(sql, &["drop", "alter"]) && !script::has_word(sql, "add") {
+        seen.touched().try_for_each(|table| check_unused(connection, table))?;
+    }
+    Ok(())
 }
 
 /// Makes a step of the first unfinished statement, if there is one.

@@ -92,7 +92,7 @@ impl Applied {
     }
 }
 
-/// Returns the places of the migrations that must run. Fails if the module doesn't fit the applied ones.
+/// Returns the indexes in `migrations` of those that must run. Fails if the module doesn't fit the applied ones.
 fn find_due(applied: &[Applied], migrations: &[Migration]) -> Result<Vec<usize>> {
     let mut is_due = vec![true; migrations.len()];
     for Applied { name, checksum, breaks, place, .. } in applied {
@@ -136,6 +136,7 @@ fn run(
         };
         let result = match prepared {
             Ok(mut statement) => database.guard(|| {
+                backfills::check_schema_change(connection, sql, &seen)?;
                 orphans.expect(connection, sql, &seen)?;
                 compatibility.expect(connection, &seen)?;
                 run_to_end(&mut statement)

@@ -99,7 +99,7 @@ fn make_step(
         Some(sql) => {
             let stepped = Stepped::new(&database.connection, &sql)?;
             let mark = stepped.table_mark(&database.connection)?;
-            let rebuilt = || Error::new("the table was rebuilt or vacuumed between two steps");
+            let rebuilt = || Error::new("the schema has changed between two steps, so the table may have been rebuilt");
             let after = after.as_deref().map(|after| after.strip_prefix(&mark).ok_or_else(rebuilt)).transpose()?;
             let progress = stepped.step(database, &parameters(values)?, (after, rows), losses)?;
             Ok(Progress { after: progress.after.map(|after| mark + &after), ..progress })

@@ -99,9 +99,7 @@ impl Script {
                     continue;
                 }
             };
-            if script::begins_with(sql, &["drop", "alter"]) && !script::has_word(sql, "add") {
-                seen.touched().try_for_each(|table| backfills::check_none_begun(connection, table))?;
-            }
+            backfills::check_schema_change(connection, sql, &seen)?;
             let is_explain = statement.is_explain() != 0;
             if !is_explain && (!statement.readonly() || CALL.with(|call| call.has_changed_schema.get())) {
                 database.begin()?;

@@ -120,7 +120,7 @@ fn is_mismatch(error: &Error) -> bool {
     error.to_string().starts_with("foreign key mismatch")
 }
 
-/// Returns the tables with foreign keys that are chosen themselves, or have a chosen parent.
+/// Returns the child table of each foreign key whose child or parent `is_chosen`.
 fn related(connection: &Connection, is_chosen: impl Fn(&str) -> bool) -> Result<BTreeSet<String>> {
     let keys = schema::foreign_keys(connection)?.into_iter();
     Ok(keys.filter(|(child, parent)| is_chosen(child) || is_chosen(parent)).map(|(child, _)| child).collect())

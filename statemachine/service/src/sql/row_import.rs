@@ -69,7 +69,7 @@ pub(super) fn finish(store: &mut Store, import: &RowImport) -> Result<String> {
             Script::of(before).run(&database)?;
         }
         let (connection, table) = (&*database.connection, target(&database.connection, &import.sql)?.0);
-        import.replace.then(|| backfills::check_none_begun(connection, &table)).transpose()?;
+        import.replace.then(|| backfills::check_unused(connection, &table)).transpose()?;
         // Deferred keys would do for a table that refers to itself, but SQLite then scans it for each row.
         let refers_to_itself = schema::foreign_keys(connection)?.contains(&(table.clone(), table.clone()));
         let checks_at_end = import.replace || refers_to_itself || progress.hidden.is_some();

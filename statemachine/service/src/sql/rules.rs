@@ -27,7 +27,8 @@ pub(super) struct Seen {
     pub(super) inserted: BTreeSet<String>,
     /// Tables with their columns.
     pub(super) updated: BTreeSet<(String, String)>,
-    pub(super) updated_by_triggers: BTreeSet<(String, String)>,
+    /// Triggers as they are spelt, with a table and a column.
+    pub(super) updated_by_triggers: BTreeSet<(String, String, String)>,
     /// The tables that lose rows or are dropped.
     pub(super) deleted: BTreeSet<String>,
     /// The tables and views that are created or altered.
@@ -67,7 +68,8 @@ impl Seen {
             AuthAction::Read { table_name, .. } => _ = self.read.insert(lower(table_name)),
             AuthAction::Insert { table_name } => _ = self.inserted.insert(lower(table_name)),
             AuthAction::Update { table_name, column_name } => {
-                self.updated_by_triggers.extend(accessor.map(|_| (lower(table_name), lower(column_name))));
+                self.updated_by_triggers
+                    .extend(accessor.map(|trigger| (trigger.to_owned(), lower(table_name), lower(column_name))));
                 self.updated.insert((lower(table_name), lower(column_name)));
             }
             AuthAction::Delete { table_name } => _ = self.deleted.insert(lower(table_name)),

@@ -87,6 +87,11 @@ pub(super) fn is_ordinary(connection: &Connection, table: &str) -> Result<bool> 
     Ok(connection.prepare(&select)?.exists([table])?)
 }
 
+/// Returns the columns of a table's primary key, in lower case.
+pub(super) fn primary_key(connection: &Connection, table: &str) -> Result<Vec<String>> {
+    texts(connection, "select lower(name) from pragma_table_info(?) where pk order by pk", [table])
+}
+
 pub(super) fn has_rowid(connection: &Connection, table: &str) -> bool {
     connection.prepare(&format!("select _rowid_ from {}", quoted(table))).is_ok()
 }

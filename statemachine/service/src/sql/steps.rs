@@ -1,7 +1,7 @@
 //! Runs a large `update` or `delete` in steps, each of which is a request of its own.
 //!
 //! A step gets the next range of the table's keys as a further condition. So each row is visited once, and no step reads
-//! more than its range. The last range ends at the key that was the highest at the first step.
+//! more than its range. The last range ends at the key that was the highest when the statement was given.
 
 use rusqlite::{Connection, OptionalExtension as _, types::Value};
 use serde::Serialize;
@@ -14,9 +14,12 @@ use super::{
     operator::bind,
     rules::Seen,
     schema::{self, quoted},
-    script,
+    script, step_conflicts,
 };
 use crate::context::json;
+
+/// The lower condition of the first range.
+const FROM_START: &str = "1";
 
 /// A statement that can run in steps.
 pub(super) struct Stepped<'a> {
@@ -54,18 +57,10 @@ impl<'a> Stepped<'a> {
         let named = &outer[verb..find("set").or(find("where")).unwrap_or(outer.len())];
         let is_elsewhere = |(at, _): &(usize, &str)| named.iter().all(|(own, _)| own != at);
         let elsewhere = Vec::from_iter(script::tokens(sql).filter(is_elsewhere));
-        if let Some(source) = find_changing_source(connection, &elsewhere, &seen)? {
-            let advice = "Steps need no `limit`, and other results of the subquery can be put into a table first";
-            return unfit(&format!("a subquery or join reads {source}, which earlier steps may change. {advice}"));
+        if let Some(conflict) = step_conflicts::find(connection, &table, &elsewhere, &seen)? {
+            return unfit(&conflict);
         }
-        let names =
-            |column: &str| elsewhere.iter().any(|(_, word)| schema::unquoted(word).eq_ignore_ascii_case(column));
-        let updates_named = seen.updated_by_triggers.iter().any(|(updated, column)| *updated == table && names(column));
-        if updates_named || seen.deleted.contains(&table) && seen.updated.iter().any(|(updated, _)| *updated == table) {
-            return unfit("a foreign key or trigger changes rows that later steps would read");
-        }
-        let primary = "select lower(name) from pragma_table_info(?) where pk order by pk";
-        let primary = schema::texts(connection, primary, [&table])?;
+        let primary = schema::primary_key(connection, &table)?;
         let is_key = |column: &String| primary.contains(column) || column == "rowid";
         if seen.updated.iter().any(|(updated, column)| *updated == table && is_key(column)) {
             return unfit("it changes the primary key, so it could visit a row twice");
@@ -85,10 +80,25 @@ impl<'a> Stepped<'a> {
         Ok(Self { sql, seen, alias: alias.unwrap_or_else(|| quoted(&table)), table, key, head })
     }
 
-    /// Returns a text that changes when the table is rebuilt, which may give its rows other rowids.
+    /// Returns a text that changes whenever the rows may have got other rowids. Any change of the schema may have been a
+    /// rebuild, which keeps the rowids only if they are the primary key.
     pub(super) fn table_mark(&self, connection: &Connection) -> Result<String> {
-        let select = "select rootpage || ';' from sqlite_schema where type = 'table' and lower(name) = ?";
+        let key_index = "select name from pragma_index_list(?) where origin = 'pk'";
+        let primary = schema::primary_key(connection, &self.table)?;
+        if primary == self.key || !primary.is_empty() && schema::texts(connection, key_index, [&self.table])?.is_empty()
+        {
+            return Ok(json(&primary));
+        }
+        let select = "select rootpage || ';' || schema_version || ';' from sqlite_schema, pragma_schema_version
+                      where type = 'table' and lower(name) = ?";
         Ok(schema::texts(connection, select, [&self.table])?.concat())
+    }
+
+    /// Returns the [`Progress::after`] that covers all rows that the table has now.
+    pub(super) fn start(&self, connection: &Connection) -> Result<String> {
+        let highest = self.find_key(connection, &format!("order by {} desc limit 1", self.columns(" desc, ")))?;
+        let to = highest.map_or("0".to_owned(), |highest| format!("({}) <= ({highest})", self.columns(", ")));
+        Ok(json(&[FROM_START, &to]))
     }
 
     /// Makes the step over the next `rows` rows.
@@ -102,36 +112,32 @@ impl<'a> Stepped<'a> {
         let connection = &*database.connection;
         database.begin()?;
         dependencies::announce_anything();
-        let total = after.is_none().then(|| schema::count_rows(connection, &self.table)).transpose()?;
-        let (range, after) = self.next_range(connection, after, rows)?;
+        let after = after.map_or_else(|| self.start(connection), |after| Ok(after.to_owned()))?;
+        let [from, to]: [String; 2] = serde_json::from_str(&after).map_err(|error| Error::new(error.to_string()))?;
+        let total = (from == FROM_START).then(|| schema::count_rows(connection, &self.table)).transpose()?;
+        let (range, after) = self.next_range(connection, [from, to], rows)?;
         let mut statement = connection.prepare(&format!("{} {range}", self.head))?;
         bind(&mut statement, values)?;
         let run = || database.count_changes(|| Ok(statement.raw_execute().map(drop)?));
-        let changes = losses.during(connection, (self.sql, &self.seen), run)?;
+        let changes = losses.during(connection, (self.sql, &self.seen), run).map_err(|error| {
+            let is_orphan = error.to_string().contains("FOREIGN KEY");
+            if is_orphan { Error::new(format!("{error} (foreign keys must hold after each step)")) } else { error }
+        })?;
         losses.check(connection).map(|()| Progress { changes, after, total })
     }
 
     /// Returns the condition for the next range, and [`Progress::after`].
-    fn next_range(&self, connection: &Connection, after: Option<&str>, rows: u32) -> Result<(String, Option<String>)> {
-        let Self { table, key, alias, .. } = self;
-        let names = Vec::from_iter(key.iter().map(|column| format!("{alias}.{}", quoted(column))));
-        let (columns, select) =
-            (names.join(", "), format!("select {} from {} as {alias}", schema::literals(key), quoted(table)));
-        let find_key = |rest: String| {
-            connection.query_row(&format!("{select} {rest}"), [], |row| row.get::<_, String>(0)).optional()
-        };
-        let [from, to]: [String; 2] = match after {
-            Some(after) => serde_json::from_str(after).map_err(|error| Error::new(error.to_string()))?,
-            None => {
-                let highest = find_key(format!("order by {} desc limit 1", names.join(" desc, ")))?;
-                ["1".to_owned(), highest.map_or("0".to_owned(), |highest| format!("({columns}) <= ({highest})"))]
-            }
-        };
+    fn next_range(
+        &self,
+        connection: &Connection,
+        [from, to]: [String; 2],
+        rows: u32,
+    ) -> Result<(String, Option<String>)> {
+        let (columns, offset) = (self.columns(", "), rows.saturating_sub(1));
         Ok(
-            match find_key(format!(
-                "where {from} and {to} order by {columns} limit 1 offset {}",
-                rows.saturating_sub(1)
-            ))? {
+            match self
+                .find_key(connection, &format!("where {from} and {to} order by {columns} limit 1 offset {offset}"))?
+            {
                 Some(last) => (
                     format!("{from} and ({columns}) <= ({last})"),
                     Some(json(&[format!("({columns}) > ({last})"), to])),
@@ -140,18 +146,16 @@ impl<'a> Stepped<'a> {
             },
         )
     }
-}
 
-/// Finds a table that these tokens select from and that the statement changes, or a view, which may read one.
-fn find_changing_source(connection: &Connection, tokens: &[(usize, &str)], seen: &Seen) -> Result<Option<String>> {
-    let mut sources = schema::texts(connection, "select lower(name) from sqlite_schema where type = 'view'", [])?;
-    sources.extend(seen.written().into_iter().map(String::from));
-    let word =
-        |at: usize| tokens.get(at).map(|(_, token)| schema::unquoted(token).to_ascii_lowercase()).unwrap_or_default();
-    let first = (0..tokens.len()).find(|at| matches!(&*word(*at), "from" | "in")).unwrap_or(tokens.len());
-    let precedes_source =
-        |at| matches!(&*word(at), "from" | "join" | "in" | "," | "(") || word(at) == "." && word(at - 1) == "main";
-    Ok((first..tokens.len())
-        .find(|&at| precedes_source(at) && sources.contains(&word(at + 1)) && word(at + 2) != ".")
-        .map(|at| word(at + 1)))
+    /// Lists the columns of the key.
+    fn columns(&self, separator: &str) -> String {
+        Vec::from_iter(self.key.iter().map(|column| format!("{}.{}", self.alias, quoted(column)))).join(separator)
+    }
+
+    /// Returns, as SQL, the key of the first row that these `clauses` select.
+    fn find_key(&self, connection: &Connection, clauses: &str) -> Result<Option<String>> {
+        let Self { table, key, alias, .. } = self;
+        let select = format!("select {} from {} as {alias} {clauses}", schema::literals(key), quoted(table));
+        Ok(connection.query_row(&select, [], |row| row.get(0)).optional()?)
+    }
 }

@@ -15,6 +15,9 @@ use service::{
 
 use crate::Machine;
 
+/// Stands for a migration that a version lacks.
+const ABSENT: &str = "absent";
+
 thread_local! {
     pub(crate) static MIGRATIONS: RefCell<Vec<String>> = RefCell::default();
     pub(crate) static STATEMENT: Cell<Option<&'static str>> = Cell::default();
@@ -33,7 +36,11 @@ impl Service for Versioned {
         let migration =
             |(number, sql): (u64, String)| Migration { number, name: format!("{number}.sql"), sql: sql.into() };
         Definition {
-            migrations: (1..).zip(MIGRATIONS.with_borrow(Vec::clone)).map(migration).collect(),
+            migrations: (1..)
+                .zip(MIGRATIONS.with_borrow(Vec::clone))
+                .filter(|(_, sql)| sql != ABSENT)
+                .map(migration)
+                .collect(),
             statements: Vec::from_iter(STATEMENT.get().map(|sql| StatementText {
                 sql: sql.into(),
                 at: "lib.rs:7".into(),
@@ -326,4 +333,79 @@ fn steps_do_not_go_on_after_their_table_or_statement_has_changed() {
     let backfill = format!("-- replicator: in steps\n{sql}");
     machine = swap(machine, &[FIRST, &backfill]).unwrap();
     assert!(refusal(machine, &[FIRST, &backfill.replace('2', "1")]).contains("is unfinished, and was edited"));
+}
+
+const IN_STEPS: &str = "-- replicator: in steps\n";
+
+#[test]
+fn steps_notice_a_rebuild_in_place_unless_it_keeps_their_keys() {
+    for (key, keeps_keys) in [("", false), ("text primary key", false), ("integer primary key", true)] {
+        let (mut machine, create) = (first(), format!("create table k (id {key}, x);"));
+        machine
+            .write(&format!("{create} insert into k values (1, 0), (2, 0), (3, 0); delete from k where id = 1"))
+            .unwrap();
+        let step =
+            |id, after| json!({ "$step": { "id": id, "sql": "update k set x = x + 1", "rows": 1, "after": after } });
+        let after = machine.operate(true, step("a", json!(null)).to_string().as_bytes()).unwrap()["after"].take();
+        machine
+            .write(&format!("create table c as select * from k; drop table k; {create} insert into k select * from c"))
+            .unwrap();
+        assert_eq!(machine.operate(true, step("b", after).to_string().as_bytes()).is_ok(), keeps_keys, "{key}");
+        assert_eq!(machine.rows("select x from k"), json!([[1], [u8::from(keeps_keys)]]));
+    }
+}
+
+#[test]
+fn waiting_backfill_keeps_its_sources_and_spares_later_rows() {
+    let tables = format!(
+        "create table k (x); create table u (n); create table s (n); insert into u values (1); insert into s values (1);
+         {} insert into k select 0 from n",
+        crate::numbers(4_001)
+    );
+    let backfill = format!("{IN_STEPS}update k set x = 1; delete from u where n in (select n from s)");
+    let mut machine = swap(first(), &[FIRST, &tables, &backfill]).unwrap();
+    assert!(machine.write("drop table s").unwrap_err().contains("is still reading s"));
+    assert!(machine.write("alter table u rename n to m").unwrap_err().contains("is still changing u"));
+    machine.write("insert into u values (1)").unwrap();
+    let finished = swap(machine, &[FIRST, &tables, &backfill, "select 1"]);
+    assert_eq!(finished.unwrap().rows("select rowid from u"), json!([[2]]));
+}
+
+#[test]
+fn backfill_visits_the_rows_that_an_earlier_one_adds() {
+    let file = format!(
+        "create table log (n); create trigger logs after update on child begin insert into log values (1); end;
+         {IN_STEPS}update child set parent = 2; update log set n = 2"
+    );
+    assert_eq!(swap(first(), &[FIRST, &file]).unwrap().rows("select n from log"), json!([[2]]));
+}
+
+#[test]
+fn migration_does_not_rebuild_the_table_of_a_resting_backfill() {
+    let mut machine = first();
+    machine.write(&format!("{} insert into child select 1 from n", crate::numbers(4_000))).unwrap();
+    let backfill = format!("alter table child add x;\n{IN_STEPS}update child set x = 1");
+    machine = swap(machine, &[FIRST, &backfill]).unwrap();
+    assert!(refusal(machine, &[FIRST, ABSENT, "drop table child"]).contains("is still changing child"));
+}
+
+#[test]
+fn steps_are_refused_only_if_other_rows_change() {
+    let table = "create table t (id integer primary key, code unique, up references t (code) on update cascade, a, b,
+                 c as (not a)); insert into t (a) values (0);";
+    let file = |rows, sql| {
+        format!(
+            "{table} create trigger g after update of b on t begin update t set a = 1 where {rows}; end;\n{IN_STEPS}{sql}"
+        )
+    };
+    for (rows, sql, column) in [
+        ("id = new.id", "update t set code = 1 where up is null", "t.up"),
+        ("id != new.id", "update t set b = 1 where c", "t.a"),
+        ("up = new.up", "update t set b = a", "t.a"),
+        ("a or id = new.id", "update t set b = a", "t.a"),
+    ] {
+        assert!(refusal(first(), &[FIRST, &file(rows, sql)]).contains(column), "{rows}: {sql}");
+    }
+    let harmless = file("\"ID\" = NEW.id", "update t set b = a, up = null where up is null or code in ('t', 't')");
+    assert_eq!(swap(first(), &[FIRST, &harmless]).unwrap().rows("select a, b from t"), json!([[1, 0]]));
 }

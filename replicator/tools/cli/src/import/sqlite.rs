@@ -34,7 +34,7 @@ pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u
     let source = Connection::open(&copy)?;
     source.execute_batch("pragma foreign_keys = off; pragma synchronous = off; pragma journal_mode = memory")?;
     source.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?; // The statements must open no other file.
-    // Without the zero, SQLite would copy the rest of the text for each statement.
+    // SQLite copies the rest of the text for each statement, unless the text ends with a zero byte.
     source.execute_batch(&format!("{dump}\0")).map_err(|error| match error {
         rusqlite::Error::SqlInputError { msg, sql, offset, .. } => {
             let before = dump.bytes().take(dump.len() + 1 - sql.len() + usize::try_from(offset).unwrap_or(0));
@@ -81,6 +81,12 @@ pub(super) fn find_flaws(scratch: &Path) -> anyhow::Result<Vec<String>> {
             ));
         }
     }
+    let by_rowid = "select place, target from rsm_backfills where (select max(pk) from pragma_table_info(target)) = 0";
+    flaws.extend(text_pairs(&database, by_rowid).into_iter().flatten().map(|(place, table)| {
+        format!(
+            "{place} goes on by the rowids of {table}, and will skip rows if this file was vacuumed after its export"
+        )
+    }));
     Ok(flaws)
 }
 

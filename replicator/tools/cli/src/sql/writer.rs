@@ -36,11 +36,11 @@ pub(crate) struct WriteArgs {
 /// How much a request may compute.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effort {
-    /// As much as any request.
+    /// A single request, within the ordinary limit of fuel.
     Request,
-    /// The same, for one of many requests.
+    /// One of many requests, each within the ordinary limit of fuel.
     Step,
-    /// Any amount. If it is more than that of any request, the pause is announced.
+    /// A request of any cost. If it exceeds the ordinary limit, its pause is announced.
     Unknown,
     /// The last request after steps, which at most reads the rows again.
     Conclusion,

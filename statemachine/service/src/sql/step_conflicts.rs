@@ -1,0 +1,84 @@
+//! Finds out whether a statement [in steps](super::steps) would read what its earlier steps have changed.
+//!
+//! SQLite chooses all rows before it changes any, so steps would give another result. In case of doubt, there is a conflict.
+
+use rusqlite::Connection;
+
+use super::{Result, rules::Seen, schema, script};
+
+/// Describes the conflict of a statement that changes `table`. Its `tokens` lack those that name this table as the target.
+pub(super) fn find(
+    connection: &Connection,
+    table: &str,
+    tokens: &[(usize, &str)],
+    seen: &Seen,
+) -> Result<Option<String>> {
+    if let Some(source) = find_changing_source(connection, tokens, seen)? {
+        let advice = "Steps need no `limit`, and other results of the subquery can be put into a table first";
+        return Ok(Some(format!("a subquery or join reads {source}, which earlier steps may change. {advice}")));
+    }
+    let names = |column: &str| tokens.iter().any(|(_, word)| schema::unquoted(word).eq_ignore_ascii_case(column));
+    let names_generated = schema::columns(connection, table)?.iter().any(|it| it.is_generated && names(&it.name));
+    let mut changed = find_side_effects(connection, table, seen)?;
+    changed.retain(|column| names_generated || names(column));
+    let loses_rows = seen.deleted.contains(table) && seen.updated.iter().any(|(updated, _)| updated == table);
+    let place = changed.first().map(|column| format!("{table}.{column}")).or(loses_rows.then(|| table.to_owned()));
+    Ok(place.map(|place| {
+        format!("a foreign key or trigger changes rows that later steps would read, in {place}. Run it without steps")
+    }))
+}
+
+/// Returns the columns that the change of one row of `table` may update in its other rows.
+fn find_side_effects(connection: &Connection, table: &str, seen: &Seen) -> Result<Vec<String>> {
+    let mut columns = Vec::new();
+    for (trigger, updated, column) in &seen.updated_by_triggers {
+        if updated == table && !updates_only_its_row(connection, trigger, table)? {
+            columns.push(column.clone());
+        }
+    }
+    // The authorizer can't tell the action of a foreign key from the statement itself.
+    let cascading = r#"select lower("from") from pragma_foreign_key_list(?1)
+        where on_update not in ('NO ACTION', 'RESTRICT') and lower("table") = ?2
+        and ?3 = lower(coalesce("to", (select name from pragma_table_info(?2) where pk = seq + 1)))"#;
+    for (parent, column) in &seen.updated {
+        columns.extend(schema::texts(connection, cascading, (table, parent, column))?);
+    }
+    Ok(columns)
+}
+
+/// Whether a trigger is on `table`, and each of its updates ends like `where id = new.id`, with the table's key.
+fn updates_only_its_row(connection: &Connection, trigger: &str, table: &str) -> Result<bool> {
+    let select = "select lower(sql) from sqlite_schema where type = 'trigger' and name = ? and lower(tbl_name) = ?";
+    let sql = schema::texts(connection, select, [trigger, table])?.concat();
+    let words = Vec::from_iter(script::tokens(&sql).map(|(_, token)| schema::unquoted(token)));
+    let body = Vec::from_iter(words.iter().map(|word| &**word).skip_while(|word| *word != "begin"));
+    let key = schema::primary_key(connection, table)?;
+    let is_harmless = |statement: &[&str]| match statement {
+        [.., "where", left, "=", "new" | "old", ".", right]
+            if left == right && (key == [*left] || *left == "rowid") =>
+        {
+            true
+        }
+        other => !other.contains(&"update"),
+    };
+    Ok(!body.is_empty() && body.split(|word| *word == ";").all(is_harmless))
+}
+
+/// Finds a table that these tokens select from and that the statement changes, or a view, which may read one.
+fn find_changing_source(connection: &Connection, tokens: &[(usize, &str)], seen: &Seen) -> Result<Option<String>> {
+    let mut sources = schema::texts(connection, "select lower(name) from sqlite_schema where type = 'view'", [])?;
+    sources.extend(seen.written().into_iter().map(String::from));
+    let word =
+        |at: usize| tokens.get(at).map(|(_, token)| schema::unquoted(token).to_ascii_lowercase()).unwrap_or_default();
+    let first = (0..tokens.len()).find(|at| matches!(&*word(*at), "from" | "in")).unwrap_or(tokens.len());
+    let precedes_source =
+        |at| matches!(&*word(at), "from" | "join" | "in" | "," | "(") || word(at) == "." && word(at - 1) == "main";
+    // After `from` and `join`, SQLite takes a string for a name.
+    let precedes_string = |at: usize| {
+        matches!(&*word(at), "," | "(") && tokens.get(at + 1).is_some_and(|(_, token)| token.starts_with('\''))
+    };
+    Ok((first..tokens.len())
+        .filter(|&at| !precedes_string(at))
+        .find(|&at| precedes_source(at) && sources.contains(&word(at + 1)) && word(at + 2) != ".")
+        .map(|at| word(at + 1)))
+}
