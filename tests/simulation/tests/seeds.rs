@@ -41,6 +41,7 @@ fn stories_of_majority_mode_match_their_recorded_results() {
 /// coordinator that has just restarted. In seed 342743726 a chain stalls before a member reports its cut link.
 /// In seed 716046014 a chain's primary reaches only the coordinator. In seed 619496657 a primary with a fast clock sends
 /// a large entry to a follower with a slow one. In seed 626725511 a fast clock lengthens the wait for a dead member.
+/// In seed 640661416 a coordinator with a fast clock and a witness that is cut off pass the leadership back and forth.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
@@ -59,6 +60,7 @@ fn seeds_that_once_found_a_fault_find_none() {
         "716046014",
         "619496657",
         "626725511",
+        "640661416",
     ] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));

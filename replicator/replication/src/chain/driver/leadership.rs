@@ -73,7 +73,11 @@ impl Driver {
         let measured = |member: &Member| Some((*self.meter.last.round_trips.get(&member.disk)?, member.disk));
         let length = |disk| self.parts.coordinator.longest_chain(disk);
         let own_length = length(self.parts.own.disk).unwrap_or_default();
-        let is_fit = |member: &&Member| member.witness && length(member.disk).is_none_or(|theirs| theirs >= own_length);
+        // A witness whose report is only late may reach fewer replicas, and would pass the leadership back.
+        let is_late = |disk| own_length > 0 && self.parts.mesh.measuring_disks().any(|measuring| measuring == disk);
+        let is_fit = |member: &&Member| {
+            member.witness && length(member.disk).map_or(!is_late(member.disk), |theirs| theirs >= own_length)
+        };
         let (nearest, disk) = voters.clone().filter(is_fit).filter_map(measured).min()?;
         let (farthest, _) = voters.filter(|member| !member.witness).filter_map(measured).max().unwrap_or_default();
         (nearest <= farthest + 2 * self.parts.tick).then_some(disk)
