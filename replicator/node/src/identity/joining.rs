@@ -120,9 +120,16 @@ impl NodeIdentity {
         Err(why.map_or(AdmissionError::NoPrimary, AdmissionError::Refused))
     }
 
-    /// Whether this disk is to vote, and hasn't had a vote yet. If the members lack such a disk, it wasn't removed or
-    /// replaced: a new leader has undone its addition. `meta` lists it as a learner, so that it asks again after a restart.
-    pub(super) fn awaits_vote(&self) -> bool {
+    /// Whether this disk is still to take over the vote of an earlier disk of its node. Peers that know only the earlier
+    /// disk take this one for replaced.
+    pub(super) fn awaits_succession(&self) -> bool {
+        let meta = self.folder.dir.meta();
+        self.awaits_vote() && meta.members.iter().any(|member| member.node == meta.node && member.voter)
+    }
+
+    /// Whether this disk is to vote, and hasn't had a vote yet. Like a blank disk, it asks to join while the members lack
+    /// it, since a new leader may have undone its addition. `meta` lists it as a learner meanwhile.
+    fn awaits_vote(&self) -> bool {
         let members = &self.folder.dir.meta().members;
         self.config.placement != Placement::NeverVotes
             && (members.is_empty() || members.iter().any(|member| member.disk == self.disk && !member.voter))
