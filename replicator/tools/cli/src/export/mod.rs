@@ -222,6 +222,11 @@ impl ExportArgs {
     fn writer(&self, collections: &[RowSet]) -> Result<RowWriter, Failure> {
         let format = match self.format() {
             FileFormat::Csv => RowFormat::Csv,
+            FileFormat::PlainCsv if self.semicolons => {
+                return Err(Failure::Usage(
+                    "--semicolons is for spreadsheets, and plain-csv for programs: give one".into(),
+                ));
+            }
             FileFormat::PlainCsv => RowFormat::PlainCsv,
             _ => RowFormat::Jsonl,
         };

@@ -1,8 +1,10 @@
 //! Reads the JSON lines that `export` writes: an object for each row, with the same columns in each.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, ensure};
 use replicator_offline::quoted;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json, value::RawValue};
 
 use super::{
     csv::{FieldType, blob, dates, find_name},
@@ -16,9 +18,9 @@ pub(crate) fn read(text: &str, table: &Table, skipped: &[String]) -> anyhow::Res
     let skipped = Vec::from_iter(skipped.iter().map(String::as_str));
     let (mut rows, mut columns, mut foreign) = (Rows { header_line: 1, ..Rows::default() }, Vec::new(), 0);
     for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
-        let mut object: Map<String, Value> =
+        let mut object: BTreeMap<String, &RawValue> =
             serde_json::from_str(text).with_context(|| format!("line {line} is no JSON object"))?;
-        if object.remove(COLLECTION).is_some_and(|collection| collection != table.name) {
+        if object.remove(COLLECTION).is_some_and(|collection| !parse(collection).is_ok_and(|name| name == table.name)) {
             foreign += 1;
             continue;
         }
@@ -30,17 +32,10 @@ pub(crate) fn read(text: &str, table: &Table, skipped: &[String]) -> anyhow::Res
             rows.columns.push((names[at].to_owned(), None));
             columns.push((key.clone(), at, FieldType::of(&table.columns[at].declared_type)));
         }
-        // The parser rounds such an integer. A real number of that size is written with an exponent.
-        let has_many_digits =
-            || text.split(|c: char| !c.is_ascii_digit() && c != '.').any(|run| run.len() >= 19 && !run.contains('.'));
-        ensure!(
-            !(object.values().any(is_huge) && has_many_digits()),
-            "line {line} has an integer of more than 64 bits"
-        );
         let is_alike = object.len() == columns.len() && columns.iter().all(|(key, ..)| object.contains_key(key));
         ensure!(is_alike, "line {line} has other columns than the first one: write null for a missing value");
         let values = columns.iter().map(|(key, _, field_type)| {
-            convert(object[key].take(), *field_type).with_context(|| format!("line {line}: column {key}"))
+            convert(object[key], *field_type).with_context(|| format!("line {line}: column {key}"))
         });
         let values = values.collect::<Result<Vec<_>, _>>()?;
         for ((key, ..), value) in columns.iter().zip(&values).filter(|(column, _)| column.2 == FieldType::Date) {
@@ -63,28 +58,46 @@ pub(crate) fn read(text: &str, table: &Table, skipped: &[String]) -> anyhow::Res
     Ok(rows)
 }
 
-fn convert(value: Value, field_type: FieldType) -> anyhow::Result<Value> {
+fn parse(raw: &RawValue) -> serde_json::Result<Value> {
+    serde_json::from_str(raw.get())
+}
+
+/// Converts a value for its column. Nested JSON keeps its text, and so the order of its keys and all digits.
+fn convert(raw: &RawValue, field_type: FieldType) -> anyhow::Result<Value> {
+    let value = parse(raw)?;
+    let is_integer = value.is_number() && !raw.get().contains(['.', 'e', 'E']);
+    ensure!(!is_integer || raw.get().parse::<i64>().is_ok(), "it has an integer of more than 64 bits");
     Ok(match (value, field_type) {
         (Value::String(digits), FieldType::Blob) => blob(&digits)?,
         (Value::String(text), FieldType::Real | FieldType::Numeric) if text == "inf" || text == "-inf" => {
             json!({ "real": text })
         }
-        (nested @ (Value::Object(_) | Value::Array(_)), _) => {
-            match ["$text", "$blob", "$real"].map(|tag| nested[tag].as_str()) {
+        (Value::Object(nested), _) if nested.len() == 1 => {
+            match ["$text", "$blob", "$real"].map(|tag| nested.get(tag)?.as_str()) {
                 [Some(text), ..] => text.into(),
                 [_, Some(digits), _] => blob(digits)?,
                 [.., Some(infinity)] => json!({ "real": infinity }),
-                _ => nested.to_string().into(),
+                _ => raw.get().into(),
             }
         }
+        (Value::Object(_) | Value::Array(_), _) => raw.get().into(),
         (other, _) => other,
     })
 }
 
-fn is_huge(value: &Value) -> bool {
-    match value {
-        Value::Array(items) => items.iter().any(is_huge),
-        Value::Object(fields) => fields.values().any(is_huge),
-        other => !other.is_i64() && other.as_f64().is_some_and(|number| number.abs() >= i64::MAX as f64),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_values_keep_their_text_and_no_integer_is_rounded() {
+        let read = |text| convert(serde_json::from_str(text).unwrap(), FieldType::Text).ok();
+        for nested in [r#"{"$text":"hi","lang":"en"}"#, r#"{"z":1.10,"a":[123456789012345678901234]}"#] {
+            assert_eq!(read(nested), Some(nested.into()));
+        }
+        assert_eq!(
+            [r#"{"$text":"hi"}"#, "1e30", "9223372036854775808"].map(read),
+            [Some(json!("hi")), Some(json!(1e30)), None]
+        );
     }
 }

@@ -41,6 +41,9 @@ pub(super) fn has_foreign_zone(text: &str) -> bool {
 
 fn by_format(text: &str, format: &str) -> Option<String> {
     let parsed = strtime::parse(format, text).ok().filter(|parsed| parsed.year() >= Some(1_000))?; // `%Y` also takes 26.
+    if parsed.offset().is_none() && parsed.iana_time_zone().is_some_and(|zone| zone != "UTC") {
+        return None; // The rules of named zones are unknown here.
+    }
     if parsed.hour().is_none() {
         return Some(parsed.to_date().ok()?.to_string());
     }

@@ -89,14 +89,16 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
     let (header, mut records) = find_header(&text, table)?;
     let is_declared_plain = options.format == Some(RowFormat::PlainCsv);
     let is_plain = is_declared_plain || options.format.is_none() && header.line == 1 && seems_plain(file);
-    let has_empty_texts = is_declared_plain || !header.fields.iter().all(|field| field.is_quoted);
+    let has_empty_texts = is_declared_plain || !quotes_all_texts(&header, records.clone());
     records.keeps_spaces = is_plain || options.null.as_deref() == Some("\\N");
     let mut layout =
         Layout::of(&header, Dialect { separator: records.separator, is_plain, has_empty_texts }, table, options)?;
     let may_be_null = is_plain && layout.readers.iter().all(|(_, it)| !it.column.not_null && !it.column.is_key);
     let (width, has_rows_of_nulls) = (layout.width, is_declared_plain || may_be_null && layout.width > 1);
-    let is_row =
-        |record: &Record<'_>| !record.is_blank(has_empty_texts) || has_rows_of_nulls && record.fields.len() == width;
+    let is_row = |record: &Record<'_>| {
+        let has_spaces = || is_plain && record.fields.iter().any(|field| !field.text.is_empty());
+        !record.is_blank(has_empty_texts) || record.fields.len() == width && (has_rows_of_nulls || has_spaces())
+    };
     let mut rows = Rows { insert: layout.insert(table), header_line: header.line, ..Rows::default() };
     rows.columns.extend(layout.readers.iter().map(|(_, reader)| (reader.column.name.clone(), None)));
     if may_be_null
@@ -125,6 +127,15 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
     }
     rows.remarks.extend(layout.readers.into_iter().filter_map(|(_, reader)| reader.remark.into_inner()));
     Ok(rows)
+}
+
+/// Whether the file's writer puts each text into quotes, so that `""` may stand for null. Names with spaces or accents
+/// don't show that, since `sqlite3` quotes these too.
+fn quotes_all_texts(header: &Record<'_>, records: Records<'_>) -> bool {
+    let is_quoted = |record: &Record<'_>| record.fields.iter().all(|field| field.is_quoted);
+    let is_simple = |name: &Field<'_>| name.text.bytes().all(|byte| byte.is_ascii_graphic());
+    let mut rows = records.flatten().filter(|record| !record.is_blank(false));
+    is_quoted(header) && (header.fields.iter().any(is_simple) || rows.all(|record| is_quoted(&record)))
 }
 
 /// Whether the header is as programs write it: in UTF-8 without a mark, with bare commas and a bare line feed.
@@ -186,6 +197,13 @@ fn find_header<'a>(text: &'a str, table: &Table) -> anyhow::Result<(Record<'a>, 
     let (_, header, mut records) = best.with_context(|| {
         format!("it has no header with names of the columns of {}: {}", table.name, names.join(", "))
     })?;
+    let is_header = |record: &Record<'_>| {
+        record.fields.len() > 1 && record.fields.iter().all(|field| find_name(&names, &field.text).is_some())
+    };
+    let mut above = Records::new(text, records.separator).flatten().take_while(|record| record.line < header.line);
+    if let Some(first) = above.find(is_header) {
+        bail!("lines {} and {} are both headers: import each part as a file of its own", first.line, header.line);
+    }
     records.separator = records.separator.filter(|_| header.fields.len() > 1 || declared.is_some());
     Ok((header, records))
 }

@@ -85,6 +85,7 @@ fn bad_row_is_named_by_its_line() {
         ("id,tag\n1,\"a\n2,b\n", "line 2: a quote is never closed"),
         ("id,tag\n1,\"a\n2,\"b\"\n", "line 2: a quoted field goes on"),
         ("tag,price\na,1\nTotal,1\n", "line 3: this seems to be a row of totals"),
+        ("id,tag\n1,a\nid,tag,price\n2,b,3", "lines 1 and 3 are both headers"),
         ("id,ID\n1,2", "twice"),
         ("1,2\n3,4", "no header with names of the columns of t: id, "),
     ] {
@@ -144,4 +145,17 @@ fn doubtful_date_or_null_is_refused_with_the_flag_that_helps() {
         assert!(read(file).is_err_and(|error| error.starts_with("line 2") && error.contains(flag)), "{file}");
         assert_eq!(read_with(file, &options), Ok(json!([[value]])));
     }
+}
+
+#[test]
+fn texts_without_letters_are_kept() {
+    assert_eq!(read("\"first name\"\nann\n\"\"\n"), Ok(json!([["ann"], [""]])));
+    assert_eq!(read("tag\nx\n \ny\n"), Ok(json!([["x"], [" "], ["y"]])));
+}
+
+#[test]
+fn named_zone_is_not_taken_for_utc() {
+    let options = CsvOptions { date_format: vec!["%F %H:%M %Q".into()], ..CsvOptions::default() };
+    assert!(read_with("born\n2026-12-31 03:00 Europe/Berlin", &options).unwrap_err().starts_with("line 2"));
+    assert_eq!(read_with("born\n2026-12-31 03:00 +0100", &options), Ok(json!([["2026-12-31 02:00:00"]])));
 }
