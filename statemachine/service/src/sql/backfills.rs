@@ -12,7 +12,7 @@ use super::{
     losses::Losses,
     migration_text::MigrationText,
     rules::Seen,
-    script,
+    schema, script,
     steps::{Progress, Stepped},
 };
 
@@ -37,9 +37,10 @@ pub(super) fn add(database: &Database, number: u64, place: &str, sql: &str) -> R
     let connection = &*database.connection;
     let stepped = Stepped::new(connection, sql)?;
     let target = stepped.seen.target.as_deref().unwrap_or_default();
+    let primary = schema::primary_key(connection, target)?;
     let may_add_keys = |earlier: &Backfill| {
         let seen = earlier.seen(connection);
-        seen.inserted.contains(target) || earlier.target != target && seen.written().contains(target)
+        seen.inserted.contains(target) || seen.updates_key(target, &primary)
     };
     let after = if all(connection)?.iter().any(may_add_keys) { None } else { Some(stepped.start(connection)?) };
     database.execute_own(
@@ -90,11 +91,18 @@ pub(super) fn check_unedited(connection: &Connection, own: &[Migration]) -> Resu
 
 /// Fails if an unfinished statement changes or reads `table`, which is about to lose its rowids or values.
 pub(super) fn check_unused(connection: &Connection, table: &str) -> Result<()> {
-    let user = all(connection)?.into_iter().find(|it| it.target == table || it.seen(connection).read.contains(table));
-    user.map_or(Ok(()), |user| {
-        let verb = if user.target == table { "changing" } else { "reading" };
-        Err(user.obstacle(&format!("is still {verb} {table}")))
-    })
+    for backfill in all(connection)? {
+        let seen = backfill.seen(connection);
+        if backfill.target == table || seen.written().contains(table) {
+            return Err(backfill.obstacle(&format!("is still changing {table}")));
+        }
+        let is_named =
+            script::tokens(&backfill.sql).any(|(_, word)| schema::unquoted(word).eq_ignore_ascii_case(table));
+        if is_named || seen.read.contains(table) {
+            return Err(backfill.obstacle(&format!("is still reading {table}")));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if `sql` drops or renames a table or a column that an unfinished statement may need.

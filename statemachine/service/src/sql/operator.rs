@@ -99,10 +99,17 @@ fn make_step(
         Some(sql) => {
             let stepped = Stepped::new(&database.connection, &sql)?;
             let mark = stepped.table_mark(&database.connection)?;
-            let rebuilt = || Error::new("the schema has changed between two steps, so the table may have been rebuilt");
-            let after = after.as_deref().map(|after| after.strip_prefix(&mark).ok_or_else(rebuilt)).transpose()?;
+            let (old_mark, after) = after.as_deref().map(|after| after.split_once(';').unwrap_or_default()).unzip();
+            if old_mark.is_some_and(|old| old != mark) {
+                let left: Vec<String> = serde_json::from_str(after.unwrap_or_default()).unwrap_or_default();
+                return Err(Error::new(format!(
+                    "the schema has changed between two steps, so the table may have been rebuilt. If its rows have \
+                     kept their keys, repeat the statement with the further condition {}",
+                    left.join(" and ")
+                )));
+            }
             let progress = stepped.step(database, &parameters(values)?, (after, rows), losses)?;
-            Ok(Progress { after: progress.after.map(|after| mark + &after), ..progress })
+            Ok(Progress { after: progress.after.map(|after| format!("{mark};{after}")), ..progress })
         }
         None => backfills::step(database, &store.definition.migrations, rows, losses),
     }?;

@@ -49,6 +49,11 @@ impl Seen {
         (result, CALL.with(|call| call.seen.take()).unwrap_or_default())
     }
 
+    /// Whether the rowid of `table` is updated, or a column of its `primary` key.
+    pub(super) fn updates_key(&self, table: &str, primary: &[String]) -> bool {
+        self.updated.iter().any(|(updated, column)| updated == table && (primary.contains(column) || column == "rowid"))
+    }
+
     pub(super) fn written(&self) -> BTreeSet<&str> {
         let updated = self.updated.iter().map(|(table, _)| table);
         self.inserted.iter().chain(updated).chain(&self.deleted).map(String::as_str).collect()

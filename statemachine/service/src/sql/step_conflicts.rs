@@ -22,7 +22,8 @@ pub(super) fn find(
     let mut changed = find_side_effects(connection, table, seen)?;
     changed.retain(|column| names_generated || names(column));
     let loses_rows = seen.deleted.contains(table) && seen.updated.iter().any(|(updated, _)| updated == table);
-    let place = changed.first().map(|column| format!("{table}.{column}")).or(loses_rows.then(|| table.to_owned()));
+    let whole_table = (loses_rows || seen.inserted.contains(table)).then(|| table.to_owned());
+    let place = changed.first().map(|column| format!("{table}.{column}")).or(whole_table);
     Ok(place.map(|place| {
         format!("a foreign key or trigger changes rows that later steps would read, in {place}. Run it without steps")
     }))
@@ -42,6 +43,15 @@ fn find_side_effects(connection: &Connection, table: &str, seen: &Seen) -> Resul
         and ?3 = lower(coalesce("to", (select name from pragma_table_info(?2) where pk = seq + 1)))"#;
     for (parent, column) in &seen.updated {
         columns.extend(schema::texts(connection, cascading, (table, parent, column))?);
+    }
+    let nulling = r#"select "from" from pragma_foreign_key_list(?) where on_delete like 'SET%' and lower("table") = ?"#;
+    for parent in &seen.deleted {
+        columns.extend(schema::texts(connection, nulling, (table, parent))?);
+    }
+    if !columns.is_empty() {
+        // A trigger that updates only its own row also fires for the other rows that change.
+        let by_triggers = seen.updated_by_triggers.iter().filter(|(_, updated, _)| updated == table);
+        columns.extend(by_triggers.map(|(.., column)| column.clone()));
     }
     Ok(columns)
 }

@@ -61,8 +61,7 @@ impl<'a> Stepped<'a> {
             return unfit(&conflict);
         }
         let primary = schema::primary_key(connection, &table)?;
-        let is_key = |column: &String| primary.contains(column) || column == "rowid";
-        if seen.updated.iter().any(|(updated, column)| *updated == table && is_key(column)) {
+        if seen.updates_key(&table, &primary) {
             return unfit("it changes the primary key, so it could visit a row twice");
         }
         let key = if schema::has_rowid(connection, &table) { vec!["_rowid_".to_owned()] } else { primary };
@@ -80,18 +79,16 @@ impl<'a> Stepped<'a> {
         Ok(Self { sql, seen, alias: alias.unwrap_or_else(|| quoted(&table)), table, key, head })
     }
 
-    /// Returns a text that changes whenever the rows may have got other rowids. Any change of the schema may have been a
-    /// rebuild, which keeps the rowids only if they are the primary key.
+    /// Returns a text that changes when another table takes this one's name. A rebuild may reuse the root page, and
+    /// keeps the rowids only if they are the primary key. Otherwise each change of the schema changes the text.
     pub(super) fn table_mark(&self, connection: &Connection) -> Result<String> {
         let key_index = "select name from pragma_index_list(?) where origin = 'pk'";
         let primary = schema::primary_key(connection, &self.table)?;
-        if primary == self.key || !primary.is_empty() && schema::texts(connection, key_index, [&self.table])?.is_empty()
-        {
-            return Ok(json(&primary));
-        }
-        let select = "select rootpage || ';' || schema_version || ';' from sqlite_schema, pragma_schema_version
+        let keeps_keys = primary == self.key
+            || !primary.is_empty() && schema::texts(connection, key_index, [&self.table])?.is_empty();
+        let select = "select rootpage || '.' || iif(?, 0, schema_version) from sqlite_schema, pragma_schema_version
                       where type = 'table' and lower(name) = ?";
-        Ok(schema::texts(connection, select, [&self.table])?.concat())
+        Ok(schema::texts(connection, select, (keeps_keys, &self.table))?.concat())
     }
 
     /// Returns the [`Progress::after`] that covers all rows that the table has now.

@@ -359,11 +359,14 @@ fn steps_notice_a_rebuild_in_place_unless_it_keeps_their_keys() {
 fn waiting_backfill_keeps_its_sources_and_spares_later_rows() {
     let tables = format!(
         "create table k (x); create table u (n); create table s (n); insert into u values (1); insert into s values (1);
+         create table log (n); create trigger g after update on k begin update u set n = 1; delete from log; end;
          {} insert into k select 0 from n",
         crate::numbers(4_001)
     );
-    let backfill = format!("{IN_STEPS}update k set x = 1; delete from u where n in (select n from s)");
+    let backfill =
+        format!("{IN_STEPS}update k set x = 1; delete from u where exists (select 1 from s natural join s as t)");
     let mut machine = swap(first(), &[FIRST, &tables, &backfill]).unwrap();
+    assert!(machine.write("drop table log").unwrap_err().contains("is still changing log"));
     assert!(machine.write("drop table s").unwrap_err().contains("is still reading s"));
     assert!(machine.write("alter table u rename n to m").unwrap_err().contains("is still changing u"));
     machine.write("insert into u values (1)").unwrap();
@@ -401,6 +404,8 @@ fn steps_are_refused_only_if_other_rows_change() {
     for (rows, sql, column) in [
         ("id = new.id", "update t set code = 1 where up is null", "t.up"),
         ("id != new.id", "update t set b = 1 where c", "t.a"),
+        ("id = new.id", "update t set code = 1, b = a", "t.a"),
+        ("0; insert into t (a) values (1)", "update t set b = 1", "in t."),
         ("up = new.up", "update t set b = a", "t.a"),
         ("a or id = new.id", "update t set b = a", "t.a"),
     ] {
@@ -408,4 +413,14 @@ fn steps_are_refused_only_if_other_rows_change() {
     }
     let harmless = file("\"ID\" = NEW.id", "update t set b = a, up = null where up is null or code in ('t', 't')");
     assert_eq!(swap(first(), &[FIRST, &harmless]).unwrap().rows("select a, b from t"), json!([[1, 0]]));
+}
+
+#[test]
+fn steps_that_lose_their_table_name_the_rows_that_are_left() {
+    let (mut machine, sql) = (first(), "update parent set name = 'new'");
+    let step = |id, after| json!({ "$step": { "id": id, "sql": sql, "rows": 1, "after": after } }).to_string();
+    let after = machine.operate(true, step("a", json!(null)).as_bytes()).unwrap()["after"].take();
+    machine.write("alter table parent rename to old; create table parent (id integer primary key, name)").unwrap();
+    let refusal = machine.operate(true, step("b", after).as_bytes()).unwrap_err();
+    assert!(refusal.contains("> (1) and") && refusal.contains("<= (2)"), "{refusal}");
 }
