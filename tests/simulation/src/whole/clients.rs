@@ -76,10 +76,7 @@ pub(super) async fn run_all(settings: Settings) {
     let events = subscriber::subscribe(&connect(settings)).await;
     let callers = async {
         *lock(&MISSING) = Some("some clients get no answers".to_owned());
-        tokio::join!(
-            join_all((0..CLIENTS).map(|number| run(connect(settings), number > 0))),
-            browser::run_all(settings)
-        );
+        tokio::join!(join_all((0..CLIENTS).map(|_| run(connect(settings)))), browser::run_all(settings));
         check_end(&connect(settings), settings).await;
         tell("the clients have ended");
     };
@@ -124,9 +121,7 @@ pub(super) fn write_large(settings: Settings, bytes: usize) {
     });
 }
 
-/// Reads and writes. Long answers are refused while a dead node's sessions fill `kept_reply_bytes`, so only a client
-/// without them is always owed progress.
-async fn run(client: Client, wants_long_answers: bool) {
+async fn run(client: Client) {
     let mut session = None;
     while !is_over() {
         sleep(random_ms(1..=400)).await;
@@ -141,7 +136,7 @@ async fn run(client: Client, wants_long_answers: bool) {
                 Err(_) => continue,
             },
         };
-        let padding = if wants_long_answers && one_in(2) { limits::draw_padding() } else { 0 };
+        let padding = if one_in(3) { limits::draw_padding() } else { 0 };
         if write(&open, padding).await {
             session = Some(open);
         }
