@@ -172,6 +172,12 @@ fn new_disk_joins_although_a_new_leader_has_undone_its_addition() {
 
 #[test]
 #[ignore = "takes long: make test-all"]
+fn removed_learner_does_not_add_itself_again() {
+    check_claims("majority", &["removed-learner"]);
+}
+
+#[test]
+#[ignore = "takes long: make test-all"]
 fn chain_is_whole_again_soon_after_one_connection_has_died() {
     check_claims("chain", &["dead-connection"]);
 }

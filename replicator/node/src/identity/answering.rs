@@ -80,6 +80,9 @@ impl NodeIdentity {
             None => Incarnation(0),
         };
         let same_name = meta.members.iter().any(|member| member.node == hello.node && member.disk != hello.disk);
+        // On a slow disk, `meta` lists a new member seconds after the group does.
+        let is_listed = |running: Arc<RunningReplica>| running.members().iter().any(|it| it.disk == hello.disk);
+        let member = member || self.replica.running().is_ok_and(is_listed);
         Ok(HelloAnswer {
             cluster: meta.cluster,
             node: self.config.name.to_string(),

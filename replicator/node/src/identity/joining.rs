@@ -49,7 +49,8 @@ impl NodeIdentity {
             peer_address: self.config.peer_address.advertised().to_owned(),
             witness: self.config.witness,
             chain: self.config.mode == Mode::Chain,
-            invited: self.config.join.is_some(),
+            // A disk that has heard a leader was a member. If it no longer is, an operator has removed it.
+            invited: self.config.join.is_some() && self.folder.dir.meta().vote.is_none(),
             placement: self.placement(),
         }
     }
@@ -120,21 +121,6 @@ impl NodeIdentity {
         Err(why.map_or(AdmissionError::NoPrimary, AdmissionError::Refused))
     }
 
-    /// Whether this disk is still to take over the vote of an earlier disk of its node. Peers that know only the earlier
-    /// disk take this one for replaced.
-    pub(super) fn awaits_succession(&self) -> bool {
-        let meta = self.folder.dir.meta();
-        self.awaits_vote() && meta.members.iter().any(|member| member.node == meta.node && member.voter)
-    }
-
-    /// Whether this disk is to vote, and hasn't had a vote yet. Like a blank disk, it asks to join while the members lack
-    /// it, since a new leader may have undone its addition. `meta` lists it as a learner meanwhile.
-    fn awaits_vote(&self) -> bool {
-        let members = &self.folder.dir.meta().members;
-        self.config.placement != Placement::NeverVotes
-            && (members.is_empty() || members.iter().any(|member| member.disk == self.disk && !member.voter))
-    }
-
     /// Stores the cluster's members in `meta` for the next start, whenever they change, and forgets the disks that have
     /// left. Asks the cluster to accept this disk as long as it waits for a vote, or the cluster lists other addresses
     /// or another placement than it has now.
@@ -142,20 +128,15 @@ impl NodeIdentity {
         let mut view = running.strategy.view();
         loop {
             let now: GroupView = view.borrow_and_update().clone();
-            let join = self.as_member();
-            let is_member = |disk: &DiskId| now.members.iter().any(|member| member.disk == *disk);
-            let mut members: Vec<KnownMember> = now.members.iter().map(known_member).collect();
-            let is_missing = !is_member(&self.disk) && self.awaits_vote();
-            if is_missing {
-                let Join { node, disk, peer_address, .. } = join.clone();
-                members.push(KnownMember { node, disk, peer_address, voter: false });
-            }
-            if !now.members.is_empty() && self.folder.dir.meta().members != members {
+            let members: Vec<KnownMember> = now.members.iter().map(known_member).collect();
+            if !members.is_empty() && self.folder.dir.meta().members != members {
                 if self.store(move |meta| meta.members.clone_from(&members)).await.is_err() {
                     return;
                 }
                 self.addresses.members_changed();
             }
+            let join = self.as_member();
+            let is_member = |disk: &DiskId| now.members.iter().any(|member| member.disk == *disk);
             let has_former = !now.members.is_empty() && !self.folder.dir.meta().peers.keys().all(is_member);
             let committed = async {
                 tokio::time::sleep(RETRY).await;
@@ -170,7 +151,7 @@ impl NodeIdentity {
                 changed = view.changed() => if changed.is_err() {
                     return;
                 },
-                _ = self.ask_to_join(), if is_missing || now.members.is_empty() || now.members.iter().any(is_behind) => {}
+                _ = self.ask_to_join(), if now.members.is_empty() || now.members.iter().any(is_behind) => {}
                 () = tokio::time::sleep(LEVEL_PERIOD), if awaits_level && !now.members.iter().any(is_behind) => {}
                 committed = committed, if has_former => {
                     if self.store(move |meta| forget_others(meta, &committed)).await.is_err() {

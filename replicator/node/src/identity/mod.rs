@@ -131,7 +131,7 @@ impl NodeIdentity {
             // This disk counts as replaced only if all answers say so, because a single peer's log may contain a
             // membership change that was never committed.
             let replaced = answered.values().filter(|answer| answer.replaced).count();
-            if replaced > 0 && replaced == answered.len() && replaced >= voters.len() / 2 && !self.awaits_succession() {
+            if replaced > 0 && replaced == answered.len() && replaced >= voters.len() / 2 {
                 return Err(self.replaced());
             }
             // After an interrupted founding, some voters don't know their cluster yet. Their answers count only if all

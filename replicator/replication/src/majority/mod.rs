@@ -277,8 +277,10 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
         followers: Followers::new(limits.clone()),
         limits: limits.clone(),
         voter_logs: VoterLogs::new(log.clone()),
+        metrics: Arc::default(),
     };
     let raft = Raft::new(disk, config, links.clone(), store, machine).await.map_err(io::Error::other)?;
+    links.metrics.get_or_init(|| raft.server_metrics());
     tokio::spawn(membership::finish_changes(raft.clone(), links.followers.clone()));
     tokio::spawn(links.followers.clone().beat(raft.clone()));
     if !is_planted("hasty-elections") {

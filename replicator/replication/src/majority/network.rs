@@ -2,6 +2,7 @@
 
 use std::{
     iter,
+    sync::{Arc, OnceLock},
     task::{Poll, ready},
     time::Duration,
 };
@@ -10,9 +11,11 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use openraft::{
     OptionalSend, RaftNetworkFactory,
-    alias::{SnapshotOf, VoteOf},
+    alias::{SnapshotOf, VoteOf, WatchReceiverOf},
+    async_runtime::watch::WatchReceiver as _,
     base::{BoxFuture, BoxStream as RaftStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
+    metrics::RaftServerMetrics,
     network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
         SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -55,6 +58,8 @@ pub(super) struct Links {
     pub(super) followers: Followers,
     pub(super) limits: Limits,
     pub(super) voter_logs: VoterLogs,
+    /// The group's members, committed or not. Set as soon as the group runs.
+    pub(super) metrics: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Links {
@@ -131,6 +136,17 @@ impl Destination {
         self.links.peers.member(self.links.envelope.to, &self.address.peer)
     }
 
+    /// Fails for a learner whose addition isn't committed, as the next leader may undo it. So a new disk stays blank
+    /// until then, and a disk that has heard a leader is missing from the members only if it was removed or replaced.
+    fn check_added(&self) -> Result<(), TransportError> {
+        let is_added = self.links.metrics.get().is_some_and(|metrics| {
+            let now = metrics.borrow_watched();
+            now.committed_membership_config.membership().get_node(&self.disk()).is_some()
+                || now.membership_config.membership().voter_ids().any(|voter| voter == self.disk())
+        });
+        if is_added { Ok(()) } else { Err(TransportError::Unreachable("its addition isn't committed yet".into())) }
+    }
+
     async fn ask<A: DeserializeOwned>(&self, question: RaftRequest, bound: Duration) -> Result<A, TransportError> {
         let channel = self.channel()?;
         channel.strategy(self.links.envelope, codec::encode(&question).into(), bound).await
@@ -150,6 +166,7 @@ impl NetStreamAppend<TypeConfig> for Link {
     {
         Box::pin(async move {
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as RaftStream<'s, _>) };
+            self.to.check_added().map_err(|error| unreachable(&error))?;
             let Links { envelope, forwarded, confirmations, voter_logs, .. } = &self.to.links;
             if let Some(heartbeats) = &mut self.heartbeats {
                 let answer = heartbeats.send(&self.to, first).map_err(|error| network(&error))?;
@@ -221,6 +238,7 @@ impl NetSnapshot<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        self.to.check_added().map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         self.to.links.voter_logs.forget(self.to.disk());
         let at = snapshot.meta.last_log_id.as_ref().map(position).unwrap_or_default();
         let membership = snapshot.meta.last_membership.membership().clone();

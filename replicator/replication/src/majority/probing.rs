@@ -62,6 +62,9 @@ impl VoterLogs {
     ) -> Option<StreamAppendResult<TypeConfig>> {
         let (term, end) = *self.ends().get(&voter)?;
         let Some(end) = end else {
+            if append.prev_log_id.is_none() && append.entries.is_empty() {
+                return Some(Ok(None)); // A commit notice between two probes tells a blank disk nothing.
+            }
             let lacked = append.prev_log_id.filter(|_| is_untouched && term == append.vote.leader_id.term);
             if lacked.is_none() {
                 self.forget(voter); // This append is sent, so the log is no longer blank.

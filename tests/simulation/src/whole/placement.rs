@@ -1,4 +1,4 @@
-//! Checks claims about replicas that never vote, and about preferred primaries.
+//! Checks claims about learners, replicas that never vote, and preferred primaries.
 
 use std::{fs, time::Duration};
 
@@ -53,6 +53,39 @@ pub(super) fn replica_without_a_vote_serves_and_delays_nothing(stage: &mut Stage
     assert_serves(stage, true);
     stage.cluster.crash(far, SECOND, true);
     assert_serves(stage, true);
+}
+
+/// For majority mode. A far node that was started with `join` is removed while it catches up, and then restarted.
+pub(super) fn removed_learner_does_not_return(stage: &mut Stage) {
+    let primary = stage.primary().0;
+    let far = if primary == 2 { 1 } else { 2 };
+    let remove = |stage: &mut Stage| {
+        stage.call(async move |client| {
+            let request = pb::RemoveNodeRequest { node_id: name(far) };
+            Ok(client.admin(&client_address(primary)).await?.remove_node(request).await?)
+        })
+    };
+    let votes = |stage: &mut Stage, at| {
+        status(stage, at).members.iter().find(|member| member.node_id == name(far)).map(|member| member.voter)
+    };
+    remove(stage);
+    links::set_round_trip(Some(far), stage.settings.hosts(), 4 * FAR_MS);
+    restart_with(stage, far, &format!("join = \"{}\"\n", network::address(primary)));
+    stage.cluster.replace_disk(far);
+    stage.cluster.run_for(2 * SECOND);
+    let has_heard = (0..1_000).any(|_| {
+        stage.cluster.run_for(SECOND / 50);
+        votes(stage, far).is_some()
+    });
+    assert!(has_heard && votes(stage, primary) == Some(false), "the new disk is a learner");
+    remove(stage);
+    for when in ["while it runs", "after its restart"] {
+        stage.cluster.run_for(15 * SECOND);
+        assert_eq!(votes(stage, primary), None, "the removed learner has returned {when}");
+        stage.cluster.crash(far, SECOND, false);
+    }
+    stage.cluster.replace_disk(far);
+    stage.wait_ready();
 }
 
 /// Two nodes are preferred. One of them gets the role.

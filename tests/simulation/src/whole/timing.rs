@@ -32,7 +32,7 @@ use crate::{events::fail, network, node::name, run::World as _, system::lock, wa
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 19] = [
+pub(super) const CLAIMS: [(&str, Claim); 20] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
@@ -40,6 +40,7 @@ pub(super) const CLAIMS: [(&str, Claim); 19] = [
     ("cut-coordinator", coordinator_that_reaches_no_member_is_replaced),
     ("cut-witnesses", chain_keeps_its_copies_although_no_witness_reaches_them),
     ("undone-addition", disk_joins_again_after_its_addition_was_undone),
+    ("removed-learner", placement::removed_learner_does_not_return),
     ("idle-session", only_idle_sessions_expire),
     ("downtime", downtime_expires_no_session),
     ("no-majority", calls_without_a_majority_fail_by_their_deadline),
@@ -164,7 +165,8 @@ fn disk_joins_again_after_its_addition_was_undone(stage: &mut Stage) {
     let disk = status(stage, NEW).disk_id;
     let votes =
         |stage: &mut Stage, at| status(stage, at).members.iter().find(|it| it.disk_id == disk).map(|it| it.voter);
-    assert_eq!(votes(stage, NEW), Some(false), "the new disk is a learner");
+    assert_eq!(votes(stage, coordinator), Some(false), "the new disk is a learner");
+    assert_eq!(votes(stage, NEW), None, "the new disk stays blank until its addition is committed");
     stage.cluster.crash(NEW, Duration::from_secs(6), false);
     stage.cluster.run_for(Duration::from_secs(5));
     assert_eq!(votes(stage, coordinator), None, "the addition is undone");
