@@ -413,6 +413,12 @@ impl Machine {
         self.state.as_ref().map_or_else(Vec::new, |state| state.sessions.find_abandoned(state.metadata.clock_us, max))
     }
 
+    /// Returns the shared sessions whose replies take room from others. Reads the whole table.
+    #[must_use]
+    pub fn shared_sessions_with_long_replies(&self) -> Vec<SessionId> {
+        self.state.as_ref().map_or_else(Vec::new, |state| state.sessions.find_shared_with_long_replies())
+    }
+
     /// Whether log entries for requests should contain the user: if the module wants that, and all replicas support
     /// such entries.
     #[must_use]

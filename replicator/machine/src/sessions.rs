@@ -39,6 +39,10 @@ mod encoding;
 /// spare capacity, and the allocations of the reply.
 const OUTCOME_OVERHEAD_BYTES: u64 = 256;
 
+/// Bytes of replies that each session may store even if the limit for all sessions is exhausted. So a client that
+/// doesn't acknowledge long replies can't lock out others.
+pub(crate) const OWN_REPLY_BYTES: u64 = 4 << 10;
+
 /// Stands for the hash of a request whose result was erased.
 const ERASED: u128 = 0;
 
@@ -318,10 +322,7 @@ impl Sessions {
 
     /// Returns the expired sessions, ordered by id.
     pub(crate) fn expired(&self, clock_us: u64) -> Vec<SessionId> {
-        let expired = self.iter().filter(|(_, session)| session.deadline_us <= clock_us);
-        let mut ids: Vec<SessionId> = expired.map(|(id, _)| *id).collect();
-        ids.sort_unstable();
-        ids
+        self.find_ids(|session| session.deadline_us <= clock_us)
     }
 
     /// Returns up to `max` abandoned sessions, the least recently used ones first. An active client keeps its session
@@ -335,6 +336,18 @@ impl Sessions {
         let mut forgotten: Vec<(u64, SessionId)> = self.iter().filter_map(used).collect();
         forgotten.sort_unstable();
         forgotten.into_iter().take(max).map(|(_, id)| id).collect()
+    }
+
+    /// Returns the shared sessions that store more than [`OWN_REPLY_BYTES`], ordered by id.
+    pub(crate) fn find_shared_with_long_replies(&self) -> Vec<SessionId> {
+        self.find_ids(|session| session.is_shared && session.result_bytes > OWN_REPLY_BYTES)
+    }
+
+    fn find_ids(&self, is_wanted: impl Fn(&Session) -> bool) -> Vec<SessionId> {
+        let mut ids: Vec<SessionId> =
+            self.iter().filter(|(_, session)| is_wanted(session)).map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids
     }
 
     pub(crate) fn ids(&self) -> Vec<SessionId> {

@@ -23,7 +23,7 @@ use crate::{
     history::HistoryMetadata,
     logins::Logins,
     pushes::RetainedPushes,
-    sessions::Sessions,
+    sessions::{OWN_REPLY_BYTES, Sessions},
 };
 
 impl State {
@@ -416,10 +416,6 @@ fn load(wanted: ModuleHash, modules: &dyn ModuleSource) -> Result<Arc<CompiledMo
     }
     prepare(found, &bytes)
 }
-
-/// Bytes of replies that each session may store even if the limit for all sessions is exhausted. So a client that
-/// doesn't acknowledge long replies can't lock out others.
-const OWN_REPLY_BYTES: u64 = 4 << 10;
 
 /// Returns the maximum size of a session's next reply. All sessions together may store `max` bytes of replies. This
 /// session stores `own` bytes already, and all other sessions `others` bytes.

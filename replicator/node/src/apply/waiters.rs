@@ -169,6 +169,8 @@ pub(crate) struct Waiters {
     /// Tells the proposer that held requests may fit into the log now.
     room: Notify,
     has_orphans: Notify,
+    /// Tells that the reply to a client of this node didn't fit the limit `kept_reply_bytes`.
+    pub(crate) replies_full: Notify,
 }
 
 impl Waiters {
@@ -176,7 +178,7 @@ impl Waiters {
         let places = || Places::new(Amount { count: entries_max, bytes: bytes_max });
         let waiting =
             Mutex::new(Waitlist { request_places: places(), session_places: places(), ..Waitlist::default() });
-        Self { waiting, room: Notify::new(), has_orphans: Notify::new() }
+        Self { waiting, room: Notify::new(), has_orphans: Notify::new(), replies_full: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Waitlist> {
@@ -332,7 +334,12 @@ impl Waiters {
                 continue;
             };
             waiting.learn(waiter.admission, &done);
-            if is_transient && waiter.proposed > 1 && waiter.may_have_strays {
+            if matches!(done.outcome, Outcome::Refused(RequestRefusal::RepliesFull { .. })) {
+                self.replies_full.notify_one();
+            }
+            // Another copy may have been executed while the session was open, among entries that an image has replaced.
+            let has_lost_session = matches!(done.outcome, Outcome::Refused(RequestRefusal::SessionExpired));
+            if waiter.proposed > 1 && (has_lost_session || is_transient && waiter.may_have_strays) {
                 waiter.reply.send(Err(NodeError::OutcomeUnknown));
                 continue;
             }

@@ -85,6 +85,17 @@ fn refusal_is_an_unknown_outcome_if_a_copy_for_an_earlier_primary_is_missing() {
 }
 
 #[test]
+fn expired_session_proves_no_effect_only_for_a_single_copy() {
+    for copies in [1, 2] {
+        let waiters = Waiters::new(10, 1_000);
+        let mut receiver = waiters.add(SEED, 10).unwrap();
+        (0..copies).for_each(|_| drop(propose(&waiters, 1)));
+        answer(&waiters, done(Outcome::Refused(RequestRefusal::SessionExpired)));
+        assert_eq!(matches!(receiver.try_recv().unwrap(), Err(NodeError::OutcomeUnknown)), copies > 1);
+    }
+}
+
+#[test]
 fn entry_is_refused_once_all_its_copies_are() {
     let waiters = Waiters::new(10, 1_000);
     let mut receiver = waiters.add(SEED, 10).unwrap();

@@ -218,6 +218,7 @@ impl Requests {
         };
         group.spawn(proposer.run());
         group.spawn(self.clone().close_orphans());
+        group.spawn(self.clone().make_room_for_replies());
         let (reads, readers) = mpsc::channel(READERS_MAX);
         let _ = self.reads.set(reads); // This happens only once per node.
         let indexes = ReadIndexes {

@@ -3,6 +3,8 @@
 //! The number of sessions is limited. If a new one doesn't fit, abandoned sessions are closed early, also by log
 //! entries. A client that returns to such a session is told that it has expired, so its requests are never executed
 //! twice.
+//!
+//! The stored replies are limited too. If a new one doesn't fit, shared sessions with long replies are closed.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -19,7 +21,7 @@ use crate::error::NodeError;
 /// At the limit on sessions, abandoned ones are closed together: up to the limit divided by this. Closing them one by
 /// one would mean reading the whole session table for each.
 const CLOSED_AT_ONCE: usize = 64;
-/// How long to wait before searching again after no abandoned session was found.
+/// The pause between two searches for sessions to close, each of which reads the whole session table.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// How many sessions that nobody uses are closed together.
@@ -130,6 +132,17 @@ impl Requests {
                     tokio::time::sleep(CLOSE_AGAIN).await;
                 }
             }
+        }
+    }
+
+    /// Closes the shared sessions with long replies whenever a reply doesn't fit. Their callers never ask again, but only
+    /// the next call in such a session drops its reply, and its node may be idle or dead. That node opens a new session.
+    pub(super) async fn make_room_for_replies(self: Arc<Self>) {
+        loop {
+            self.applier.waiters.replies_full.notified().await;
+            let found = self.ask_machine(false, |machine, _| machine.shared_sessions_with_long_replies()).await;
+            found.into_iter().flatten().for_each(|session| self.close_later(session));
+            tokio::time::sleep(LOOK_AGAIN).await;
         }
     }
 

@@ -1,14 +1,62 @@
+use bytes::Bytes;
 use replicator_environment::Environment;
-use replicator_machine::{Limits, RequestResult};
+use replicator_machine::{Limits, RequestResult, limits::Limit};
 use replicator_types::Sequence;
 
 use super::*;
-use crate::{Request, founding_tests};
+use crate::{Node, Request, founding_tests};
 
 const HOUR_US: u64 = 3_600_000_000;
 
 fn soon() -> Instant {
     Instant::now() + Duration::from_secs(30)
+}
+
+fn first_request(session: SessionId, request: Bytes) -> Request {
+    Request {
+        session,
+        user: None,
+        caller: Default::default(),
+        sequence: Sequence(1),
+        acked_below: Sequence(1),
+        request,
+    }
+}
+
+async fn activate_sessionless_module(node: &Node) {
+    let sessionless = include_str!("../../../machine/tests/machine/guest.wat")
+        .replace("ticks=1\"", "ticks=1 sessionless=1\"")
+        .replace("0x0000001000000035", "0x0000001000000043"); // address and length of the description
+    let module = wat::parse_str(sessionless).expect("a module");
+    let (module, _) = node.modules.store(module.into(), None).await.expect("it loads");
+    node.modules.activate(module, None, soon()).await.expect("it takes over");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_reply_in_a_shared_session_gives_way_to_that_of_a_client() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let limits = Limits { tick_us: HOUR_US, session_ttl_us: 3 * HOUR_US, ..Limits::default() };
+    let node = founding_tests::alone(dir.path(), limits, Environment::real()).await;
+    activate_sessionless_module(&node).await;
+    node.modules.set_limits(vec![(Limit::KeptReplyBytes, 64 << 10)], soon()).await.expect("nothing is stored");
+    let (requests, state) = (&node.requests, node.requests.current(soon()).await.expect("it serves"));
+    let open_shared = async || requests.open_shared_session(&state, soon()).await.expect("room");
+    let open = async || requests.open_session(0, soon()).await.expect("room").0;
+    let echo = async |session, bytes| requests.execute(first_request(session, vec![b'e'; bytes].into()), soon()).await;
+    let [long, short, keeping, waiting] = [open_shared().await, open_shared().await, open().await, open().await];
+    for (session, bytes) in [(long, 30_000), (short, 100), (keeping, 30_000)] {
+        echo(session, bytes).await.expect("it fits");
+    }
+
+    let refused = echo(waiting, 30_000).await;
+    assert!(matches!(refused, Err(NodeError::Refused(RequestRefusal::RepliesFull { .. }))), "{refused:?}");
+    let mut applied = requests.applied();
+    let is_closed = applied.wait_for(|state| state.sessions < 4);
+    tokio::time::timeout_at(soon().into(), is_closed).await.expect("a session is closed").expect("the node runs");
+    echo(waiting, 30_000).await.expect("there is room");
+    for (session, is_open) in [(long, false), (short, true), (keeping, true)] {
+        assert_eq!(requests.has_session(session).await.expect("it serves"), is_open);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,15 +89,7 @@ async fn only_module_that_accepts_calls_without_a_session_gets_them() {
     let node = founding_tests::alone(dir.path(), Limits::default(), Environment::real()).await;
     let session_seen_in = async |session| {
         // The module answers with the header of its input.
-        let request = Request {
-            session,
-            user: None,
-            caller: Default::default(),
-            sequence: Sequence(1),
-            acked_below: Sequence(1),
-            request: "h".into(),
-        };
-        let executed = node.requests.execute(request, soon()).await.expect("it serves");
+        let executed = node.requests.execute(first_request(session, "h".into()), soon()).await.expect("it serves");
         let RequestResult::Reply(header) = executed.result else { panic!("{executed:?}") };
         SessionId(header[16..32].try_into().expect("16 bytes"))
     };
@@ -60,12 +100,7 @@ async fn only_module_that_accepts_calls_without_a_session_gets_them() {
     let shared = open_shared().await;
     assert_eq!(session_seen_in(shared).await, shared, "a module from before there were such calls");
 
-    let sessionless = include_str!("../../../machine/tests/machine/guest.wat")
-        .replace("ticks=1\"", "ticks=1 sessionless=1\"")
-        .replace("0x0000001000000035", "0x0000001000000043"); // address and length of the description
-    let module = wat::parse_str(sessionless).expect("a module");
-    let (module, _) = node.modules.store(module.into(), None).await.expect("it loads");
-    node.modules.activate(module, None, soon()).await.expect("it takes over");
+    activate_sessionless_module(&node).await;
     assert_eq!(session_seen_in(open_shared().await).await, SessionId::default());
     let own = node.requests.open_session(0, soon()).await.expect("room").0;
     assert_eq!(session_seen_in(own).await, own);
