@@ -105,6 +105,17 @@ impl<'a> ColumnReader<'a> {
         }
     }
 
+    pub(super) const fn is_textual(&self) -> bool {
+        matches!(self.field_type, FieldType::Text | FieldType::Any)
+    }
+
+    /// Whether a field may be a value of the column, with either decimal mark.
+    pub(super) fn fits(&self, field: &Field<'_>) -> bool {
+        let text = field.text.trim();
+        let is_number = || [DecimalMark::Point, DecimalMark::Comma].iter().any(|mark| mark.read(text).is_some());
+        self.is_textual() || self.typed(text).is_ok() || is_number()
+    }
+
     pub(crate) fn read(&self, field: &Field<'_>) -> anyhow::Result<Value> {
         let (word, null) = (Some(&*field.text).filter(|word| !field.is_quoted && !word.is_empty()), &self.options.null);
         if word.is_some() && word == null.as_deref() {
@@ -125,7 +136,7 @@ impl<'a> ColumnReader<'a> {
 
     fn convert(&self, field: &Field<'_>) -> anyhow::Result<Value> {
         let Dialect { is_plain, has_empty_texts, separator } = self.dialect;
-        let is_textual = matches!(self.field_type, FieldType::Text | FieldType::Any);
+        let is_textual = self.is_textual();
         let (mut text, mut is_marked) = without_text_mark(&field.text);
         if is_marked && is_plain && is_textual {
             let name = &self.column.name;
@@ -148,6 +159,10 @@ impl<'a> ColumnReader<'a> {
         let needs_value = self.column.not_null && self.column.default.is_none();
         let may_be_empty = needs_value || is_quoted || has_null_word && is_textual;
         if text.is_empty() && !may_be_empty {
+            if field.is_quoted && is_textual {
+                let advice = "as the file quotes every text; --format plain-csv keeps it empty";
+                self.remark.get_or_init(|| format!("column {}: \"\" is taken as null, {advice}", self.column.name));
+            }
             return Ok(Value::Null);
         }
         let has_escapes = separator == Some('\t') && self.options.null.as_deref() == Some("\\N");

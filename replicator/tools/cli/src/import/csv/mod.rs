@@ -8,12 +8,13 @@
 
 pub(super) mod dates;
 mod fields;
+mod header;
 mod numbers;
 mod records;
 #[cfg(test)]
 mod tests;
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::borrow::Cow;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
@@ -33,9 +34,6 @@ pub(crate) use self::{
 use super::rows::Rows;
 use crate::{export::RowFormat, output::count, sql::protocol::Table};
 
-const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
-/// Among how many records the header is searched.
-const HEADER_RECORDS_MAX: usize = 100;
 /// Words with which a row of sums below the data begins.
 const TOTALS: [&str; 6] = ["total", "totals", "grand total", "sum", "summe", "gesamt"];
 /// The characters of the bytes 0x80 to 0x9f in Windows-1252. All other bytes are as in Unicode.
@@ -86,18 +84,28 @@ enum Encoding {
 
 pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::Result<Rows> {
     let text = decode_file(file, options)?;
-    let (header, mut records) = find_header(&text, table)?;
+    let (header, mut records) = header::find(&text, table)?;
     let is_declared_plain = options.format == Some(RowFormat::PlainCsv);
-    let is_plain = is_declared_plain || options.format.is_none() && header.line == 1 && seems_plain(file);
-    let has_empty_texts = is_declared_plain || !quotes_all_texts(&header, records.clone());
+    let is_plain = is_declared_plain || options.format.is_none() && header.line == 1 && header::seems_plain(file);
+    let has_empty_texts = is_declared_plain || !header::quotes_nulls(&header, records.clone());
     records.keeps_spaces = is_plain || options.null.as_deref() == Some("\\N");
     let mut layout =
         Layout::of(&header, Dialect { separator: records.separator, is_plain, has_empty_texts }, table, options)?;
+    header::check_titles(Records::new(&text, records.separator), &header, |record| layout.fits(record))?;
     let may_be_null = is_plain && layout.readers.iter().all(|(_, it)| !it.column.not_null && !it.column.is_key);
     let (width, has_rows_of_nulls) = (layout.width, is_declared_plain || may_be_null && layout.width > 1);
+    let texts = layout.readers.iter().filter(|(_, reader)| reader.is_textual()).map(|(position, _)| *position);
+    let texts: Vec<usize> = texts.collect();
+    // A program writes spaces only for a text. Other blank lines are an editor's, and must not become rows of nulls.
     let is_row = |record: &Record<'_>| {
-        let has_spaces = || is_plain && record.fields.iter().any(|field| !field.text.is_empty());
-        !record.is_blank(has_empty_texts) || record.fields.len() == width && (has_rows_of_nulls || has_spaces())
+        let mut spaces = record.fields.iter().enumerate().filter(|(_, field)| !field.text.is_empty()).peekable();
+        !record.is_blank(has_empty_texts)
+            || record.fields.len() == width
+                && if spaces.peek().is_some() {
+                    is_plain && spaces.all(|(at, _)| texts.contains(&at))
+                } else {
+                    has_rows_of_nulls
+                }
     };
     let mut rows = Rows { insert: layout.insert(table), header_line: header.line, ..Rows::default() };
     rows.columns.extend(layout.readers.iter().map(|(_, reader)| (reader.column.name.clone(), None)));
@@ -129,23 +137,6 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
     Ok(rows)
 }
 
-/// Whether the file's writer puts each text into quotes, so that `""` may stand for null. Names with spaces or accents
-/// don't show that, since `sqlite3` quotes these too.
-fn quotes_all_texts(header: &Record<'_>, records: Records<'_>) -> bool {
-    let is_quoted = |record: &Record<'_>| record.fields.iter().all(|field| field.is_quoted);
-    let is_simple = |name: &Field<'_>| name.text.bytes().all(|byte| byte.is_ascii_graphic());
-    let mut rows = records.flatten().filter(|record| !record.is_blank(false));
-    is_quoted(header) && (header.fields.iter().any(is_simple) || rows.all(|record| is_quoted(&record)))
-}
-
-/// Whether the header is as programs write it: in UTF-8 without a mark, with bare commas and a bare line feed.
-fn seems_plain(file: &[u8]) -> bool {
-    let header = str::from_utf8(file.split(|byte| *byte == b'\n').next().unwrap_or_default());
-    header.is_ok_and(|it| {
-        !it.contains(['\u{feff}', '\0', '\r', ';', '\t', '|']) && it.split(',').all(|name| name.trim() == name)
-    })
-}
-
 pub(super) fn decode_file<'a>(file: &'a [u8], options: &CsvOptions) -> anyhow::Result<Cow<'a, str>> {
     // A zero byte in the first line is a sign of UTF-16. Later ones are in fields.
     let is_first_line_plain = |text: &&str| !text.lines().next().unwrap_or_default().contains('\0');
@@ -173,39 +164,6 @@ pub(super) fn find_name(names: &[&str], wanted: &str) -> Option<usize> {
 
 fn column_names(table: &Table) -> Vec<&str> {
     table.columns.iter().map(|column| column.name.as_str()).collect()
-}
-
-/// Returns the first record that names the most columns, with any separator, and the records after it.
-fn find_header<'a>(text: &'a str, table: &Table) -> anyhow::Result<(Record<'a>, Records<'a>)> {
-    let first_line = text.lines().next().unwrap_or_default().trim_start_matches('"');
-    let declared = first_line.split_at_checked(4).filter(|(word, _)| word.eq_ignore_ascii_case("sep="));
-    let declared = declared.and_then(|(_, rest)| rest.chars().next());
-    let names = column_names(table);
-    let mut best: Option<(usize, Record<'a>, Records<'a>)> = None;
-    for separator in declared.map_or(SEPARATORS.to_vec(), |separator| vec![separator]) {
-        let mut records = Records::new(text, Some(separator));
-        for _ in 0..HEADER_RECORDS_MAX {
-            // A title needn't be valid CSV.
-            let Some(Ok(record)) = records.next() else { continue };
-            let named = record.fields.iter().filter_map(|field| find_name(&names, without_text_mark(&field.text).0));
-            let named = named.collect::<BTreeSet<_>>().len();
-            if named > best.as_ref().map_or(0, |(most, ..)| *most) {
-                best = Some((named, record, records.clone()));
-            }
-        }
-    }
-    let (_, header, mut records) = best.with_context(|| {
-        format!("it has no header with names of the columns of {}: {}", table.name, names.join(", "))
-    })?;
-    let is_header = |record: &Record<'_>| {
-        record.fields.len() > 1 && record.fields.iter().all(|field| find_name(&names, &field.text).is_some())
-    };
-    let mut above = Records::new(text, records.separator).flatten().take_while(|record| record.line < header.line);
-    if let Some(first) = above.find(is_header) {
-        bail!("lines {} and {} are both headers: import each part as a file of its own", first.line, header.line);
-    }
-    records.separator = records.separator.filter(|_| header.fields.len() > 1 || declared.is_some());
-    Ok((header, records))
 }
 
 /// Refuses a last row that seems to hold the sums of a report.
@@ -280,6 +238,11 @@ impl<'a> Layout<'a> {
         let (names, values): (Vec<_>, Vec<_>) =
             self.readers.iter().map(|(_, reader)| (quoted(&reader.column.name), reader.placeholder())).unzip();
         format!("insert into {} ({}) values ({})", quoted(&table.name), names.join(", "), values.join(", "))
+    }
+
+    /// Whether a record has a valid field for each column.
+    fn fits(&self, Record { fields, .. }: &Record<'_>) -> bool {
+        self.readers.iter().all(|(position, reader)| fields.get(*position).is_some_and(|field| reader.fits(field)))
     }
 
     fn read(&self, Record { fields, .. }: &Record<'_>) -> anyhow::Result<Vec<Value>> {

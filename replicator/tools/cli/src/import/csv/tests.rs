@@ -86,6 +86,11 @@ fn bad_row_is_named_by_its_line() {
         ("id,tag\n1,\"a\n2,\"b\"\n", "line 2: a quoted field goes on"),
         ("tag,price\na,1\nTotal,1\n", "line 3: this seems to be a row of totals"),
         ("id,tag\n1,a\nid,tag,price\n2,b,3", "lines 1 and 3 are both headers"),
+        ("id\n1\n2\nid,tag\n3,a", "lines 1 and 4 are both headers"),
+        ("id,note\n1,x\n\nid,tag\n3,a", "lines 1 and 4 are both headers"),
+        ("id;note\n\n1;x\nid,tag\n3,a", "lines 1 and 4 are both headers"),
+        ("1,a\n2,b\nid,tag\n3,c", "line 1 seems to be a row, but the header is in line 3"),
+        ("no,note\n1,x\nid,tag\n3,a", "line 2 seems to be a row"),
         ("id,ID\n1,2", "twice"),
         ("1,2\n3,4", "no header with names of the columns of t: id, "),
     ] {
@@ -151,6 +156,36 @@ fn doubtful_date_or_null_is_refused_with_the_flag_that_helps() {
 fn texts_without_letters_are_kept() {
     assert_eq!(read("\"first name\"\nann\n\"\"\n"), Ok(json!([["ann"], [""]])));
     assert_eq!(read("tag\nx\n \ny\n"), Ok(json!([["x"], [" "], ["y"]])));
+}
+
+#[test]
+fn line_of_spaces_is_a_row_only_for_texts() {
+    let declared = CsvOptions { format: Some(RowFormat::PlainCsv), ..CsvOptions::default() };
+    for options in [CsvOptions::default(), declared] {
+        assert_eq!(read_with("id\n1\n \n2\n", &options), Ok(json!([[1], [2]])));
+        assert_eq!(read_with("id,tag\n1,a\n , \n", &options), Ok(json!([[1, "a"]])));
+    }
+}
+
+#[test]
+fn titles_above_the_header_are_skipped() {
+    for title in ["Price", "Price,,\n,,", "Exported by,Ann", "Shop,Spring,2026", "Tag,all\n"] {
+        assert_eq!(read(format!("{title}\nid,tag,price\n1,a,2")), Ok(json!([[1, "a", 2]])), "{title}");
+    }
+}
+
+#[test]
+fn empty_text_in_quotes_is_null_only_if_the_writer_quotes_nulls() {
+    for (file, value) in [
+        ("\"first name\"\n\"\"\n\"Zoë\"\n\"O'Hara\"\n", json!("")), // sqlite3
+        ("\"first_name\",\"id\"\n\"\",\"1\"\n,\"2\"\n", json!("")),
+        ("\"first name\"\n\"\"\n\"Ann\"\n", json!(null)),
+        ("\"first_name\",\"id\"\n\"\",1\n", json!(null)),
+    ] {
+        assert_eq!(read(file).unwrap()[0][0], value, "{file}");
+        let remarks = super::read(file.as_bytes(), &table(), &CsvOptions::default()).unwrap().remarks;
+        assert_eq!(remarks.concat().contains("\"\" is taken as null"), value.is_null(), "{file}");
+    }
 }
 
 #[test]

@@ -1,0 +1,100 @@
+//! Finds the header of a CSV file, and what it shows about the program that wrote the file.
+//!
+//! Reports have titles above their header, and these lines are skipped. A line that may be a row must never be.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, bail};
+
+use super::{
+    column_names,
+    fields::without_text_mark,
+    find_name,
+    records::{Field, Record, Records},
+};
+use crate::sql::protocol::Table;
+
+const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
+/// Among how many records the header is searched.
+const HEADER_RECORDS_MAX: usize = 100;
+
+/// Returns the first record that names the most columns, with any separator, and the records after it.
+pub(super) fn find<'a>(text: &'a str, table: &Table) -> anyhow::Result<(Record<'a>, Records<'a>)> {
+    let first_line = text.lines().next().unwrap_or_default().trim_start_matches('"');
+    let declared = first_line.split_at_checked(4).filter(|(word, _)| word.eq_ignore_ascii_case("sep="));
+    let declared = declared.and_then(|(_, rest)| rest.chars().next());
+    let names = column_names(table);
+    // Each record that names a column: with how many it names, and the records after it.
+    let mut candidates: Vec<(usize, Record<'a>, Records<'a>)> = Vec::new();
+    for separator in declared.map_or(SEPARATORS.to_vec(), |separator| vec![separator]) {
+        let mut records = Records::new(text, Some(separator));
+        for _ in 0..HEADER_RECORDS_MAX {
+            // A title needn't be valid CSV.
+            let Some(Ok(record)) = records.next() else { continue };
+            let named = record.fields.iter().filter_map(|field| find_name(&names, without_text_mark(&field.text).0));
+            let named = named.collect::<BTreeSet<_>>().len();
+            candidates.extend((named > 0).then(|| (named, record, records.clone())));
+        }
+    }
+    let most = candidates.iter().map(|(named, ..)| *named).max();
+    let best = candidates.iter().position(|(named, ..)| Some(*named) == most).with_context(|| {
+        format!("it has no header with names of the columns of {}: {}", table.name, names.join(", "))
+    })?;
+    let (_, header, mut records) = candidates.remove(best);
+    let has_rows = |(_, other, after): &&(usize, Record<'_>, Records<'_>)| {
+        let next = after.clone().flatten().find(|record| !record.is_blank(false));
+        next.is_some_and(|row| row.line < header.line && row.fields.len() == other.fields.len())
+    };
+    if let Some((_, first, _)) = candidates.iter().filter(|(_, other, _)| other.line < header.line).find(has_rows) {
+        bail!(
+            "lines {} and {} are both headers: import each part as a file of its own, or remove the lines above the second",
+            first.line,
+            header.line
+        );
+    }
+    records.separator = records.separator.filter(|_| header.fields.len() > 1 || declared.is_some());
+    Ok((header, records))
+}
+
+/// Fails if a line above the `header` may be a row: it fills most of the header's columns, and `fits` their types.
+pub(super) fn check_titles(
+    records: Records<'_>,
+    header: &Record<'_>,
+    fits: impl Fn(&Record<'_>) -> bool,
+) -> anyhow::Result<()> {
+    let filled = |record: &Record<'_>| record.fields.iter().filter(|field| !field.text.is_empty()).count();
+    let is_row = |record: &Record<'_>| filled(record) > (filled(header) / 2).max(1) && fits(record);
+    match records.flatten().take_while(|record| record.line < header.line).find(is_row) {
+        Some(Record { line, .. }) => {
+            bail!(
+                "line {line} seems to be a row, but the header is in line {}: move it below, or remove it",
+                header.line
+            )
+        }
+        None => Ok(()),
+    }
+}
+
+/// Whether the file's writer puts each text into quotes, and writes a missing one as `""` too. Only quotes around a
+/// simple word show that: `sqlite3` quotes texts with spaces or accents, but writes null as nothing.
+pub(super) fn quotes_nulls(header: &Record<'_>, records: Records<'_>) -> bool {
+    let is_quoted = |record: &Record<'_>| record.fields.iter().all(|field| field.is_quoted);
+    let is_simple = |field: &Field<'_>| {
+        let is_plain = |c: char| c.is_ascii_graphic() && !['"', '\''].contains(&c) && Some(c) != records.separator;
+        !field.text.is_empty() && field.text.chars().all(is_plain)
+    };
+    let has_simple = |record: &Record<'_>| record.fields.iter().any(is_simple);
+    let has_null = |record: Record<'_>| record.fields.iter().any(|field| !field.is_quoted && field.text.is_empty());
+    let rows = || records.clone().flatten().filter(|record| !record.is_blank(false));
+    is_quoted(header)
+        && (has_simple(header) || rows().all(|row| is_quoted(&row)) && rows().any(|row| has_simple(&row)))
+        && !rows().any(has_null)
+}
+
+/// Whether the header is as programs write it: in UTF-8 without a mark, with bare commas and a bare line feed.
+pub(super) fn seems_plain(file: &[u8]) -> bool {
+    let header = str::from_utf8(file.split(|byte| *byte == b'\n').next().unwrap_or_default());
+    header.is_ok_and(|it| {
+        !it.contains(['\u{feff}', '\0', '\r', ';', '\t', '|']) && it.split(',').all(|name| name.trim() == name)
+    })
+}
