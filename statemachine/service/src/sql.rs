@@ -74,6 +74,7 @@ mod rules;
 mod scans;
 mod schema;
 mod script;
+mod script_transaction;
 mod statements;
 mod statistics;
 mod step_conflicts;

@@ -6,6 +6,8 @@ use serde::{
     Deserialize,
     de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor},
 };
+use serde_json::value::RawValue;
+use service::sql::is_similar;
 
 use crate::{
     js::{SAFE_INTEGER_MAX, Value, safe_integer},
@@ -19,8 +21,10 @@ pub(crate) struct Decoder<'a> {
     path: Path<'a>,
     /// Whether the value is the arguments of a method. They may be a list, and unknown ones are errors.
     is_arguments: bool,
-    /// Whether SQLite may have made the JSON, in which booleans are then 0 and 1.
+    /// Whether the JSON may be a row that SQLite has made, whose names fit fields as those of columns do.
     is_column: bool,
+    /// Whether 0 and 1 are booleans, as in the JSON that SQLite makes.
+    has_numeric_booleans: bool,
 }
 
 pub(crate) fn from_json(kind: &Type, json: &str, path: Path<'_>) -> Result<Value, String> {
@@ -33,16 +37,16 @@ struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'a> Decoder<'a> {
     pub(crate) fn new(kind: &'a Type, path: Path<'a>) -> Self {
-        Self { kind, path, is_arguments: false, is_column: false }
+        Self { kind, path, is_arguments: false, is_column: false, has_numeric_booleans: false }
     }
 
     pub(crate) fn of_column(kind: &'a Type, path: Path<'a>) -> Self {
-        Self { is_column: true, ..Self::new(kind, path) }
+        Self { is_column: true, has_numeric_booleans: true, ..Self::new(kind, path) }
     }
 
     /// Returns the decoder for a part of this one's value.
     fn part<'p>(&self, kind: &'p Type, path: Path<'p>) -> Decoder<'p> {
-        Decoder { kind, path, is_arguments: false, is_column: self.is_column }
+        Decoder { kind, path, is_arguments: false, ..*self }
     }
 
     pub(crate) fn read_json(self, json: &str) -> Result<Value, String> {
@@ -51,7 +55,7 @@ impl<'a> Decoder<'a> {
     }
 
     pub(crate) fn of_arguments(kind: &'a Type, method: &'a str) -> Self {
-        Self { kind, path: Path::Root(method), is_arguments: true, is_column: false }
+        Self { is_arguments: true, ..Self::new(kind, Path::Root(method)) }
     }
 
     fn mismatch<E: Error>(&self, found: Unexpected<'_>) -> E {
@@ -67,7 +71,7 @@ impl<'a> Decoder<'a> {
             Type::Number(limits) if limits.contains(&number) => Some(number.into()),
             Type::BigInt(limits) if limits.contains(&number) => i64::try_from(integer).ok().map(Value::big_int),
             Type::Json => Some(Value::integer(integer)),
-            Type::Boolean if self.is_column && matches!(integer, 0 | 1) => Some((integer == 1).into()),
+            Type::Boolean if self.has_numeric_booleans && matches!(integer, 0 | 1) => Some((integer == 1).into()),
             _ => None,
         };
         value.ok_or_else(|| self.mismatch(found))
@@ -83,19 +87,30 @@ impl<'a> Decoder<'a> {
     }
 
     fn visit_fields<'de, A: MapAccess<'de>>(self, object: &Object, mut map: A) -> Result<Value, A::Error> {
-        let mut values = vec![None; object.fields.len()];
+        let (mut values, mut similar) = (vec![None; object.fields.len()], Vec::new());
         while let Some(Name(name)) = map.next_key()? {
             let path = Path::Field(&self.path, &name);
-            let similar = || {
-                object.fields.iter().position(|field| self.is_column && service::sql::is_similar(&field.name, &name))
-            };
-            match object.fields.iter().position(|field| field.name == name).or_else(similar) {
+            match object.fields.iter().position(|field| field.name == name) {
                 Some(at) if values[at].is_some() => return Err(Error::custom(format_args!("{path} is given twice"))),
                 Some(at) => values[at] = Some(map.next_value_seed(self.part(&object.fields[at].kind, path))?),
                 None if self.is_arguments => {
                     return Err(Error::custom(format_args!("{path} is unknown: expected {}", self.kind)));
                 }
+                None if self.is_column && object.fields.iter().any(|field| is_similar(&field.name, &name)) => {
+                    similar.push((name, map.next_value::<Box<RawValue>>()?));
+                }
                 None => map.next_value::<IgnoredAny>().map(drop)?,
+            }
+        }
+        // A similar name counts only for a field whose own name is missing.
+        for (field, value) in object.fields.iter().zip(&mut values).filter(|(_, value)| value.is_none()) {
+            let path = Path::Field(&self.path, &field.name);
+            let mut fitting = similar.iter().filter(|(name, _)| is_similar(&field.name, name));
+            if let Some((_, json)) = fitting.next() {
+                *value = Some(self.part(&field.kind, path).read_json(json.get()).map_err(Error::custom)?);
+            }
+            if fitting.next().is_some() {
+                return Err(Error::custom(format_args!("{path} is given twice")));
             }
         }
         self.complete(object, values)
@@ -121,13 +136,13 @@ impl<'de> DeserializeSeed<'de> for Decoder<'_> {
         }
         let mut errors = Vec::new();
         for variant in variants {
-            match Decoder::new(variant, self.path).deserialize(&json) {
+            match (Decoder { has_numeric_booleans: false, ..self.part(variant, self.path) }).deserialize(&json) {
                 Ok(value) => return Ok(value),
                 Err(error) => errors.push(error.to_string()),
             }
         }
         // A number becomes a boolean only if no variant takes it as it is.
-        let mut lenient = variants.iter().filter(|_| self.is_column);
+        let mut lenient = variants.iter().filter(|_| self.has_numeric_booleans);
         if let Some(value) = lenient.find_map(|variant| self.part(variant, self.path).deserialize(&json).ok()) {
             return Ok(value);
         }

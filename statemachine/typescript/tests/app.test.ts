@@ -146,6 +146,14 @@ test("nodes call webhooks, loggedIn, connected and init", async () => {
   expect(await service.anonymous.notes()).toEqual(notes);
 });
 
+test("a nested row takes a similar name only for a field that lacks its own", async () => {
+  const read = (row: object) => start(app).anonymous.nested({ json: JSON.stringify(row) });
+  expect(await read({ due_at: 5 })).toEqual({ dueAt: 5 });
+  expect(await read({ due_at: 5, is_done: 1 })).toEqual({ dueAt: 5, isDone: true });
+  expect(await read({ ID: 7, id: "a", _id: "b" })).toEqual({ id: "a" });
+  expect(await read({ _id: "b" })).toEqual({});
+});
+
 test("init has the time and random numbers", async () => {
   const [date, dateInSql, ...drawn] = await start(app, { config: { draws: true } }).anonymous.notes();
   expect([date, dateInSql]).toEqual(["2030-01-01T00:00:00.000Z", "2030-01-01 00:00:00"]);

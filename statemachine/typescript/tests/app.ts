@@ -16,6 +16,7 @@ const Added = t.object("Added", { name: t.string });
 const Shape = t
   .union(t.object({ kind: t.literal("circle"), radius: t.number }), t.object({ kind: t.literal("dot") }))
   .named("Shape");
+const Task = t.object("Task", { id: t.string.optional(), dueAt: t.int.optional(), isDone: t.boolean.optional() });
 const Shortage = t.object("Shortage", { missing: t.int });
 
 const note = (text: string) => sql`insert into note values (${text})`.run();
@@ -113,6 +114,9 @@ export default service({
       return sql`select name from item ${filter} order by name`.all(t.string);
     }),
     raw: query({}, t.json, () => sql`select name, amount from item`.all().map((row) => `${typeof row.amount}`)),
+    nested: query({ json: t.string }, t.union(Task, t.string), (_, { json }) =>
+      sql`select json_array(json(${json}))`.one(t.list(t.union(Task, t.string)))[0],
+    ),
     notes: query({}, t.list(t.string), () => sql`select text from note`.all(t.string)),
     echo: query({ shape: Shape.nullable(), any: t.json }, t.json, (_, args) => args),
     write_in_query: query({}, t.int, () => note("never")),

@@ -115,7 +115,15 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     };
     update("0", &["--max-pause", "1ms"]).await?.exits(1)?.complains_of(&["--max-pause"])?;
     update("2", &[]).await?.exits(0)?.complains_of(&["will pause"])?;
-    update("0.5", &["--in-steps"]).await?.exits(0)?;
+    let guard = "create table guard (id); insert into guard select max(id) from people;
+        create trigger guarded before update on people when new.id in guard begin select raise(abort, 'not yet'); end";
+    sql(cluster, &["--write", guard]).await?.exits(0)?;
+    update("0.5", &["--in-steps"]).await?.exits(1)?.complains_of(&["not yet", "--resume"])?;
+    sql(cluster, &["--write", "delete from guard"]).await?.exits(0)?;
+    update("0.5", &["--in-steps"]).await?.exits(1)?.complains_of(&["some rows twice"])?;
+    update("0.5", &["--in-steps", "--resume"]).await?.exits(0)?;
+    sql(cluster, &["--write", "drop trigger guarded; drop table guard"]).await?.exits(0)?;
+    sql(cluster, &["select 1", "--format", "plain-csv", "--semicolons"]).await?.exits(2)?;
     cluster.replicator(&["limits", "--apply-fuel", "1000000000"]).await?.exits(0)?;
     let found = rows(cluster, &["select count(*), max(zip), max(debt) from people where name like 'p%'"]).await?;
     ensure!(found == json!([[3_000, "0999", 1_999.5]]), "{found}");

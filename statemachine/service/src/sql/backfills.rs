@@ -1,32 +1,47 @@
-//! The statements of migrations that run [in steps](super::steps) after their swap.
+//! Keeps the statements that run [in steps](super::steps): those of migrations, and those of operators.
 //!
-//! They wait in the table `rsm_backfills`, which exists only meanwhile. So they outlast failovers and swaps. The swap
-//! makes the first steps, which is enough for small tables, and the operator's tool asks for the others. After a
-//! rollback, the statements of the withdrawn migrations rest.
+//! Each waits in the table `rsm_backfills`, with the keys that it has yet to visit. So it outlasts failovers, swaps and
+//! the operator's tool, and changes of the schema that would alter its result can be refused. The table exists only
+//! meanwhile.
+//!
+//! A swap makes the first steps of its migrations, which is enough for small tables, and the operator's tool asks for
+//! the others. After a rollback, the statements of the withdrawn migrations rest.
 
 use rusqlite::Connection;
+use serde_json::Value as Json;
 
 use super::{
     Error, Migration, Result,
     database::Database,
+    json::parameters,
     losses::Losses,
     migration_text::MigrationText,
     rules::Seen,
     schema, script,
     steps::{Progress, Stepped},
 };
+use crate::context::json;
 
 /// How many steps a swap makes for its last migration, besides the last step of each statement.
 pub(super) const STEPS_IN_SWAP: usize = 2;
 const STEP_ROWS: u32 = 2_000;
 
-/// A row of `rsm_backfills`.
+/// A row's rowid is its negated `id`. A dump or a `vacuum` of an exported file numbers the rowids anew, here as in other
+/// tables, and so an import sees that the rowids in `after` no longer mean the same rows.
+const CREATE: &str = "create table if not exists rsm_backfills (id, number, place, sql, parameters, target, after)";
+const INSERT: &str = "insert into rsm_backfills (rowid, id, number, place, sql, parameters, target, after)
+    select -id, id, ?, ?, ?, ?, ?, ? from (select ifnull(max(id), 0) + 1 as id from rsm_backfills)";
+
+/// An unfinished statement: a row of `rsm_backfills`.
 pub(super) struct Backfill {
     id: i64,
-    /// The number of its migration.
-    number: i64,
+    /// The number of the statement's migration. None for the statement of an operator.
+    number: Option<i64>,
+    /// How messages name the statement: by its file and line, or by its first words.
     pub(super) place: String,
     sql: String,
+    /// The values of the statement's parameters, as a JSON array.
+    parameters: String,
     target: String,
     /// [`Progress::after`], or None while earlier statements may still add rows that this one must visit.
     after: Option<String>,
@@ -36,48 +51,82 @@ pub(super) struct Backfill {
 pub(super) fn add(database: &Database, number: u64, place: &str, sql: &str) -> Result<Seen> {
     let connection = &*database.connection;
     let stepped = Stepped::new(connection, sql)?;
-    let target = stepped.seen.target.as_deref().unwrap_or_default();
-    let primary = schema::primary_key(connection, target)?;
+    let (target, primary) = (&stepped.table, schema::primary_key(connection, &stepped.table)?);
     let may_add_keys = |earlier: &Backfill| {
         let seen = earlier.seen(connection);
-        seen.inserted.contains(target) || seen.updates_key(target, &primary)
+        earlier.number.is_some() && (seen.inserted.contains(target) || seen.updates_key(target, &primary))
     };
     let after = if all(connection)?.iter().any(may_add_keys) { None } else { Some(stepped.start(connection)?) };
-    database.execute_own(
-        "create table if not exists rsm_backfills (id integer primary key, number, place, sql, target, after)",
-    )?;
-    let row = (number as i64, place, sql, target, after);
-    connection.execute("insert into rsm_backfills values (null, ?, ?, ?, ?, ?)", row)?;
+    connection.execute_batch(CREATE)?;
+    connection.execute(INSERT, (number as i64, place, sql, "[]", target, after))?;
     Ok(stepped.seen)
 }
 
 fn all(connection: &Connection) -> Result<Vec<Backfill>> {
     let Ok(mut select) = connection.prepare("select * from rsm_backfills order by id") else { return Ok(Vec::new()) };
-    let backfill = |(id, number, place, sql, target, after)| Backfill { id, number, place, sql, target, after };
+    let backfill = |(id, number, place, sql, parameters, target, after)| Backfill {
+        id,
+        number,
+        place,
+        sql,
+        parameters,
+        target,
+        after,
+    };
     Ok(select.query_map([], |row| row.try_into().map(backfill))?.collect::<Result<_, _>>()?)
 }
 
 impl Backfill {
     fn migration<'m>(&self, own: &'m [Migration]) -> Option<&'m Migration> {
-        own.iter().find(|migration| migration.number as i64 == self.number)
+        own.iter().find(|migration| Some(migration.number as i64) == self.number)
     }
 
     fn seen(&self, connection: &Connection) -> Seen {
         Seen::during(|| connection.prepare(&self.sql)).1
     }
 
+    /// Returns an error that says `what` of this statement, and how to finish it or give it up.
     fn obstacle(&self, what: &str) -> Error {
+        let finish = match self.number {
+            Some(_) => "`replicator sql --write --resume` while its version is active",
+            None => "the same command with --resume",
+        };
+        let Self { place, id, .. } = self;
         Error::new(format!(
-            "{} {what}: finish it by `replicator sql --write --resume` while its version is active, or give it up by \
-             `delete from rsm_backfills where id = {}`",
-            self.place, self.id
+            "{place} {what}: finish it by {finish}, or give it up by `delete from rsm_backfills where id = {id}`"
         ))
+    }
+
+    /// Makes the next step, and notes where the one after it begins.
+    fn step(&self, database: &Database, rows: u32, losses: Losses) -> Result<Progress> {
+        let Self { id, place, sql, after, .. } = self;
+        let connection = &*database.connection;
+        let values = serde_json::from_str(&self.parameters).map_err(|error| Error::new(error.to_string()))?;
+        let step =
+            || Stepped::new(connection, sql)?.step(database, &parameters(values)?, (after.as_deref(), rows), losses);
+        let progress = step().map_err(|error| {
+            let delete = format!("`delete from rsm_backfills where id = {id}` gives it up");
+            let once_active = if self.number.is_some() { "Once it is active" } else { "Or else" };
+            Error::new(format!("{place}: {error}: mend the data. {once_active}, {delete}"))
+        })?;
+        match &progress.after {
+            Some(after) => connection.execute("update rsm_backfills set after = ? where id = ?", (after, id)),
+            None if all(connection)?.len() > 1 => connection.execute("delete from rsm_backfills where id = ?", [id]),
+            None => connection.execute("drop table rsm_backfills", []),
+        }?;
+        Ok(progress)
     }
 }
 
 /// Returns the unfinished statements of the `own` migrations.
 pub(super) fn unfinished(connection: &Connection, own: &[Migration]) -> Result<Vec<Backfill>> {
     Ok(all(connection)?.into_iter().filter(|backfill| backfill.migration(own).is_some()).collect())
+}
+
+/// Returns a warning for each unfinished statement of an operator.
+pub(super) fn warnings(connection: &Connection) -> Result<Vec<String>> {
+    let of_operators = all(connection)?.into_iter().filter(|backfill| backfill.number.is_none());
+    Ok(of_operators.map(|backfill| backfill.obstacle("is unfinished").into()).collect())
 }
 
 /// Fails if the file of an unfinished statement no longer has it.
@@ -89,45 +138,66 @@ pub(super) fn check_unedited(connection: &Connection, own: &[Migration]) -> Resu
     all(connection)?.iter().find(is_edited).map_or(Ok(()), |it| Err(it.obstacle("is unfinished, and was edited")))
 }
 
+/// Fails if an unfinished statement changes `table`.
+fn check_unchanged(connection: &Connection, table: &str) -> Result<()> {
+    let changes = |it: &&Backfill| it.target == table || it.seen(connection).written().contains(table);
+    all(connection)?.iter().find(changes).map_or(Ok(()), |it| Err(it.obstacle(&format!("is still changing {table}"))))
+}
+
 /// Fails if an unfinished statement changes or reads `table`, which is about to lose its rowids or values.
 pub(super) fn check_unused(connection: &Connection, table: &str) -> Result<()> {
-    for backfill in all(connection)? {
-        let seen = backfill.seen(connection);
-        if backfill.target == table || seen.written().contains(table) {
-            return Err(backfill.obstacle(&format!("is still changing {table}")));
-        }
-        let is_named =
-            script::tokens(&backfill.sql).any(|(_, word)| schema::unquoted(word).eq_ignore_ascii_case(table));
-        if is_named || seen.read.contains(table) {
-            return Err(backfill.obstacle(&format!("is still reading {table}")));
-        }
-    }
-    Ok(())
+    check_unchanged(connection, table)?;
+    let reads =
+        |it: &&Backfill| script::has_name(script::tokens(&it.sql), table) || it.seen(connection).read.contains(table);
+    all(connection)?.iter().find(reads).map_or(Ok(()), |it| Err(it.obstacle(&format!("is still reading {table}"))))
 }
 
-/// Fails if `sql` drops or renames a table or a column that an unfinished statement may need.
+/// Fails if `sql` drops or renames a table or a column that an unfinished statement may need, or if it creates or drops
+/// a trigger, which would then fire for only some of that statement's rows.
 pub(super) fn check_schema_change(connection: &Connection, sql: &str, seen: &Seen) -> Result<()> {
+    seen.with_changed_triggers.iter().try_for_each(|table| check_unchanged(connection, table))?;
     if script::begins_with(sql, &["drop", "alter"]) && !script::has_word(sql, "add") {
-        seen.touched().try_for_each(|table| check_unused(connection, table))?;
+        seen.touched()
+            .filter(|table| *table != "rsm_backfills")
+            .try_for_each(|table| check_unused(connection, table))?;
     }
     Ok(())
 }
 
-/// Makes a step of the first unfinished statement, if there is one.
+/// Makes a step of the first unfinished statement of the `own` migrations, if there is one.
 pub(super) fn step(database: &Database, own: &[Migration], rows: u32, losses: Losses) -> Result<Progress> {
-    let connection = &*database.connection;
-    let Some(Backfill { id, place, sql, after, .. }) = unfinished(connection, own)?.into_iter().next() else {
-        return Ok(Progress::default());
-    };
-    let step = || Stepped::new(connection, &sql)?.step(database, &[], (after.as_deref(), rows), losses);
-    let advice = format!("mend the data. Once it is active, `delete from rsm_backfills where id = {id}` gives it up");
-    let progress = step().map_err(|error| Error::new(format!("{place}: {error}: {advice}")))?;
-    match &progress.after {
-        Some(after) => connection.execute("update rsm_backfills set after = ? where id = ?", (after, id)),
-        None if all(connection)?.len() > 1 => connection.execute("delete from rsm_backfills where id = ?", [id]),
-        None => connection.execute("drop table rsm_backfills", []),
-    }?;
-    Ok(progress)
+    let unfinished = unfinished(&database.connection, own)?;
+    unfinished.first().map_or_else(|| Ok(Progress::default()), |first| first.step(database, rows, losses))
+}
+
+/// Makes the first step of an operator's statement, or the next one if the operator `resumes` it.
+pub(super) fn step_for_operator(
+    database: &Database,
+    (sql, values): (&str, Vec<Json>),
+    resumes: bool,
+    rows: u32,
+    losses: Losses,
+) -> Result<Progress> {
+    let (connection, sql, listed) = (&*database.connection, sql.trim(), json(&values));
+    let is_same = |it: &Backfill| it.number.is_none() && it.sql == sql && it.parameters == listed;
+    match (all(connection)?.into_iter().find(is_same), resumes) {
+        (Some(unfinished), true) => unfinished.step(database, rows, losses),
+        (Some(unfinished), false) => Err(unfinished.obstacle("is unfinished, and would change some rows twice")),
+        (None, true) => Err(Error::new(
+            "no statement with this text and these parameters is unfinished: `replicator sql --tables` names those that are",
+        )),
+        (None, false) => {
+            let stepped = Stepped::new(connection, sql)?;
+            let progress = stepped.step(database, &parameters(values)?, (None, rows), losses)?;
+            if let Some(after) = &progress.after {
+                let words = Vec::from_iter(sql.split_whitespace()).join(" ");
+                let place = format!("`{words:.80}{}`", if words.chars().count() > 80 { "…" } else { "" });
+                connection.execute_batch(CREATE)?;
+                connection.execute(INSERT, (None::<i64>, place, sql, listed, &stepped.table, after))?;
+            }
+            Ok(progress)
+        }
+    }
 }
 
 /// Makes up to `steps` steps between two migrations. They have foreign keys, like the steps after the swap.

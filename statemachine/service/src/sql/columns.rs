@@ -56,14 +56,15 @@ pub fn find_column(columns: &[&str], field: &str, is_required: bool) -> Result<O
     }
 }
 
-/// Whether two names differ only in letter case and underscores, like `dueAt` and `due_at`.
+/// Whether two names differ only in letter case and inner underscores, like `dueAt` and `due_at`, but not `_id` and `id`.
 #[doc(hidden)]
 #[must_use]
 pub fn is_similar(one: &str, other: &str) -> bool {
     fn letters(name: &str) -> impl Iterator<Item = u8> {
         name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
     }
-    letters(one).eq(letters(other))
+    let leading_underscores = |name: &str| name.bytes().take_while(|byte| *byte == b'_').count();
+    leading_underscores(one) == leading_underscores(other) && letters(one).eq(letters(other))
 }
 
 /// Returns the JSON in a text or in a blob with SQLite's JSONB, in a form that serde reads. None for other values.

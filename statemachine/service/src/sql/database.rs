@@ -111,12 +111,19 @@ impl Database {
         Ok(call::written_by(Author::Framework, || self.connection.execute_batch(sql))?)
     }
 
-    /// Turns foreign keys off for the rest of the call, whose transaction must not have begun. The caller checks them
-    /// with the result.
+    /// Turns foreign keys off for the rest of the call. The caller checks them with the result.
     pub(super) fn suspend_foreign_keys(&self) -> Result<Orphans> {
-        CALL.with(|call| call.has_changed_schema.set(true));
-        self.execute_own("pragma foreign_keys = off")?;
+        self.set_foreign_keys(false)?;
         Orphans::new(&self.connection)
+    }
+
+    /// Turns foreign keys on or off until the call ends. Unlike the pragma, this works within a transaction.
+    pub(super) fn set_foreign_keys(&self, are_on: bool) -> Result<()> {
+        if self.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)? != are_on {
+            CALL.with(|call| call.has_changed_schema.set(true));
+            self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, are_on)?;
+        }
+        Ok(())
     }
 
     /// Returns whether a script's statement is a `vacuum`, which is put off until [`Self::file_for_next_connection`].

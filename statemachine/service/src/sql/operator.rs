@@ -8,14 +8,12 @@ use statemachine::Context as Entry;
 use super::{
     Error, Result, backfills,
     import::{self, FileImport, Stage},
-    json::parameters,
     losses::Losses,
     migrations,
     operator_script::Script,
     row_import::{self, RowImport},
     scans, schema,
     statements::check_parameter_count,
-    steps::{Progress, Stepped},
     tables::Store,
 };
 use crate::context::{One, json};
@@ -52,7 +50,9 @@ struct Step {
     sql: Option<String>,
     #[serde(default)]
     parameters: Vec<Json>,
-    after: Option<String>,
+    /// Whether `sql` has had its first step.
+    #[serde(default)]
+    resumes: bool,
     rows: u32,
     #[serde(default)]
     refuse_losses: bool,
@@ -87,30 +87,13 @@ fn try_execute(store: &mut Store, request: &[u8]) -> Result<String> {
     Ok(answer)
 }
 
-fn make_step(
-    store: &mut Store,
-    Step { id, sql, parameters: values, after, rows, refuse_losses }: Step,
-) -> Result<String> {
+fn make_step(store: &mut Store, Step { id, sql, parameters, resumes, rows, refuse_losses }: Step) -> Result<String> {
     if let Some(answer) = store.staging.answer_to(&id) {
         return Ok(answer.clone());
     }
     let (database, losses) = (store.database(), Losses::new(refuse_losses));
     let progress = match sql {
-        Some(sql) => {
-            let stepped = Stepped::new(&database.connection, &sql)?;
-            let mark = stepped.table_mark(&database.connection)?;
-            let (old_mark, after) = after.as_deref().map(|after| after.split_once(';').unwrap_or_default()).unzip();
-            if old_mark.is_some_and(|old| old != mark) {
-                let left: Vec<String> = serde_json::from_str(after.unwrap_or_default()).unwrap_or_default();
-                return Err(Error::new(format!(
-                    "the schema has changed between two steps, so the table may have been rebuilt. If its rows have \
-                     kept their keys, repeat the statement with the further condition {}",
-                    left.join(" and ")
-                )));
-            }
-            let progress = stepped.step(database, &parameters(values)?, (after, rows), losses)?;
-            Ok(Progress { after: progress.after.map(|after| format!("{mark};{after}")), ..progress })
-        }
+        Some(sql) => backfills::step_for_operator(database, (&sql, parameters), resumes, rows, losses),
         None => backfills::step(database, &store.definition.migrations, rows, losses),
     }?;
     Ok(store.staging.keep_answer(&id, ok(&progress)))
@@ -139,9 +122,10 @@ fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
     let (connection, statements) = (&*database.connection, &store.definition.statements);
     let describe_migrations = || -> Result<Json> {
         let applied = migrations::applied(connection, own)?;
+        let warnings = applied.iter().filter_map(|applied| applied.warning(own));
         Ok(json!({
             "migrations": Vec::from_iter(applied.iter().map(|applied| &applied.name)),
-            "warnings": Vec::from_iter(applied.iter().filter_map(|applied| applied.warning(own))),
+            "warnings": Vec::from_iter(warnings.chain(backfills::warnings(connection)?)),
             "unfinished": Vec::from_iter(backfills::unfinished(connection, own)?.into_iter().map(|it| it.place)),
         }))
     };

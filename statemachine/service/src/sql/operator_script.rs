@@ -1,14 +1,14 @@
 //! Runs an operator's statements.
 //!
-//! In a request, they may do all that a migration may. After `pragma foreign_keys = off` anywhere in the text, all of it
-//! runs like a migration: without foreign keys, and with a check for [`Orphans`](super::orphans::Orphans) at its end.
+//! In a request, they may do all that a migration may. `pragma foreign_keys` holds from its place on, and a script that
+//! turns them off is checked for [`Orphans`](super::orphans::Orphans) at its end.
 
 use rusqlite::{Statement, types::Value};
 use serde::Deserialize;
 use serde_json::Value as Json;
 
 use super::{
-    Result, backfills,
+    Error, Result, backfills,
     call::{self, CALL},
     database::Database,
     dependencies,
@@ -19,6 +19,7 @@ use super::{
     orphans::Orphans,
     rules::{Author, Seen},
     script,
+    script_transaction::{ScriptTransaction, foreign_keys_setting},
     statements::check_parameter_count,
     statistics,
 };
@@ -65,13 +66,9 @@ impl Script {
     fn write(&self, database: &Database, values: &[Value]) -> Result<ScriptResult> {
         let pragmas =
             || script::statements(&self.sql).map(|(_, sql)| sql).filter(|sql| script::begins_with(sql, &["pragma"]));
-        let is_off = |sql| ["off", "0", "false", "no", "'off'"].iter().any(|word| script::has_word(sql, word));
-        let has_no_keys = pragmas().any(|sql| script::has_word(sql, "foreign_keys") && is_off(sql));
-        let mut orphans = has_no_keys.then(|| database.suspend_foreign_keys()).transpose()?;
-        // Turning this pragma off makes SQLite forget the violations so far.
-        if orphans.is_none() && pragmas().any(|sql| script::has_word(sql, "defer_foreign_keys")) {
-            orphans = Some(Orphans::new(&database.connection)?);
-        }
+        // Turning `defer_foreign_keys` off makes SQLite forget the violations so far.
+        let evades_keys = |sql| foreign_keys_setting(sql) == Some(false) || script::has_word(sql, "defer_foreign_keys");
+        let mut orphans = pragmas().any(evades_keys).then(|| Orphans::new(&database.connection)).transpose()?;
         database.begin()?;
         let result = self.run_each(database, values, orphans.as_mut())?;
         if let Some(orphan) = orphans.map(|orphans| orphans.find_new(&database.connection)).transpose()?.flatten() {
@@ -91,7 +88,9 @@ impl Script {
     ) -> Result<ScriptResult> {
         let (mut result, mut used, mut losses) = (ScriptResult::default(), 0, Losses::new(self.refuse_losses));
         let (connection, limit) = (&*database.connection, self.limit.unwrap_or(u64::MAX));
+        let mut transaction = ScriptTransaction::default();
         for (_, sql) in script::statements(&self.sql).filter(|(_, sql)| !database.puts_off(sql)) {
+            transaction.follow(sql);
             let (mut statement, seen) = match Seen::during(|| connection.prepare(sql)) {
                 (Ok(statement), seen) => (statement, seen),
                 (Err(error), _) => {
@@ -99,6 +98,10 @@ impl Script {
                     continue;
                 }
             };
+            // `sqlite3` ignores the pragma within a transaction, but has foreign keys off unless they were turned on.
+            if let Some(are_on) = foreign_keys_setting(sql).filter(|are_on| !(*are_on && transaction.is_open())) {
+                database.set_foreign_keys(are_on)?;
+            }
             backfills::check_schema_change(connection, sql, &seen)?;
             let is_explain = statement.is_explain() != 0;
             if !is_explain && (!statement.readonly() || CALL.with(|call| call.has_changed_schema.get())) {
@@ -115,6 +118,9 @@ impl Script {
             result.changes += changes;
         }
         check_parameter_count(used, values.len())?;
+        if transaction.is_open() {
+            return Err(Error::new("the statements end within a transaction, so nothing was changed: add `commit`"));
+        }
         losses.check(connection).map(|()| result)
     }
 }

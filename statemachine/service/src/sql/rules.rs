@@ -33,6 +33,8 @@ pub(super) struct Seen {
     pub(super) deleted: BTreeSet<String>,
     /// The tables and views that are created or altered.
     defined: BTreeSet<String>,
+    /// The tables on which a trigger is created or dropped.
+    pub(super) with_changed_triggers: BTreeSet<String>,
     /// The table whose rows the statement changes itself, and not by triggers or foreign keys.
     pub(super) target: Option<String>,
     /// Whether a trigger or a view takes part.
@@ -79,6 +81,9 @@ impl Seen {
             }
             AuthAction::Delete { table_name } => _ = self.deleted.insert(lower(table_name)),
             AuthAction::Pragma { .. } => self.has_pragma = true,
+            AuthAction::CreateTrigger { table_name, .. } | AuthAction::DropTrigger { table_name, .. } => {
+                self.with_changed_triggers.insert(lower(table_name));
+            }
             AuthAction::CreateTable { table_name } | AuthAction::AlterTable { table_name, .. } => {
                 self.defined.insert(lower(table_name));
             }

@@ -2,10 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rusqlite::{Connection, Statement};
+use rusqlite::{Connection, Row, Statement};
 use serde::Serialize;
 
 use super::{Result, StatementText, call, rules::Author, schema, script};
+
+/// The opcodes by which a `where` skips a row.
+const CONDITIONS: [&str; 12] =
+    ["Eq", "Ne", "Lt", "Le", "Gt", "Ge", "If", "IfNot", "IsNull", "NotNull", "Found", "NotFound"];
+
+/// A line of `explain`. In the instructions that matter here, `p1` is a cursor, and `p2` a root page or a jump's target.
+struct Instruction {
+    address: i64,
+    opcode: String,
+    p1: i64,
+    p2: i64,
+}
 
 #[derive(Serialize)]
 pub(super) struct Scan<'a> {
@@ -19,7 +31,8 @@ pub(super) struct Scan<'a> {
 pub(super) fn find<'a>(connection: &Connection, statements: &'a [StatementText]) -> Vec<Scan<'a>> {
     let scan = |StatementText { sql, at, .. }: &'a StatementText| {
         let tables = scanned_tables(connection, sql).ok().filter(|tables| !tables.is_empty())?;
-        Some(Scan { sql, at, tables, is_selective: ["where", "limit"].iter().any(|word| script::has_word(sql, word)) })
+        let is_selective = ["where", "limit", "min", "max"].iter().any(|word| script::has_word(sql, word));
+        Some(Scan { sql, at, tables, is_selective })
     };
     call::written_by(Author::Inspection, || statements.iter().filter_map(scan).collect())
 }
@@ -27,33 +40,49 @@ pub(super) fn find<'a>(connection: &Connection, statements: &'a [StatementText])
 fn scanned_tables(connection: &Connection, sql: &str) -> Result<BTreeSet<String>> {
     let mut plan = explain(connection, &format!("query plan {sql}"))?;
     let plan: Vec<String> = plan.raw_query().mapped(|row| row.get(3)).collect::<Result<_, _>>()?;
-    let has = |words| plan.iter().any(|line| line.contains(words));
-    let stops_early = script::has_word(sql, "limit") && !script::has_word(sql, "where") && !has("TEMP B-TREE");
-    let (mut tables, mut root_pages) = (BTreeSet::new(), BTreeMap::<i64, i64>::new());
-    if stops_early
-        || !(has("SCAN ") || has("AUTOMATIC"))
-        || script::begins_with(sql, &["insert"]) && !script::has_word(sql, "select")
-    {
+    // The search for a minimum or maximum has no condition in the plan, whether an index helps it or not.
+    let may_scan = |line: &String| {
+        line.contains("SCAN ") || line.contains("AUTOMATIC") || line.starts_with("SEARCH ") && !line.contains('(')
+    };
+    let (mut tables, mut root_pages) = (BTreeSet::new(), BTreeMap::new());
+    if !plan.iter().any(may_scan) || script::begins_with(sql, &["insert"]) && !script::has_word(sql, "select") {
         return Ok(tables);
     }
     // The plan has only aliases, so the program must tell the tables. A partial index isn't the whole table.
     let owner = "select tbl_name from sqlite_schema as object where rootpage = ?
                  and name not in (select name from pragma_index_list(object.tbl_name) where partial)";
-    let mut program = explain(connection, sql)?;
-    let mut instructions = program.raw_query();
-    while let Some(instruction) = instructions.next()? {
-        let cursor = instruction.get("p1")?;
-        match instruction.get_ref("opcode")?.as_str() {
-            Ok("Init") => root_pages.clear(), // Each trigger numbers its own cursors.
-            Ok("OpenRead" | "OpenWrite") => _ = root_pages.insert(cursor, instruction.get("p2")?),
-            Ok("Rewind" | "Last" | "Count") => {
-                tables.extend(schema::texts(connection, owner, [root_pages.get(&cursor)])?)
-            }
+    let instruction = |row: &Row<'_>| {
+        Ok(Instruction {
+            address: row.get("addr")?,
+            opcode: row.get("opcode")?,
+            p1: row.get("p1")?,
+            p2: row.get("p2")?,
+        })
+    };
+    let program: Vec<_> = explain(connection, sql)?.raw_query().mapped(instruction).collect::<Result<_, _>>()?;
+    for (at, Instruction { opcode, p1: cursor, p2, .. }) in program.iter().enumerate() {
+        match &**opcode {
+            "Init" => root_pages.clear(), // Each trigger numbers its own cursors.
+            "OpenRead" | "OpenWrite" => _ = root_pages.insert(cursor, p2),
+            "Rewind" | "Last" if stops_early(&program[at..]) => {}
+            "Rewind" | "Last" | "Count" => tables.extend(schema::texts(connection, owner, [root_pages.get(cursor)])?),
             _ => {}
         }
     }
     tables.retain(|table| !table.starts_with("sqlite_"));
     Ok(tables)
+}
+
+/// Whether the loop that begins `program` reads only its first rows: no condition skips a row, and the loop is left at a
+/// `limit`, or after the row with a minimum or maximum.
+fn stops_early(program: &[Instruction]) -> bool {
+    let repeats = |it: &Instruction| matches!(&*it.opcode, "Next" | "Prev") && it.p1 == program[0].p1;
+    let Some(end) = program.iter().position(repeats) else { return false };
+    let (body, next) = (&program[..end], program[end].address);
+    let leaves = |it: &Instruction| {
+        it.p2 > next && (it.opcode == "DecrJumpZero" || it.opcode == "Goto" && it.address + 1 == next)
+    };
+    body.iter().any(leaves) && !body.iter().any(|it| it.p2 == next && CONDITIONS.contains(&&*it.opcode))
 }
 
 /// Explains a statement as if each parameter were a prefix for `like` and `glob`, which an index can find.

@@ -4,6 +4,8 @@ use std::{borrow::Cow, ffi::CString, iter};
 
 use rusqlite::ffi;
 
+use super::schema::unquoted;
+
 /// Returns the statements of a script, each with its offset. The last one needs no semicolon.
 pub(super) fn statements(script: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut tokens = tokens(script);
@@ -41,6 +43,11 @@ pub(super) fn outer_tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
 
 pub(super) fn has_word(sql: &str, word: &str) -> bool {
     tokens(sql).any(|(_, token)| token.eq_ignore_ascii_case(word))
+}
+
+/// Whether one of the `tokens` is this name, in any letter case and with or without quotes.
+pub(super) fn has_name<'a>(tokens: impl IntoIterator<Item = (usize, &'a str)>, name: &str) -> bool {
+    tokens.into_iter().any(|(_, token)| unquoted(token).eq_ignore_ascii_case(name))
 }
 
 pub(super) fn begins_with(sql: &str, words: &[&str]) -> bool {

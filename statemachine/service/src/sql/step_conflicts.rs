@@ -17,7 +17,7 @@ pub(super) fn find(
         let advice = "Steps need no `limit`, and other results of the subquery can be put into a table first";
         return Ok(Some(format!("a subquery or join reads {source}, which earlier steps may change. {advice}")));
     }
-    let names = |column: &str| tokens.iter().any(|(_, word)| schema::unquoted(word).eq_ignore_ascii_case(column));
+    let names = |column: &str| script::has_name(tokens.iter().copied(), column);
     let names_generated = schema::columns(connection, table)?.iter().any(|it| it.is_generated && names(&it.name));
     let mut changed = find_side_effects(connection, table, seen)?;
     changed.retain(|column| names_generated || names(column));

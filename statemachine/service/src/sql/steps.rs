@@ -25,7 +25,8 @@ const FROM_START: &str = "1";
 pub(super) struct Stepped<'a> {
     sql: &'a str,
     pub(super) seen: Seen,
-    table: String,
+    /// The table that the statement changes, in lower case.
+    pub(super) table: String,
     key: Vec<String>,
     /// The table's name within the statement.
     alias: String,
@@ -77,18 +78,6 @@ impl<'a> Stepped<'a> {
             None => format!("{sql}\nwhere"),
         };
         Ok(Self { sql, seen, alias: alias.unwrap_or_else(|| quoted(&table)), table, key, head })
-    }
-
-    /// Returns a text that changes when another table takes this one's name. A rebuild may reuse the root page, and
-    /// keeps the rowids only if they are the primary key. Otherwise each change of the schema changes the text.
-    pub(super) fn table_mark(&self, connection: &Connection) -> Result<String> {
-        let key_index = "select name from pragma_index_list(?) where origin = 'pk'";
-        let primary = schema::primary_key(connection, &self.table)?;
-        let keeps_keys = primary == self.key
-            || !primary.is_empty() && schema::texts(connection, key_index, [&self.table])?.is_empty();
-        let select = "select rootpage || '.' || iif(?, 0, schema_version) from sqlite_schema, pragma_schema_version
-                      where type = 'table' and lower(name) = ?";
-        Ok(schema::texts(connection, select, (keeps_keys, &self.table))?.concat())
     }
 
     /// Returns the [`Progress::after`] that covers all rows that the table has now.

@@ -1,5 +1,5 @@
 //! JavaScript can cut a text within an emoji, and writes the remaining half into JSON as `\ud83d`. No UTF-8 text has
-//! such a half, so serde refuses it. The crate `replicator-web` uses this file too.
+//! such a half, so serde refuses it. The crates `replicator-web` and `replicator-cli` use this file too.
 
 use std::borrow::Cow;
 

@@ -321,15 +321,9 @@ fn applied_file_can_be_edited_with_the_line_that_its_refusal_names() {
 }
 
 #[test]
-fn steps_do_not_go_on_after_their_table_or_statement_has_changed() {
+fn unfinished_backfill_can_not_be_edited() {
     let (mut machine, sql) = (first(), "update child set parent = 2");
     machine.write(&format!("{} insert into child select 1 from n", crate::numbers(4_000))).unwrap();
-    let step = |id, after| json!({ "$step": { "id": id, "sql": sql, "rows": 1, "after": after } }).to_string();
-    let after = machine.operate(true, step("a", json!(null)).as_bytes()).unwrap()["after"].take();
-    machine
-        .write("create table new as select * from child; drop table child; alter table new rename to child")
-        .unwrap();
-    assert!(machine.operate(true, step("b", after).as_bytes()).unwrap_err().contains("rebuilt"));
     let backfill = format!("-- replicator: in steps\n{sql}");
     machine = swap(machine, &[FIRST, &backfill]).unwrap();
     assert!(refusal(machine, &[FIRST, &backfill.replace('2', "1")]).contains("is unfinished, and was edited"));
@@ -337,22 +331,51 @@ fn steps_do_not_go_on_after_their_table_or_statement_has_changed() {
 
 const IN_STEPS: &str = "-- replicator: in steps\n";
 
+/// Makes a step of one row for an operator. Returns whether it was the last one.
+fn step(machine: &mut Machine<Versioned>, id: &str, sql: &str, resumes: bool) -> Result<bool, String> {
+    let step = json!({ "$step": { "id": id, "sql": sql, "parameters": [1], "rows": 1, "resumes": resumes } });
+    Ok(machine.operate(true, step.to_string().as_bytes())?["after"].is_null())
+}
+
 #[test]
-fn steps_notice_a_rebuild_in_place_unless_it_keeps_their_keys() {
-    for (key, keeps_keys) in [("", false), ("text primary key", false), ("integer primary key", true)] {
-        let (mut machine, create) = (first(), format!("create table k (id {key}, x);"));
+fn steps_of_an_operator_keep_their_table_and_outlast_other_changes() {
+    for key in ["", "text primary key", "integer primary key"] {
+        let (mut machine, create, sql) = (first(), format!("create table k (id {key}, x);"), "update k set x = x + ?");
+        let rebuild =
+            format!("create table c as select * from k; drop table k; {create} insert into k select * from c");
         machine
             .write(&format!("{create} insert into k values (1, 0), (2, 0), (3, 0); delete from k where id = 1"))
             .unwrap();
-        let step =
-            |id, after| json!({ "$step": { "id": id, "sql": "update k set x = x + 1", "rows": 1, "after": after } });
-        let after = machine.operate(true, step("a", json!(null)).to_string().as_bytes()).unwrap()["after"].take();
-        machine
-            .write(&format!("create table c as select * from k; drop table k; {create} insert into k select * from c"))
-            .unwrap();
-        assert_eq!(machine.operate(true, step("b", after).to_string().as_bytes()).is_ok(), keeps_keys, "{key}");
-        assert_eq!(machine.rows("select x from k"), json!([[1], [u8::from(keeps_keys)]]));
+        assert!(step(&mut machine, "a", sql, true).unwrap_err().contains("no statement with this text"));
+        assert_eq!(step(&mut machine, "b", sql, false), Ok(false));
+        for change in
+            [&*rebuild, "alter table k rename to old", "create trigger g after update on k begin select 1; end"]
+        {
+            assert!(machine.write(change).unwrap_err().contains("`update k set x = x + ?` is still changing k"));
+        }
+        assert!(step(&mut machine, "c", sql, false).unwrap_err().contains("would change some rows twice"));
+        machine.write("alter table child add y; create index by_x on k (x); analyze; vacuum").unwrap();
+        machine = swap(machine, &[FIRST, "create table other (a)"]).unwrap();
+        let listed = machine.operate(false, br#"{"$migrations": {}}"#).unwrap();
+        assert!(listed["warnings"][0].as_str().unwrap().contains("the same command with --resume"), "{listed}");
+        assert_eq!(machine.rows("select sum(x) from k"), json!([[1]]), "a swap resumes nothing");
+        assert_eq!(["d", "e"].map(|id| step(&mut machine, id, sql, true)), [Ok(false), Ok(true)]);
+        assert_eq!(machine.rows("select x from k"), json!([[1], [1]]));
+        machine.write(&rebuild).unwrap();
     }
+}
+
+#[test]
+fn steps_of_an_operator_go_on_after_a_failure_until_they_are_given_up() {
+    let (mut machine, sql) = (first(), "update k set x = x + ?");
+    machine.write("create table k (x check (x < 9)); insert into k values (0), (8), (0)").unwrap();
+    step(&mut machine, "a", sql, false).unwrap();
+    assert!(step(&mut machine, "b", sql, true).unwrap_err().contains("CHECK constraint failed"));
+    machine.write("update k set x = 5 where x = 8").unwrap();
+    step(&mut machine, "c", sql, true).unwrap();
+    machine.write("delete from rsm_backfills where id = 1").unwrap();
+    assert!(step(&mut machine, "d", sql, true).is_err());
+    assert_eq!(machine.rows("select x from k"), json!([[1], [6], [0]]));
 }
 
 #[test]
@@ -367,6 +390,7 @@ fn waiting_backfill_keeps_its_sources_and_spares_later_rows() {
         format!("{IN_STEPS}update k set x = 1; delete from u where exists (select 1 from s natural join s as t)");
     let mut machine = swap(first(), &[FIRST, &tables, &backfill]).unwrap();
     assert!(machine.write("drop table log").unwrap_err().contains("is still changing log"));
+    assert!(machine.write("drop trigger g").unwrap_err().contains("is still changing k"));
     assert!(machine.write("drop table s").unwrap_err().contains("is still reading s"));
     assert!(machine.write("alter table u rename n to m").unwrap_err().contains("is still changing u"));
     machine.write("insert into u values (1)").unwrap();
@@ -413,14 +437,4 @@ fn steps_are_refused_only_if_other_rows_change() {
     }
     let harmless = file("\"ID\" = NEW.id", "update t set b = a, up = null where up is null or code in ('t', 't')");
     assert_eq!(swap(first(), &[FIRST, &harmless]).unwrap().rows("select a, b from t"), json!([[1, 0]]));
-}
-
-#[test]
-fn steps_that_lose_their_table_name_the_rows_that_are_left() {
-    let (mut machine, sql) = (first(), "update parent set name = 'new'");
-    let step = |id, after| json!({ "$step": { "id": id, "sql": sql, "rows": 1, "after": after } }).to_string();
-    let after = machine.operate(true, step("a", json!(null)).as_bytes()).unwrap()["after"].take();
-    machine.write("alter table parent rename to old; create table parent (id integer primary key, name)").unwrap();
-    let refusal = machine.operate(true, step("b", after).as_bytes()).unwrap_err();
-    assert!(refusal.contains("> (1) and") && refusal.contains("<= (2)"), "{refusal}");
 }

@@ -1,7 +1,7 @@
 //! Tests the calls of the user `operator:sql`.
 
 use serde_json::{Value, json};
-use service::{Hosted, SessionId};
+use service::{Hosted, SessionId, sql::rusqlite::Connection};
 use statemachine::StateMachine as _;
 
 use crate::{Library, Machine};
@@ -138,5 +138,38 @@ fn import_in_steps_gives_no_id_that_a_request_has_got_meanwhile() {
             library.rows("select min(id), a, count(*) from t"),
             json!([[1, "own", if replace { 1 } else { 3 }]])
         );
+    }
+}
+
+#[test]
+fn script_has_the_foreign_keys_and_the_transactions_of_plain_sqlite() {
+    let schema = "create table a (id integer primary key); create table b (id references a on delete cascade);
+                  insert into a values (1), (2); insert into b values (1), (2)";
+    let renew = |id| format!("delete from a where id = {id}; insert into a values ({id});");
+    let (one, two) = (renew(1), renew(2));
+    let offs = ["= off", "= \"OFF\"", "= 'no'", "(0)", "= [false]", "= +0"]
+        .map(|off| format!("pragma foreign_keys {off}; {one}"));
+    for script in offs.into_iter().chain([
+        format!("pragma main.foreign_keys = 0; {one} pragma foreign_keys = \"on\"; {two}"),
+        format!("{one} pragma foreign_keys = off; {two}"),
+        format!("pragma foreign_keys = off; begin; pragma foreign_keys = on; {one} commit; {two}"),
+        format!("savepoint s; savepoint t; {one} rollback to S; {two} release s"),
+        format!("begin; savepoint s; {one} end transaction"),
+        format!("begin; {one}"),
+        format!("begin; savepoint s; {one} release s"),
+        format!("savepoint s; savepoint t; {one} release t"),
+    ]) {
+        let (mut machine, plain) = (crate::migrations::first(), Connection::open_in_memory().unwrap());
+        machine.write(schema).unwrap();
+        plain.execute_batch(&format!("pragma foreign_keys = on; {schema}; {script}")).unwrap();
+        assert_eq!(machine.write(&script).is_ok(), plain.is_autocommit(), "{script}");
+        plain.execute_batch(if plain.is_autocommit() { "" } else { "rollback" }).unwrap();
+        let left = "select total(id) from b";
+        assert_eq!(
+            machine.rows(left),
+            json!([[plain.query_row(left, [], |row| row.get::<_, f64>(0)).unwrap()]]),
+            "{script}"
+        );
+        assert!(machine.write("insert into b values (7)").unwrap_err().contains("FOREIGN KEY"), "{script}");
     }
 }

@@ -48,6 +48,15 @@ fn statements_that_read_a_whole_table_are_named() {
         ("select id from parent order by name limit 3", json!(["parent"])),
         ("select id from parent order by id desc limit 3", json!(null)),
         ("select name from parent where id in (select value from json_each(?))", json!(null)),
+        ("select max(name) from parent", json!(["parent"])),
+        ("select max(id) from parent", json!(null)),
+        ("select max(id) from parent where name = ?", json!(["parent"])),
+        ("select name from parent where id = (select min(id) from parent)", json!(null)),
+        ("select count(*) from parent limit 1", json!(["parent"])),
+        ("select sum(id) from parent limit 1", json!(["parent"])),
+        ("select id, (select parent from child limit 1) from parent", json!(["parent"])),
+        ("select id from parent where name = ? limit 1", json!(["parent"])),
+        ("select name from child join parent on id = parent limit ?", json!(null)),
         ("insert into parent values (?, ?)", json!(null)),
     ] {
         STATEMENT.set(Some(statement));

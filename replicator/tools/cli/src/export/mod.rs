@@ -39,6 +39,8 @@ use crate::{
     run_until_signal,
 };
 
+/// File systems allow names of 255 bytes. The rest is for a number and the extension.
+const STEM_BYTES_MAX: usize = 200;
 /// The usual extensions of SQLite files.
 pub(crate) const SQLITE_EXTENSIONS: [&str; 4] = ["db", "db3", "sqlite", "sqlite3"];
 
@@ -222,11 +224,6 @@ impl ExportArgs {
     fn writer(&self, collections: &[RowSet]) -> Result<RowWriter, Failure> {
         let format = match self.format() {
             FileFormat::Csv => RowFormat::Csv,
-            FileFormat::PlainCsv if self.semicolons => {
-                return Err(Failure::Usage(
-                    "--semicolons is for spreadsheets, and plain-csv for programs: give one".into(),
-                ));
-            }
             FileFormat::PlainCsv => RowFormat::PlainCsv,
             _ => RowFormat::Jsonl,
         };
@@ -235,7 +232,7 @@ impl ExportArgs {
             let names = names(collections);
             return Err(Failure::Usage(format!("a CSV file holds one collection: name one of {names}, or give --dir")));
         }
-        Ok(RowWriter { format, has_semicolons: self.semicolons, names_collection })
+        Ok(RowWriter { names_collection, ..RowWriter::new(format, self.semicolons)? })
     }
 
     async fn write_folder(
@@ -269,8 +266,11 @@ pub(crate) fn journals_of(database: &Path) -> [PathBuf; 2] {
 
 /// Returns a file name without extension that stays within its folder, and that isn't `taken` in any case of letters.
 fn file_stem(collection: &str, taken: &mut BTreeSet<String>) -> String {
-    let plain = collection.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "_");
-    let mut stem = format!("{:.100}", plain.trim_start_matches('.'));
+    // Many scripts write vowels and accents as marks, which aren't alphanumeric.
+    let is_mark = |c: char| matches!(c, '\u{300}'..'\u{600}' | '\u{900}'..'\u{1100}');
+    let plain = collection.replace(|c: char| !c.is_alphanumeric() && !is_mark(c) && c != '.', "_");
+    let plain = plain.trim_start_matches('.');
+    let mut stem = format!("{:.100}", &plain[..plain.floor_char_boundary(STEM_BYTES_MAX)]);
     while stem.is_empty() || !taken.insert(stem.to_lowercase()) {
         stem += &format!("_{}", taken.len());
     }
@@ -337,5 +337,9 @@ mod tests {
         let mut taken = BTreeSet::new();
         let stems = ["accounts.logins", "../x", "a", "A", ""].map(|name| file_stem(name, &mut taken));
         assert_eq!(stems, ["accounts.logins", "_x", "a", "A_3", "_4"]);
+        for name in ["заказы", "注文", "ग्राहक"] {
+            assert_eq!(file_stem(name, &mut taken), name);
+        }
+        assert_eq!(file_stem(&"注".repeat(100), &mut taken), "注".repeat(66));
     }
 }

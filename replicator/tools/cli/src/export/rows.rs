@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::{CsvWriter, csv::CsvStyle};
+use crate::Failure;
 
 /// Name of the field that says in which collection a row is.
 pub(crate) const COLLECTION: &str = "$collection";
@@ -36,6 +37,16 @@ pub(crate) struct RowWriter {
 }
 
 impl RowWriter {
+    /// Fails for plain CSV with semicolons, which an import would take for the file of a spreadsheet.
+    pub(crate) fn new(format: RowFormat, has_semicolons: bool) -> Result<Self, Failure> {
+        if has_semicolons && format == RowFormat::PlainCsv {
+            return Err(Failure::Usage(
+                "--semicolons is for spreadsheets, and plain-csv for programs: give one".into(),
+            ));
+        }
+        Ok(Self { format, has_semicolons, names_collection: false })
+    }
+
     pub(super) const fn extension(self) -> &'static str {
         match self.format {
             RowFormat::Jsonl => "jsonl",

@@ -1,6 +1,6 @@
 //! Reads the JSON lines that `export` writes: an object for each row, with the same columns in each.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use anyhow::{Context as _, ensure};
 use replicator_offline::quoted;
@@ -9,6 +9,7 @@ use serde_json::{Value, json, value::RawValue};
 use super::{
     csv::{FieldType, blob, dates, find_name},
     rows::Rows,
+    surrogates::replace_halves,
 };
 use crate::{export::COLLECTION, sql::protocol::Table};
 
@@ -17,9 +18,12 @@ pub(crate) fn read(text: &str, table: &Table, skipped: &[String]) -> anyhow::Res
     let names = Vec::from_iter(table.columns.iter().map(|column| column.name.as_str()));
     let skipped = Vec::from_iter(skipped.iter().map(String::as_str));
     let (mut rows, mut columns, mut foreign) = (Rows { header_line: 1, ..Rows::default() }, Vec::new(), 0);
+    let mut halved = None;
     for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
+        let text = replace_halves(text.as_bytes());
+        halved = halved.or(matches!(text, Cow::Owned(_)).then_some(line));
         let mut object: BTreeMap<String, &RawValue> =
-            serde_json::from_str(text).with_context(|| format!("line {line} is no JSON object"))?;
+            serde_json::from_slice(&text).with_context(|| format!("line {line} is no JSON object"))?;
         if object.remove(COLLECTION).is_some_and(|collection| !parse(collection).is_ok_and(|name| name == table.name)) {
             foreign += 1;
             continue;
@@ -50,6 +54,7 @@ pub(crate) fn read(text: &str, table: &Table, skipped: &[String]) -> anyhow::Res
     }
     ensure!(foreign == 0 || !rows.lines.is_empty(), "it has only rows of other collections than {}", table.name);
     rows.remarks.extend((foreign > 0).then(|| format!("{foreign} lines of other collections are left out")));
+    rows.remarks.extend(halved.map(|line| format!("half an emoji, as in line {line}, becomes U+FFFD")));
     let listed = Vec::from_iter(columns.iter().map(|(_, at, _)| quoted(names[*at]))).join(", ");
     rows.insert = match vec!["?"; columns.len()].join(", ") {
         values if values.is_empty() => format!("insert into {} default values", quoted(&table.name)),
@@ -88,6 +93,15 @@ fn convert(raw: &RawValue, field_type: FieldType) -> anyhow::Result<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn half_an_emoji_is_replaced_and_named() {
+        let columns = json!([{ "name": "a", "type": "text", "not_null": false, "default": null }]);
+        let table = serde_json::from_value(json!({ "name": "t", "sql": "", "indexes": [], "columns": columns }));
+        let rows = read("{\"a\": \"\\ud83d\\ude00\"}\n{\"a\": \"x\\ud83d\"}", &table.unwrap(), &[]).unwrap();
+        assert_eq!(str::from_utf8(&rows.values), Ok("[\"😀\"]\n[\"x\u{fffd}\"]\n"));
+        assert_eq!(rows.remarks, ["half an emoji, as in line 2, becomes U+FFFD"]);
+    }
 
     #[test]
     fn nested_values_keep_their_text_and_no_integer_is_rounded() {

@@ -7,6 +7,8 @@ pub(crate) mod csv;
 pub(crate) mod json_lines;
 mod rows;
 mod sqlite;
+#[path = "../../../../../statemachine/service/src/sql/surrogates.rs"]
+mod surrogates;
 mod upload;
 
 use std::{
@@ -157,7 +159,7 @@ impl ImportArgs {
         self.cluster.print(json!({ "bytes": database.len(), "log_index": log_index }), || {
             format!("imported a database of {} at log index {log_index}", output::bytes(database.len() as u64))
         })?;
-        if writer.migrations.is_some() {
+        if writer.knows_steps {
             writer.finish_migrations().await?;
         }
         Ok(())

@@ -87,7 +87,7 @@ impl RowSender<'_> {
     async fn import(&mut self, upload: &Upload<'_>) -> anyhow::Result<u64> {
         let (sql, bytes, replace) = (self.rows.insert.clone(), self.rows.values.len(), self.replaces);
         let mut import = RowImport { sql, id: upload.id(), bytes, replace, ..RowImport::default() };
-        let has_steps = self.writer.migrations.is_some();
+        let has_steps = self.writer.knows_steps;
         import.before = (replace && !has_steps).then(|| format!("delete from {}", quoted(self.table)));
         let last = || Call::ImportRows(import.clone());
         upload.stage(&mut self.writer).await?;
@@ -145,7 +145,7 @@ impl RowSender<'_> {
             if writer.tables.texts(&any, &[]).await?.is_empty() {
                 continue;
             }
-            if writer.migrations.is_some() {
+            if writer.knows_steps {
                 let risk = format!("so the rows of {child} could get other parents");
                 match self.rows.columns.iter().find(|(name, _)| name == to) {
                     Some((_, Some(line))) => ensure!(kind != "key", "line {line} has no {to}, {risk}"),

@@ -44,8 +44,6 @@ pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u
     })?;
     ensure!(source.is_autocommit(), "it ends before its COMMIT, so a part is missing");
     ensure!(source.prepare("select 1 from sqlite_schema")?.exists([])?, "it creates no table");
-    let advice = "a dump lacks the rowids by which a migration goes on in steps: import the SQLite file";
-    ensure!(source.query_row("select 1 from rsm_backfills where after not null", [], |_| Ok(())).is_err(), advice);
     drop(source);
     convert(&copy, scratch)
 }
@@ -81,12 +79,6 @@ pub(super) fn find_flaws(scratch: &Path) -> anyhow::Result<Vec<String>> {
             ));
         }
     }
-    let by_rowid = "select place, target from rsm_backfills where (select max(pk) from pragma_table_info(target)) = 0";
-    flaws.extend(text_pairs(&database, by_rowid).into_iter().flatten().map(|(place, table)| {
-        format!(
-            "{place} goes on by the rowids of {table}, and will skip rows if this file was vacuumed after its export"
-        )
-    }));
     Ok(flaws)
 }
 
@@ -99,6 +91,7 @@ fn convert(copy: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
         .iter()
         .try_for_each(|(name, _)| source.execute_batch(&format!("reindex main.{}", quoted(name))))?;
     check_integrity(&source)?;
+    check_backfills(&source)?;
     let encoding: String = source.query_row("pragma encoding", [], |row| row.get(0))?;
     if encoding == "UTF-8" {
         source.execute_batch(PAGE_FORMAT)?;
@@ -123,6 +116,24 @@ fn check_integrity(source: &Connection) -> anyhow::Result<()> {
         // One row can list many faults, after a line with the name of the database.
         let first = Vec::from_iter(fault.lines().take(2)).join("\n");
         ensure!(fault == "ok" || is_unused_index(&fault), "the database is damaged: {first}");
+    }
+    Ok(())
+}
+
+/// Fails if an unfinished statement goes on by rowids that a dump or a `vacuum` may have changed since the export. The
+/// rowids of `rsm_backfills` show that. Keys of the type `integer primary key`, and those `without rowid`, are kept.
+fn check_backfills(source: &Connection) -> anyhow::Result<()> {
+    let renumbered = "select place, target from rsm_backfills where rowid != -id and after not null
+        and exists (select 1 from pragma_table_list(target) where not wr)
+        and (exists (select 1 from pragma_index_list(target) where origin = 'pk')
+             or not exists (select 1 from pragma_table_info(target) where pk))";
+    if source.table_exists(None, "rsm_backfills")?
+        && let Some((place, table)) = text_pairs(source, renumbered)?.first()
+    {
+        bail!(
+            "{place} is unfinished, and goes on by the rowids of {table}, which a dump or a vacuum changes: import the \
+             file as it was exported"
+        );
     }
     Ok(())
 }
@@ -269,6 +280,24 @@ mod tests {
             source.execute_batch(&format!("create table texts (a); create virtual table old using {module}")).unwrap();
             source.execute_batch(&format!("insert into old (rowid, a) values (1, 'x'), (2, 'y'); {change}")).unwrap();
             assert_eq!(check_integrity(&source).is_ok(), is_sound, "{module}");
+        }
+    }
+
+    #[test]
+    fn unfinished_statement_is_refused_only_if_its_rowids_have_changed() {
+        for (table, is_kept) in [
+            ("(a)", false),
+            ("(a text primary key)", false),
+            ("(a integer primary key)", true),
+            ("(a primary key) without rowid", true),
+        ] {
+            let source = Connection::open_in_memory().unwrap();
+            let backfill = "create table rsm_backfills (id, place, target, after);
+                insert into rsm_backfills (rowid, id, place, target, after) values (-1, 1, '2.sql:3', 't', '[]')";
+            source.execute_batch(&format!("create table t {table}; {backfill}")).unwrap();
+            check_backfills(&source).unwrap();
+            source.execute_batch("vacuum").unwrap();
+            assert_eq!(check_backfills(&source).is_ok(), is_kept, "{table}");
         }
     }
 

@@ -75,7 +75,7 @@ impl<'a> Upload<'a> {
         if imported.as_ref().is_err_and(|error| !error.is::<OutcomeUnknown>()) {
             // If this fails, the next import or swap frees the data.
             let end = Call::Stage { id: self.id(), offset: 0, is_end: true };
-            let _ = run_until_signal(writer.tables.execute(&end, writer.migrations.is_some())).await;
+            let _ = run_until_signal(writer.tables.execute(&end, writer.knows_steps)).await;
         }
         imported
     }

@@ -159,9 +159,7 @@ impl SwitchArgs {
                 return Ok(());
             }
         };
-        let Some(migrations) = &writer.migrations else { return Ok(()) };
-        migrations.warnings.iter().for_each(|warning| output::print_remark(self.cluster.format(), warning));
-        if migrations.unfinished.is_empty() { Ok(()) } else { writer.finish_migrations().await.map(drop) }
+        if writer.knows_steps { writer.finish_migrations().await.map(drop) } else { Ok(()) }
     }
 
     /// Shows what would be lost, and fails if the operator doesn't accept that. None if the losses are unknown.

@@ -60,8 +60,8 @@ pub struct SqlArgs {
     /// Run one update or delete in many requests, so that others don't wait. They see it half done meanwhile
     #[arg(long, requires = "write", conflicts_with = "max_pause")]
     in_steps: bool,
-    /// Finish the migrations that run in steps, if `module activate` couldn't
-    #[arg(long, requires = "write", conflicts_with_all = ["sql", "parameters", "in_steps", "max_pause"])]
+    /// Go on with an interrupted --in-steps. Without a statement: finish the migrations that run in steps
+    #[arg(long, requires = "write", conflicts_with = "max_pause")]
     resume: bool,
     #[command(flatten)]
     writing: WriteArgs,
@@ -88,8 +88,10 @@ pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
         return args.cluster.print(schema, || text);
     }
     let parameters = args.parameters.iter().map(|text| plain_number(text).unwrap_or_else(|| text.as_str().into()));
+    let format = args.format.or(args.semicolons.then_some(RowFormat::Csv));
+    let writer = format.map(|format| RowWriter::new(format, args.semicolons)).transpose()?;
     let (result, log_index) = args.run(parameters.collect()).await.map_err(add_advice)?;
-    args.print(result, log_index)
+    args.print(result, writer, log_index)
 }
 
 impl SqlArgs {
@@ -101,9 +103,9 @@ impl SqlArgs {
         }
         let mut writer = TableWriter::connect(&self.cluster, self.state.node(), &self.writing).await?;
         writer.require("work in steps")?;
-        let (changes, log_index) = match self.resume {
-            true => writer.finish_migrations().await?,
-            false => writer.run_in_steps(Some(self.text()?), &parameters).await?,
+        let (changes, log_index) = match self.in_steps || self.sql.is_some() {
+            true => writer.run_in_steps(Some(self.text()?), &parameters, self.resume).await?,
+            false => writer.finish_migrations().await?,
         };
         Ok((ResultSet { changes, ..ResultSet::default() }, log_index))
     }
@@ -139,12 +141,12 @@ impl SqlArgs {
         Ok(LiveTables::connect(&self.cluster, self.state.node()).await?.query(request).await?)
     }
 
-    fn print(&self, result: ResultSet, log_index: u64) -> Result<(), Failure> {
+    fn print(&self, result: ResultSet, writer: Option<RowWriter>, log_index: u64) -> Result<(), Failure> {
         let (output, is_cut, rows) = (self.cluster.format(), result.is_cut, result.rows.len());
         let changed = self.write.then(|| print::changes(result.changes, log_index));
-        match self.format.or(self.semicolons.then_some(RowFormat::Csv)) {
-            Some(format) => {
-                print::rows(result, RowWriter { format, has_semicolons: self.semicolons, names_collection: false })?;
+        match writer {
+            Some(writer) => {
+                print::rows(result, writer)?;
                 changed.inspect(|changed| output::print_remark(output, changed));
             }
             None if output == Format::Json => {

@@ -22,14 +22,7 @@ pub(crate) enum Call {
         refuse_losses: bool,
     },
     #[serde(rename = "$step")]
-    Step {
-        sql: Option<String>,
-        parameters: Vec<Value>,
-        id: String,
-        after: Option<String>,
-        rows: u32,
-        refuse_losses: bool,
-    },
+    Step { sql: Option<String>, parameters: Vec<Value>, id: String, resumes: bool, rows: u32, refuse_losses: bool },
     #[serde(rename = "$migrations")]
     Migrations {},
     #[serde(rename = "$tables")]

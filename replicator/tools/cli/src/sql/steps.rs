@@ -1,6 +1,7 @@
 //! Asks a module for the steps of a large statement, one after the other, so that other requests run between them.
 
 use anyhow::Context as _;
+use replicator_offline::check::STEP_ROWS;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -10,8 +11,6 @@ use super::{
 };
 use crate::{output, run_until_signal};
 
-/// How many rows a step visits, unless they need too much fuel.
-const STEP_ROWS: u32 = 2_000;
 pub(crate) const ROWS_BAR: &str = "{prefix} {wide_bar} {pos}/{len} rows";
 
 #[derive(Deserialize)]
@@ -23,22 +22,23 @@ struct Progress {
 }
 
 impl TableWriter<'_> {
-    /// Runs `sql`, or else the first unfinished statement of the migrations. Returns the number of changed rows, and the
-    /// last log index.
+    /// Runs `sql`, or else the first unfinished statement of the migrations. If it `resumes`, an earlier command has
+    /// begun `sql`. Returns the number of changed rows, and the last log index.
     pub(super) async fn run_in_steps(
         &mut self,
         sql: Option<String>,
         parameters: &[Value],
+        resumes: bool,
     ) -> anyhow::Result<(u64, u64)> {
         let (id, bar, mut changes) = (new_id(), output::bar("changing", 0, ROWS_BAR), 0);
         let steps = async {
-            let (mut number, mut rows, mut after) = (0, STEP_ROWS, None);
+            let (mut number, mut rows) = (0, STEP_ROWS);
             loop {
                 let call = |rows| Call::Step {
                     sql: sql.clone(),
                     parameters: parameters.to_vec(),
                     id: format!("{id}/{number}"),
-                    after: after.clone(),
+                    resumes: resumes || number > 0,
                     rows,
                     refuse_losses: false,
                 };
@@ -46,29 +46,34 @@ impl TableWriter<'_> {
                 let progress: Progress = serde_json::from_value(answer)?;
                 progress.total.inspect(|total| bar.set_length(*total));
                 bar.inc(rows.into());
-                (number, after, changes) = (number + 1, progress.after, changes + progress.changes);
-                if after.is_none() {
+                (number, changes) = (number + 1, changes + progress.changes);
+                if progress.after.is_none() {
                     return Ok(log_index);
                 }
             }
         };
         match run_until_signal(steps).await.flatten() {
             Err(error) if changes > 0 => {
-                Err(error.context(format!("earlier steps have changed {changes} rows, which stay so")))
+                let advice = if sql.is_some() { "; the same command with --resume goes on after them" } else { "" };
+                Err(error.context(format!("earlier steps have changed {changes} rows, which stay so{advice}")))
             }
             ended => Ok((changes, ended?)),
         }
     }
 
-    /// Finishes the statements of migrations that run in steps. Returns the same as [`Self::run_in_steps`].
+    /// Finishes the statements of migrations that run in steps, and then prints the module's warnings about its
+    /// migrations. Returns the same as [`Self::run_in_steps`].
     pub(crate) async fn finish_migrations(&mut self) -> anyhow::Result<(u64, u64)> {
         let mut changes = 0;
         loop {
             let (answer, log_index) = self.tables.query(Call::Migrations {}.encode()).await?;
-            let Migrations { unfinished, .. } = serde_json::from_value(answer)?;
-            let Some(place) = unfinished.first() else { return Ok((changes, log_index)) };
+            let Migrations { unfinished, warnings, .. } = serde_json::from_value(answer)?;
+            let Some(place) = unfinished.first() else {
+                warnings.iter().for_each(|warning| output::print_remark(self.cluster.format(), warning));
+                return Ok((changes, log_index));
+            };
             output::print_remark(self.cluster.format(), &format!("{place} runs in steps, while the service goes on"));
-            let finished = self.run_in_steps(None, &[]).await;
+            let finished = self.run_in_steps(None, &[], true).await;
             changes += finished.context("a migration is unfinished, until `replicator sql --write --resume`")?.0;
         }
     }

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::{
     live::LiveTables,
-    protocol::{Call, Migrations, Refusal, read_answer},
+    protocol::{Call, Refusal, read_answer},
 };
 use crate::{
     ClusterArgs, Failure,
@@ -50,8 +50,8 @@ pub(crate) struct TableWriter<'a> {
     pub(crate) cluster: &'a ClusterArgs,
     pub(crate) args: &'a WriteArgs,
     pub(crate) tables: LiveTables,
-    /// None if the module's SDK is too old to know steps, losses and long requests.
-    pub(crate) migrations: Option<Migrations>,
+    /// Whether the module's SDK is new enough to know steps, losses and long requests.
+    pub(crate) knows_steps: bool,
     refuses_losses: bool,
 }
 
@@ -62,19 +62,19 @@ impl<'a> TableWriter<'a> {
         args: &'a WriteArgs,
     ) -> Result<Self, Failure> {
         let mut tables = LiveTables::connect(cluster, node).await?;
-        let migrations = match tables.query(Call::Migrations {}.encode()).await {
-            Ok((answer, _)) => Some(serde_json::from_value(answer)?),
-            Err(error) if matches!(error.downcast_ref(), Some(Refusal::Sql(_))) => None,
+        let knows_steps = match tables.query(Call::Migrations {}.encode()).await {
+            Ok(_) => true,
+            Err(error) if matches!(error.downcast_ref(), Some(Refusal::Sql(_))) => false,
             Err(error) => return Err(error.into()),
         };
-        let writer = Self { cluster, args, tables, refuses_losses: migrations.is_some(), migrations };
+        let writer = Self { cluster, args, tables, knows_steps, refuses_losses: knows_steps };
         args.max_pause.map(|_| writer.require("--max-pause")).transpose()?;
         Ok(writer)
     }
 
     /// Fails if the module is too old for `what`.
     pub(crate) fn require(&self, what: &str) -> anyhow::Result<()> {
-        ensure!(self.migrations.is_some(), "{what} needs a module that was built with a newer SDK or program");
+        ensure!(self.knows_steps, "{what} needs a module that was built with a newer SDK or program");
         Ok(())
     }
 
@@ -95,7 +95,7 @@ impl<'a> TableWriter<'a> {
                     let further = if effort == Effort::Step { " in the next step, and perhaps more later" } else { "" };
                     self.accept_losses(&format!("{message}{further}"), *is_unasked)?;
                 }
-                Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed && self.migrations.is_some() => {
+                Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed && self.knows_steps => {
                     is_rehearsed = true;
                 }
                 _ => return executed,

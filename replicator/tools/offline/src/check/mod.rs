@@ -33,7 +33,7 @@ use crate::{DearestCall, History, OfflineError, Progress};
 pub(crate) use self::tables::finish_backfills;
 pub use self::{
     floats::FloatFunction,
-    tables::{LONG_SQL_OPERATOR, SQL_OPERATOR},
+    tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS},
 };
 
 /// The result of a check.

@@ -1,7 +1,7 @@
 //! Checks a service with tables: its statements against its schema, and its migrations against real data.
 
 use bytes::Bytes;
-use replicator_machine::{Machine, QueryOutcome, RequestResult, precompile};
+use replicator_machine::{Machine, QueryOutcome, RequestResult, TrapKind, precompile};
 use replicator_types::User;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,6 +13,8 @@ use crate::{History, OfflineError, Progress, client_response, rehearse};
 pub const SQL_OPERATOR: &str = "operator:sql";
 /// The same for requests whose fuel grows with the state.
 pub const LONG_SQL_OPERATOR: &str = "operator:long:sql";
+/// How many rows a step of a statement visits. The number is halved while a step runs out of fuel.
+pub const STEP_ROWS: u32 = 2_000;
 const TABLES_QUERY: &[u8] = br#"{"$tables": {}}"#;
 
 /// The answer to [`TABLES_QUERY`].
@@ -79,24 +81,33 @@ pub(super) fn check_migrations(
     Ok(())
 }
 
-/// Runs the statements that the migrations of the active `module` have left for later steps.
+/// Runs the statements that the migrations of the active `module` have left for later steps. The steps are those of the
+/// cluster, because their size decides on their fuel, and on whether foreign keys hold after each.
 pub(crate) fn finish_backfills(module: &[u8], machine: &mut Machine) -> Result<(), OfflineError> {
     if !has_tables(module) {
         return Ok(());
     }
-    let operator = User::try_from(LONG_SQL_OPERATOR.to_owned()).expect("the name is short");
+    let operator = User::try_from(SQL_OPERATOR.to_owned()).expect("the name is short");
     let mut send = |call: Value| {
         let result = machine.try_request(&operator, &call.to_string().into()).map_err(OfflineError::Query)?;
-        let answer = client_response(&result).map_err(|trap| OfflineError::Backfill(trap.to_string()))?;
-        Ok::<Value, OfflineError>(serde_json::from_slice(answer).unwrap_or_default())
+        let answer = client_response(&result).map(|answer| serde_json::from_slice(answer).unwrap_or(Value::Null));
+        Ok::<_, OfflineError>(answer.map_err(Clone::clone))
     };
-    let mut step = 0;
+    let mut number = 0;
     // A module with an older SDK doesn't know the call.
-    while send(json!({ "$migrations": {} })).is_ok_and(|answer| answer["ok"]["unfinished"][0].is_string()) {
-        step += 1;
-        let answer = send(json!({ "$step": { "id": format!("rehearsal/{step}"), "rows": 100_000 } }))?;
-        if answer["ok"].is_null() {
-            return Err(OfflineError::Backfill(answer["error"].as_str().unwrap_or_default().to_owned()));
+    while send(json!({ "$migrations": {} }))?.is_ok_and(|answer| answer["ok"]["unfinished"][0].is_string()) {
+        let mut rows = STEP_ROWS;
+        loop {
+            number += 1;
+            match send(json!({ "$step": { "id": format!("rehearsal/{number}"), "rows": rows } }))? {
+                Err(trap) if trap.kind == TrapKind::OutOfFuel && rows > 1 => rows /= 2,
+                Err(trap) => return Err(OfflineError::Backfill(trap.to_string())),
+                Ok(answer) if answer["ok"].is_null() => {
+                    return Err(OfflineError::Backfill(answer["error"].as_str().unwrap_or_default().to_owned()));
+                }
+                Ok(answer) if answer["ok"]["after"].is_null() => break,
+                Ok(_) => {}
+            }
         }
     }
     Ok(())

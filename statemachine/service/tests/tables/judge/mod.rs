@@ -165,7 +165,8 @@ impl Pair {
         let sql = format!("update t{table} as t set body = body || ' ' || t.id where n < 3 or n = 5");
         let (mut result, rows) = (Ok(json!({})), 1 + self.random.below(3));
         while let Some(answer) = result.as_ref().ok().filter(|answer| answer.get("after") != Some(&Value::Null)) {
-            let step = json!({ "id": self.random.name(), "sql": sql, "after": answer["after"], "rows": rows });
+            let resumes = answer["after"].is_string();
+            let step = json!({ "id": self.random.name(), "sql": sql, "resumes": resumes, "rows": rows });
             result = self.call("$step", &step).and_then(|_| self.call("$step", &step));
         }
         self.judge(&sql, true, &result);
