@@ -49,10 +49,14 @@ impl NodeIdentity {
             peer_address: self.config.peer_address.advertised().to_owned(),
             witness: self.config.witness,
             chain: self.config.mode == Mode::Chain,
-            // A disk that has heard a leader was a member. If it no longer is, an operator has removed it.
-            invited: self.config.join.is_some() && self.folder.dir.meta().vote.is_none(),
+            invited: self.config.join.is_some() && !self.was_added(),
             placement: self.placement(),
         }
+    }
+
+    /// Whether this disk has heard a leader, and so was a member. If it no longer is, it was removed or replaced.
+    fn was_added(&self) -> bool {
+        self.folder.dir.meta().vote.is_some()
     }
 
     /// Returns the configured placement, as far as this disk can have it now.
@@ -78,7 +82,11 @@ impl NodeIdentity {
     /// Waits a moment, and then asks the other nodes to accept this disk as a member.
     pub(crate) async fn ask_to_join(&self) -> Result<(ClusterId, Lineage), AdmissionError> {
         tokio::time::sleep(RETRY).await;
-        self.request_admission(&self.as_member()).await
+        match self.replica.refusal().filter(|_| self.was_added()) {
+            // A removed disk that went on asking would take the place of a later node with its name.
+            Some(why) => Err(AdmissionError::Refused(why)),
+            None => self.request_admission(&self.as_member()).await,
+        }
     }
 
     /// Asks this node and then every other known node, each once, to accept a disk as a member. Returns the cluster
@@ -125,7 +133,8 @@ impl NodeIdentity {
     /// left. Asks the cluster to accept this disk as long as it waits for a vote, or the cluster lists other addresses
     /// or another placement than it has now.
     pub(crate) async fn remember_members(self: Arc<Self>, running: Arc<RunningReplica>) {
-        let mut view = running.strategy.view();
+        // A disk that has yet to get the list of members must only tell its addresses once.
+        let (mut view, mut is_accepted) = (running.strategy.view(), false);
         loop {
             let now: GroupView = view.borrow_and_update().clone();
             let members: Vec<KnownMember> = now.members.iter().map(known_member).collect();
@@ -147,11 +156,12 @@ impl NodeIdentity {
                 member.disk == self.disk && (is_learner || join.differs_from(member))
             };
             let awaits_level = self.config.placement == Placement::Preferred && join.placement != Placement::Preferred;
+            let is_unknown = now.members.is_empty() && !(is_accepted && self.was_added());
             tokio::select! {
                 changed = view.changed() => if changed.is_err() {
                     return;
                 },
-                _ = self.ask_to_join(), if now.members.is_empty() || now.members.iter().any(is_behind) => {}
+                asked = self.ask_to_join(), if is_unknown || now.members.iter().any(is_behind) => is_accepted = asked.is_ok(),
                 () = tokio::time::sleep(LEVEL_PERIOD), if awaits_level && !now.members.iter().any(is_behind) => {}
                 committed = committed, if has_former => {
                     if self.store(move |meta| forget_others(meta, &committed)).await.is_err() {
