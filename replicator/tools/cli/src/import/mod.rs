@@ -179,9 +179,9 @@ impl ImportArgs {
         options.skip_column.extend(writer.tables.texts(generated, &[&table.name]).await?);
         let seems_json = text.trim_start().starts_with("{\"") || has_extension(&self.file, &["jsonl", "ndjson"]);
         match options.format.map_or(seems_json, |format| format == RowFormat::Jsonl) {
-            true if options.converts() => {
-                Err(anyhow!("JSON lines are taken as they are: --null, --decimal and --date-… are for CSV"))
-            }
+            true if options.needs_csv() => Err(anyhow!(
+                "JSON lines are taken as they are: --null, --decimal, --header-line and --date-… are for CSV"
+            )),
             true => json_lines::read(text, table, &options.skip_column),
             false => csv::read(file, table, &options),
         }

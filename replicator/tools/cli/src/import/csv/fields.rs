@@ -113,7 +113,8 @@ impl<'a> ColumnReader<'a> {
     pub(super) fn fits(&self, field: &Field<'_>) -> bool {
         let text = field.text.trim();
         let is_number = || [DecimalMark::Point, DecimalMark::Comma].iter().any(|mark| mark.read(text).is_some());
-        self.is_textual() || self.typed(text).is_ok() || is_number()
+        let is_null = NULL_WORDS.contains(&text) || self.options.null.as_deref() == Some(text);
+        self.is_textual() || is_null || self.typed(text).is_ok() || is_number()
     }
 
     pub(crate) fn read(&self, field: &Field<'_>) -> anyhow::Result<Value> {
@@ -159,7 +160,7 @@ impl<'a> ColumnReader<'a> {
         let needs_value = self.column.not_null && self.column.default.is_none();
         let may_be_empty = needs_value || is_quoted || has_null_word && is_textual;
         if text.is_empty() && !may_be_empty {
-            if field.is_quoted && is_textual {
+            if field.is_quoted && is_textual && !self.column.not_null {
                 let advice = "as the file quotes every text; --format plain-csv keeps it empty";
                 self.remark.get_or_init(|| format!("column {}: \"\" is taken as null, {advice}", self.column.name));
             }

@@ -12,14 +12,19 @@ use super::{
     find_name,
     records::{Field, Record, Records},
 };
-use crate::sql::protocol::Table;
+use crate::{output::count, sql::protocol::Table};
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Among how many records the header is searched.
 const HEADER_RECORDS_MAX: usize = 100;
 
-/// Returns the first record that names the most columns, with any separator, and the records after it.
-pub(super) fn find<'a>(text: &'a str, table: &Table) -> anyhow::Result<(Record<'a>, Records<'a>)> {
+/// Returns the first record that names the most columns, with any separator, and the records after it. Looks only at the
+/// `given` line, if there is one.
+pub(super) fn find<'a>(
+    text: &'a str,
+    table: &Table,
+    given: Option<usize>,
+) -> anyhow::Result<(Record<'a>, Records<'a>)> {
     let first_line = text.lines().next().unwrap_or_default().trim_start_matches('"');
     let declared = first_line.split_at_checked(4).filter(|(word, _)| word.eq_ignore_ascii_case("sep="));
     let declared = declared.and_then(|(_, rest)| rest.chars().next());
@@ -28,12 +33,14 @@ pub(super) fn find<'a>(text: &'a str, table: &Table) -> anyhow::Result<(Record<'
     let mut candidates: Vec<(usize, Record<'a>, Records<'a>)> = Vec::new();
     for separator in declared.map_or(SEPARATORS.to_vec(), |separator| vec![separator]) {
         let mut records = Records::new(text, Some(separator));
-        for _ in 0..HEADER_RECORDS_MAX {
+        for _ in 0..given.unwrap_or(HEADER_RECORDS_MAX).min(text.len()) {
             // A title needn't be valid CSV.
             let Some(Ok(record)) = records.next() else { continue };
             let named = record.fields.iter().filter_map(|field| find_name(&names, without_text_mark(&field.text).0));
             let named = named.collect::<BTreeSet<_>>().len();
-            candidates.extend((named > 0).then(|| (named, record, records.clone())));
+            candidates.extend(
+                (named > 0 && given.is_none_or(|line| line == record.line)).then(|| (named, record, records.clone())),
+            );
         }
     }
     let most = candidates.iter().map(|(named, ..)| *named).max();
@@ -43,36 +50,46 @@ pub(super) fn find<'a>(text: &'a str, table: &Table) -> anyhow::Result<(Record<'
     let (_, header, mut records) = candidates.remove(best);
     let has_rows = |(_, other, after): &&(usize, Record<'_>, Records<'_>)| {
         let next = after.clone().flatten().find(|record| !record.is_blank(false));
-        next.is_some_and(|row| row.line < header.line && row.fields.len() == other.fields.len())
+        // A title such as `Date,2026-12-31` names a column too.
+        let has_value = other.fields.iter().any(|field| field.text.starts_with(|c: char| c.is_ascii_digit()));
+        !has_value && next.is_some_and(|row| row.line < header.line && row.fields.len() == other.fields.len())
     };
     if let Some((_, first, _)) = candidates.iter().filter(|(_, other, _)| other.line < header.line).find(has_rows) {
+        let (first, line) = (first.line, header.line);
         bail!(
-            "lines {} and {} are both headers: import each part as a file of its own, or remove the lines above the second",
-            first.line,
-            header.line
+            "lines {first} and {line} are both headers: import each part as a file of its own, or give --header-line {line}"
         );
     }
     records.separator = records.separator.filter(|_| header.fields.len() > 1 || declared.is_some());
     Ok((header, records))
 }
 
-/// Fails if a line above the `header` may be a row: it fills most of the header's columns, and `fits` their types.
+/// Returns a remark on the `records` above the `header`, if there are any. Fails if one may be a row: it `fits` the types
+/// of the columns, and fills most of them. In a file of one column, only an empty line sets a title apart.
 pub(super) fn check_titles(
     records: Records<'_>,
     header: &Record<'_>,
     fits: impl Fn(&Record<'_>) -> bool,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<String>> {
+    let line = header.line;
+    let is_title =
+        |record: &Record<'_>| !record.is_blank(false) && !record.fields[0].text.to_lowercase().starts_with("sep=");
+    let titles = Vec::from_iter(records.flatten().take_while(|record| record.line < line).filter(is_title));
     let filled = |record: &Record<'_>| record.fields.iter().filter(|field| !field.text.is_empty()).count();
-    let is_row = |record: &Record<'_>| filled(record) > (filled(header) / 2).max(1) && fits(record);
-    match records.flatten().take_while(|record| record.line < header.line).find(is_row) {
-        Some(Record { line, .. }) => {
-            bail!(
-                "line {line} seems to be a row, but the header is in line {}: move it below, or remove it",
-                header.line
-            )
-        }
-        None => Ok(()),
+    let is_full = |record: &Record<'_>| match filled(header) {
+        1 => record.line + 1 == line,
+        columns => filled(record) > columns / 2,
+    };
+    if let Some(row) = titles.iter().find(|record| is_full(record) && fits(record)) {
+        let row = row.line;
+        bail!(
+            "line {row} seems to be a row, but the header is in line {line}: move it below, or give --header-line {line}"
+        );
     }
+    let first_text = titles.iter().flat_map(|title| &title.fields).find(|field| !field.text.is_empty());
+    let lines = count(titles.len(), "line");
+    Ok(first_text
+        .map(|first| format!("left out: {lines} above the header, beginning with {:?}", format!("{:.60}", first.text))))
 }
 
 /// Whether the file's writer puts each text into quotes, and writes a missing one as `""` too. Only quotes around a

@@ -63,15 +63,22 @@ pub(crate) struct CsvOptions {
     /// The encoding of a CSV file that isn't in Unicode
     #[arg(long, value_enum, ignore_case = true)]
     encoding: Option<Encoding>,
+    /// The line of the header, from 1. All lines above it are left out. Default: the line that names the most columns
+    #[arg(long, value_name = "N")]
+    header_line: Option<usize>,
     /// Leave out this column of a CSV file
     #[arg(long, value_name = "NAME")]
     pub(super) skip_column: Vec<String>,
 }
 
 impl CsvOptions {
-    /// Whether an option says how fields are converted.
-    pub(super) const fn converts(&self) -> bool {
-        self.null.is_some() || self.decimal.is_some() || !self.date_format.is_empty() || !self.date_column.is_empty()
+    /// Whether an option is only for CSV.
+    pub(super) const fn needs_csv(&self) -> bool {
+        self.header_line.is_some()
+            || self.null.is_some()
+            || self.decimal.is_some()
+            || !self.date_format.is_empty()
+            || !self.date_column.is_empty()
     }
 }
 
@@ -84,14 +91,15 @@ enum Encoding {
 
 pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::Result<Rows> {
     let text = decode_file(file, options)?;
-    let (header, mut records) = header::find(&text, table)?;
+    let (header, mut records) = header::find(&text, table, options.header_line)?;
     let is_declared_plain = options.format == Some(RowFormat::PlainCsv);
     let is_plain = is_declared_plain || options.format.is_none() && header.line == 1 && header::seems_plain(file);
     let has_empty_texts = is_declared_plain || !header::quotes_nulls(&header, records.clone());
     records.keeps_spaces = is_plain || options.null.as_deref() == Some("\\N");
     let mut layout =
         Layout::of(&header, Dialect { separator: records.separator, is_plain, has_empty_texts }, table, options)?;
-    header::check_titles(Records::new(&text, records.separator), &header, |record| layout.fits(record))?;
+    let may_be_row = |record: &Record<'_>| options.header_line.is_none() && layout.fits(record);
+    let titles = header::check_titles(Records::new(&text, records.separator), &header, may_be_row)?;
     let may_be_null = is_plain && layout.readers.iter().all(|(_, it)| !it.column.not_null && !it.column.is_key);
     let (width, has_rows_of_nulls) = (layout.width, is_declared_plain || may_be_null && layout.width > 1);
     let texts = layout.readers.iter().filter(|(_, reader)| reader.is_textual()).map(|(position, _)| *position);
@@ -108,6 +116,7 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
                 }
     };
     let mut rows = Rows { insert: layout.insert(table), header_line: header.line, ..Rows::default() };
+    rows.remarks.extend(titles);
     rows.columns.extend(layout.readers.iter().map(|(_, reader)| (reader.column.name.clone(), None)));
     if may_be_null
         && width == 1

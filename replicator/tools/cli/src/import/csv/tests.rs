@@ -90,6 +90,8 @@ fn bad_row_is_named_by_its_line() {
         ("id,note\n1,x\n\nid,tag\n3,a", "lines 1 and 4 are both headers"),
         ("id;note\n\n1;x\nid,tag\n3,a", "lines 1 and 4 are both headers"),
         ("1,a\n2,b\nid,tag\n3,c", "line 1 seems to be a row, but the header is in line 3"),
+        ("ann\nbob\ntag\nzoe", "line 2 seems to be a row"),
+        ("NULL,a\nid,tag\n3,c", "line 1 seems to be a row"),
         ("no,note\n1,x\nid,tag\n3,a", "line 2 seems to be a row"),
         ("id,ID\n1,2", "twice"),
         ("1,2\n3,4", "no header with names of the columns of t: id, "),
@@ -169,9 +171,18 @@ fn line_of_spaces_is_a_row_only_for_texts() {
 
 #[test]
 fn titles_above_the_header_are_skipped() {
-    for title in ["Price", "Price,,\n,,", "Exported by,Ann", "Shop,Spring,2026", "Tag,all\n"] {
+    for title in
+        ["Price", "Price,,\n,,", "Exported by,Ann", "Shop,Spring,2026", "Tag,all\n", "Born,2026-12-31\nAccount,DE1\n"]
+    {
         assert_eq!(read(format!("{title}\nid,tag,price\n1,a,2")), Ok(json!([[1, "a", 2]])), "{title}");
     }
+    assert_eq!(read("Report\n\ntag\na"), Ok(json!([["a"]])));
+    let (file, options) =
+        (b"Tag,Ann\nShop,Oslo\ntag,first_name\na,b", CsvOptions { header_line: Some(3), ..CsvOptions::default() });
+    assert!(read(file).unwrap_err().contains("give --header-line 3"));
+    assert_eq!(read_with(file, &options), Ok(json!([["a", "b"]])));
+    let remarks = super::read(file, &table(), &options).unwrap().remarks;
+    assert_eq!(remarks, ["left out: 2 lines above the header, beginning with \"Tag\""]);
 }
 
 #[test]
