@@ -120,7 +120,7 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     sql(cluster, &["--write", guard]).await?.exits(0)?;
     update("0.5", &["--in-steps"]).await?.exits(1)?.complains_of(&["not yet", "--resume"])?;
     sql(cluster, &["--write", "delete from guard"]).await?.exits(0)?;
-    update("0.5", &["--in-steps"]).await?.exits(1)?.complains_of(&["some rows twice"])?;
+    update("0.5", &["--in-steps"]).await?.exits(1)?.complains_of(&["a new debt twice"])?;
     update("0.5", &["--in-steps", "--resume"]).await?.exits(0)?;
     sql(cluster, &["--write", "drop trigger guarded; drop table guard"]).await?.exits(0)?;
     sql(cluster, &["select 1", "--format", "plain-csv", "--semicolons"]).await?.exits(2)?;

@@ -89,7 +89,7 @@ impl Backfill {
     fn obstacle(&self, what: &str) -> Error {
         let finish = match self.number {
             Some(_) => "`replicator sql --write --resume` while its version is active",
-            None => "the same command with --resume",
+            None => "repeating its command with `--in-steps --resume`",
         };
         let Self { place, id, .. } = self;
         Error::new(format!(
@@ -104,17 +104,26 @@ impl Backfill {
         let values = serde_json::from_str(&self.parameters).map_err(|error| Error::new(error.to_string()))?;
         let step =
             || Stepped::new(connection, sql)?.step(database, &parameters(values)?, (after.as_deref(), rows), losses);
-        let progress = step().map_err(|error| {
-            let delete = format!("`delete from rsm_backfills where id = {id}` gives it up");
-            let once_active = if self.number.is_some() { "Once it is active" } else { "Or else" };
-            Error::new(format!("{place}: {error}: mend the data. {once_active}, {delete}"))
+        let progress = step().map_err(|error| match self.number {
+            None => self.obstacle(&format!("has failed: {error}. Mend the data")),
+            Some(_) => {
+                let delete = format!("`delete from rsm_backfills where id = {id}` gives it up");
+                Error::new(format!("{place}: {error}: mend the data. Once it is active, {delete}"))
+            }
         })?;
         match &progress.after {
-            Some(after) => connection.execute("update rsm_backfills set after = ? where id = ?", (after, id)),
-            None if all(connection)?.len() > 1 => connection.execute("delete from rsm_backfills where id = ?", [id]),
-            None => connection.execute("drop table rsm_backfills", []),
-        }?;
+            Some(after) => _ = connection.execute("update rsm_backfills set after = ? where id = ?", (after, id))?,
+            None => self.remove(connection)?,
+        }
         Ok(progress)
+    }
+
+    fn remove(&self, connection: &Connection) -> Result<()> {
+        match all(connection)?.len() {
+            1 => connection.execute("drop table rsm_backfills", []),
+            _ => connection.execute("delete from rsm_backfills where id = ?", [self.id]),
+        }?;
+        Ok(())
     }
 }
 
@@ -123,10 +132,18 @@ pub(super) fn unfinished(connection: &Connection, own: &[Migration]) -> Result<V
     Ok(all(connection)?.into_iter().filter(|backfill| backfill.migration(own).is_some()).collect())
 }
 
+fn of_operators(connection: &Connection) -> Result<Vec<Backfill>> {
+    Ok(all(connection)?.into_iter().filter(|backfill| backfill.number.is_none()).collect())
+}
+
 /// Returns a warning for each unfinished statement of an operator.
 pub(super) fn warnings(connection: &Connection) -> Result<Vec<String>> {
-    let of_operators = all(connection)?.into_iter().filter(|backfill| backfill.number.is_none());
-    Ok(of_operators.map(|backfill| backfill.obstacle("is unfinished").into()).collect())
+    Ok(of_operators(connection)?.iter().map(|backfill| backfill.obstacle("is unfinished").into()).collect())
+}
+
+/// Fails if a migration would see an operator's statement half done.
+pub(super) fn check_operators_finished(connection: &Connection) -> Result<()> {
+    of_operators(connection)?.first().map_or(Ok(()), |it| Err(it.obstacle("is unfinished, so no migration can run")))
 }
 
 /// Fails if the file of an unfinished statement no longer has it.
@@ -178,26 +195,36 @@ pub(super) fn step_for_operator(
     rows: u32,
     losses: Losses,
 ) -> Result<Progress> {
-    let (connection, sql, listed) = (&*database.connection, sql.trim(), json(&values));
-    let is_same = |it: &Backfill| it.number.is_none() && it.sql == sql && it.parameters == listed;
-    match (all(connection)?.into_iter().find(is_same), resumes) {
-        (Some(unfinished), true) => unfinished.step(database, rows, losses),
-        (Some(unfinished), false) => Err(unfinished.obstacle("is unfinished, and would change some rows twice")),
-        (None, true) => Err(Error::new(
-            "no statement with this text and these parameters is unfinished: `replicator sql --tables` names those that are",
-        )),
-        (None, false) => {
-            let stepped = Stepped::new(connection, sql)?;
-            let progress = stepped.step(database, &parameters(values)?, (None, rows), losses)?;
-            if let Some(after) = &progress.after {
-                let words = Vec::from_iter(sql.split_whitespace()).join(" ");
-                let place = format!("`{words:.80}{}`", if words.chars().count() > 80 { "…" } else { "" });
-                connection.execute_batch(CREATE)?;
-                connection.execute(INSERT, (None::<i64>, place, sql, listed, &stepped.table, after))?;
-            }
-            Ok(progress)
-        }
+    let (connection, listed) = (&*database.connection, json(&values));
+    let unfinished = of_operators(connection)?;
+    let same = unfinished.iter().find(|it| script::are_alike(&it.sql, sql) && it.parameters == listed);
+    if resumes {
+        let missing =
+            "no statement with this text and these parameters is unfinished. It may have ended, or was given up";
+        return same.ok_or_else(|| Error::new(missing))?.step(database, rows, losses);
     }
+    let stepped = Stepped::new(connection, sql)?;
+    unfinished.iter().try_for_each(|other| check_apart(connection, &stepped, other))?;
+    let progress = stepped.step(database, &parameters(values)?, (None, rows), losses)?;
+    same.map(|deletion| deletion.remove(connection)).transpose()?; // A `delete` simply begins again.
+    if let Some(after) = &progress.after {
+        let words = Vec::from_iter(sql.split_whitespace()).join(" ");
+        let place = format!("`{words:.80}{}`", if words.chars().count() > 80 { "…" } else { "" });
+        connection.execute_batch(CREATE)?;
+        connection.execute(INSERT, (None::<i64>, place, sql, listed, &stepped.table, after))?;
+    }
+    Ok(progress)
+}
+
+/// Fails if a `new` statement sets a column that an `unfinished` one sets too. It may be a correction of that one, and
+/// would then change the first rows twice.
+fn check_apart(connection: &Connection, new: &Stepped<'_>, unfinished: &Backfill) -> Result<()> {
+    let (old, own) = (Stepped::new(connection, &unfinished.sql), new.set_columns());
+    let shared = old.ok().filter(|old| old.table == new.table).and_then(|old| (&old.set_columns() & &own).pop_first());
+    let Some(column) = shared else { return Ok(()) };
+    let left: Vec<String> = serde_json::from_str(unfinished.after.as_deref().unwrap_or_default()).unwrap_or_default();
+    let obstacle = unfinished.obstacle(&format!("is unfinished, so some rows would get a new {column} twice"));
+    Err(Error::new(format!("{obstacle}. The rows that it has yet to visit are those where {}", left.join(" and "))))
 }
 
 /// Makes up to `steps` steps between two migrations. They have foreign keys, like the steps after the swap.

@@ -42,6 +42,7 @@ pub(super) fn migrate(database: &Database, migrations: &[Migration], assumed: us
     backfills::check_unedited(connection, migrations)?;
     let due = find_due(&applied(connection, migrations)?, migrations)?;
     let (Some(&first), Some(&last)) = (due.first(), due.last()) else { return Ok(()) };
+    backfills::check_operators_finished(connection)?;
     let mut orphans = Orphans::new(connection)?;
     for place in due {
         let (migration, text) = (&migrations[place], MigrationText::of(&migrations[place]));

@@ -160,6 +160,9 @@ fn verdict(context: AuthContext<'_>, author: Author) -> Result<Authorization, &'
         AuthAction::Transaction { operation } if is_script && operation != TransactionOperation::Rollback => {
             Ok(Authorization::Ignore)
         }
+        AuthAction::Transaction { .. } if is_script => {
+            Err("rollback isn't allowed, so nothing was changed: to undo statements, use `savepoint` and `rollback to`")
+        }
         AuthAction::Savepoint { .. } if is_script => Ok(Authorization::Allow),
         AuthAction::Transaction { .. } | AuthAction::Savepoint { .. } => {
             Err("begin, commit, rollback and savepoint aren't allowed: each request is one transaction")

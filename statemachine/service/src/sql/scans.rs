@@ -64,7 +64,7 @@ fn scanned_tables(connection: &Connection, sql: &str) -> Result<BTreeSet<String>
         match &**opcode {
             "Init" => root_pages.clear(), // Each trigger numbers its own cursors.
             "OpenRead" | "OpenWrite" => _ = root_pages.insert(cursor, p2),
-            "Rewind" | "Last" if stops_early(&program[at..]) => {}
+            "Rewind" | "Last" if stops_early(&program[at..], script::has_word(sql, "where")) => {}
             "Rewind" | "Last" | "Count" => tables.extend(schema::texts(connection, owner, [root_pages.get(cursor)])?),
             _ => {}
         }
@@ -74,13 +74,13 @@ fn scanned_tables(connection: &Connection, sql: &str) -> Result<BTreeSet<String>
 }
 
 /// Whether the loop that begins `program` reads only its first rows: no condition skips a row, and the loop is left at a
-/// `limit`, or after the row with a minimum or maximum.
-fn stops_early(program: &[Instruction]) -> bool {
+/// `limit`, or after the row with a minimum or maximum. A `where` may skip rows in an inner loop too.
+fn stops_early(program: &[Instruction], has_where: bool) -> bool {
     let repeats = |it: &Instruction| matches!(&*it.opcode, "Next" | "Prev") && it.p1 == program[0].p1;
     let Some(end) = program.iter().position(repeats) else { return false };
     let (body, next) = (&program[..end], program[end].address);
     let leaves = |it: &Instruction| {
-        it.p2 > next && (it.opcode == "DecrJumpZero" || it.opcode == "Goto" && it.address + 1 == next)
+        it.p2 > next && (it.opcode == "DecrJumpZero" && !has_where || it.opcode == "Goto" && it.address + 1 == next)
     };
     body.iter().any(leaves) && !body.iter().any(|it| it.p2 == next && CONDITIONS.contains(&&*it.opcode))
 }

@@ -45,6 +45,15 @@ pub(super) fn has_word(sql: &str, word: &str) -> bool {
     tokens(sql).any(|(_, token)| token.eq_ignore_ascii_case(word))
 }
 
+/// Whether two statements differ only in spaces, comments, semicolons, and the letter case outside of quotes.
+pub(super) fn are_alike(one: &str, other: &str) -> bool {
+    fn words(sql: &str) -> impl Iterator<Item = String> {
+        let fold = |word: &str| if word.starts_with(['\'', '"']) { word.to_owned() } else { word.to_ascii_lowercase() };
+        tokens(sql).filter(|(_, word)| *word != ";").map(move |(_, word)| fold(word))
+    }
+    words(one).eq(words(other))
+}
+
 /// Whether one of the `tokens` is this name, in any letter case and with or without quotes.
 pub(super) fn has_name<'a>(tokens: impl IntoIterator<Item = (usize, &'a str)>, name: &str) -> bool {
     tokens.into_iter().any(|(_, token)| unquoted(token).eq_ignore_ascii_case(name))

@@ -353,16 +353,30 @@ fn steps_of_an_operator_keep_their_table_and_outlast_other_changes() {
         {
             assert!(machine.write(change).unwrap_err().contains("`update k set x = x + ?` is still changing k"));
         }
-        assert!(step(&mut machine, "c", sql, false).unwrap_err().contains("would change some rows twice"));
+        for again in [sql, "update k set X = x + ? where x < 9"] {
+            let refusal = step(&mut machine, "c", again, false).unwrap_err();
+            assert!(refusal.contains("a new x twice") && refusal.contains("> (2) and"), "{refusal}");
+        }
         machine.write("alter table child add y; create index by_x on k (x); analyze; vacuum").unwrap();
-        machine = swap(machine, &[FIRST, "create table other (a)"]).unwrap();
+        machine = swap(machine, &[FIRST]).unwrap();
         let listed = machine.operate(false, br#"{"$migrations": {}}"#).unwrap();
-        assert!(listed["warnings"][0].as_str().unwrap().contains("the same command with --resume"), "{listed}");
+        assert!(listed["warnings"][0].as_str().unwrap().contains("--in-steps --resume"), "{listed}");
         assert_eq!(machine.rows("select sum(x) from k"), json!([[1]]), "a swap resumes nothing");
-        assert_eq!(["d", "e"].map(|id| step(&mut machine, id, sql, true)), [Ok(false), Ok(true)]);
+        assert_eq!(["d", "e"].map(|id| step(&mut machine, id, "UPDATE k set x=x+?;", true)), [Ok(false), Ok(true)]);
         assert_eq!(machine.rows("select x from k"), json!([[1], [1]]));
         machine.write(&rebuild).unwrap();
     }
+}
+
+#[test]
+fn unfinished_deletion_begins_again_and_holds_migrations_back() {
+    let (mut machine, sql) = (first(), "delete from k where x = ?");
+    machine.write("create table k (x); insert into k values (0), (1), (1)").unwrap();
+    step(&mut machine, "a", sql, false).unwrap();
+    machine.write("update k set x = 1").unwrap();
+    step(&mut machine, "b", sql, false).unwrap();
+    assert_eq!(machine.rows("select count(*), (select count(*) from rsm_backfills) from k"), json!([[2, 1]]));
+    assert!(refusal(machine, &[FIRST, "create table other (a)"]).contains("no migration can run"));
 }
 
 #[test]

@@ -56,6 +56,7 @@ fn statements_that_read_a_whole_table_are_named() {
         ("select sum(id) from parent limit 1", json!(["parent"])),
         ("select id, (select parent from child limit 1) from parent", json!(["parent"])),
         ("select id from parent where name = ? limit 1", json!(["parent"])),
+        ("select p.id from parent p, json_each(p.name) where value = ? limit 9", json!(["parent"])),
         ("select name from child join parent on id = parent limit ?", json!(null)),
         ("insert into parent values (?, ?)", json!(null)),
     ] {

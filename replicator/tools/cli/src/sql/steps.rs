@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    protocol::{Call, Migrations},
+    protocol::{Call, Migrations, Refusal},
     writer::{TableWriter, new_id},
 };
 use crate::{output, run_until_signal};
@@ -31,8 +31,8 @@ impl TableWriter<'_> {
         resumes: bool,
     ) -> anyhow::Result<(u64, u64)> {
         let (id, bar, mut changes) = (new_id(), output::bar("changing", 0, ROWS_BAR), 0);
+        let (mut number, mut rows) = (0, STEP_ROWS);
         let steps = async {
-            let (mut number, mut rows) = (0, STEP_ROWS);
             loop {
                 let call = |rows| Call::Step {
                     sql: sql.clone(),
@@ -48,17 +48,24 @@ impl TableWriter<'_> {
                 bar.inc(rows.into());
                 (number, changes) = (number + 1, changes + progress.changes);
                 if progress.after.is_none() {
-                    return Ok(log_index);
+                    return anyhow::Ok(log_index);
                 }
             }
         };
-        match run_until_signal(steps).await.flatten() {
-            Err(error) if changes > 0 => {
-                let advice = if sql.is_some() { "; the same command with --resume goes on after them" } else { "" };
-                Err(error.context(format!("earlier steps have changed {changes} rows, which stay so{advice}")))
+        let error = match run_until_signal(steps).await.flatten() {
+            Ok(log_index) => return Ok((changes, log_index)),
+            Err(error) => error,
+        };
+        Err(match error.downcast_ref() {
+            Some(Refusal::Sql(_)) if changes == 0 => error,
+            Some(Refusal::Sql(_)) => error.context(format!("earlier steps have changed {changes} rows, which stay so")),
+            Some(_) if number == 0 && !resumes => error,
+            // A step may have been executed without an answer.
+            _ => {
+                let advice = if sql.is_some() { "; the same command with --resume goes on" } else { "" };
+                error.context(format!("earlier steps have changed at least {changes} rows, which stay so{advice}"))
             }
-            ended => Ok((changes, ended?)),
-        }
+        })
     }
 
     /// Finishes the statements of migrations that run in steps, and then prints the module's warnings about its
