@@ -5,9 +5,13 @@
 mod hall_client;
 mod timers;
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, Result, ensure};
+use futures::future::try_join_all;
 use replicator_tests::{Cluster, CommandOutput, module, replicator, run, scenario, source, until_reached, wait_until};
 use serde_json::{Value, json};
 use tokio::{
@@ -213,6 +217,28 @@ fn committed_asynchronous_client_is_what_the_program_generates() {
         let committed = source().join("tests/e2e/tests/services/hall_client.rs");
         let is_same = fs::read(s.dir().join("client/src/lib.rs"))? == fs::read(&committed)?;
         ensure!(is_same, "{} is old: copy src/lib.rs of `replicator {}`", committed.display(), command.join(" "));
+        Ok(())
+    });
+}
+
+#[test]
+fn answered_http_calls_make_room_for_a_long_reply_and_delay_no_later_call() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("workload")).await?;
+        shell(&cluster, &["limits", "--kept-reply-bytes", "300000"]).await?.exits(0)?;
+        let pad = async |bytes: u32| {
+            anyhow::Ok(http(&cluster, 0, "POST /v1/call/pad", &[], &format!(r#"{{"bytes": {bytes}}}"#)).await?.0)
+        };
+        ensure!(try_join_all([5_000; 40].map(pad)).await? == [200; 40]);
+        // One session drops its reply for the long one. If the calls didn't overlap, there is no other.
+        let sessions = cluster.status(0).await?.sessions;
+        ensure!(pad(298_000).await? == if sessions > 1 { 429 } else { 200 }, "with {sessions} sessions");
+        cluster.wait_status(0, "has closed the sessions", |status| sessions == 1 || status.sessions == 0).await?;
+        let (before, began) = (cluster.status(0).await?.applied_log_index, Instant::now());
+        ensure!(pad(298_000).await? == 200);
+        // A request in a closed session, a new session, the request again, and a tick each second.
+        let entries = cluster.status(0).await?.applied_log_index - before;
+        ensure!(entries <= 4 + began.elapsed().as_secs(), "the call has cost {entries} entries");
         Ok(())
     });
 }

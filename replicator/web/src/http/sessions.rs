@@ -159,11 +159,19 @@ impl SessionPool {
         mut deadline: Instant,
     ) -> Result<pb::ExecuteResponse, pb::Error> {
         let failed = |error: NodeError| errors::error_with_details(&self.node, error);
+        let mut has_lost_session = false;
         loop {
             let state = self.node.requests.current(deadline).await.map_err(failed)?;
             let idle = self.take_idle(state.hides_shared_sessions);
             let is_new = idle.is_none();
             let IdleSession { id: session, next: sequence, is_hidden, .. } = match idle {
+                // Sessions are often closed together, and a request in each would cost a write.
+                Some(idle)
+                    if has_lost_session
+                        && matches!(Box::pin(self.node.requests.has_session(idle.id)).await, Ok(false)) =>
+                {
+                    continue;
+                }
                 Some(idle) => idle,
                 None => {
                     let (is_hidden, began) = (state.hides_shared_sessions, Instant::now());
@@ -186,7 +194,8 @@ impl SessionPool {
             };
             let executed = self.node.requests.execute(call, deadline).await;
             if !is_new && matches!(executed, Err(NodeError::Refused(RequestRefusal::SessionExpired))) {
-                continue; // The session had expired before this request, so nothing was executed.
+                has_lost_session = true; // The session had ended before this request, so nothing was executed.
+                continue;
             }
             match next(sequence, &executed) {
                 Some(next) => {
