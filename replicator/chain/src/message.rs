@@ -124,13 +124,14 @@ pub enum Message {
         /// The last position that the sender knows to be committed.
         commit: Option<Position>,
     },
-    /// Answers `Fetch` if the wanted entries are purged: the sender's log begins after `through`.
+    /// Answers `Fetch` if the wanted entries are purged: the sender's log begins after `through`. A learner that gets
+    /// this in an attempt passes it on to the coordinator.
     Purged {
         /// The sender's epoch.
         epoch: Epoch,
-        /// Number of the `Fetch` that this message answers.
+        /// Number of the `Fetch` that this message answers. For the coordinator, the number of the attempt.
         number: u64,
-        /// The last entry that the sender has purged.
+        /// The last entry that the source has purged.
         through: Position,
     },
     /// From a replica to the coordinator, at each tick: it is alive, and this is its state.

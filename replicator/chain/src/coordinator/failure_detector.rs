@@ -262,6 +262,23 @@ impl Coordinator {
         }
     }
 
+    /// Whether a link has held up the chain lately, and its probes still fail.
+    pub(super) fn is_stuck_and_cut(&self, a: DiskId, b: DiskId) -> bool {
+        self.bad_links.is_bad_link(a, b) && self.distances.is_cut(a, b)
+    }
+
+    /// Marks the link of a learner as bad if it reaches only one of two members that are cut apart. Otherwise it would
+    /// be put between them. A learner that reaches neither may only have restarted.
+    pub(super) fn record_cuts_of_learners(&mut self, a: DiskId, b: DiskId) {
+        let is_learner =
+            |disk: &DiskId| self.eligible().all(|member| member != *disk) && self.is_certainly_alive(*disk);
+        for learner in Vec::from_iter(self.detector.disks.keys().copied().filter(is_learner)) {
+            if let [cut] = Vec::from_iter([a, b].into_iter().filter(|end| self.distances.is_cut(*end, learner)))[..] {
+                self.bad_links.report_failed_probe(cut, learner, self.now, &self.timing);
+            }
+        }
+    }
+
     /// Notes whether all members have received the next entry to commit, or whether it is moving towards them.
     pub(super) fn update_all_received(&mut self) {
         let Some(configuration) = self.configuration() else { return };
@@ -328,7 +345,13 @@ impl Coordinator {
     pub(super) fn is_short(&self, configuration: &Configuration) -> bool {
         let members = configuration.chain.iter().map(|member| member.disk);
         let copies = members.filter(|disk| !self.is_silent(*disk) && !self.is_unwanted(*disk)).count();
-        let stands_still = || self.find_stall(configuration).is_some() || self.find_stuck_link(configuration).is_some();
+        // Sealed members report no links, so a link that was stuck before counts while its probes fail.
+        let is_cut = |pair: &[MemberId]| self.is_stuck_and_cut(pair[0].disk, pair[1].disk);
+        let stands_still = || {
+            self.find_stall(configuration).is_some()
+                || self.find_stuck_link(configuration).is_some()
+                || configuration.chain.windows(2).any(is_cut)
+        };
         copies < self.copies_min() || copies == self.copies_min() && stands_still()
     }
 

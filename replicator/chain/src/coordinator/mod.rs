@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use replicator_types::{DiskId, Epoch};
 
-use crate::{ChainTiming, Configuration, ConfigurationCommand, ConfigurationRecord, Message};
+use crate::{ChainTiming, Configuration, ConfigurationCommand, ConfigurationRecord, Message, Promise};
 
 mod distance;
 mod failure_detector;
@@ -282,6 +282,11 @@ impl Coordinator {
                 self.hear(member);
                 if let Stage::Equalising(round) = &mut self.stage {
                     round.record_equal(promise, member, last);
+                }
+            }
+            Message::Purged { epoch, number, .. } => {
+                if let Stage::Equalising(round) = &mut self.stage {
+                    round.record_purged(Promise { epoch, attempt: number }, from);
                 }
             }
             _ => {}

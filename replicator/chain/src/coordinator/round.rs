@@ -22,6 +22,8 @@ struct Answer {
     last: Option<Position>,
     /// Whether the replica has confirmed since then that its log ends at the attempt's target.
     equal: bool,
+    /// Whether the replica can't reach the target, because its source has purged the entries that it lacks.
+    needs_image: bool,
     /// Last tick at which the replica was receiving entries for this attempt. 0 if there is none.
     last_transfer: u64,
 }
@@ -56,6 +58,12 @@ impl Round {
         }
     }
 
+    pub(super) fn record_purged(&mut self, promise: Promise, disk: DiskId) {
+        if promise == self.promise && self.learners.contains(&disk) {
+            self.answers.entry(disk).and_modify(|answer| answer.needs_image = true);
+        }
+    }
+
     /// Notes which replicas are receiving entries from a sealed one. That has no new entries, so the transfer ends.
     pub(super) fn record_progress(&mut self, distances: &Distances, now: u64) {
         let sealed: BTreeSet<DiskId> = self.answers.keys().copied().collect();
@@ -85,6 +93,9 @@ impl Coordinator {
     fn record_reason(&mut self) {
         match self.reason {
             Some(Reason::Stuck(a, b)) => {
+                if self.distances.is_cut(a, b) {
+                    self.record_cuts_of_learners(a, b);
+                }
                 self.record_further_cuts([a, b]);
                 // This attempt, finding the next stuck link and the grant for it take about twelve round trips.
                 let until = self.now + 4 * self.allowance_ticks();
@@ -174,7 +185,9 @@ impl Coordinator {
             return; // A repeated answer. The replica may have confirmed the target since the first one.
         }
         let took = self.now - if is_member { round.begun } else { round.granted };
-        round.answers.insert(member.disk, Answer { member, took, last, equal: false, last_transfer: 0 });
+        round
+            .answers
+            .insert(member.disk, Answer { member, took, last, equal: false, needs_image: false, last_transfer: 0 });
         self.check_regression(member.disk, last);
         if matches!(self.stage, Stage::Equalising(_)) {
             self.send_equalises();
@@ -406,6 +419,7 @@ impl Coordinator {
         let last_changed =
             self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref()).map_or(0, |beat| beat.last_changed);
         !self.is_silent(disk)
+            && !round.answers.get(&disk).is_some_and(|answer| answer.needs_image)
             && self.now - began < bound + allowance
             && self.now - last_changed.max(progressed) < patience + allowance
     }
@@ -452,8 +466,7 @@ impl Coordinator {
             && self.record.least_chain <= 1
             && (configuration.chain.len() <= 2 || !matches!(self.reason, Some(Reason::Stalled(_))))
             && order.iter().all(|disk| self.is_alive(*disk))
-            && self.bad_links.is_bad_link(first, second)
-            && self.distances.is_cut(first, second)
+            && self.is_stuck_and_cut(first, second)
         {
             order = vec![if configuration.member_id(first).is_some() { first } else { second }];
         }

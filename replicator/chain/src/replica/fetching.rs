@@ -287,8 +287,11 @@ impl Replica {
 
     /// Handles `Purged`: the source no longer has the wanted entries.
     pub(super) fn on_source_purged(&mut self, from: DiskId, number: u64, through: Position) {
-        if self.end_question(from, number, Some(through)).is_none() || !self.may_enter(through) {
+        if self.end_question(from, number, Some(through)).is_none() {
             return;
+        }
+        if !self.may_enter(through) {
+            return self.decline_attempt(through);
         }
         if self.fetching.image_pause_ticks > 0 {
             self.fetching.turn += 1; // Another source's log may begin earlier.

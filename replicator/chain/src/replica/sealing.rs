@@ -79,6 +79,15 @@ impl Replica {
         self.answer_attempt();
     }
 
+    /// Tells the attempt's coordinator that the target is out of reach, as the source has purged its log `through` here.
+    /// Writes would otherwise wait until the coordinator gives up.
+    pub(super) fn decline_attempt(&mut self, through: Position) {
+        if let State::Sealed(Sealed { asker: Some(to), equalise: Some(_) }) = self.state {
+            let message = Message::Purged { epoch: self.promise.epoch, number: self.promise.attempt, through };
+            self.effects.push(ReplicaEffect::Send { to, message });
+        }
+    }
+
     /// Answers the attempt's coordinator if the promise and the log are durable.
     pub(super) fn answer_attempt(&mut self) {
         let State::Sealed(sealed) = &mut self.state else { return };

@@ -275,13 +275,17 @@ impl Driver {
     }
 
     /// Passes a message to the coordinator or the replica. Both get a `Beat`: the coordinator needs its content, and
-    /// the replica tells the sender if it knows a newer configuration.
+    /// the replica tells the sender if it knows a newer configuration. `Purged` may be meant for either.
     fn receive(&mut self, from: DiskId, message: Message) {
         match message {
             Message::Beat { member, last, .. } => {
                 if self.record.configuration.is_none() {
                     self.alive.insert(member.disk, (member, last));
                 }
+                self.step_coordinator(CoordinatorEvent::Received { from, message: message.clone() });
+                self.step_replica(ReplicaEvent::Received { from, message });
+            }
+            Message::Purged { .. } => {
                 self.step_coordinator(CoordinatorEvent::Received { from, message: message.clone() });
                 self.step_replica(ReplicaEvent::Received { from, message });
             }

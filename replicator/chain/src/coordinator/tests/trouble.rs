@@ -19,6 +19,36 @@ fn report_probes(harness: &mut Harness, by: u64, answered: &[u64]) {
 }
 
 #[test]
+fn learner_is_not_put_between_two_members_if_it_reaches_only_one() {
+    let mut harness = Harness::new(&[1, 2]);
+    harness.record.least_chain = 2;
+    harness.step(CoordinatorEvent::Recorded(harness.record.clone()));
+    report_probes(&mut harness, 1, &[9]);
+    harness.break_link(1, 2);
+    harness.grants = false;
+    harness.add(3);
+    harness.ticks(2);
+    harness.grants = true;
+    harness.ticks_to(2, 5);
+    assert_eq!(harness.chain(), ["2.1", "3.1"]);
+}
+
+#[test]
+fn learner_that_needs_an_image_holds_no_attempt_up() {
+    let mut harness = Harness::new(&[1]);
+    harness.isolated = Some(DiskId(1));
+    harness.replica(1).last = Some(Position::new(1, 9));
+    harness.add(2);
+    harness.ticks(1);
+    assert_eq!((harness.epoch(), harness.coordinator.status().phase), (1, CoordinatorPhase::Equalising));
+    for (attempt, epoch) in [(0, 1), (1, 2)] {
+        let message = Message::Purged { epoch: Epoch(1), number: attempt, through: Position::new(1, 7) };
+        harness.step(CoordinatorEvent::Received { from: DiskId(2), message });
+        assert_eq!((harness.epoch(), harness.chain()), (epoch, vec!["1.1".to_owned()]), "attempt {attempt}");
+    }
+}
+
+#[test]
 fn member_that_reaches_only_the_coordinator_is_left_out_after_two_stuck_orders() {
     let mut harness = Harness::new(&[1, 2, 3, 4, 5]);
     report_probes(&mut harness, 1, &[9]);

@@ -341,6 +341,17 @@ fn image_is_ignored_after_a_seal_or_by_a_replica_beyond_it() {
 }
 
 #[test]
+fn learner_tells_the_coordinator_that_the_target_needs_an_image() {
+    let (mut harness, promise) = (learner(Vec::new()), crate::Promise { epoch: Epoch(3), attempt: 5 });
+    let configuration = configuration(3, &[member_id(1), member_id(2), member_id(3)], at(2, 3));
+    harness.receive(9, Message::Seal { configuration, attempt: promise.attempt });
+    let asked = harness.receive(9, Message::Equalise { promise, target: at(3, 9), source: DiskId(1) });
+    let [ReplicaEffect::Send { message: Message::Fetch { number, .. }, .. }] = asked[..] else { panic!("{asked:?}") };
+    let through = Position::new(3, 6);
+    assert_eq!(harness.receive(1, purged(number, through)), vec![send(9, purged(promise.attempt, through))]);
+}
+
+#[test]
 fn replica_that_may_be_in_the_chain_installs_no_image() {
     let again = MemberId { incarnation: Incarnation(2), ..member_id(2) };
     let mut harness =
