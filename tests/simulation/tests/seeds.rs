@@ -42,6 +42,8 @@ fn stories_of_majority_mode_match_their_recorded_results() {
 /// In seed 716046014 a chain's primary reaches only the coordinator. In seed 619496657 a primary with a fast clock sends
 /// a large entry to a follower with a slow one. In seed 626725511 a fast clock lengthens the wait for a dead member.
 /// In seed 640661416 a coordinator with a fast clock and a witness that is cut off pass the leadership back and forth.
+/// In seed 672767409 only a slow learner can replace one of two members that are cut apart.
+/// In seed 673267019 a learner needs an image in an attempt. In seed 673521323 a successor loses contact during a transfer.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
@@ -61,6 +63,9 @@ fn seeds_that_once_found_a_fault_find_none() {
         "619496657",
         "626725511",
         "640661416",
+        "672767409",
+        "673267019",
+        "673521323",
     ] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));

@@ -28,6 +28,7 @@ pub(super) const POLL: Duration = Duration::from_millis(5);
 /// What a leader knows about its successor.
 #[derive(Debug, Clone, Copy)]
 struct Successor {
+    /// Also true while the first answer may still come after a cut.
     is_in_contact: bool,
     /// Whether the successor has answered a heartbeat since the transfer began.
     has_answered: bool,
@@ -56,7 +57,6 @@ impl Majority {
     /// # Errors
     /// If this replica isn't the leader, or the voter can't lead. Nothing has changed then.
     pub(super) async fn hand_over(&self, to: DiskId) -> Result<(), ChangeError> {
-        self.wait_for_contact(to).await;
         let (began, mut last_round) = (Instant::now(), Duration::MAX);
         self.raft.trigger().heartbeat().await.map_err(|_| ChangeError::Stopping)?;
         // Entries that arrive during one round are left for the next. Writes wait for the last round, so it must be
@@ -79,16 +79,12 @@ impl Majority {
         Ok(())
     }
 
-    /// Gives a silent successor time to answer again, because the end of a cut shows only after seconds. One whose
-    /// process has ended gets none.
-    async fn wait_for_contact(&self, to: DiskId) {
-        let (followers, began, limit) = (&self.links.followers, Instant::now(), self.stall_max(to));
-        let is_silent = !followers.hesitation(to).is_zero()
-            || channel(&self.raft, &self.links, to).is_some_and(|channel| channel.had_outage_within(2 * limit));
-        while is_silent && !followers.is_in_contact(to) && self.raft.is_leader() && began.elapsed() < self.stall_max(to)
-        {
-            sleep(POLL).await;
-        }
+    /// Whether a member that is out of contact may soon answer again, because the end of a cut shows only after seconds.
+    /// One whose process has ended won't.
+    fn may_be_cut(&self, disk: DiskId) -> bool {
+        let had_outage = |channel: PeerChannel| channel.had_outage_within(2 * self.stall_max(disk));
+        !self.links.followers.hesitation(disk).is_zero()
+            || channel(&self.raft, &self.links, disk).is_some_and(had_outage)
     }
 
     fn stall_max(&self, successor: DiskId) -> Duration {
@@ -100,6 +96,7 @@ impl Majority {
         let last = self.raft.with_raft_state(|state| state.log_ids.last().map(|id| id.index)).await;
         let entries = last.map_err(|_| ChangeError::Stopping)?.map_or(0, |last| last + 1);
         let (mut metrics, mut least_lack, mut progressed) = (self.raft.metrics(), u64::MAX, Instant::now());
+        let mut was_cut = false;
         loop {
             let (matched, is_joint) = {
                 let now = metrics.borrow_watched();
@@ -120,9 +117,12 @@ impl Majority {
             if lacks < least_lack {
                 (least_lack, progressed) = (lacks, Instant::now());
             }
+            let (is_in_contact, has_answered) =
+                (self.links.followers.is_in_contact(to), self.links.followers.has_answered(to, began));
+            was_cut |= !is_in_contact && self.may_be_cut(to);
             let successor = Successor {
-                is_in_contact: self.links.followers.is_in_contact(to),
-                has_answered: self.links.followers.has_answered(to, began),
+                is_in_contact: is_in_contact || was_cut && !has_answered,
+                has_answered,
                 lacks,
                 is_stalled: progressed.elapsed() > self.stall_max(to),
             };
