@@ -340,7 +340,10 @@ pub(super) fn flip_bit(folder: &Path, host: usize) -> Option<PathBuf> {
 pub(super) fn replace_disk(folder: &Path, host: usize) {
     unsynced::forget(host);
     lock(&KNOWLEDGE).remove(&host);
-    if let Err(error) = fs::remove_dir_all(data_dir(folder, host)) {
+    // The folder is missing if the program hasn't started since the last replacement.
+    if let Err(error) = fs::remove_dir_all(data_dir(folder, host))
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
         fail(&format!("can't remove the folder of {}: {error}", name(host)));
     }
 }
