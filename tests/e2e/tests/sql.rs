@@ -119,8 +119,8 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
         create trigger guarded before update on people when new.id in guard begin select raise(abort, 'not yet'); end";
     sql(cluster, &["--write", guard]).await?.exits(0)?;
     update("0.5", &["--in-steps"]).await?.exits(1)?.complains_of(&["not yet", "--resume"])?;
-    sql(cluster, &["--write", "delete from guard"]).await?.exits(0)?;
-    update("0.5", &["--in-steps"]).await?.exits(1)?.complains_of(&["a new debt twice"])?;
+    sql(cluster, &["--write", "delete from guard"]).await?.exits(0)?.complains_of(&["is unfinished"])?;
+    update("0.5", &["--in-steps"]).await?.exits(1)?.complains_of(&["uses people too"])?;
     update("0.5", &["--in-steps", "--resume"]).await?.exits(0)?;
     sql(cluster, &["--write", "drop trigger guarded; drop table guard"]).await?.exits(0)?;
     sql(cluster, &["select 1", "--format", "plain-csv", "--semicolons"]).await?.exits(2)?;

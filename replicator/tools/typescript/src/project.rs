@@ -163,10 +163,19 @@ mod tests {
     /// Returns the migrations of a folder with these files.
     fn listed(files: &str) -> Result<Vec<MigrationFile>, String> {
         let folder = tempfile::tempdir().unwrap();
+        let journal = r#"{"entries": [{"idx": 0, "tag": "0000_calm_otter"}]}"#; // Only the journal's content matters.
         for file in files.split(' ').map(|file| folder.path().join(file)) {
-            fs::create_dir_all(file.parent().unwrap()).and_then(|()| fs::write(file, "")).unwrap();
+            fs::create_dir_all(file.parent().unwrap()).and_then(|()| fs::write(file, journal)).unwrap();
         }
         migration_files::list(folder.path())
+    }
+
+    #[test]
+    fn folder_of_drizzle_must_have_the_files_of_its_journal() {
+        assert!(
+            listed("0000_calm_otter.sql 0001_stale.sql meta/_journal.json").unwrap_err().contains("0001_stale.sql")
+        );
+        assert!(listed("meta/_journal.json").unwrap_err().contains("0000_calm_otter.sql, which is missing"));
     }
 
     #[test]

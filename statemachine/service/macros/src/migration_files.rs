@@ -12,6 +12,8 @@ use std::{
 const IGNORED: [&str; 11] = [".md", ".toml", ".lock", ".sum", ".conf", ".bak", ".orig", ".swp", "~", "#", "thumbs.db"];
 /// The endings of files that are no migrations unless their names begin with a number.
 const IGNORED_WITHOUT_NUMBER: [&str; 9] = [".txt", ".json", ".go", ".rs", ".js", ".ts", ".ini", "readme", "license"];
+/// The file in which Drizzle lists its migrations.
+const JOURNAL: &str = "meta/_journal.json";
 
 #[derive(Debug)]
 pub(crate) struct MigrationFile {
@@ -39,6 +41,7 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<MigrationFile>, String> {
         found.push((version(&name).ok_or_else(unnumbered)?, name));
     }
     found.sort();
+    check_journal(folder, &Vec::from_iter(found.iter().map(|(_, name)| name.as_str())))?;
     if let Some([(_, one), (_, other)]) = found.windows(2).find(|pair| pair[0].0 == pair[1].0) {
         return Err(format!("the migrations {one} and {other} have the same number"));
     }
@@ -48,6 +51,20 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<MigrationFile>, String> {
         name,
     };
     Ok(found.into_iter().map(file).collect())
+}
+
+/// Fails if Drizzle would run other `files`: those that its journal names.
+fn check_journal(folder: &Path, files: &[&str]) -> Result<(), String> {
+    let Ok(journal) = fs::read_to_string(folder.join(JOURNAL)) else { return Ok(()) };
+    let tags = journal.split("\"tag\"").skip(1).filter_map(|rest| rest.split('"').nth(1));
+    let listed = Vec::from_iter(tags.map(|tag| format!("{tag}.sql")));
+    if let Some(missing) = listed.iter().find(|name| !files.contains(&name.as_str())) {
+        return Err(format!("{JOURNAL} names the migration {missing}, which is missing"));
+    }
+    match files.iter().find(|file| listed.iter().all(|name| name != *file)) {
+        Some(file) => Err(format!("Drizzle wouldn't run {file}, as {JOURNAL} lacks it: remove one of the two")),
+        None => Ok(()),
+    }
 }
 
 /// Lists a folder without its hidden files.

@@ -136,14 +136,16 @@ fn of_operators(connection: &Connection) -> Result<Vec<Backfill>> {
     Ok(all(connection)?.into_iter().filter(|backfill| backfill.number.is_none()).collect())
 }
 
-/// Returns a warning for each unfinished statement of an operator.
-pub(super) fn warnings(connection: &Connection) -> Result<Vec<String>> {
+/// Describes each unfinished statement of an operator.
+pub(super) fn describe_interrupted(connection: &Connection) -> Result<Vec<String>> {
     Ok(of_operators(connection)?.iter().map(|backfill| backfill.obstacle("is unfinished").into()).collect())
 }
 
 /// Fails if a migration would see an operator's statement half done.
 pub(super) fn check_operators_finished(connection: &Connection) -> Result<()> {
-    of_operators(connection)?.first().map_or(Ok(()), |it| Err(it.obstacle("is unfinished, so no migration can run")))
+    of_operators(connection)?
+        .first()
+        .map_or(Ok(()), |it| Err(it.obstacle("is unfinished in this database, so no migration can run")))
 }
 
 /// Fails if the file of an unfinished statement no longer has it.
@@ -164,9 +166,13 @@ fn check_unchanged(connection: &Connection, table: &str) -> Result<()> {
 /// Fails if an unfinished statement changes or reads `table`, which is about to lose its rowids or values.
 pub(super) fn check_unused(connection: &Connection, table: &str) -> Result<()> {
     check_unchanged(connection, table)?;
-    let reads =
-        |it: &&Backfill| script::has_name(script::tokens(&it.sql), table) || it.seen(connection).read.contains(table);
-    all(connection)?.iter().find(reads).map_or(Ok(()), |it| Err(it.obstacle(&format!("is still reading {table}"))))
+    let reader = all(connection)?.into_iter().find(|it| reads(&it.sql, &it.seen(connection), table));
+    reader.map_or(Ok(()), |it| Err(it.obstacle(&format!("is still reading {table}"))))
+}
+
+/// Whether the statement `sql` may read `table`. What SQLite has `seen` of it lacks some joined tables.
+fn reads(sql: &str, seen: &Seen, table: &str) -> bool {
+    seen.read.contains(table) || script::has_name(script::tokens(sql), table)
 }
 
 /// Fails if `sql` drops or renames a table or a column that an unfinished statement may need, or if it creates or drops
@@ -189,24 +195,32 @@ pub(super) fn step(database: &Database, own: &[Migration], rows: u32, losses: Lo
 
 /// Makes the first step of an operator's statement, or the next one if the operator `resumes` it.
 pub(super) fn step_for_operator(
-    database: &Database,
+    (database, own): (&Database, &[Migration]),
     (sql, values): (&str, Vec<Json>),
     resumes: bool,
     rows: u32,
     losses: Losses,
 ) -> Result<Progress> {
     let (connection, listed) = (&*database.connection, json(&values));
-    let unfinished = of_operators(connection)?;
-    let same = unfinished.iter().find(|it| script::are_alike(&it.sql, sql) && it.parameters == listed);
+    let mut others = all(connection)?;
+    others.retain(|it| it.number.is_none() || it.migration(own).is_some());
+    let is_same = |it: &Backfill| it.number.is_none() && script::are_alike(&it.sql, sql) && it.parameters == listed;
+    let same = others.iter().find(|it| is_same(it));
     if resumes {
         let missing =
             "no statement with this text and these parameters is unfinished. It may have ended, or was given up";
         return same.ok_or_else(|| Error::new(missing))?.step(database, rows, losses);
     }
     let stepped = Stepped::new(connection, sql)?;
-    unfinished.iter().try_for_each(|other| check_apart(connection, &stepped, other))?;
+    database.begin()?;
+    for other in &others {
+        if is_same(other) && !script::has_word(sql, "update") {
+            other.remove(connection)?; // A `delete` simply begins again.
+        } else {
+            check_apart(connection, &stepped, other)?;
+        }
+    }
     let progress = stepped.step(database, &parameters(values)?, (None, rows), losses)?;
-    same.map(|deletion| deletion.remove(connection)).transpose()?; // A `delete` simply begins again.
     if let Some(after) = &progress.after {
         let words = Vec::from_iter(sql.split_whitespace()).join(" ");
         let place = format!("`{words:.80}{}`", if words.chars().count() > 80 { "…" } else { "" });
@@ -216,15 +230,23 @@ pub(super) fn step_for_operator(
     Ok(progress)
 }
 
-/// Fails if a `new` statement sets a column that an `unfinished` one sets too. It may be a correction of that one, and
-/// would then change the first rows twice.
+/// Fails if a `new` statement and an `unfinished` one would see each other's changes in some rows, and not in others. The
+/// new one may be a correction, which must begin where the other has stopped.
 fn check_apart(connection: &Connection, new: &Stepped<'_>, unfinished: &Backfill) -> Result<()> {
-    let (old, own) = (Stepped::new(connection, &unfinished.sql), new.set_columns());
-    let shared = old.ok().filter(|old| old.table == new.table).and_then(|old| (&old.set_columns() & &own).pop_first());
-    let Some(column) = shared else { return Ok(()) };
+    let old = unfinished.seen(connection);
+    let (old_changes, new_changes) = (old.written(), new.seen.written());
+    let mut shared =
+        old_changes.iter().filter(|table| new_changes.contains(*table) || reads(new.sql, &new.seen, table));
+    let Some(table) = shared.next().or_else(|| new_changes.iter().find(|table| reads(&unfinished.sql, &old, table)))
+    else {
+        return Ok(());
+    };
+    let obstacle = unfinished.obstacle(&format!("is unfinished, and uses {table} too"));
     let left: Vec<String> = serde_json::from_str(unfinished.after.as_deref().unwrap_or_default()).unwrap_or_default();
-    let obstacle = unfinished.obstacle(&format!("is unfinished, so some rows would get a new {column} twice"));
-    Err(Error::new(format!("{obstacle}. The rows that it has yet to visit are those where {}", left.join(" and "))))
+    Err(match unfinished.number {
+        Some(_) => obstacle,
+        None => Error::new(format!("{obstacle}. It has yet to visit the rows where {}", left.join(" and "))),
+    })
 }
 
 /// Makes up to `steps` steps between two migrations. They have foreign keys, like the steps after the swap.

@@ -91,10 +91,10 @@ fn make_step(store: &mut Store, Step { id, sql, parameters, resumes, rows, refus
     if let Some(answer) = store.staging.answer_to(&id) {
         return Ok(answer.clone());
     }
-    let (database, losses) = (store.database(), Losses::new(refuse_losses));
+    let (database, own, losses) = (store.database(), &store.definition.migrations, Losses::new(refuse_losses));
     let progress = match sql {
-        Some(sql) => backfills::step_for_operator(database, (&sql, parameters), resumes, rows, losses),
-        None => backfills::step(database, &store.definition.migrations, rows, losses),
+        Some(sql) => backfills::step_for_operator((database, own), (&sql, parameters), resumes, rows, losses),
+        None => backfills::step(database, own, rows, losses),
     }?;
     Ok(store.staging.keep_answer(&id, ok(&progress)))
 }
@@ -122,10 +122,10 @@ fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
     let (connection, statements) = (&*database.connection, &store.definition.statements);
     let describe_migrations = || -> Result<Json> {
         let applied = migrations::applied(connection, own)?;
-        let warnings = applied.iter().filter_map(|applied| applied.warning(own));
         Ok(json!({
             "migrations": Vec::from_iter(applied.iter().map(|applied| &applied.name)),
-            "warnings": Vec::from_iter(warnings.chain(backfills::warnings(connection)?)),
+            "warnings": Vec::from_iter(applied.iter().filter_map(|applied| applied.warning(own))),
+            "interrupted": backfills::describe_interrupted(connection)?,
             "unfinished": Vec::from_iter(backfills::unfinished(connection, own)?.into_iter().map(|it| it.place)),
         }))
     };

@@ -60,11 +60,12 @@ fn scanned_tables(connection: &Connection, sql: &str) -> Result<BTreeSet<String>
         })
     };
     let program: Vec<_> = explain(connection, sql)?.raw_query().mapped(instruction).collect::<Result<_, _>>()?;
+    let has_where = script::outer_tokens(sql).any(|(_, word)| word.eq_ignore_ascii_case("where"));
     for (at, Instruction { opcode, p1: cursor, p2, .. }) in program.iter().enumerate() {
         match &**opcode {
             "Init" => root_pages.clear(), // Each trigger numbers its own cursors.
             "OpenRead" | "OpenWrite" => _ = root_pages.insert(cursor, p2),
-            "Rewind" | "Last" if stops_early(&program[at..], script::has_word(sql, "where")) => {}
+            "Rewind" | "Last" if stops_early(&program[at..], has_where) => {}
             "Rewind" | "Last" | "Count" => tables.extend(schema::texts(connection, owner, [root_pages.get(cursor)])?),
             _ => {}
         }

@@ -3,8 +3,6 @@
 //! A step gets the next range of the table's keys as a further condition. So each row is visited once, and no step reads
 //! more than its range. The last range ends at the key that was the highest when the statement was given.
 
-use std::collections::BTreeSet;
-
 use rusqlite::{Connection, OptionalExtension as _, types::Value};
 use serde::Serialize;
 
@@ -25,7 +23,7 @@ const FROM_START: &str = "1";
 
 /// A statement that can run in steps.
 pub(super) struct Stepped<'a> {
-    sql: &'a str,
+    pub(super) sql: &'a str,
     pub(super) seen: Seen,
     /// The table that the statement changes, in lower case.
     pub(super) table: String,
@@ -80,14 +78,6 @@ impl<'a> Stepped<'a> {
             None => format!("{sql}\nwhere"),
         };
         Ok(Self { sql, seen, alias: alias.unwrap_or_else(|| quoted(&table)), table, key, head })
-    }
-
-    /// Returns the columns of the table that the statement sets itself, in lower case. A `delete` has none.
-    pub(super) fn set_columns(&self) -> BTreeSet<String> {
-        let set = Vec::from_iter(script::tokens(self.sql).skip_while(|(_, word)| !word.eq_ignore_ascii_case("set")));
-        let is_set =
-            |(table, column): &&(String, String)| *table == self.table && script::has_name(set.iter().copied(), column);
-        self.seen.updated.iter().filter(is_set).map(|(_, column)| column.clone()).collect()
     }
 
     /// Returns the [`Progress::after`] that covers all rows that the table has now.

@@ -353,14 +353,15 @@ fn steps_of_an_operator_keep_their_table_and_outlast_other_changes() {
         {
             assert!(machine.write(change).unwrap_err().contains("`update k set x = x + ?` is still changing k"));
         }
-        for again in [sql, "update k set X = x + ? where x < 9"] {
+        for again in [sql, "update k set X = x + ? where x < 9", "update parent set name = (select max(x) + ? from k)"]
+        {
             let refusal = step(&mut machine, "c", again, false).unwrap_err();
-            assert!(refusal.contains("a new x twice") && refusal.contains("> (2) and"), "{refusal}");
+            assert!(refusal.contains("uses k too") && refusal.contains("> (2) and"), "{refusal}");
         }
         machine.write("alter table child add y; create index by_x on k (x); analyze; vacuum").unwrap();
         machine = swap(machine, &[FIRST]).unwrap();
         let listed = machine.operate(false, br#"{"$migrations": {}}"#).unwrap();
-        assert!(listed["warnings"][0].as_str().unwrap().contains("--in-steps --resume"), "{listed}");
+        assert!(listed["interrupted"][0].as_str().unwrap().contains("--in-steps --resume"), "{listed}");
         assert_eq!(machine.rows("select sum(x) from k"), json!([[1]]), "a swap resumes nothing");
         assert_eq!(["d", "e"].map(|id| step(&mut machine, id, "UPDATE k set x=x+?;", true)), [Ok(false), Ok(true)]);
         assert_eq!(machine.rows("select x from k"), json!([[1], [1]]));
@@ -404,6 +405,9 @@ fn waiting_backfill_keeps_its_sources_and_spares_later_rows() {
         format!("{IN_STEPS}update k set x = 1; delete from u where exists (select 1 from s natural join s as t)");
     let mut machine = swap(first(), &[FIRST, &tables, &backfill]).unwrap();
     assert!(machine.write("drop table log").unwrap_err().contains("is still changing log"));
+    for (sql, table) in [("update k set x = x + ?", "k"), ("delete from s where n = ?", "s")] {
+        assert!(step(&mut machine, "a", sql, false).unwrap_err().contains(&format!("uses {table} too")));
+    }
     assert!(machine.write("drop trigger g").unwrap_err().contains("is still changing k"));
     assert!(machine.write("drop table s").unwrap_err().contains("is still reading s"));
     assert!(machine.write("alter table u rename n to m").unwrap_err().contains("is still changing u"));

@@ -152,6 +152,9 @@ impl ImportArgs {
             Ok(Refusal::OutOfFuel) => {
                 anyhow!("nothing was imported: the migrations need more computing time than one request may use; {RAISE_FUEL}")
             }
+            Ok(Refusal::Sql(why)) if self.applied.is_none() && why.contains("already exists") => {
+                anyhow!("nothing was imported: {why}. If the file has the schema of the first N migrations, give --applied N")
+            }
             Ok(refusal) => anyhow!("nothing was imported: {refusal}"),
             Err(unknown) if unknown.is::<OutcomeUnknown>() => unknown,
             Err(other) => other.context("nothing was imported"),
@@ -177,6 +180,8 @@ impl ImportArgs {
         // An export has the generated columns, but they can't be inserted.
         let generated = "select name from pragma_table_xinfo(?) where hidden in (2, 3)";
         options.skip_column.extend(writer.tables.texts(generated, &[&table.name]).await?);
+        let is_array = text.trim_start().strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'));
+        anyhow::ensure!(!is_array, "it is a JSON array: write one object on each line, as `jq -c '.[]'` does");
         let seems_json = text.trim_start().starts_with("{\"") || has_extension(&self.file, &["jsonl", "ndjson"]);
         match options.format.map_or(seems_json, |format| format == RowFormat::Jsonl) {
             true if options.needs_csv() => Err(anyhow!(

@@ -136,7 +136,11 @@ impl SqlArgs {
         }
         if self.write {
             let mut writer = TableWriter::connect(&self.cluster, self.state.node(), &self.writing).await?;
-            return Ok(writer.execute(call, Effort::Unknown).await?);
+            let answer = writer.execute(call, Effort::Unknown).await?;
+            if writer.has_unfinished {
+                writer.print_unfinished().await;
+            }
+            return Ok(answer);
         }
         Ok(LiveTables::connect(&self.cluster, self.state.node()).await?.query(request).await?)
     }

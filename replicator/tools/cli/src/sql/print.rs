@@ -76,13 +76,8 @@ pub(super) fn schema(Schema { tables, migrations }: &Schema) -> String {
         }
         text.push('\n');
     }
-    let unfinished = migrations
-        .unfinished
-        .iter()
-        .map(|place| format!("{place} is unfinished: `replicator sql --write --resume` goes on"));
-    text.extend(
-        migrations.warnings.iter().cloned().chain(unfinished).map(|note| format!("-- {}\n", output::escape(&note))),
-    );
+    let notes = migrations.warnings.iter().cloned().chain(migrations.unfinished_notes());
+    text.extend(notes.map(|note| format!("-- {}\n", output::escape(&note))));
     let migrations = &migrations.applied;
     let applied = if migrations.is_empty() { "none".to_owned() } else { output::escape(&migrations.join(", ")) };
     format!("{text}-- applied migrations: {applied}\n")

@@ -103,6 +103,16 @@ pub(crate) struct Migrations {
     pub(crate) warnings: Vec<String>,
     /// The places of the statements that still need steps.
     pub(crate) unfinished: Vec<String>,
+    /// What to do about each unfinished statement of an operator.
+    interrupted: Vec<String>,
+}
+
+impl Migrations {
+    /// Returns a note on each statement that has changed only some of its rows so far.
+    pub(super) fn unfinished_notes(&self) -> impl Iterator<Item = String> {
+        let note = |place| format!("{place} is unfinished: `replicator sql --write --resume` goes on");
+        self.unfinished.iter().map(note).chain(self.interrupted.iter().cloned())
+    }
 }
 
 #[derive(Debug, Deserialize)]

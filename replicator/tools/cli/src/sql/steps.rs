@@ -68,15 +68,23 @@ impl TableWriter<'_> {
         })
     }
 
+    /// Names the statements that the last change has met half done. Prints nothing if the module can't tell.
+    pub(super) async fn print_unfinished(&mut self) {
+        let answer = self.tables.query(Call::Migrations {}.encode()).await.ok();
+        let migrations: Migrations = answer.and_then(|(it, _)| serde_json::from_value(it).ok()).unwrap_or_default();
+        migrations.unfinished_notes().for_each(|note| output::print_remark(self.cluster.format(), &note));
+    }
+
     /// Finishes the statements of migrations that run in steps, and then prints the module's warnings about its
     /// migrations. Returns the same as [`Self::run_in_steps`].
     pub(crate) async fn finish_migrations(&mut self) -> anyhow::Result<(u64, u64)> {
         let mut changes = 0;
         loop {
             let (answer, log_index) = self.tables.query(Call::Migrations {}.encode()).await?;
-            let Migrations { unfinished, warnings, .. } = serde_json::from_value(answer)?;
-            let Some(place) = unfinished.first() else {
-                warnings.iter().for_each(|warning| output::print_remark(self.cluster.format(), warning));
+            let migrations: Migrations = serde_json::from_value(answer)?;
+            let Some(place) = migrations.unfinished.first() else {
+                let notes = migrations.warnings.iter().cloned().chain(migrations.unfinished_notes());
+                notes.for_each(|note| output::print_remark(self.cluster.format(), &note));
                 return Ok((changes, log_index));
             };
             output::print_remark(self.cluster.format(), &format!("{place} runs in steps, while the service goes on"));

@@ -92,7 +92,7 @@ impl<'a> ColumnReader<'a> {
 
     /// Learns the column's decimal mark from the first field that shows it.
     pub(super) fn learn_mark(&mut self, field: &Field<'_>) {
-        if self.mark.is_none() && matches!(self.field_type, FieldType::Integer | FieldType::Real | FieldType::Numeric) {
+        if self.mark.is_none() && self.is_numeric() {
             self.mark = DecimalMark::shown_by(field.text.trim());
         }
     }
@@ -107,6 +107,10 @@ impl<'a> ColumnReader<'a> {
 
     pub(super) const fn is_textual(&self) -> bool {
         matches!(self.field_type, FieldType::Text | FieldType::Any)
+    }
+
+    const fn is_numeric(&self) -> bool {
+        matches!(self.field_type, FieldType::Integer | FieldType::Real | FieldType::Numeric)
     }
 
     /// Whether a field may be a value of the column, with either decimal mark.
@@ -168,6 +172,7 @@ impl<'a> ColumnReader<'a> {
         }
         let has_escapes = separator == Some('\t') && self.options.null.as_deref() == Some("\\N");
         let after_apostrophe = field.text.strip_prefix('\'').filter(|_| !is_plain);
+        let is_plain_number = after_apostrophe.is_some_and(|rest| rest.trim().parse::<f64>().is_ok_and(f64::is_finite));
         match self.field_type {
             _ if self.is_as_is => Ok(text.into()),
             _ if has_escapes && (text.contains('\\') || is_quoted) => {
@@ -186,7 +191,8 @@ impl<'a> ColumnReader<'a> {
                 _ => self.literal(text).unwrap_or_else(|| text.into()),
             }),
             FieldType::Date if is_marked && !is_plain && self.options.date_format.is_empty() => Ok(text.into()),
-            // An apostrophe marks a text in a column of another type.
+            // An apostrophe marks a text in a column of another type. SQLite would have converted a plain number.
+            _ if is_marked && after_apostrophe.is_some() && !is_plain_number && self.is_numeric() => Ok(text.into()),
             _ => self.typed(text.trim()).or_else(|error| after_apostrophe.map(Value::from).ok_or(error)),
         }
     }

@@ -45,13 +45,16 @@ pub(super) fn find<'a>(
     }
     let most = candidates.iter().map(|(named, ..)| *named).max();
     let best = candidates.iter().position(|(named, ..)| Some(*named) == most).with_context(|| {
-        format!("it has no header with names of the columns of {}: {}", table.name, names.join(", "))
+        let subject = given.map_or_else(|| "it has".to_owned(), |line| format!("line {line} of --header-line is"));
+        format!("{subject} no header with names of the columns of {}: {}", table.name, names.join(", "))
     })?;
     let (_, header, mut records) = candidates.remove(best);
     let has_rows = |(_, other, after): &&(usize, Record<'_>, Records<'_>)| {
         let next = after.clone().flatten().find(|record| !record.is_blank(false));
         // A title such as `Date,2026-12-31` names a column too.
-        let has_value = other.fields.iter().any(|field| field.text.starts_with(|c: char| c.is_ascii_digit()));
+        let has_value = other.fields.iter().any(|field| {
+            field.text.starts_with(|c: char| c.is_ascii_digit()) && find_name(&names, &field.text).is_none()
+        });
         !has_value && next.is_some_and(|row| row.line < header.line && row.fields.len() == other.fields.len())
     };
     if let Some((_, first, _)) = candidates.iter().filter(|(_, other, _)| other.line < header.line).find(has_rows) {
@@ -65,7 +68,7 @@ pub(super) fn find<'a>(
 }
 
 /// Returns a remark on the `records` above the `header`, if there are any. Fails if one may be a row: it `fits` the types
-/// of the columns, and fills most of them. In a file of one column, only an empty line sets a title apart.
+/// of the columns, and fills more than one. In a file of one column, only an empty line sets a title apart.
 pub(super) fn check_titles(
     records: Records<'_>,
     header: &Record<'_>,
@@ -76,10 +79,7 @@ pub(super) fn check_titles(
         |record: &Record<'_>| !record.is_blank(false) && !record.fields[0].text.to_lowercase().starts_with("sep=");
     let titles = Vec::from_iter(records.flatten().take_while(|record| record.line < line).filter(is_title));
     let filled = |record: &Record<'_>| record.fields.iter().filter(|field| !field.text.is_empty()).count();
-    let is_full = |record: &Record<'_>| match filled(header) {
-        1 => record.line + 1 == line,
-        columns => filled(record) > columns / 2,
-    };
+    let is_full = |record: &Record<'_>| if filled(header) == 1 { record.line + 1 == line } else { filled(record) > 1 };
     if let Some(row) = titles.iter().find(|record| is_full(record) && fits(record)) {
         let row = row.line;
         bail!(

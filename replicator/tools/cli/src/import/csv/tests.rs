@@ -63,6 +63,7 @@ fn options_settle_what_a_file_leaves_open() {
 fn decimal_mark_comes_from_the_column_then_the_file_then_the_separator() {
     assert_eq!(read("price;total\n1.234;1.234\n0.5;0,5"), Ok(json!([[1.234, 1234], [0.5, 0.5]])));
     assert_eq!(read("id,price\n1.000,\"0,5\""), Ok(json!([[1000, 0.5]])));
+    assert_eq!(read("price,id,stock\r\n1.5,\"'1,234\",'007"), Ok(json!([[1.5, "1,234", 7]])), "marked texts");
     assert_eq!(read("id;price\ntrue;1,234"), Ok(json!([[1, 1.234]])));
 }
 
@@ -92,6 +93,7 @@ fn bad_row_is_named_by_its_line() {
         ("1,a\n2,b\nid,tag\n3,c", "line 1 seems to be a row, but the header is in line 3"),
         ("ann\nbob\ntag\nzoe", "line 2 seems to be a row"),
         ("NULL,a\nid,tag\n3,c", "line 1 seems to be a row"),
+        ("1,a,,\nid,tag,price,total\n3,c,,", "line 1 seems to be a row"),
         ("no,note\n1,x\nid,tag\n3,a", "line 2 seems to be a row"),
         ("id,ID\n1,2", "twice"),
         ("1,2\n3,4", "no header with names of the columns of t: id, "),
