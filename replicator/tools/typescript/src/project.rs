@@ -176,6 +176,12 @@ mod tests {
             listed("0000_calm_otter.sql 0001_stale.sql meta/_journal.json").unwrap_err().contains("0001_stale.sql")
         );
         assert!(listed("meta/_journal.json").unwrap_err().contains("0000_calm_otter.sql, which is missing"));
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("meta")).unwrap();
+        for file in ["1_a.sql", "2_b.sql", "meta/_journal.json"] {
+            fs::write(folder.path().join(file), r#"[{"tag": "2_b"}, {"tag": "1_a"}]"#).unwrap();
+        }
+        assert!(migration_files::list(folder.path()).unwrap_err().contains("has 2_b.sql before 1_a.sql"));
     }
 
     #[test]

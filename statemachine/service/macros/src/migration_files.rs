@@ -53,7 +53,7 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<MigrationFile>, String> {
     Ok(found.into_iter().map(file).collect())
 }
 
-/// Fails if Drizzle would run other `files`: those that its journal names.
+/// Fails if Drizzle would run other `files`, or in another order. It follows its journal.
 fn check_journal(folder: &Path, files: &[&str]) -> Result<(), String> {
     let Ok(journal) = fs::read_to_string(folder.join(JOURNAL)) else { return Ok(()) };
     let tags = journal.split("\"tag\"").skip(1).filter_map(|rest| rest.split('"').nth(1));
@@ -61,8 +61,11 @@ fn check_journal(folder: &Path, files: &[&str]) -> Result<(), String> {
     if let Some(missing) = listed.iter().find(|name| !files.contains(&name.as_str())) {
         return Err(format!("{JOURNAL} names the migration {missing}, which is missing"));
     }
-    match files.iter().find(|file| listed.iter().all(|name| name != *file)) {
-        Some(file) => Err(format!("Drizzle wouldn't run {file}, as {JOURNAL} lacks it: remove one of the two")),
+    if let Some(file) = files.iter().find(|file| listed.iter().all(|name| name != *file)) {
+        return Err(format!("{JOURNAL} lacks {file}: remove that file, or the journal if you no longer use Drizzle"));
+    }
+    match files.iter().zip(&listed).find(|(file, name)| *file != name) {
+        Some((file, name)) => Err(format!("{JOURNAL} has {name} before {file}: number the files in its order")),
         None => Ok(()),
     }
 }

@@ -195,15 +195,14 @@ pub(super) fn step(database: &Database, own: &[Migration], rows: u32, losses: Lo
 
 /// Makes the first step of an operator's statement, or the next one if the operator `resumes` it.
 pub(super) fn step_for_operator(
-    (database, own): (&Database, &[Migration]),
+    database: &Database,
     (sql, values): (&str, Vec<Json>),
     resumes: bool,
     rows: u32,
     losses: Losses,
 ) -> Result<Progress> {
     let (connection, listed) = (&*database.connection, json(&values));
-    let mut others = all(connection)?;
-    others.retain(|it| it.number.is_none() || it.migration(own).is_some());
+    let others = all(connection)?;
     let is_same = |it: &Backfill| it.number.is_none() && script::are_alike(&it.sql, sql) && it.parameters == listed;
     let same = others.iter().find(|it| is_same(it));
     if resumes {
@@ -241,7 +240,8 @@ fn check_apart(connection: &Connection, new: &Stepped<'_>, unfinished: &Backfill
     else {
         return Ok(());
     };
-    let obstacle = unfinished.obstacle(&format!("is unfinished, and uses {table} too"));
+    let obstacle =
+        unfinished.obstacle(&format!("is unfinished and uses {table} too, so only changes without steps can run"));
     let left: Vec<String> = serde_json::from_str(unfinished.after.as_deref().unwrap_or_default()).unwrap_or_default();
     Err(match unfinished.number {
         Some(_) => obstacle,

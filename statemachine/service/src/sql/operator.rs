@@ -93,7 +93,7 @@ fn make_step(store: &mut Store, Step { id, sql, parameters, resumes, rows, refus
     }
     let (database, own, losses) = (store.database(), &store.definition.migrations, Losses::new(refuse_losses));
     let progress = match sql {
-        Some(sql) => backfills::step_for_operator((database, own), (&sql, parameters), resumes, rows, losses),
+        Some(sql) => backfills::step_for_operator(database, (&sql, parameters), resumes, rows, losses),
         None => backfills::step(database, own, rows, losses),
     }?;
     Ok(store.staging.keep_answer(&id, ok(&progress)))

@@ -60,7 +60,9 @@ fn scanned_tables(connection: &Connection, sql: &str) -> Result<BTreeSet<String>
         })
     };
     let program: Vec<_> = explain(connection, sql)?.raw_query().mapped(instruction).collect::<Result<_, _>>()?;
-    let has_where = script::outer_tokens(sql).any(|(_, word)| word.eq_ignore_ascii_case("where"));
+    // The `where` of a subquery doesn't keep the outer statement from reaching its own `limit`.
+    let has_outer = |wanted| script::outer_tokens(sql).any(|(_, word)| word.eq_ignore_ascii_case(wanted));
+    let has_where = has_outer("where") || !has_outer("limit") && script::has_word(sql, "where");
     for (at, Instruction { opcode, p1: cursor, p2, .. }) in program.iter().enumerate() {
         match &**opcode {
             "Init" => root_pages.clear(), // Each trigger numbers its own cursors.

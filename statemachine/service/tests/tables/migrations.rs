@@ -277,6 +277,7 @@ fn backfill_outlasts_swaps_and_ends_before_the_next_migration() {
     machine = swap(swap(machine, &[FIRST, backfill]).unwrap(), &[FIRST]).unwrap();
     assert_eq!(machine.operate(true, br#"{"$step": {"id": "withdrawn", "rows": 9}}"#).unwrap()["changes"], 0);
     assert!(machine.write("drop table parent").unwrap_err().contains("2.sql:3 is still changing parent"));
+    assert!(step(&mut machine, "b", "update parent set n = ?", false).unwrap_err().contains("uses parent too"));
     machine = swap(machine, &[FIRST, backfill]).unwrap();
     for _ in 0..2 {
         machine.operate(true, br#"{"$step": {"id": "a/0", "rows": 100}}"#).unwrap();

@@ -58,6 +58,7 @@ fn statements_that_read_a_whole_table_are_named() {
         ("select id from parent where name = ? limit 1", json!(["parent"])),
         ("select p.id from parent p, json_each(p.name) where value = ? limit 9", json!(["parent"])),
         ("select (select name from parent where id = parent) from child limit 9", json!(null)),
+        ("select count(*) from (select 1 from parent, json_each(name) where value = ? limit 9)", json!(["parent"])),
         ("select name from child join parent on id = parent limit ?", json!(null)),
         ("insert into parent values (?, ?)", json!(null)),
     ] {

@@ -114,6 +114,15 @@ mod tests {
     }
 
     #[test]
+    fn text_that_an_import_may_take_for_a_number_is_named() {
+        let mut source = Connection::open_in_memory().unwrap();
+        source.execute_batch("create table t (a real, b integer); insert into t values (1.5, '1,234')").unwrap();
+        let (tables, writer) =
+            (SqlTable::all_of(&source.serialize("main").unwrap()), RowWriter::new(RowFormat::Csv, false));
+        assert_eq!(tables.unwrap()[0].write(writer.unwrap(), &mut Vec::new(), &ProgressBar::hidden()).unwrap(), ["b"]);
+    }
+
+    #[test]
     fn import_gets_each_value_of_each_type_unless_the_export_says_otherwise() {
         let values = "null|''|' a '|'4711'|'007'|'=1'|'''-'|'ff'|'inf'|'NULL'|'Total'|'\\x00'|'31.12.2026'|'2026-12-27 20:00:00+00'|x''|x'00ff'|10|20261227|1.234|-9e999|-9223372036854775807";
         let mut inexact = Vec::new();

@@ -113,12 +113,17 @@ impl<'a> ColumnReader<'a> {
         matches!(self.field_type, FieldType::Integer | FieldType::Real | FieldType::Numeric)
     }
 
-    /// Whether a field may be a value of the column, with either decimal mark.
+    /// Whether this column takes `text` for a number in some files: the other rows decide on the decimal mark.
+    pub(crate) fn may_read_as_number(&self, text: &str) -> bool {
+        self.is_numeric()
+            && [DecimalMark::Point, DecimalMark::Comma].iter().any(|mark| mark.read(text.trim()).is_some())
+    }
+
+    /// Whether a field may be a value of the column.
     pub(super) fn fits(&self, field: &Field<'_>) -> bool {
         let text = field.text.trim();
-        let is_number = || [DecimalMark::Point, DecimalMark::Comma].iter().any(|mark| mark.read(text).is_some());
         let is_null = NULL_WORDS.contains(&text) || self.options.null.as_deref() == Some(text);
-        self.is_textual() || is_null || self.typed(text).is_ok() || is_number()
+        self.is_textual() || is_null || self.typed(text).is_ok() || self.may_read_as_number(text)
     }
 
     pub(crate) fn read(&self, field: &Field<'_>) -> anyhow::Result<Value> {
@@ -172,7 +177,6 @@ impl<'a> ColumnReader<'a> {
         }
         let has_escapes = separator == Some('\t') && self.options.null.as_deref() == Some("\\N");
         let after_apostrophe = field.text.strip_prefix('\'').filter(|_| !is_plain);
-        let is_plain_number = after_apostrophe.is_some_and(|rest| rest.trim().parse::<f64>().is_ok_and(f64::is_finite));
         match self.field_type {
             _ if self.is_as_is => Ok(text.into()),
             _ if has_escapes && (text.contains('\\') || is_quoted) => {
@@ -191,8 +195,7 @@ impl<'a> ColumnReader<'a> {
                 _ => self.literal(text).unwrap_or_else(|| text.into()),
             }),
             FieldType::Date if is_marked && !is_plain && self.options.date_format.is_empty() => Ok(text.into()),
-            // An apostrophe marks a text in a column of another type. SQLite would have converted a plain number.
-            _ if is_marked && after_apostrophe.is_some() && !is_plain_number && self.is_numeric() => Ok(text.into()),
+            // An apostrophe marks a text in a column of another type. Other programs also put one before a minus.
             _ => self.typed(text.trim()).or_else(|error| after_apostrophe.map(Value::from).ok_or(error)),
         }
     }
