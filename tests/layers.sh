@@ -63,6 +63,7 @@ reads_no_text='^replicator/(input|storage|environment|tools/(cluster|codegen|con
 reads_no_text+='|/cli/src/(code_cache|init|new_file|node|recover|import/sqlite|module/(build|losses)|replay/source)[.]rs'
 reads_no_text+='|/(terminal/src/private_file|launcher/src/local_cluster|typescript/src/engine)[.]rs'
 reads_no_text+='|^statemachine/chat/cli/src/(device|files|state|talk/(login|terminal))[.]rs'
+reads_no_text+='|/migration_files[.]rs' # Drizzle writes its journal.
 decoded_later='/cli/src/import/mod[.]rs'
 undecoded=$(git ls-files 'replicator/*.rs' 'statemachine/chat/cli/*.rs' 'statemachine/service/macros/*.rs' |
   grep -vE "tests|/benches/|$reads_no_text|$decoded_later" | xargs awk '
