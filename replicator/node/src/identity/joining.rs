@@ -4,10 +4,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use replicator_replication::{
     GroupView, Member, Placement,
-    transport::{Join, JoinAnswer},
+    transport::{Hello, Join, JoinAnswer, TransportError},
 };
 use replicator_storage::{KnownMember, Meta, StorageError};
-use replicator_types::{ClusterId, DiskId, Lineage};
+use replicator_types::{ClusterId, DiskId, Lineage, LogIndex};
 
 use super::NodeIdentity;
 use crate::{
@@ -59,6 +59,18 @@ impl NodeIdentity {
         self.folder.dir.meta().vote.is_some()
     }
 
+    /// Sends a request to join. Returns None instead if this disk was a member, and the peer lists another disk under its
+    /// name: the request would replace that one as soon as it is down for some seconds.
+    async fn send_join(&self, address: &str, join: &Join) -> Result<Option<JoinAnswer>, TransportError> {
+        let channel = self.addresses.channel(address)?;
+        // A peer with a shorter log would withhold its verdict, and a witness has no log.
+        let hello = Hello { last_log_index: LogIndex(0), ..self.hello() };
+        if join.disk == self.disk && self.was_added() && channel.hello(&hello, ANSWER_MAX).await?.replaced {
+            return Ok(None);
+        }
+        channel.join(join, ANSWER_MAX).await.map(Some)
+    }
+
     /// Returns the configured placement, as far as this disk can have it now.
     fn placement(&self) -> Placement {
         let members = self.replica.running().map(|running| running.members()).unwrap_or_default();
@@ -82,11 +94,7 @@ impl NodeIdentity {
     /// Waits a moment, and then asks the other nodes to accept this disk as a member.
     pub(crate) async fn ask_to_join(&self) -> Result<(ClusterId, Lineage), AdmissionError> {
         tokio::time::sleep(RETRY).await;
-        match self.replica.refusal().filter(|_| self.was_added()) {
-            // A removed disk that went on asking would take the place of a later node with its name.
-            Some(why) => Err(AdmissionError::Refused(why)),
-            None => self.request_admission(&self.as_member()).await,
-        }
+        self.request_admission(&self.as_member()).await
     }
 
     /// Asks this node and then every other known node, each once, to accept a disk as a member. Returns the cluster
@@ -103,9 +111,9 @@ impl NodeIdentity {
         let invites = self.config.join.as_ref().map(ToString::to_string);
         for mut address in known.chain(invites.clone()) {
             for _hop in 0..2 {
-                let asked = async { self.addresses.channel(&address)?.join(join, ANSWER_MAX).await };
-                let answer = match asked.await {
-                    Ok(answer) => answer,
+                let answer = match self.send_join(&address, join).await {
+                    Ok(Some(answer)) => answer,
+                    Ok(None) => break, // The next peer may know newer members.
                     Err(error) => {
                         if join.placement == Placement::NeverVotes && self.predates_placement(&address).await {
                             why = Some(explain_low_level("votes = false"));
@@ -133,8 +141,7 @@ impl NodeIdentity {
     /// left. Asks the cluster to accept this disk as long as it waits for a vote, or the cluster lists other addresses
     /// or another placement than it has now.
     pub(crate) async fn remember_members(self: Arc<Self>, running: Arc<RunningReplica>) {
-        // A disk that has yet to get the list of members must only tell its addresses once.
-        let (mut view, mut is_accepted) = (running.strategy.view(), false);
+        let mut view = running.strategy.view();
         loop {
             let now: GroupView = view.borrow_and_update().clone();
             let members: Vec<KnownMember> = now.members.iter().map(known_member).collect();
@@ -156,12 +163,11 @@ impl NodeIdentity {
                 member.disk == self.disk && (is_learner || join.differs_from(member))
             };
             let awaits_level = self.config.placement == Placement::Preferred && join.placement != Placement::Preferred;
-            let is_unknown = now.members.is_empty() && !(is_accepted && self.was_added());
             tokio::select! {
                 changed = view.changed() => if changed.is_err() {
                     return;
                 },
-                asked = self.ask_to_join(), if is_unknown || now.members.iter().any(is_behind) => is_accepted = asked.is_ok(),
+                _ = self.ask_to_join(), if now.members.is_empty() || now.members.iter().any(is_behind) => {}
                 () = tokio::time::sleep(LEVEL_PERIOD), if awaits_level && !now.members.iter().any(is_behind) => {}
                 committed = committed, if has_former => {
                     if self.store(move |meta| forget_others(meta, &committed)).await.is_err() {
