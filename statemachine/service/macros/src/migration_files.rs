@@ -58,6 +58,9 @@ fn check_journal(folder: &Path, files: &[&str]) -> Result<(), String> {
     let Ok(journal) = fs::read_to_string(folder.join(JOURNAL)) else { return Ok(()) };
     let tags = journal.split("\"tag\"").skip(1).filter_map(|rest| rest.split('"').nth(1));
     let listed = Vec::from_iter(tags.map(|tag| format!("{tag}.sql")));
+    if listed.is_empty() {
+        return Ok(()); // Drizzle hasn't made these files.
+    }
     if let Some(missing) = listed.iter().find(|name| !files.contains(&name.as_str())) {
         return Err(format!("{JOURNAL} names the migration {missing}, which is missing"));
     }
@@ -66,7 +69,7 @@ fn check_journal(folder: &Path, files: &[&str]) -> Result<(), String> {
     }
     match files.iter().zip(&listed).find(|(file, name)| *file != name) {
         Some((file, name)) => Err(format!("{JOURNAL} has {name} before {file}: number the files in its order")),
-        None => Ok(()),
+        None => listed.get(files.len()).map_or(Ok(()), |name| Err(format!("{JOURNAL} names {name} twice"))),
     }
 }
 

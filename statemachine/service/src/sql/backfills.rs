@@ -51,6 +51,7 @@ pub(super) struct Backfill {
 pub(super) fn add(database: &Database, number: u64, place: &str, sql: &str) -> Result<Seen> {
     let connection = &*database.connection;
     let stepped = Stepped::new(connection, sql)?;
+    check_resting(connection, number, (sql, &stepped.seen))?;
     let (target, primary) = (&stepped.table, schema::primary_key(connection, &stepped.table)?);
     let may_add_keys = |earlier: &Backfill| {
         let seen = earlier.seen(connection);
@@ -148,6 +149,15 @@ pub(super) fn check_operators_finished(connection: &Connection) -> Result<()> {
         .map_or(Ok(()), |it| Err(it.obstacle("is unfinished in this database, so no migration can run")))
 }
 
+/// Fails if a statement of the migration with this `number` changes rows, and would overtake a resting statement.
+pub(super) fn check_resting(connection: &Connection, number: u64, (sql, seen): (&str, &Seen)) -> Result<()> {
+    if seen.changes_schema || seen.target.is_none() {
+        return Ok(());
+    }
+    let mut resting = all(connection)?.into_iter().filter(|it| it.number != Some(number as i64));
+    resting.try_for_each(|other| check_apart(connection, (sql, seen), &other))
+}
+
 /// Fails if the file of an unfinished statement no longer has it.
 pub(super) fn check_unedited(connection: &Connection, own: &[Migration]) -> Result<()> {
     let is_edited = |backfill: &&Backfill| {
@@ -216,7 +226,7 @@ pub(super) fn step_for_operator(
         if is_same(other) && !script::has_word(sql, "update") {
             other.remove(connection)?; // A `delete` simply begins again.
         } else {
-            check_apart(connection, &stepped, other)?;
+            check_apart(connection, (sql, &stepped.seen), other)?;
         }
     }
     let progress = stepped.step(database, &parameters(values)?, (None, rows), losses)?;
@@ -231,17 +241,16 @@ pub(super) fn step_for_operator(
 
 /// Fails if a `new` statement and an `unfinished` one would see each other's changes in some rows, and not in others. The
 /// new one may be a correction, which must begin where the other has stopped.
-fn check_apart(connection: &Connection, new: &Stepped<'_>, unfinished: &Backfill) -> Result<()> {
+fn check_apart(connection: &Connection, (sql, new): (&str, &Seen), unfinished: &Backfill) -> Result<()> {
     let old = unfinished.seen(connection);
-    let (old_changes, new_changes) = (old.written(), new.seen.written());
-    let mut shared =
-        old_changes.iter().filter(|table| new_changes.contains(*table) || reads(new.sql, &new.seen, table));
+    let (old_changes, new_changes) = (old.written(), new.written());
+    let mut shared = old_changes.iter().filter(|table| new_changes.contains(*table) || reads(sql, new, table));
     let Some(table) = shared.next().or_else(|| new_changes.iter().find(|table| reads(&unfinished.sql, &old, table)))
     else {
         return Ok(());
     };
-    let obstacle =
-        unfinished.obstacle(&format!("is unfinished and uses {table} too, so only changes without steps can run"));
+    let obstacle = unfinished
+        .obstacle(&format!("is unfinished and uses {table} too, so only `sql --write` without steps can change it"));
     let left: Vec<String> = serde_json::from_str(unfinished.after.as_deref().unwrap_or_default()).unwrap_or_default();
     Err(match unfinished.number {
         Some(_) => obstacle,

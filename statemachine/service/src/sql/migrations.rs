@@ -138,6 +138,7 @@ fn run(
         let result = match prepared {
             Ok(mut statement) => database.guard(|| {
                 backfills::check_schema_change(connection, sql, &seen)?;
+                backfills::check_resting(connection, *number, (sql, &seen))?;
                 orphans.expect(connection, sql, &seen)?;
                 compatibility.expect(connection, &seen)?;
                 run_to_end(&mut statement)

@@ -23,7 +23,7 @@ const FROM_START: &str = "1";
 
 /// A statement that can run in steps.
 pub(super) struct Stepped<'a> {
-    pub(super) sql: &'a str,
+    sql: &'a str,
     pub(super) seen: Seen,
     /// The table that the statement changes, in lower case.
     pub(super) table: String,

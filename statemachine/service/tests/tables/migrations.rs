@@ -427,12 +427,19 @@ fn backfill_visits_the_rows_that_an_earlier_one_adds() {
 }
 
 #[test]
-fn migration_does_not_rebuild_the_table_of_a_resting_backfill() {
-    let mut machine = first();
-    machine.write(&format!("{} insert into child select 1 from n", crate::numbers(4_000))).unwrap();
-    let backfill = format!("alter table child add x;\n{IN_STEPS}update child set x = 1");
-    machine = swap(machine, &[FIRST, &backfill]).unwrap();
-    assert!(refusal(machine, &[FIRST, ABSENT, "drop table child"]).contains("is still changing child"));
+fn migration_neither_rebuilds_nor_changes_the_table_of_a_resting_backfill() {
+    let in_steps = format!("{IN_STEPS}update child set parent = 2");
+    for (hotfix, why) in [
+        ("drop table child", "is still changing child"),
+        ("update child set parent = 2", "uses child too"),
+        (&in_steps, "uses child too"),
+    ] {
+        let mut machine = first();
+        machine.write(&format!("{} insert into child select 1 from n", crate::numbers(4_000))).unwrap();
+        let backfill = format!("alter table child add x;\n{IN_STEPS}update child set x = 1");
+        machine = swap(machine, &[FIRST, &backfill]).unwrap();
+        assert!(refusal(machine, &[FIRST, ABSENT, hotfix]).contains(why), "{hotfix}");
+    }
 }
 
 #[test]

@@ -93,7 +93,7 @@ impl<'a> ColumnReader<'a> {
     /// Learns the column's decimal mark from the first field that shows it.
     pub(super) fn learn_mark(&mut self, field: &Field<'_>) {
         if self.mark.is_none() && self.is_numeric() {
-            self.mark = DecimalMark::shown_by(field.text.trim());
+            self.mark = DecimalMark::shown_by(without_text_mark(&field.text).0.trim());
         }
     }
 
@@ -121,7 +121,7 @@ impl<'a> ColumnReader<'a> {
 
     /// Whether a field may be a value of the column.
     pub(super) fn fits(&self, field: &Field<'_>) -> bool {
-        let text = field.text.trim();
+        let text = without_text_mark(&field.text).0.trim();
         let is_null = NULL_WORDS.contains(&text) || self.options.null.as_deref() == Some(text);
         self.is_textual() || is_null || self.typed(text).is_ok() || self.may_read_as_number(text)
     }
@@ -196,6 +196,7 @@ impl<'a> ColumnReader<'a> {
             }),
             FieldType::Date if is_marked && !is_plain && self.options.date_format.is_empty() => Ok(text.into()),
             // An apostrophe marks a text in a column of another type. Other programs also put one before a minus.
+            _ if self.may_read_as_number(text) => self.typed(text.trim()),
             _ => self.typed(text.trim()).or_else(|error| after_apostrophe.map(Value::from).ok_or(error)),
         }
     }
