@@ -67,9 +67,12 @@ fn check_journal(folder: &Path, files: &[&str]) -> Result<(), String> {
     if let Some(file) = files.iter().find(|file| listed.iter().all(|name| name != *file)) {
         return Err(format!("{JOURNAL} lacks {file}: remove that file, or the journal if you no longer use Drizzle"));
     }
+    if listed.len() > files.len() {
+        return Err(format!("{JOURNAL} names a migration twice"));
+    }
     match files.iter().zip(&listed).find(|(file, name)| *file != name) {
         Some((file, name)) => Err(format!("{JOURNAL} has {name} before {file}: number the files in its order")),
-        None => listed.get(files.len()).map_or(Ok(()), |name| Err(format!("{JOURNAL} names {name} twice"))),
+        None => Ok(()),
     }
 }
 

@@ -149,9 +149,11 @@ pub(super) fn check_operators_finished(connection: &Connection) -> Result<()> {
         .map_or(Ok(()), |it| Err(it.obstacle("is unfinished in this database, so no migration can run")))
 }
 
-/// Fails if a statement of the migration with this `number` changes rows, and would overtake a resting statement.
+/// Fails if a statement of the migration with this `number` changes or copies rows, and would overtake a resting statement.
 pub(super) fn check_resting(connection: &Connection, number: u64, (sql, seen): (&str, &Seen)) -> Result<()> {
-    if seen.changes_schema || seen.target.is_none() {
+    let copies_rows = script::outer_tokens(sql).take(3).any(|(_, word)| word.eq_ignore_ascii_case("table"))
+        && script::has_word(sql, "select");
+    if (seen.changes_schema || seen.target.is_none()) && !copies_rows {
         return Ok(());
     }
     let mut resting = all(connection)?.into_iter().filter(|it| it.number != Some(number as i64));
@@ -250,7 +252,7 @@ fn check_apart(connection: &Connection, (sql, new): (&str, &Seen), unfinished: &
         return Ok(());
     };
     let obstacle = unfinished
-        .obstacle(&format!("is unfinished and uses {table} too, so only `sql --write` without steps can change it"));
+        .obstacle(&format!("is unfinished and uses {table} too, so only `sql --write` without steps can use it"));
     let left: Vec<String> = serde_json::from_str(unfinished.after.as_deref().unwrap_or_default()).unwrap_or_default();
     Err(match unfinished.number {
         Some(_) => obstacle,

@@ -433,6 +433,7 @@ fn migration_neither_rebuilds_nor_changes_the_table_of_a_resting_backfill() {
         ("drop table child", "is still changing child"),
         ("update child set parent = 2", "uses child too"),
         (&in_steps, "uses child too"),
+        ("create table copy as select * from child", "uses child too"),
     ] {
         let mut machine = first();
         machine.write(&format!("{} insert into child select 1 from n", crate::numbers(4_000))).unwrap();

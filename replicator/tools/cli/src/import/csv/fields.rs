@@ -93,7 +93,9 @@ impl<'a> ColumnReader<'a> {
     /// Learns the column's decimal mark from the first field that shows it.
     pub(super) fn learn_mark(&mut self, field: &Field<'_>) {
         if self.mark.is_none() && self.is_numeric() {
-            self.mark = DecimalMark::shown_by(without_text_mark(&field.text).0.trim());
+            // Other programs guard a number with a sign. All other marks are an export's, and show nothing about the file.
+            let signed = field.text.strip_prefix('\'').filter(|rest| rest.starts_with(['-', '+']));
+            self.mark = DecimalMark::shown_by(signed.unwrap_or(&field.text).trim());
         }
     }
 

@@ -64,6 +64,8 @@ fn decimal_mark_comes_from_the_column_then_the_file_then_the_separator() {
     assert_eq!(read("price;total\n1.234;1.234\n0.5;0,5"), Ok(json!([[1.234, 1234], [0.5, 0.5]])));
     assert_eq!(read("id,price\n1.000,\"0,5\""), Ok(json!([[1000, 0.5]])));
     assert_eq!(read("price;id\n'-1.234,5;'-3"), Ok(json!([[-1234.5, -3]])), "guarded against formulas");
+    assert_eq!(read("id;price\r\n\"=\"\"1.5\"\"\";\"1,234\""), Ok(json!([[1.5, 1.234]])), "an export");
+    assert_eq!(read("id,price\r\n'1.234.567,1.234").unwrap()[0][1], 1.234, "an export");
     assert_eq!(read("id;price\n1;'-12,50\n2;'-1.250"), Ok(json!([[1, -12.5], [2, -1250]])));
     assert_eq!(read("id;price\ntrue;1,234"), Ok(json!([[1, 1.234]])));
 }
