@@ -63,6 +63,8 @@ pub(crate) struct ColumnReader<'a> {
     pub(crate) field_type: FieldType,
     /// The decimal mark that the operator has named, or that numbers in the file have shown.
     pub(super) mark: Option<DecimalMark>,
+    /// The decimal mark that the column's numbers marked as text have shown. It applies only to those.
+    mark_in_texts: Option<DecimalMark>,
     /// The mark that goes with the file's separator.
     usual_mark: Option<DecimalMark>,
     dialect: Dialect,
@@ -82,6 +84,7 @@ impl<'a> ColumnReader<'a> {
             column,
             field_type,
             mark: None,
+            mark_in_texts: None,
             usual_mark,
             dialect,
             options,
@@ -92,10 +95,14 @@ impl<'a> ColumnReader<'a> {
 
     /// Learns the column's decimal mark from the first field that shows it.
     pub(super) fn learn_mark(&mut self, field: &Field<'_>) {
-        if self.mark.is_none() && self.is_numeric() {
-            // Other programs guard a number with a sign. All other marks are an export's, and show nothing about the file.
-            let signed = field.text.strip_prefix('\'').filter(|rest| rest.starts_with(['-', '+']));
-            self.mark = DecimalMark::shown_by(signed.unwrap_or(&field.text).trim());
+        if self.mark.is_some() || !self.is_numeric() {
+            return;
+        }
+        // Other programs guard a number with a sign. Any other mark may be an export's, which says nothing of the rest.
+        let signed = field.text.strip_prefix('\'').filter(|rest| rest.starts_with(['-', '+']));
+        self.mark = DecimalMark::shown_by(signed.unwrap_or(&field.text).trim());
+        if let (text, true) = without_text_mark(&field.text) {
+            self.mark_in_texts = self.mark_in_texts.or_else(|| DecimalMark::shown_by(text.trim()));
         }
     }
 
@@ -198,7 +205,10 @@ impl<'a> ColumnReader<'a> {
             }),
             FieldType::Date if is_marked && !is_plain && self.options.date_format.is_empty() => Ok(text.into()),
             // An apostrophe marks a text in a column of another type. Other programs also put one before a minus.
-            _ if self.may_read_as_number(text) => self.typed(text.trim()),
+            _ if self.may_read_as_number(text) => {
+                let mark = self.mark_in_texts.filter(|_| is_marked).or(self.mark);
+                Self { mark, remark: OnceCell::new(), ..*self }.typed(text.trim())
+            }
             _ => self.typed(text.trim()).or_else(|error| after_apostrophe.map(Value::from).ok_or(error)),
         }
     }

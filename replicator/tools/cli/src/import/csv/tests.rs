@@ -67,6 +67,9 @@ fn decimal_mark_comes_from_the_column_then_the_file_then_the_separator() {
     assert_eq!(read("id;price\r\n\"=\"\"1.5\"\"\";\"1,234\""), Ok(json!([[1.5, 1.234]])), "an export");
     assert_eq!(read("id,price\r\n'1.234.567,1.234").unwrap()[0][1], 1.234, "an export");
     assert_eq!(read("id;price\n1;'-12,50\n2;'-1.250"), Ok(json!([[1, -12.5], [2, -1250]])));
+    assert_eq!(read("id;price\n1;=\"12.50\"\n2;=\"1,250\""), Ok(json!([[1, 12.5], [2, 1250]])), "marked as text");
+    assert_eq!(read("id;price\n1;'1,250\n2;'1,234.50"), Ok(json!([[1, 1250], [2, 1234.5]])), "marked as text");
+    assert_eq!(read("id;price\n1;=\"12,50\"\n2;=\"1.250\""), Ok(json!([[1, 12.5], [2, 1250]])), "marked as text");
     assert_eq!(read("id;price\ntrue;1,234"), Ok(json!([[1, 1.234]])));
 }
 
