@@ -50,7 +50,7 @@ test("a fault undoes its request, and names the line", async () => {
   })) {
     await expect(anonymous.fail({ how })).rejects.toThrow(new RegExp(`app\\.ts:\\d+: .*${message}`));
   }
-  await expect(anonymous.fail({ how: "exception" })).rejects.toThrow("app.ts:52: ");
+  await expect(anonymous.fail({ how: "exception" })).rejects.toThrow("app.ts:53: ");
   await expect(anonymous.write_in_query()).rejects.toThrow("read-only");
   expect(await anonymous.notes()).toEqual([]);
   expect(await anonymous.nest({ levels: 1000 })).toBe(1000);
