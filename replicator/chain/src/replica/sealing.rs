@@ -79,8 +79,8 @@ impl Replica {
         self.answer_attempt();
     }
 
-    /// Tells the attempt's coordinator that the target is out of reach, as the source has purged its log `through` here.
-    /// Writes would otherwise wait until the coordinator gives up.
+    /// Tells the coordinator that this replica can't catch up in the current reconfiguration: its source has purged the
+    /// entries up to `through`. Writes would otherwise wait until the coordinator gives up on this replica.
     pub(super) fn decline_attempt(&mut self, through: Position) {
         if let State::Sealed(Sealed { asker: Some(to), equalise: Some(_) }) = self.state {
             let message = Message::Purged { epoch: self.promise.epoch, number: self.promise.attempt, through };

@@ -28,7 +28,7 @@ pub(super) const POLL: Duration = Duration::from_millis(5);
 /// What a leader knows about its successor.
 #[derive(Debug, Clone, Copy)]
 struct Successor {
-    /// Also true while the first answer may still come after a cut.
+    /// Whether the successor is in contact with the leader, or was cut off and may still send its first answer.
     is_in_contact: bool,
     /// Whether the successor has answered a heartbeat since the transfer began.
     has_answered: bool,
@@ -79,8 +79,8 @@ impl Majority {
         Ok(())
     }
 
-    /// Whether a member that is out of contact may soon answer again, because the end of a cut shows only after seconds.
-    /// One whose process has ended won't.
+    /// Whether a silent member may be behind a network partition, rather than stopped. Such a member is worth waiting
+    /// for, because its connection recovers only seconds after the partition ends.
     fn may_be_cut(&self, disk: DiskId) -> bool {
         let had_outage = |channel: PeerChannel| channel.had_outage_within(2 * self.stall_max(disk));
         !self.links.followers.hesitation(disk).is_zero()

@@ -165,7 +165,7 @@ impl SessionPool {
             let idle = self.take_idle(state.hides_shared_sessions);
             let is_new = idle.is_none();
             let IdleSession { id: session, next: sequence, is_hidden, .. } = match idle {
-                // Sessions are often closed together, and a request in each would cost a write.
+                // After one closed session, others are likely closed too. Checking costs no log entry, unlike a request.
                 Some(idle)
                     if has_lost_session
                         && matches!(Box::pin(self.node.requests.has_session(idle.id)).await, Ok(false)) =>

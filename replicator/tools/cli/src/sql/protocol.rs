@@ -103,7 +103,7 @@ pub(crate) struct Migrations {
     pub(crate) warnings: Vec<String>,
     /// The places of the statements that still need steps.
     pub(crate) unfinished: Vec<String>,
-    /// What to do about each unfinished statement of an operator.
+    /// One message for each interrupted `sql --in-steps`, which says how to finish or abandon it.
     interrupted: Vec<String>,
 }
 

@@ -76,7 +76,7 @@ impl TableWriter<'_> {
     }
 
     /// Finishes the statements of migrations that run in steps, and then prints the module's warnings about its
-    /// migrations. Returns the same as [`Self::run_in_steps`].
+    /// migrations. Returns the number of changed rows, and the last log index.
     pub(crate) async fn finish_migrations(&mut self) -> anyhow::Result<(u64, u64)> {
         let mut changes = 0;
         loop {

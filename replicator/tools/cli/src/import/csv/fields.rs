@@ -98,7 +98,8 @@ impl<'a> ColumnReader<'a> {
         if self.mark.is_some() || !self.is_numeric() {
             return;
         }
-        // Other programs guard a number with a sign. Any other mark may be an export's, which says nothing of the rest.
+        // Other programs write an apostrophe before a signed number, as in `'-1,5`. Any other field that is marked as
+        // text may come from our export, so it must not decide how unmarked fields are read.
         let signed = field.text.strip_prefix('\'').filter(|rest| rest.starts_with(['-', '+']));
         self.mark = DecimalMark::shown_by(signed.unwrap_or(&field.text).trim());
         if let (text, true) = without_text_mark(&field.text) {
