@@ -64,7 +64,10 @@ impl<'a> CellWriter<'a> {
 
     /// Returns the simplest cell that is read as `exact`.
     fn csv_cell(&mut self, style: CsvStyle, exact: &Value) -> Value {
-        self.is_inexact |= exact.as_str().is_some_and(|text| self.reader.may_read_as_number(text));
+        if exact.as_str().is_some_and(|text| self.reader.may_read_as_number(text)) {
+            self.is_inexact |= style.is_plain;
+            return json!({ "numeral": exact });
+        }
         let blob = exact["blob"].as_str().map(|digits| format!("\\x{digits}").into());
         let bare = blob.unwrap_or_else(|| exact.get("real").unwrap_or(exact).clone());
         let is_exact = |cell: &Value| {

@@ -83,6 +83,8 @@ fn select_all(table: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Deserializer, Value, json};
+
     use super::*;
     use crate::{
         export::RowFormat,
@@ -114,12 +116,32 @@ mod tests {
     }
 
     #[test]
-    fn text_that_an_import_may_take_for_a_number_is_named() {
+    fn plain_text_that_an_import_may_take_for_a_number_is_named() {
         let mut source = Connection::open_in_memory().unwrap();
         source.execute_batch("create table t (a real, b integer); insert into t values (1.5, '1,234')").unwrap();
         let (tables, writer) =
-            (SqlTable::all_of(&source.serialize("main").unwrap()), RowWriter::new(RowFormat::Csv, false));
+            (SqlTable::all_of(&source.serialize("main").unwrap()), RowWriter::new(RowFormat::PlainCsv, false));
         assert_eq!(tables.unwrap()[0].write(writer.unwrap(), &mut Vec::new(), &ProgressBar::hidden()).unwrap(), ["b"]);
+    }
+
+    #[test]
+    fn text_among_numbers_changes_neither_itself_nor_the_numbers() {
+        let column = |name: &str| Column { name: name.into(), declared_type: name.into(), ..Column::default() };
+        let columns = vec![column("integer"), column("real"), column("numeric")];
+        let table = Table { name: "t".into(), sql: String::new(), indexes: Vec::new(), columns };
+        for text in ["+49.171.123", "-1,5", "1,234", "1,234,567", " 1 234.5", "−3", ",5", "1'000", "=\"\"&\"1\""] {
+            let mut source = Connection::open_in_memory().unwrap();
+            source.execute_batch("create table t (integer integer, real real, numeric numeric)").unwrap();
+            source.execute("insert into t values (?1, ?1, 1.234), (1.234, 1.234, -1.234)", [text]).unwrap();
+            let exported = SqlTable::all_of(&source.serialize("main").unwrap()).unwrap();
+            for has_semicolons in [false, true] {
+                let (writer, mut file) = (RowWriter::new(RowFormat::Csv, has_semicolons).unwrap(), Vec::new());
+                assert!(exported[0].write(writer, &mut file, &ProgressBar::hidden()).unwrap().is_empty());
+                let rows = csv::read(&file, &table, &CsvOptions::default()).unwrap().values;
+                let rows: Vec<Value> = Deserializer::from_slice(&rows).into_iter().map(Result::unwrap).collect();
+                assert_eq!(rows, [json!([text, text, 1.234]), json!([1.234, 1.234, -1.234])]);
+            }
+        }
     }
 
     #[test]

@@ -63,8 +63,8 @@ pub(crate) struct ColumnReader<'a> {
     pub(crate) field_type: FieldType,
     /// The decimal mark that the operator has named, or that numbers in the file have shown.
     pub(super) mark: Option<DecimalMark>,
-    /// The decimal mark that the column's numbers marked as text have shown. It applies only to those.
-    mark_in_texts: Option<DecimalMark>,
+    /// Whether only fields that may be texts have shown `mark`, such as the phone number `'+49.171.123`.
+    pub(super) is_mark_doubtful: bool,
     /// The mark that goes with the file's separator.
     usual_mark: Option<DecimalMark>,
     dialect: Dialect,
@@ -84,7 +84,7 @@ impl<'a> ColumnReader<'a> {
             column,
             field_type,
             mark: None,
-            mark_in_texts: None,
+            is_mark_doubtful: false,
             usual_mark,
             dialect,
             options,
@@ -93,18 +93,15 @@ impl<'a> ColumnReader<'a> {
         }
     }
 
-    /// Learns the column's decimal mark from the first field that shows it.
-    pub(super) fn learn_mark(&mut self, field: &Field<'_>) {
-        if self.mark.is_some() || !self.is_numeric() {
-            return;
-        }
-        // Other programs write an apostrophe before a signed number, as in `'-1,5`. Any other field that is marked as
-        // text may come from our export, so it must not decide how unmarked fields are read.
-        let signed = field.text.strip_prefix('\'').filter(|rest| rest.starts_with(['-', '+']));
-        self.mark = DecimalMark::shown_by(signed.unwrap_or(&field.text).trim());
-        if let (text, true) = without_text_mark(&field.text) {
-            self.mark_in_texts = self.mark_in_texts.or_else(|| DecimalMark::shown_by(text.trim()));
-        }
+    /// Returns the decimal mark that a field of this column shows.
+    pub(super) fn shown_mark(&self, field: &Field<'_>) -> Option<DecimalMark> {
+        let shows_mark = self.is_numeric() && !self.is_as_is && self.formula(field).is_none();
+        shows_mark.then(|| DecimalMark::shown_by(without_text_mark(&field.text).0.trim()))?
+    }
+
+    /// Whether a field is written as programs write a text, although it may look like a number.
+    pub(super) fn may_be_text(&self, field: &Field<'_>) -> bool {
+        without_text_mark(&field.text).1 || self.dialect.is_plain && field.is_quoted
     }
 
     /// Returns the expression for the column's value in an insert. A missing value that is required is the default.
@@ -168,10 +165,7 @@ impl<'a> ColumnReader<'a> {
             });
             (text, is_marked) = (&field.text, false);
         }
-        if is_marked
-            && field.text.starts_with('=')
-            && let Some(value) = self.formula(text)
-        {
+        if let Some(value) = self.formula(field) {
             return Ok(value);
         }
         let has_null_word = self.options.null.as_ref().is_some_and(|word| !word.is_empty());
@@ -205,18 +199,29 @@ impl<'a> ColumnReader<'a> {
                 _ => self.literal(text).unwrap_or_else(|| text.into()),
             }),
             FieldType::Date if is_marked && !is_plain && self.options.date_format.is_empty() => Ok(text.into()),
-            // An apostrophe marks a text in a column of another type. Other programs also put one before a minus.
-            _ if self.may_read_as_number(text) => {
-                let mark = self.mark_in_texts.filter(|_| is_marked).or(self.mark);
-                Self { mark, remark: OnceCell::new(), ..*self }.typed(text.trim())
+            // A text must not turn the fraction 1.234 into 1234, so such a number is refused as ambiguous.
+            FieldType::Real | FieldType::Numeric
+                if self.is_mark_doubtful
+                    && self.mark != self.usual_mark
+                    && !self.may_be_text(field)
+                    && self.may_read_as_number(text) =>
+            {
+                Self { mark: None, usual_mark: None, remark: OnceCell::new(), ..*self }.real(text.trim())
             }
+            // An apostrophe marks a text in a column of another type. Other programs also put one before a minus.
+            _ if self.may_read_as_number(text) => self.typed(text.trim()),
             _ => self.typed(text.trim()).or_else(|error| after_apostrophe.map(Value::from).ok_or(error)),
         }
     }
 
-    /// Reads the content of `="…"`, if that is how an export marks a value which the column's type doesn't suggest.
-    fn formula(&self, text: &str) -> Option<Value> {
+    /// Reads `="…"` or `=""&"…"`, if that is how an export marks a value which the column's type doesn't suggest.
+    fn formula(&self, field: &Field<'_>) -> Option<Value> {
+        let text = field.text.strip_prefix("=\"")?.strip_suffix('"')?;
+        if let Some(text) = text.strip_prefix("\"&\"") {
+            return self.may_read_as_number(text).then(|| text.into());
+        }
         match (text, self.field_type) {
+            _ if self.dialect.is_plain && self.is_textual() => None,
             ("", _) if !self.column.not_null => Some(Value::Null),
             _ if text.starts_with("\\x") => blob(text).ok(),
             (_, FieldType::Text | FieldType::Real | FieldType::Numeric) => None,

@@ -233,14 +233,23 @@ impl<'a> Layout<'a> {
     /// Sets the decimal mark of each column: the `given` one, or the one that its numbers show, or the one on which the
     /// other columns agree.
     fn find_marks<'r>(&mut self, records: impl Iterator<Item = Record<'r>>, given: Option<DecimalMark>) {
+        let mut certain = Vec::from_iter(given);
         for record in records.take_while(|_| given.is_none()) {
             for (position, reader) in &mut self.readers {
-                record.fields.get(*position).inspect(|field| reader.learn_mark(field));
+                let is_settled = reader.mark.is_some_and(|mark| certain.contains(&mark));
+                let Some(field) = record.fields.get(*position).filter(|_| !is_settled) else { continue };
+                if let Some(mark) = reader.shown_mark(field) {
+                    reader.mark = Some(mark);
+                    certain.extend((!reader.may_be_text(field)).then_some(mark));
+                }
             }
         }
         let mut shown = self.readers.iter().filter_map(|(_, reader)| reader.mark);
         let common = given.or(shown.next().filter(|first| shown.all(|other| other == *first)));
-        self.readers.iter_mut().for_each(|(_, reader)| reader.mark = reader.mark.or(common));
+        for (_, reader) in &mut self.readers {
+            reader.mark = reader.mark.or(common);
+            reader.is_mark_doubtful = reader.mark.is_some_and(|mark| !certain.contains(&mark));
+        }
     }
 
     fn insert(&self, table: &Table) -> String {

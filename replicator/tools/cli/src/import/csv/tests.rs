@@ -65,7 +65,7 @@ fn decimal_mark_comes_from_the_column_then_the_file_then_the_separator() {
     assert_eq!(read("id,price\n1.000,\"0,5\""), Ok(json!([[1000, 0.5]])));
     assert_eq!(read("price;id\n'-1.234,5;'-3"), Ok(json!([[-1234.5, -3]])), "guarded against formulas");
     assert_eq!(read("id;price\r\n\"=\"\"1.5\"\"\";\"1,234\""), Ok(json!([[1.5, 1.234]])), "an export");
-    assert_eq!(read("id,price\r\n'1.234.567,1.234").unwrap()[0][1], 1.234, "an export");
+    assert_eq!(read("id,price\r\n=\"\"&\"1.234.567\",1.234"), Ok(json!([["1.234.567", 1.234]])), "an export");
     assert_eq!(read("id;price\n1;'-12,50\n2;'-1.250"), Ok(json!([[1, -12.5], [2, -1250]])));
     assert_eq!(read("id;price\n1;=\"12.50\"\n2;=\"1,250\""), Ok(json!([[1, 12.5], [2, 1250]])), "marked as text");
     assert_eq!(read("id;price\n1;'1,250\n2;'1,234.50"), Ok(json!([[1, 1250], [2, 1234.5]])), "marked as text");
@@ -81,6 +81,9 @@ fn bad_row_is_named_by_its_line() {
         ("id;price\n1;1.234", "line 2: column price: \"1.234\" can mean"),
         ("id;price\n1;0,5\n2;0.5", "line 3: column price: \"0.5\" doesn't fit the decimal comma"),
         ("id;price\n'-1.000;1", "line 2: column id: \"'-1.000\" can mean"),
+        ("id,price\r\n'1.234.567,1.234", "line 2: column price: \"1.234\" can mean"),
+        ("price,id\r\n1.234,1\r\n'+49.171.123,2", "line 2: column price: \"1.234\" can mean"),
+        ("total,price\n\"1,5\",1.234", "line 2: column price: \"1.234\" can mean"),
         ("id\n1.5", "no whole number"),
         ("id\n9223372036854775808", "64 bits"),
         ("id\n1.23457E+11", "lost digits"),
