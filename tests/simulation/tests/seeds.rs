@@ -193,6 +193,7 @@ fn distance_thin_links_and_slow_disks_only_make_a_cluster_slower() {
     for mode in ["majority", "chain"] {
         check_claims(mode, &["distance", "thin-link", "slow-handover", "slow-disks"]);
     }
+    check_claims("majority", &["lagging-successor"]);
 }
 
 #[test]

@@ -411,7 +411,8 @@ impl Comparison {
         let PrimaryCandidates { unable, successors } =
             self.rounds.reached.evaluate_round(committed.unwrap_or_default(), own, &others);
         strategy.set_unfit_primaries(unable);
-        for disk in successors.into_iter().filter(|disk| self.running.is_primary() && !strategy.leaves_out(*disk)) {
+        for disk in successors.into_iter().filter(|disk| self.running.is_primary() && strategy.is_ready_to_lead(*disk))
+        {
             match strategy.transfer(disk).await {
                 Ok(()) => {
                     return tracing::warn!(to = %disk, "this node can't answer clients: handing the primary's part over");

@@ -345,7 +345,7 @@ impl NodeIdentity {
             let able = |member: &&Member| member.disk == answer.disk && member.voter && !member.witness;
             let Some(member) = members.iter().find(able) else { continue };
             handed = HandoverResult::NotYet;
-            if running.strategy.leaves_out(member.disk) {
+            if !running.strategy.is_ready_to_lead(member.disk) {
                 continue;
             }
             match running.strategy.transfer(member.disk).await {

@@ -59,6 +59,10 @@ impl Majority {
     pub(super) async fn hand_over(&self, to: DiskId) -> Result<(), ChangeError> {
         let (began, mut last_round) = (Instant::now(), Duration::MAX);
         self.raft.trigger().heartbeat().await.map_err(|_| ChangeError::Stopping)?;
+        if self.is_unable(to) {
+            self.catch_up(to, began, true).await?;
+            self.wait_for_machine(to).await?;
+        }
         // Entries that arrive during one round are left for the next. Writes wait for the last round, so it must be
         // short.
         while last_round > self.stall_max(to) {
@@ -75,6 +79,21 @@ impl Majority {
         self.raft.trigger().transfer_leader(to).await.map_err(|_| ChangeError::Stopping)?;
         if !is_planted("endless-transfer") {
             self.runtime.spawn(end_leadership(self.raft.clone(), self.links.clone(), term, to));
+        }
+        Ok(())
+    }
+
+    /// Waits until the machine of a successor that has the log can answer clients. The node compares the machines only
+    /// periodically, so a successor that has just caught up still counts as unable.
+    async fn wait_for_machine(&self, to: DiskId) -> Result<(), ChangeError> {
+        let began = Instant::now();
+        while self.is_unable(to) {
+            if began.elapsed() > self.stall_max(to) {
+                return Err(ChangeError::Refused(
+                    "its state machine can't answer clients yet, and another one's can".into(),
+                ));
+            }
+            sleep(self.links.limits.heartbeat()).await;
         }
         Ok(())
     }

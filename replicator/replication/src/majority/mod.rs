@@ -465,11 +465,6 @@ impl Strategy for Majority {
 
     fn transfer(&self, to: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
         async move {
-            if self.is_unable(to) {
-                return Err(ChangeError::Refused(
-                    "its state machine can't answer clients yet, and another one's can".to_owned(),
-                ));
-            }
             if to == self.disk && !is_planted("transfer-to-itself") {
                 // openraft would pause the leader, and `end_leadership` would let it vote for itself without an
                 // election.
@@ -533,6 +528,10 @@ impl Strategy for Majority {
 
     fn decode_committed(&self, record: LogRecord) -> Result<CommittedEntry, UnreadableEntry> {
         decode_record(record)
+    }
+
+    fn is_ready_to_lead(&self, disk: DiskId) -> bool {
+        !self.is_unable(disk)
     }
 
     fn set_unfit_primaries(&self, disks: BTreeSet<DiskId>) {

@@ -134,6 +134,29 @@ pub(super) fn primary_leaves_despite_distance_and_slow_disks(stage: &mut Stage) 
     assert_ne!(confirm_primary(stage), LEAVING, "the primary after its removal");
 }
 
+/// For majority mode. The successor is behind when the transfer begins: it has just started, or its disk is slow.
+pub(super) fn transfer_waits_for_a_lagging_successor(stage: &mut Stage) {
+    let first = stage.primary().0;
+    let next = (first + 1) % stage.settings.replicas;
+    let transfer_and_return = |stage: &mut Stage| {
+        for to in [next, first] {
+            stage.transfer(to);
+            assert_eq!(confirm_primary(stage), to, "the primary after a transfer");
+        }
+    };
+    stage.deadline = Some(STEP_MAX);
+    stage.pin_clients([first]);
+    for flush_ms in [100, 500, 1_500] {
+        tell(format!("{} starts again, and takes {flush_ms} ms for each flush", name(next)));
+        disk::set_flush_ms(next, flush_ms, flush_ms);
+        stage.cluster.crash(next, Duration::from_secs(2), false);
+        stage.wait_ready();
+        transfer_and_return(stage);
+        stage.cluster.run_for(Duration::from_millis(4 * flush_ms));
+        transfer_and_return(stage);
+    }
+}
+
 /// A transfer needs writes of `meta`. It would wait for any work that has piled up at the disks in a minute.
 pub(super) fn no_work_piles_up_at_slow_disks(stage: &mut Stage) {
     let flush_ms = 2_000;

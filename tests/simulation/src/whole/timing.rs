@@ -32,7 +32,7 @@ use crate::{events::fail, network, node::name, run::World as _, system::lock, wa
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 20] = [
+pub(super) const CLAIMS: [(&str, Claim); 21] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
@@ -49,6 +49,7 @@ pub(super) const CLAIMS: [(&str, Claim); 20] = [
     ("thin-link", distance::large_write_on_thin_links_keeps_the_primary),
     ("dead-connection", distance::chain_replaces_a_dead_connection),
     ("slow-handover", distance::primary_leaves_despite_distance_and_slow_disks),
+    ("lagging-successor", distance::transfer_waits_for_a_lagging_successor),
     ("slow-disks", distance::no_work_piles_up_at_slow_disks),
     ("no-vote", placement::replica_without_a_vote_serves_and_delays_nothing),
     ("preferred", placement::role_returns_to_a_preferred_node),
