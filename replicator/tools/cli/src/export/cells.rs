@@ -17,22 +17,34 @@ pub(super) struct CellWriter<'a> {
     /// None for JSON lines.
     style: Option<CsvStyle>,
     reader: ColumnReader<'a>,
+    is_only_column: bool,
     /// Whether an import wouldn't get one of the values so far.
     pub(super) is_inexact: bool,
 }
 
 impl<'a> CellWriter<'a> {
-    pub(super) fn new(column: &'a Column, writer: RowWriter, options: &'a CsvOptions) -> Self {
-        let (style, separator) = (writer.csv_style(true), Some(if writer.has_semicolons { ';' } else { ',' }));
+    /// `width` is the number of columns. A file of one column has no separator that would suggest its decimal mark.
+    pub(super) fn new(column: &'a Column, width: usize, writer: RowWriter, options: &'a CsvOptions) -> Self {
+        let (style, separator) =
+            (writer.csv_style(true), (width > 1).then_some(if writer.has_semicolons { ';' } else { ',' }));
         let reader =
             ColumnReader::new(column, Dialect { separator, is_plain: style.is_plain, has_empty_texts: true }, options);
-        Self { style: (writer.format != RowFormat::Jsonl).then_some(style), reader, is_inexact: false }
+        Self {
+            style: (writer.format != RowFormat::Jsonl).then_some(style),
+            reader,
+            is_only_column: width == 1,
+            is_inexact: false,
+        }
     }
 
     pub(super) fn cell(&mut self, value: ValueRef<'_>) -> Value {
         use FieldType::{Blob, Integer, Numeric, Real, Text};
         let exact = match value {
-            ValueRef::Null => return Value::Null,
+            ValueRef::Null => {
+                // An import leaves out empty lines, unless it is told that the file is plain.
+                self.is_inexact |= self.is_only_column && self.style.is_some_and(|style| style.is_plain);
+                return Value::Null;
+            }
             ValueRef::Integer(integer) => integer.into(),
             ValueRef::Real(real) if real.is_finite() => real.into(),
             ValueRef::Real(infinity) => json!({ "real": infinity.to_string() }),
@@ -44,6 +56,11 @@ impl<'a> CellWriter<'a> {
         };
         match (value, self.reader.field_type, self.style) {
             (ValueRef::Integer(_), Integer | Numeric, _) | (ValueRef::Text(_), Text, _) => exact,
+            (ValueRef::Real(real), Real | Numeric, Some(style)) if self.is_only_column && real.is_finite() => {
+                let (text, is_quoted) = style.field(&exact);
+                let padded = json!({ "verbatim": format!("{text}0") }); // 1.2340 can't be taken for 1234.
+                if self.reader.read(&Field { text, is_quoted }).is_ok() { exact } else { padded }
+            }
             (ValueRef::Real(real), Real | Numeric, _) => {
                 if real.is_finite() {
                     exact
@@ -64,9 +81,14 @@ impl<'a> CellWriter<'a> {
 
     /// Returns the simplest cell that is read as `exact`.
     fn csv_cell(&mut self, style: CsvStyle, exact: &Value) -> Value {
-        if exact.as_str().is_some_and(|text| self.reader.may_read_as_number(text)) {
+        // An import takes a text such as `1,5` for a number even after an apostrophe.
+        if let Some(text) = exact.as_str().filter(|text| self.reader.may_read_as_number(text)) {
             self.is_inexact |= style.is_plain;
-            return json!({ "numeral": exact });
+            return if style.is_plain {
+                json!({ "text": text })
+            } else {
+                json!({ "verbatim": format!("=\"\"&\"{text}\"") })
+            };
         }
         let blob = exact["blob"].as_str().map(|digits| format!("\\x{digits}").into());
         let bare = blob.unwrap_or_else(|| exact.get("real").unwrap_or(exact).clone());

@@ -28,8 +28,7 @@ pub(super) struct CsvStyle {
     /// Whether to write for programs, without the marks that protect values from spreadsheets.
     pub(super) is_plain: bool,
     /// Whether the rows are those of a table, which an import may read again. A cell `{"text": …}` is then marked as a
-    /// text, and `{"formula": …}` as no text. `{"numeral": …}` is a text that an import would take for a number even
-    /// after an apostrophe, such as `1,5` in a column of numbers.
+    /// text, and `{"formula": …}` as no text. `{"verbatim": …}` gets no mark.
     pub(super) is_table: bool,
 }
 
@@ -73,13 +72,12 @@ impl CsvStyle {
     /// Returns the text of a cell, and whether it needs quotes.
     pub(super) fn field(self, cell: &Value) -> (Cow<'_, str>, bool) {
         let marked = |tag| cell.get(tag).and_then(Value::as_str).filter(|_| self.is_table);
-        let text: Cow<'_, str> = match (marked("text").or(marked("numeral")), marked("formula")) {
+        let text: Cow<'_, str> = match (marked("text"), marked("formula")) {
             (Some(text), _) if self.is_plain => return (text.into(), true),
-            (Some(text), _) if marked("numeral").is_some() => format!("=\"\"&\"{text}\"").into(),
             (Some(text), _) => format!("'{text}").into(),
             (_, Some(value)) if self.is_plain => value.into(),
             (_, Some(value)) => format!("=\"{value}\"").into(),
-            _ => self.cell_text(cell),
+            _ => marked("verbatim").map_or_else(|| self.cell_text(cell), Cow::from),
         };
         let is_quoted = text.contains([',', ';', '"', '\t', '\r', '\n'])
             || text.trim() != text

@@ -57,7 +57,8 @@ impl SqlTable {
             ..Column::default()
         };
         let (columns, options) = (Vec::from_iter(statement.columns().map(column)), CsvOptions::default());
-        let mut cells = Vec::from_iter(columns.iter().map(|column| CellWriter::new(column, writer, &options)));
+        let mut cells =
+            Vec::from_iter(columns.iter().map(|column| CellWriter::new(column, columns.len(), writer, &options)));
         let values =
             |row: &Row<'_>| cells.iter_mut().enumerate().map(|(at, cells)| Ok(cells.cell(row.get_ref(at)?))).collect();
         let rows = statement.query_map([], values).map_err(io::Error::other)?;
@@ -141,6 +142,28 @@ mod tests {
                 let rows: Vec<Value> = Deserializer::from_slice(&rows).into_iter().map(Result::unwrap).collect();
                 assert_eq!(rows, [json!([text, text, 1.234]), json!([1.234, 1.234, -1.234])]);
             }
+        }
+    }
+
+    #[test]
+    fn only_column_keeps_its_fractions_and_nulls() {
+        for (kind, has_semicolons) in [("", true), ("real", true), ("real", false)] {
+            let mut source = Connection::open_in_memory().unwrap();
+            source.execute_batch(&format!("create table t (v {kind}); insert into t values (1.234), (null)")).unwrap();
+            let exported = SqlTable::all_of(&source.serialize("main").unwrap()).unwrap();
+            let write = |format, has_semicolons, file: &mut Vec<u8>| {
+                exported[0]
+                    .write(RowWriter::new(format, has_semicolons).unwrap(), file, &ProgressBar::hidden())
+                    .unwrap()
+            };
+            let columns = vec![Column { name: "v".into(), declared_type: kind.into(), ..Column::default() }];
+            let (table, mut file) =
+                (Table { name: "t".into(), sql: String::new(), indexes: Vec::new(), columns }, Vec::new());
+            assert!(write(RowFormat::Csv, has_semicolons, &mut file).is_empty());
+            let rows = csv::read(&file, &table, &CsvOptions::default()).unwrap().values;
+            let rows: Vec<Value> = Deserializer::from_slice(&rows).into_iter().map(Result::unwrap).collect();
+            assert_eq!(rows, [json!([1.234]), json!([null])]);
+            assert_eq!(write(RowFormat::PlainCsv, false, &mut file), ["v"], "a null is an empty line there");
         }
     }
 

@@ -63,8 +63,6 @@ pub(crate) struct ColumnReader<'a> {
     pub(crate) field_type: FieldType,
     /// The decimal mark that the operator has named, or that numbers in the file have shown.
     pub(super) mark: Option<DecimalMark>,
-    /// Whether only fields that may be texts have shown `mark`, such as the phone number `'+49.171.123`.
-    pub(super) is_mark_doubtful: bool,
     /// The mark that goes with the file's separator.
     usual_mark: Option<DecimalMark>,
     dialect: Dialect,
@@ -84,7 +82,6 @@ impl<'a> ColumnReader<'a> {
             column,
             field_type,
             mark: None,
-            is_mark_doubtful: false,
             usual_mark,
             dialect,
             options,
@@ -93,15 +90,21 @@ impl<'a> ColumnReader<'a> {
         }
     }
 
-    /// Returns the decimal mark that a field of this column shows.
-    pub(super) fn shown_mark(&self, field: &Field<'_>) -> Option<DecimalMark> {
-        let shows_mark = self.is_numeric() && !self.is_as_is && self.formula(field).is_none();
-        shows_mark.then(|| DecimalMark::shown_by(without_text_mark(&field.text).0.trim()))?
+    /// Learns the column's decimal mark from the first field that shows it.
+    pub(super) fn learn_mark(&mut self, field: &Field<'_>) {
+        if self.mark.is_none() && self.is_numeric() && !self.is_as_is && self.formula(field).is_none() {
+            self.mark = DecimalMark::shown_by(without_text_mark(&field.text).0.trim());
+        }
     }
 
-    /// Whether a field is written as programs write a text, although it may look like a number.
-    pub(super) fn may_be_text(&self, field: &Field<'_>) -> bool {
-        without_text_mark(&field.text).1 || self.dialect.is_plain && field.is_quoted
+    /// Whether `text` is a fraction by the file's separator, but a thousand times as much by the mark that other fields
+    /// have shown. Those fields may be texts, such as the phone number `+49.171.123`.
+    fn is_disputed(&self, text: &str) -> bool {
+        let (Some(shown), Some(usual)) = (self.mark, self.usual_mark) else { return false };
+        self.options.decimal.is_none()
+            && shown != usual
+            && text.contains(usual.character())
+            && [shown, usual].iter().all(|mark| mark.read(text).is_some())
     }
 
     /// Returns the expression for the column's value in an insert. A missing value that is required is the default.
@@ -118,6 +121,11 @@ impl<'a> ColumnReader<'a> {
 
     const fn is_numeric(&self) -> bool {
         matches!(self.field_type, FieldType::Integer | FieldType::Real | FieldType::Numeric)
+    }
+
+    /// Whether a field that still has its spaces would lose them, or a mark, as a text of this column.
+    pub(super) fn would_change(&self, field: &Field<'_>) -> bool {
+        self.is_textual() && (field.has_bare_spaces() || without_text_mark(&field.text).1)
     }
 
     /// Whether this column takes `text` for a number in some files: the other rows decide on the decimal mark.
@@ -199,14 +207,13 @@ impl<'a> ColumnReader<'a> {
                 _ => self.literal(text).unwrap_or_else(|| text.into()),
             }),
             FieldType::Date if is_marked && !is_plain && self.options.date_format.is_empty() => Ok(text.into()),
-            // A text must not turn the fraction 1.234 into 1234, so such a number is refused as ambiguous.
+            // Programs mark a fraction as a text only if it is negative.
             FieldType::Real | FieldType::Numeric
-                if self.is_mark_doubtful
-                    && self.mark != self.usual_mark
-                    && !self.may_be_text(field)
-                    && self.may_read_as_number(text) =>
+                if (!is_marked || text.starts_with('-')) && self.is_disputed(text.trim()) =>
             {
-                Self { mark: None, usual_mark: None, remark: OnceCell::new(), ..*self }.real(text.trim())
+                bail!(
+                    "can mean a fraction, or thousands as other fields suggest: give --decimal point or --decimal comma"
+                )
             }
             // An apostrophe marks a text in a column of another type. Other programs also put one before a minus.
             _ if self.may_read_as_number(text) => self.typed(text.trim()),
@@ -262,7 +269,7 @@ impl<'a> ColumnReader<'a> {
     }
 
     fn real(&self, text: &str) -> anyhow::Result<Value> {
-        if matches!(text, "inf" | "-inf" | "Infinity" | "-Infinity") {
+        if matches!(text.strip_prefix('-').unwrap_or(text), "inf" | "Inf" | "Infinity" | "9.0e+999") {
             return Ok(json!({ "real": if text.starts_with('-') { "-inf" } else { "inf" } }));
         }
         let number = self.number(text, self.usual_mark)?;
@@ -274,11 +281,22 @@ impl<'a> ColumnReader<'a> {
     fn number(&self, text: &str, usual_mark: Option<DecimalMark>) -> anyhow::Result<String> {
         let usual_mark = usual_mark.filter(|mark| text.contains(mark.character()));
         if let Some(number) = self.mark.or(usual_mark).and_then(|mark| mark.read(text)) {
+            // Without a fraction, the field itself doesn't show that its points or commas separate thousands.
+            if self.options.decimal.is_none() && text.contains(['.', ',']) && !number.contains('.') {
+                self.remark.get_or_init(|| {
+                    let name = &self.column.name;
+                    format!("column {name}: {text} is taken as {number}; if that is wrong, give --decimal or --as-is")
+                });
+            }
             return Ok(number);
         }
         match (self.mark, DecimalMark::Point.read(text), DecimalMark::Comma.read(text)) {
             (_, None, None) => bail!("is no number"),
-            (Some(mark), ..) => bail!("doesn't fit the decimal {} of the other numbers", mark.name()),
+            (Some(mark), ..) => bail!(
+                "doesn't fit the decimal {} of the other numbers: --as-is {:?} keeps it",
+                mark.name(),
+                self.column.name
+            ),
             (None, Some(point), Some(comma)) if point != comma => {
                 bail!("can mean {point} or {comma}: give --decimal point or --decimal comma")
             }

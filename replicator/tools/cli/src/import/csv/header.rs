@@ -43,6 +43,7 @@ pub(super) fn find<'a>(
             );
         }
     }
+    candidates.sort_by_key(|(_, record, _)| record.line);
     let most = candidates.iter().map(|(named, ..)| *named).max();
     let best = candidates.iter().position(|(named, ..)| Some(*named) == most).with_context(|| {
         let subject = given.map_or_else(|| "it has".to_owned(), |line| format!("line {line} of --header-line is"));

@@ -100,8 +100,8 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
         Layout::of(&header, Dialect { separator: records.separator, is_plain, has_empty_texts }, table, options)?;
     let may_be_row = |record: &Record<'_>| options.header_line.is_none() && layout.fits(record);
     let titles = header::check_titles(Records::new(&text, records.separator), &header, may_be_row)?;
-    let may_be_null = is_plain && layout.readers.iter().all(|(_, it)| !it.column.not_null && !it.column.is_key);
-    let (width, has_rows_of_nulls) = (layout.width, is_declared_plain || may_be_null && layout.width > 1);
+    let may_be_null = layout.readers.iter().all(|(_, it)| !it.column.not_null && !it.column.is_key);
+    let (width, has_rows_of_nulls) = (layout.width, is_declared_plain || is_plain && may_be_null && layout.width > 1);
     let texts = layout.readers.iter().filter(|(_, reader)| reader.is_textual()).map(|(position, _)| *position);
     let texts: Vec<usize> = texts.collect();
     // A program writes spaces only for a text. Other blank lines are an editor's, and must not become rows of nulls.
@@ -119,19 +119,27 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
     rows.remarks.extend(titles);
     rows.columns.extend(layout.readers.iter().map(|(_, reader)| (reader.column.name.clone(), None)));
     if may_be_null
-        && width == 1
-        && let Some(Record { line, .. }) = records.clone().flatten().find(|it| !is_row(it))
+        && !has_rows_of_nulls
+        && let Some(Record { line, .. }) = records.clone().flatten().find(|it| it.fields.len() == width && !is_row(it))
     {
         rows.remarks
             .push(format!("empty lines, such as line {line}, are left out; --format plain-csv takes them as rows"));
+    }
+    // Our exports begin with a byte order mark, and mean their apostrophes as marks.
+    if !is_plain && options.format.is_none() && !file.starts_with("\u{feff}".as_bytes()) {
+        rows.remarks.extend(layout.find_changed_text(records.clone()).map(|line| {
+            format!("spaces and marks around texts are removed, as in line {line}; --format plain-csv keeps them")
+        }));
+    }
+    if options.date_format.iter().any(|format| format.contains("%y") || format.contains("%D")) {
+        rows.remarks.push("years of two digits are taken as 1969 to 2068".to_owned());
     }
     let records = records.filter(|record| record.as_ref().map_or(true, is_row));
     layout.find_marks(records.clone().flatten(), options.decimal);
     let mut records = records.peekable();
     let mut is_guess_untold = is_plain && !is_declared_plain;
     while let Some(record) = records.next().transpose()? {
-        let has_spaces = |field: &Field<'_>| !field.is_quoted && field.text.trim().len() < field.text.len();
-        if is_guess_untold && (record.is_blank(has_empty_texts) || record.fields.iter().any(has_spaces)) {
+        if is_guess_untold && (record.is_blank(has_empty_texts) || record.fields.iter().any(Field::has_bare_spaces)) {
             let kept = "spaces around texts and rows of nulls are kept";
             rows.remarks.push(format!("{kept}, as in line {}; --format csv removes them", record.line));
             is_guess_untold = false;
@@ -233,23 +241,23 @@ impl<'a> Layout<'a> {
     /// Sets the decimal mark of each column: the `given` one, or the one that its numbers show, or the one on which the
     /// other columns agree.
     fn find_marks<'r>(&mut self, records: impl Iterator<Item = Record<'r>>, given: Option<DecimalMark>) {
-        let mut certain = Vec::from_iter(given);
         for record in records.take_while(|_| given.is_none()) {
             for (position, reader) in &mut self.readers {
-                let is_settled = reader.mark.is_some_and(|mark| certain.contains(&mark));
-                let Some(field) = record.fields.get(*position).filter(|_| !is_settled) else { continue };
-                if let Some(mark) = reader.shown_mark(field) {
-                    reader.mark = Some(mark);
-                    certain.extend((!reader.may_be_text(field)).then_some(mark));
-                }
+                record.fields.get(*position).inspect(|field| reader.learn_mark(field));
             }
         }
         let mut shown = self.readers.iter().filter_map(|(_, reader)| reader.mark);
         let common = given.or(shown.next().filter(|first| shown.all(|other| other == *first)));
-        for (_, reader) in &mut self.readers {
-            reader.mark = reader.mark.or(common);
-            reader.is_mark_doubtful = reader.mark.is_some_and(|mark| !certain.contains(&mark));
-        }
+        self.readers.iter_mut().for_each(|(_, reader)| reader.mark = reader.mark.or(common));
+    }
+
+    /// Returns the first line with a text that only a plain file would keep as it is.
+    fn find_changed_text(&self, mut records: Records<'_>) -> Option<usize> {
+        records.keeps_spaces = true;
+        let has_change = |Record { fields, .. }: &Record<'_>| {
+            self.readers.iter().any(|(at, reader)| fields.get(*at).is_some_and(|field| reader.would_change(field)))
+        };
+        records.flatten().find(has_change).map(|record| record.line)
     }
 
     fn insert(&self, table: &Table) -> String {

@@ -13,6 +13,13 @@ pub(crate) struct Field<'a> {
     pub(crate) is_quoted: bool,
 }
 
+impl Field<'_> {
+    /// Whether the field begins or ends with spaces that no quotes protect.
+    pub(super) fn has_bare_spaces(&self) -> bool {
+        !self.is_quoted && self.text.trim().len() < self.text.len()
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Record<'a> {
     /// Number of the line in which the record begins, from 1.

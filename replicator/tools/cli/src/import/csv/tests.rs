@@ -84,6 +84,8 @@ fn bad_row_is_named_by_its_line() {
         ("id,price\r\n'1.234.567,1.234", "line 2: column price: \"1.234\" can mean"),
         ("price,id\r\n1.234,1\r\n'+49.171.123,2", "line 2: column price: \"1.234\" can mean"),
         ("total,price\n\"1,5\",1.234", "line 2: column price: \"1.234\" can mean"),
+        ("total,price\r\n+49.171.123,1.234", "line 2: column price: \"1.234\" can mean"),
+        ("total,price\r\n\"1,5\",'-1.234", "line 2: column price: \"'-1.234\" can mean"),
         ("id\n1.5", "no whole number"),
         ("id\n9223372036854775808", "64 bits"),
         ("id\n1.23457E+11", "lost digits"),
@@ -164,6 +166,35 @@ fn doubtful_date_or_null_is_refused_with_the_flag_that_helps() {
         assert!(read(file).is_err_and(|error| error.starts_with("line 2") && error.contains(flag)), "{file}");
         assert_eq!(read_with(file, &options), Ok(json!([[value]])));
     }
+}
+
+#[test]
+fn each_guess_that_changes_a_value_is_named() {
+    let remarks = |file: &str, options| super::read(file.as_bytes(), &table(), &options).unwrap().remarks.concat();
+    for (file, expected) in [
+        ("first_name,price\r\n,\r\na,1\r\n", "such as line 2, are left out"),
+        ("first_name,price\r\n\"'007\",1\r\n", "around texts are removed, as in line 2"),
+        ("first_name;price\na; 1\n b;1\n", "around texts are removed, as in line 3"),
+        ("total\tprice\n+49.171.123\t1.234", "price: 1.234 is taken as 1234"),
+        ("id|price\n1|1.234\n2|1,5", "price: 1.234 is taken as 1234"),
+        ("id,price\n2.000,\"1,5\"", "id: 2.000 is taken as 2000"),
+        ("total,price\n192.168.100.200,1.5", "total: 192.168.100.200 is taken as 192168100200"),
+    ] {
+        assert!(remarks(file, CsvOptions::default()).contains(expected), "{file}");
+    }
+    assert_eq!(remarks("\u{feff}first_name;price\r\n'007;1.234,5\r\n\r\n", CsvOptions::default()), "");
+    let options = CsvOptions { date_format: vec!["%d.%m.%y".into()], ..CsvOptions::default() };
+    assert!(remarks("born\n31.12.65", options).contains("1969 to 2068"));
+}
+
+#[test]
+fn infinity_of_sqlite3_is_read() {
+    assert_eq!(read("price\r\nInf\r\n-9.0e+999"), Ok(json!([[{ "real": "inf" }], [{ "real": "-inf" }]])));
+}
+
+#[test]
+fn text_that_names_the_columns_is_no_header() {
+    assert_eq!(read("id;tag\n1;x,id,tag,y"), Ok(json!([[1, "x,id,tag,y"]])));
 }
 
 #[test]
