@@ -76,8 +76,7 @@ pub(super) fn schema(Schema { tables, migrations }: &Schema) -> String {
         }
         text.push('\n');
     }
-    let notes = migrations.warnings.iter().cloned().chain(migrations.unfinished_notes());
-    text.extend(notes.map(|note| format!("-- {}\n", output::escape(&note))));
+    text.extend(migrations.notes().map(|note| format!("-- {}\n", output::escape(&note))));
     let migrations = &migrations.applied;
     let applied = if migrations.is_empty() { "none".to_owned() } else { output::escape(&migrations.join(", ")) };
     format!("{text}-- applied migrations: {applied}\n")

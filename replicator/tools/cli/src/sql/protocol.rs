@@ -108,6 +108,11 @@ pub(crate) struct Migrations {
 }
 
 impl Migrations {
+    /// Returns the warnings, and a note on each unfinished statement.
+    pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
+        self.warnings.iter().cloned().chain(self.unfinished_notes())
+    }
+
     /// Returns a note on each statement that has changed only some of its rows so far.
     pub(super) fn unfinished_notes(&self) -> impl Iterator<Item = String> {
         let note = |place| format!("{place} is unfinished: `replicator sql --write --resume` goes on");

@@ -83,8 +83,7 @@ impl TableWriter<'_> {
             let (answer, log_index) = self.tables.query(Call::Migrations {}.encode()).await?;
             let migrations: Migrations = serde_json::from_value(answer)?;
             let Some(place) = migrations.unfinished.first() else {
-                let notes = migrations.warnings.iter().cloned().chain(migrations.unfinished_notes());
-                notes.for_each(|note| output::print_remark(self.cluster.format(), &note));
+                migrations.notes().for_each(|note| output::print_remark(self.cluster.format(), &note));
                 return Ok((changes, log_index));
             };
             output::print_remark(self.cluster.format(), &format!("{place} runs in steps, while the service goes on"));
