@@ -155,6 +155,7 @@ impl Coordinator {
     pub(super) fn check_request(&self, request: ChangeRequest) -> Result<(), String> {
         let configuration = self.configuration().ok_or("there is no chain yet; run `replicator init` first")?;
         let members = configuration.chain.len();
+        let serves = |disk| self.is_alive(disk) && !self.unable.contains(&disk);
         match request {
             ChangeRequest::Primary(disk)
                 if configuration.member_id(disk).is_none()
@@ -175,6 +176,13 @@ impl Coordinator {
             ChangeRequest::Remove(disk) if configuration.member_id(disk).is_none() => Ok(()),
             ChangeRequest::Remove(disk) if !self.eligible().any(|other| other != disk && self.is_alive(other)) => {
                 Err(format!("without {disk} nobody holds what was acknowledged: add a replica first"))
+            }
+            ChangeRequest::Remove(disk)
+                if serves(disk) && !self.eligible().any(|other| other != disk && serves(other)) =>
+            {
+                Err(format!(
+                    "only {disk} can answer clients: wait until the state machine of another replica is as far"
+                ))
             }
             ChangeRequest::Remove(_) | ChangeRequest::Leave(_)
                 if members <= self.record.least_chain as usize && members > 1 =>

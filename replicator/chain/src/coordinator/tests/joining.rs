@@ -161,6 +161,17 @@ fn node_that_can_not_serve_is_primary_only_as_a_last_resort() {
 }
 
 #[test]
+fn only_node_that_can_serve_is_not_removed() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    for (unable, chain) in [(&[2, 3][..], &["1.1", "2.1", "3.1"][..]), (&[2], &["3.1", "2.1"])] {
+        harness.step(CoordinatorEvent::Unable(unable.iter().copied().map(DiskId).collect()));
+        harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Remove(DiskId(1))));
+        assert_eq!(harness.chain(), chain);
+    }
+    assert!(matches!(&harness.done[0], CoordinatorEffect::ChangeRefused(_, why) if why.contains("can answer clients")));
+}
+
+#[test]
 fn requested_removal_continues_after_the_disk_is_no_longer_a_voter() {
     let mut harness = Harness::new(&[1, 2, 3]);
     harness.grants = false;
