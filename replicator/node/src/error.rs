@@ -21,7 +21,9 @@ pub enum NodeError {
     #[error("{0}")]
     NotReady(String),
     /// The request may have been executed, or may be executed later.
-    #[error("no outcome in time: it may or may not have been executed; repeat it under its sequence")]
+    #[error(
+        "no outcome in time: it may or may not have been executed; repeat it only with the same sequence number or idempotency key"
+    )]
     OutcomeUnknown,
     /// The machine has stopped applying entries, for this reason.
     #[error("this node has halted: {0}")]

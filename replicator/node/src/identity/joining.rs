@@ -113,7 +113,10 @@ impl NodeIdentity {
             for _hop in 0..2 {
                 let answer = match self.send_join(&address, join).await {
                     Ok(Some(answer)) => answer,
-                    Ok(None) => break, // The next peer may know newer members.
+                    Ok(None) => {
+                        why = Some(self.replaced().to_string());
+                        break; // The next peer may know newer members.
+                    }
                     Err(error) => {
                         if join.placement == Placement::NeverVotes && self.predates_placement(&address).await {
                             why = Some(explain_low_level("votes = false"));
@@ -141,7 +144,7 @@ impl NodeIdentity {
     /// left. Asks the cluster to accept this disk as long as it waits for a vote, or the cluster lists other addresses
     /// or another placement than it has now.
     pub(crate) async fn remember_members(self: Arc<Self>, running: Arc<RunningReplica>) {
-        let mut view = running.strategy.view();
+        let (mut view, mut logged) = (running.strategy.view(), String::new());
         loop {
             let now: GroupView = view.borrow_and_update().clone();
             let members: Vec<KnownMember> = now.members.iter().map(known_member).collect();
@@ -167,7 +170,12 @@ impl NodeIdentity {
                 changed = view.changed() => if changed.is_err() {
                     return;
                 },
-                _ = self.ask_to_join(), if now.members.is_empty() || now.members.iter().any(is_behind) => {}
+                asked = self.ask_to_join(), if now.members.is_empty() || now.members.iter().any(is_behind) => {
+                    if let Err(AdmissionError::Refused(why)) = asked && why != logged {
+                        tracing::warn!(why, "this node isn't accepted as a member");
+                        logged = why;
+                    }
+                }
                 () = tokio::time::sleep(LEVEL_PERIOD), if awaits_level && !now.members.iter().any(is_behind) => {}
                 committed = committed, if has_former => {
                     if self.store(move |meta| forget_others(meta, &committed)).await.is_err() {

@@ -94,7 +94,7 @@ pub(super) async fn join(raft: &MajorityRaft, links: &Links, own: DiskId, mut jo
             return accepted(format!("learns: {lag} entries behind"));
         }
         if let Some(alive) = find_responsive(followers, own, &old) {
-            return accepted(format!("waits: disk {alive} of the same name answers again"));
+            return refused(format!("disk {alive} of the same name answers again: stop one of the two nodes"));
         }
         let votes = |disk: &DiskId| members.iter().any(|member| member.disk == *disk && member.voter);
         let (voters, learners) = old.into_iter().partition(votes);

@@ -386,7 +386,7 @@ impl std::fmt::Display for ReplicaComparison {
 
 /// Waits until all answering replicas have applied the same index, and then compares their digests and state hashes.
 pub async fn verify(client: &Client, nodes: &[NodeSurvey]) -> ReplicaComparison {
-    let replicas = answers(nodes).filter(|(_, status)| !status.witness);
+    let replicas = answers(nodes).filter(|(_, status)| !status.witness && !status.excluded);
     if let Some((_, blank)) = replicas.clone().find(|(_, status)| status.module_sha256.is_empty()) {
         return ReplicaComparison::Unknown(format!("{} has no state yet ({})", blank.node_id, state_word(blank)));
     }
