@@ -111,7 +111,7 @@ impl PrimaryPreference {
         let reached = 1 + voters().filter(|voter| answering.contains_key(&voter.disk)).count();
         let serves = requests.health().borrow().serves();
         let is_fit = serves
-            && running.strategy.is_ready_to_lead(*disk)
+            && !running.strategy.leaves_out(*disk)
             && voters().any(|voter| voter.disk == *disk && voter.is_preferred())
             && 2 * reached > voters().count()
             && requests.running_replica().is_ok()

@@ -349,9 +349,11 @@ pub trait Strategy: Send + Sync + 'static {
         None
     }
 
-    /// Whether a node may choose `disk` as the next primary. Only operators should choose another disk: the transfer
-    /// waits until the disk is ready, and in a chain it ends the disk's rejoin delay.
-    fn is_ready_to_lead(&self, disk: DiskId) -> bool;
+    /// Whether this is a chain that `disk` isn't a member of. Only operators should transfer the role to such a disk,
+    /// because that ends its rejoin delay.
+    fn leaves_out(&self, disk: DiskId) -> bool {
+        self.chain().is_some_and(|chain| chain.members.iter().all(|member| member.disk != disk))
+    }
 }
 
 /// The outcome of proposed entries.

@@ -25,7 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::future::join_all;
+use futures::{FutureExt as _, future::join_all};
 use replicator_environment::Clock;
 use replicator_replication::{
     Images as _, Member,
@@ -96,6 +96,8 @@ pub(crate) struct Rounds {
     /// When to rebuild the machine next. None means immediately.
     rebuild_at: Option<Instant>,
     reached: ReplicaPositions,
+    /// The replicas that have refused the last request for digests, or its connection: they are down or starting.
+    down: Vec<DiskId>,
     /// This node's progress in the last round, if all other replicas had the same state then.
     settled: Option<OwnProgress>,
     /// How many rounds in a row were skipped.
@@ -231,9 +233,13 @@ impl Comparison {
             let channel = self.addresses.member(member).ok()?;
             let asked = channel.digests(self.running.envelope.history(), &indexes, &noted, ANSWER_MAX).await;
             let answer = asked.inspect_err(|error| tracing::debug!(%error, node = member.node, "no digests")).ok()?;
-            (answer.disk == member.disk).then_some((*member, answer))
+            (answer.disk == member.disk).then_some(answer)
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        let began = Instant::now();
+        let asked = join_all(asked.map(|answer| answer.map(|answer| (answer, began.elapsed())))).await;
+        let refusals = others.iter().zip(&asked).filter(|(_, (answer, took))| answer.is_none() && *took < ANSWER_MAX);
+        rounds.down = refusals.map(|(member, _)| member.disk).collect();
+        others.iter().zip(asked).filter_map(|(member, (answer, _))| Some((*member, answer?))).collect()
     }
 
     fn compared(&self, answers: &[(&Member, DigestsAnswer)], others: usize) -> RoundFindings {
@@ -408,11 +414,13 @@ impl Comparison {
         let others: Vec<_> = others.collect();
         let delays = self.running.delays();
         self.rounds.reached.write_rounds = delays.write.div_duration_f64(PERIOD + delays.round_trip) as usize;
-        let PrimaryCandidates { unable, successors } =
+        let PrimaryCandidates { mut unable, successors } =
             self.rounds.reached.evaluate_round(committed.unwrap_or_default(), own, &others);
+        // A node that has just started answers heartbeats before the next round sees it replay its log. A chain
+        // doesn't need this, because such a node must join it first.
+        unable.extend(self.rounds.down.iter().filter(|_| strategy.chain().is_none()));
         strategy.set_unfit_primaries(unable);
-        for disk in successors.into_iter().filter(|disk| self.running.is_primary() && strategy.is_ready_to_lead(*disk))
-        {
+        for disk in successors.into_iter().filter(|disk| self.running.is_primary() && !strategy.leaves_out(*disk)) {
             match strategy.transfer(disk).await {
                 Ok(()) => {
                     return tracing::warn!(to = %disk, "this node can't answer clients: handing the primary's part over");

@@ -332,6 +332,7 @@ impl NodeIdentity {
     }
 
     /// Hands the primary role over to a voter whose disk has space: a preferred one, or the one with the longest log.
+    /// Voters whose machines can't answer clients come last.
     pub(crate) async fn hand_over(&self, running: &RunningReplica, why: &str) -> HandoverResult {
         let members = running.members();
         let mut voters = self.addresses.members();
@@ -339,13 +340,16 @@ impl NodeIdentity {
         let committed = running.strategy.progress().committed.unwrap_or_default();
         let mut answers = self.ask(&voters).await;
         let is_preferred = |disk| members.iter().any(|member| member.disk == disk && member.is_preferred());
-        answers.sort_by_key(|answer| rank_successor(is_preferred(answer.disk), answer.last_log_index, committed));
+        answers.sort_by_key(|answer| {
+            let rank = rank_successor(is_preferred(answer.disk), answer.last_log_index, committed);
+            (running.strategy.group().is_unable(answer.disk), rank)
+        });
         let mut handed = HandoverResult::Nobody;
         for answer in answers.iter().filter(|answer| !answer.disk_full) {
             let able = |member: &&Member| member.disk == answer.disk && member.voter && !member.witness;
             let Some(member) = members.iter().find(able) else { continue };
             handed = HandoverResult::NotYet;
-            if !running.strategy.is_ready_to_lead(member.disk) {
+            if running.strategy.leaves_out(member.disk) {
                 continue;
             }
             match running.strategy.transfer(member.disk).await {

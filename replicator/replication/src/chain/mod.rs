@@ -291,10 +291,6 @@ impl Strategy for Chain {
         decode_record(record)
     }
 
-    fn is_ready_to_lead(&self, disk: DiskId) -> bool {
-        self.chain.borrow().members.iter().any(|member| member.disk == disk)
-    }
-
     fn set_unfit_primaries(&self, disks: BTreeSet<DiskId>) {
         let _ = self.inputs.send(Input::Unable(disks)); // Fails only when the node ends.
     }

@@ -59,10 +59,6 @@ impl Majority {
     pub(super) async fn hand_over(&self, to: DiskId) -> Result<(), ChangeError> {
         let (began, mut last_round) = (Instant::now(), Duration::MAX);
         self.raft.trigger().heartbeat().await.map_err(|_| ChangeError::Stopping)?;
-        if self.is_unable(to) {
-            self.catch_up(to, began, true).await?;
-            self.wait_for_machine(to).await?;
-        }
         // Entries that arrive during one round are left for the next. Writes wait for the last round, so it must be
         // short.
         while last_round > self.stall_max(to) {
@@ -73,6 +69,7 @@ impl Majority {
             }
             last_round = round_began.elapsed();
         }
+        self.wait_for_machine(to).await?;
         let _held_back = self.proposing.write().await;
         self.catch_up(to, began, true).await?;
         let term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
@@ -87,7 +84,7 @@ impl Majority {
     /// periodically, so a successor that has just caught up still counts as unable.
     async fn wait_for_machine(&self, to: DiskId) -> Result<(), ChangeError> {
         let began = Instant::now();
-        while self.is_unable(to) {
+        while self.is_unable(to) && self.raft.is_leader() {
             if began.elapsed() > self.stall_max(to) {
                 return Err(ChangeError::Refused(
                     "its state machine can't answer clients yet, and another one's can".into(),

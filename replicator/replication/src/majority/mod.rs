@@ -213,8 +213,9 @@ impl Majority {
         membership::remove(self.raft.clone(), self.links.followers.clone(), self.disk, disk, patience).await
     }
 
-    /// Whether this disk's machine can't answer clients, although another disk's machine can.
-    fn is_unable(&self, disk: DiskId) -> bool {
+    /// Whether this disk's machine can't answer clients, although another disk's machine can. A transfer to such a disk
+    /// waits. Always false in the configuration group of a chain.
+    pub fn is_unable(&self, disk: DiskId) -> bool {
         self.unable.lock().unwrap_or_else(PoisonError::into_inner).contains(&disk)
     }
 }
@@ -528,10 +529,6 @@ impl Strategy for Majority {
 
     fn decode_committed(&self, record: LogRecord) -> Result<CommittedEntry, UnreadableEntry> {
         decode_record(record)
-    }
-
-    fn is_ready_to_lead(&self, disk: DiskId) -> bool {
-        !self.is_unable(disk)
     }
 
     fn set_unfit_primaries(&self, disks: BTreeSet<DiskId>) {

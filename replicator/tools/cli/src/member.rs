@@ -8,6 +8,7 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, Subcommand};
 use replicator_client::Client;
 use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
+use replicator_replication::SLOW_LATENCY;
 use serde_json::json;
 use tonic::Code;
 
@@ -286,8 +287,8 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
     }
 }
 
-/// Chooses the next primary among the other started voters: preferably one that can answer clients, then a preferred
-/// one, then the one with the longest log.
+/// Chooses the next primary among the other started voters: preferably one that can answer clients, then one whose
+/// disk isn't much slower than the primary's, then a preferred one, then the one with the longest log.
 fn successor<'a>(primary: &'a StatusResponse, nodes: &[NodeSurvey]) -> Result<&'a str, String> {
     let (mut next, mut unready) = (None, Vec::new());
     for member in primary.members.iter().filter(|member| member.voter && member.disk_id != primary.disk_id) {
@@ -296,7 +297,8 @@ fn successor<'a>(primary: &'a StatusResponse, nodes: &[NodeSurvey]) -> Result<&'
             None => unready.push(format!("{} (unreachable)", member.node_id)),
             Some(status) if status.starting => unready.push(format!("{} (starting)", member.node_id)),
             Some(status) => {
-                let rank = (not_ready(status).is_none(), member.prefer_primary);
+                let is_slow = status.flush_us >= (2 * primary.flush_us).max(SLOW_LATENCY.as_micros() as u64);
+                let rank = (not_ready(status).is_none(), !is_slow, member.prefer_primary);
                 next = next.max(Some((rank, member.matched_log_index, member.node_id.as_str())));
             }
         }
@@ -401,6 +403,25 @@ mod tests {
         assert_eq!(next(&[], &[], &[2, 3, 4]).as_deref(), Ok("n2"));
         let told = "no other node can be the primary now: n2 (unreachable), n3 (starting), n4 (starting)";
         assert_eq!(next(&[3, 4], &[2], &[]), Err(told.to_owned()));
+    }
+
+    #[test]
+    fn preferred_node_is_the_successor_unless_its_disk_is_slow() {
+        let member = |disk_id| pb::Member {
+            node_id: format!("n{disk_id}"),
+            disk_id,
+            voter: true,
+            prefer_primary: disk_id == 2,
+            ..pb::Member::default()
+        };
+        let primary = StatusResponse { disk_id: 1, members: [1, 2, 3].map(member).into(), ..StatusResponse::default() };
+        for (flush_us, expected) in [(50_000, "n2"), (1_200_000, "n3")] {
+            let nodes = [(2, flush_us), (3, 0)].map(|(disk_id, flush_us)| NodeSurvey {
+                endpoint: String::new(),
+                status: Ok(StatusResponse { disk_id, flush_us, ..StatusResponse::default() }),
+            });
+            assert_eq!(successor(&primary, &nodes), Ok(expected));
+        }
     }
 
     #[test]

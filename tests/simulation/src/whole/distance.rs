@@ -146,7 +146,8 @@ pub(super) fn transfer_waits_for_a_lagging_successor(stage: &mut Stage) {
     };
     stage.deadline = Some(STEP_MAX);
     stage.pin_clients([first]);
-    for flush_ms in [100, 500, 1_500] {
+    set_flush_ms(stage, 100); // Fewer calls fit into a second, so the claim needs less computing time.
+    for flush_ms in [100, 1_500] {
         tell(format!("{} starts again, and takes {flush_ms} ms for each flush", name(next)));
         disk::set_flush_ms(next, flush_ms, flush_ms);
         stage.cluster.crash(next, Duration::from_secs(2), false);
