@@ -92,7 +92,7 @@ impl<'a> ColumnReader<'a> {
 
     /// Learns the column's decimal mark from the first field that shows it.
     pub(super) fn learn_mark(&mut self, field: &Field<'_>) {
-        if self.mark.is_none() && self.is_numeric() && !self.is_as_is && self.formula(field).is_none() {
+        if self.mark.is_none() && self.is_numeric() && self.formula(field).is_none() {
             self.mark = DecimalMark::shown_by(without_text_mark(&field.text).0.trim());
         }
     }
@@ -123,9 +123,10 @@ impl<'a> ColumnReader<'a> {
         matches!(self.field_type, FieldType::Integer | FieldType::Real | FieldType::Numeric)
     }
 
-    /// Whether a field that still has its spaces would lose them, or a mark, as a text of this column.
-    pub(super) fn would_change(&self, field: &Field<'_>) -> bool {
-        self.is_textual() && (field.has_bare_spaces() || without_text_mark(&field.text).1)
+    /// Whether this column takes the beginning of a text for a mark, unless the file is plain.
+    pub(super) fn finds_mark(&self, text: &str) -> bool {
+        let marks_literal = || text.strip_prefix('\'').is_some_and(|rest| self.literal(rest).is_some());
+        without_text_mark(text).1 || self.field_type == FieldType::Any && marks_literal()
     }
 
     /// Whether this column takes `text` for a number in some files: the other rows decide on the decimal mark.
@@ -190,7 +191,13 @@ impl<'a> ColumnReader<'a> {
         let has_escapes = separator == Some('\t') && self.options.null.as_deref() == Some("\\N");
         let after_apostrophe = field.text.strip_prefix('\'').filter(|_| !is_plain);
         match self.field_type {
-            _ if self.is_as_is => Ok(text.into()),
+            _ if self.is_as_is => {
+                if self.may_read_as_number(text) && text.trim().parse::<f64>().is_err() {
+                    self.remark
+                        .get_or_init(|| format!("column {}: {text:.40} stays a text, by --as-is", self.column.name));
+                }
+                Ok(text.into())
+            }
             _ if has_escapes && (text.contains('\\') || is_quoted) => {
                 bail!(
                     "has a backslash or quotes, which PostgreSQL's text format reads otherwise: write the file as CSV"
@@ -281,22 +288,26 @@ impl<'a> ColumnReader<'a> {
     fn number(&self, text: &str, usual_mark: Option<DecimalMark>) -> anyhow::Result<String> {
         let usual_mark = usual_mark.filter(|mark| text.contains(mark.character()));
         if let Some(number) = self.mark.or(usual_mark).and_then(|mark| mark.read(text)) {
-            // Without a fraction, the field itself doesn't show that its points or commas separate thousands.
-            if self.options.decimal.is_none() && text.contains(['.', ',']) && !number.contains('.') {
+            // The field shows the mark if it has a fraction, and no other reading. The separator may suggest it too.
+            let is_shown = number.contains('.') && (usual_mark.is_some() || DecimalMark::shown_by(text).is_some());
+            if self.options.decimal.is_none() && text.contains(['.', ',']) && !is_shown {
                 self.remark.get_or_init(|| {
                     let name = &self.column.name;
-                    format!("column {name}: {text} is taken as {number}; if that is wrong, give --decimal or --as-is")
+                    let kind = if number.contains('.') { "the fraction " } else { "" };
+                    format!("column {name}: {text} is taken as {kind}{number}; --decimal names the decimal mark")
                 });
             }
             return Ok(number);
         }
         match (self.mark, DecimalMark::Point.read(text), DecimalMark::Comma.read(text)) {
             (_, None, None) => bail!("is no number"),
-            (Some(mark), ..) => bail!(
-                "doesn't fit the decimal {} of the other numbers: --as-is {:?} keeps it",
-                mark.name(),
-                self.column.name
-            ),
+            (Some(mark), ..) => {
+                let source = if self.options.decimal.is_some() { "--decimal" } else { "the other numbers" };
+                bail!(
+                    "doesn't fit the decimal {} of {source}: correct it, or write a text as =\"\"&\"{text:.60}\"",
+                    mark.name()
+                )
+            }
             (None, Some(point), Some(comma)) if point != comma => {
                 bail!("can mean {point} or {comma}: give --decimal point or --decimal comma")
             }

@@ -125,9 +125,10 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
         rows.remarks
             .push(format!("empty lines, such as line {line}, are left out; --format plain-csv takes them as rows"));
     }
-    // Our exports begin with a byte order mark, and mean their apostrophes as marks.
-    if !is_plain && options.format.is_none() && !file.starts_with("\u{feff}".as_bytes()) {
-        rows.remarks.extend(layout.find_changed_text(records.clone()).map(|line| {
+    if !is_plain && options.format.is_none() {
+        // Our exports begin with a byte order mark, and mean their apostrophes as marks.
+        let expects_marks = file.starts_with("\u{feff}".as_bytes());
+        rows.remarks.extend(layout.find_changed_text(records.clone(), expects_marks).map(|line| {
             format!("spaces and marks around texts are removed, as in line {line}; --format plain-csv keeps them")
         }));
     }
@@ -252,12 +253,15 @@ impl<'a> Layout<'a> {
     }
 
     /// Returns the first line with a text that only a plain file would keep as it is.
-    fn find_changed_text(&self, mut records: Records<'_>) -> Option<usize> {
-        records.keeps_spaces = true;
-        let has_change = |Record { fields, .. }: &Record<'_>| {
-            self.readers.iter().any(|(at, reader)| fields.get(*at).is_some_and(|field| reader.would_change(field)))
+    fn find_changed_text(&self, mut records: Records<'_>, expects_marks: bool) -> Option<usize> {
+        let keeps_spaces = std::mem::replace(&mut records.keeps_spaces, true);
+        let has_change = |record: &Record<'_>| {
+            let texts = self.readers.iter().filter(|(_, reader)| reader.is_textual());
+            texts.filter_map(|(at, reader)| Some((record.fields.get(*at)?, reader))).any(|(field, reader)| {
+                !keeps_spaces && field.has_bare_spaces() || !expects_marks && reader.finds_mark(&field.text)
+            })
         };
-        records.flatten().find(has_change).map(|record| record.line)
+        records.flatten().filter(|record| !record.is_blank(false)).find(has_change).map(|record| record.line)
     }
 
     fn insert(&self, table: &Table) -> String {

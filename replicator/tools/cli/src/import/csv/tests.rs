@@ -176,6 +176,10 @@ fn each_guess_that_changes_a_value_is_named() {
         ("first_name,price\r\n\"'007\",1\r\n", "around texts are removed, as in line 2"),
         ("first_name;price\na; 1\n b;1\n", "around texts are removed, as in line 3"),
         ("total\tprice\n+49.171.123\t1.234", "price: 1.234 is taken as 1234"),
+        ("\u{feff}first_name\r\n \r\n a", "around texts are removed, as in line 3"),
+        ("extra\r\n'4711", "around texts are removed, as in line 2"),
+        ("price;id\n52.5200;12.000", "id: 12.000 is taken as the fraction 12.000"),
+        ("price;total\n52.5200;12.500", "total: 12.500 is taken as the fraction 12.500"),
         ("id|price\n1|1.234\n2|1,5", "price: 1.234 is taken as 1234"),
         ("id,price\n2.000,\"1,5\"", "id: 2.000 is taken as 2000"),
         ("total,price\n192.168.100.200,1.5", "total: 192.168.100.200 is taken as 192168100200"),
@@ -185,6 +189,10 @@ fn each_guess_that_changes_a_value_is_named() {
     assert_eq!(remarks("\u{feff}first_name;price\r\n'007;1.234,5\r\n\r\n", CsvOptions::default()), "");
     let options = CsvOptions { date_format: vec!["%d.%m.%y".into()], ..CsvOptions::default() };
     assert!(remarks("born\n31.12.65", options).contains("1969 to 2068"));
+    assert_eq!(remarks("tag\tid\n a\t\\N", CsvOptions { null: Some("\\N".into()), ..CsvOptions::default() }), "");
+    let as_is = CsvOptions { as_is: vec!["price".into()], ..CsvOptions::default() };
+    assert_eq!(read_with("price,id\n12.50,\"1,250\"", &as_is), Ok(json!([["12.50", 1250]])));
+    assert!(remarks("price;id\n12,50;1", as_is).contains("12,50 stays a text"));
 }
 
 #[test]
