@@ -45,7 +45,7 @@ pub fn lines(nodes: &[NodeSurvey]) -> Vec<String> {
             )),
             _ => {}
         }
-        if !chain.detail.is_empty() {
+        if !chain.detail.is_empty() && !status.excluded {
             lines.push(format!("  {} (coordinator): {}", status.node_id, chain.detail));
         }
     }

@@ -391,13 +391,18 @@ pub async fn verify(client: &Client, nodes: &[NodeSurvey]) -> ReplicaComparison 
         return ReplicaComparison::Unknown(format!("{} has no state yet ({})", blank.node_id, state_word(blank)));
     }
     let endpoints: Vec<&str> = replicas.map(|(endpoint, _)| endpoint).collect();
-    if endpoints.len() < 2 {
-        return ReplicaComparison::Unknown(format!("{} replicas answer; a comparison needs two", endpoints.len()));
-    }
     let began = Instant::now();
     loop {
         let answers = join_all(endpoints.iter().map(|endpoint| client.status(endpoint, true))).await;
-        let why = match answers.into_iter().collect::<Result<Vec<StatusResponse>, _>>() {
+        // A node learns of its removal only after some seconds.
+        let answers = answers.into_iter().filter(|answer| !answer.as_ref().is_ok_and(|status| status.excluded));
+        let why = match answers.collect::<Result<Vec<StatusResponse>, _>>() {
+            Ok(answers) if answers.len() < 2 => {
+                return ReplicaComparison::Unknown(format!(
+                    "{} replicas answer; a comparison needs two",
+                    answers.len()
+                ));
+            }
             Ok(answers) if answers.iter().all(|a| a.applied_log_index == answers[0].applied_log_index) => {
                 return compare(&answers);
             }
