@@ -85,6 +85,9 @@ impl Majority {
     async fn wait_for_machine(&self, to: DiskId) -> Result<(), ChangeError> {
         let began = Instant::now();
         while self.is_unable(to) && self.raft.is_leader() {
+            if !self.links.followers.is_in_contact(to) {
+                return Err(ChangeError::Refused("it doesn't answer".into()));
+            }
             if began.elapsed() > self.stall_max(to) {
                 return Err(ChangeError::Refused(
                     "its state machine can't answer clients yet, and another one's can".into(),
