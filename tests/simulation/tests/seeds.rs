@@ -161,6 +161,7 @@ fn nodes_get_the_roles_that_their_placement_asks_for() {
 #[test]
 fn claims_about_time_hold_in_a_chain() {
     check_claims("witnesses", &["transfer", "removal"]);
+    check_claims("chain", &["refused-transfer"]);
 }
 
 #[test]

@@ -385,7 +385,8 @@ impl Driver {
 
     /// Returns the nodes that wait for a request that the coordinator has answered.
     fn take_requesters(&mut self, request: ChangeRequest) -> Vec<DiskId> {
-        self.requesters.answer(request, |disk| self.ticks + 2 * self.parts.coordinator.distance_ticks(disk))
+        // Even without any distance, the repetition of this tick or the next can cross the answer.
+        self.requesters.answer(request, |disk| self.ticks + 2 * (1 + self.parts.coordinator.distance_ticks(disk)))
     }
 
     /// Sends the change requests of this node's operators to the coordinator again, except for those that are done.

@@ -32,10 +32,11 @@ use crate::{events::fail, network, node::name, run::World as _, system::lock, wa
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 21] = [
+pub(super) const CLAIMS: [(&str, Claim); 22] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
+    ("refused-transfer", refused_transfer_is_not_carried_out_later),
     ("removal", removal_refuses_no_call_at_other_nodes),
     ("cut-coordinator", coordinator_that_reaches_no_member_is_replaced),
     ("cut-witnesses", chain_keeps_its_copies_although_no_witness_reaches_them),
@@ -100,6 +101,24 @@ fn transfer_refuses_no_call(stage: &mut Stage) {
         stage.advance();
         assert_eq!(stage.primary().0, next, "the primary after a transfer");
     }
+}
+
+/// For chains. The successor is down, and starts just after the refusal.
+fn refused_transfer_is_not_carried_out_later(stage: &mut Stage) {
+    let primary = stage.primary().0;
+    let next = if primary == 1 { 2 } else { 1 };
+    stage.cluster.crash(next, STEP_MAX, false);
+    stage.cluster.run_for(Duration::from_secs(1));
+    assert_eq!(stage.chain().coordinator_node_id, name(primary), "the coordinator gets its own node's request");
+    let refusal = stage.call(async move |client| {
+        let request = pb::TransferPrimaryRequest { node_id: name(next) };
+        Ok(client.admin(&client_address(primary)).await?.transfer_primary(request).await.err().ok_or("no refusal")?)
+    });
+    assert!(refusal.message().contains("is not in the chain"), "{refusal}");
+    stage.cluster.crash(next, Duration::from_millis(100), false);
+    stage.cluster.run_for(Duration::from_secs(6));
+    assert_eq!(stage.chain().members.len(), stage.settings.replicas, "the successor has returned");
+    assert_eq!(stage.primary().0, primary, "the primary after a refused transfer");
 }
 
 /// For chains. Removes the primary, and then the tail.
