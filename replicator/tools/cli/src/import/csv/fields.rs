@@ -304,7 +304,7 @@ impl<'a> ColumnReader<'a> {
             (Some(mark), ..) => {
                 let source = if self.options.decimal.is_some() { "--decimal" } else { "the other numbers" };
                 bail!(
-                    "doesn't fit the decimal {} of {source}: correct it, or write a text as =\"\"&\"{text:.60}\"",
+                    "doesn't fit the decimal {} of {source}: correct it, or give --as-is if the column needs no conversion",
                     mark.name()
                 )
             }
