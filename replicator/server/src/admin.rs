@@ -3,6 +3,7 @@
 mod change_list;
 mod limits;
 mod operator_change;
+mod removal;
 
 use std::{
     fmt,
@@ -516,6 +517,8 @@ impl AdminService for AdminApi {
     ) -> Result<Response<pb::RemoveNodeResponse>, Status> {
         let name = &request.get_ref().node_id;
         let (running, change, disk) = self.begin_member_change(&request, name, format!("remove {name}")).await?;
+        let checked = removal::check_majority(&running, self.node.identity.disk, disk);
+        let (change, ()) = change.check(checked.map_err(refused)).await?;
         let removed = running.strategy.remove(disk).await;
         if let Err(error @ (ChangeError::TimedOut | ChangeError::Stopping)) = removed {
             return Err(refused(error)); // The group may still remove the node, so the outcome stays unknown.

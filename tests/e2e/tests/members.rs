@@ -140,6 +140,25 @@ fn removed_node_redirects_clients_after_a_restart() {
 }
 
 #[test]
+fn chain_refuses_a_removal_that_leaves_no_majority_and_asks_no_removed_witness() {
+    scenario(async |s| {
+        let mut cluster = s.prepare_with(3, 2, "mode = \"chain\"\n").await?;
+        cluster.start_all().await?;
+        cluster.init(&module("counter"), &[]).await?;
+        for witness in [4, 3] {
+            cluster.replicator(&["member", "remove", &cluster[witness].name]).await?.exits(0)?;
+            cluster.wait_status(0, "knows of the removal", |status| status.members.len() == witness).await?;
+        }
+        cluster.kill(&[1])?;
+        let has_two = |status: &StatusResponse| status.chain.as_ref().is_some_and(|chain| chain.members.len() == 2);
+        cluster.wait_status(0, "misses n2", |status| has_two(status) && status.round_trips.len() == 1).await?;
+        cluster.replicator(&["member", "remove", "n3"]).await?.exits(1)?.complains_of(&["Start n2 first"])?;
+        cluster.wait_status(0, "still has n3 in its chain", has_two).await?;
+        Ok(())
+    });
+}
+
+#[test]
 fn chain_replaces_its_replicas_and_witnesses() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(2, 1, "mode = \"chain\"\n").await?;
