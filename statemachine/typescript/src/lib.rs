@@ -25,6 +25,8 @@ mod script;
 mod statement;
 mod tables;
 mod types;
+mod urls;
+mod variables;
 
 use service::Hosted;
 use statemachine::abi;

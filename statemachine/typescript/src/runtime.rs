@@ -11,7 +11,7 @@ use crate::{
     js::{CONTEXT, Result, Thrown, Value, context},
     loader, natives,
     quickjs::*,
-    statement, types,
+    statement, types, urls, variables,
 };
 
 /// How much of the stack of 1 MiB scripts may use before they get a `RangeError`: about 1,900 calls, which the host
@@ -44,7 +44,15 @@ pub(crate) fn start() {
         CONTEXT.set(JS_NewContext(runtime));
     }
     let (native, global) = (Value::object(), Value::global());
-    for install in [types::install, statement::install, context::install, natives::install, definition::install] {
+    for install in [
+        types::install,
+        statement::install,
+        context::install,
+        natives::install,
+        definition::install,
+        urls::install,
+        variables::install,
+    ] {
         install(&native);
     }
     loader::install();
