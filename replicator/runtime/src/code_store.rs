@@ -37,13 +37,17 @@ impl Compiler {
         let _ = COMPILER.set(self);
     }
 
-    pub(crate) fn installed() -> &'static Self {
+    /// Returns the compiler of the process.
+    pub fn installed() -> &'static Self {
         COMPILER.get_or_init(Self::default)
     }
 
     /// Returns the stored code of an `instrumented` module, or else compiles and stores it. Of several processes that
     /// need the same code, one compiles it while the others wait.
-    pub(crate) fn load_or_else<E>(
+    ///
+    /// # Errors
+    /// Those of `compile`.
+    pub fn load_or_else<E>(
         &self,
         engine: &Engine,
         instrumented: &[u8],
