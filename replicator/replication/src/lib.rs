@@ -268,7 +268,7 @@ pub enum ChangeError {
         silent: Vec<String>,
     },
     /// The chain didn't make the change in time. It may still make it.
-    #[error("it did not happen in time; `replicator status` shows what the chain waits for")]
+    #[error("it did not happen in time, and may still happen; `replicator status` shows what the chain waits for")]
     TimedOut,
     /// This replica is stopping. The group may still make the change.
     #[error("this node is stopping; ask another one, or start it again")]

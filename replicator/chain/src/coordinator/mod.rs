@@ -229,6 +229,9 @@ impl Coordinator {
         self.now += 1;
         self.distances.remove_expired(self.now);
         self.rejoins.remove_expired(self.now, &self.timing); // On every node, as each may become the leader.
+        if self.request.is_none() {
+            self.rejoins.age_removals(2 * self.cold_ticks()); // During a request, repetitions are ignored.
+        }
         if !self.leading {
             return;
         }

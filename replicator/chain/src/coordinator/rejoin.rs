@@ -28,8 +28,9 @@ struct Rejoin {
 #[derive(Debug, Default)]
 pub(super) struct Rejoins {
     disks: BTreeMap<DiskId, Rejoin>,
-    /// Disks that an operator has removed, until they are no longer voters of the configuration group.
-    pub(super) removed: BTreeSet<DiskId>,
+    /// Disks that an operator has removed, until they are no longer voters of the configuration group. Each has the
+    /// number of ticks since its removal was last requested.
+    pub(super) removed: BTreeMap<DiskId, u64>,
 }
 
 impl Rejoins {
@@ -39,7 +40,7 @@ impl Rejoins {
             let wait = if rejoin.member == member { rejoin.wait } else { timing.patience_min_ticks };
             is_urgent && !rejoin.failed || rejoin.since + wait <= now
         };
-        !self.removed.contains(&member.disk) && self.disks.get(&member.disk).is_none_or(waited)
+        !self.removed.contains_key(&member.disk) && self.disks.get(&member.disk).is_none_or(waited)
     }
 
     /// Ends the wait of `disk`, and forgets how often it was left out.
@@ -94,8 +95,15 @@ impl Rejoins {
         self.disks.retain(|_, rejoin| rejoin.joined.is_none_or(|joined| now - joined < timing.patience_max_ticks));
     }
 
+    /// Counts a tick, and gives up the removals that nobody has repeated for `ticks_max`. The configuration group
+    /// hasn't completed them, the operator has got an error, and the chain needs its replica back.
+    pub(super) fn age_removals(&mut self, ticks_max: u64) {
+        self.removed.values_mut().for_each(|ticks| *ticks += 1);
+        self.removed.retain(|_, ticks| *ticks <= ticks_max);
+    }
+
     pub(super) fn retain_voters(&mut self, voters: &BTreeSet<DiskId>) {
-        self.removed.retain(|disk| voters.contains(disk));
+        self.removed.retain(|disk, _| voters.contains(disk));
         self.disks.retain(|disk, rejoin| voters.contains(disk) || rejoin.joined.is_some());
     }
 }
@@ -167,7 +175,7 @@ mod tests {
         let (disk, timing) = (DiskId(1), ChainTiming::default());
         let member = MemberId { disk, incarnation: Incarnation(1) };
         let mut rejoins = Rejoins::default();
-        rejoins.removed.insert(disk);
+        rejoins.removed.insert(disk, 0);
         rejoins.retain_voters(&BTreeSet::from([disk]));
         assert!(!rejoins.may_join(member, false, 9_999, &timing));
         rejoins.retain_voters(&BTreeSet::new());

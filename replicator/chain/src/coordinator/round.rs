@@ -432,7 +432,7 @@ impl Coordinator {
             ChangeRequest::Remove(removed) => removed == disk,
             ChangeRequest::Leave(member) => member.disk == disk,
         };
-        self.rejoins.removed.contains(&disk) || self.request.is_some_and(|(request, _)| leaves(request))
+        self.rejoins.removed.contains_key(&disk) || self.request.is_some_and(|(request, _)| leaves(request))
     }
 
     /// The next chain, made of the replicas whose answer `takes` accepts. Survivors come first, in their old order,

@@ -142,7 +142,7 @@ impl Coordinator {
         match (request, self.check_request(request)) {
             (ChangeRequest::Primary(disk), _) if may_get_ready(disk) => self.rejoins.forgive(disk),
             (_, Err(why)) => return self.effects.push(CoordinatorEffect::ChangeRefused(request, why)),
-            (ChangeRequest::Remove(disk), Ok(())) => drop(self.rejoins.removed.insert(disk)),
+            (ChangeRequest::Remove(disk), Ok(())) => drop(self.rejoins.removed.insert(disk, 0)),
             (_, Ok(())) => {}
         }
         if self.configuration().is_some_and(|now| request.is_done(now)) {

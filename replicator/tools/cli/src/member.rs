@@ -253,9 +253,11 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
         }
         // In a chain any node can forward the request. Use the node to remove only if no other one answers.
         let asked = participants(&nodes).filter(|(_, status)| chain || status.state() == NodeState::Primary);
-        // A removed witness keeps its epoch, and may not know of its removal.
+        // A removed witness keeps its epoch, and may not know of its removal. A node that is cut off has no round trips.
         let is_member = |status: &StatusResponse| known.members.iter().any(|member| member.disk_id == status.disk_id);
-        let asked = asked.max_by_key(|(_, status)| (is_member(status), status.node_id != node, status.epoch));
+        let asked = asked.max_by_key(|(_, status)| {
+            (is_member(status), status.node_id != node, status.epoch, status.round_trips.len())
+        });
         let refused = match asked {
             None => no_primary(&nodes),
             Some((endpoint, primary)) if !chain && primary.node_id == node && primary.members.len() > 1 => {

@@ -386,7 +386,15 @@ impl std::fmt::Display for ReplicaComparison {
 
 /// Waits until all answering replicas have applied the same index, and then compares their digests and state hashes.
 pub async fn verify(client: &Client, nodes: &[NodeSurvey]) -> ReplicaComparison {
-    let replicas = answers(nodes).filter(|(_, status)| !status.witness && !status.excluded);
+    // A node that was removed while it was down doesn't know that when it starts.
+    let primaries = answers(nodes).map(|(_, status)| status).filter(|status| status.state() == pb::NodeState::Primary);
+    let primary = primaries.max_by_key(|status| status.epoch);
+    let is_removed = |status: &StatusResponse| {
+        let is_unlisted =
+            |primary: &StatusResponse| primary.members.iter().all(|member| member.node_id != status.node_id);
+        status.excluded || status.starting && primary.is_some_and(is_unlisted)
+    };
+    let replicas = answers(nodes).filter(|(_, status)| !status.witness && !is_removed(status));
     if let Some((_, blank)) = replicas.clone().find(|(_, status)| status.module_sha256.is_empty()) {
         return ReplicaComparison::Unknown(format!("{} has no state yet ({})", blank.node_id, state_word(blank)));
     }

@@ -184,9 +184,22 @@ fn requested_removal_continues_after_the_disk_is_no_longer_a_voter() {
 }
 
 #[test]
+fn replica_that_still_votes_joins_again_once_nobody_repeats_its_removal() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    let long = 3 * harness.coordinator.cold_ticks();
+    for _ in 0..long {
+        harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Remove(DiskId(3))));
+        harness.ticks(1);
+    }
+    assert_eq!((harness.epoch(), harness.chain().len()), (2, 2));
+    harness.ticks(long);
+    assert_eq!((harness.epoch(), harness.chain().len()), (3, 3));
+}
+
+#[test]
 fn removed_disk_forms_the_chain_if_it_is_the_only_one_left() {
     let mut harness = Harness::new(&[1]);
-    harness.coordinator.rejoins.removed.insert(DiskId(1));
+    harness.coordinator.rejoins.removed.insert(DiskId(1), 0);
     harness.restart(1);
     harness.beat(1);
     assert_eq!((harness.epoch(), harness.chain()), (2, vec!["1.2".to_owned()]));
