@@ -35,7 +35,8 @@ build_modules = flags=($(MODULE_FLAGS)); CARGO_ENCODED_RUSTFLAGS=$$(IFS=$$'\x1f'
 DEV := $(CARGO) build --locked --workspace
 # Optimised programs for tests name the packages of `make` too, so that they share all compiled dependencies.
 RELEASE := $(CARGO) build --locked --release -p replicator -p chat
-# The TypeScript engine is a workspace of its own.
+# The engine and the compiler for TypeScript are workspaces of their own.
+COMPILER := --manifest-path statemachine/typescript/compiler/Cargo.toml
 ENGINE := --manifest-path statemachine/typescript/Cargo.toml
 # tests/install.sh puts tools here that the system lacks, or has in a version that is too old.
 export PATH := $(abspath $(TARGET_DIR))/tools/bin:$(PATH)
@@ -112,7 +113,7 @@ sqlite: ## Build the SQLite that modules with tables link, with the clang and wa
 	$(call timed,sqlite,statemachine/service/sqlite/build.sh)
 	@tests/prebuilt.sh record sqlite
 
-engine: target ## Build the TypeScript engine that is embedded in the program `replicator`, with the same clang and Node.js 20
+engine: target ## Build the engine and the compiler for TypeScript that are embedded in the program `replicator`, with the same clang
 	$(call timed,engine,statemachine/typescript/build.sh)
 	@tests/prebuilt.sh record engine
 
@@ -180,6 +181,7 @@ docs: ## Build the API documentation of the SDK, `service` and the Rust client i
 verify: target docs ## Check formatting, lints, types, API documentation, layers, generated files, alerts and licences; changes nothing
 	$(CARGO) fmt --all --check
 	$(CARGO) fmt $(ENGINE) --check
+	$(CARGO) fmt $(COMPILER) --check
 	$(call timed,clippy,$(CARGO) clippy --locked --workspace --all-targets -- -D warnings)
 	tests/layers.sh
 	tests/lint.sh
@@ -190,13 +192,16 @@ verify: target docs ## Check formatting, lints, types, API documentation, layers
 	else tests/missing.sh promtool; fi
 	@if command -v cargo-deny >/dev/null; then \
 	  $(CARGO) fetch --locked --quiet && $(CARGO) deny --offline check bans licenses sources; \
-	  $(CARGO) fetch --locked --quiet $(ENGINE) && $(CARGO) deny $(ENGINE) --offline check --allow license-not-encountered licenses sources; \
+	  for crate in "$(ENGINE)" "$(COMPILER)"; do \
+	    $(CARGO) fetch --locked --quiet $$crate && $(CARGO) deny $$crate --offline check --allow license-not-encountered licenses sources; \
+	  done; \
 	else tests/missing.sh cargo-deny; fi
 
 fix: ## Format the code, and apply automatic fixes of clippy
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	$(CARGO) fmt $(ENGINE)
+	$(CARGO) fmt $(COMPILER)
 
 bench: modules ## Run benchmarks: the machine (guest calls, session table, digest), the log, and the comparison of two modules
 	$(CARGO) bench --locked -p replicator-machine

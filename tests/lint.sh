@@ -34,7 +34,7 @@ nearest() {
 
 scripts='\.([cm]?[jt]s|[jt]sx)$'
 # These scripts run in the engine for TypeScript, which has other globals than Node.js.
-in_engine='^statemachine/(typescript/(runtime|tests|tools)|examples/auction-ts)/'
+in_engine='^statemachine/(typescript/(runtime|tests)|examples/auction-ts)/'
 check shellcheck < <(new '\.sh$')
 check actionlint < <(new '^\.github/workflows/.*\.ya?ml$')
 check ruff check --quiet --no-cache --config tests/tools/ruff.toml < <(new '\.py$')

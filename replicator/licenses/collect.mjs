@@ -24,7 +24,7 @@ const files = {
     ...crates(`${LINUX} -p replicator -p chat`),
     ...crates(`${WASM} -p *-module`),
     ...typescript,
-    ...bundled("statemachine/typescript/generated/sucrase-licenses.md"),
+    ...crates("--target wasm32-wasip1 --manifest-path statemachine/typescript/compiler/Cargo.toml"),
     ...bundled("statemachine/chat/web/generated/licenses.md"),
     ...bundled("replicator/tools/console/web/generated/licenses.md"),
     vite(),

@@ -44,7 +44,7 @@ const cargo = (line) =>
   execFileSync("cargo", `${line} --locked --quiet --color never`.split(" "), { encoding: "utf8", maxBuffer: Infinity });
 
 /** @type {Crate[]} */
-const known = [".", "statemachine/typescript"].flatMap(
+const known = [".", "statemachine/typescript", "statemachine/typescript/compiler"].flatMap(
   (folder) => JSON.parse(cargo(`metadata --format-version 1 --manifest-path ${folder}/Cargo.toml`)).packages,
 );
 
@@ -108,8 +108,8 @@ export function noticesOf({ name, license, authors, manifest_path }) {
 function omittedTexts(name) {
   if (/^(cranelift|pulley|wasmtime)-/.test(name)) return [fileOf("wasmtime", "LICENSE")];
   if (name === "tonic-prost") return [fileOf("tonic", "LICENSE")];
-  if (/^openraft(-rt|$)/.test(name)) return [read("LICENSE-APACHE")];
-  return ["include_dir", "rquickjs-sys"].includes(name) ? [MIT] : [];
+  if (/^(openraft(-rt|$)|swc_|(better_scoped_tls|bytes-str|par-core)$)/.test(name)) return [read("LICENSE-APACHE")];
+  return ["include_dir", "nodejs-built-in-modules", "oxc_resolver", "rquickjs-sys"].includes(name) ? [MIT] : [];
 }
 
 /**

@@ -52,7 +52,10 @@ mod tests {
             (Some(Service), &["serde_json", "ed25519-dalek"]),
             (Some(Sql), &["SQLite", "wasi-libc"]),
             (Some(Typescript), &["Fabrice Bellard"]),
-            (None, &["Tokio Contributors", "Daan Leijen", "BoringSSL", "sucrase", "preact", "Buf Technologies"]),
+            (
+                None,
+                &["Tokio Contributors", "Daan Leijen", "BoringSSL", "swc_ecma_parser", "preact", "Buf Technologies"],
+            ),
         ];
         for (at, (kind, _)) in kinds.iter().enumerate() {
             for (first, (_, names)) in kinds.iter().enumerate() {

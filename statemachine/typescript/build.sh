@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Builds the engine, and the tool that strips types with the licences of its packages. Then lints the engine.
+# Builds the engine, and the compiler in compiler/. Then lints both.
 #
 # Usage: build.sh [FOLDER]    The default is generated/.
-# Needs clang, llvm-ar and Node.js. With the same compilers, the files are the same wherever they are built.
+# Needs clang, llvm-ar and Rust's target wasm32-wasip1.
+# With the same compilers, the files are the same wherever they are built.
 set -euo pipefail
 out=$(realpath -m "${1:-$(dirname "$0")/generated}")
 cd "$(dirname "$0")"
@@ -23,14 +24,18 @@ export MODULE_RUSTC_WRAPPER=${RUSTC_WRAPPER:-} RUSTC_WRAPPER=$PWD/rustc.sh
 touch src/lib.rs # Cargo doesn't know that the C library is new.
 cargo rustc --locked --release --target $wasm --target-dir "$target" -- -C strip=symbols \
   -C link-arg="$target/quickjs/libquickjs.a" -C link-arg="$RQUICKJS_SYS/vendor/wasi-libc/lib/libc.a"
-engine=$target/$wasm/release/typescript_engine.wasm
-if grep -qF -e "$root/" -e "${CARGO_HOME:-$HOME/.cargo}/" "$engine"; then
-  echo "$engine holds paths of this machine" >&2
-  exit 1
-fi
-gzip -9n <"$engine" >"$out/engine.wasm.gz"
+# The parser recurses, so the compiler gets a stack of 16 MiB.
+compiler=(--locked --release --manifest-path compiler/Cargo.toml --target wasm32-wasip1 --target-dir "$target")
+cargo rustc "${compiler[@]}" -- -C link-arg=-zstack-size=$((16 << 20))
 
-tools/build.sh "$out" >"$out/sucrase-licenses.md"
+for module in "$target/$wasm/release/typescript_engine.wasm" "$target/wasm32-wasip1/release/typescript_compiler.wasm"; do
+  if grep -qF -e "$root/" -e "${CARGO_HOME:-$HOME/.cargo}/" "$module"; then
+    echo "$module holds paths of this machine" >&2
+    exit 1
+  fi
+  gzip -9n <"$module" >"$out/${module##*_}.gz"
+done
 
-# Clippy needs the bindings of QuickJS too, so `make verify` doesn't run it.
+# Clippy needs the bindings of QuickJS, and minutes for swc, so `make verify` doesn't run it.
 cargo clippy --locked --release --target $wasm --target-dir "$target" -- -D warnings
+cargo clippy "${compiler[@]}" -- -D warnings

@@ -22,17 +22,36 @@ static inline void note_jump(struct JSStackFrame *frame, uint8_t *target);
 #define POLL_caller_ctx (false
 #define POLL_ctx (note_jump(sf, pc), false
 
+// Puts `next_mapped_token` between the parser and its function `next_token`.
+static int next_mapped_token(struct JSParseState *s);
+#define next_token(...) NEXT_TOKEN_##__VA_ARGS__)
+#define NEXT_TOKEN_JSParseState original_next_token(JSParseState
+#define NEXT_TOKEN_s next_mapped_token(s
+
 #include "quickjs.c"
 
 #include "collector.c"
 #include "variables.c"
 
+// src/loader.rs
+bool engine_is_loading(void);
+int engine_source_line(size_t offset, int line);
 // src/literals.rs
 bool engine_keep_literal(JSValue value);
 
 // Compiles a constant. A literal with a placeholder for a secret isn't interned, so no other string has its address.
 static int push_constant(JSParseState *s, JSValue value, bool as_atom) {
-    return original_push_constant(s, value, as_atom && !(s->is_module && engine_keep_literal(js_dup(value))));
+    return original_push_constant(s, value, as_atom && !(engine_is_loading() && engine_keep_literal(js_dup(value))));
+}
+
+// Reads a token, and gives it its line in the author's TypeScript. So the bytecode has these lines, and needs no map.
+static int next_mapped_token(JSParseState *s) {
+    int result = original_next_token(s);
+    // The parser compares lines to see that no line break precedes `=>`.
+    const uint8_t *place = s->token.val == TOK_ARROW ? s->last_ptr - 1 : s->token.ptr;
+    s->token.line_num = engine_source_line(place - s->buf_start, s->token.line_num);
+    s->line_num = engine_source_line(place - s->buf_start, s->line_num);
+    return result;
 }
 
 static inline void note_jump(JSStackFrame *frame, uint8_t *target) {

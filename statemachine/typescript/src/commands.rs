@@ -1,4 +1,4 @@
-//! The commands by which tools build a module, strip types and run tests.
+//! The commands by which tools build a module and run tests.
 //!
 //! A tool writes a [`Command`] as JSON to the address that `engine_buffer(len)` returns, and calls
 //! `engine_command(address, len)`. The result is a region with `{"ok": …}` or `{"error": TEXT}`.
@@ -15,17 +15,13 @@ use crate::{
     js::{self, Kind, Thrown, Value},
     literals,
     loader::{self, Module},
-    natives,
-    quickjs::JS_EVAL_TYPE_GLOBAL,
-    runtime,
+    natives, runtime,
     tables::Tables,
 };
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Command {
-    /// Evaluates a classic script.
-    Script(Module),
     /// Calls a global function, and returns its result if that is a string or resolves to one.
     Call { function: String, argument: String },
     /// Registers an ES module.
@@ -65,9 +61,6 @@ impl Command {
     fn execute(self) -> Result<Json, String> {
         let described = |thrown: Thrown| faults::describe(&thrown.take());
         match self {
-            Self::Script(Module { name, source, .. }) => {
-                runtime::settle(Value::evaluate(&name, &source, JS_EVAL_TYPE_GLOBAL)).map_err(described)?;
-            }
             Self::Call { function, argument } => return call_global(&function, &argument).map_err(described),
             Self::Module(module) => loader::register(module),
             Self::Run(name) => {

@@ -23,13 +23,13 @@ const FRAMES_MAX: usize = 8;
 /// A line of a stack trace.
 struct Frame<'a> {
     function: &'a str,
-    /// File and line. The column is left out, because the removal of types has changed it.
+    /// File and line. The column is left out, because the compiler has changed it.
     place: &'a str,
 }
 
 impl<'a> Frame<'a> {
-    /// Parses `at FUNCTION (FILE:LINE:COLUMN)` or `at FILE:LINE:COLUMN`. None for the engine's own functions, and
-    /// for the text that `JSON.parse` or `eval` has read.
+    /// Parses `at FUNCTION (FILE:LINE:COLUMN)` or `at FILE:LINE:COLUMN`. None for the engine's own functions, for
+    /// generated code, and for the text that `JSON.parse` or `eval` has read.
     fn parse(line: &'a str) -> Option<Self> {
         let line = line.trim().strip_prefix("at ")?;
         let (function, place) = line.strip_suffix(')').and_then(|line| line.split_once(" (")).unwrap_or(("", line));
@@ -37,7 +37,7 @@ impl<'a> Frame<'a> {
     }
 
     fn is_internal(&self) -> bool {
-        self.place.starts_with(RUNTIME) || self.place.starts_with('<')
+        self.place.starts_with(RUNTIME) || self.place.starts_with('<') || self.place.ends_with(":0")
     }
 
     fn is_authors(&self) -> bool {

@@ -4,6 +4,7 @@ use std::{
     cell::RefCell,
     collections::BTreeMap,
     ffi::{CStr, CString},
+    mem::take,
     ptr,
 };
 
@@ -19,10 +20,18 @@ use crate::{
 /// The module that scripts import as "replicator".
 pub(crate) const INDEX: &str = "replicator:/index.js";
 
+/// From which byte on a source stems from which line of the author's file: 0 for generated code. Empty if the source has
+/// the file's lines.
+type Lines = Vec<(usize, c_int)>;
+
 #[derive(Deserialize)]
 pub(crate) struct Module {
-    pub(crate) name: String,
-    pub(crate) source: String,
+    name: String,
+    source: String,
+    #[serde(default)]
+    lines: Lines,
+    /// An expression that is compiled as a script, without strict mode. Its value becomes `import.meta.script`.
+    script: Option<(String, Lines)>,
     /// The names of the imported modules, by their specifiers.
     #[serde(default)]
     imports: BTreeMap<String, String>,
@@ -31,6 +40,8 @@ pub(crate) struct Module {
 thread_local! {
     /// The modules by their names. One that QuickJS has loaded has no source any more.
     static MODULES: RefCell<BTreeMap<String, Module>> = const { RefCell::new(BTreeMap::new()) };
+    /// The lines of the source that the loader is compiling.
+    static LOADING: RefCell<Option<Lines>> = const { RefCell::new(None) };
 }
 
 // SAFETY, for all calls of QuickJS in this file: the context is valid, and QuickJS passes strings that end in a NUL.
@@ -90,11 +101,46 @@ unsafe extern "C" fn normalize(
 
 unsafe extern "C" fn load(_: *mut JSContext, name: *const c_char, _: *mut c_void) -> *mut JSModuleDef {
     let name = unsafe { CStr::from_ptr(name) }.to_string_lossy();
-    let source = MODULES.with_borrow_mut(|modules| Some(std::mem::take(&mut modules.get_mut(&*name)?.source)));
-    let compiled = match source {
-        Some(source) => Value::evaluate(&name, &source, JS_EVAL_TYPE_MODULE | JS_EVAL_FLAG_COMPILE_ONLY),
+    let sources = MODULES.with_borrow_mut(|modules| {
+        modules
+            .get_mut(&*name)
+            .map(|module| ((take(&mut module.source), take(&mut module.lines)), module.script.take()))
+    });
+    let compiled = match sources {
+        Some((source, script)) => compile(&name, source, script),
         None => Err(Thrown::type_error(format!("can't import {name}: it isn't a part of the build"))),
     };
     // The context keeps a reference to each of its modules.
     compiled.map_or(ptr::null_mut(), |module| module.address().cast())
+}
+
+fn compile(name: &str, source: (String, Lines), script: Option<(String, Lines)>) -> Result<Value> {
+    let evaluate = |(source, lines): (String, Lines), flags| {
+        LOADING.set(Some(lines));
+        // QuickJS loads a module's imports before it returns, but only after it has parsed all of the module.
+        let result = Value::evaluate(name, &source, flags);
+        LOADING.set(None);
+        result
+    };
+    let script = script.map(|script| evaluate(script, JS_EVAL_TYPE_GLOBAL)).transpose()?;
+    let module = evaluate(source, JS_EVAL_TYPE_MODULE | JS_EVAL_FLAG_COMPILE_ONLY)?;
+    if let Some(script) = script {
+        unsafe { Value::checked(JS_GetImportMeta(context(), module.address().cast())) }?.set("script", script);
+    }
+    Ok(module)
+}
+
+/// Whether QuickJS is compiling a file of the build, and not the text of an `eval`.
+#[unsafe(no_mangle)]
+extern "C" fn engine_is_loading() -> bool {
+    LOADING.with_borrow(Option::is_some)
+}
+
+/// Returns the author's line for the byte at `offset` in the source that QuickJS is compiling, or else `line`.
+#[unsafe(no_mangle)]
+extern "C" fn engine_source_line(offset: usize, line: c_int) -> c_int {
+    LOADING.with_borrow(|lines| {
+        let lines = lines.as_deref().unwrap_or_default();
+        lines[..lines.partition_point(|(start, _)| *start <= offset)].last().map_or(line, |(_, line)| *line)
+    })
 }

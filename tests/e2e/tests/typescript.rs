@@ -106,6 +106,22 @@ fn mistakes_are_named_with_their_lines() {
             app.run("module build").await?.exits(1)?.complains_of(words)?;
         }
 
+        // The compiler joins lines, moves the values of fields, and adds functions of its own.
+        let tsconfig = app.read("tsconfig.json")?;
+        app.write("old.cjs", "exports.fail = () =>\n  null.a;")?;
+        for (code, target, place) in [
+            ("interface A {\n}\nString('😀',\n  [1]\n    .map(nope),\n  2);", "esnext", "app.ts:5: Reference"),
+            ("class A {\n  constructor() {}\n  b() {}\n  c = nope();\n}\nnew A();", "es2020", "app.ts:4: Reference"),
+            ("class A {\n  @(() => {}) b() {\n    nope();\n  }\n}\nnew A().b();", "esnext", "app.ts:3: Reference"),
+            ("type A = 1;\n\nconst b = /(/;", "esnext", "app.ts:3: SyntaxError"),
+            ("import old = require('./old.cjs');\nold.fail();", "esnext", "old.cjs:2: TypeError"),
+            ("\nimport { nope } from './old.cjs'; [nope];", "esnext", "app.ts:2: old.cjs doesn't export nope"),
+        ] {
+            app.write("tsconfig.json", tsconfig.replacen("esnext", target, 1))?;
+            app.write("app.ts", format!("{code}\n{text}"))?;
+            app.run("module build").await?.exits(1)?.complains_of(&[place])?;
+        }
+
         let remembering = text.replace("      return value;", "      seen.push(amount); return value;");
         app.write("app.ts", remembering + "const seen: number[] = [];")?;
         let checked = app.run("module check app.ts --requests 100").await?.exits(0)?.stdout;

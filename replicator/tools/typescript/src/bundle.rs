@@ -1,290 +1,160 @@
 //! Collects a file and all that it imports, as ES modules for the engine.
 //!
-//! Files stay separate and keep their lines, so stack traces name the author's source. No name contains a path above
-//! the project, so a bundle is the same wherever the project is.
+//! Files stay separate, so stack traces name the author's source. No name contains a path above the project, so a
+//! bundle is the same wherever the project is.
 
 mod common_js;
-mod package;
-mod resolve;
-mod row_use;
-mod scan;
-mod tokens;
+mod graph;
+mod missing;
+#[cfg(test)]
+mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    iter,
+    collections::BTreeMap,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+pub(crate) use self::missing::explain_missing;
 use self::{
-    resolve::{Syntax, resolve},
-    scan::Import,
-    tokens::tokens,
+    common_js::Facade,
+    graph::{File, Graph},
 };
-use crate::project::read_text;
+use crate::compiler::{
+    Compilation,
+    protocol::{Import, ImportKind},
+};
 
 /// The modules of the runtime that scripts can import, and their names in the engine.
 const BUILT_IN: [(&str, &str); 2] = [("replicator", "replicator:/index.js"), (FOR_TESTS, "replicator:/test/index.js")];
 const FOR_TESTS: &str = "replicator/test";
-/// Name of the module that stands for what a package leaves out in browsers.
-const EMPTY: &str = "replicator:/empty.js";
-const PACKAGES: &str = "node_modules/";
 
 #[derive(Debug, Default)]
 pub(crate) struct Bundle {
     /// Name of the module that the bundle was collected for.
     pub(crate) main: String,
-    pub(crate) modules: Vec<Module>,
-    /// The SQL statements in the author's files.
-    pub(crate) statements: Vec<Statement>,
-    /// The real paths of the author's files.
+    modules: Vec<Module>,
+    /// The modules by which ES modules import CommonJS, by their names.
+    facades: BTreeMap<String, Facade>,
+    /// The SQL statements in the author's files, as the engine takes them.
+    pub(crate) statements: Vec<Value>,
+    /// The real paths of the author's files, and of their tsconfig.json.
     pub(crate) sources: Vec<PathBuf>,
     /// File and line of an import of the library for tests.
     pub(crate) test_import: Option<String>,
-    /// The first place at which each name is imported from each ES module: `(NAME, MODULE)` to `FILE:LINE`.
+    /// The first place at which each name is imported from each module: `(NAME, MODULE)` to `FILE:LINE`.
     imported: BTreeMap<(String, String), String>,
 }
 
-#[derive(Debug, Serialize)]
-pub(crate) struct Module {
+/// `Module` in the engine's `loader.rs`.
+#[derive(Debug, Default, Serialize)]
+struct Module {
     name: String,
     source: String,
-    /// The name of the module that each specifier in the source means.
+    lines: Vec<(usize, usize)>,
     imports: BTreeMap<String, String>,
-}
-
-#[derive(Debug, Serialize)]
-pub(crate) struct Statement {
-    sql: String,
-    /// `FILE:LINE`
-    at: String,
-    rows: row_use::RowUse,
-}
-
-/// The module that an import means.
-#[derive(Debug, Clone)]
-struct Target {
-    name: String,
-    is_common_js: bool,
-}
-
-/// Returns the JavaScript for a file's name and TypeScript.
-type Strip<'a> = &'a mut dyn FnMut(&str, &str) -> Result<String>;
-
-struct Collector<'a> {
-    folder: &'a Path,
-    strip: Strip<'a>,
-    /// The files that were read, by their real paths.
-    files: BTreeMap<PathBuf, Target>,
-    /// The files whose imports haven't been followed yet, with their JavaScript.
-    waiting: VecDeque<(PathBuf, String)>,
-    /// The names that each file of CommonJS may export.
-    exported: BTreeMap<String, BTreeSet<String>>,
-    /// The files of CommonJS that ES modules import.
-    facades: BTreeSet<String>,
-    bundle: Bundle,
+    script: Option<(String, Vec<(usize, usize)>)>,
 }
 
 impl Bundle {
     /// Collects `file`. Files are named by their paths from `folder`. Both paths are real ones.
-    pub(crate) fn collect(folder: &Path, file: &Path, strip: Strip<'_>) -> Result<Self> {
-        let (files, waiting, exported, facades, bundle) = Default::default();
-        let mut collector = Collector { folder, strip, files, waiting, exported, facades, bundle };
-        let main = collector.read(file)?;
-        collector.bundle.main = collector.name_for_import(main, &BTreeSet::new());
-        while let Some((file, script)) = collector.waiting.pop_front() {
-            collector.add(&file, &script)?;
+    pub(crate) fn collect(folder: &Path, file: &Path, compilation: Compilation<'_>) -> Result<Self> {
+        let (files, mut bundle) = (Graph::collect(folder, file, compilation)?, Self::default());
+        bundle.main = match files[0].script.is_common_js {
+            true => bundle.facade(&files[0], false).0,
+            false => files[0].name.clone(),
+        };
+        for file in files.iter().filter(|file| file.is_used) {
+            bundle.add(file, &files)?;
         }
-        let Collector { mut bundle, exported, facades, .. } = collector;
-        bundle.modules.extend(facades.iter().map(|name| common_js::facade(name, &exported[name])));
-        bundle.modules.push(common_js::wrapper(EMPTY.to_owned(), "", &BTreeMap::new()));
+        bundle.sources.sort();
+        bundle.sources.dedup();
         Ok(bundle)
+    }
+
+    /// Returns the commands that register the modules in the engine.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = Value> {
+        let facades = self.facades.iter().map(|(name, facade)| json!({ "module": facade.module(name) }));
+        self.modules.iter().map(|module| json!({ "module": module })).chain(facades)
     }
 
     /// Rewords the engine's error for a name that a module doesn't export, as that doesn't say where the import is.
     pub(crate) fn locate_missing_export(&self, error: &str) -> Option<String> {
         let (name, module) = error.strip_prefix("SyntaxError: Could not find export '")?.split_once("' in module '")?;
-        let module = module.strip_suffix('\'')?;
-        let place = self.imported.get(&(name.to_owned(), module.to_owned()))?;
-        let shown = BUILT_IN.iter().find(|(_, known)| *known == module).map_or(module, |(specifier, _)| specifier);
+        // QuickJS shortens long names of modules.
+        let start = (name.to_owned(), module.strip_suffix('\'')?.to_owned());
+        let found = self.imported.range(start.clone()..).next();
+        let ((_, module), place) =
+            found.filter(|((found, module), _)| found == name && module.starts_with(&start.1))?;
+        let shown = BUILT_IN.iter().find(|(_, known)| known == module).map_or(&**module, |(specifier, _)| specifier);
         Some(match name {
             "default" => {
                 format!("{place}: {shown} has no default export; write `export default` there, or import names")
             }
-            _ => format!("{place}: {shown} doesn't export {name}"),
+            _ => format!("{place}: {shown} doesn't export {name}. If it is a type, write `type {name}`"),
         })
     }
-}
 
-impl Collector<'_> {
-    /// Reads a file, unless it is known already.
-    fn read(&mut self, file: &Path) -> Result<Target> {
-        if let Some(target) = self.files.get(file) {
-            return Ok(target.clone());
-        }
-        let mut name = name_of(file, self.folder);
-        if self.files.values().any(|target| target.name == name) {
-            name += &format!("?{}", self.files.len()); // Folders at two levels have a package of this name.
-        }
-        let (script, is_common_js) = match file.extension().and_then(|extension| extension.to_str()) {
-            Some(extension @ ("ts" | "mts" | "cts")) => {
-                let source = read_text(file)?;
-                let script = (self.strip)(&name, &source)?;
-                if let Some(line) = scan::namespace_with_values(&tokens(&source)) {
-                    bail!("{name}:{line}: a namespace can have only types; move its values into a file of their own");
-                }
-                let is_common_js = extension == "cts" && !scan::has_module_syntax(&tokens(&script));
-                (script, is_common_js)
+    fn add(&mut self, file: &File, files: &[File]) -> Result<()> {
+        let File { name, script, settings, .. } = file;
+        if !settings.is_in_package {
+            if let Some(line) = script.location_line {
+                bail!("{name}:{line}: import.meta has no path or URL, as a service has no files; import JSON instead");
             }
-            Some("json") => {
-                let text = read_text(file)?;
-                serde_json::from_str::<Value>(&text).map_err(|error| anyhow!("{name}:{}: {error}", error.line()))?;
-                (format!("module.exports = JSON.parse({});", Value::from(text)), true)
-            }
-            Some(extension @ ("js" | "mjs" | "cjs")) => {
-                // Packages expect a bundler to replace this.
-                let script = read_text(file)?.replace("process.env.NODE_ENV", "(\"production\")");
-                let is_common_js = extension != "mjs" && !scan::has_module_syntax(&tokens(&script));
-                (script, is_common_js)
-            }
-            _ => bail!("{name} can't be imported: a service consists of TypeScript without JSX, JavaScript and JSON"),
-        };
-        let target = Target { name, is_common_js };
-        self.files.insert(file.to_owned(), target.clone());
-        self.waiting.push_back((file.to_owned(), script));
-        Ok(target)
-    }
-
-    /// Adds the module of a file that was read, and reads the files that it imports.
-    fn add(&mut self, file: &Path, script: &str) -> Result<()> {
-        let (Target { name, is_common_js }, tokens) = (self.files[file].clone(), tokens(script));
-        if !name.contains(PACKAGES) {
-            let statements = scan::statements(&tokens).into_iter();
-            self.bundle.statements.extend(statements.map(|(line, sql, rows)| Statement {
-                sql,
-                rows,
-                at: format!("{name}:{line}"),
-            }));
-            self.bundle.sources.push(file.to_owned());
+            let found = script.statements.iter();
+            let at = |line| format!("{name}:{line}");
+            self.statements.extend(found.map(|one| json!({ "sql": one.sql, "rows": one.rows, "at": at(one.line) })));
+            self.sources.extend(settings.config_files.iter().chain([&file.path]).cloned());
         }
-        let (mut imports, mut required) = (BTreeMap::new(), BTreeMap::new());
-        for import in scan::imports(&tokens) {
-            let place = format!("{name}:{}", import.line);
+        let (source, lines) = (script.code.clone(), script.lines.clone());
+        let (mut module, mut required) =
+            (Module { name: name.clone(), source, lines, ..Module::default() }, BTreeMap::new());
+        for (index, import) in script.imports.iter().enumerate() {
             if import.specifier == FOR_TESTS {
-                self.bundle.test_import.get_or_insert_with(|| place.clone());
+                self.test_import.get_or_insert_with(|| format!("{name}:{}", import.line));
             }
-            match import.syntax {
-                Syntax::Require if is_common_js => {
-                    let target = self.find(&import, file).map_err(|error| format!("{place}: {error:#}"));
-                    required.insert(import.specifier, target);
+            match file.targets.get(&index).map(|target| target.as_ref().map(|target| &files[*target])) {
+                Some(target) if import.kind == ImportKind::Require => drop(required.insert(&*import.specifier, target)),
+                Some(Ok(target)) => {
+                    drop(module.imports.insert(import.specifier.clone(), self.link(file, import, target)))
                 }
-                Syntax::Require => {}
-                Syntax::Import => match self.find(&import, file) {
-                    Ok(target) => {
-                        for used in &import.names {
-                            let key = ((*used).to_owned(), target.name.clone());
-                            self.bundle.imported.entry(key).or_insert_with(|| place.clone());
-                        }
-                        imports.insert(import.specifier.to_owned(), self.name_for_import(target, &import.names));
-                    }
-                    // A package may try to load what only Node.js has, and go on without it.
-                    Err(_) if import.is_call && name.contains(PACKAGES) => {}
-                    // An error in the imported file names its own place.
-                    Err(error) if !error.is::<NotFound>() => return Err(error),
-                    Err(error) => bail!("{place}: {error}"),
-                },
+                Some(Err(_)) => {} // The engine's loader fails if this `import()` is ever called.
+                None => {
+                    let unused = script.code[import.range.clone()].bytes();
+                    let blank: String = unused.map(|byte| if byte == b'\n' { '\n' } else { ' ' }).collect();
+                    module.source.replace_range(import.range.clone(), &blank);
+                }
             }
         }
-        let mut module = match is_common_js {
-            true => {
-                let names = scan::properties(&tokens, "exports").into_iter().map(str::to_owned);
-                self.exported.entry(name.clone()).or_default().extend(names);
-                common_js::wrapper(name, script, &required)
-            }
-            false => Module { name, source: script.to_owned(), imports: BTreeMap::new() },
-        };
-        module.imports.extend(imports);
-        self.bundle.modules.push(module);
+        if script.is_common_js {
+            common_js::wrap(&mut module, settings.is_typescript || settings.imports_like_node);
+        }
+        if script.is_common_js || !required.is_empty() {
+            common_js::add_require(&mut module, &required);
+        }
+        self.modules.push(module);
         Ok(())
     }
 
-    fn find(&mut self, import: &Import<'_>, importer: &Path) -> Result<Target> {
-        if let Some((_, name)) = BUILT_IN.iter().find(|(specifier, _)| *specifier == import.specifier) {
-            return Ok(Target { name: (*name).to_owned(), is_common_js: false });
+    /// Returns the name of the module by which `importer` imports `target`.
+    fn link(&mut self, importer: &File, import: &Import, target: &File) -> String {
+        for name in &import.names {
+            let place = || format!("{}:{}", importer.name, import.line);
+            self.imported.entry((name.clone(), target.name.clone())).or_insert_with(place);
         }
-        let found =
-            resolve(import.specifier, importer, import.syntax).map_err(|error| NotFound(format!("{error:#}")))?;
-        found.map_or_else(|| Ok(Target { name: EMPTY.to_owned(), is_common_js: true }), |file| self.read(&file))
-    }
-
-    /// Returns the name of the module by which an ES module imports `names` of `target`.
-    fn name_for_import(&mut self, target: Target, names: &BTreeSet<&str>) -> String {
-        if !target.is_common_js {
-            return target.name;
+        if !target.script.is_common_js {
+            return target.name.clone();
         }
-        self.exported.entry(target.name.clone()).or_default().extend(names.iter().map(|name| (*name).to_owned()));
-        let facade = common_js::facade_name(&target.name);
-        self.facades.insert(target.name);
-        facade
-    }
-}
-
-/// Why an import means no file.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct NotFound(String);
-
-/// Returns a file's path from `folder`. For a file of a package, it begins at `node_modules`, wherever that is.
-fn name_of(file: &Path, folder: &Path) -> String {
-    let shared = iter::zip(file, folder).take_while(|(one, other)| one == other).count();
-    let up = folder.iter().skip(shared).map(|_| "..".into());
-    let name = up.chain(file.iter().skip(shared).map(|part| part.to_string_lossy())).collect::<Vec<_>>().join("/");
-    name[name.find(PACKAGES).unwrap_or_default()..].to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-
-    fn collect(files: &[(&str, &str)]) -> Result<Bundle> {
-        let folder = tempfile::tempdir()?;
-        let root = folder.path().canonicalize()?;
-        for (name, text) in files {
-            fs::create_dir_all(root.join(name).parent().unwrap())?;
-            fs::write(root.join(name), text)?;
-        }
-        Bundle::collect(&root.join("app"), &root.join("app/app.ts"), &mut |_, source| Ok(source.to_owned()))
+        let (name, facade) = self.facade(target, importer.settings.imports_like_node);
+        facade.add(import, importer.settings.is_in_package);
+        name
     }
 
-    #[test]
-    fn names_do_not_depend_on_the_place_of_the_project() {
-        let bundle = collect(&[
-            ("app/app.ts", "import 'replicator'; import '../shared/a'; import { b } from 'old'"),
-            ("shared/a.ts", "import '../app/app'\r\nsql`select 1`.one()"),
-            ("node_modules/old/index.js", "sql`no`.run(); try { require('fs') } catch {}"),
-        ])
-        .unwrap();
-        let names: Vec<&str> = bundle.modules.iter().map(|module| module.name.as_str()).collect();
-        let old = "node_modules/old/index.js";
-        assert_eq!(names, ["app.ts", "../shared/a.ts", old, &common_js::facade_name(old), EMPTY]);
-        assert_eq!(bundle.modules[1].imports["../app/app"], "app.ts");
-        assert_eq!(bundle.statements.iter().map(|one| &*one.at).collect::<Vec<_>>(), ["../shared/a.ts:2"]);
-    }
-
-    #[test]
-    fn errors_name_file_and_line() {
-        let error = |files: &[(&str, &str)]| collect(files).unwrap_err().to_string();
-        let app = ("app/app.ts", "\nimport data from './data'");
-        assert!(error(&[app]).starts_with("app.ts:2: there is no file ./data"));
-        assert!(error(&[app, ("app/data.json", "{\n\n,}")]).starts_with("data.json:3: "));
-        assert!(
-            error(&[app, ("app/data.js", "import 'node:fs'")]).starts_with("data.js:1: node:fs is a part of Node.js")
-        );
+    fn facade(&mut self, file: &File, is_like_node: bool) -> (String, &mut Facade) {
+        let name = format!("{}?{}", file.name, if is_like_node { "node" } else { "import" });
+        (name.clone(), self.facades.entry(name).or_insert_with(|| Facade::new(&file.name, is_like_node)))
     }
 }

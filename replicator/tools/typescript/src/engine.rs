@@ -9,14 +9,14 @@ use replicator_machine::{Sandbox, SandboxError, TrapKind};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::bundle::Bundle;
+use crate::{bundle::Bundle, compiler::Compiler};
 
 /// Names a folder like `statemachine/typescript`, whose files are used instead of those in this program. So a change of
 /// the engine can be tried without building the program.
 const FOLDER_VARIABLE: &str = "REPLICATOR_ENGINE";
 
 const WASM: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/engine.wasm.gz");
-const STRIPPER: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/sucrase.js.gz");
+const COMPILER: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/compiler.wasm.gz");
 const TYPES: &[u8] = include_bytes!("../../../../statemachine/typescript/replicator.d.ts");
 /// The part of the engine that is written in JavaScript.
 static RUNTIME: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../statemachine/typescript/runtime");
@@ -54,12 +54,8 @@ impl Engine {
         &self.wasm
     }
 
-    /// Creates an instance that has the global function `stripTypes`.
-    pub(crate) fn start_stripper(&self) -> Result<Instance> {
-        let source = String::from_utf8(unzip(&self.file("generated/sucrase.js.gz", STRIPPER))?)?;
-        let mut instance = self.start()?;
-        instance.command::<()>(&json!({ "script": { "name": "replicator:/sucrase.js", "source": source } }))?;
-        Ok(instance)
+    pub(crate) fn compiler(&self) -> Result<Compiler> {
+        Ok(Compiler::new(unzip(&self.file("generated/compiler.wasm.gz", COMPILER))?))
     }
 
     /// Creates an instance that has the globals of a service, and the modules that a service, or a test, can import.
@@ -119,11 +115,13 @@ fn unzip(zipped: &[u8]) -> Result<Vec<u8>> {
 }
 
 impl Instance {
+    pub(crate) fn register(&mut self, bundle: &Bundle) -> Result<()> {
+        bundle.commands().try_for_each(|command| self.command(&command))
+    }
+
     /// Evaluates the main file of a bundle, with all that it imports. Returns what they have written to the console.
     pub(crate) fn evaluate(&mut self, bundle: &Bundle) -> Result<Vec<String>> {
-        for module in &bundle.modules {
-            self.command::<()>(&json!({ "module": module }))?;
-        }
+        self.register(bundle)?;
         self.command(&json!({ "run": bundle.main })).map_err(|error| match error.is::<SandboxError>() {
             true => error.context(format!("can't evaluate {}", bundle.main)),
             false => bundle.locate_missing_export(&error.to_string()).map_or(error, anyhow::Error::msg),

@@ -1,38 +1,43 @@
 //! Builds a module from a service in TypeScript, and runs the service's tests. Needs neither Rust nor Node.js.
 //!
 //! ```text
-//! app.ts and its imports ──▶ strip types ──▶ bundle ──▶ the engine evaluates it ──▶ the engine's code and memory
-//!                            (first instance)           (second instance)           are the module
+//! app.ts and its imports ──▶ compiler ──▶ bundle ──▶ the engine evaluates it ──▶ the engine's code and memory
+//!                                                                                are the module
 //! ```
 //!
 //! The *engine* is a module with QuickJS and SQLite (`statemachine/typescript`), which this program contains. Every
 //! built module has the engine's code unchanged, so a computer compiles that code once. Equal sources give equal bytes.
 
 mod bundle;
+mod compiler;
 mod engine;
 mod image;
 #[path = "../../../../statemachine/service/macros/src/migration_files.rs"]
 mod migration_files;
+mod page;
 mod project;
-mod strip;
 mod testing;
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    thread,
+};
 
 use anyhow::{Result, bail};
 use serde::Deserialize;
 use serde_json::json;
 
-use self::{bundle::Bundle, engine::Engine, strip::Stripper};
+use self::{bundle::Bundle, compiler::Compiler, engine::Engine};
 pub use self::{
+    page::PageScripts,
     project::{MAIN_FILE, Project, TYPES_FOLDER, find_tests},
     testing::{TestFailure, TestResult},
 };
 
-/// Builds modules. Later builds of one builder are faster, as it strips only the files that have changed.
+/// Builds modules. Later builds of one builder are faster, as it compiles only the files that have changed.
 pub struct Builder {
     engine: Engine,
-    stripper: Stripper,
+    compiler: Compiler,
 }
 
 /// The result of a build.
@@ -45,7 +50,7 @@ pub struct Built {
     pub web: Option<PathBuf>,
     /// What the script has written to the console while it was evaluated.
     pub logs: Vec<String>,
-    /// The author's files that the module contains, without packages and migrations.
+    /// The author's files that the module depends on, without packages and migrations.
     pub sources: Vec<PathBuf>,
 }
 
@@ -60,7 +65,8 @@ impl Builder {
     /// # Errors
     /// If `REPLICATOR_ENGINE` names a folder with damaged files.
     pub fn new() -> Result<Self> {
-        Ok(Self { engine: Engine::load()?, stripper: Stripper::default() })
+        let engine = Engine::load()?;
+        Ok(Self { compiler: engine.compiler()?, engine })
     }
 
     /// Builds the module of a project.
@@ -90,7 +96,24 @@ impl Builder {
         self.engine.types()
     }
 
+    /// Compiles the TypeScript among the `files` of the web page in `folder`.
+    ///
+    /// # Errors
+    /// If the page loads TypeScript, and a file has a mistake, or an import that a browser can't follow.
+    pub fn compile_page(&mut self, folder: &Path, files: &[PathBuf]) -> Result<PageScripts> {
+        if !files.iter().any(|file| page::is_typescript(file)) {
+            return Ok(PageScripts::default());
+        }
+        self.compiler.run(|compilation| page::compile(folder, files, compilation))
+    }
+
     fn bundle(&mut self, project: &Project, file: &Path) -> Result<Bundle> {
-        Bundle::collect(project.folder(), file, &mut |name, source| self.stripper.strip(&self.engine, name, source))
+        let mut bundle = thread::scope(|scope| {
+            // Compiling the engine's largest functions leaves cores idle. An error comes again when the engine starts.
+            scope.spawn(|| replicator_machine::precompile(self.engine.wasm()));
+            self.compiler.run(|compilation| Bundle::collect(project.folder(), file, compilation))
+        })?;
+        bundle.complete_facades(&self.engine)?;
+        Ok(bundle)
     }
 }

@@ -1,7 +1,7 @@
 //! Finds and reads the files of a service: its main file, its migrations and its tests.
 
 use std::{
-    fs,
+    fs, iter,
     path::{Path, PathBuf},
 };
 
@@ -120,6 +120,13 @@ fn list(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut paths: Vec<PathBuf> = shown.map(fs::DirEntry::path).collect();
     paths.sort();
     Ok(paths)
+}
+
+/// Returns a file's path from `folder`.
+pub(crate) fn relative_path(file: &Path, folder: &Path) -> String {
+    let shared = iter::zip(file, folder).take_while(|(one, other)| one == other).count();
+    let up = folder.iter().skip(shared).map(|_| "..".into());
+    up.chain(file.iter().skip(shared).map(|part| part.to_string_lossy())).collect::<Vec<_>>().join("/")
 }
 
 /// Reads a file in any encoding. Its lines end with line feeds, so that a module doesn't depend on the author's system.

@@ -39,7 +39,9 @@ pub fn build(builder: &mut Builder, project: &Project) -> anyhow::Result<Built> 
         if is_client(&page.join("client")) {
             write_client(&built, page)?;
         }
-        built.module = web::with_page(&built.module, page)?;
+        let (module, warnings) = web::with_page(&built.module, page, builder)?;
+        built.module = module;
+        built.logs.extend(warnings);
     }
     // Refuses a module that nodes would refuse. Unlike `load::check`, `precompile` has cached the engine's checked code.
     match precompile(&built.module) {

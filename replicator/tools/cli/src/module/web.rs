@@ -3,14 +3,19 @@
 #[path = "../../../../../statemachine/service/macros/src/pack.rs"]
 mod pack;
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::anyhow;
 use clap::Args;
 use replicator_terminal::decode;
+use replicator_typescript::Builder;
 use replicator_web::page;
 use serde_json::json;
 
+use self::pack::Packed;
 use super::{build::write_module, upload};
 use crate::{Failure, Output, init};
 
@@ -36,6 +41,8 @@ pub struct WebArgs {
 pub(super) fn run(args: WebArgs) -> Result<(), Failure> {
     let WebArgs { folder, module: file, output } = args;
     let packed = pack::pack(&folder).map_err(Failure::Usage)?;
+    let (packed, warnings) = with_scripts(packed, &folder, &mut Builder::new()?)?;
+    warnings.iter().for_each(|warning| eprintln!("{warning}"));
     let module = page::embed(&init::read(&file)?, &packed.bytes);
     let (files, page_bytes) = (packed.files.len(), packed.bytes.len());
     // Check the result before writing it: the page may be too large, and the file may not be a module.
@@ -59,15 +66,32 @@ pub(super) fn run(args: WebArgs) -> Result<(), Failure> {
     })
 }
 
-/// Returns the module with the page in `folder`.
-pub(super) fn with_page(module: &[u8], folder: &Path) -> anyhow::Result<Vec<u8>> {
-    Ok(page::embed(module, &pack::pack(folder).map_err(anyhow::Error::msg)?.bytes))
+/// Returns the module with the page in `folder`, and warnings about its scripts.
+pub(super) fn with_page(module: &[u8], folder: &Path, builder: &mut Builder) -> anyhow::Result<(Vec<u8>, Vec<String>)> {
+    let (packed, warnings) = with_scripts(pack::pack(folder).map_err(anyhow::Error::msg)?, folder, builder)?;
+    Ok((page::embed(module, &packed.bytes), warnings))
+}
+
+/// Adds the JavaScript for a page's TypeScript. It goes into a copy of `folder`, so the author's files stay as they are.
+fn with_scripts(packed: Packed, folder: &Path, builder: &mut Builder) -> anyhow::Result<(Packed, Vec<String>)> {
+    let scripts = builder.compile_page(folder, &packed.files)?;
+    if scripts.files.is_empty() {
+        return Ok((packed, scripts.warnings));
+    }
+    let copy = tempfile::tempdir()?;
+    for file in &packed.files {
+        let path = copy.path().join(file.strip_prefix(folder)?);
+        fs::create_dir_all(path.parent().unwrap_or(&path))?;
+        fs::write(path, fs::read(file)?)?;
+    }
+    for (name, text) in scripts.files {
+        fs::write(copy.path().join(name), text)?;
+    }
+    Ok((pack::pack(copy.path()).map_err(anyhow::Error::msg)?, scripts.warnings))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use replicator_web::page::Page;
 
     use super::*;

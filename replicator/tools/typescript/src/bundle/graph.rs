@@ -1,0 +1,199 @@
+//! Follows imports from the main file, and compiles each file that it reaches.
+//!
+//! A *barrel* is a file that only passes on the exports of others, such as the hundred locales of date-fns. If its
+//! package declares that it has no side effects, only the exports that somebody imports are followed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use anyhow::{Result, anyhow, bail};
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+use super::{BUILT_IN, explain_missing};
+use crate::{
+    compiler::{
+        Compilation,
+        protocol::{Import, ImportKind, Resolved, Script, Settings},
+    },
+    project::{read_text, relative_path},
+};
+
+/// Name of the module that stands for what a package leaves out in browsers.
+const EMPTY: &str = "<empty>";
+const PACKAGES: &str = "node_modules/";
+
+#[derive(Default)]
+pub(super) struct File {
+    pub(super) name: String,
+    pub(super) path: PathBuf,
+    pub(super) settings: Settings,
+    pub(super) script: Arc<Script>,
+    /// Whether the file becomes a module of the bundle.
+    pub(super) is_used: bool,
+    /// For the index of each import that was followed: the index of its file, or why calling it must fail.
+    pub(super) targets: BTreeMap<usize, Result<usize, String>>,
+}
+
+/// What an importer needs of a file.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    Evaluation,
+    Export(String),
+    AllExports,
+}
+
+pub(super) struct Graph<'a> {
+    folder: &'a Path,
+    compilation: Compilation<'a>,
+    files: Vec<File>,
+    by_path: BTreeMap<PathBuf, usize>,
+    /// The file that each import means, by the indexes of the importer and of the import.
+    by_import: BTreeMap<(usize, usize), usize>,
+    names: BTreeSet<String>,
+}
+
+impl<'a> Graph<'a> {
+    /// Returns all files that were read, with `main` first.
+    pub(super) fn collect(folder: &'a Path, main: &Path, compilation: Compilation<'a>) -> Result<Vec<File>> {
+        let (files, by_path, by_import, names) = Default::default();
+        let mut graph = Self { folder, compilation, files, by_path, by_import, names };
+        let (mut waiting, mut met) = (VecDeque::from([(graph.read(main)?, Need::AllExports)]), BTreeSet::new());
+        while let Some((file, need)) = waiting.pop_front() {
+            let File { settings, script, .. } = &graph.files[file];
+            let is_divisible = script.is_barrel && settings.is_pure && settings.is_in_package;
+            let need = if is_divisible { need } else { Need::AllExports };
+            if met.insert((file, need.clone())) {
+                waiting.extend(graph.follow(file, &need)?);
+            }
+        }
+        Ok(graph.files)
+    }
+
+    /// Follows the imports of a file that `need` depends on. Returns what they need in turn.
+    fn follow(&mut self, file: usize, need: &Need) -> Result<Vec<(usize, Need)>> {
+        self.files[file].is_used = !BUILT_IN.iter().any(|(_, name)| *name == self.files[file].name);
+        let (script, mut needs) = (self.files[file].script.clone(), Vec::new());
+        for (index, import) in script.imports.iter().enumerate() {
+            let wanted = match (need, &import.kind) {
+                (Need::AllExports, _) => needs_of(import),
+                (Need::Export(name), ImportKind::Export(names)) if names.contains(name) => needs_of(import),
+                (Need::Export(name), ImportKind::ExportAll) if self.may_export(file, index, name) => vec![need.clone()],
+                _ => continue,
+            };
+            // A package may try to load what only Node.js has, and go on without it.
+            let Settings { is_in_package, is_typescript, .. } = self.files[file].settings;
+            let may_fail = match import.kind {
+                ImportKind::Require => !is_typescript || script.is_common_js,
+                ImportKind::Call => is_in_package,
+                _ => false,
+            };
+            let target = match self.find(file, index) {
+                Err(error) if may_fail => Err(format!("{error:#}")),
+                found => Ok(found?),
+            };
+            if let Ok(target) = target {
+                needs.extend(wanted.into_iter().map(|need| (target, need)));
+            }
+            self.files[file].targets.insert(index, target);
+        }
+        Ok(needs)
+    }
+
+    /// Whether an `export *` may pass on `name`.
+    fn may_export(&mut self, file: usize, import: usize, name: &String) -> bool {
+        let (mut waiting, mut seen) = (vec![(file, import)], BTreeSet::new());
+        while let Some((file, import)) = waiting.pop() {
+            let Ok(target) = self.find(file, import) else { return true };
+            let File { script, settings, .. } = &self.files[target];
+            if script.is_common_js || !settings.is_pure || script.exports.contains(name) {
+                return true;
+            }
+            let stars = script.imports.iter().enumerate().filter(|(_, import)| import.kind == ImportKind::ExportAll);
+            waiting.extend(stars.map(|(index, _)| (target, index)).filter(|star| seen.insert(*star)));
+        }
+        false
+    }
+
+    /// Reads the file that an import means.
+    fn find(&mut self, file: usize, import: usize) -> Result<usize> {
+        if let Some(known) = self.by_import.get(&(file, import)) {
+            return Ok(*known);
+        }
+        let File { name, path, script, .. } = &self.files[file];
+        let Import { specifier, line, kind, .. } = &script.imports[import];
+        if let Some((_, name)) = BUILT_IN.iter().find(|(known, _)| known == specifier) {
+            return Ok(self.add_unread(name));
+        }
+        let found = match self.compilation.resolve(specifier, path, *kind == ImportKind::Require) {
+            Ok(Resolved::File(found)) if !is_importable(&found) => bail!(
+                "{name}:{line}: {} can't be imported: a service consists of TypeScript without JSX, JavaScript and JSON",
+                name_of(&found, self.folder)
+            ),
+            Ok(Resolved::File(found)) => self.read(&found)?,
+            Ok(Resolved::Empty) => self.add_unread(EMPTY),
+            Ok(missing) => bail!("{name}:{line}: {}", explain_missing(&missing, specifier, path)),
+            Err(error) => bail!("{name}:{line}: {error}"),
+        };
+        self.by_import.insert((file, import), found);
+        Ok(found)
+    }
+
+    /// Adds a module that has no file.
+    fn add_unread(&mut self, name: &str) -> usize {
+        let script = Script { is_common_js: name == EMPTY, ..Script::default() }.into();
+        let settings = Settings { is_in_package: true, ..Settings::default() };
+        self.add(File { name: name.to_owned(), path: name.into(), script, settings, ..File::default() })
+    }
+
+    fn add(&mut self, file: File) -> usize {
+        *self.by_path.entry(file.path.clone()).or_insert_with(|| {
+            self.names.insert(file.name.clone());
+            self.files.push(file);
+            self.files.len() - 1
+        })
+    }
+
+    /// Compiles a file, unless it is known already.
+    fn read(&mut self, path: &Path) -> Result<usize> {
+        if let Some(known) = self.by_path.get(path) {
+            return Ok(*known);
+        }
+        let mut name = name_of(path, self.folder);
+        if self.names.contains(&name) {
+            name += &format!("?{}", self.files.len()); // Folders at two levels have a package of this name.
+        }
+        let (script, settings) = if path.extension().is_some_and(|extension| extension == "json") {
+            let text = read_text(path)?;
+            serde_json::from_str::<IgnoredAny>(&text).map_err(|error| anyhow!("{name}:{}: {error}", error.line()))?;
+            let code = format!("module.exports = JSON.parse({});", Value::from(text));
+            let settings = Settings { is_in_package: name.contains(PACKAGES), ..Settings::default() };
+            (Script { code, is_common_js: true, ..Script::default() }.into(), settings)
+        } else {
+            let source = self.compilation.read(path)?;
+            (self.compilation.compile(&name, &source)?, source.settings)
+        };
+        Ok(self.add(File { name, path: path.to_owned(), script, settings, ..File::default() }))
+    }
+}
+
+fn needs_of(import: &Import) -> Vec<Need> {
+    match import.is_whole {
+        true => vec![Need::AllExports],
+        false => import.names.iter().cloned().map(Need::Export).chain([Need::Evaluation]).collect(),
+    }
+}
+
+fn is_importable(file: &Path) -> bool {
+    let known = ["ts", "mts", "cts", "js", "mjs", "cjs", "json"];
+    file.extension().is_some_and(|extension| known.iter().any(|one| extension == *one))
+}
+
+/// Returns a file's path from `folder`. For a file of a package, it begins at `node_modules`, wherever that is.
+fn name_of(file: &Path, folder: &Path) -> String {
+    let name = relative_path(file, folder);
+    name[name.find(PACKAGES).unwrap_or_default()..].to_owned()
+}

@@ -1,0 +1,245 @@
+use std::{
+    fs,
+    sync::{LazyLock, Mutex, PoisonError},
+};
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    compiler::{Compiler, protocol::Resolved},
+    engine::Engine,
+    page,
+    project::relative_path,
+};
+
+const MODERN: &str = r##"{
+        "main": "old.js",
+        "imports": { "#own/*": "./lib/*.js" },
+        "exports": {
+            ".": { "types": "./a.d.ts", "node": "./node.js", "require": "./a.cjs", "default": "./a.js", "import": "./old.js" },
+            "./*": "./old.js",
+            "./parts/*": [{ "node": "./node.js" }, "./lib/*.js"],
+            "./parts/secret": null,
+            "./server": { "node": "./node.js" }
+        }
+    }"##;
+const CLASSIC: &str =
+    r#"{ "main": "lib", "module": "esm.js", "browser": { "./lib/node.js": "./lib/web.js", "crypto": false } }"#;
+
+fn compile<T: Send>(build: impl FnOnce(Compilation<'_>) -> Result<T> + Send) -> Result<T> {
+    static COMPILER: LazyLock<Mutex<Compiler>> = LazyLock::new(|| Engine::load().unwrap().compiler().unwrap().into());
+    COMPILER.lock().unwrap_or_else(PoisonError::into_inner).run(build)
+}
+
+struct Files {
+    root: PathBuf,
+    _folder: TempDir,
+}
+
+impl Files {
+    fn new(files: &[(&str, &str)]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let project = Self { root: folder.path().canonicalize().unwrap().join("C# or größer?"), _folder: folder };
+        files.iter().for_each(|(name, text)| project.write(name, text));
+        project
+    }
+
+    fn with_packages() -> Self {
+        let project = Self::new(&[("app/tsconfig.json", r#"{ "extends": "../base", /* with a comma: */ }"#)]);
+        let base = "\u{feff}{ \"compilerOptions\": { \"paths\": { \"@/*\": [\"./app/*\"] } } }";
+        project.write("base.json", base.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+        for (folder, names) in [
+            ("app", "app.ts a.ts a.b.ts b.js c/index.ts d.json stale.js stale.ts"),
+            ("node_modules/events", "index.js"),
+            ("node_modules/@new/modern", "a.js a.cjs old.js node.js lib/x.js lib/secret.js"),
+            ("node_modules/classic", "esm.js lib/index.js lib/node.js lib/web.js lib/web.ts"),
+        ] {
+            names.split(' ').for_each(|name| project.write(&format!("{folder}/{name}"), ""));
+        }
+        project.write("node_modules/@new/modern/package.json", MODERN);
+        project.write("node_modules/classic/package.json", format!("\u{feff}{CLASSIC}"));
+        project
+    }
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        fs::create_dir_all(self.root.join(name).parent().unwrap()).unwrap();
+        fs::write(self.root.join(name), content).unwrap();
+    }
+
+    fn collect(&self) -> Result<Bundle> {
+        compile(|compilation| Bundle::collect(&self.root.join("app"), &self.root.join("app/app.ts"), compilation))
+    }
+
+    /// Returns the path in the project of the file that an import means, or the error.
+    fn resolve(&self, specifier: &str, importer: &str, is_required: bool) -> String {
+        let importer = self.root.join(importer);
+        match compile(|mut compilation| compilation.resolve(specifier, &importer, is_required)).unwrap() {
+            Resolved::File(file) => relative_path(&file, &self.root).replace("node_modules/", ""),
+            Resolved::Empty => "empty".to_owned(),
+            missing => explain_missing(&missing, specifier, &importer),
+        }
+    }
+
+    fn page(&self) -> Result<page::PageScripts> {
+        let folder = self.root.join("web");
+        let files = Vec::from_iter(fs::read_dir(&folder)?.map(|entry| entry.unwrap().path()));
+        compile(|compilation| page::compile(&folder, &files, compilation))
+    }
+}
+
+fn names(bundle: &Bundle) -> String {
+    Vec::from_iter(bundle.commands().map(|command| command["module"]["name"].as_str().unwrap().to_owned())).join(" ")
+}
+
+#[test]
+fn files_and_packages_are_found_as_by_bundlers() {
+    let project = Files::with_packages();
+    for (specifier, expected) in [
+        ("./a", "app/a.ts"),
+        ("./a.js", "app/a.ts"),
+        ("../app/a.ts", "app/a.ts"),
+        ("./stale.js", "app/stale.ts"),
+        ("@/c", "app/c/index.ts"),
+        ("classic/lib/web.js", "classic/lib/web.js"),
+        ("./a.b", "app/a.b.ts"),
+        ("./b.js", "app/b.js"),
+        ("./c", "app/c/index.ts"),
+        ("./d.json", "app/d.json"),
+        ("events", "events/index.js"),
+        ("@new/modern", "@new/modern/a.js"),
+        ("@new/modern/parts/x", "@new/modern/lib/x.js"),
+        ("classic", "classic/esm.js"),
+        ("classic/lib/node", "classic/lib/web.js"),
+    ] {
+        assert_eq!(project.resolve(specifier, "app/app.ts", false), expected);
+    }
+    assert_eq!(project.resolve("@new/modern", "app/b.js", true), "@new/modern/a.cjs");
+    assert_eq!(project.resolve("classic", "app/b.js", true), "classic/lib/index.js");
+    assert_eq!(project.resolve("crypto", "node_modules/classic/lib/index.js", true), "empty");
+    assert_eq!(project.resolve("#own/x", "node_modules/@new/modern/a.js", false), "@new/modern/lib/x.js");
+}
+
+#[test]
+fn missing_modules_are_named_with_a_remedy() {
+    let project = Files::with_packages();
+    for (specifier, expected) in [
+        ("./missing", "there is no file ./missing"),
+        ("@/missing", "of tsconfig.json lead to no file"),
+        ("./d.json?raw", "there is no file"),
+        ("a", "write ./a"),
+        ("@some/thing/part", "`npm install @some/thing`"),
+        ("node:fs/promises", "keep data in tables"),
+        ("crypto", "crypto.randomUUID"),
+        ("node:inspector", "a part of Node.js"),
+        ("https://example.com/a.js", "install the package with npm"),
+        ("@new/modern/parts/secret", "has no file for @new/modern/parts/secret"),
+        ("@new/modern/server", "without Node.js"),
+        ("#own/x", "\"imports\""),
+    ] {
+        let found = project.resolve(specifier, "app/app.ts", false);
+        assert!(found.contains(expected), "{specifier}: {found}");
+    }
+}
+
+#[test]
+fn names_do_not_depend_on_the_place_of_the_project() {
+    let project = Files::new(&[
+        ("app/app.ts", "import 'replicator'; import '../shared/a'; import { b } from 'old'; b()"),
+        ("shared/a.ts", "import '../app/app'\r\nsql`select 1`.one()"),
+        ("node_modules/old/index.js", "sql`no`.run(); try { require('fs') } catch {}"),
+    ]);
+    let bundle = project.collect().unwrap();
+    assert_eq!(names(&bundle), "app.ts ../shared/a.ts node_modules/old/index.js node_modules/old/index.js?import");
+    assert_eq!(bundle.modules[1].imports["../app/app"], "app.ts");
+    assert_eq!(bundle.statements, [json!({ "sql": "select 1", "rows": "all_columns", "at": "../shared/a.ts:2" })]);
+}
+
+#[test]
+fn errors_name_file_and_line() {
+    let metadata = r#"{ "compilerOptions": { "experimentalDecorators": true, "emitDecoratorMetadata": true } }"#;
+    let nested = "(".repeat(1_000_000);
+    for (files, expected) in [
+        (&[][..], "app.ts:2: there is no file ./data"),
+        (&[("app/data.json", "{\n\n,}")], "data.json:3: "),
+        (&[("app/data.js", "import 'node:fs'")], "data.js:1: node:fs is a part of Node.js"),
+        (&[("app/data.tsx", "")], "app.ts:2: data.tsx can't be imported"),
+        (&[("app/data.d.ts", "")], "app.ts:2: ./data only declares types"),
+        (&[("app/data.js", &nested)], "data.js: it is nested too deeply"),
+        (&[("app/data.ts", "\nconst ä: = 1")], "data.ts:2:10: SyntaxError"),
+        (&[("app/data.ts", "\nexport default import.meta.url")], "data.ts:2: import.meta has no path"),
+        (&[("app/data.ts", "class A {\n f(@a b) {} }")], "data.ts:2: a decorator of a parameter"),
+        (&[("app/data.ts", "\n@a class A {}"), ("tsconfig.json", metadata)], "data.ts:2: a decorator can't get types"),
+        (&[("tsconfig.json", "{\n\"a\" }")], "tsconfig.json is invalid: expected `:` at line 2"),
+        (&[("tsconfig.json", r#"{ "extends": "./lost" }"#)], "lost"),
+    ] {
+        let project = Files::new(files);
+        project.write("app/app.ts", "\nimport data from './data'; data()");
+        let error = project.collect().unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn barrel_passes_on_only_imported_names_unless_its_package_has_side_effects() {
+    let project = Files::new(&[
+        ("app/app.ts", "import { a, d } from 'p'; a(d)"),
+        ("node_modules/p/index.js", "export * from './a'; export * from './b'; export * from './more'"),
+        ("node_modules/p/more.js", "export { c } from './c'; export { e as d } from './d'; export * from '.'"),
+        ("node_modules/p/a.js", "export const [{ a }] = []"),
+        ("node_modules/p/b.js", "export function b() {}"),
+        ("node_modules/p/c.js", "export class c {}"),
+        ("node_modules/p/d.js", "export let e"),
+    ]);
+    let used = || names(&project.collect().unwrap()).replace("node_modules/p/", "").replace(".js", "");
+    assert_eq!(used(), "app.ts index a b more c d");
+    project.write("node_modules/p/package.json", r#"{ "sideEffects": false }"#);
+    assert_eq!(used(), "app.ts index a more d");
+    project.write("app/app.ts", "import * as all from 'p'; all.a()");
+    assert_eq!(used(), "app.ts index a b more c d");
+}
+
+#[test]
+fn statements_and_their_fields_are_found_only_where_they_are_certain() {
+    let types = r#"const A = t.object("A", { a: t.list(t.int), b: t.int.optional(), c: C, });
+        const B = t.object({ a: t.int }).nullable();"#;
+    let found = |code: &str| Files::new(&[("app/app.ts", &format!("{types}{code}"))]).collect().unwrap().statements;
+    let script = r"sql`select \`a\` from t where b = ${f({ c })} and d = ${`e`}`.all(T);
+        const fragment = sql`where a = 1`; sql`select ${sql.list(ids)}`.all();
+        f(sql`delete from t`
+          .run())";
+    let expected = [("app.ts:2", "select `a` from t where b = ? and d = ?"), ("app.ts:4", "delete from t")];
+    assert_eq!(found(script), expected.map(|(at, sql)| json!({ "at": at, "sql": sql, "rows": "unknown" })));
+    let rows = |call: &str| found(&format!("sql`a`.{call}"))[0]["rows"].to_string();
+    assert_eq!(rows("all(A)"), r#"{"fields":[["a",true],["b",false],["c",false]]}"#);
+    assert_eq!(rows("one({ id: t.int })"), r#"{"fields":[["id",true]]}"#);
+    assert_eq!(rows("first()"), r#""all_columns""#);
+    for unknown in ["run()", "all(B)", "all(C)", "all({ a: t.int, ...b })", "one(t.list({ a: t.int }))"] {
+        assert_eq!(rows(unknown), r#""unknown""#, "{unknown}");
+    }
+    assert_eq!(found("(A) => sql`a`.all(A)")[0]["rows"], "unknown");
+}
+
+#[test]
+fn page_gets_javascript_for_its_typescript() {
+    let project = Files::new(&[
+        ("web/index.html", "<a href='main.ts'></a><SCRIPT type=module SRC='/main.ts?2'></SCRIPT>"),
+        ("web/main.ts", "import { a } from './lib'; import type { B } from '../app'; a(import('./old.js') as B)"),
+        ("web/lib.ts", "export enum a {}"),
+        ("web/lib.js", "another script"),
+        ("web/old.js", ""),
+        ("app.ts", ""),
+    ]);
+    let files = project.page().unwrap().files;
+    assert_eq!(Vec::from_iter(files.keys()), ["index.html", "lib.ts.js", "main.js"]);
+    assert_eq!(files["index.html"], "<a href='main.ts'></a><SCRIPT type=module SRC='/main.js?2'></SCRIPT>");
+    assert_eq!(files["main.js"], "import { a } from \"./lib.ts.js\";\na(import(\"./old.js\"));\n");
+    for (source, expected) in [("import '../app'", "outside"), ("import 'preact'", "import map"), ("(", "SyntaxError")]
+    {
+        project.write("web/lib.ts", source);
+        let error = project.page().unwrap_err().to_string();
+        assert!(error.starts_with("web/lib.ts:1:") && error.contains(expected), "{error}");
+    }
+    project.write("web/index.html", "<script src=old.js></script>");
+    assert!(project.page().unwrap().warnings[0].contains("lib.ts:1:"), "TypeScript that isn't loaded stops no build");
+}

@@ -1,0 +1,239 @@
+//! Compiles one file. TypeScript is printed anew as JavaScript, while JavaScript is only read, and keeps its text.
+//!
+//! Only what QuickJS lacks is lowered: types, enums, namespaces and decorators.
+
+use swc_common::{BytePos, FileName, GLOBALS, Globals, Mark, SourceFile, SourceMap, Span, Spanned, SyntaxContext};
+use swc_ecma_ast::*;
+use swc_ecma_parser::{EsSyntax, Lexer, Parser, Syntax, TsSyntax};
+use swc_ecma_transforms_base::{
+    fixer::fixer,
+    helpers::{HELPERS, Helpers, inject_helpers},
+    hygiene, resolver,
+};
+use swc_ecma_transforms_proposal::{decorator_2023_11::decorator_2023_11, decorators};
+use swc_ecma_transforms_typescript::{Config, typescript};
+use swc_ecma_visit::{VisitMut, VisitMutWith};
+
+use crate::{
+    enums, fields, imports, print,
+    protocol::{ImportKind, Script, Settings, Source},
+};
+
+/// The file that is being compiled.
+pub(crate) struct File<'a> {
+    pub(crate) source: &'a Source,
+    positions: &'a SourceFile,
+    /// The mark of the names that the file doesn't declare.
+    unresolved: Mark,
+    top_level: Mark,
+}
+
+impl File<'_> {
+    pub(crate) fn line(&self, position: BytePos) -> usize {
+        self.positions.lookup_line(position).map_or(0, |line| line + 1)
+    }
+
+    pub(crate) fn range(&self, span: Span) -> std::ops::Range<usize> {
+        let offset = |position: BytePos| position.0.saturating_sub(self.positions.start_pos.0) as usize;
+        offset(span.lo)..offset(span.hi)
+    }
+
+    pub(crate) fn is_global(&self, name: &Ident) -> bool {
+        name.ctxt == SyntaxContext::empty().apply_mark(self.unresolved)
+    }
+
+    pub(crate) fn error(&self, span: Span, message: &str) -> String {
+        format!("{}: {message}", self.line(span.lo))
+    }
+}
+
+pub(crate) fn compile(source: &Source) -> Result<Script, String> {
+    GLOBALS.set(&Globals::new(), || {
+        let positions = SourceMap::default().new_source_file(FileName::Anon.into(), source.text.clone());
+        let file = File { source, positions: &positions, unresolved: Mark::new(), top_level: Mark::new() };
+        let program = parse(&file)?;
+        match source.settings.is_typescript {
+            true => HELPERS.set(&Helpers::new(false), || compile_typescript(&file, program)),
+            false => read_javascript(&file, program),
+        }
+    })
+}
+
+fn parse(file: &File<'_>) -> Result<Program, String> {
+    let Settings { is_typescript, is_common_js, .. } = file.source.settings;
+    let syntax = match is_typescript {
+        true => Syntax::Typescript(TsSyntax { decorators: true, ..TsSyntax::default() }),
+        false => Syntax::Es(EsSyntax {
+            import_attributes: true,
+            allow_return_outside_function: true,
+            explicit_resource_management: true,
+            ..EsSyntax::default()
+        }),
+    };
+    let mut parser = Parser::new_from(Lexer::new(syntax, EsVersion::EsNext, file.positions.into(), None));
+    let is_module = is_typescript || is_common_js == Some(false);
+    let parsed = if is_module { parser.parse_module().map(Program::Module) } else { parser.parse_program() };
+    // The parser goes on after some errors. For JavaScript, QuickJS decides whether they are errors.
+    let first = parser.take_errors().into_iter().next().filter(|_| is_typescript);
+    first.map_or(parsed, Err).map_err(|error| {
+        let before = file.source.text.get(..file.range(error.span()).start).unwrap_or_default();
+        let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
+        format!("{}:{column}: SyntaxError: {}", file.line(error.span().lo), error.kind().msg())
+    })
+}
+
+fn read_javascript(file: &File<'_>, mut program: Program) -> Result<Script, String> {
+    // Most files of packages need no scopes, and they are most of a build.
+    if !file.source.settings.is_in_package || file.source.text.contains("NODE_ENV") {
+        program.mutate(resolver(file.unresolved, file.top_level, false));
+    }
+    let mut script = imports::scan(file, &mut program)?;
+    script.is_common_js = program.is_script();
+    if let Program::Module(module) = &program {
+        script.imports.retain(|import| import.kind != ImportKind::Require);
+        let kinds = script.imports.iter().map(|import| &import.kind);
+        let exports = kinds.filter(|kind| matches!(kind, ImportKind::Export(_) | ImportKind::ExportAll));
+        script.is_barrel = exports.count() == module.body.len();
+    }
+    Ok(script)
+}
+
+fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, String> {
+    let (settings, mut features) = (&file.source.settings, Features::default());
+    program.visit_mut_with(&mut features);
+    features.check(file)?;
+    program.mutate(resolver(file.unresolved, file.top_level, true));
+    if settings.has_legacy_decorators && features.decorator.is_some() {
+        let use_define_for_class_fields = !settings.assigns_fields;
+        program.mutate(decorators(decorators::Config {
+            legacy: true,
+            emit_metadata: false,
+            use_define_for_class_fields,
+        }));
+    }
+    let config = Config {
+        verbatim_module_syntax: settings.keeps_imports,
+        native_class_properties: !settings.assigns_fields,
+        no_empty_export: true,
+        ..Config::default()
+    };
+    program.mutate(typescript(config, file.unresolved, file.top_level));
+    if features.accessor.is_some() || (features.decorator.is_some() && !settings.has_legacy_decorators) {
+        program.mutate(decorator_2023_11());
+    }
+    program.visit_mut_with(&mut Corrections { settings, features: &features });
+
+    let mut script = imports::scan(file, &mut program)?;
+    let declaration = program.as_module().and_then(|module| module.body.iter().find(|item| item.is_module_decl()));
+    if let (true, Some(declaration)) = (features.has_export_assignment, declaration) {
+        return Err(
+            file.error(declaration.span(), "beside `export =`, write `import x = require(…)`, or use `export default`")
+        );
+    }
+    script.is_common_js =
+        declaration.is_none() && (features.has_export_assignment || settings.is_common_js == Some(true));
+    if !(script.is_common_js || features.has_import_assignment || settings.is_common_js == Some(true)) {
+        script.imports.retain(|import| import.kind != ImportKind::Require);
+    }
+
+    let names = hygiene::Config { keep_class_names: true, top_level_mark: file.top_level, ignore_eval: true };
+    program.mutate((inject_helpers(file.unresolved), hygiene::hygiene_with_config(names), fixer(None)));
+    (script.code, script.lines) = print::print(file, &program);
+    Ok(script)
+}
+
+/// Finds what a file uses of TypeScript, and prepares it for swc's passes.
+#[derive(Default)]
+struct Features {
+    decorator: Option<Span>,
+    decorated_parameter: Option<Span>,
+    accessor: Option<Span>,
+    has_import_assignment: bool,
+    has_export_assignment: bool,
+    /// The members of enums whose values may be constants of other files.
+    referring_members: Vec<Span>,
+}
+
+impl Features {
+    /// Refuses what can't get the result of `tsc`.
+    fn check(&self, file: &File<'_>) -> Result<(), String> {
+        let Settings { has_legacy_decorators, wants_metadata, assigns_fields, .. } = file.source.settings;
+        let refusals = [
+            (
+                self.decorator.filter(|_| has_legacy_decorators && wants_metadata),
+                "a decorator can't get types, as the build doesn't check them; remove emitDecoratorMetadata from tsconfig.json",
+            ),
+            (
+                self.decorated_parameter.filter(|_| !has_legacy_decorators),
+                "a decorator of a parameter needs experimentalDecorators in tsconfig.json",
+            ),
+            (
+                self.decorator.filter(|_| !has_legacy_decorators).or(self.accessor).filter(|_| assigns_fields),
+                "a standard decorator or `accessor` needs \"useDefineForClassFields\": true in tsconfig.json",
+            ),
+        ];
+        refusals.into_iter().find_map(|(span, why)| Some(file.error(span?, why))).map_or(Ok(()), Err)
+    }
+}
+
+impl VisitMut for Features {
+    fn visit_mut_decorator(&mut self, decorator: &mut Decorator) {
+        self.decorator.get_or_insert(decorator.span);
+        decorator.visit_mut_children_with(self);
+    }
+
+    fn visit_mut_param(&mut self, parameter: &mut Param) {
+        self.decorated_parameter = self.decorated_parameter.or(parameter.decorators.first().map(Spanned::span));
+        parameter.visit_mut_children_with(self);
+    }
+
+    fn visit_mut_ts_param_prop(&mut self, parameter: &mut TsParamProp) {
+        self.decorated_parameter = self.decorated_parameter.or(parameter.decorators.first().map(Spanned::span));
+        parameter.visit_mut_children_with(self);
+    }
+
+    fn visit_mut_auto_accessor(&mut self, accessor: &mut AutoAccessor) {
+        self.accessor.get_or_insert(accessor.span);
+        accessor.visit_mut_children_with(self);
+    }
+
+    fn visit_mut_ts_enum_decl(&mut self, declaration: &mut TsEnumDecl) {
+        self.referring_members.extend(enums::prepare(declaration));
+        declaration.visit_mut_children_with(self);
+    }
+
+    fn visit_mut_ts_external_module_ref(&mut self, _: &mut TsExternalModuleRef) {
+        self.has_import_assignment = true;
+    }
+
+    fn visit_mut_ts_export_assignment(&mut self, assignment: &mut TsExportAssignment) {
+        self.has_export_assignment = true;
+        assignment.visit_mut_children_with(self);
+    }
+
+    fn visit_mut_ts_type(&mut self, _: &mut TsType) {}
+}
+
+/// Turns the JavaScript of swc's passes into that of `tsc`, where they differ.
+struct Corrections<'a> {
+    settings: &'a Settings,
+    features: &'a Features,
+}
+
+impl VisitMut for Corrections<'_> {
+    fn visit_mut_class(&mut self, class: &mut Class) {
+        class.visit_mut_children_with(self);
+        if self.settings.assigns_fields {
+            fields::assign(class);
+        }
+    }
+
+    fn visit_mut_expr_stmt(&mut self, statement: &mut ExprStmt) {
+        statement.visit_mut_children_with(self);
+        if self.features.referring_members.contains(&statement.span) {
+            enums::map_back_only_numbers(&mut statement.expr);
+        }
+    }
+
+    fn visit_mut_ts_type(&mut self, _: &mut TsType) {}
+}

@@ -1,0 +1,59 @@
+//! Fields of classes without `useDefineForClassFields`: a field is an assignment, and one without a value is only a type.
+//!
+//! swc has this pass only among its passes for old browsers, which would double the time to build the compiler.
+
+use swc_common::Span;
+use swc_ecma_ast::*;
+use swc_ecma_utils::{ExprFactory, constructor::inject_after_super, default_constructor_with_span};
+
+/// Replaces the fields of a class by assignments in its constructor, or in static blocks. If the constructor has
+/// parameter properties, swc has moved the values behind those already.
+pub(crate) fn assign(class: &mut Class) {
+    let mut assignments = Vec::new();
+    class.body.retain_mut(|member| match member {
+        ClassMember::ClassProp(ClassProp { span, key, value, is_static, .. }) => {
+            let (span, key) = (*span, MemberProp::from(key.clone()));
+            let at_definition = match (value.take(), key) {
+                (Some(value), key) if *is_static => assign_to_this(span, key, *value),
+                (Some(value), key) => {
+                    let (key, evaluation) = split_key(key);
+                    assignments.push(assign_to_this(span, key, *value).into());
+                    let Some(evaluation) = evaluation else { return false };
+                    evaluation
+                }
+                (None, MemberProp::Computed(key)) if !key.expr.is_ident() => *key.expr,
+                (None, _) => return false,
+            };
+            let body = BlockStmt { stmts: vec![at_definition.into_stmt()], ..BlockStmt::default() };
+            *member = StaticBlock { span, body }.into();
+            true
+        }
+        // A private field stays declared. Its value moves, so that all values keep their order.
+        ClassMember::PrivateProp(PrivateProp { span, key, value, is_static: false, .. }) => {
+            assignments.extend(value.take().map(|value| assign_to_this(*span, key.clone().into(), *value).into()));
+            true
+        }
+        _ => true,
+    });
+    if assignments.is_empty() {
+        return;
+    }
+    if !class.body.iter().any(ClassMember::is_constructor) {
+        class.body.push(default_constructor_with_span(class.super_class.is_some(), class.span).into());
+    }
+    let constructor = class.body.iter_mut().find_map(ClassMember::as_mut_constructor).expect("it was just added");
+    inject_after_super(constructor, assignments);
+}
+
+/// Splits `[variable = key]`, which other passes write, into `[variable]` and the assignment.
+fn split_key(mut key: MemberProp) -> (MemberProp, Option<Expr>) {
+    let assignment = key.as_mut_computed().and_then(|key| {
+        let variable = key.expr.as_assign()?.left.as_ident()?.id.clone();
+        Some(std::mem::replace(&mut *key.expr, variable.into()))
+    });
+    (key, assignment)
+}
+
+fn assign_to_this(span: Span, prop: MemberProp, value: Expr) -> Expr {
+    value.make_assign_to(op!("="), MemberExpr { span, obj: ThisExpr { span }.into(), prop }.into())
+}

@@ -1,0 +1,45 @@
+//! Compiles TypeScript with swc, and finds imported files with `oxc_resolver`, for `replicator module build`.
+//!
+//! The program contains this crate as a prebuilt wasm module. As native crates, swc would add minutes to its first
+//! build, and `oxc_resolver` would turn on `preserve_order` of `serde_json`, which changes the order of all its JSON.
+//!
+//! The program calls [`answer`] for each [`Request`]. The module sees files only through the program ([`host`]).
+
+mod compile;
+mod enums;
+mod fields;
+mod host;
+mod imports;
+mod print;
+mod protocol;
+mod resolve;
+mod statements;
+
+use std::{cell::RefCell, panic};
+
+use serde_json::to_vec;
+
+use crate::{protocol::Request, resolve::Resolvers};
+
+thread_local! {
+    static RESOLVERS: RefCell<Resolvers> = RefCell::new(Resolvers::new());
+}
+
+/// Receives a request of `length` bytes, and sends its answer. A panic sends its message, and then traps.
+#[unsafe(no_mangle)]
+extern "C" fn answer(length: usize) {
+    panic::set_hook(Box::new(|info| host::send(info.to_string().as_bytes())));
+    let request = serde_json::from_slice(&host::receive(length)).expect("the program has the same protocol");
+    let answer = RESOLVERS.with_borrow_mut(|resolvers| match request {
+        Request::ForgetFiles => {
+            *resolvers = Resolvers::new();
+            to_vec(&Ok::<(), ()>(()))
+        }
+        Request::Resolve { importer, specifier, is_required } => {
+            to_vec(&resolvers.resolve(&importer, &specifier, is_required))
+        }
+        Request::Settings(file) => to_vec(&resolvers.settings(&file)),
+        Request::Compile(source) => to_vec(&compile::compile(&source)),
+    });
+    host::send(&answer.expect("all paths have come as text"));
+}

@@ -1,0 +1,65 @@
+// The parts of TypeScript that are more than types, and types whose removal could change the code around them.
+
+import * as library from "./library";
+import { Level, PREFIX, Role } from "./library";
+import most = library.most;
+
+export * from "./classes";
+
+enum Status { OPEN = "OPEN", CLOSED = "CLOSED", DEFAULT = OPEN, JOINED = `${OPEN}-` + CLOSED }
+enum Staff { Helper = Role.Agent, Prefixed = PREFIX + library.Role.Customer, Again = Helper }
+enum Rank { Lowest = Level.High, Next, Last, Flags = Level.High << 2, After, Computed = "abc".length }
+enum Code { Full = 1 }
+enum Code { Closed = Full + 1 }
+
+export const enums = () => [Status, Code];
+export const enumsWithValuesOfOtherFiles = () => [Staff, Rank];
+export const alias = () => most;
+
+class Ticket {}
+namespace Ticket {
+  export namespace Limits {
+    export let open = 3;
+    export const raise = () => ++open;
+  }
+}
+namespace Ticket.Limits {
+  export const twice = () => 2 * open;
+}
+
+export const namespaces = () => [Ticket.Limits.raise(), Ticket.Limits.open, Ticket.Limits.twice()];
+
+export function typeBetweenStatementsWithoutSemicolons() {
+  const rows = [[1], [2]]
+  const all = rows
+  type Row = number[]
+  ;[0].forEach((at) => rows[at] satisfies Row)
+  return all
+}
+
+export function typesOnSeveralLines() {
+  function picker() {
+    return <
+      Row extends { id: number },
+    >(
+      row: Row,
+    ): {
+      id: number;
+    } => row;
+  }
+  return picker()({ id: 1 });
+}
+
+export function assertionsKeepPrecedence() {
+  const missing = [{ a: { b: 1 } }].at(1);
+  return [(1 + 2 as number) * 3, (-2 as number) ** 2, missing?.a!.b, new (Array<number>)(2).length];
+}
+
+export const literals = () => ["\ud800é\u{1f600}\x00\\n", String.raw`a\u${1}\`😀\n`, 1_000n, 0.1e-7, 0xff, /[/]\//.source];
+
+export function shadowingKeepsNames() {
+  function most() {}
+  class Status {}
+  const library = () => {};
+  return [most.name, Status.name, library.name];
+}

@@ -1,0 +1,2 @@
+export * from "./versions.cjs";
+export { default as compiled } from "./compiled.cjs";

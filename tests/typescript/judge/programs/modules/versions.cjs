@@ -1,0 +1,3 @@
+const gt = (a, b) => a > b;
+const lt = (a, b) => a < b;
+module.exports = { gt, lt };

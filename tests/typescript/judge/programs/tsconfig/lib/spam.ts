@@ -1,0 +1,4 @@
+import { rules } from "./rules";
+
+export type Spam = string;
+rules.push("spam");

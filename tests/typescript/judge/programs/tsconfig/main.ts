@@ -1,0 +1,53 @@
+// The options of tsconfig.json that change what a program does.
+
+import { rules } from "@/rules";
+import { type Spam } from "@/spam";
+
+export const importOfTypesRuns = (): Spam[] => rules;
+
+export function fieldsAreAssignments() {
+  const [seen, key, columns] = [[] as unknown[], "computed", "outer"] as const;
+  class Row {
+    constructor(columns: object) {
+      Object.assign(this, columns);
+    }
+  }
+  Object.defineProperty(Row.prototype, "state", { set: (state) => seen.push(state) });
+  class Ticket extends Row {
+    static absent?: number;
+    static first = new this({});
+    title!: string;
+    state = "open";
+    #count = seen.length;
+    [key] = this.#count;
+  }
+  class Shadowing extends Row {
+    origin = columns;
+    constructor(columns: object) {
+      super(columns);
+    }
+  }
+  class Deadline {
+    seconds = this.minutes * 60;
+    [key] = 1;
+    constructor(private minutes: number) {}
+  }
+  return [[new Ticket({ title: "printer" }), new Shadowing({}), new Deadline(2)].map(Object.entries), Object.keys(Ticket), seen];
+}
+
+export function legacyDecorators() {
+  const seen: unknown[] = [];
+  const note = (target: object, key?: string, more?: unknown) => void seen.push([typeof target, key, typeof more]);
+  const watch = (target: object, key: string) => void Object.defineProperty(target, key, { set: (to) => seen.push(to) });
+  @note
+  class Ticket {
+    @note static kind = Ticket.name;
+    @watch title = "printer";
+    @note text?: string;
+    constructor(@note readonly id: number) {}
+    @note close(@note why: string) {
+      return why;
+    }
+  }
+  return [Object.entries(new Ticket(1)), Ticket.kind, seen];
+}
