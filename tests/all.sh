@@ -33,6 +33,9 @@ step_clusters() { # End-to-end tests that need browsers, proxies or other langua
   tests/precompile.sh "$target"/modules/{shop-tables,bank}.wasm statemachine/typescript/tests/app.ts || return
   RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored --skip={cuts,power,disks,transfer,street}::
 }
+step_judge() { # TypeScript gives the same results in a module as with tsc and Node.js. Shares the cache of the clusters.
+  CACHE_DIRECTORY=${CACHE_DIRECTORY:-$PWD/target/tmp/cache} node tests/typescript/judge/judge.mjs
+}
 step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
 step_torture() {
   local modes=(majority chain) status
@@ -87,7 +90,7 @@ if [ $# != 0 ]; then
 else
   run_when_idle simulation planted_faults >"$output/idle-1.txt" 2>&1 &
   run_when_idle searches fuzz sqlite engine >"$output/idle-2.txt" 2>&1 &
-  run embedded components clusters faults torture package released
+  run embedded components clusters judge faults torture package released
   wait
   cat "$output"/idle-[12].txt
 fi
