@@ -1,123 +1,18 @@
-// `URL` and `URLSearchParams` of the URL Standard. The engine parses URLs, with the crate `url`.
+// `URL` of the URL Standard. The engine parses URLs, and changes their parts.
+//
+// A change of `searchParams` doesn't touch its URL. The URL asks for the query when `href` or `search` is read.
 
 import { native } from "../native.js";
+import { URLSearchParams, changedQuery, load } from "./parameters.js";
 import { setTag, toText } from "./webidl.js";
+
+export { URLSearchParams };
 
 /** @typedef {import("../native.js").UrlParts} UrlParts */
 
 const PARTS = /** @type {(keyof UrlParts)[]} */ (
   "href origin protocol username password host hostname port pathname search hash".split(" ")
 );
-
-/** Gives parameters the query of their URL, and the function that changes it. Only `URL` may do so. */
-let bind = /** @type {(parameters: URLSearchParams, query: string, onChange: (query: string) => void) => void} */ (
-  () => {}
-);
-
-export class URLSearchParams {
-  /** @type {[string, string][]} */
-  #pairs = [];
-  /** @type {((query: string) => void) | undefined} */
-  #onChange;
-
-  static {
-    bind = (parameters, query, onChange) => {
-      parameters.#pairs = parseQuery(query);
-      parameters.#onChange = onChange;
-    };
-  }
-
-  /** @param {string | Record<string, string> | Iterable<Iterable<string>>} init */
-  constructor(init = "") {
-    if (typeof init !== "object" || init === null) {
-      this.#pairs = parseQuery(toText(init));
-      return;
-    }
-    for (const pair of Symbol.iterator in init ? init : Object.entries(init)) {
-      const items = typeof pair === "object" ? [...pair] : [];
-      if (items.length !== 2) throw new TypeError("each parameter must be a pair of a name and a value");
-      this.#pairs.push([toText(items[0]), toText(items[1])]);
-    }
-  }
-
-  get size() {
-    return this.#pairs.length;
-  }
-
-  /** @type {(name: string, value: string) => void} */
-  append(name, value) {
-    this.#pairs.push([toText(name), toText(value)]);
-    this.#changed();
-  }
-
-  /** @type {(name: string, value?: string) => void} */
-  delete(name, value) {
-    const matches = matcher(name, value);
-    this.#pairs = this.#pairs.filter((pair) => !matches(pair));
-    this.#changed();
-  }
-
-  /** @param {string} name */
-  get(name) {
-    return this.#pairs.find(matcher(name))?.[1] ?? null;
-  }
-
-  /** @param {string} name */
-  getAll(name) {
-    return this.#pairs.filter(matcher(name)).map(([, value]) => value);
-  }
-
-  /** @type {(name: string, value?: string) => boolean} */
-  has(name, value) {
-    return this.#pairs.some(matcher(name, value));
-  }
-
-  /** @type {(name: string, value: string) => void} */
-  set(name, value) {
-    const matches = matcher(name);
-    const first = this.#pairs.find(matches);
-    if (!first) return this.append(name, value);
-    first[1] = toText(value);
-    this.#pairs = this.#pairs.filter((pair) => pair === first || !matches(pair));
-    this.#changed();
-  }
-
-  sort() {
-    this.#pairs.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0));
-    this.#changed();
-  }
-
-  /** @returns {Generator<[string, string]>} */
-  *entries() {
-    // An iterator sees the changes that are made while it runs.
-    for (let index = 0; index < this.#pairs.length; index++) yield [...this.#pairs[index]];
-  }
-
-  *keys() {
-    for (const [name] of this) yield name;
-  }
-
-  *values() {
-    for (const [, value] of this) yield value;
-  }
-
-  [Symbol.iterator]() {
-    return this.entries();
-  }
-
-  /** @type {(visit: (value: string, name: string, all: URLSearchParams) => void, self?: unknown) => void} */
-  forEach(visit, self) {
-    for (const [name, value] of this) visit.call(self, value, name, this);
-  }
-
-  toString() {
-    return this.#pairs.map(([name, value]) => `${encode(name)}=${encode(value)}`).join("&");
-  }
-
-  #changed() {
-    this.#onChange?.(this.toString());
-  }
-}
 
 export class URL {
   /** @type {UrlParts} */
@@ -130,11 +25,10 @@ export class URL {
       /** @type {PropertyDescriptor & ThisType<URL>} */
       const property = {
         get() {
-          return this.#parts[part];
+          return this.#get(part);
         },
         set(value) {
           this.#set(part, toText(value));
-          if (part === "href" || part === "search") this.#bindParameters();
         },
         enumerable: true,
         configurable: true,
@@ -163,19 +57,26 @@ export class URL {
   }
 
   get searchParams() {
-    if (!this.#parameters) {
-      this.#parameters = new URLSearchParams();
-      this.#bindParameters();
-    }
-    return this.#parameters;
+    return (this.#parameters ??= new URLSearchParams(this.#parts.search));
   }
 
   toString() {
-    return this.#parts.href;
+    return this.#get("href");
   }
 
   toJSON() {
-    return this.#parts.href;
+    return this.#get("href");
+  }
+
+  /** @param {keyof UrlParts} part */
+  #get(part) {
+    const query = this.#parameters && hasQuery(part) ? changedQuery(this.#parameters) : undefined;
+    if (query === undefined) return this.#parts[part];
+    const search = query && "?" + query;
+    if (part === "search") return search;
+    const { href } = this.#parts;
+    const beforeHash = href.split("#", 1)[0];
+    return beforeHash.split("?", 1)[0] + search + href.slice(beforeHash.length);
   }
 
   /**
@@ -184,14 +85,10 @@ export class URL {
    */
   #set(part, value) {
     this.#parts = part === "href" ? parseOrThrow(value) : native.changeUrl(this.#parts.href, part, value);
-  }
-
-  #bindParameters() {
-    if (this.#parameters) bind(this.#parameters, this.#parts.search, (query) => this.#set("search", query));
+    if (this.#parameters && hasQuery(part)) load(this.#parameters, this.#parts.search);
   }
 }
 
-setTag(URLSearchParams);
 setTag(URL);
 
 /** @type {(url: unknown, base?: unknown) => UrlParts | null} */
@@ -206,31 +103,7 @@ function parseOrThrow(url, base) {
   return parts;
 }
 
-/** @type {(name: string, value?: string) => (pair: [string, string]) => boolean} */
-function matcher(name, value) {
-  const [wantedName, wantedValue] = [toText(name), value === undefined ? undefined : toText(value)];
-  return (pair) => pair[0] === wantedName && (wantedValue === undefined || pair[1] === wantedValue);
-}
-
-/** @type {(query: string) => [string, string][]} */
-function parseQuery(query) {
-  const fields = (query[0] === "?" ? query.slice(1) : query).split("&").filter(Boolean);
-  return fields.map((field) => {
-    const end = field.indexOf("=");
-    return end < 0 ? [decode(field), ""] : [decode(field.slice(0, end)), decode(field.slice(end + 1))];
-  });
-}
-
-/** Unlike `decodeURIComponent`, accepts stray percent signs and invalid UTF-8. @param {string} text */
-function decode(text) {
-  /** @param {string} escapes */
-  const unescape = (escapes) => native.decodeUtf8(Uint8Array.fromHex(escapes.replaceAll("%", "")), false) ?? "";
-  return text.replaceAll("+", " ").replace(/(%[0-9a-f]{2})+/gi, unescape);
-}
-
-/** @param {string} text */
-function encode(text) {
-  /** @param {string} found */
-  const escape = (found) => (found === "%20" ? "+" : `%${found.charCodeAt(0).toString(16).toUpperCase()}`);
-  return encodeURIComponent(text).replace(/%20|[!'()~]/g, escape);
+/** @param {string} part */
+function hasQuery(part) {
+  return part === "href" || part === "search";
 }
