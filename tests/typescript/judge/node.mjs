@@ -12,7 +12,8 @@ register("./resolve.mjs", import.meta.url, { data: JSON.parse(imports) });
 /** @type {string[]} */
 let logs = [];
 // A service logs each value on one line.
-console.log = (...values) => void logs.push(formatWithOptions({ compact: true, breakLength: Infinity, depth: 4 }, ...values));
+console.log = (...values) =>
+  void logs.push(formatWithOptions({ compact: true, breakLength: Infinity, depth: 4 }, ...values));
 
 /** @type {import("./judge.mjs").Outcomes} */
 const outcomes = {};

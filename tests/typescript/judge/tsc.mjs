@@ -28,7 +28,10 @@ export function compile(folder) {
   };
   const program = ts.createProgram([path.join(folder, "main.ts"), ...fileNames], options, host);
   const own = program.getSourceFiles().filter(({ fileName }) => fileName.startsWith(folder));
-  const found = own.flatMap((file) => [...program.getSyntacticDiagnostics(file), ...program.getSemanticDiagnostics(file)]);
+  const found = own.flatMap((file) => [
+    ...program.getSyntacticDiagnostics(file),
+    ...program.getSemanticDiagnostics(file),
+  ]);
   const problems = [...errors, ...found].filter(({ code }) => code !== UNTYPED_IMPORT);
   if (problems.length > 0) throw new Error(`tsc refuses it:\n${ts.formatDiagnostics(problems, host)}`);
   /** @type {Record<string, string>} */
@@ -48,7 +51,10 @@ export function compile(folder) {
 function readConfig(folder) {
   const file = ts.readJsonConfigFile(path.join(folder, "tsconfig.json"), ts.sys.readFile);
   const config = ts.parseJsonSourceFileConfigFileContent(file, ts.sys, folder);
-  const defaults = { module: ts.ModuleKind.Preserve, lib: ["lib.esnext.d.ts", "lib.dom.d.ts", "lib.dom.iterable.d.ts"] };
+  const defaults = {
+    module: ts.ModuleKind.Preserve,
+    lib: ["lib.esnext.d.ts", "lib.dom.d.ts", "lib.dom.iterable.d.ts"],
+  };
   // Node.js 20 has neither decorators nor `using`.
   const target = Math.min(config.options.target ?? Infinity, ts.ScriptTarget.ES2022);
   return { ...config, options: { ...defaults, ...config.options, target, types: [], noEmit: false } };

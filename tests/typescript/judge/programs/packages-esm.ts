@@ -32,7 +32,12 @@ export function dateFns() {
   return [end, format(end, "PPPPp, RRRR-II"), formatDistance(start, end), differenceInCalendarWeeks(end, start)];
 }
 
-export const decimal = () => [new Decimal(0.1).plus(0.2), Decimal.sqrt(2), Decimal.ln(7), new Decimal(2.675).toFixed(2)];
+export const decimal = () => [
+  new Decimal(0.1).plus(0.2),
+  Decimal.sqrt(2),
+  Decimal.ln(7),
+  new Decimal(2.675).toFixed(2),
+];
 
 export function drizzle() {
   const lot = sqliteTable("lot", { title: text(), price: integer() });
