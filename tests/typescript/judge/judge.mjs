@@ -1,7 +1,8 @@
 // Checks that TypeScript means in a service what it means for tsc and Node.js: `node judge.mjs [NAME…]`.
 //
 // A program is `programs/NAME.ts`, or a folder `programs/NAME` with `main.ts`. It can import the packages of
-// tests/tools, and must pass tsc's checks. A folder's own tsconfig.json replaces the one beside this file.
+// tests/tools. A folder's own tsconfig.json replaces the one beside this file. tsc checks the types, unless the name
+// contains "packages".
 //
 // Each exported function is a case. It runs in Node.js, and as one request of a built module, with the default fuel.
 // Both must return and log the same, and neither may throw. REPLICATOR names another program than the release build.

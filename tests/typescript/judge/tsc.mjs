@@ -53,11 +53,13 @@ function readConfig(folder) {
   const config = ts.parseJsonSourceFileConfigFileContent(file, ts.sys, folder);
   const defaults = {
     module: ts.ModuleKind.Preserve,
-    lib: ["lib.esnext.d.ts", "lib.dom.d.ts", "lib.dom.iterable.d.ts"],
+    lib: ["lib.esnext.d.ts", "lib.webworker.d.ts", "lib.webworker.iterable.d.ts"],
   };
   // Node.js 20 has neither decorators nor `using`.
   const target = Math.min(config.options.target ?? Infinity, ts.ScriptTarget.ES2022);
-  return { ...config, options: { ...defaults, ...config.options, target, types: [], noEmit: false } };
+  // The declarations of packages would take most of tsc's time.
+  const unchecked = folder.match(/packages[^/]*$/) && { noCheck: true, noResolve: true };
+  return { ...config, options: { ...defaults, ...config.options, ...unchecked, target, types: [], noEmit: false } };
 }
 
 /** Returns the URL of the JavaScript that stands for a file. @param {string} file */
