@@ -1,4 +1,4 @@
-// The functions of the engine that the globals use. src/natives.rs implements them.
+// The functions of the engine that the globals use. natives.rs, urls.rs and dates.rs in src implement them.
 
 /**
  * @typedef {object} Native
@@ -9,6 +9,10 @@
  * @property {(name: string, bytes: Uint8Array) => Uint8Array} digest SHA-256, SHA-384 or SHA-512.
  * @property {(url: string, base?: string) => UrlParts | null} parseUrl Null if the URL is invalid.
  * @property {(href: string, part: string, value: string) => UrlParts} changeUrl Acts as a setter of `URL`.
+ * @property {(text: unknown) => number} parseDate Acts as `Date.parse` of Node.js.
+ * @property {(original: DateConstructor, toPrimitive: (object: object) => unknown) => DateConstructor} wrapDate Returns
+ *   a constructor without properties, which acts as `original` but reads texts with `parseDate`.
+ * @property {(zone: string, ms: number) => number} zoneOffset By how many seconds a zone is ahead of UTC at a time.
  */
 
 /**

@@ -9,6 +9,8 @@ mod binding;
 mod call;
 mod commands;
 mod context;
+mod date_text;
+mod dates;
 mod decode;
 mod definition;
 mod encode;

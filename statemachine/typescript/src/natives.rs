@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256, Sha384, Sha512};
 use crate::{
     binding::{Arguments, add_functions},
     call::{self, Phase},
-    faults,
+    dates, faults,
     js::{Result, Thrown, Value},
 };
 
@@ -17,6 +17,7 @@ thread_local! {
 }
 
 pub(crate) fn install(native: &Value) {
+    dates::install(native);
     add_functions(
         native,
         &[

@@ -34,7 +34,8 @@ test("digest gives the hash of FIPS 180", async () => {
 test("what is missing says what to use instead", async () => {
   const { write } = start(app).anonymous;
   for (const [code, advice] of [
-    ["new Intl.NumberFormat()", "format it in the page"],
+    ["new Intl.NumberFormat('en', { style: 'currency', currency: 'USD' })", "format it in the page"],
+    ["new Intl.Collator()", "no Intl.Collator"],
     ["setTimeout(() => {}, 1)", "cx.after()"],
     ["fetch('https://a.example')", "cx.fetch()"],
     ["process.env.KEY", "configuration"],
@@ -44,10 +45,6 @@ test("what is missing says what to use instead", async () => {
     ["crypto.subtle.importKey()", "only digest()"],
     ["crypto.subtle.digest('SHA-1', new Uint8Array())", "lacks SHA-1"],
     ["'a'.localeCompare('B')", "no locales"],
-    ["[1234.5].toLocaleString()", "no locales"],
-    ["new Uint16Array([1234]).toLocaleString()", "no locales"],
-    ["1234n.toLocaleString()", "no locales"],
-    ["new Date().toLocaleDateString('de')", "no locales"],
     ["'I'.toLocaleLowerCase('tr')", 'rules of "tr"'],
     ["console.time()", "stands still"],
   ]) {
@@ -55,7 +52,30 @@ test("what is missing says what to use instead", async () => {
   }
 });
 
+test("Intl names the locale or option that it lacks", async () => {
+  const { read } = start(app).anonymous;
+  for (const [code, cause] of [
+    ["[1234.5].toLocaleString('fr')", 'the locale "fr"'],
+    ["new Uint16Array([1234]).toLocaleString('fr')", 'the locale "fr"'],
+    ["1234n.toLocaleString('en', { notation: 'compact' })", 'the option notation: "compact"'],
+    ["1n.toLocaleString('en', { style: 'unit', unit: 'meter' })", 'the unit "meter"'],
+    ["new Date().toLocaleDateString(['de-AT', 'de'])", 'the locale "de-AT"'],
+    ["Intl.DateTimeFormat('en-u-ca-hebrew')", 'the locale "en-u-ca-hebrew"'],
+    ["Intl.DateTimeFormat('en', { calendar: 'hebrew' })", 'the option calendar: "hebrew"'],
+    ["Intl.DateTimeFormat('en', { numberingSystem: 'arab' })", 'the option numberingSystem: "arab"'],
+    ["Intl.DateTimeFormat('en', { dayPeriod: 'long' })", 'the option dayPeriod: "long"'],
+    ["Intl.DateTimeFormat('en', { timeZoneName: 'longGeneric' })", 'the option timeZoneName: "longGeneric"'],
+    ["Intl.DateTimeFormat('en', { hour: 'numeric', second: 'numeric' })", "a format with just hour, second"],
+    ["Intl.DateTimeFormat().formatRange(0, 1)", "formatRange() of DateTimeFormat"],
+    ["new Date(-1).toLocaleString('en', { timeZone: 'Japan', timeStyle: 'full' })", "the name of Asia/Tokyo in 1969"],
+    ["new Intl.RelativeTimeFormat('fr')", 'the locale "fr"'],
+    ["new Intl.Locale('en').maximize()", "maximize of Locale"],
+  ]) {
+    await expect(read({ code })).rejects.toThrow(`lacks ${cause}`);
+  }
+});
+
 test("packages can test for what is missing", async () => {
-  const code = "[typeof Intl, typeof process, typeof setTimeout, 'fetch' in globalThis]";
-  expect(await start(app).anonymous.read({ code })).toBe("undefined,undefined,undefined,false");
+  const code = "[typeof Intl.Segmenter, typeof process, typeof setTimeout, 'fetch' in globalThis, 'Collator' in Intl]";
+  expect(await start(app).anonymous.read({ code })).toBe("undefined,undefined,undefined,false,false");
 });

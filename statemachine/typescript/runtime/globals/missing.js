@@ -1,15 +1,13 @@
 // What a service can't use, and what it should use instead.
 //
-// Missing globals stay undefined, because packages test `typeof Intl` and then do without. `advice` explains the error
-// of a program that uses one anyway.
+// Missing globals stay undefined, because packages test `typeof process` and then do without. `advice` explains the
+// error of a program that uses one anyway.
 
-const FORMAT = "Return the plain value, and format it in the page. Or use toFixed() or toISOString()";
 const CLOCK = "The clock stands still during a call. Date.now() is the log's time, and `module check` reports fuel";
 
 /** Names of missing globals, and the advice for them. @type {[string, string][]} */
 const MISSING = [
-  ["Intl", `A service has no locales. ${FORMAT}`],
-  ["Temporal", "Use Date, which is always in UTC. cx.at() runs timers in a time zone"],
+  ["Temporal", "Use Date. Intl.DateTimeFormat and packages such as Luxon know time zones, and so does cx.at()"],
   ["setTimeout setImmediate", "A call can't wait. Use cx.after(), which calls a timer of the service"],
   ["setInterval", "Use cx.every() or cx.at(), which call a timer of the service"],
   ["clearTimeout clearInterval clearImmediate", "Use cx.cancel()"],
@@ -30,12 +28,29 @@ const MISSING = [
   ["Worker WebAssembly", "A service runs JavaScript on one thread. Write a service that computes much in Rust"],
 ];
 
+/** The missing member of `Intl` that was read last, and the line that read it. Only `advice` uses them. */
+let missedInIntl = { name: "", line: "" };
+
+/** Returns the file and line of the innermost call outside of the runtime. @type {(error: Error) => string} */
+const lineOf = (error) => /^(?!.*replicator:).*:\d+(?=:\d)/m.exec(`${error.stack}`)?.[0] ?? "";
+
+/**
+ * Lets `advice` name the cause if the line goes on to call the member. QuickJS itself says only "not a function".
+ * @type {(name: string | symbol) => void}
+ */
+export function noteMissingFromIntl(name) {
+  if (typeof name === "string") missedInIntl = { name, line: lineOf(new Error()) };
+}
+
 /**
  * Says what to use instead, if an error comes from a missing global.
  * @param {unknown} error
  * @returns {string | undefined}
  */
 export function advice(error) {
+  if (error instanceof TypeError && missedInIntl.line && missedInIntl.line === lineOf(error)) {
+    return `A service has no Intl.${missedInIntl.name}. Return plain values, and sort or format them in the page`;
+  }
   const name = error instanceof ReferenceError && /^(\w+) is not defined$/.exec(error.message)?.[1];
   return MISSING.find(([names]) => name && names.split(" ").includes(name))?.[1];
 }
@@ -44,13 +59,7 @@ export function advice(error) {
 export function removeMisleading() {
   for (const name of ["performance", "WeakRef", "FinalizationRegistry"]) Reflect.deleteProperty(globalThis, name);
   const order = "Compare with < and >, after toLowerCase() if case shouldn't count, or sort in SQL or in the page";
-  refuse(String.prototype, "localeCompare", `a service has no locales. ${order}`);
-  for (const { prototype } of [Number, BigInt, Date]) {
-    refuse(prototype, "toLocaleString", `a service has no locales. ${FORMAT}`);
-  }
-  for (const name of ["toLocaleDateString", "toLocaleTimeString"]) {
-    refuse(Date.prototype, name, `a service has no locales. ${FORMAT}`);
-  }
+  refuse(String.prototype, "localeCompare", `a service has no locales for sorting. ${order}`);
   for (const name of ["time", "timeLog", "timeEnd"]) refuse(console, name, CLOCK.replace("The", "the"));
   for (const name of ["count", "countReset"]) refuse(console, name, "a service counts in its tables");
   refuseSpecialCasing("toLocaleLowerCase", /^(az|lt|tr)\b/i);
@@ -87,7 +96,7 @@ function refuseSpecialCasing(name, languages) {
 
 /**
  * Sets a property that loops don't see, like those of the built-ins.
- * @type {(owner: object, name: string, value: unknown) => void}
+ * @type {(owner: object, name: PropertyKey, value: unknown) => void}
  */
 export function define(owner, name, value) {
   Object.defineProperty(owner, name, { value, writable: true, configurable: true });
