@@ -31,7 +31,7 @@ use self::{bundle::Bundle, compiler::Compiler, engine::Engine};
 pub use self::{
     page::PageScripts,
     project::{MAIN_FILE, Project, TYPES_FOLDER, find_tests},
-    testing::{TestFailure, TestResult},
+    testing::{TestFailure, TestResult, is_typescript, limits_line, parse_answer},
 };
 
 /// Builds modules. Later builds of one builder are faster, as it compiles only the files that have changed.

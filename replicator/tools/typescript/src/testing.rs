@@ -4,6 +4,8 @@
 //! instance can't call the host. So tests are asynchronous: the host asks the library what the test waits for, does that
 //! on a real machine with the service's module, and passes the result back.
 
+mod carrier;
+mod recorded;
 mod service;
 
 use std::path::Path;
@@ -14,7 +16,11 @@ use replicator_machine::{SandboxError, with_apply_stack};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::service::{Action, Service};
+pub use self::recorded::{is_typescript, limits_line, parse_answer};
+use self::{
+    recorded::Repeated,
+    service::{Action, Origin, Service},
+};
 use crate::{Builder, Built, Project, bundle::Bundle, engine::Instance, project::read_text};
 
 /// The time at which every test begins, in milliseconds since 1970: 2030-01-01T00:00:00Z.
@@ -48,7 +54,10 @@ enum Step {
         app: String,
         config: String,
         time_ms: Option<i64>,
+        recording: Option<String>,
     },
+    /// The answer to the last call of this recording.
+    Recorded(String),
     Act {
         service: usize,
         action: Action,
@@ -77,7 +86,7 @@ impl Builder {
         let names: Vec<String> = instance.call("$testNames", "")?;
         for (number, name) in names.into_iter().enumerate().filter(|(_, name)| name.contains(filter)) {
             let mut logs = Vec::new();
-            let ended = with_apply_stack(|| run(&mut instance, number, &built.app, &module, &mut logs))?;
+            let ended = with_apply_stack(|| run(&mut instance, file, number, &built.app, &module, &mut logs))?;
             if ended.as_ref().is_err_and(|error| error.is::<SandboxError>()) {
                 instance = self.load_tests(&bundle)?;
             }
@@ -96,9 +105,10 @@ impl Builder {
     }
 }
 
-/// Runs the test with this number, and returns why it has failed.
+/// Runs the test with this number in `file`, and returns why it has failed.
 fn run(
     instance: &mut Instance,
+    file: &Path,
     number: usize,
     built_app: &str,
     module: &Bytes,
@@ -106,18 +116,30 @@ fn run(
 ) -> Result<Option<TestFailure>> {
     let mut services: Vec<Service> = Vec::new();
     let (mut input, mut now_ms) = (json!({ "begin": number }), START_MS);
+    let folder = file.parent().expect("a file is in a folder");
     loop {
         instance.command::<()>(&json!({ "clock": now_ms }))?;
         instance.call::<()>("$testContinue", &input.to_string())?;
         logs.extend(instance.command::<Vec<String>>(&json!({ "logs": null }))?);
         let result = match instance.call("$testStep", "")? {
             Step::End(failure) => return Ok(failure),
-            Step::Start { app, config, time_ms } => {
+            Step::Start { app, config, time_ms, recording } => {
                 anyhow::ensure!(app == built_app, "these tests can start only the service {built_app}, not {app}");
-                now_ms = time_ms.unwrap_or(now_ms);
-                services.push(Service::start(module, config.into(), now_ms)?);
+                let origin = match recording {
+                    Some(recording) => Repeated::run(&folder.join(recording), &app, module, logs)?.into_origin()?,
+                    None => Origin {
+                        config: config.into(),
+                        time_us: time_ms.unwrap_or(now_ms).saturating_mul(1_000),
+                        ..Origin::default()
+                    },
+                };
+                let service = Service::start(&app, module, origin)?;
+                now_ms = service.now_ms();
+                services.push(service);
                 Ok(Value::Null)
             }
+            Step::Recorded(recording) => Repeated::run(&folder.join(recording), built_app, module, logs)
+                .and_then(|repeated| Ok(parse_answer(&repeated.answer)?.to_string().into())),
             Step::Act { service, action } => {
                 let service = services.get_mut(service).context("start the service inside of the test that uses it")?;
                 let known = service.logs.len();

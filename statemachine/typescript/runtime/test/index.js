@@ -2,4 +2,4 @@
 
 export { expect } from "./expect.js";
 export { test } from "./runner.js";
-export { start } from "./service.js";
+export { recorded, start } from "./service.js";

@@ -17,11 +17,19 @@ const OK = '{"ok":';
 /** @type {WeakMap<object, Identity>} */
 const identities = new WeakMap();
 
-/** @type {(definition: Definition<Methods>, options?: { config?: Json, time?: Date }) => object} */
-export function start(definition, { config, time } = {}) {
+/** @type {(recording: string) => Promise<Json>} */
+export function recorded(recording) {
+  return watch(async () => t.json.parse(String(await ask({ recorded: String(recording) }))));
+}
+
+/** @type {(definition: Definition<Methods>, options?: { config?: Json, time?: Date, recording?: string }) => object} */
+export function start(definition, { config, time, recording } = {}) {
   if (!definition?.methods) throw new TypeError("start() takes the result of service(): export that from your service");
+  if (recording !== undefined && (config !== undefined || time !== undefined)) {
+    throw new TypeError("a recording has its own configuration and time: leave out `config` and `time`");
+  }
   const configText = config === undefined ? "" : t.json.stringify(config);
-  const service = startService({ app: definition.app, config: configText, time_ms: time?.getTime() });
+  const service = startService({ app: definition.app, config: configText, time_ms: time?.getTime(), recording });
   let logins = 0;
   /** @param {object | string} action */
   const act = (action) => ask({ act: { service, action } });

@@ -8,11 +8,19 @@ declare module "replicator/test" {
   /**
    * Starts a fresh service with its real module, as a new cluster does. Its time begins at 2030-01-01 UTC, and passes
    * only by `advance`. `Date.now()` in the test follows it.
+   *
+   * With a `recording`, the service continues where `recorded` ends, but without the open sessions and fetches.
    */
   export function start<M extends Methods>(
     service: Definition<M>,
-    options?: { config?: Json; time?: Date },
+    options?: { config?: Json; time?: Date } | { recording: string },
   ): TestService<M>;
+
+  /**
+   * Repeats the calls in a file of `replicator replay --test`, whose path begins at the test's folder. Returns the answer
+   * to the last call: its result, its refusal, or why its arguments are invalid. Rejects if a call has a fault.
+   */
+  export function recorded(recording: string): Promise<{ ok?: Json; error?: Json; invalid?: string }>;
 
   /** The service's methods, as one user calls them. A call rejects with a `Refusal`, or an `Error` after a fault. */
   export type Caller<M extends Methods> = {

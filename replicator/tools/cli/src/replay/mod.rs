@@ -79,9 +79,9 @@ pub struct ReplayArgs {
     /// Print each change of the queries' answers, with the request that caused it
     #[arg(long, requires = "query", conflicts_with_all = ["export", "test"])]
     changes: bool,
-    /// Write a test of your crate, such as tests/lost_room.rs, that repeats the requests before a wrong answer: that of
-    /// the query, or of the request at --until. It runs without a cluster
-    #[arg(long, value_name = "FILE.rs", conflicts_with = "export")]
+    /// Write a test of your service, such as tests/lost_room.rs or lost_room.test.ts, that repeats the requests before a
+    /// wrong answer: that of the query, or of the request at --until. It runs without a cluster
+    #[arg(long, value_name = "FILE.rs|FILE.test.ts", conflicts_with = "export")]
     test: Option<PathBuf>,
     /// With --test: the right answer, as JSON. Without it, the test demands another answer
     #[arg(long, value_name = "JSON", requires = "test")]

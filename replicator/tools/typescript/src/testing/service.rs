@@ -6,12 +6,14 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use replicator_machine::{
     Command, Entry, Genesis, Limits, Machine, ModuleSource, Outcome, Push, QueryOutcome, RequestResult,
-    engine_fingerprint,
+    engine_fingerprint, load,
 };
 use replicator_types::{ClusterId, FEATURE_LEVEL, Lineage, ModuleHash, Position, Seed, Sequence, SessionId, User};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+
+use super::carrier;
 
 const TIMERS_USER: &str = "operator:timers";
 const TIMERS_QUERY: &str = r#"{"$timers": {}}"#;
@@ -57,20 +59,35 @@ pub(super) struct Service {
     logs_read: usize,
 }
 
-struct OneModule(Bytes);
+/// What a service begins with.
+#[derive(Default)]
+pub(super) struct Origin {
+    pub(super) config: Bytes,
+    pub(super) limits: Limits,
+    pub(super) time_us: i64,
+    /// Log index of the first entry.
+    pub(super) index: u64,
+    /// The module state to take over. None in a new cluster.
+    pub(super) state: Option<Bytes>,
+}
 
-impl ModuleSource for OneModule {
-    fn module(&self, _: &ModuleHash) -> Option<Bytes> {
-        Some(self.0.clone())
+struct Modules([(ModuleHash, Bytes); 2]);
+
+impl ModuleSource for Modules {
+    fn module(&self, wanted: &ModuleHash) -> Option<Bytes> {
+        self.0.iter().find(|(hash, _)| hash == wanted).map(|(_, module)| module.clone())
     }
 }
 
 impl Service {
-    pub(super) fn start(module: &Bytes, config: Bytes, time_ms: i64) -> Result<Self> {
+    pub(super) fn start(app: &str, module: &Bytes, origin: Origin) -> Result<Self> {
+        let Origin { config, limits, time_us, index, state } = origin;
+        let carrier = Bytes::from(carrier::module(app, &limits, state.as_ref().map_or(0, Bytes::len)));
+        let (module_hash, carrier_hash) = (load::hash(module), load::hash(&carrier));
         let mut service = Self {
-            machine: Machine::new(Arc::new(OneModule(module.clone()))),
-            next_index: 0,
-            time_us: time_ms.saturating_mul(1_000),
+            machine: Machine::new(Arc::new(Modules([(module_hash, module.clone()), (carrier_hash, carrier)]))),
+            next_index: index,
+            time_us,
             sessions: BTreeMap::new(),
             events: Vec::new(),
             logs: Vec::new(),
@@ -79,15 +96,21 @@ impl Service {
         let genesis = Genesis {
             cluster: ClusterId([1; 16]),
             lineage: Lineage(1),
-            module: ModuleHash(Sha256::digest(module).into()),
+            module: if state.is_some() { carrier_hash } else { module_hash },
             app_config: config,
-            limits: Limits::default(),
+            limits: limits.clone(),
             engine: engine_fingerprint(),
         };
         service
             .apply(Command::Genesis(Box::new(genesis)))
             .map_err(|error| anyhow!("the service can't start: {error}"))?;
         service.apply(Command::RaiseLevel { level: FEATURE_LEVEL })?;
+        if let Some(state) = state {
+            for chunk in state.chunks(limits.request_bytes as usize) {
+                service.request(None, None, state.slice_ref(chunk))?;
+            }
+            service.machine.replace_module(module_hash)?;
+        }
         Ok(service)
     }
 
@@ -108,7 +131,7 @@ impl Service {
                     "the caller has disconnected"
                 );
                 let answer =
-                    if is_query { self.query(user, session, &body) } else { self.request(user, session, body) };
+                    if is_query { self.query(user, session, &body) } else { self.request(user, session, body.into()) };
                 answer?.into()
             }
             Action::Connect => self.open(Command::OpenSession { ttl_us: u64::MAX })?.to_string().into(),
@@ -142,14 +165,14 @@ impl Service {
         }
     }
 
-    fn request(&mut self, user: Option<User>, session: Option<SessionId>, body: String) -> Result<String> {
+    fn request(&mut self, user: Option<User>, session: Option<SessionId>, body: Bytes) -> Result<String> {
         let Some(session) = session else {
             let session = self.open(Command::OpenSharedSession)?;
             let answer = self.request(user, Some(session), body);
             return self.close(session).and(answer);
         };
         let last = self.sessions.get_mut(&session).context("the session is open")?;
-        let (sequence, request) = (Sequence(*last + 1), body.into());
+        let (sequence, request) = (Sequence(*last + 1), body);
         let command = match user {
             Some(user) => Command::UserRequest { user, session, sequence, acked_below: sequence, request },
             None => Command::Request { session, sequence, acked_below: sequence, request },
@@ -217,10 +240,15 @@ impl Service {
 }
 
 fn answer_of(result: &RequestResult) -> Result<String> {
+    Ok(String::from_utf8_lossy(response_of(result)?).into_owned())
+}
+
+/// Returns the reply or the refusal that a client gets. A fault is an error.
+pub(super) fn response_of(result: &RequestResult) -> Result<&[u8]> {
     match result {
-        RequestResult::Reply(reply) => Ok(String::from_utf8_lossy(reply).into_owned()),
+        RequestResult::Reply(reply) => Ok(reply),
         RequestResult::Trap(trap) => {
-            trap.answer().map(str::to_owned).with_context(|| format!("the service has failed: {}", trap.message))
+            trap.answer().map(str::as_bytes).with_context(|| format!("the service has failed: {}", trap.message))
         }
     }
 }

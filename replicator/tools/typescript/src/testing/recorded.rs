@@ -1,0 +1,174 @@
+//! Repeats a recording of `replicator replay --test` with the service's present module.
+//!
+//! The format is that of `statemachine/sdk/src/testing/recorded.rs`, after a first line with the cluster's limits. The
+//! calls bypass the machine, which would give them other sessions, and so other random numbers.
+
+use std::{io::Read as _, path::Path};
+
+use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
+use replicator_machine::{Limits, QueryOutcome, RequestResult, Rules, precompile};
+use replicator_runtime::{Application, CallKind, Context, Setup, Swap};
+use replicator_types::{Position, Seed, Sequence, SessionId, User};
+use serde_json::{Value, json};
+use wasmparser::{Parser, Payload};
+
+use super::{
+    carrier::{self, HEADER_BYTES},
+    service::{Origin, response_of},
+};
+
+/// Begins the first line, which has the cluster's limits as JSON.
+const LIMITS: &str = "limits\t";
+
+/// Whether `module` was built from a service in TypeScript.
+#[must_use]
+pub fn is_typescript(module: &[u8]) -> bool {
+    Parser::new(0).parse_all(module).map_while(Result::ok).any(|payload| match payload {
+        Payload::ExportSection(exports) => exports.into_iter().flatten().any(|export| export.name == "engine_command"),
+        _ => false,
+    })
+}
+
+/// Returns the first line of a recording. With it, a call runs out of fuel or memory as it did in the cluster.
+#[must_use]
+pub fn limits_line(limits: &Limits) -> String {
+    format!("{LIMITS}{}\n", json!(limits))
+}
+
+/// Reads a service's answer, which has the encoding of the request.
+///
+/// # Errors
+/// If the answer is neither JSON nor MessagePack.
+pub fn parse_answer(answer: &[u8]) -> Result<Value> {
+    Ok(if answer.starts_with(b"{") { serde_json::from_slice(answer)? } else { rmp_serde::from_slice(answer)? })
+}
+
+struct Call {
+    is_query: bool,
+    user: Option<User>,
+    request: Bytes,
+    context: Context,
+}
+
+/// A service that has repeated a recording.
+pub(super) struct Repeated {
+    application: Application,
+    limits: Limits,
+    config: Bytes,
+    /// The context of the last call.
+    context: Context,
+    /// The answer to the last call.
+    pub(super) answer: Vec<u8>,
+}
+
+impl Repeated {
+    /// Lets `module` take over the state in `file`, and makes the calls. Adds the last call's log lines to `logs`.
+    ///
+    /// # Errors
+    /// If the file is no recording, if the module refuses the state, or if a call has a fault.
+    pub(super) fn run(file: &Path, app: &str, module: &[u8], logs: &mut Vec<String>) -> Result<Self> {
+        let name = file.file_name().unwrap_or_default().display();
+        let text = replicator_input::read_text(file).with_context(|| format!("can't read {}", file.display()))?;
+        let damaged =
+            |number: usize| format!("{name}:{number}: this is no line that `replicator replay --test` writes");
+        let lines: Vec<_> =
+            (1..).zip(text.lines()).filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).collect();
+        let [limits, state, first, ..] = lines[..] else { bail!("{name} is no recording, or has no calls") };
+        let limits = parse_limits(limits.1).with_context(|| damaged(limits.0))?;
+        limits.validate()?;
+        let (config, state) = parse_state(state.1).with_context(|| damaged(state.0))?;
+        let context = parse_call(first.1).with_context(|| damaged(first.0))?.context;
+
+        let setup = Setup { time_us: context.time_us, seed: context.seed };
+        let carrier = precompile(&carrier::module(app, &limits, state.len()))?;
+        let mut application = Application::begin(carrier, &limits, &config, setup)?;
+        application.set_rules(Rules::NEWEST);
+        for chunk in state.chunks(limits.request_bytes as usize) {
+            application.call(&context, &state.slice_ref(chunk), 0)??;
+        }
+        let swap = Swap::new(precompile(module)?, limits.clone(), config.clone(), Rules::NEWEST, setup);
+        application.activate(swap).with_context(|| format!("the service can't take over the state in {name}"))?;
+
+        let (mut repeated, known) = (Self { application, limits, config, context, answer: Vec::new() }, logs.len());
+        for &(number, line) in &lines[2..] {
+            logs.truncate(known);
+            let call = parse_call(line).with_context(|| damaged(number))?;
+            repeated.call(call, logs).with_context(|| format!("{name}:{number}"))?;
+        }
+        Ok(repeated)
+    }
+
+    fn call(&mut self, Call { is_query, user, request, context }: Call, logs: &mut Vec<String>) -> Result<()> {
+        anyhow::ensure!(request.len() <= self.limits.request_bytes as usize, "the request exceeds request_bytes");
+        let (result, lines) = if is_query {
+            match self.application.query(&context, user.as_ref(), &request, u64::MAX).expect("no limit is higher") {
+                QueryOutcome::Answered { result, logs, .. } => (result, logs),
+                QueryOutcome::Refused(refusal) => return Err(refusal.into()),
+            }
+        } else {
+            let called = self.application.call_within(&context, user.as_ref(), &request, usize::MAX, u64::MAX)?;
+            match called.expect("no reply is longer") {
+                Ok(output) => (RequestResult::Reply(output.reply), output.logs),
+                Err(trap) => (RequestResult::Trap(trap), std::mem::take(&mut self.application.trap_places)),
+            }
+        };
+        logs.extend(lines);
+        (self.context, self.answer) = (context, response_of(&result)?.to_vec());
+        Ok(())
+    }
+
+    /// Returns what a test's service begins with, to continue after the last call.
+    pub(super) fn into_origin(mut self) -> Result<Origin> {
+        let mut state = Vec::new();
+        self.application.state_reader()?.read_to_end(&mut state)?;
+        let Self { limits, config, context, .. } = self;
+        Ok(Origin {
+            config,
+            limits,
+            time_us: context.time_us,
+            index: context.position.index.0,
+            state: Some(state.into()),
+        })
+    }
+}
+
+fn parse_limits(line: &str) -> Option<Limits> {
+    serde_json::from_str(line.strip_prefix(LIMITS)?).ok()
+}
+
+/// Returns the configuration and the state.
+fn parse_state(line: &str) -> Option<(Bytes, Bytes)> {
+    let ["state", _, config, state] = fields(line)? else { return None };
+    Some((bytes(config)?, bytes(state)?))
+}
+
+fn parse_call(line: &str) -> Option<Call> {
+    use CallKind::{Answer, Connect, Disconnect, Request, Tick, Timer, TimerFailed};
+    let [name, user, request, header] = fields(line)?;
+    let header: [u8; HEADER_BYTES] = unhex(header)?.try_into().ok()?;
+    let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|offset| header[at + offset]));
+    let context = Context {
+        kind: *[Request, Tick, Connect, Disconnect, Timer, TimerFailed, Answer].get(usize::from(header[4]))?,
+        position: Position::new(1, number(8)),
+        client: SessionId(*header[16..].first_chunk()?),
+        time_us: number(32).cast_signed(),
+        sequence: Sequence(number(40)),
+        seed: Seed(*header[48..].first_chunk()?),
+    };
+    let user = String::from_utf8(bytes(user)?.to_vec()).ok()?;
+    let user = if user.is_empty() { None } else { Some(User::try_from(user).ok()?) };
+    Some(Call { is_query: name == "query", user, request: bytes(request)?, context })
+}
+
+fn fields(line: &str) -> Option<[&str; 4]> {
+    Vec::from_iter(line.split('\t')).try_into().ok()
+}
+
+fn bytes(field: &str) -> Option<Bytes> {
+    field.strip_prefix("hex:").map_or_else(|| Some(field.as_bytes().to_vec()), unhex).map(Bytes::from)
+}
+
+fn unhex(digits: &str) -> Option<Vec<u8>> {
+    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok()).collect()
+}
