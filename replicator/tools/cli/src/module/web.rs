@@ -22,7 +22,7 @@ use crate::{Failure, Output, init};
 #[derive(Debug, Args)]
 #[command(
     after_help = "The files become part of the module: all nodes serve them at their client addresses as soon as the module is active. An earlier page
-of the module is replaced. Services in Rust can name the folder in their source: #[service(web = \"web/dist\")].
+of the module is replaced. A service can name the folder in its source: #[service(web = \"web/dist\")] in Rust, web: \"web/dist\" in TypeScript.
 
 Example:
   replicator module web web/dist hall.wasm"

@@ -10,15 +10,16 @@ use crate::{client_response, module_comparison::DifferingEntry};
 const SHOWN_BYTES: usize = 64;
 
 /// Report text if results differ on a machine with another memory layout.
-pub(super) const ADDRESSES: &str = "results change with the memory layout, so they depend on addresses. The usual cause \
+pub(super) const ADDRESSES: &str = "results change with the memory layout, so they depend on addresses. In Rust, the usual cause \
     is iterating over a HashMap or HashSet, whose order depends on addresses here: use BTreeMap or BTreeSet, or sort first. Others are pointers \
     that are compared, hashed or printed.";
 /// Report text if results differ on a machine that was restored from a snapshot.
 pub(super) const RESTORED: &str = "after snapshot and restore, results change, so an activation would change answers. Something that decides \
-    them is missing in the snapshot, like a field with #[serde(skip)], or is restored wrongly, or they depend on addresses, like the order of a HashMap.";
+    them is missing in the snapshot, or is restored wrongly. In TypeScript, look for a variable that requests change, and keep its value in a \
+    table. In Rust, look for a field with #[serde(skip)], or for results that depend on addresses, like the order of a HashMap.";
 /// Report text if a restored machine writes another snapshot than the one that it was restored from.
 pub(super) const SNAPSHOT: &str = "a snapshot that was restored gives another snapshot: something is lost or added on the way, or it is \
-    written in the order of a HashMap, which depends on addresses: sort it.";
+    written in an order that depends on addresses, like that of a HashMap in Rust: sort it.";
 
 /// Describes the first entry or query that the `other` machine answered differently. None if there is none.
 pub(super) fn describe_first_difference(other: &OtherMachine) -> Option<String> {
