@@ -1,0 +1,44 @@
+import type { QueryContext } from "replicator";
+import { expect, start, test } from "replicator/test";
+
+import app from "./app";
+
+test("a paid seat gets a ticket, and an unpaid seat is released", async () => {
+  const hall = start(app);
+  const ann = hall.as("ann");
+  await expect(hall.anonymous.book({ seat: "A1" })).rejects.toThrow("log in first");
+  await ann.book({ seat: "A1" });
+  await ann.book({ seat: "A2" });
+  await ann.pay({ seat: "A1", to: "ann@example.org" });
+  const [mail] = await hall.fetches();
+  expect(mail.headers.authorization).toBe("Bearer {secret:mail}");
+  await mail.fail("no answer");
+  expect(await hall.logs()).toEqual(["no ticket for A1: no answer"]);
+  await hall.advance({ minutes: 16 });
+  expect((await hall.webhook("slack_command", { form: { text: "A1" } })).json()).toEqual({ text: "taken" });
+  expect((await hall.webhook("slack_command", { form: { text: "A2" } })).json()).toEqual({ text: "free" });
+});
+
+test("offers come in pages until the night", async () => {
+  const hall = start(app);
+  await hall.anonymous.offer({ seat: "A1", price: 9 });
+  await hall.anonymous.offer({ seat: "A2", price: 5 });
+  expect(await hall.anonymous.cheapest({ after: { seat: "A2", price: 5 } })).toEqual([{ seat: "A1", price: 9 }]);
+  await hall.advance({ hours: 25 });
+  expect(await hall.anonymous.cheapest()).toEqual([]);
+});
+
+test("only the challenge needs no signature", async () => {
+  const hall = start(app);
+  const challenge = await hall.webhook("message", { method: "GET", query: { "hub.challenge": "7" }, unsigned: true });
+  expect(challenge.text()).toBe("7");
+  expect((await hall.webhook("message", { unsigned: true })).status).toBe(401);
+});
+
+test("a user has a profile and a private topic", async () => {
+  const hall = start(app);
+  await hall.logIn("openid:https://id.example#7", { name: "Ann", email: "ann@example.org" });
+  expect(await hall.sql`select name, email from profile`).toEqual([{ name: "Ann", email: null }]);
+  const mayFollow = (user: string | null) => app.topics?.({ user } as QueryContext, "messages/account:Ann");
+  expect(["account:Ann", "account:Bob", null].map(mayFollow)).toEqual([true, false, false]);
+});

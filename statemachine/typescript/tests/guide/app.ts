@@ -1,0 +1,72 @@
+// The service that the guide's pages on timers, fetches, webhooks, users and live queries quote.
+// `statemachine/service/tests/guide.rs` has it in Rust.
+
+import { onAnswer, query, refuse, request, service, sql, t, timer, webhook } from "replicator";
+
+const Offer = t.object("Offer", { price: t.int, seat: t.string });
+
+const offer = request(Offer.fields, (cx, { price, seat }) => {
+  sql`insert into offer values (${price}, ${seat})`.run();
+  cx.at("02:00 Europe/Berlin", cleanUp, {});
+});
+
+const cleanUp = timer({}, () => sql`delete from offer`.run());
+
+const cheapest = query({ after: Offer.optional() }, t.list(Offer), (cx, { after }) => {
+  const rest = after ? sql`(price, seat) > (${after.price}, ${after.seat})` : sql`true`;
+  return sql`select * from offer where ${rest} order by price, seat limit 50`.all(Offer);
+});
+
+const book = request({ seat: t.string }, (cx, { seat }) => {
+  const user = cx.user ?? refuse("log in first");
+  sql`replace into booking (seat, holder) values (${seat}, ${user})`.run();
+  cx.after(15 * 60_000, release, { seat });
+});
+
+const release = timer({ seat: t.string }, (cx, { seat }) => {
+  sql`delete from booking where seat = ${seat} and not is_paid`.run();
+});
+
+const pay = request({ seat: t.string, to: t.string }, (cx, { seat, to }) => {
+  sql`update booking set is_paid = true where seat = ${seat}`.run();
+  const mail = {
+    url: "https://mail.example/send",
+    headers: { authorization: "Bearer {secret:mail}" },
+    json: { to, text: `Your seat is ${seat}.` },
+    atMostOnce: true,
+  };
+  cx.fetch(mail, mailed, { seat });
+});
+
+const mailed = onAnswer({ seat: t.string }, (cx, { seat }, answer) => {
+  if (!answer.ok) console.log(`no ticket for ${seat}: ${answer.error}`);
+});
+
+const slack_command = webhook((cx, hook) => {
+  const seat = hook.field("text") ?? refuse("which seat?");
+  return { json: { text: status(seat) } };
+});
+
+const message = webhook(
+  (cx, hook) => {
+    if (hook.method === "GET") return hook.parameter("hub.challenge") ?? "";
+    if (!hook.isSigned) refuse({ status: 401, body: "the signature is missing" });
+    return "thanks";
+  },
+  { unsigned: true },
+);
+
+function status(seat: string): string {
+  return sql`select 1 from booking where seat = ${seat}`.first() ? "taken" : "free";
+}
+
+export default service({
+  app: "hall",
+  methods: { offer, cheapest, book, pay },
+  timers: { release, cleanUp, mailed },
+  webhooks: { slack_command, message },
+  loggedIn(cx, { name, email, isEmailVerified }) {
+    sql`replace into profile values (${cx.user}, ${name}, ${isEmailVerified ? email : null})`.run();
+  },
+  topics: (cx, topic) => topic === "seats" || (cx.user !== null && topic === `messages/${cx.user}`),
+});
