@@ -141,7 +141,7 @@ impl Fetches {
             Err(why) => return (encode_error(&why, false), None),
         };
         if request.is_at_most_once && !self.queue.can_mark() {
-            let why = "at_most_once needs feature level 5: finish the upgrade of all nodes";
+            let why = "sending at most once needs feature level 5: finish the upgrade of all nodes";
             return (encode_error(why, false), None);
         }
         let may_have_arrived = if request.is_at_most_once { fetch.mark.is_sent() } else { is_taken_over };

@@ -17,7 +17,7 @@ impl Answer {
     pub fn read(answer: &[u8]) -> Self {
         let message = Message::parse(answer);
         match message.get(":error") {
-            Some(UNKNOWN_ATTEMPTS) => Self::unsent("at_most_once needs release 0.5: upgrade all nodes"),
+            Some(UNKNOWN_ATTEMPTS) => Self::unsent("sending at most once needs release 0.5: upgrade all nodes"),
             _ => Self(message),
         }
     }
