@@ -94,6 +94,8 @@ declare module "replicator" {
     all(): Row[];
     all<T>(row: Type<T>): T[];
     all<F extends Fields>(row: F): Shape<F>[];
+    /** Returns each row as an array of its columns, which may have equal names. */
+    arrays(): SqlValue[][];
     /** Returns the first row, and throws if there is none. */
     one(): Row;
     one<T>(row: Type<T>): T;
@@ -111,6 +113,11 @@ declare module "replicator" {
     list(parameters: readonly Parameter[], separator?: Sql): Sql;
     /** Makes a parameter of a value's JSON text. */
     json(value: unknown): Sql;
+    /**
+     * Makes a statement or a fragment of a text, such as a query builder's, with a parameter for each `?` or `?1`.
+     * No part of the text may come from a user, who could then read and change all tables.
+     */
+    unsafe(text: string, parameters?: readonly unknown[]): Sql;
   };
 
   /** An error of SQLite. A failed statement has changed nothing unless it says `or fail`, so a method may go on. */

@@ -8,9 +8,14 @@
  * @property {(text: TemplateStringsArray, ...parameters: unknown[]) => object} sql src/statement.rs
  * @property {(parameters: unknown[], separator?: object) => object} sqlList
  * @property {(value: unknown) => object} sqlJson
+ * @property {(text: string, parameters?: unknown[]) => object} sqlUnsafe
  * @property {(settings: string, functions: Declared[], cx: object, refusal: unknown) => void} declare src/definition.rs
  * @property {() => string | null} location File and line of the author's code that is running. src/natives.rs
- * @property {() => unknown[]} moduleVariables File, name and value of each top-level variable.
+ * @property {() => [code: object, meta: object][]} modules quickjs/variables.c, like the next three.
+ * @property {(code: object) => Variable[]} closure
+ * @property {(object: object) => string | undefined} definingFile
+ * @property {(object: object, children?: object[]) => number} fingerprint
+ * @property {(object: object) => boolean} isWeak Whether the object is a `WeakMap` or a `WeakSet`. src/variables.rs
  * @property {() => string | null} user src/context.rs, like all that follow.
  * @property {() => string | null} caller
  * @property {() => string} id
@@ -39,6 +44,11 @@
  * @property {import("./types.js").Type} returns
  * @property {import("./types.js").Type} refusal
  * @property {Run} run
+ */
+
+/**
+ * A variable as an object, whose `value` follows it. Functions that share a variable see the same `address`.
+ * @typedef {{name: string, address: number, value: unknown}} Variable
  */
 
 /** @typedef {(cx: object, args: never, answer: never) => unknown} Run */

@@ -7,7 +7,7 @@ import { inspect } from "./globals/inspect.js";
 import { advice } from "./globals/missing.js";
 import { begin } from "./service.js";
 import { sqlError } from "./sql.js";
-import { changedVariables, rememberVariables } from "./variables.js";
+import { changedVariables } from "./variables.js";
 
 export { Refusal, SqlError, refuse } from "./errors.js";
 export { onAnswer, query, request, timer, webhook } from "./functions.js";
@@ -23,8 +23,9 @@ Object.assign(engine, {
   advice,
   begin,
   changedVariables,
-  rememberVariables,
+  rememberVariables() {},
   sqlError,
+  toPromise: Promise.resolve.bind(Promise),
   /** @type {(value: unknown) => string} */
   inspect: (value) => (typeof value === "string" ? JSON.stringify(value) : inspect(value)),
 });

@@ -5,7 +5,6 @@ import { engine } from "./engine.js";
 import { Refusal, checkName, checkOptions } from "./errors.js";
 import { Declaration, query } from "./functions.js";
 import { asType, isRequired, schemaOf, t } from "./types.js";
-import { rememberVariables } from "./variables.js";
 
 /** @typedef {import("./types.js").Type} Type */
 /** @typedef {import("./types.js").Schema} Schema */
@@ -16,11 +15,11 @@ const OPTIONS = "app version methods timers webhooks events accounts web init to
 const [TOPICS, LOGGED_IN] = ["may_subscribe", "logged_in"];
 
 /** @type {Definition | undefined} */
-let declared;
+export let declared;
 /** @type {Type | undefined} */
 let configurationType;
 /** @type {unknown} */
-let settings;
+export let settings;
 
 /** @type {(fields: Record<string, Type>) => () => unknown} */
 export function configuration(fields) {
@@ -44,10 +43,7 @@ export async function begin(text) {
   } else if (!/^\{\s*\}$/.test(json)) {
     throw new TypeError("the cluster has a configuration: declare it with configuration()");
   }
-  if (declared?.init) {
-    await declared.init();
-    rememberVariables();
-  }
+  await declared?.init?.();
 }
 
 /** @type {(definition: Definition) => Definition} */

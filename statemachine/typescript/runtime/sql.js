@@ -3,7 +3,7 @@
 import { engine } from "./engine.js";
 import { SqlError } from "./errors.js";
 
-export const sql = Object.assign(engine.sql, { list: engine.sqlList, json: engine.sqlJson });
+export const sql = Object.assign(engine.sql, { list: engine.sqlList, json: engine.sqlJson, unsafe: engine.sqlUnsafe });
 
 // Elsewhere a statement is a promise or an array of its rows. Here such a use would silently give undefined.
 for (const name of ["then", "length", "0", "rows", "map", "forEach", Symbol.iterator]) {

@@ -18,6 +18,8 @@ use crate::{
 pub(crate) enum RowReader {
     /// Makes an object with a property for each column.
     Untyped(Vec<Key>),
+    /// Makes an array of the columns, whose names may be equal.
+    Array,
     /// Makes an object of this type. The list has the column of each field.
     Fields(Rc<Type>, Vec<Option<usize>>),
     /// Reads the only column.
@@ -57,6 +59,9 @@ impl RowReader {
                 let object = Value::object();
                 keys.iter().enumerate().for_each(|(at, key)| object.set_key(key, untyped(row.get_ref_unwrap(at))));
                 Ok(object)
+            }
+            Self::Array => {
+                Ok(Value::array((0..row.as_ref().column_count()).map(|at| untyped(row.get_ref_unwrap(at))).collect()))
             }
             Self::Fields(kind, columns) => {
                 let Type::Object(object) = &**kind else { unreachable!("`new` has checked the type") };

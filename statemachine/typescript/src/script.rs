@@ -22,8 +22,9 @@ use crate::{
     types::{Path, Type},
 };
 
-/// The user who may ask which variables calls have changed. Only operators can act as this user.
-const OPERATOR: &str = "operator:variables";
+/// The user who may ask which variables calls have changed. Only operators can act as this user, whose fuel grows
+/// with the memory.
+const OPERATOR: &str = "operator:long:variables";
 const TIMERS: &[Role] = &[Role::Timer, Role::Answer];
 
 /// The state besides the tables. The script's variables aren't a part of it.
@@ -102,10 +103,17 @@ impl Script {
 
 /// Calls a function of the script, runs its jobs, and checks that it has run its statements.
 fn run_to_end(call: impl FnOnce() -> js::Result<Value>) -> js::Result<Value> {
-    match (runtime::settle(call()), statement::take_forgotten()) {
+    match (runtime::settle(call().and_then(start_thenable)), statement::take_forgotten()) {
         (Ok(_), Some(text)) => Err(Thrown::type_error(format!("sql`{text}` has never run: add .run()"))),
         (result, _) => result,
     }
+}
+
+/// Turns an object with a method `then` into a promise. A query of Drizzle is such an object, and runs only if awaited.
+fn start_thenable(result: Value) -> js::Result<Value> {
+    let is_thenable =
+        result.is_ordinary_object() && result.get("then").map_err(Thrown::take).is_ok_and(|then| then.is_function());
+    if is_thenable { runtime::call_hook("toPromise", &[result]) } else { Ok(result) }
 }
 
 fn read_arguments<'de, A: MapAccess<'de>>(function: &Function, mut arguments: A) -> Result<Value, A::Error> {
@@ -199,6 +207,8 @@ impl Service for Script {
                     Ok(names) => cx.reply(&Typed::new(&Type::Json, &names, "variables")),
                     Err(thrown) => cx.fail(&faults::describe(&thrown.take())),
                 }
+                // Later requests must not pay for collections of what the hook remembers.
+                runtime::fix_heap();
             }
             _ if definition.find(method, &[Role::Request]).is_some() => return Err(no_query(method)),
             _ => {

@@ -20,6 +20,8 @@ use crate::{
 struct Statement {
     text: String,
     parameters: Vec<SqlValue>,
+    /// Whether some of the text comes from `sql.unsafe`, and so has placeholders of its own.
+    has_unsafe_text: bool,
     /// Whether the statement changes rows, and has neither run nor become a part of another one.
     is_forgotten: Cell<bool>,
 }
@@ -31,9 +33,9 @@ thread_local! {
 }
 
 pub(crate) fn install(native: &Value) {
-    add_functions(native, &[(c"sql", template), (c"sqlList", list), (c"sqlJson", json)]);
+    add_functions(native, &[(c"sql", template), (c"sqlList", list), (c"sqlJson", json), (c"sqlUnsafe", from_text)]);
     let prototype = CLASS.with(|class| class.register(c"Sql"));
-    add_functions(&prototype, &[(c"run", run), (c"all", all), (c"one", one), (c"first", first)]);
+    add_functions(&prototype, &[(c"run", run), (c"all", all), (c"one", one), (c"first", first), (c"arrays", arrays)]);
 }
 
 /// Returns the text of a statement that the call has made to change rows, but has never run.
@@ -50,6 +52,7 @@ impl Statement {
             // A fragment may end in a comment.
             self.text += if fragment.text.contains("--") { "\n" } else { "" };
             self.parameters.extend_from_slice(&fragment.parameters);
+            self.has_unsafe_text |= fragment.has_unsafe_text;
         } else {
             self.text.push('?');
             self.parameters.push(parameter(value)?);
@@ -57,11 +60,38 @@ impl Statement {
         Ok(())
     }
 
+    /// Notes a statement that changes rows as forgotten, until it is used.
+    fn expect_use(&self) {
+        if call::has_tables() && changes_rows(&self.text) {
+            self.is_forgotten.set(true);
+            let mut texts = FORGOTTEN.take();
+            texts.push(self.text.clone());
+            FORGOTTEN.set(texts);
+        }
+    }
+
     fn mark_used(&self) {
         if self.is_forgotten.replace(false) {
             let mut texts = FORGOTTEN.take();
             texts.iter().rposition(|text| *text == self.text).map(|at| texts.swap_remove(at));
             FORGOTTEN.set(texts);
+        }
+    }
+
+    /// Checks that the placeholders of the prepared text fit the parameters.
+    fn check_placeholders(&self, prepared: &sql::rusqlite::Statement<'_>) -> std::result::Result<(), String> {
+        let (expected, given) = (prepared.parameter_count(), self.parameters.len());
+        // SQLite numbers names by their first use, so `$2, $1` would get the wrong values.
+        let mut names = (1..=expected).filter_map(|number| prepared.parameter_name(number));
+        if self.has_unsafe_text
+            && let Some(name) = names.find(|name| !name.starts_with('?'))
+        {
+            return Err(format!("sql.unsafe takes its parameters by position: write ? or ?1, and not {name}"));
+        }
+        match self.has_unsafe_text {
+            _ if expected == given => Ok(()),
+            true => Err(format!("wrong number of parameters: the SQL has {expected}, but gets {given}")),
+            false => Err("write each parameter as ${…}, without quotes around it, and not as ?".to_owned()),
         }
     }
 
@@ -109,12 +139,24 @@ fn template(arguments: &Arguments<'_>) -> Result<Value> {
         }
         statement.text += &text.to_text()?;
     }
-    if call::has_tables() && changes_rows(&statement.text) {
-        statement.is_forgotten.set(true);
-        let mut texts = FORGOTTEN.take();
-        texts.push(statement.text.clone());
-        FORGOTTEN.set(texts);
+    statement.expect_use();
+    statement.into_value()
+}
+
+/// Implements `sql.unsafe`.
+fn from_text(arguments: &Arguments<'_>) -> Result<Value> {
+    let (text, values) = (arguments.get(0), arguments.get(1));
+    if text.kind() != Kind::String || !(values.is_nullish() || values.is_array()) {
+        return Err(Thrown::type_error("sql.unsafe takes a string, and an array with a value for each ? in it"));
     }
+    let text = text.to_text()?.into_owned();
+    if text.contains('\0') {
+        return Err(Thrown::type_error("the statement has a NUL character, after which SQLite would ignore the rest"));
+    }
+    let values = if values.is_nullish() { Vec::new() } else { values.elements()? };
+    let parameters = values.iter().map(parameter).collect::<Result<_>>()?;
+    let statement = Statement { text, parameters, has_unsafe_text: true, ..Statement::default() };
+    statement.expect_use();
     statement.into_value()
 }
 
@@ -147,8 +189,8 @@ fn json(arguments: &Arguments<'_>) -> Result<Value> {
     Statement { text: "?".to_owned(), parameters, ..Statement::default() }.into_value()
 }
 
-/// Executes the statement `this`, and returns its first `limit` rows, by the type in the first argument.
-fn execute(arguments: &Arguments<'_>, limit: usize) -> Result<Vec<Value>> {
+/// Executes the statement `this`, and returns its first `limit` rows, by `reader` or else by the type in the first argument.
+fn execute(arguments: &Arguments<'_>, limit: usize, mut reader: Option<RowReader>) -> Result<Vec<Value>> {
     let statement = CLASS.with(|class| class.content(arguments.this));
     let statement = statement.ok_or_else(|| Thrown::type_error("this isn't a statement of sql`…`"))?;
     if !call::has_tables() {
@@ -161,13 +203,13 @@ fn execute(arguments: &Arguments<'_>, limit: usize) -> Result<Vec<Value>> {
         if call::phase() == Phase::Query && !prepared.readonly() {
             return Ok(Err("a query is read-only: only a request can change the database".to_owned()));
         }
-        if prepared.parameter_count() != statement.parameters.len() {
-            return Ok(Err("write each parameter as ${…}, without quotes around it, and not as ?".to_owned()));
+        if let Err(why) = statement.check_placeholders(prepared) {
+            return Ok(Err(why));
         }
         for (at, value) in statement.parameters.iter().enumerate() {
             prepared.raw_bind_parameter(at + 1, value)?;
         }
-        let (mut rows, mut reader, mut values) = (prepared.raw_query(), None, Vec::new());
+        let (mut rows, mut values) = (prepared.raw_query(), Vec::new());
         while let Some(row) = rows.next()? {
             if values.len() < limit {
                 match reader.get_or_insert_with(|| RowReader::new(kind.as_ref(), row.as_ref())).read(row) {
@@ -197,17 +239,23 @@ fn sql_error(message: &str, is_constraint: bool) -> Thrown {
 }
 
 fn run(arguments: &Arguments<'_>) -> Result<Value> {
-    execute(arguments, 0).map(|_| (sql::changes() as f64).into())
+    execute(arguments, 0, None).map(|_| (sql::changes() as f64).into())
 }
 
 fn all(arguments: &Arguments<'_>) -> Result<Value> {
-    execute(arguments, usize::MAX).map(Value::array)
+    execute(arguments, usize::MAX, None).map(Value::array)
+}
+
+fn arrays(arguments: &Arguments<'_>) -> Result<Value> {
+    execute(arguments, usize::MAX, Some(RowReader::Array)).map(Value::array)
 }
 
 fn one(arguments: &Arguments<'_>) -> Result<Value> {
-    execute(arguments, 1)?.pop().ok_or_else(|| sql_error("the statement returned no row; first() allows that", false))
+    execute(arguments, 1, None)?
+        .pop()
+        .ok_or_else(|| sql_error("the statement returned no row; first() allows that", false))
 }
 
 fn first(arguments: &Arguments<'_>) -> Result<Value> {
-    Ok(execute(arguments, 1)?.pop().into())
+    Ok(execute(arguments, 1, None)?.pop().into())
 }

@@ -1,12 +1,23 @@
-//! Gives `runtime/variables.js` the variables of the script.
+//! Gives `runtime/variables.js` the functions of `quickjs/variables.c`.
 
 use crate::{
     binding::add_functions,
     js::{Value, context},
-    quickjs::engine_module_variables,
+    quickjs::{JS_IsWeakMap, JS_IsWeakSet, engine_closure, engine_defining_file, engine_fingerprint, engine_modules},
 };
 
 pub(crate) fn install(native: &Value) {
-    // SAFETY: the context is valid, and the result is a new array.
-    add_functions(native, &[(c"moduleVariables", |_| unsafe { Value::checked(engine_module_variables(context())) })]);
+    // SAFETY: the context is valid. The functions borrow their arguments, which may have any type, and return new values.
+    unsafe {
+        add_functions(
+            native,
+            &[
+                (c"modules", |_| Value::checked(engine_modules(context()))),
+                (c"closure", |call| Value::checked(engine_closure(context(), call.get(0).raw()))),
+                (c"definingFile", |call| Value::checked(engine_defining_file(context(), call.get(0).raw()))),
+                (c"fingerprint", |call| Ok(engine_fingerprint(context(), call.get(0).raw(), call.get(1).raw()).into())),
+                (c"isWeak", |call| Ok((JS_IsWeakMap(call.get(0).raw()) || JS_IsWeakSet(call.get(0).raw())).into())),
+            ],
+        );
+    }
 }

@@ -23,6 +23,29 @@ test("values are parameters and never text", async () => {
   expect(await anonymous.names()).toHaveLength(3);
 });
 
+test("a text runs with its parameters, also as a fragment", async () => {
+  const { run_text, read_text } = start(app).anonymous;
+  const text = "insert into note values (?2), (?1), (?2) returning text, rowid as text; -- three";
+  expect(await run_text({ text, values: ["'", "b"] })).toEqual(["b", "'", "b"].map((text, at) => [text, at + 1]));
+  expect(await read_text({ text: "select ?1 + ?1 as n from note --", values: [4] })).toEqual([{ n: 8 }, { n: 8 }]);
+  await expect(read_text({ text: "insert into note select 'a'" })).rejects.toThrow("read-only");
+});
+
+test("a text that wouldn't run as written is refused", async () => {
+  const { run_text } = start(app).anonymous;
+  for (const [text, values, message] of [
+    ["select 1; delete from note", [], "several statements"],
+    ["delete from note\0 where false", [], "NUL"],
+    ["begin", [], "each request is one transaction"],
+    ["commit", [], "each request is one transaction"],
+    ["select ?, ?", [1], "has 2, but gets 1"],
+    ["select $2, $1", [1, 2], "not $2"],
+    ["select ?", [{}], "can't be a parameter"],
+  ] as const) {
+    await expect(run_text({ text, values: [...values] })).rejects.toThrow(message);
+  }
+});
+
 test("a refusal undoes the rows and the events of its request", async () => {
   const service = start(app);
   await service.anonymous.add({ name: "tea", amount: 5n });
@@ -40,6 +63,7 @@ test("a fault undoes its request, and names the line", async () => {
     pending: "still pending",
     unawaited: "lost",
     forgotten: "has never run",
+    forgottenText: "has never run",
     text: "without parentheses",
     parameter: "can't be a parameter",
     rounded: "use t.bigint",

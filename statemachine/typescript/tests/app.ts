@@ -1,6 +1,6 @@
 // A service that uses every part of the engine, for app.test.ts and the end-to-end tests.
 import { Refusal, SqlError, configuration, onAnswer, query, request, service, timer, webhook } from "replicator";
-import { type FetchInit, sql, t } from "replicator";
+import { type FetchInit, type Json, sql, t } from "replicator";
 
 const config = configuration({ greeting: t.string.optional(), draws: t.boolean.optional() });
 
@@ -54,6 +54,7 @@ const faults = {
   pending: () => new Promise(() => {}),
   unawaited: () => void Promise.reject(new Error("lost")),
   forgotten: () => void sql`delete from note`,
+  forgottenText: () => void sql.unsafe("delete from note"),
   text: () => sql(["select 1"] as unknown as TemplateStringsArray).run(),
   parameter: () => sql`select ${new Date(0) as unknown as string}`.run(),
   rounded: () => sql`select 9007199254740993 as n`.one({ n: t.int }),
@@ -62,6 +63,8 @@ const faults = {
   result: () => "seven",
   recursion: () => depth(Infinity),
 };
+
+const Text = { text: t.string, values: t.list(t.json).optional() };
 
 export default service({
   app: "everything",
@@ -119,6 +122,8 @@ export default service({
     ),
     notes: query({}, t.list(t.string), () => sql`select text from note`.all(t.string)),
     echo: query({ shape: Shape.nullable(), any: t.json }, t.json, (_, args) => args),
+    run_text: request(Text, t.json, (_, { text, values }) => sql.unsafe(text, values).arrays() as Json),
+    read_text: query(Text, t.json, (_, { text, values }) => sql`${sql.unsafe(text, values)} limit ${2}`.all() as Json),
     write_in_query: query({}, t.int, () => note("never")),
     fail: request({ how: t.string }, t.int, (_, { how }) => {
       note(how);

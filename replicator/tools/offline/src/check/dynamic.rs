@@ -21,7 +21,7 @@ use replicator_machine::{
 };
 use replicator_types::{LogIndex, ModuleHash, Position, User};
 
-use super::{Finding, Report, Workload, coverage::Coverage, generated_log, hazards, tables};
+use super::{Finding, Report, Workload, coverage::Coverage, generated_log, hazards, tables, variables};
 use crate::{
     DearestCall, History, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences,
     module_comparison::{Differences, copy},
@@ -71,7 +71,9 @@ pub(super) fn check(
         }
         run => {
             let (mut first, others) = run?;
-            others.judge(&mut first, matches!(workload, Workload::Generated { .. }), report);
+            others.coverage.judge(&mut first, matches!(workload, Workload::Generated { .. }), report);
+            variables::check(module, first.machine(), || start_replay(history, others.hash, &others.modules), report)?;
+            others.judge(&mut first, report);
             tables::check_statements(module, first.machine(), report)?;
         }
     }
@@ -313,9 +315,7 @@ impl Comparison {
         Ok(())
     }
 
-    fn judge(mut self, first: &mut Replay<'_>, generated: bool, report: &mut Report) {
-        self.coverage.judge(first, generated, report);
-        super::variables::check(first.machine(), report);
+    fn judge(mut self, first: &mut Replay<'_>, report: &mut Report) {
         let state = (first.machine().digest(), first.machine().state_hash());
         let mut equal = |what, other: &mut OtherMachine, told: &str| {
             let found = (other.machine.digest(), other.machine.state_hash());

@@ -1,35 +1,125 @@
-//! Warns of the top-level variables that requests have changed in a service in TypeScript.
+//! Warns of the variables that requests change in a service in TypeScript.
+//!
+//! At the first request `$variables`, the engine remembers all its objects. At each later one, it answers which have
+//! changed. Those requests change the module's memory, so they get a replay of their own.
 
-use replicator_machine::{Machine, QueryOutcome, RequestResult};
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use replicator_machine::{Machine, QueryOutcome, RequestResult, precompile};
 use replicator_types::User;
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{Finding, Report, join_some};
+use crate::{OfflineError, Replay, client_response};
 
-/// The only user whom the engine tells about the script's variables.
-const OPERATOR: &str = "operator:variables";
-const VARIABLES_QUERY: &[u8] = br#"{"$variables": {}}"#;
-const VARIABLES_SHOWN: usize = 8;
+/// The only user whom the engine tells about the script's variables. Its fuel grows with the module's memory.
+const OPERATOR: &str = "operator:long:variables";
+/// The feature level from which [`OPERATOR`] has that fuel.
+const LONG_WORK_LEVEL: u8 = 6;
+/// The user whose query older engines answer, with the top-level variables that have changed since the start.
+const OLD_OPERATOR: &str = "operator:variables";
+const VARIABLES_CALL: &[u8] = br#"{"$variables": {}}"#;
+const NAMES_SHOWN: usize = 8;
 
 #[derive(Deserialize)]
-struct Answer {
-    /// `FILE: NAME` of each variable whose value differs from that after the start.
-    ok: Vec<String>,
+struct Answer<T> {
+    ok: T,
 }
 
-/// Asks the module on `machine`, which has run the requests. Reports nothing for modules that don't know the query.
-pub(super) fn check(machine: &mut Machine, report: &mut Report) {
-    let operator = User::try_from(OPERATOR.to_owned()).expect("the name is short");
-    let outcome = machine.query_as(Some(&operator), None, VARIABLES_QUERY);
-    let Ok(QueryOutcome::Answered { result: RequestResult::Reply(reply), .. }) = outcome else { return };
-    let Ok(Answer { ok: changed }) = serde_json::from_slice(&reply) else { return };
+#[derive(Default, Deserialize)]
+struct Changes {
+    /// `FILE: NAME` of the author's variables.
+    variables: BTreeSet<String>,
+    /// The packages that have changed values of their own.
+    packages: BTreeSet<String>,
+    /// Why the module has failed to answer.
+    #[serde(skip)]
+    failure: Option<String>,
+}
+
+/// Checks the module that has run the requests on `machine`. Reports nothing for modules in other languages.
+pub(super) fn check<'h>(
+    module: &[u8],
+    machine: &mut Machine,
+    start_replay: impl FnOnce() -> Result<Replay<'h>, OfflineError>,
+    report: &mut Report,
+) -> Result<(), OfflineError> {
+    let (changes, subject) = match ask_old_engine(machine) {
+        Some(variables) => (Changes { variables, ..Changes::default() }, "top-level variable"),
+        None if is_typescript(module) => (watch(start_replay()?, machine.level())?, "variable"),
+        None => return Ok(()),
+    };
     // The functions with floats are the engine's, and tell the script's author nothing.
     report.results.retain(|result| result.name != "floats");
     report.floats.clear();
-    if changed.is_empty() {
-        return report.add("variables", Finding::Ok, "no request has changed a top-level variable");
+    let [variables, packages] =
+        [changes.variables, changes.packages].map(|names| join_some(&Vec::from_iter(names), NAMES_SHOWN));
+    let (finding, mut text) = if !variables.is_empty() {
+        let why = "Live queries that read them go stale, and the next version begins without the changes";
+        (Finding::Warn, format!("requests change {subject}s: {variables}. {why}, so keep the state in tables"))
+    } else if let Some(why) = changes.failure {
+        (Finding::Warn, format!("can't tell whether requests change variables: {why}"))
+    } else {
+        (Finding::Ok, format!("no request has changed a {subject} of the service"))
+    };
+    if !packages.is_empty() {
+        text = format!("{text}. These packages keep values of their own, on which no answer may depend: {packages}");
     }
-    let names = join_some(&changed, VARIABLES_SHOWN);
-    let why = "The next version begins without these changes, so keep the state in tables";
-    report.add("variables", Finding::Warn, format!("requests change top-level variables: {names}. {why}"));
+    report.add("variables", finding, text);
+    Ok(())
+}
+
+fn is_typescript(module: &[u8]) -> bool {
+    let interface = precompile(module).and_then(|module| module.interface()).unwrap_or_default();
+    serde_json::from_str::<Value>(&interface).is_ok_and(|interface| interface["language"] == "typescript")
+}
+
+fn user(name: &str) -> User {
+    User::try_from(name.to_owned()).expect("the name is short")
+}
+
+fn ask_old_engine(machine: &mut Machine) -> Option<BTreeSet<String>> {
+    let outcome = machine.query_as(Some(&user(OLD_OPERATOR)), None, VARIABLES_CALL);
+    let Ok(QueryOutcome::Answered { result: RequestResult::Reply(reply), .. }) = outcome else { return None };
+    serde_json::from_slice(&reply).ok().map(|Answer { ok }| ok)
+}
+
+/// Runs the history, which ends at the feature level `last_level`. Asks at growing intervals, because a variable may
+/// have its first value again at the end.
+fn watch(mut replay: Replay<'_>, last_level: Option<u8>) -> Result<Changes, OfflineError> {
+    let until = replay.history().committed().ok_or(OfflineError::Empty)?;
+    let mut changes = Changes::default();
+    let Some(level) = last_level else { return Ok(changes) };
+    while replay.machine().level() < Some(level.min(LONG_WORK_LEVEL)) && replay.next() <= until {
+        replay.run_to(replay.next(), &mut |_| {})?;
+    }
+    changes.ask(replay.machine())?;
+    let mut entries = 0_u64;
+    replay.run(until, &mut |_| {}, |machine, position, _| {
+        entries += 1;
+        let is_due = (entries >= 8 && entries.is_power_of_two()) || position.index == until;
+        if is_due && changes.failure.is_none() { changes.ask(machine) } else { Ok(()) }
+    })?;
+    Ok(changes)
+}
+
+impl Changes {
+    /// Adds the changes that the module has found since it was last asked.
+    fn ask(&mut self, machine: &mut Machine) -> Result<(), OfflineError> {
+        let result =
+            machine.try_request(&user(OPERATOR), &Bytes::from_static(VARIABLES_CALL)).map_err(OfflineError::Query)?;
+        let read = |reply: &[u8]| {
+            serde_json::from_slice::<Answer<Self>>(reply).map_err(|_| String::from_utf8_lossy(reply).into_owned())
+        };
+        match client_response(&result).map_err(ToString::to_string).and_then(read) {
+            Ok(Answer { ok }) => {
+                self.variables.extend(ok.variables);
+                self.packages.extend(ok.packages);
+            }
+            Err(why) => self.failure = Some(why),
+        }
+        Ok(())
+    }
 }

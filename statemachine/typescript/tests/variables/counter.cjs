@@ -1,0 +1,4 @@
+let total = 0;
+
+/** @param {number} number */
+exports.count = (number) => (total += number);
