@@ -28,9 +28,22 @@ static int next_mapped_token(struct JSParseState *s);
 #define NEXT_TOKEN_JSParseState original_next_token(JSParseState
 #define NEXT_TOKEN_s next_mapped_token(s
 
+// Likewise for the functions in corrections.c.
+struct JSAsyncFunctionState;
+static JSValue resume_function(JSContext *ctx, struct JSAsyncFunctionState *state);
+#define async_func_resume(...) RESUME_##__VA_ARGS__)
+#define RESUME_JSContext original_resume(JSContext
+#define RESUME_ctx resume_function(ctx
+struct JSFunctionDef;
+static int resolve_private(JSContext *ctx, struct JSFunctionDef *function, JSAtom name, int scope, int op, void *code);
+#define resolve_scope_private_field(...) RESOLVE_PRIVATE_##__VA_ARGS__)
+#define RESOLVE_PRIVATE_JSContext original_resolve_private(JSContext
+#define RESOLVE_PRIVATE_ctx resolve_private(ctx
+
 #include "quickjs.c"
 
 #include "collector.c"
+#include "corrections.c"
 #include "variables.c"
 
 // src/loader.rs
@@ -46,11 +59,12 @@ static int push_constant(JSParseState *s, JSValue value, bool as_atom) {
 
 // Reads a token, and gives it its line in the author's TypeScript. So the bytecode has these lines, and needs no map.
 static int next_mapped_token(JSParseState *s) {
+    bool follows_using = token_is_pseudo_keyword(s, JS_ATOM_using);
     int result = original_next_token(s);
-    // The parser compares lines to see that no line break precedes `=>`.
-    const uint8_t *place = s->token.val == TOK_ARROW ? s->last_ptr - 1 : s->token.ptr;
-    s->token.line_num = engine_source_line(place - s->buf_start, s->token.line_num);
-    s->line_num = engine_source_line(place - s->buf_start, s->line_num);
+    s->token.line_num = engine_source_line(s->token.ptr - s->buf_start, s->token.line_num);
+    s->line_num = engine_source_line(s->token.ptr - s->buf_start, s->line_num);
+    // At these two places, the parser compares lines to see that there is no line break.
+    if (!s->got_lf && (follows_using || s->token.val == TOK_ARROW)) s->last_line_num = s->token.line_num;
     return result;
 }
 

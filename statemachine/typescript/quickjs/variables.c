@@ -192,8 +192,8 @@ static void digest_slots(JSObject *object) {
     if (mark) mark(rt, JS_MKPTR(JS_TAG_OBJECT, object), digest_marked);
 }
 
-// Returns a hash of what an object holds, without its closure. Other objects count by their addresses, so the caller must
-// keep them alive. They are added to `children`, if that is an empty array.
+// Returns a hash of what an object holds, without its closure. Other objects count by their addresses, so the caller
+// must keep them alive. They are added to `children`, if that is an empty array.
 double engine_fingerprint(JSContext *ctx, JSValue value, JSValue children) {
     if (!JS_IsObject(value)) return 0;
     fingerprint = (typeof(fingerprint)){.ctx = ctx, .children = children};

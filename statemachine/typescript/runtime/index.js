@@ -23,7 +23,6 @@ Object.assign(engine, {
   advice,
   begin,
   changedVariables,
-  rememberVariables() {},
   sqlError,
   toPromise: Promise.resolve.bind(Promise),
   /** @type {(value: unknown) => string} */

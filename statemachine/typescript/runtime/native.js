@@ -1,4 +1,4 @@
-// The functions of the engine that the globals use. natives.rs, urls.rs and dates.rs in src implement them.
+// The functions of the engine that the globals use. natives.rs, web.rs and dates.rs in src implement them.
 
 /**
  * @typedef {object} Native

@@ -76,7 +76,6 @@ impl Command {
             Self::Finish(tables) => {
                 let summary = definition::finish(tables)?;
                 literals::keep_variables().map_err(described)?;
-                runtime::call_hook("rememberVariables", &[]).map_err(described)?;
                 call::take_untimely();
                 loader::drop_runtime();
                 runtime::fix_heap();

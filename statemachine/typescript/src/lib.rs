@@ -27,8 +27,8 @@ mod script;
 mod statement;
 mod tables;
 mod types;
-mod urls;
 mod variables;
+mod web;
 
 use service::Hosted;
 use statemachine::abi;

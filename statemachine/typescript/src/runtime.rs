@@ -11,7 +11,7 @@ use crate::{
     js::{CONTEXT, Result, Thrown, Value, context},
     loader, natives,
     quickjs::*,
-    statement, types, urls, variables,
+    statement, types, variables, web,
 };
 
 /// How much of the stack of 1 MiB scripts may use before they get a `RangeError`: about 1,900 calls, which the host
@@ -50,7 +50,7 @@ pub(crate) fn start() {
         context::install,
         natives::install,
         definition::install,
-        urls::install,
+        web::install,
         variables::install,
     ] {
         install(&native);

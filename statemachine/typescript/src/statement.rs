@@ -189,7 +189,7 @@ fn json(arguments: &Arguments<'_>) -> Result<Value> {
     Statement { text: "?".to_owned(), parameters, ..Statement::default() }.into_value()
 }
 
-/// Executes the statement `this`, and returns its first `limit` rows, by `reader` or else by the type in the first argument.
+/// Executes the statement `this`, and returns its first `limit` rows, by `reader` or else by the given type.
 fn execute(arguments: &Arguments<'_>, limit: usize, mut reader: Option<RowReader>) -> Result<Vec<Value>> {
     let statement = CLASS.with(|class| class.content(arguments.this));
     let statement = statement.ok_or_else(|| Thrown::type_error("this isn't a statement of sql`…`"))?;

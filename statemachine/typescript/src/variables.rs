@@ -7,7 +7,7 @@ use crate::{
 };
 
 pub(crate) fn install(native: &Value) {
-    // SAFETY: the context is valid. The functions borrow their arguments, which may have any type, and return new values.
+    // SAFETY: the context is valid. The functions borrow their arguments, of any type, and return new values.
     unsafe {
         add_functions(
             native,

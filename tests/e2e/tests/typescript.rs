@@ -125,7 +125,7 @@ fn mistakes_are_named_with_their_lines() {
         let remembering = text.replace("      return value;", "      seen.push(amount); return value;");
         app.write("app.ts", remembering + "const seen: number[] = [];")?;
         let checked = app.run("module check app.ts --requests 100").await?.exits(0)?.stdout;
-        ensure!(checked.contains("requests change top-level variables: app.ts: seen"), "{checked}");
+        ensure!(checked.contains("requests change variables: app.ts: seen"), "{checked}");
         let timed = text
             .replace("      return value;", "      cx.after(1, late, {}); return value;")
             .replace("  events:", "  timers: { late }, events:");

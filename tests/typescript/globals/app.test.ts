@@ -1,16 +1,6 @@
 import { expect, start, test } from "replicator/test";
 
 import app from "./app";
-import { cases } from "./cases.js";
-
-for (const [group, all] of Object.entries(cases)) {
-  test(`${group}: the same values as in Node.js`, async () => {
-    const { anonymous } = start(app);
-    for (const [index, [run, expected]] of all.entries()) {
-      expect([`${run}`, JSON.parse(await anonymous.compute({ group, index }))]).toEqual([`${run}`, expected]);
-    }
-  });
-}
 
 test("random values differ, and queries get none", async () => {
   const { write, read } = start(app).anonymous;

@@ -12,10 +12,9 @@ use swc_ecma_transforms_base::{
 };
 use swc_ecma_transforms_proposal::{decorator_2023_11::decorator_2023_11, decorators};
 use swc_ecma_transforms_typescript::{Config, typescript};
-use swc_ecma_visit::{VisitMut, VisitMutWith};
 
 use crate::{
-    enums, fields, imports, print,
+    corrections, imports, print,
     protocol::{ImportKind, Script, Settings, Source},
 };
 
@@ -99,11 +98,9 @@ fn read_javascript(file: &File<'_>, mut program: Program) -> Result<Script, Stri
 }
 
 fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, String> {
-    let (settings, mut features) = (&file.source.settings, Features::default());
-    program.visit_mut_with(&mut features);
-    features.check(file)?;
+    let (settings, features) = (&file.source.settings, corrections::prepare(file, &mut program)?);
     program.mutate(resolver(file.unresolved, file.top_level, true));
-    if settings.has_legacy_decorators && features.decorator.is_some() {
+    if settings.has_legacy_decorators && features.has_decorators {
         let use_define_for_class_fields = !settings.assigns_fields;
         program.mutate(decorators(decorators::Config {
             legacy: true,
@@ -118,10 +115,10 @@ fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, S
         ..Config::default()
     };
     program.mutate(typescript(config, file.unresolved, file.top_level));
-    if features.accessor.is_some() || (features.decorator.is_some() && !settings.has_legacy_decorators) {
+    if features.has_accessors || (features.has_decorators && !settings.has_legacy_decorators) {
         program.mutate(decorator_2023_11());
     }
-    program.visit_mut_with(&mut Corrections { settings, features: &features });
+    corrections::finish(settings, &features, &mut program);
 
     let mut script = imports::scan(file, &mut program)?;
     let declaration = program.as_module().and_then(|module| module.body.iter().find(|item| item.is_module_decl()));
@@ -136,104 +133,12 @@ fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, S
         script.imports.retain(|import| import.kind != ImportKind::Require);
     }
 
-    let names = hygiene::Config { keep_class_names: true, top_level_mark: file.top_level, ignore_eval: true };
-    program.mutate((inject_helpers(file.unresolved), hygiene::hygiene_with_config(names), fixer(None)));
+    // Names can collide only if swc has added some, or has moved code. Other files keep all their names.
+    if features.has_scopes || features.has_decorators || features.has_accessors || settings.assigns_fields {
+        let names = hygiene::Config { keep_class_names: true, top_level_mark: file.top_level, ignore_eval: true };
+        program.mutate((inject_helpers(file.unresolved), hygiene::hygiene_with_config(names)));
+    }
+    program.mutate(fixer(None));
     (script.code, script.lines) = print::print(file, &program);
     Ok(script)
-}
-
-/// Finds what a file uses of TypeScript, and prepares it for swc's passes.
-#[derive(Default)]
-struct Features {
-    decorator: Option<Span>,
-    decorated_parameter: Option<Span>,
-    accessor: Option<Span>,
-    has_import_assignment: bool,
-    has_export_assignment: bool,
-    /// The members of enums whose values may be constants of other files.
-    referring_members: Vec<Span>,
-}
-
-impl Features {
-    /// Refuses what can't get the result of `tsc`.
-    fn check(&self, file: &File<'_>) -> Result<(), String> {
-        let Settings { has_legacy_decorators, wants_metadata, assigns_fields, .. } = file.source.settings;
-        let refusals = [
-            (
-                self.decorator.filter(|_| has_legacy_decorators && wants_metadata),
-                "a decorator can't get types, as the build doesn't check them; remove emitDecoratorMetadata from tsconfig.json",
-            ),
-            (
-                self.decorated_parameter.filter(|_| !has_legacy_decorators),
-                "a decorator of a parameter needs experimentalDecorators in tsconfig.json",
-            ),
-            (
-                self.decorator.filter(|_| !has_legacy_decorators).or(self.accessor).filter(|_| assigns_fields),
-                "a standard decorator or `accessor` needs \"useDefineForClassFields\": true in tsconfig.json",
-            ),
-        ];
-        refusals.into_iter().find_map(|(span, why)| Some(file.error(span?, why))).map_or(Ok(()), Err)
-    }
-}
-
-impl VisitMut for Features {
-    fn visit_mut_decorator(&mut self, decorator: &mut Decorator) {
-        self.decorator.get_or_insert(decorator.span);
-        decorator.visit_mut_children_with(self);
-    }
-
-    fn visit_mut_param(&mut self, parameter: &mut Param) {
-        self.decorated_parameter = self.decorated_parameter.or(parameter.decorators.first().map(Spanned::span));
-        parameter.visit_mut_children_with(self);
-    }
-
-    fn visit_mut_ts_param_prop(&mut self, parameter: &mut TsParamProp) {
-        self.decorated_parameter = self.decorated_parameter.or(parameter.decorators.first().map(Spanned::span));
-        parameter.visit_mut_children_with(self);
-    }
-
-    fn visit_mut_auto_accessor(&mut self, accessor: &mut AutoAccessor) {
-        self.accessor.get_or_insert(accessor.span);
-        accessor.visit_mut_children_with(self);
-    }
-
-    fn visit_mut_ts_enum_decl(&mut self, declaration: &mut TsEnumDecl) {
-        self.referring_members.extend(enums::prepare(declaration));
-        declaration.visit_mut_children_with(self);
-    }
-
-    fn visit_mut_ts_external_module_ref(&mut self, _: &mut TsExternalModuleRef) {
-        self.has_import_assignment = true;
-    }
-
-    fn visit_mut_ts_export_assignment(&mut self, assignment: &mut TsExportAssignment) {
-        self.has_export_assignment = true;
-        assignment.visit_mut_children_with(self);
-    }
-
-    fn visit_mut_ts_type(&mut self, _: &mut TsType) {}
-}
-
-/// Turns the JavaScript of swc's passes into that of `tsc`, where they differ.
-struct Corrections<'a> {
-    settings: &'a Settings,
-    features: &'a Features,
-}
-
-impl VisitMut for Corrections<'_> {
-    fn visit_mut_class(&mut self, class: &mut Class) {
-        class.visit_mut_children_with(self);
-        if self.settings.assigns_fields {
-            fields::assign(class);
-        }
-    }
-
-    fn visit_mut_expr_stmt(&mut self, statement: &mut ExprStmt) {
-        statement.visit_mut_children_with(self);
-        if self.features.referring_members.contains(&statement.span) {
-            enums::map_back_only_numbers(&mut statement.expr);
-        }
-    }
-
-    fn visit_mut_ts_type(&mut self, _: &mut TsType) {}
 }

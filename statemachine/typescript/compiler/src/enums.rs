@@ -23,7 +23,7 @@ pub(crate) fn prepare(declaration: &mut TsEnumDecl) -> Vec<Span> {
 }
 
 /// Returns the number of names in an expression. None if it can't be a constant of TypeScript.
-fn count_names(value: &Expr) -> Option<usize> {
+pub(crate) fn count_names(value: &Expr) -> Option<usize> {
     match value {
         Expr::Lit(_) => Some(0),
         Expr::Ident(_) => Some(1),

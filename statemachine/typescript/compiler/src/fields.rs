@@ -1,10 +1,25 @@
 //! Fields of classes without `useDefineForClassFields`: a field is an assignment, and one without a value is only a type.
 //!
-//! swc has this pass only among its passes for old browsers, which would double the time to build the compiler.
+//! swc has this pass only among its passes for old browsers, which are many more crates.
 
 use swc_common::Span;
 use swc_ecma_ast::*;
 use swc_ecma_utils::{ExprFactory, constructor::inject_after_super, default_constructor_with_span};
+
+use crate::{corrections::Refusal, enums::count_names};
+
+/// Refuses a member that [`assign`] would evaluate in another order than `tsc`.
+pub(crate) fn check(member: &ClassMember) -> Option<Refusal> {
+    let span = match member {
+        ClassMember::AutoAccessor(accessor) => accessor.span,
+        ClassMember::ClassProp(field) if count_names(&field.key.as_computed()?.expr).is_none() => field.span,
+        _ => return None,
+    };
+    Some((
+        span,
+        "an `accessor` or a field with a computed name needs \"useDefineForClassFields\": true in tsconfig.json",
+    ))
+}
 
 /// Replaces the fields of a class by assignments in its constructor, or in static blocks. If the constructor has
 /// parameter properties, swc has moved the values behind those already.

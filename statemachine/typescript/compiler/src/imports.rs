@@ -34,6 +34,15 @@ pub(crate) fn scan(file: &File<'_>, program: &mut Program) -> Result<Script, Str
     scanner.error.map_or(Ok(scanner.script), Err)
 }
 
+/// Returns the names that a declaration of JavaScript binds.
+pub(crate) fn declared_names(declaration: &Decl) -> Vec<Id> {
+    match declaration {
+        Decl::Class(ClassDecl { ident, .. }) | Decl::Fn(FnDecl { ident, .. }) => vec![ident.to_id()],
+        Decl::Var(variables) => find_pat_ids(&variables.decls),
+        _ => Vec::new(),
+    }
+}
+
 /// Returns the value of a string, or of a template without substitutions.
 pub(crate) fn text_of(value: &Expr) -> Option<&str> {
     match value.unwrap_parens() {
@@ -55,6 +64,9 @@ pub(crate) fn property_of(member: &MemberExpr) -> Option<&str> {
 impl Scanner<'_> {
     fn add(&mut self, span: Span, literal: &mut Str, kind: ImportKind, names: Vec<String>, is_whole: bool) {
         let (specifier, line) = (literal.value.to_string_lossy().into_owned(), self.file.line(literal.span.lo));
+        if names.iter().any(|name| name == "*") {
+            self.error = Some(self.file.error(span, "QuickJS can't import the name \"*\"; export it by another one"));
+        }
         if let Some(replacement) = self.file.source.specifiers.get(&specifier) {
             *literal = replacement.as_str().into();
         }
@@ -67,12 +79,7 @@ impl Scanner<'_> {
             ModuleDecl::ExportNamed(export) => self.read_export(export),
             ModuleDecl::ExportAll(all) => self.add(all.span, &mut all.src, ImportKind::ExportAll, Vec::new(), true),
             ModuleDecl::ExportDecl(ExportDecl { decl, .. }) => {
-                let names = match decl {
-                    Decl::Class(ClassDecl { ident, .. }) | Decl::Fn(FnDecl { ident, .. }) => vec![ident.to_id()],
-                    Decl::Var(variables) => find_pat_ids(&variables.decls),
-                    _ => Vec::new(),
-                };
-                self.script.exports.extend(names.iter().map(|(name, _)| name.to_string()));
+                self.script.exports.extend(declared_names(decl).iter().map(|(name, _)| name.to_string()));
             }
             _ => self.script.exports.push("default".to_owned()),
         }

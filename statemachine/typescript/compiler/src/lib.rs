@@ -6,6 +6,8 @@
 //! The program calls [`answer`] for each [`Request`]. The module sees files only through the program ([`host`]).
 
 mod compile;
+mod corrections;
+mod decorators;
 mod enums;
 mod fields;
 mod host;

@@ -103,25 +103,6 @@ interface Uint8ArrayConstructor {
 // The language's library declares these methods, so they can only be struck out.
 
 interface String {
-  /** @deprecated Throws, as a service has no locales. Compare with `<` and `>`, or sort in SQL or in the page. */
+  /** @deprecated Throws, as a service has no rules for sorting. Compare with `<` and `>`, or sort in SQL or in the page. */
   localeCompare(other: string, locales?: unknown, options?: unknown): number;
-}
-
-interface Number {
-  /** @deprecated Throws, as a service has no locales. Use `toFixed`, or format the number in the page. */
-  toLocaleString(locales?: unknown, options?: unknown): string;
-}
-
-interface BigInt {
-  /** @deprecated Throws, as a service has no locales. Use `toString`, or format the number in the page. */
-  toLocaleString(locales?: unknown, options?: unknown): string;
-}
-
-interface Date {
-  /** @deprecated Throws, as a service has no locales. Use `toISOString`, or format the date in the page. */
-  toLocaleString(locales?: unknown, options?: unknown): string;
-  /** @deprecated Throws, as a service has no locales. Use `toISOString`, or format the date in the page. */
-  toLocaleDateString(locales?: unknown, options?: unknown): string;
-  /** @deprecated Throws, as a service has no locales. Use `toISOString`, or format the date in the page. */
-  toLocaleTimeString(locales?: unknown, options?: unknown): string;
 }

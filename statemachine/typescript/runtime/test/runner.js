@@ -90,7 +90,8 @@ export function watch(work) {
  */
 function place(error) {
   const frames = `${error.stack}`.matchAll(/^ +at (?:.*? \()?(.+?):(\d+)(?::\d+)?\)?$/gm);
-  const [, file, line] = [...frames].find(([, file]) => !/^replicator:|node_modules\//.test(file)) ?? [];
+  // Generated code has the line 0.
+  const [, file, line] = [...frames].find(([, file, line]) => +line && !/^replicator:|node_modules\//.test(file)) ?? [];
   return file === undefined ? undefined : { file, line: Number(line) };
 }
 

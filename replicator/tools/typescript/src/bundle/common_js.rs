@@ -28,7 +28,7 @@ export function $load() {
   if (!$module) {
     $module = { exports: {} };
     try {
-      import.meta.script($module, $module.exports, require, globalThis).call($module.exports);
+      import.meta.script(globalThis).call($module.exports, $module.exports, require, $module);
     } catch (error) {
       $module = undefined;
       throw error;
@@ -41,7 +41,7 @@ export function $load() {
 pub(super) fn wrap(module: &mut Module, is_strict: bool) {
     let directive = if is_strict { "'use strict';" } else { "" };
     // The file begins in the first line, so that its lines keep their numbers.
-    let head = format!("(module, exports, require, global) => function () {{{directive}");
+    let head = format!("(global) => function (exports, require, module) {{{directive}");
     let mut code = mem::replace(&mut module.source, WRAPPER.to_owned());
     if code.starts_with("#!") {
         code.replace_range(..2, "//");

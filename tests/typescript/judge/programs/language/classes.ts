@@ -27,13 +27,13 @@ export function decorators() {
   class Prices {
     @note static currency = "EUR";
     @note accessor rate = 3;
-    @note #secret = 4;
+    @note private secret = 4;
     constructor(readonly extra: number) {}
     @note @twice base() {
       return 2;
     }
     total() {
-      return this.base() + this.rate + this.#secret + this.extra;
+      return this.base() + this.rate + this.secret + this.extra;
     }
   }
   return [new Prices(5).total(), Prices.name, Object.keys(new Prices(6)), seen];
@@ -48,4 +48,26 @@ export function resourcesAreDisposedInReverse() {
     seen.push(first.name + second.name);
   }
   return seen;
+}
+
+export function metadataIsInherited() {
+  Reflect.set(Symbol, "metadata", Symbol.for("Symbol.metadata"));
+  const note = (_: unknown, { metadata, name }: ClassFieldDecoratorContext) => void (metadata[name] = true);
+  class Row {
+    @note id = 1;
+  }
+  class Ticket extends Row {
+    @note title = "";
+  }
+  return [Ticket[Symbol.metadata]?.id, Ticket[Symbol.metadata]?.title, Row[Symbol.metadata]?.title];
+}
+
+export function privateSetterIsFound() {
+  class Ticket {
+    set #title(title: string) {
+      console.log(title);
+    }
+    static has = (other: object) => #title in other;
+  }
+  return [new Ticket(), {}].map(Ticket.has);
 }

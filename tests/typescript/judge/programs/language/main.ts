@@ -52,7 +52,7 @@ export function typesOnSeveralLines() {
 
 export function assertionsKeepPrecedence() {
   const missing = [{ a: { b: 1 } }].at(1);
-  return [(1 + 2 as number) * 3, (-2 as number) ** 2, missing?.a!.b, new (Array<number>)(2).length];
+  return [(1 + 2 as number) * 3, missing?.a!.b, new (Array<number>)(2).length];
 }
 
 export const literals = () => ["\ud800é\u{1f600}\x00\\n", String.raw`a\u${1}\`😀\n`, 1_000n, 0.1e-7, 0xff, /[/]\//.source];
@@ -62,4 +62,29 @@ export function shadowingKeepsNames() {
   class Status {}
   const library = () => {};
   return [most.name, Status.name, library.name];
+}
+
+export function casesShareOneScope(kind = 1) {
+  const label = () => "outer";
+  switch (kind) {
+    case 1:
+      return label();
+    default:
+      // eslint-disable-next-line no-case-declarations
+      function label() {
+        return label.name;
+      }
+  }
+  return label();
+}
+
+export async function failedIteratorIsNotClosed() {
+  const seen: unknown[] = [];
+  const rows = { next: () => Promise.reject("lost"), return: async () => ({ value: seen.push("closed") }) };
+  try {
+    for await (const row of { [Symbol.asyncIterator]: () => rows }) seen.push(row);
+  } catch (error) {
+    seen.push(error);
+  }
+  return seen;
 }

@@ -2,11 +2,13 @@
 
 import { rules } from "@/rules";
 import { type Spam } from "@/spam";
+import Marked from "@/ticket";
 
 export const importOfTypesRuns = (): Spam[] => rules;
+export const replacedClassSeesItsReplacement = () => [Marked.name, Object.keys(Marked.first), Marked.open(), new Marked()];
 
 export function fieldsAreAssignments() {
-  const [seen, key, columns] = [[] as unknown[], "computed", "outer"] as const;
+  const [seen, key] = [[] as unknown[], "computed"] as const;
   class Row {
     constructor(columns: object) {
       Object.assign(this, columns);
@@ -21,10 +23,11 @@ export function fieldsAreAssignments() {
     #count = seen.length;
     [key] = this.#count;
   }
-  class Shadowing extends Row {
-    origin = columns;
+  class Reply extends Row {
+    origin = "field";
     constructor(columns: object) {
       super(columns);
+      seen.push(this.origin);
     }
   }
   class Deadline {
@@ -32,7 +35,7 @@ export function fieldsAreAssignments() {
     [key] = 1;
     constructor(private minutes: number) {}
   }
-  return [[new Ticket({ title: "printer" }), new Shadowing({}), new Deadline(2)].map(Object.entries), Object.keys(Ticket), seen];
+  return [[new Ticket({ title: "printer" }), new Reply({}), new Deadline(2)].map(Object.entries), Object.keys(Ticket), seen];
 }
 
 export function legacyDecorators() {

@@ -1,11 +1,11 @@
 //! The parts of `URL`, `TextDecoder` and `structuredClone` that a script can't do, or only with too much fuel.
 //! `runtime/globals/webidl.js` describes these functions.
 
-mod record;
+mod url;
 
-use url::form_urlencoded;
+use ::url::form_urlencoded;
 
-use self::record::Url;
+use self::url::Url;
 use crate::{
     binding::{Arguments, add_functions},
     js::{Result, Thrown, Value, context},
