@@ -44,6 +44,7 @@ fn stories_of_majority_mode_match_their_recorded_results() {
 /// In seed 640661416 a coordinator with a fast clock and a witness that is cut off pass the leadership back and forth.
 /// In seed 672767409 only a slow learner can replace one of two members that are cut apart.
 /// In seed 673267019 a learner needs an image in an attempt. In seed 673521323 a successor loses contact during a transfer.
+/// In seed 700850479 a chain that is too short needs a learner whose link was cut before.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
@@ -66,6 +67,7 @@ fn seeds_that_once_found_a_fault_find_none() {
         "672767409",
         "673267019",
         "673521323",
+        "700850479",
     ] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));

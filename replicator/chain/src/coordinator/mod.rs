@@ -235,10 +235,11 @@ impl Coordinator {
         if !self.leading {
             return;
         }
+        let chain = self.record.configuration.as_ref().map_or(&[][..], |now| &now.chain);
         match &mut self.stage {
             // Sealed members report no links, so the bad ones are kept until the next order is chosen.
             Stage::Equalising(round) => round.record_progress(&self.distances, self.now),
-            _ => self.bad_links.remove_expired(self.now, |a, b| self.distances.is_cut(a, b)),
+            _ => self.bad_links.remove_expired(self.now, chain, |a, b| self.distances.is_cut(a, b)),
         }
         self.record_commit();
         self.update_all_received();

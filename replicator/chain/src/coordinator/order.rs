@@ -7,7 +7,7 @@ use std::{
 
 use replicator_types::DiskId;
 
-use crate::ChainTiming;
+use crate::{ChainTiming, MemberId};
 
 /// How many steps the search for an order without bad links may take. After that, bad links are accepted.
 const ORDERS_MAX: usize = 10_000;
@@ -19,6 +19,8 @@ const PROBE_LAG: Duration = Duration::from_millis(3_500);
 struct BadLink {
     /// Tick at which the link no longer counts as bad, unless a replica reports it again.
     until: u64,
+    /// Tick until which the link stays bad without reports, while both of its ends are in the chain.
+    kept_until: u64,
     /// Tick from which the chain may be changed again because of this link.
     next_try: u64,
     /// How many ticks to wait after the next attempt to avoid this link. Doubles each time.
@@ -41,7 +43,7 @@ impl BadLinks {
     pub(super) fn report_bad_link(&mut self, from: DiskId, to: DiskId, now: u64, timing: &ChainTiming) {
         let until = now + timing.cold_ticks;
         let probes_count_from = now + timing.ticks(PROBE_LAG).min(timing.cold_ticks);
-        let new = BadLink { until, next_try: now, wait: timing.patience_min_ticks, probes_count_from };
+        let new = BadLink { until, kept_until: now, next_try: now, wait: timing.patience_min_ticks, probes_count_from };
         let bad = self.pairs.entry(pair(from, to)).or_insert(new);
         bad.until = bad.until.max(until);
     }
@@ -65,7 +67,7 @@ impl BadLinks {
     pub(super) fn keep_for_first_attempt(&mut self, a: DiskId, b: DiskId, until: u64, timing: &ChainTiming) {
         if self.pairs.get(&pair(a, b)).is_some_and(|bad| bad.wait == timing.patience_min_ticks) {
             for bad in self.pairs.values_mut() {
-                bad.until = bad.until.max(until);
+                bad.kept_until = bad.kept_until.max(until);
             }
         }
     }
@@ -80,8 +82,12 @@ impl BadLinks {
     }
 
     /// Forgets the links that weren't reported lately, unless their probes still fail, according to `is_cut`.
-    pub(super) fn remove_expired(&mut self, now: u64, is_cut: impl Fn(DiskId, DiskId) -> bool) {
-        self.pairs.retain(|&(a, b), bad| now < bad.until || is_cut(a, b));
+    /// Only links within `chain` are kept for longer. That of a learner would keep it out of a chain that needs it.
+    pub(super) fn remove_expired(&mut self, now: u64, chain: &[MemberId], is_cut: impl Fn(DiskId, DiskId) -> bool) {
+        let is_member = |disk| chain.iter().any(|member| member.disk == disk);
+        self.pairs.retain(|&(a, b), bad| {
+            now < bad.until || is_cut(a, b) || now < bad.kept_until && is_member(a) && is_member(b)
+        });
     }
 
     /// Forgets the links whose probes are answered, according to `works`.
@@ -193,8 +199,17 @@ mod tests {
         assert!(!links.may_try(DiskId(1), DiskId(2), 19) && links.may_try(DiskId(1), DiskId(2), 20));
         links.record_attempt(DiskId(1), DiskId(2), 20, &timing);
         assert!(!links.may_try(DiskId(1), DiskId(2), 59) && links.may_try(DiskId(1), DiskId(2), 60));
-        links.remove_expired(100, |_, _| false);
+        links.remove_expired(100, &[], |_, _| false);
         assert!(!links.is_bad_link(DiskId(1), DiskId(2)));
+    }
+
+    #[test]
+    fn mended_link_is_kept_between_members_but_keeps_no_learner_out() {
+        let mut links = bad(&[(1, 2), (1, 3)]);
+        links.keep_for_first_attempt(DiskId(1), DiskId(3), 1_000, &ChainTiming::default());
+        let chain = [1, 3].map(|disk| MemberId { disk: DiskId(disk), incarnation: replicator_types::Incarnation(1) });
+        links.remove_expired(100, &chain, |_, _| false);
+        assert!(links.is_bad_link(DiskId(1), DiskId(3)) && !links.is_bad_link(DiskId(1), DiskId(2)));
     }
 
     #[test]
