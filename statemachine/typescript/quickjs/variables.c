@@ -122,8 +122,7 @@ static void digest_properties(JSObject *object) {
     for (int i = 0; i < object->shape->prop_count; i++) {
         JSShapeProperty *kind = &get_shape_prop(object->shape)[i];
         JSProperty *property = &object->prop[i];
-        bool is_cursor = kind->atom == JS_ATOM_lastIndex && object->class_id == JS_CLASS_REGEXP;
-        if (kind->atom == JS_ATOM_NULL || is_cursor) continue;
+        if (kind->atom == JS_ATOM_NULL) continue;
         digest_bits(kind->atom);
         switch (kind->flags & JS_PROP_TMASK) {
         case JS_PROP_GETSET:

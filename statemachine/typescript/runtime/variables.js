@@ -25,6 +25,8 @@ import { declared, settings } from "./service.js";
 const RUNTIME = "replicator";
 /** Libraries whose objects complete themselves at their first use, with values that don't depend on the state. */
 const LAZY = [RUNTIME, "zod", "drizzle-orm", "kysely"];
+/** Libraries whose immutable values do so too, but whose own settings can change. */
+const IMMUTABLE = ["luxon"];
 /** What the author has written instead of the variables that QuickJS and the bundler make. */
 const GENERATED_NAMES = new Map([
   ["*default*", "export default"],
@@ -56,7 +58,8 @@ export function changedVariables() {
     if (item.fingerprint === undefined || item.fingerprint === fingerprintOf(item)) continue;
     item.fingerprint = undefined;
     const { variable, library = "" } = item.owner;
-    if (variable && (!LAZY.includes(library) || isUrl(item))) variables.add(variable);
+    const isLazy = LAZY.includes(library) || IMMUTABLE.includes(library);
+    if (variable && (!isLazy || isUrl(item))) variables.add(variable);
     else if (!LAZY.includes(library)) packages.add(library);
   }
   const now = globalProperties();

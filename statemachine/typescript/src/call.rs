@@ -98,7 +98,10 @@ pub(crate) fn take_untimely() -> Option<String> {
 fn note_untimely(what: &str) {
     let error = UNTIMELY.take().or_else(|| {
         let at = faults::location()?;
-        Some(format!("{at}: only methods, timers and init have {what}, from the log; here it would be a constant"))
+        let advice = "If a package asks for it, as Luxon does for each zone, make the value in a function";
+        Some(format!(
+            "{at}: only methods, timers and init have {what}, from the log; here it would be a constant. {advice}"
+        ))
     });
     UNTIMELY.set(error);
 }

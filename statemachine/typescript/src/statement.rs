@@ -47,6 +47,13 @@ impl Statement {
     /// Appends a parameter, or the text and the parameters of a fragment.
     fn push(&mut self, value: &Value) -> Result<()> {
         if let Some(fragment) = CLASS.with(|class| class.content(value)) {
+            let is_numbered = |pair: &[u8]| pair[0] == b'?' && pair[1].is_ascii_digit();
+            let is_shifted = fragment.has_unsafe_text && !fragment.parameters.is_empty() && !self.parameters.is_empty();
+            if is_shifted && fragment.text.as_bytes().windows(2).any(is_numbered) {
+                return Err(Thrown::type_error(
+                    "after other parameters, ?1 in sql.unsafe would mean one of those: write ?",
+                ));
+            }
             fragment.mark_used();
             self.text += &fragment.text;
             // A fragment may end in a comment.

@@ -63,6 +63,7 @@ test("a fault undoes its request, and names the line", async () => {
     pending: "still pending",
     unawaited: "lost",
     forgotten: "has never run",
+    shifted: "after other parameters",
     forgottenText: "has never run",
     text: "without parentheses",
     parameter: "can't be a parameter",

@@ -54,6 +54,7 @@ const faults = {
   pending: () => new Promise(() => {}),
   unawaited: () => void Promise.reject(new Error("lost")),
   forgotten: () => void sql`delete from note`,
+  shifted: () => sql`select ${1}, ${sql.unsafe("?1, ?3", [2, 3])}`.arrays(),
   forgottenText: () => void sql.unsafe("delete from note"),
   text: () => sql(["select 1"] as unknown as TemplateStringsArray).run(),
   parameter: () => sql`select ${new Date(0) as unknown as string}`.run(),

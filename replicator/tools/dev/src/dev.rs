@@ -155,6 +155,7 @@ impl DevArgs {
             let mut steps = Steps::begin();
             let built = steps.time("building", source.build(running.as_ref())).await;
             built.iter().flat_map(|build| &build.outside).for_each(|path| watched.add(path));
+            source.outside_scripts().iter().for_each(|path| watched.add(path));
             let activated = match &built {
                 Ok(build) if running.as_ref() == Some(&build.module) => {
                     step("it builds, and the nodes run this version already");

@@ -9,10 +9,7 @@ mod missing;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, path::Path};
 
 use anyhow::{Result, bail};
 use serde::Serialize;
@@ -21,7 +18,7 @@ use serde_json::{Value, json};
 pub(crate) use self::missing::explain_missing;
 use self::{
     common_js::Facade,
-    graph::{File, Graph},
+    graph::{File, Graph, is_json},
 };
 use crate::compiler::{
     Compilation,
@@ -41,8 +38,6 @@ pub(crate) struct Bundle {
     facades: BTreeMap<String, Facade>,
     /// The SQL statements in the author's files, as the engine takes them.
     pub(crate) statements: Vec<Value>,
-    /// The real paths of the author's files, and of their tsconfig.json.
-    pub(crate) sources: Vec<PathBuf>,
     /// File and line of an import of the library for tests.
     pub(crate) test_import: Option<String>,
     /// The first place at which each name is imported from each module: `(NAME, MODULE)` to `FILE:LINE`.
@@ -70,8 +65,6 @@ impl Bundle {
         for file in files.iter().filter(|file| file.is_used) {
             bundle.add(file, &files)?;
         }
-        bundle.sources.sort();
-        bundle.sources.dedup();
         Ok(bundle)
     }
 
@@ -107,7 +100,6 @@ impl Bundle {
             let found = script.statements.iter();
             let at = |line| format!("{name}:{line}");
             self.statements.extend(found.map(|one| json!({ "sql": one.sql, "rows": one.rows, "at": at(one.line) })));
-            self.sources.extend(settings.config_files.iter().chain([&file.path]).cloned());
         }
         let (source, lines) = (script.code.clone(), script.lines.clone());
         let (mut module, mut required) =
@@ -148,7 +140,7 @@ impl Bundle {
         if !target.script.is_common_js {
             return target.name.clone();
         }
-        let (name, facade) = self.facade(target, importer.settings.imports_like_node);
+        let (name, facade) = self.facade(target, importer.settings.imports_like_node || is_json(&target.path));
         facade.add(import, importer.settings.is_in_package);
         name
     }

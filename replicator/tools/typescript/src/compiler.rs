@@ -7,7 +7,7 @@
 pub(crate) mod protocol;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
     sync::Arc,
@@ -30,6 +30,8 @@ pub(crate) struct Compiler {
     instance: Option<(Store<Buffer>, TypedFunc<u32, ()>)>,
     /// The latest source of each file, by its name, and its script.
     compiled: BTreeMap<String, (Source, Arc<Script>)>,
+    /// The author's files that any build has read, also one that has failed.
+    pub(crate) sources: BTreeSet<PathBuf>,
 }
 
 /// The compiler during one build, in which files are taken not to change.
@@ -37,13 +39,17 @@ pub(crate) struct Compilation<'a>(&'a mut Compiler);
 
 impl Compiler {
     pub(crate) const fn new(wasm: Vec<u8>) -> Self {
-        Self { wasm, instance: None, compiled: BTreeMap::new() }
+        Self { wasm, instance: None, compiled: BTreeMap::new(), sources: BTreeSet::new() }
     }
 
-    /// Runs `build` on a stack that is large enough for the module.
-    pub(crate) fn run<T: Send>(&mut self, build: impl FnOnce(Compilation<'_>) -> Result<T> + Send) -> Result<T> {
+    /// Runs `build` on a stack that is large enough for the module. The tsconfig.json of `main` holds for its imports.
+    pub(crate) fn run<T: Send>(
+        &mut self,
+        main: Option<&Path>,
+        build: impl FnOnce(Compilation<'_>) -> Result<T> + Send,
+    ) -> Result<T> {
         with_apply_stack(|| {
-            self.ask::<()>(&Request::ForgetFiles)?.map_err(anyhow::Error::msg)?;
+            self.ask::<()>(&Request::Begin { main: main.map(Path::to_owned) })?.map_err(anyhow::Error::msg)?;
             build(Compilation(self))
         })?
     }
@@ -69,10 +75,16 @@ impl Compilation<'_> {
         self.0.ask(&request)?.map_err(anyhow::Error::msg)
     }
 
+    pub(crate) fn read_text(&mut self, file: &Path) -> Result<String> {
+        self.0.sources.extend(file.iter().all(|part| part != "node_modules").then(|| file.to_owned()));
+        read_text(file)
+    }
+
     /// Reads a script, and the settings that apply to it.
     pub(crate) fn read(&mut self, file: &Path) -> Result<Source> {
         let settings = self.0.ask::<Settings>(&Request::Settings(file.to_owned()))?.map_err(anyhow::Error::msg)?;
-        Ok(Source { text: read_text(file)?, settings, specifiers: BTreeMap::new() })
+        self.0.sources.extend(settings.config_files.iter().cloned());
+        Ok(Source { text: self.read_text(file)?, settings, specifiers: BTreeMap::new() })
     }
 
     /// Compiles the file `name`, unless an earlier build has compiled the same source.

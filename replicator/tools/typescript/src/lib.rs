@@ -31,7 +31,7 @@ use self::{bundle::Bundle, compiler::Compiler, engine::Engine};
 pub use self::{
     page::PageScripts,
     project::{MAIN_FILE, Project, TYPES_FOLDER, find_tests},
-    testing::{TestFailure, TestResult, is_typescript, limits_line, parse_answer},
+    testing::{TestFailure, TestResult, is_typescript, limits_line, parse_answer, repeat},
 };
 
 /// Builds modules. Later builds of one builder are faster, as it compiles only the files that have changed.
@@ -50,8 +50,6 @@ pub struct Built {
     pub web: Option<PathBuf>,
     /// What the script has written to the console while it was evaluated.
     pub logs: Vec<String>,
-    /// The author's files that the module depends on, without packages and migrations.
-    pub sources: Vec<PathBuf>,
 }
 
 /// What the engine has found in the service's definition.
@@ -85,7 +83,12 @@ impl Builder {
         let Definition { app, web } = instance.command(&finish)?;
         let module = image::with_memory(self.engine.wasm(), instance.memory())?;
         let web = web.map(|web| project.folder().join(web));
-        Ok(Built { module, app, web, logs, sources: bundle.sources })
+        Ok(Built { module, app, web, logs })
+    }
+
+    /// Returns the author's files that builds have read, also builds that have failed. Without packages and migrations.
+    pub fn sources(&self) -> impl Iterator<Item = &PathBuf> {
+        self.compiler.sources.iter()
     }
 
     /// Returns the names and texts of the files that give editors the types of what a service and its tests can use.
@@ -104,14 +107,15 @@ impl Builder {
         if !files.iter().any(|file| page::is_typescript(file)) {
             return Ok(PageScripts::default());
         }
-        self.compiler.run(|compilation| page::compile(folder, files, compilation))
+        self.compiler.run(None, |compilation| page::compile(folder, files, compilation))
     }
 
     fn bundle(&mut self, project: &Project, file: &Path) -> Result<Bundle> {
         let mut bundle = thread::scope(|scope| {
             // Compiling the engine's largest functions leaves cores idle. An error comes again when the engine starts.
             scope.spawn(|| replicator_machine::precompile(self.engine.wasm()));
-            self.compiler.run(|compilation| Bundle::collect(project.folder(), file, compilation))
+            self.compiler
+                .run(Some(project.main_file()), |compilation| Bundle::collect(project.folder(), file, compilation))
         })?;
         bundle.complete_facades(&self.engine)?;
         Ok(bundle)

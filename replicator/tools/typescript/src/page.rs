@@ -24,7 +24,7 @@ use crate::{
 pub struct PageScripts {
     /// The new and the changed files, by their paths in the page.
     pub files: BTreeMap<String, String>,
-    /// Why files weren't compiled, if no HTML loads TypeScript. They may be the sources of another tool, or videos.
+    /// If no HTML loads TypeScript, its errors are only warnings: it may be the source of another tool, or a video.
     pub warnings: Vec<String>,
 }
 
@@ -46,9 +46,7 @@ pub(crate) fn compile(folder: &Path, files: &[PathBuf], mut compilation: Compila
     let served = files.iter().map(|file| Ok((file.canonicalize()?, served_path(file)))).collect::<Result<_>>()?;
     let (mut page, mut scripts) = (Page { folder, served, has_import_map: false }, PageScripts::default());
     let mut loads_typescript = false;
-    let is_html = |file: &&PathBuf| {
-        file.extension().is_some_and(|end| end.to_ascii_lowercase().as_encoded_bytes().starts_with(b"htm"))
-    };
+    let is_html = |file: &&PathBuf| has_extension(file, &["html", "htm"]);
     for (file, html) in files.iter().filter(is_html).filter_map(|file| Some((file, read_text(file).ok()?))) {
         page.has_import_map |= html.contains("importmap");
         if let Some(html) = page.link_scripts(file, html) {
@@ -63,7 +61,12 @@ pub(crate) fn compile(folder: &Path, files: &[PathBuf], mut compilation: Compila
             Err(error) => scripts.warnings.push(format!("not compiled: {error:#}")),
         }
     }
+    page.warn_of_addresses(files, &mut scripts);
     Ok(scripts)
+}
+
+fn has_extension(file: &Path, extensions: &[&str]) -> bool {
+    file.extension().is_some_and(|found| extensions.iter().any(|one| found.eq_ignore_ascii_case(one)))
 }
 
 fn served_path(file: &Path) -> PathBuf {
@@ -92,10 +95,52 @@ impl Page<'_> {
         loads_typescript.then_some(html)
     }
 
+    fn name(&self, file: &Path) -> String {
+        relative_path(file, self.folder.parent().unwrap_or(self.folder))
+    }
+
+    /// Returns why a browser would fail at an import in `text`.
+    fn check_import(
+        &self,
+        import: &Import,
+        text: &str,
+        target: &Path,
+        compilation: &mut Compilation<'_>,
+    ) -> Result<Option<String>> {
+        if !is_typescript(target) {
+            let rest = text[import.range.clone()].rsplit(&import.specifier).next().unwrap_or_default();
+            let is_loadable = has_extension(target, &["js", "mjs"]) || rest.contains("type");
+            return Ok((!is_loadable)
+                .then(|| "is no script; write `with { type: \"json\" }` for JSON, and <link> for styles".to_owned()));
+        }
+        let source = compilation.read(target)?;
+        let name = self.name(&self.served[target].with_file_name(target.file_name().unwrap_or_default()));
+        let script = compilation.compile(&name, &source)?;
+        let is_certain = !import.is_whole && script.imports.iter().all(|one| one.kind != ImportKind::ExportAll);
+        let missing = import.names.iter().find(|name| is_certain && !script.exports.contains(name));
+        Ok(missing.map(|name| format!("doesn't export {name}. If it is a type, write `type {name}`")))
+    }
+
+    /// Warns of the addresses of TypeScript that stay as they are, such as those of workers and in inline scripts.
+    fn warn_of_addresses(&self, files: &[PathBuf], scripts: &mut PageScripts) {
+        let sources = Vec::from_iter(files.iter().filter(|file| is_typescript(file)));
+        for file in self.served.values().filter(|file| has_extension(file, &["html", "htm", "js", "mjs"])) {
+            let text = scripts.files.get(&relative_path(file, self.folder)).cloned().or_else(|| read_text(file).ok());
+            let words =
+                text.iter().flat_map(|text| text.split(['"', '\'', '`', '/'])).filter(|word| word.ends_with("ts"));
+            for source in words.filter_map(|word| sources.iter().find(|source| source.ends_with(word))) {
+                let [file, source, script] = [file, *source, &served_path(source)].map(|path| self.name(path));
+                scripts
+                    .warnings
+                    .push(format!("{file} names {source}, which browsers can't run; its script is {script}"));
+            }
+        }
+    }
+
     fn compile_script(&self, file: &Path, compilation: &mut Compilation<'_>) -> Result<String> {
-        let (name, real) = (relative_path(file, self.folder.parent().unwrap_or(self.folder)), file.canonicalize()?);
+        let (name, real) = (self.name(file), file.canonicalize()?);
         let mut source = compilation.read(&real)?;
-        for Import { specifier, line, kind, .. } in &compilation.compile(&name, &source)?.imports {
+        for import @ Import { specifier, line, kind, .. } in &compilation.compile(&name, &source)?.imports {
             let from_root =
                 specifier.strip_prefix('/').map(|path| std::path::absolute(self.folder.join(path))).transpose()?;
             let resolved =
@@ -106,6 +151,9 @@ impl Page<'_> {
                     bail!("{name}:{line}: browsers have no require; use `import … from`")
                 }
                 Resolved::File(target) if self.served.contains_key(target) => {
+                    if let Some(why) = self.check_import(import, &source.text, target, compilation)? {
+                        bail!("{name}:{line}: {specifier} {why}");
+                    }
                     let path = relative_path(&self.served[target], file.parent().unwrap_or(file));
                     source
                         .specifiers

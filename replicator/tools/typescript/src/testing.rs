@@ -16,7 +16,7 @@ use replicator_machine::{SandboxError, with_apply_stack};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub use self::recorded::{is_typescript, limits_line, parse_answer};
+pub use self::recorded::{is_typescript, limits_line, parse_answer, repeat};
 use self::{
     recorded::Repeated,
     service::{Action, Origin, Service},

@@ -111,6 +111,7 @@ fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, S
     let config = Config {
         verbatim_module_syntax: settings.keeps_imports,
         native_class_properties: !settings.assigns_fields,
+        ts_enum_is_mutable: true,
         no_empty_export: true,
         ..Config::default()
     };

@@ -138,14 +138,28 @@ impl VisitMut for After<'_> {
         }
     }
 
+    fn visit_mut_module_items(&mut self, items: &mut Vec<ModuleItem>) {
+        items.visit_mut_children_with(self);
+        decorators::sort_applications(items, ModuleItem::as_stmt);
+    }
+
+    fn visit_mut_stmts(&mut self, statements: &mut Vec<Stmt>) {
+        statements.visit_mut_children_with(self);
+        decorators::sort_applications(statements, |statement| Some(statement));
+    }
+
     fn visit_mut_call_expr(&mut self, call: &mut CallExpr) {
         call.visit_mut_children_with(self);
         decorators::inherit_metadata(call);
     }
 
-    fn visit_mut_switch_stmt(&mut self, switch: &mut SwitchStmt) {
-        switch.cases.retain(|case| !case.span.is_dummy());
-        switch.visit_mut_children_with(self);
+    /// Removes the temporary case of a `switch`. Without a block around it, swc would rename what shadows a name.
+    fn visit_mut_stmt(&mut self, statement: &mut Stmt) {
+        statement.visit_mut_children_with(self);
+        if let Stmt::Switch(switch) = statement {
+            switch.cases.retain(|case| !case.span.is_dummy());
+            *statement = BlockStmt { stmts: vec![statement.take()], ..BlockStmt::default() }.into();
+        }
     }
 
     fn visit_mut_expr_stmt(&mut self, statement: &mut ExprStmt) {

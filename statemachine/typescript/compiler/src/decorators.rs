@@ -77,6 +77,16 @@ pub(crate) fn declare_as_variable(ClassDecl { ident, mut class, .. }: ClassDecl)
     VarDecl { span, kind: VarDeclKind::Let, decls: decls.into(), ..VarDecl::default() }.into()
 }
 
+/// Sorts the statements that apply legacy decorators to the members of a class: `tsc` does static members last.
+pub(crate) fn sort_applications<T>(items: &mut [T], as_statement: fn(&T) -> Option<&Stmt>) {
+    let is_static = |item: &T| {
+        let call = Expr::as_call(&as_statement(item)?.as_expr()?.expr)?;
+        // The target is `A` or `A.prototype`.
+        call.callee.as_expr()?.is_ident_ref_to("_ts_decorate").then_some(call.args.get(1)?.expr.is_ident())
+    };
+    items.split_mut(|item| is_static(item).is_none()).for_each(|of_class| of_class.sort_by_key(is_static));
+}
+
 /// Passes the superclass to the helper for standard decorators. swc leaves it out if only members have decorators.
 pub(crate) fn inherit_metadata(call: &mut CallExpr) {
     const SUPERCLASS: usize = 5;

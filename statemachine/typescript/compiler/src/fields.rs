@@ -12,13 +12,22 @@ use crate::{corrections::Refusal, enums::count_names};
 pub(crate) fn check(member: &ClassMember) -> Option<Refusal> {
     let span = match member {
         ClassMember::AutoAccessor(accessor) => accessor.span,
-        ClassMember::ClassProp(field) if count_names(&field.key.as_computed()?.expr).is_none() => field.span,
+        ClassMember::ClassProp(field) if !is_constant(&field.key.as_computed()?.expr) => field.span,
         _ => return None,
     };
     Some((
         span,
         "an `accessor` or a field with a computed name needs \"useDefineForClassFields\": true in tsconfig.json",
     ))
+}
+
+/// Whether a computed name is a constant, or `Symbol.for` of one.
+fn is_constant(name: &Expr) -> bool {
+    let Expr::Call(CallExpr { callee: Callee::Expr(callee), args, .. }) = name.unwrap_parens() else {
+        return count_names(name).is_some();
+    };
+    callee.as_member().is_some_and(|member| member.obj.is_ident_ref_to("Symbol"))
+        && args.iter().all(|one| is_constant(&one.expr))
 }
 
 /// Replaces the fields of a class by assignments in its constructor, or in static blocks. If the constructor has

@@ -24,7 +24,7 @@ use serde_json::to_vec;
 use crate::{protocol::Request, resolve::Resolvers};
 
 thread_local! {
-    static RESOLVERS: RefCell<Resolvers> = RefCell::new(Resolvers::new());
+    static RESOLVERS: RefCell<Resolvers> = RefCell::new(Resolvers::new(None));
 }
 
 /// Receives a request of `length` bytes, and sends its answer. A panic sends its message, and then traps.
@@ -33,8 +33,8 @@ extern "C" fn answer(length: usize) {
     panic::set_hook(Box::new(|info| host::send(info.to_string().as_bytes())));
     let request = serde_json::from_slice(&host::receive(length)).expect("the program has the same protocol");
     let answer = RESOLVERS.with_borrow_mut(|resolvers| match request {
-        Request::ForgetFiles => {
-            *resolvers = Resolvers::new();
+        Request::Begin { main } => {
+            *resolvers = Resolvers::new(main);
             to_vec(&Ok::<(), ()>(()))
         }
         Request::Resolve { importer, specifier, is_required } => {

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 /// Each answer is a `Result`, whose error is a message for the author.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Empties the resolver's cache, since files may have changed.
-    ForgetFiles,
+    /// Begins a build with an empty cache, since files may have changed. A page has no main file.
+    Begin { main: Option<PathBuf> },
     /// Answered by a [`Resolved`].
     Resolve { importer: PathBuf, specifier: String, is_required: bool },
     /// Answered by a file's [`Settings`].

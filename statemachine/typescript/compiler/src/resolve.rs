@@ -1,9 +1,13 @@
 //! Finds the file that an import means, as bundlers for browsers do, and the settings that apply to a file.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use oxc_resolver::{
-    ModuleType, Resolution, ResolveError, ResolveOptions, ResolverGeneric, SideEffects, TsConfig, TsconfigDiscovery,
+    FileSystem as _, ModuleType, Resolution, ResolveContext, ResolveError, ResolveOptions, ResolverGeneric,
+    SideEffects, TsConfig, TsconfigDiscovery,
 };
 
 use crate::{
@@ -17,6 +21,10 @@ pub(crate) struct Resolvers {
     by_use: [[ResolverGeneric<Files>; 2]; 2],
     /// Replaces no file by another one.
     exact: ResolverGeneric<Files>,
+    /// Finds only a tsconfig.json that lists the file, while `exact` falls back to the nearest one.
+    strict: ResolverGeneric<Files>,
+    /// The escaped path of the service's main file.
+    main: Option<PathBuf>,
 }
 
 fn words(text: &str) -> Vec<String> {
@@ -48,41 +56,55 @@ fn is_in_package(file: &Path) -> bool {
 }
 
 impl Resolvers {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(main: Option<PathBuf>) -> Self {
         let tsconfig = Some(TsconfigDiscovery::Auto);
         let exact = ResolverGeneric::new(ResolveOptions { tsconfig, module_type: true, ..ResolveOptions::default() });
         let both = |is_required| [false, true].map(|prefers| exact.clone_with_options(options(is_required, prefers)));
-        Self { by_use: [both(false), both(true)], exact }
+        let tsconfig = Some(TsconfigDiscovery::AutoStrict);
+        let strict = ResolverGeneric::new(ResolveOptions { tsconfig, ..ResolveOptions::default() });
+        let main = main.map(|main| escape(&main.to_string_lossy()).into());
+        Self { by_use: [both(false), both(true)], exact, strict, main }
+    }
+
+    /// Returns the tsconfig.json for an escaped path. As in `tsc`, that of the main file holds for all that it imports,
+    /// except for other projects, which are compiled by themselves.
+    fn config(&self, file: &Path) -> Result<Option<Arc<TsConfig>>, ResolveError> {
+        let Some(main) = self.main.as_ref().filter(|_| !is_in_package(file)) else {
+            return self.exact.find_tsconfig(file);
+        };
+        let beside = self.exact.find_tsconfig(main)?.filter(|config| Some(config.directory()) == main.parent());
+        let of_main = self.strict.find_tsconfig(main)?.or(beside);
+        let is_other_project = |own: &Arc<TsConfig>| {
+            let is_package =
+                !main.starts_with(own.directory()) && Files.metadata(&own.directory().join("package.json")).is_ok();
+            is_package || of_main.iter().all(|config| config.references_resolved.iter().any(|one| one.path == own.path))
+        };
+        Ok(self.strict.find_tsconfig(file).ok().flatten().filter(is_other_project).or(of_main))
     }
 
     pub(crate) fn resolve(&self, importer: &Path, specifier: &str, is_required: bool) -> Result<Resolved, String> {
         use ResolveError::{Ignored, MatchedAliasNotFound, NotFound, PackageImportNotDefined, PackagePathNotExported};
 
         let [for_packages, for_authors] = &self.by_use[usize::from(is_required)];
-        let path = escape(&importer.to_string_lossy());
+        let path = PathBuf::from(escape(&importer.to_string_lossy()));
+        let (folder, config) = (path.parent().unwrap_or(&path), self.config(&path).map_err(|error| describe(&error))?);
         // So a bundler's suffix, such as `?raw`, leads to no file, instead of being ignored.
         let specifier = &if specifier.starts_with('#') { specifier.to_owned() } else { escape(specifier) };
+        let find = |resolver: &ResolverGeneric<Files>| {
+            resolver.resolve_with_context(folder, specifier, config.as_deref(), &mut ResolveContext::default())
+        };
         // Beside the author's TypeScript, JavaScript is an old result. In a package, it is what Node.js runs.
-        let own = (!is_in_package(importer)).then(|| for_authors.resolve_file(&path, specifier));
+        let own = (!is_in_package(importer)).then(|| find(for_authors));
         let own = own.filter(|found| !found.as_ref().is_ok_and(|found| is_in_package(found.path())));
-        match own.unwrap_or_else(|| for_packages.resolve_file(&path, specifier)) {
+        match own.unwrap_or_else(|| find(for_packages)) {
             Ok(found) => Ok(Resolved::File(unescape(found.path()))),
             Err(Ignored(_)) => Ok(Resolved::Empty),
-            Err(NotFound(_)) if self.is_alias(&path, specifier) => Ok(Resolved::MissingAlias),
+            Err(NotFound(_)) if config.is_some_and(|config| is_alias(&config, specifier)) => Ok(Resolved::MissingAlias),
             Err(
                 NotFound(_) | MatchedAliasNotFound(..) | PackageImportNotDefined(..) | PackagePathNotExported { .. },
             ) => Ok(Resolved::Missing),
             Err(error) => Err(describe(&error)),
         }
-    }
-
-    fn is_alias(&self, importer: &str, specifier: &str) -> bool {
-        let fits = |alias: &String| match alias.split_once('*') {
-            Some((start, end)) => !start.is_empty() && specifier.starts_with(start) && specifier.ends_with(end),
-            None => alias == specifier,
-        };
-        let config = self.exact.find_tsconfig(importer).ok().flatten();
-        config.is_some_and(|config| config.compiler_options.paths.iter().any(|paths| paths.keys().any(fits)))
     }
 
     pub(crate) fn settings(&self, file: &Path) -> Result<Settings, String> {
@@ -100,12 +122,9 @@ impl Resolvers {
             is_pure: matches!(side_effects, Some(SideEffects::Bool(false))),
             ..Settings::default()
         };
-        let Some(config) = self.exact.find_tsconfig(&path).map_err(|error| describe(&error))? else {
-            return Ok(settings);
-        };
-        if let Some(problem) = config.diagnostics().first() {
-            return Err(format!("{}: {}", unescape(&problem.path).display(), describe(&problem.error)));
-        }
+        let config = self.config(Path::new(&path)).map_err(|error| describe(&error))?;
+        let Some(config) = config.filter(|_| is_typescript) else { return Ok(settings) };
+        check_extends(&config)?;
         let options = &config.compiler_options;
         let files = config.extended_paths().iter().map(PathBuf::as_path).chain([config.path()]);
         Ok(Settings {
@@ -128,6 +147,30 @@ impl Resolvers {
         let installed = self.exact.resolve(config.directory(), "typescript/package.json").ok().and_then(major);
         is_for_node(config) || installed.is_none_or(|major| major >= 6)
     }
+}
+
+fn is_alias(config: &TsConfig, specifier: &str) -> bool {
+    let fits = |alias: &String| match alias.split_once('*') {
+        Some((start, end)) => !start.is_empty() && specifier.starts_with(start) && specifier.ends_with(end),
+        None => alias == specifier,
+    };
+    config.compiler_options.paths.iter().any(|paths| paths.keys().any(fits))
+}
+
+/// Fails if options are unknown, as an extended file can't be loaded. A missing reference changes no option.
+fn check_extends(config: &TsConfig) -> Result<(), String> {
+    let is_reference = |error: &ResolveError| {
+        let (ResolveError::TsconfigNotFound(path) | ResolveError::TsconfigLoadFailed { path, .. }) = error else {
+            return false;
+        };
+        let mut references = config.references.iter().filter_map(|reference| reference.path.file_name());
+        references.any(|name| path.ends_with(name) || path.ends_with(Path::new(name).join("tsconfig.json")))
+    };
+    let Some(problem) = config.diagnostics().iter().find(|problem| !is_reference(&problem.error)) else {
+        return Ok(());
+    };
+    let (file, why) = (unescape(&problem.path), describe(&problem.error));
+    Err(format!("{}: can't follow \"extends\": {why}. For a package, run `npm install`", file.display()))
 }
 
 fn is_for_node(config: &TsConfig) -> bool {

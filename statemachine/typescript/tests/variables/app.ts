@@ -47,6 +47,7 @@ export const WAYS: Record<string, (number: number) => unknown> = {
   "app.ts: text": (number) => (text = text.slice(1) + number),
   "app.ts: value (in remember)": (number) => remember(number),
   "app.ts: Settings": (number) => (Settings.latest = number),
+  "app.ts: WORD": () => WORD.test("ab"),
   "app.ts: box": (number) => box.add(number),
   "app.ts: weak": (number) => weak.set(Box, number),
   "app.ts: generator": () => generator.next(),
@@ -77,7 +78,7 @@ export default service({
     keep: request({ way: t.string }, async (_, { way }) => void (await WAYS[way](7))),
     count: counter(),
     read: request({}, t.json, () => [
-      [WORD.test("ab"), BASE.searchParams.get("b"), setByInit, text.at(-1) ?? "", box.add(0.5) + box.add(-0.5)],
+      ["ab".replace(WORD, ""), BASE.searchParams.get("b"), setByInit, text.at(-1) ?? "", box.add(0.5) + box.add(-0.5)],
       [typeof memo.prototype, Math.hypot(3, 4), structuredClone([...keys]), floats.buffer.byteLength],
     ]),
   },

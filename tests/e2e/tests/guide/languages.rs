@@ -73,6 +73,10 @@ async fn record_mistakes(reader: &Reader<'_>) -> Result<()> {
         replicator call buy --text '' || true
         replicator replay --until $(entry) --test fault.test.ts --expect null"#;
     reader.run(script).await?.exits(0)?;
+    let of_variable = "entry() { replicator log requests | awk '/ count/ { entry = $1 } END { print entry }'; }
+        replicator call count; first=$(entry); replicator call count
+        replicator replay --from $first --until $(entry) --test count.test.ts";
+    reader.run(of_variable).await?.exits(1)?.complains_of(&["depends on a variable"])?;
     reader.run("replicator replay --test lost.ts").await?.exits(2)?.complains_of(&["lost_room.test.ts"])?;
     let in_crate = "mkdir src; touch Cargo.toml; echo 'export!(A);' >src/lib.rs; replicator replay --test lost.rs";
     reader.run(in_crate).await?.exits(2)?.complains_of(&["is in TypeScript", "lost_room.test.ts"])?;

@@ -99,3 +99,5 @@ export const numbersAndDurations = () =>
     ["a", "ab", "abcd"].map((items) => new Intl.ListFormat(locale).format(items)),
     [1234n.toLocaleString(locale), new Uint16Array([1234]).toLocaleString(locale)],
   ]);
+
+export const defaultLocale = () => new Date(0).toLocaleString("default", { month: "long" });

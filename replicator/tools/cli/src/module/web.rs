@@ -42,7 +42,7 @@ pub(super) fn run(args: WebArgs) -> Result<(), Failure> {
     let WebArgs { folder, module: file, output } = args;
     let packed = pack::pack(&folder).map_err(Failure::Usage)?;
     let (packed, warnings) = with_scripts(packed, &folder, &mut Builder::new()?)?;
-    warnings.iter().for_each(|warning| eprintln!("{warning}"));
+    warnings.iter().for_each(|warning| crate::output::print_remark(output.output, warning));
     let module = page::embed(&init::read(&file)?, &packed.bytes);
     let (files, page_bytes) = (packed.files.len(), packed.bytes.len());
     // Check the result before writing it: the page may be too large, and the file may not be a module.

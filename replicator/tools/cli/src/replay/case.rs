@@ -78,7 +78,7 @@ pub(super) fn run(args: &ReplayArgs, history: &dyn History, until: LogIndex, fil
     let test_file = NewFile::begin(file, Some(args.force))?;
     let calls_file = NewFile::begin(&recording_file, Some(args.force))?;
     let from = first_state(args, history, until)?;
-    let (recording, text, answer) = on_machine_thread(|| {
+    let (recording, text, answer, module) = on_machine_thread(|| {
         let bar = output::bar("recording", until.0 + 1, output::ENTRIES);
         let progress = &mut |at: LogIndex| bar.set_position(at.0);
         let mut replay = Replay::begin(history, from, history.modules())?;
@@ -86,7 +86,8 @@ pub(super) fn run(args: &ReplayArgs, history: &dyn History, until: LogIndex, fil
         let recording = Recording::run(&mut replay, until, progress)?;
         let machine = replay.machine();
         let module = machine.active_module().and_then(|module| history.modules().module(&module));
-        language.check_module(&module.context("the log has no module")?)?;
+        let module = module.context("the log has no module")?;
+        language.check_module(&module)?;
         let query = parse_queries(args, machine, history)?.pop();
         let answer = match &query {
             Some(query) => match machine.query_as(args.user.as_ref(), None, query).map_err(OfflineError::Query)? {
@@ -104,7 +105,7 @@ pub(super) fn run(args: &ReplayArgs, history: &dyn History, until: LogIndex, fil
         if let (Language::TypeScript, Some(genesis)) = (&language, machine.genesis()) {
             text.insert_str(0, &limits_line(&genesis.limits));
         }
-        Ok((recording, text, answer))
+        Ok((recording, text, answer, module))
     })?;
     let case = Case { name, from: recording.from.index, until, answer: &answer, expected: args.expect.as_deref() };
     let ((seen, test), command) = match &language {
@@ -112,6 +113,9 @@ pub(super) fn run(args: &ReplayArgs, history: &dyn History, until: LogIndex, fil
         Language::TypeScript => (typescript::write_test(&case)?, format!("replicator test {}", quoted(file))),
     };
     fs::write(&calls_file.scratch, text).context("can't write the recording")?;
+    if matches!(language, Language::TypeScript) {
+        typescript::check_recording(&calls_file.scratch, &module, &answer)?;
+    }
     fs::write(&test_file.scratch, test).context("can't write the test")?;
     calls_file.finish()?;
     let shown = |path: &Path| path.display().to_string();
@@ -136,7 +140,7 @@ fn first_state(args: &ReplayArgs, history: &dyn History, until: LogIndex) -> Res
         Some(from) => Ok(LogIndex(from)),
         None => {
             let earliest = history.earliest_start().unwrap_or_default();
-            Ok(LogIndex(until.0.saturating_sub(ENTRIES_MAX)).max(earliest))
+            Ok(LogIndex(until.0.saturating_sub(ENTRIES_MAX)).max(earliest).min(until))
         }
     }
 }

@@ -76,6 +76,13 @@ impl Source {
         }
     }
 
+    /// Returns the scripts outside the folder that builds have read, also if they have failed.
+    pub(super) fn outside_scripts(&self) -> Vec<PathBuf> {
+        let Self::Script(project, builder) = self else { return Vec::new() };
+        let builder = builder.lock().unwrap_or_else(PoisonError::into_inner);
+        builder.sources().filter(|path| !path.starts_with(project.folder())).cloned().collect()
+    }
+
     /// Builds the module, and updates the clients of its web page.
     pub(super) async fn build(&self, running: Option<&Bytes>) -> anyhow::Result<Build> {
         let Self::Script(project, builder) = self else { return build_crate(self.folder(), running).await };
@@ -84,7 +91,7 @@ impl Source {
         let built = tokio::task::spawn_blocking(build).await?;
         let built = built.map_err(|error| anyhow!("{error:#}\n  {NOT_BUILT}"))?;
         built.logs.iter().for_each(|line| print_line(format_args!("  {line}")));
-        let used = built.sources.iter().chain(&built.web).filter_map(|path| path.canonicalize().ok());
+        let used = built.web.iter().filter_map(|path| path.canonicalize().ok());
         let outside = used.filter(|path| !path.starts_with(project.folder())).collect();
         Ok(Build { is_compiled: true, outside, ..Build::new(built.module.into(), running) })
     }

@@ -19,7 +19,7 @@ use crate::{
         Compilation,
         protocol::{Import, ImportKind, Resolved, Script, Settings},
     },
-    project::{read_text, relative_path},
+    project::relative_path,
 };
 
 /// Name of the module that stands for what a package leaves out in browsers.
@@ -92,7 +92,7 @@ impl<'a> Graph<'a> {
                 _ => false,
             };
             let target = match self.find(file, index) {
-                Err(error) if may_fail => Err(format!("{error:#}")),
+                Err(error) if may_fail && (is_in_package || error.is::<NotFound>()) => Err(format!("{error:#}")),
                 found => Ok(found?),
             };
             if let Ok(target) = target {
@@ -135,7 +135,7 @@ impl<'a> Graph<'a> {
             ),
             Ok(Resolved::File(found)) => self.read(&found)?,
             Ok(Resolved::Empty) => self.add_unread(EMPTY),
-            Ok(missing) => bail!("{name}:{line}: {}", explain_missing(&missing, specifier, path)),
+            Ok(missing) => bail!(NotFound(format!("{name}:{line}: {}", explain_missing(&missing, specifier, path)))),
             Err(error) => bail!("{name}:{line}: {error}"),
         };
         self.by_import.insert((file, import), found);
@@ -166,8 +166,8 @@ impl<'a> Graph<'a> {
         if self.names.contains(&name) {
             name += &format!("?{}", self.files.len()); // Folders at two levels have a package of this name.
         }
-        let (script, settings) = if path.extension().is_some_and(|extension| extension == "json") {
-            let text = read_text(path)?;
+        let (script, settings) = if is_json(path) {
+            let text = self.compilation.read_text(path)?;
             serde_json::from_str::<IgnoredAny>(&text).map_err(|error| anyhow!("{name}:{}: {error}", error.line()))?;
             let code = format!("module.exports = JSON.parse({});", Value::from(text));
             let settings = Settings { is_in_package: name.contains(PACKAGES), ..Settings::default() };
@@ -180,11 +180,20 @@ impl<'a> Graph<'a> {
     }
 }
 
+/// Why an import means no file.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct NotFound(String);
+
 fn needs_of(import: &Import) -> Vec<Need> {
     match import.is_whole {
         true => vec![Need::AllExports],
         false => import.names.iter().cloned().map(Need::Export).chain([Need::Evaluation]).collect(),
     }
+}
+
+pub(super) fn is_json(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "json")
 }
 
 fn is_importable(file: &Path) -> bool {

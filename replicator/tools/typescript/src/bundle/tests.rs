@@ -1,5 +1,6 @@
 use std::{
     fs,
+    path::PathBuf,
     sync::{LazyLock, Mutex, PoisonError},
 };
 
@@ -26,11 +27,6 @@ const MODERN: &str = r##"{
     }"##;
 const CLASSIC: &str =
     r#"{ "main": "lib", "module": "esm.js", "browser": { "./lib/node.js": "./lib/web.js", "crypto": false } }"#;
-
-fn compile<T: Send>(build: impl FnOnce(Compilation<'_>) -> Result<T> + Send) -> Result<T> {
-    static COMPILER: LazyLock<Mutex<Compiler>> = LazyLock::new(|| Engine::load().unwrap().compiler().unwrap().into());
-    COMPILER.lock().unwrap_or_else(PoisonError::into_inner).run(build)
-}
 
 struct Files {
     root: PathBuf,
@@ -67,14 +63,20 @@ impl Files {
         fs::write(self.root.join(name), content).unwrap();
     }
 
+    fn compile<T: Send>(&self, build: impl FnOnce(Compilation<'_>) -> Result<T> + Send) -> Result<T> {
+        static COMPILER: LazyLock<Mutex<Compiler>> =
+            LazyLock::new(|| Engine::load().unwrap().compiler().unwrap().into());
+        COMPILER.lock().unwrap_or_else(PoisonError::into_inner).run(Some(&self.root.join("app/app.ts")), build)
+    }
+
     fn collect(&self) -> Result<Bundle> {
-        compile(|compilation| Bundle::collect(&self.root.join("app"), &self.root.join("app/app.ts"), compilation))
+        self.compile(|compilation| Bundle::collect(&self.root.join("app"), &self.root.join("app/app.ts"), compilation))
     }
 
     /// Returns the path in the project of the file that an import means, or the error.
     fn resolve(&self, specifier: &str, importer: &str, is_required: bool) -> String {
         let importer = self.root.join(importer);
-        match compile(|mut compilation| compilation.resolve(specifier, &importer, is_required)).unwrap() {
+        match self.compile(|mut compilation| compilation.resolve(specifier, &importer, is_required)).unwrap() {
             Resolved::File(file) => relative_path(&file, &self.root).replace("node_modules/", ""),
             Resolved::Empty => "empty".to_owned(),
             missing => explain_missing(&missing, specifier, &importer),
@@ -84,7 +86,7 @@ impl Files {
     fn page(&self) -> Result<page::PageScripts> {
         let folder = self.root.join("web");
         let files = Vec::from_iter(fs::read_dir(&folder)?.map(|entry| entry.unwrap().path()));
-        compile(|compilation| page::compile(&folder, &files, compilation))
+        self.compile(|compilation| page::compile(&folder, &files, compilation))
     }
 }
 
@@ -184,6 +186,31 @@ fn errors_name_file_and_line() {
 }
 
 #[test]
+fn tsconfig_of_the_main_file_holds_for_its_imports_but_not_for_other_projects() {
+    let old = |rest: &str| format!(r#"{{ "compilerOptions": {{ "target": "es2020" }}, {rest} }}"#);
+    let (only_main, only_web) = (old(r#""files": ["app.ts"]"#), old(r#""include": ["web"]"#));
+    let referring = old(r#""references": [{ "path": "../shared" }, { "path": "./gone" }]"#);
+    for (configs, have_fields) in [
+        (
+            &[("app/tsconfig.json", &*only_main), ("tsconfig.json", "{}"), ("shared/tsconfig.json", "{}")][..],
+            [false, false],
+        ),
+        (
+            &[("app/tsconfig.json", &only_main), ("shared/tsconfig.json", "{}"), ("shared/package.json", "{}")],
+            [false, true],
+        ),
+        (&[("app/tsconfig.json", &referring), ("shared/tsconfig.json", "{}")], [false, true]),
+        (&[("tsconfig.json", &only_web)], [true, true]),
+    ] {
+        let project = Files::new(configs);
+        project.write("app/app.ts", "import './a'; import '../shared/b'");
+        ["app/a.ts", "shared/b.ts"].iter().for_each(|name| project.write(name, "class A { field?: 1 }"));
+        let modules = project.collect().unwrap().modules;
+        assert_eq!([1, 2].map(|index| modules[index].source.contains("field")), have_fields, "{configs:?}");
+    }
+}
+
+#[test]
 fn barrel_passes_on_only_imported_names_unless_its_package_has_side_effects() {
     let project = Files::new(&[
         ("app/app.ts", "import { a, d } from 'p'; a(d)"),
@@ -233,13 +260,19 @@ fn page_gets_javascript_for_its_typescript() {
         ("web/old.js", ""),
         ("app.ts", ""),
     ]);
-    let files = project.page().unwrap().files;
+    let page::PageScripts { files, warnings } = project.page().unwrap();
+    assert_eq!(warnings, ["web/index.html names web/main.ts, which browsers can't run; its script is web/main.js"]);
     assert_eq!(Vec::from_iter(files.keys()), ["index.html", "lib.ts.js", "main.js"]);
     assert_eq!(files["index.html"], "<a href='main.ts'></a><SCRIPT type=module SRC='/main.js?2'></SCRIPT>");
     assert_eq!(files["main.js"], "import { a } from \"./lib.ts.js\";\na(import(\"./old.js\"));\n");
-    for (source, expected) in [("import '../app'", "outside"), ("import 'preact'", "import map"), ("(", "SyntaxError")]
-    {
-        project.write("web/lib.ts", source);
+    for (source, expected) in [
+        ("import '../app'", "outside"),
+        ("import './index.html'", "no script"),
+        ("export { B } from './main'", "`type B`"),
+        ("import 'preact'", "import map"),
+        ("(", "SyntaxError"),
+    ] {
+        project.write("web/lib.ts", format!("{source}; export enum a {{}}"));
         let error = project.page().unwrap_err().to_string();
         assert!(error.starts_with("web/lib.ts:1:") && error.contains(expected), "{error}");
     }

@@ -7,7 +7,7 @@ use std::{io::Read as _, path::Path};
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use replicator_machine::{Limits, QueryOutcome, RequestResult, Rules, precompile};
+use replicator_machine::{Limits, QueryOutcome, RequestResult, Rules, precompile, with_apply_stack};
 use replicator_runtime::{Application, CallKind, Context, Setup, Swap};
 use replicator_types::{Position, Seed, Sequence, SessionId, User};
 use serde_json::{Value, json};
@@ -42,6 +42,16 @@ pub fn limits_line(limits: &Limits) -> String {
 /// If the answer is neither JSON nor MessagePack.
 pub fn parse_answer(answer: &[u8]) -> Result<Value> {
     Ok(if answer.starts_with(b"{") { serde_json::from_slice(answer)? } else { rmp_serde::from_slice(answer)? })
+}
+
+/// Returns the last answer of `module` to the recording in `file`.
+///
+/// # Errors
+/// If the file is no recording, if the module refuses the state, or if a call has a fault.
+pub fn repeat(file: &Path, module: &[u8]) -> Result<Vec<u8>> {
+    let compiled = precompile(module)?;
+    let app = compiled.info().word("app").context("the module names no application")?;
+    with_apply_stack(|| Ok(Repeated::run(file, app, module, &mut Vec::new())?.answer))?
 }
 
 struct Call {

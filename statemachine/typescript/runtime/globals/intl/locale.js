@@ -42,7 +42,7 @@ export function tagsOf(locales = []) {
 export function findLocale(locales = "en-US", options = {}) {
   choice(options, "localeMatcher", ["best fit", "lookup"]);
   choice(options, "numberingSystem", ["latn"]);
-  const tag = tagsOf(locales)[0] ?? "en-US";
+  const tag = tagsOf(locales).find((tag) => tag !== "default") ?? "en-US";
   if (Object.hasOwn(LOCALES, tag)) return { tag, table: LOCALES[tag] };
   const syntax = /^(\w\w)(-\w\w)?(-u(?=-)(?:-ca-gregory)?(?:-nu-latn)?)?$/;
   const [, language, region = "", extension = ""] = syntax.exec(tag.toLowerCase()) ?? [];

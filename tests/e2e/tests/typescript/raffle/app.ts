@@ -1,4 +1,4 @@
-// A service with two mistakes, whose answers depend on users, times and random numbers.
+// A service with three mistakes, whose answers depend on users, times and random numbers.
 import { query, request, service, sql, t } from "replicator";
 
 export default service({
@@ -12,5 +12,8 @@ export default service({
       const Ticket = { id: t.string, text: t.string, at: t.int };
       return sql`select * from ticket where owner = ${cx.user} limit 2`.all(Ticket);
     }),
+    count: request({}, t.int, () => ++calls),
   },
 });
+
+let calls = 0;

@@ -14,6 +14,7 @@ enum Code { Closed = Full + 1 }
 
 export const enums = () => [Status, Code];
 export const enumsWithValuesOfOtherFiles = () => [Staff, Rank];
+export const changedEnum = () => [Object.assign(Code, { Full: 5 }).Full, Code.Full, Object.assign(Code, { Full: 1 })];
 export const alias = () => most;
 
 class Ticket {}
@@ -80,7 +81,7 @@ export function casesShareOneScope(kind = 1) {
 
 export async function failedIteratorIsNotClosed() {
   const seen: unknown[] = [];
-  const rows = { next: () => Promise.reject("lost"), return: async () => ({ value: seen.push("closed") }) };
+  const rows: AsyncIterator<number> = { next: () => Promise.reject("lost"), return: async () => ({ value: seen.push("closed") }) };
   try {
     for await (const row of { [Symbol.asyncIterator]: () => rows }) seen.push(row);
   } catch (error) {

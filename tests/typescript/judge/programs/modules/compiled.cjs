@@ -1,4 +1,3 @@
-// eslint-disable-next-line no-redeclare
 var exports = exports || {};
 exports.__esModule = true;
 exports.default = "set process.env.NODE_ENV first";

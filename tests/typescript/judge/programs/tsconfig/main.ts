@@ -33,6 +33,7 @@ export function fieldsAreAssignments() {
   class Deadline {
     seconds = this.minutes * 60;
     [key] = 1;
+    [Symbol.for("kind")] = "deadline";
     constructor(private minutes: number) {}
   }
   return [[new Ticket({ title: "printer" }), new Reply({}), new Deadline(2)].map(Object.entries), Object.keys(Ticket), seen];

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
+use replicator_machine::RequestResult;
 use replicator_offline::client_response;
-use replicator_typescript::{MAIN_FILE, parse_answer};
+use replicator_typescript::{MAIN_FILE, parse_answer, repeat};
 use serde_json::{Value, json};
 
 use super::{Case, complete_answer};
@@ -24,6 +25,21 @@ pub(super) fn check_place(file: &Path, name: &str) -> anyhow::Result<()> {
         file.display()
     );
     Ok(())
+}
+
+/// Checks that the recording gives the cluster's answer with the cluster's module. Otherwise its test would pass at once.
+pub(super) fn check_recording(file: &Path, module: &[u8], answer: &RequestResult) -> anyhow::Result<()> {
+    let (repeated, seen) = (repeat(file, module), client_response(answer));
+    if repeated.as_deref().ok() == seen.ok() {
+        return Ok(());
+    }
+    bail!(
+        "a test can't repeat this answer, but gets {}. Probably the answer depends on a variable, which a recording \
+         doesn't have: `replicator module check` names those",
+        repeated
+            .and_then(|answer| parse_answer(&answer))
+            .map_or_else(|error| format!("{error:#}"), |answer| answer.to_string())
+    )
 }
 
 /// Returns the wrong answer for people, and the test.
