@@ -8,13 +8,13 @@ use swc_ecma_parser::{EsSyntax, Lexer, Parser, Syntax, TsSyntax};
 use swc_ecma_transforms_base::{
     fixer::fixer,
     helpers::{HELPERS, Helpers, inject_helpers},
-    hygiene, resolver,
+    resolver,
 };
 use swc_ecma_transforms_proposal::{decorator_2023_11::decorator_2023_11, decorators};
 use swc_ecma_transforms_typescript::{Config, typescript};
 
 use crate::{
-    corrections, imports, print,
+    corrections, imports, names, print,
     protocol::{ImportKind, Script, Settings, Source},
 };
 
@@ -24,7 +24,7 @@ pub(crate) struct File<'a> {
     positions: &'a SourceFile,
     /// The mark of the names that the file doesn't declare.
     unresolved: Mark,
-    top_level: Mark,
+    pub(crate) top_level: Mark,
 }
 
 impl File<'_> {
@@ -136,8 +136,8 @@ fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, S
 
     // Names can collide only if swc has added some, or has moved code. Other files keep all their names.
     if features.has_scopes || features.has_decorators || features.has_accessors || settings.assigns_fields {
-        let names = hygiene::Config { keep_class_names: true, top_level_mark: file.top_level, ignore_eval: true };
-        program.mutate((inject_helpers(file.unresolved), hygiene::hygiene_with_config(names)));
+        program.mutate(inject_helpers(file.unresolved));
+        names::separate(file, &mut program);
     }
     program.mutate(fixer(None));
     (script.code, script.lines) = print::print(file, &program);

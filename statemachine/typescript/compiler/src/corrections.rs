@@ -24,7 +24,13 @@ pub(crate) struct Features {
 
 pub(crate) fn prepare(file: &File<'_>, program: &mut Program) -> Result<Features, String> {
     let settings = &file.source.settings;
-    let mut pass = Before { settings, features: Features::default(), is_in_decorator: false, refusal: None };
+    let mut pass = Before {
+        settings,
+        features: Features::default(),
+        is_in_decorator: false,
+        variables: Vec::new(),
+        refusal: None,
+    };
     if let (true, Program::Module(module)) = (settings.has_legacy_decorators, &mut *program) {
         decorators::separate_default_export(module);
     }
@@ -43,6 +49,8 @@ struct Before<'a> {
     settings: &'a Settings,
     features: Features,
     is_in_decorator: bool,
+    /// The names that `let` or `var` have declared so far, in any scope.
+    variables: Vec<Id>,
     refusal: Option<Refusal>,
 }
 
@@ -55,6 +63,13 @@ impl VisitMut for Before<'_> {
         self.is_in_decorator = was_in_decorator;
     }
 
+    fn visit_mut_decl(&mut self, declaration: &mut Decl) {
+        if declaration.as_var().is_some_and(|group| group.kind != VarDeclKind::Const) {
+            self.variables.extend(declared_names(declaration));
+        }
+        declaration.visit_mut_children_with(self);
+    }
+
     fn visit_mut_private_name(&mut self, name: &mut PrivateName) {
         if self.is_in_decorator {
             self.refusal.get_or_insert((name.span, "a decorator can't use a #private name; use `private`"));
@@ -64,7 +79,7 @@ impl VisitMut for Before<'_> {
     fn visit_mut_class(&mut self, class: &mut Class) {
         for member in &class.body {
             self.features.has_accessors |= member.is_auto_accessor();
-            let of_field = fields::check(member).filter(|_| self.settings.assigns_fields);
+            let of_field = fields::check(member, &self.variables).filter(|_| self.settings.assigns_fields);
             self.refusal = self.refusal.or(of_field).or(decorators::check_member(self.settings, member));
         }
         if self.settings.has_legacy_decorators && !class.decorators.is_empty() {

@@ -8,11 +8,13 @@ use swc_ecma_utils::{ExprFactory, constructor::inject_after_super, default_const
 
 use crate::{corrections::Refusal, enums::count_names};
 
-/// Refuses a member that [`assign`] would evaluate in another order than `tsc`.
-pub(crate) fn check(member: &ClassMember) -> Option<Refusal> {
+/// Refuses a member that [`assign`] would evaluate at another time than `tsc`.
+pub(crate) fn check(member: &ClassMember, variables: &[Id]) -> Option<Refusal> {
+    let may_change =
+        |name: &Expr| !is_constant(name) || name.as_ident().is_some_and(|name| variables.contains(&name.to_id()));
     let span = match member {
         ClassMember::AutoAccessor(accessor) => accessor.span,
-        ClassMember::ClassProp(field) if !is_constant(&field.key.as_computed()?.expr) => field.span,
+        ClassMember::ClassProp(field) if may_change(&field.key.as_computed()?.expr) => field.span,
         _ => return None,
     };
     Some((

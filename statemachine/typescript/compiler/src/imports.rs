@@ -34,11 +34,13 @@ pub(crate) fn scan(file: &File<'_>, program: &mut Program) -> Result<Script, Str
     scanner.error.map_or(Ok(scanner.script), Err)
 }
 
-/// Returns the names that a declaration of JavaScript binds.
+/// Returns the names that a declaration binds to values.
 pub(crate) fn declared_names(declaration: &Decl) -> Vec<Id> {
     match declaration {
         Decl::Class(ClassDecl { ident, .. }) | Decl::Fn(FnDecl { ident, .. }) => vec![ident.to_id()],
         Decl::Var(variables) => find_pat_ids(&variables.decls),
+        Decl::Using(resources) => find_pat_ids(&resources.decls),
+        Decl::TsEnum(declaration) => vec![declaration.id.to_id()],
         _ => Vec::new(),
     }
 }

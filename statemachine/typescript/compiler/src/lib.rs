@@ -12,6 +12,7 @@ mod enums;
 mod fields;
 mod host;
 mod imports;
+mod names;
 mod print;
 mod protocol;
 mod resolve;

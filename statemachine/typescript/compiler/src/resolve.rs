@@ -72,12 +72,24 @@ impl Resolvers {
         let Some(main) = self.main.as_ref().filter(|_| !is_in_package(file)) else {
             return self.exact.find_tsconfig(file);
         };
-        let beside = self.exact.find_tsconfig(main)?.filter(|config| Some(config.directory()) == main.parent());
+        // A listed file beside the main file may import it.
+        let is_beside = |config: &Arc<TsConfig>| {
+            config.files.iter().flatten().chain([&config.path]).any(|one| one.parent() == main.parent())
+        };
+        let beside = self.exact.find_tsconfig(main)?.filter(is_beside);
         let of_main = self.strict.find_tsconfig(main)?.or(beside);
         let is_other_project = |own: &Arc<TsConfig>| {
             let is_package =
                 !main.starts_with(own.directory()) && Files.metadata(&own.directory().join("package.json")).is_ok();
-            is_package || of_main.iter().all(|config| config.references_resolved.iter().any(|one| one.path == own.path))
+            let is_apart = |config: &Arc<TsConfig>| {
+                config.references_resolved.iter().any(|one| one.path == own.path)
+                    || config
+                        .exclude
+                        .iter()
+                        .flatten()
+                        .any(|folder| own.path.starts_with(config.directory().join(folder)))
+            };
+            is_package || of_main.iter().all(is_apart)
         };
         Ok(self.strict.find_tsconfig(file).ok().flatten().filter(is_other_project).or(of_main))
     }
@@ -141,7 +153,7 @@ impl Resolvers {
     /// Whether the target is ES2022 or later. Its default is ES5 before TypeScript 6, unless `module` names Node.js.
     fn target_has_fields(&self, config: &TsConfig) -> bool {
         if let Some(target) = &config.compiler_options.target {
-            return !target.get(2..).and_then(|year| year.parse::<u32>().ok()).is_some_and(|year| year < 2022);
+            return target.get(2..).and_then(|year| year.parse::<u32>().ok()).is_none_or(|year| year >= 2022);
         }
         let major = |found: Resolution| found.package_json()?.version()?.split('.').next()?.parse::<u32>().ok();
         let installed = self.exact.resolve(config.directory(), "typescript/package.json").ok().and_then(major);

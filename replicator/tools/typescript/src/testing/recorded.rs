@@ -15,7 +15,7 @@ use wasmparser::{Parser, Payload};
 
 use super::{
     carrier::{self, HEADER_BYTES},
-    service::{Origin, response_of},
+    service::{Fault, Origin, response_of},
 };
 
 /// Begins the first line, which has the cluster's limits as JSON.
@@ -44,14 +44,17 @@ pub fn parse_answer(answer: &[u8]) -> Result<Value> {
     Ok(if answer.starts_with(b"{") { serde_json::from_slice(answer)? } else { rmp_serde::from_slice(answer)? })
 }
 
-/// Returns the last answer of `module` to the recording in `file`.
+/// Returns the last answer of `module` to the recording in `file`. None if a call has a fault.
 ///
 /// # Errors
-/// If the file is no recording, if the module refuses the state, or if a call has a fault.
-pub fn repeat(file: &Path, module: &[u8]) -> Result<Vec<u8>> {
+/// If the file is no recording, or if the module refuses the state.
+pub fn repeat(file: &Path, module: &[u8]) -> Result<Option<Vec<u8>>> {
     let compiled = precompile(module)?;
     let app = compiled.info().word("app").context("the module names no application")?;
-    with_apply_stack(|| Ok(Repeated::run(file, app, module, &mut Vec::new())?.answer))?
+    with_apply_stack(|| match Repeated::run(file, app, module, &mut Vec::new()) {
+        Err(error) if error.is::<Fault>() => Ok(None),
+        repeated => Ok(Some(repeated?.answer)),
+    })?
 }
 
 struct Call {

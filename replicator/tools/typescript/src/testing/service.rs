@@ -243,12 +243,14 @@ fn answer_of(result: &RequestResult) -> Result<String> {
     Ok(String::from_utf8_lossy(response_of(result)?).into_owned())
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the service has failed: {0}")]
+pub(super) struct Fault(String);
+
 /// Returns the reply or the refusal that a client gets. A fault is an error.
 pub(super) fn response_of(result: &RequestResult) -> Result<&[u8]> {
     match result {
         RequestResult::Reply(reply) => Ok(reply),
-        RequestResult::Trap(trap) => {
-            trap.answer().map(str::as_bytes).with_context(|| format!("the service has failed: {}", trap.message))
-        }
+        RequestResult::Trap(trap) => trap.answer().map(str::as_bytes).ok_or_else(|| Fault(trap.message.clone()).into()),
     }
 }

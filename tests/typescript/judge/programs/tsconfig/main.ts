@@ -33,6 +33,7 @@ export function fieldsAreAssignments() {
   class Deadline {
     seconds = this.minutes * 60;
     [key] = 1;
+    // @ts-expect-error: tsc wants a constant, but compiles this too.
     [Symbol.for("kind")] = "deadline";
     constructor(private minutes: number) {}
   }

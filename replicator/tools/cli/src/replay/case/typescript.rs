@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use replicator_machine::RequestResult;
 use replicator_offline::client_response;
 use replicator_typescript::{MAIN_FILE, parse_answer, repeat};
@@ -29,16 +29,14 @@ pub(super) fn check_place(file: &Path, name: &str) -> anyhow::Result<()> {
 
 /// Checks that the recording gives the cluster's answer with the cluster's module. Otherwise its test would pass at once.
 pub(super) fn check_recording(file: &Path, module: &[u8], answer: &RequestResult) -> anyhow::Result<()> {
-    let (repeated, seen) = (repeat(file, module), client_response(answer));
-    if repeated.as_deref().ok() == seen.ok() {
-        return Ok(());
-    }
+    let other = match repeat(file, module).context("the cluster's own module can't repeat the recording")? {
+        repeated if repeated.as_deref() == client_response(answer).ok() => return Ok(()),
+        Some(other) => parse_answer(&other)?.to_string(),
+        None => "a fault".to_owned(),
+    };
     bail!(
-        "a test can't repeat this answer, but gets {}. Probably the answer depends on a variable, which a recording \
-         doesn't have: `replicator module check` names those",
-        repeated
-            .and_then(|answer| parse_answer(&answer))
-            .map_or_else(|error| format!("{error:#}"), |answer| answer.to_string())
+        "a test can't repeat this answer, but gets {other}. Probably the answer depends on a variable, which a \
+         recording doesn't have: `replicator module check` names those"
     )
 }
 

@@ -1,0 +1,47 @@
+//! Renames variables where the author's names and those that swc has added would collide.
+
+use swc_ecma_ast::*;
+use swc_ecma_transforms_base::hygiene::{Config, hygiene_with_config};
+use swc_ecma_visit::{VisitMut, VisitMutWith};
+
+use crate::compile::File;
+
+pub(crate) fn separate(file: &File<'_>, program: &mut Program) {
+    let config = Config { keep_class_names: true, top_level_mark: file.top_level, ignore_eval: true };
+    program.mutate(hygiene_with_config(config));
+    program.visit_mut_with(&mut BlockFunctions { file, in_scope: Vec::new() });
+}
+
+/// Gives the functions in blocks their names back. swc renames them as if they were visible outside of their blocks,
+/// which they aren't in strict mode, and that changes their `name`.
+struct BlockFunctions<'a> {
+    file: &'a File<'a>,
+    in_scope: Vec<Ident>,
+}
+
+impl VisitMut for BlockFunctions<'_> {
+    fn visit_mut_block_stmt(&mut self, block: &mut BlockStmt) {
+        let cases = block.stmts.iter().filter_map(Stmt::as_switch).flat_map(|switch| &switch.cases);
+        let statements = block.stmts.iter().chain(cases.flat_map(|case| &case.cons));
+        let outer = self.in_scope.len();
+        self.in_scope.extend(statements.filter_map(|one| Some(one.as_decl()?.as_fn_decl()?.ident.clone())));
+        block.visit_mut_children_with(self);
+        self.in_scope.truncate(outer);
+    }
+
+    fn visit_mut_ident(&mut self, name: &mut Ident) {
+        // The span of a variable's declaration includes its type.
+        let written = |name: &Ident| {
+            let text = self.file.source.text.get(self.file.range(name.span))?;
+            text.split(|next| !Ident::is_valid_continue(next)).next().filter(|word| !word.is_empty())
+        };
+        if self.in_scope.iter().any(|function| function.sym == name.sym && written(function) == written(name))
+            && let Some(original) = written(name)
+                .filter(|original| name.sym.strip_prefix(original).is_some_and(|rest| rest.parse::<u32>().is_ok()))
+        {
+            name.sym = original.into();
+        }
+    }
+
+    fn visit_mut_ts_type(&mut self, _: &mut TsType) {}
+}
