@@ -79,6 +79,8 @@ fn removed_member_leaves_without_waiting_for_a_tick_and_stays_out() {
     harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Remove(DiskId(1))));
     assert_eq!(harness.chain(), ["2.1", "3.1"]);
     assert_eq!(harness.done, [CoordinatorEffect::ChangeDone(ChangeRequest::Remove(DiskId(1)))]);
+    harness.ticks(harness.coordinator.cold_ticks());
+    harness.step(CoordinatorEvent::Voters([2, 3].map(DiskId).to_vec()));
     harness.ticks(2_000);
     assert_eq!(harness.chain(), ["2.1", "3.1"]);
 }
