@@ -5,7 +5,7 @@ use swc_common::{DUMMY_SP, Span, util::take::Take};
 use swc_ecma_ast::*;
 use swc_ecma_visit::{VisitMut, VisitMutWith};
 
-use crate::{compile::File, decorators, enums, fields, imports::declared_names, protocol::Settings};
+use crate::{compile::File, decorators, enums, fields, imports::declared_names, names, protocol::Settings};
 
 /// What a file uses of TypeScript.
 #[derive(Default)]
@@ -49,7 +49,7 @@ struct Before<'a> {
     settings: &'a Settings,
     features: Features,
     is_in_decorator: bool,
-    /// The names that `let` or `var` have declared so far, in any scope.
+    /// The names that `let` or `var` have declared so far, in the enclosing scopes.
     variables: Vec<Id>,
     refusal: Option<Refusal>,
 }
@@ -68,6 +68,12 @@ impl VisitMut for Before<'_> {
             self.variables.extend(declared_names(declaration));
         }
         declaration.visit_mut_children_with(self);
+    }
+
+    fn visit_mut_stmts(&mut self, statements: &mut Vec<Stmt>) {
+        let outer = self.variables.len();
+        statements.visit_mut_children_with(self);
+        self.variables.truncate(outer);
     }
 
     fn visit_mut_private_name(&mut self, name: &mut PrivateName) {
@@ -166,6 +172,7 @@ impl VisitMut for After<'_> {
     fn visit_mut_call_expr(&mut self, call: &mut CallExpr) {
         call.visit_mut_children_with(self);
         decorators::inherit_metadata(call);
+        names::rename_namespace_object(call);
     }
 
     /// Removes the temporary case of a `switch`. Without a block around it, swc would rename what shadows a name.

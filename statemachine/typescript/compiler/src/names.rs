@@ -2,6 +2,7 @@
 
 use swc_ecma_ast::*;
 use swc_ecma_transforms_base::hygiene::{Config, hygiene_with_config};
+use swc_ecma_utils::replace_ident;
 use swc_ecma_visit::{VisitMut, VisitMutWith};
 
 use crate::compile::File;
@@ -10,6 +11,16 @@ pub(crate) fn separate(file: &File<'_>, program: &mut Program) {
     let config = Config { keep_class_names: true, top_level_mark: file.top_level, ignore_eval: true };
     program.mutate(hygiene_with_config(config));
     program.visit_mut_with(&mut BlockFunctions { file, in_scope: Vec::new() });
+}
+
+/// Renames the parameter of the function that swc makes of a namespace. A class with the namespace's name keeps that
+/// name, and would hide the parameter, through which its methods reach the namespace's other exports.
+pub(crate) fn rename_namespace_object(call: &mut CallExpr) -> Option<()> {
+    let function = &mut call.callee.as_mut_expr()?.unwrap_parens_mut().as_mut_fn_expr()?.function;
+    let old = function.params.first().filter(|_| function.span.is_dummy())?.pat.as_ident()?.to_id();
+    let new = Ident::new_private(format!("{}$", old.0).into(), function.span);
+    replace_ident(function, old, &new);
+    Some(())
 }
 
 /// Gives the functions in blocks their names back. swc renames them as if they were visible outside of their blocks,

@@ -67,7 +67,7 @@ impl Resolvers {
     }
 
     /// Returns the tsconfig.json for an escaped path. As in `tsc`, that of the main file holds for all that it imports,
-    /// except for other projects, which are compiled by themselves.
+    /// except for tests and other projects, which are compiled by themselves.
     fn config(&self, file: &Path) -> Result<Option<Arc<TsConfig>>, ResolveError> {
         let Some(main) = self.main.as_ref().filter(|_| !is_in_package(file)) else {
             return self.exact.find_tsconfig(file);
@@ -81,15 +81,8 @@ impl Resolvers {
         let is_other_project = |own: &Arc<TsConfig>| {
             let is_package =
                 !main.starts_with(own.directory()) && Files.metadata(&own.directory().join("package.json")).is_ok();
-            let is_apart = |config: &Arc<TsConfig>| {
-                config.references_resolved.iter().any(|one| one.path == own.path)
-                    || config
-                        .exclude
-                        .iter()
-                        .flatten()
-                        .any(|folder| own.path.starts_with(config.directory().join(folder)))
-            };
-            is_package || of_main.iter().all(is_apart)
+            let refers = |config: &Arc<TsConfig>| config.references_resolved.iter().any(|one| one.path == own.path);
+            is_package || of_main.iter().all(refers) || file.to_string_lossy().ends_with(".test.ts")
         };
         Ok(self.strict.find_tsconfig(file).ok().flatten().filter(is_other_project).or(of_main))
     }

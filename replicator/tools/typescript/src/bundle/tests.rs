@@ -202,7 +202,7 @@ fn tsconfig_of_the_main_file_holds_for_its_imports_but_not_for_other_projects() 
         (&[("app/tsconfig.json", &referring), ("shared/tsconfig.json", "{}")], [false, true]),
         (&[("tsconfig.json", &only_web)], [true, true]),
         (&[("tsconfig.json", &old(r#""files": ["app/index.ts"]"#))], [false, false]),
-        (&[("tsconfig.json", &old(r#""exclude": ["shared"]"#)), ("shared/tsconfig.json", "{}")], [false, true]),
+        (&[("tsconfig.json", &old(r#""exclude": ["shared"]"#)), ("shared/tsconfig.json", "{}")], [false, false]),
     ] {
         let project = Files::new(configs);
         project.write("app/app.ts", "import './a'; import '../shared/b'");

@@ -28,6 +28,20 @@ namespace Ticket.Limits {
   export const twice = () => 2 * open;
 }
 
+namespace Money {
+  export const max = 3;
+  export class Money {
+    limit = max;
+  }
+}
+namespace parse {
+  export const base = 10;
+  export function parse() {
+    return base;
+  }
+}
+
+export const namesakesOfNamespaces = () => [new Money.Money().limit, Money.Money.name, parse.parse(), parse.parse.name];
 export const namespaces = () => [Ticket.Limits.raise(), Ticket.Limits.open, Ticket.Limits.twice()];
 
 export function typeBetweenStatementsWithoutSemicolons() {
