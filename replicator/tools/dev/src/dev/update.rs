@@ -87,11 +87,17 @@ pub(super) async fn update(
             ),
         },
     };
+    // Until a node has activated the version, it would tell a client that the new methods don't exist.
+    for index in 0..=COMPARED_NODE {
+        if cluster.status(index).await.is_ok() {
+            let _ =
+                cluster.wait_status(index, "has activated it", |status| status.applied_log_index >= log_index).await;
+        }
+    }
     let [app, version] = ["app", "version"].map(|key| word(&uploaded.description, key).unwrap_or_default());
     step(&format!("{app} {version} runs from log index {log_index} on, after {steps}"));
     let index = COMPARED_NODE;
     if (pause > LONG_PAUSE || build.module.len() > LARGE_MODULE_BYTES) && cluster.status(index).await.is_ok() {
-        let _ = cluster.wait_status(index, "has activated it", |status| status.applied_log_index >= log_index).await;
         // Without the image, the next comparison only takes longer.
         if let Ok(mut admin) = client.admin(&cluster[index].client_address).await {
             let _ = admin.take_snapshot(pb::TakeSnapshotRequest {}).await;
