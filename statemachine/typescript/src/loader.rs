@@ -1,7 +1,7 @@
 //! The ES modules that the build has registered, and how their imports are resolved.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeMap,
     ffi::{CStr, CString},
     mem::take,
@@ -42,6 +42,8 @@ thread_local! {
     static MODULES: RefCell<BTreeMap<String, Module>> = const { RefCell::new(BTreeMap::new()) };
     /// The lines of the source that the loader is compiling.
     static LOADING: RefCell<Option<Lines>> = const { RefCell::new(None) };
+    /// The line of the last token that QuickJS has read.
+    static LAST_LINE: Cell<c_int> = const { Cell::new(0) };
 }
 
 // SAFETY, for all calls of QuickJS in this file: the context is valid, and QuickJS passes strings that end in a NUL.
@@ -120,7 +122,7 @@ fn compile(name: &str, source: (String, Lines), script: Option<(String, Lines)>)
         // QuickJS loads a module's imports before it returns, but only after it has parsed all of the module.
         let result = Value::evaluate(name, &source, flags);
         LOADING.set(None);
-        result
+        result.map_err(|thrown| with_place(thrown.take(), name))
     };
     let script = script.map(|script| evaluate(script, JS_EVAL_TYPE_GLOBAL)).transpose()?;
     let module = evaluate(source, JS_EVAL_TYPE_MODULE | JS_EVAL_FLAG_COMPILE_ONLY)?;
@@ -128,6 +130,14 @@ fn compile(name: &str, source: (String, Lines), script: Option<(String, Lines)>)
         unsafe { Value::checked(JS_GetImportMeta(context(), module.address().cast())) }?.set("script", script);
     }
     Ok(module)
+}
+
+/// Throws an error of the parser, with a place if it has none, as that for an invalid regular expression.
+fn with_place(error: Value, file: &str) -> Thrown {
+    if error.get("stack").is_ok_and(|stack| stack.to_text().is_ok_and(|stack| stack.is_empty())) {
+        error.set("stack", format!("    at {file}:{}:1", LAST_LINE.get()).as_str().into());
+    }
+    Thrown::new(error)
 }
 
 /// Whether QuickJS is compiling a file of the build, and not the text of an `eval`.
@@ -139,8 +149,9 @@ extern "C" fn engine_is_loading() -> bool {
 /// Returns the author's line for the byte at `offset` in the source that QuickJS is compiling, or else `line`.
 #[unsafe(no_mangle)]
 extern "C" fn engine_source_line(offset: usize, line: c_int) -> c_int {
-    LOADING.with_borrow(|lines| {
+    LAST_LINE.set(LOADING.with_borrow(|lines| {
         let lines = lines.as_deref().unwrap_or_default();
         lines[..lines.partition_point(|(start, _)| *start <= offset)].last().map_or(line, |(_, line)| *line)
-    })
+    }));
+    LAST_LINE.get()
 }

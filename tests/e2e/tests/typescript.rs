@@ -108,7 +108,7 @@ fn mistakes_are_named_with_their_lines() {
 
         // The compiler joins lines, moves the values of fields, and adds functions of its own.
         let tsconfig = app.read("tsconfig.json")?;
-        app.write("old.cjs", "exports.fail = () =>\n  null.a;")?;
+        app.write("old.cjs", "exports.fail = () =>\n  exports.a.b;")?;
         for (code, target, place) in [
             ("interface A {\n}\nString('😀',\n  [1]\n    .map(nope),\n  2);", "esnext", "app.ts:5: Reference"),
             ("class A {\n  constructor() {}\n  b() {}\n  c = nope();\n}\nnew A();", "es2020", "app.ts:4: Reference"),
