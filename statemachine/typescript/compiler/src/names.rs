@@ -18,7 +18,7 @@ pub(crate) fn separate(file: &File<'_>, program: &mut Program) {
 pub(crate) fn rename_namespace_object(call: &mut CallExpr) -> Option<()> {
     let function = &mut call.callee.as_mut_expr()?.unwrap_parens_mut().as_mut_fn_expr()?.function;
     let old = function.params.first().filter(|_| function.span.is_dummy())?.pat.as_ident()?.to_id();
-    let new = Ident::new_private(format!("{}$", old.0).into(), function.span);
+    let new = Ident::new_private(format!("{}$$namespace", old.0).into(), function.span);
     replace_ident(function, old, &new);
     Some(())
 }
