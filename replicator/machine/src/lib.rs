@@ -59,5 +59,5 @@ pub use replicator_runtime::bare;
 pub use replicator_runtime::{
     CodeLock, CodeStore, CompiledModule, Compiler, CopyDuration, DetachedQuery, Halt, Presenter, QueryEnd,
     RecordedCall, Rehearsal, Sandbox, SandboxError, SharedModule, Shown, StateReader, SwapError, apply_stack_bytes,
-    engine_fingerprint, free_host_memory, host_memory_limit, keep_memory_once, precompile, with_apply_stack,
+    engine_fingerprint, free_host_memory, host_memory_limit, keep_memory_once, precompile, prepare, with_apply_stack,
 };

@@ -11,6 +11,7 @@ use replicator_module::{
 use replicator_types::ModuleHash;
 use wasmtime::Module;
 use wasmtime_wizer::Wizer;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     code_store::Compiler,
@@ -24,20 +25,35 @@ use crate::{
 /// How many unused compiled modules are kept for later use.
 const CACHE_ENTRIES_MAX: usize = 8;
 
+static CACHE: Cache = Cache(Mutex::new(Vec::new()));
+
 /// Checks and compiles a module, and reads its description in a separate instance. Call this when a module arrives, but
 /// not on the apply thread: it takes about 100 ms for a module of 250 KB, unless only its data is new.
 ///
 /// # Errors
 /// [`Halt::ModuleRefused`] if the module can't run on any host. Any other halt is a problem of this host.
 pub fn precompile(bytes: &[u8]) -> Result<SharedModule, Halt> {
-    prepare(hash(bytes), bytes)
+    find_or_compile(hash(bytes), bytes)
+}
+
+/// Like [`precompile`], for `bytes` that should have the hash `wanted`. If that module is in the cache, they are only
+/// compared with its checksum: SHA-256 takes tens of milliseconds for a large module.
+///
+/// # Errors
+/// [`Halt::ModuleDamaged`] if the bytes have another hash. Also those of [`precompile`].
+pub fn prepare(wanted: ModuleHash, bytes: &[u8]) -> Result<SharedModule, Halt> {
+    let is_known = CACHE.get(wanted).is_some_and(|cached| cached.checksum == xxh3_128(bytes));
+    let found = if is_known { wanted } else { hash(bytes) };
+    if found != wanted {
+        return Err(Halt::ModuleDamaged { wanted, found });
+    }
+    find_or_compile(wanted, bytes)
 }
 
 /// Checks and compiles a module and reads its description, unless it is in the cache.
 ///
 /// Only [`Halt::ModuleRefused`] is the module's fault. It depends only on the module's bytes.
-pub fn prepare(hash: ModuleHash, bytes: &[u8]) -> Result<Arc<CompiledModule>, Halt> {
-    static CACHE: Cache = Cache(Mutex::new(Vec::new()));
+fn find_or_compile(hash: ModuleHash, bytes: &[u8]) -> Result<SharedModule, Halt> {
     let is_cached = instrument::is_counting();
     if let Some(prepared) = is_cached.then(|| CACHE.get(hash)).flatten() {
         return Ok(prepared);
@@ -57,7 +73,14 @@ pub fn prepare(hash: ModuleHash, bytes: &[u8]) -> Result<Arc<CompiledModule>, Ha
     let program = Program { module: code.module.clone(), memory };
     info.excess = info.excess.or_else(|| code.excess.clone());
     guest::describe(&program, &mut info)?;
-    let prepared = Arc::new(CompiledModule { hash, code, info, program, names: FunctionNames::of(bytes) });
+    let prepared = Arc::new(CompiledModule {
+        hash,
+        checksum: xxh3_128(bytes),
+        code,
+        info,
+        program,
+        names: FunctionNames::of(bytes),
+    });
     Ok(if is_cached { CACHE.put(prepared) } else { prepared })
 }
 

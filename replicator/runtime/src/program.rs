@@ -16,6 +16,8 @@ pub type SharedModule = Arc<CompiledModule>;
 #[derive(Debug)]
 pub struct CompiledModule {
     pub(crate) hash: ModuleHash,
+    /// A fast hash of the module's bytes, which detects a damaged copy.
+    pub(crate) checksum: u128,
     pub(crate) code: Code,
     pub(crate) info: ModuleInfo,
     pub(crate) program: Program,

@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use replicator_module::{
     activation::ActivationRefusal,
-    load,
     outcome::{AppliedEntry, Outcome, RequestRefusal, RequestResult},
     trap::Trap,
 };
@@ -409,12 +408,7 @@ pub(super) fn load_active_module(
 
 /// Loads, checks and compiles a module.
 fn load(wanted: ModuleHash, modules: &dyn ModuleSource) -> Result<Arc<CompiledModule>, Halt> {
-    let bytes = modules.module(&wanted).ok_or(Halt::ModuleMissing(wanted))?;
-    let found = load::hash(&bytes);
-    if found != wanted {
-        return Err(Halt::ModuleDamaged { wanted, found });
-    }
-    prepare(found, &bytes)
+    prepare(wanted, &modules.module(&wanted).ok_or(Halt::ModuleMissing(wanted))?)
 }
 
 /// Returns the maximum size of a session's next reply. All sessions together may store `max` bytes of replies. This

@@ -18,7 +18,7 @@ use futures::{
 use replicator_environment::catch_panic;
 use replicator_machine::{
     ActivationRefusal, Genesis, Halt, ModuleSource as _, ModuleSpan, Rules, SwapError, free_host_memory, limits::Limit,
-    precompile, with_apply_stack,
+    prepare, with_apply_stack,
 };
 use replicator_replication::Member;
 use replicator_types::ModuleHash;
@@ -157,7 +157,7 @@ async fn run(node: String, shelf: Arc<ModuleCache>, requests: Arc<Requests>, cha
     let now_us = requests.cluster_time(requests.deadline(TIME_MAX)).await.unwrap_or_default();
     let prepared = match change {
         Change::Module(hash) => {
-            let compile = move || precompile(&shelf.module(&hash).ok_or(Halt::ModuleMissing(hash))?);
+            let compile = move || prepare(hash, &shelf.module(&hash).ok_or(Halt::ModuleMissing(hash))?);
             let module = blocking(move || contain_panic(compile)).await.map_err(failed)?;
             requests.ask_machine(false, move |machine, _| machine.rehearse_activation(module, now_us).map(Some)).await?
         }

@@ -167,7 +167,11 @@ impl ModuleCache {
 
     /// Checks and compiles a module that isn't stored yet. Also returns its hash.
     pub(crate) async fn check_bytes(&self, bytes: Bytes) -> io::Result<(Result<SharedModule, Halt>, ModuleHash)> {
-        let check = move || catch_panic(|| (replicator_machine::precompile(&bytes), hash_of(&bytes)));
+        let check = move || {
+            let checked = catch_panic(|| replicator_machine::precompile(&bytes))?;
+            let hash = checked.as_ref().map_or_else(|_| hash_of(&bytes), |compiled| compiled.hash());
+            Ok((checked, hash))
+        };
         let checked = if self.folder.dir.meta().cluster.is_none() {
             // Before the cluster exists there are no clients to delay, and at low priority this could take a minute on
             // a busy machine.
@@ -237,7 +241,7 @@ impl ModuleCache {
                 return Some(Err(ModuleReadiness::Missing(error.to_string())));
             }
         };
-        match replicator_machine::precompile(&bytes) {
+        match replicator_machine::prepare(hash, &bytes) {
             Ok(compiled) => Some(Ok(compiled)),
             Err(Halt::ModuleRefused(refused)) => {
                 tracing::warn!(%hash, %refused, "a stored module can't be run by this program");

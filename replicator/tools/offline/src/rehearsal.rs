@@ -36,8 +36,8 @@ pub fn rehearse(
     progress: Progress<'_>,
 ) -> Result<Rehearsal, OfflineError> {
     let mut modules = Modules::with_fallback(history.modules());
-    let _compiled = replicator_machine::precompile(&module); // Nodes compile before the pause, too.
-    let hash = modules.add(module.clone());
+    let compiled = replicator_machine::precompile(&module); // Nodes compile before the pause, too.
+    let hash = modules.add(module);
     let modules = Arc::new(modules);
     let mut replay = Replay::begin(history, until, modules.clone())?;
     replay.run_to(until, progress)?;
@@ -53,7 +53,8 @@ pub fn rehearse(
     let began = Instant::now();
     machine.replace_module(hash).map_err(OfflineError::at(position))?;
     let pause = began.elapsed();
-    crate::check::finish_backfills(&module, &mut machine)?;
+    let interface = compiled.and_then(|compiled| compiled.interface()).unwrap_or_default();
+    crate::check::finish_backfills(&interface, &mut machine)?;
     let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let new = (hash, machine.stats().module_description);
     drop(machine);

@@ -112,7 +112,8 @@ impl Builder {
 
     fn bundle(&mut self, project: &Project, file: &Path) -> Result<Bundle> {
         let mut bundle = thread::scope(|scope| {
-            // Compiling the engine's largest functions leaves cores idle. An error comes again when the engine starts.
+            // The engine is compiled beside the scripts, as its largest functions leave cores idle. An error comes again
+            // when the engine starts.
             scope.spawn(|| replicator_machine::precompile(self.engine.wasm()));
             self.compiler
                 .run(Some(project.main_file()), |compilation| Bundle::collect(project.folder(), file, compilation))

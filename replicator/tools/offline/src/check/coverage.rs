@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use replicator_machine::{Command, Entry, Machine, RequestResult, description::word, precompile};
+use replicator_machine::{Command, Entry, Machine, RequestResult, description::word};
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -31,9 +31,8 @@ pub(super) struct Coverage {
 }
 
 impl Coverage {
-    pub(super) fn new(module: &[u8]) -> Self {
-        let interface = precompile(module).and_then(|module| module.interface()).unwrap_or_default();
-        let interface: Value = serde_json::from_str(&interface).unwrap_or_default();
+    pub(super) fn new(interface: &str) -> Self {
+        let interface: Value = serde_json::from_str(interface).unwrap_or_default();
         let methods = interface["methods"].as_array().into_iter().flatten();
         let names = methods.filter_map(|method| method["name"].as_str());
         Self { methods: names.map(|name| (name.to_owned(), false)).collect(), ..Self::default() }

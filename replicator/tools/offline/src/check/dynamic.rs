@@ -35,6 +35,7 @@ const SHIFT_BYTES: u32 = (64 << 10) + 48;
 
 pub(super) fn check(
     module: &Bytes,
+    interface: &str,
     workload: &Workload<'_>,
     progress: Progress<'_>,
     report: &mut Report,
@@ -42,7 +43,7 @@ pub(super) fn check(
     let generated;
     let history: &dyn History = match workload {
         Workload::Generated { requests, given, config } => {
-            let (history, invalid) = match generated_log::log(module, *requests, given, config) {
+            let (history, invalid) = match generated_log::log(module, interface, *requests, given, config) {
                 Err(OfflineError::Halt { source: Halt::ModuleRefused(error), .. }) => {
                     let mut told = error.to_string();
                     if !told.contains(".sql") {
@@ -64,7 +65,7 @@ pub(super) fn check(
         }
         Workload::Log(history) => *history,
     };
-    match Comparison::run(history, module, progress) {
+    match Comparison::run(history, module, Coverage::new(interface), progress) {
         Err(OfflineError::Halt { source: Halt::RollbackDiffers { index }, .. }) => {
             let told = format!("after a trap, entry {index} came to something else than the first time");
             report.add("rollback", Finding::Nondeterministic, told);
@@ -72,9 +73,14 @@ pub(super) fn check(
         run => {
             let (mut first, others) = run?;
             others.coverage.judge(&mut first, matches!(workload, Workload::Generated { .. }), report);
-            variables::check(module, first.machine(), || start_replay(history, others.hash, &others.modules), report)?;
+            variables::check(
+                interface,
+                first.machine(),
+                || start_replay(history, others.hash, &others.modules),
+                report,
+            )?;
             others.judge(&mut first, report);
-            tables::check_statements(module, first.machine(), report)?;
+            tables::check_statements(interface, first.machine(), report)?;
         }
     }
     Ok(())
@@ -186,6 +192,7 @@ impl Comparison {
     fn run<'h>(
         history: &'h dyn History,
         module: &Bytes,
+        coverage: Coverage,
         progress: Progress<'_>,
     ) -> Result<(Replay<'h>, Self), OfflineError> {
         let mut modules = Modules::with_fallback(history.modules());
@@ -201,7 +208,7 @@ impl Comparison {
             image: None,
             restored: None,
             snapshots: Vec::new(),
-            coverage: Coverage::new(module),
+            coverage,
             queries: VecDeque::new(),
         };
         let middle = from.0 + (until.0 + 1 - from.0) / 2;

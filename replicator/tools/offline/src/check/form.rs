@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use replicator_machine::{
-    Halt, Limits, LoadError, ModuleInfo,
+    Halt, Limits, LoadError, ModuleInfo, SharedModule,
     load::{self, FUNCTIONS_MAX, MODULE_BYTES_MAX},
     precompile,
 };
@@ -15,7 +15,8 @@ use super::{Finding, Report, floats, join_some};
 /// How many names of a list are printed.
 const SHOWN: usize = 8;
 
-pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) {
+/// Returns the compiled module, unless it is refused.
+pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) -> Option<SharedModule> {
     let found = ModuleNames::of(module);
     if let Some(found) = &found {
         imports(module, found, report);
@@ -30,11 +31,14 @@ pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) {
         Ok(info) => sizes(&info, report),
         Err(LoadError::Import { .. } | LoadError::MissingExport { .. }) if is_reported => {
             report.add("form", Finding::Warn, "the other checks of the format follow once these are fixed");
-            return;
+            return None;
         }
-        Err(error) => return report.add("form", Finding::Refused, sentence(&error.to_string())),
+        Err(error) => {
+            report.add("form", Finding::Refused, sentence(&error.to_string()));
+            return None;
+        }
     }
-    match compiled {
+    match &compiled {
         Err(Halt::ModuleRefused(error)) => report.add("compile", Finding::Refused, sentence(&error.to_string())),
         // The compiler failed for another reason than the module.
         Err(halt) => report.add("compile", Finding::Refused, format!("could not be tried: {halt}")),
@@ -50,6 +54,7 @@ pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) {
     if lists_floats {
         floats(module, report);
     }
+    compiled.ok().filter(|_| !report.has(Finding::Refused))
 }
 
 /// Names in the module's import and export sections.

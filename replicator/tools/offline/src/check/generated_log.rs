@@ -42,14 +42,13 @@ pub(super) const INVALID: &[u8] = b"{\"invalid\"";
 /// and why.
 pub(super) fn log(
     module: &Bytes,
+    interface: &str,
     requests: u64,
     given: &[Example],
     config: &Bytes,
 ) -> Result<(InMemoryHistory, Vec<(usize, String)>), OfflineError> {
     let mut generator = LogGenerator::begin(module, config)?;
-    // If the module fails to describe its interface, it is treated as one without a description.
-    let interface = replicator_machine::precompile(module).and_then(|module| module.interface()).unwrap_or_default();
-    let mut made = Requests::for_module(module, &interface, given);
+    let mut made = Requests::for_module(module, interface, given);
     let callers = generator.begin_users(&mut made)?;
     let (mut examples, mut invalid) = (given.iter(), Vec::new());
     let method = |request: &[u8]| ServiceCall::read(request).map(|call| call.method);

@@ -134,17 +134,16 @@ fn run_checks(
     // If the module can't be linked, the check of its imports says why.
     let linked = crate::wasi::link(module).ok().flatten().map(Bytes::from);
     let module = linked.as_ref().unwrap_or(module);
-    form::check(module, lists_floats, &mut report);
-    if report.has(Finding::Refused) {
-        return Ok(report);
-    }
+    let Some(compiled) = form::check(module, lists_floats, &mut report) else { return Ok(report) };
+    // If the module fails to describe its interface, it is treated as one without a description.
+    let interface = &compiled.interface().unwrap_or_default();
     if let Workload::Log(history) = workload {
-        tables::check_migrations(module, *history, progress, &mut report)?;
+        tables::check_migrations(module, interface, *history, progress, &mut report)?;
         if report.has(Finding::Refused) {
             return Ok(report);
         }
     }
-    dynamic::check(module, workload, progress, &mut report)?;
+    dynamic::check(module, interface, workload, progress, &mut report)?;
     if crate::wasi::is_linked(module) {
         crate::wasi::explain_differences(&mut report);
     }

@@ -1,7 +1,7 @@
 //! Checks a service with tables: its statements against its schema, and its migrations against real data.
 
 use bytes::Bytes;
-use replicator_machine::{Machine, QueryOutcome, RequestResult, TrapKind, precompile};
+use replicator_machine::{Machine, QueryOutcome, RequestResult, TrapKind};
 use replicator_types::User;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -50,19 +50,19 @@ struct Scan {
     is_selective: bool,
 }
 
-fn has_tables(module: &[u8]) -> bool {
-    let interface = precompile(module).and_then(|module| module.interface()).unwrap_or_default();
-    serde_json::from_str::<Value>(&interface).is_ok_and(|interface| interface["tables"].is_object())
+fn has_tables(interface: &str) -> bool {
+    serde_json::from_str::<Value>(interface).is_ok_and(|interface| interface["tables"].is_object())
 }
 
 /// Lets the module take over the last state of the history, and reports what its migrations drop.
 pub(super) fn check_migrations(
     module: &Bytes,
+    interface: &str,
     history: &dyn History,
     progress: Progress<'_>,
     report: &mut Report,
 ) -> Result<(), OfflineError> {
-    let Some(until) = history.committed().filter(|_| has_tables(module)) else { return Ok(()) };
+    let Some(until) = history.committed().filter(|_| has_tables(interface)) else { return Ok(()) };
     match rehearse(history, module.clone(), until, progress) {
         Ok(rehearsal) if rehearsal.losses.list.is_empty() => {
             report.add("migrations", Finding::Ok, "the module takes over the log's last state, and keeps all of it");
@@ -81,10 +81,10 @@ pub(super) fn check_migrations(
     Ok(())
 }
 
-/// Runs the statements that the migrations of the active `module` have left for later steps. The steps are those of the
+/// Runs the statements that the migrations of the active module have left for later steps. The steps are those of the
 /// cluster, because their size decides on their fuel, and on whether foreign keys hold after each.
-pub(crate) fn finish_backfills(module: &[u8], machine: &mut Machine) -> Result<(), OfflineError> {
-    if !has_tables(module) {
+pub(crate) fn finish_backfills(interface: &str, machine: &mut Machine) -> Result<(), OfflineError> {
+    if !has_tables(interface) {
         return Ok(());
     }
     let operator = User::try_from(SQL_OPERATOR.to_owned()).expect("the name is short");
@@ -114,8 +114,12 @@ pub(crate) fn finish_backfills(module: &[u8], machine: &mut Machine) -> Result<(
 }
 
 /// Lets the module that runs on `machine` prepare all of its statements, and reports each that fails.
-pub(super) fn check_statements(module: &[u8], machine: &mut Machine, report: &mut Report) -> Result<(), OfflineError> {
-    if !has_tables(module) {
+pub(super) fn check_statements(
+    interface: &str,
+    machine: &mut Machine,
+    report: &mut Report,
+) -> Result<(), OfflineError> {
+    if !has_tables(interface) {
         return Ok(());
     }
     let operator = User::try_from(SQL_OPERATOR.to_owned()).expect("the name is short");

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use replicator_machine::{Machine, QueryOutcome, RequestResult, precompile};
+use replicator_machine::{Machine, QueryOutcome, RequestResult};
 use replicator_types::User;
 use serde::Deserialize;
 use serde_json::Value;
@@ -41,14 +41,14 @@ struct Changes {
 
 /// Checks the module that has run the requests on `machine`. Reports nothing for modules in other languages.
 pub(super) fn check<'h>(
-    module: &[u8],
+    interface: &str,
     machine: &mut Machine,
     start_replay: impl FnOnce() -> Result<Replay<'h>, OfflineError>,
     report: &mut Report,
 ) -> Result<(), OfflineError> {
     let (changes, subject) = match ask_old_engine(machine) {
         Some(variables) => (Changes { variables, ..Changes::default() }, "top-level variable"),
-        None if is_typescript(module) => (watch(start_replay()?, machine.level())?, "variable"),
+        None if is_typescript(interface) => (watch(start_replay()?, machine.level())?, "variable"),
         None => return Ok(()),
     };
     // The functions with floats are the engine's, and tell the script's author nothing.
@@ -71,9 +71,8 @@ pub(super) fn check<'h>(
     Ok(())
 }
 
-fn is_typescript(module: &[u8]) -> bool {
-    let interface = precompile(module).and_then(|module| module.interface()).unwrap_or_default();
-    serde_json::from_str::<Value>(&interface).is_ok_and(|interface| interface["language"] == "typescript")
+fn is_typescript(interface: &str) -> bool {
+    serde_json::from_str::<Value>(interface).is_ok_and(|interface| interface["language"] == "typescript")
 }
 
 fn user(name: &str) -> User {

@@ -14,7 +14,7 @@ mod tables;
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use replicator_machine::{Machine, ModuleSource, SharedModule, SwapError, description::word, precompile};
+use replicator_machine::{Machine, ModuleSource, SharedModule, SwapError, description::word, prepare};
 
 pub use self::{
     collections::{Collection, Table},
@@ -103,7 +103,7 @@ impl ModuleState {
 /// Returns the compiled module that the machine runs.
 pub(crate) fn active_module(machine: &Machine, modules: &dyn ModuleSource) -> Result<SharedModule, OfflineError> {
     let hash = machine.active_module().ok_or(OfflineError::Empty)?;
-    precompile(&modules.module(&hash).ok_or(OfflineError::NoModule(hash))?).map_err(OfflineError::Query)
+    prepare(hash, &modules.module(&hash).ok_or(OfflineError::NoModule(hash))?).map_err(OfflineError::Query)
 }
 
 /// A state as one valid MessagePack value.
