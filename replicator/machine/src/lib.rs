@@ -57,7 +57,7 @@ pub use replicator_module::{
 #[doc(hidden)]
 pub use replicator_runtime::bare;
 pub use replicator_runtime::{
-    CodeLock, CodeStore, CompiledModule, Compiler, CopyDuration, DetachedQuery, Halt, Presenter, QueryEnd,
+    CodeLock, CodeStore, CompiledModule, Compiler, CopyDuration, DetachedQuery, Halt, PerfMap, Presenter, QueryEnd,
     RecordedCall, Rehearsal, Sandbox, SandboxError, SharedModule, Shown, StateReader, SwapError, apply_stack_bytes,
     engine_fingerprint, free_host_memory, host_memory_limit, keep_memory_once, precompile, prepare, with_apply_stack,
 };

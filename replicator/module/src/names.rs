@@ -1,4 +1,5 @@
-//! The names of a module's functions, from its custom section `name`. They tell where a call has run out of fuel.
+//! The names of a module's functions, from its custom section `name`. They tell where a call has run out of fuel,
+//! and where a profile has found its time.
 
 use std::{collections::HashMap, fmt};
 
@@ -29,9 +30,14 @@ impl FunctionNames {
         Self(names)
     }
 
+    /// Returns the name of a function as its author has written it.
+    pub fn get(&self, function: u32) -> Option<String> {
+        self.0.get(&function).map(|name| readable(name))
+    }
+
     /// Describes a call stack, which begins with the innermost function. None if no function has a name.
     pub fn describe(&self, stack: &[u32]) -> Option<String> {
-        let names = stack.iter().filter_map(|function| self.0.get(function)).map(|name| readable(name));
+        let names = stack.iter().filter_map(|function| self.get(*function));
         let is_library = |name: &String| LIBRARIES.iter().any(|start| name.trim_start_matches('<').starts_with(start));
         let (library, own): (Vec<String>, Vec<String>) = names.partition(is_library);
         let mut named = if own.is_empty() { library } else { own };

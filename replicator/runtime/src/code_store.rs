@@ -12,6 +12,8 @@ use replicator_types::ModuleHash;
 use wasmtime::{Engine, Module};
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::perf_map::PerfMap;
+
 /// Length of the checksum before the code. It detects damage by the disk.
 const SUM_BYTES: usize = size_of::<u128>();
 
@@ -29,6 +31,8 @@ pub struct Compiler {
     pub is_parallel: bool,
     /// Where compiled modules are stored.
     pub store: Option<Box<dyn CodeStore>>,
+    /// Where the names of compiled functions are written, for profiles.
+    pub perf_map: Option<PerfMap>,
 }
 
 impl Compiler {

@@ -62,25 +62,22 @@ fn find_or_compile(hash: ModuleHash, bytes: &[u8]) -> Result<SharedModule, Halt>
     // module, one result is dropped.
     let (mut info, shape) = load::check_outline(bytes)?;
     let (without_data, memory) = data::separate(bytes).map_err(LoadError::from)?;
-    let code_hash = load::hash(&without_data);
+    let (code_hash, names) = (load::hash(&without_data), FunctionNames::of(bytes));
     let code = match is_cached.then(|| CACHE.code(code_hash)).flatten() {
         Some(checked_before) => checked_before,
         None => {
             let excess = load::check_functions(bytes, &shape)?;
-            Code { hash: code_hash, module: load_or_compile(&instrumented(&without_data, &shape)?)?, excess }
+            let module = load_or_compile(&instrumented(&without_data, &shape)?)?;
+            if let Some(perf_map) = &Compiler::installed().perf_map {
+                perf_map.add(&module, &names);
+            }
+            Code { hash: code_hash, module, excess }
         }
     };
     let program = Program { module: code.module.clone(), memory };
     info.excess = info.excess.or_else(|| code.excess.clone());
     guest::describe(&program, &mut info)?;
-    let prepared = Arc::new(CompiledModule {
-        hash,
-        checksum: xxh3_128(bytes),
-        code,
-        info,
-        program,
-        names: FunctionNames::of(bytes),
-    });
+    let prepared = Arc::new(CompiledModule { hash, checksum: xxh3_128(bytes), code, info, program, names });
     Ok(if is_cached { CACHE.put(prepared) } else { prepared })
 }
 

@@ -32,6 +32,7 @@ mod memory;
 mod page_set;
 mod page_sums;
 mod patience;
+mod perf_map;
 mod presenter;
 mod program;
 mod query;
@@ -51,6 +52,7 @@ pub use self::{
     guest::{GlobalBits, Setup},
     halt::Halt,
     host_memory::{free_host_memory, grant_to_image, host_memory_limit, keep_memory_once},
+    perf_map::PerfMap,
     presenter::{Presenter, Shown},
     program::{CompiledModule, SharedModule},
     query::{DetachedQuery, QueryEnd, brief_fuel},

@@ -28,7 +28,7 @@ const LOCK_POLL: Duration = Duration::from_millis(20);
 /// Makes this process use the folder. If there can't be one, it compiles each module itself. Only processes that aren't
 /// nodes compile on all cores.
 pub fn install(is_node: bool) {
-    Compiler { is_parallel: !is_node, store: Some(Box::new(UserCache)) }.install();
+    Compiler { is_parallel: !is_node, store: Some(Box::new(UserCache)), perf_map: crate::perf_map::create() }.install();
 }
 
 /// The folder of this user, which is opened when the process needs its first module.

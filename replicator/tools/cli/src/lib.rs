@@ -26,6 +26,7 @@ pub mod module;
 mod new_file;
 mod node;
 pub mod output;
+mod perf_map;
 mod recover;
 mod replay;
 mod signals;

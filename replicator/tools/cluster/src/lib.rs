@@ -24,9 +24,10 @@ pub use self::{
     wait::{PATIENCE, wait_until, wait_until_within},
 };
 
-/// Removes the variables that configure our programs from the environment of `command`.
+/// Removes the variables that configure our programs from the environment of `command`. The one for profiles stays, so
+/// that the nodes of `dev` and `bench` can be profiled.
 pub fn clear_environment(command: &mut std::process::Command) {
-    for (key, _) in std::env::vars_os() {
+    for (key, _) in std::env::vars_os().filter(|(key, _)| key != "REPLICATOR_PERF_MAP") {
         if key.to_str().is_some_and(|key| key.starts_with("REPLICATOR_") || key.starts_with("CHAT_")) {
             command.env_remove(key);
         }

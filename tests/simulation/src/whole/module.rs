@@ -14,7 +14,7 @@ pub(super) fn load(name: &str) -> (Bytes, SharedModule) {
     let file = folder.join(format!("../modules/{name}.wasm"));
     let module =
         fs::read(&file).unwrap_or_else(|error| fail(&format!("{}: {error}; run `make modules` first", file.display())));
-    Compiler { is_parallel: false, store: Some(Box::new(CodeFolder(folder.join("simulation-code")))) }.install();
+    Compiler { store: Some(Box::new(CodeFolder(folder.join("simulation-code")))), ..Compiler::default() }.install();
     let compiled = compile(&module);
     (module.into(), compiled)
 }
