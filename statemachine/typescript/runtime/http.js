@@ -2,6 +2,7 @@
 
 import { engine } from "./engine.js";
 import { Refusal, checkOptions } from "./errors.js";
+import { inspect } from "./globals/inspect.js";
 import { URL, URLSearchParams } from "./globals/url.js";
 import { native } from "./native.js";
 import { t } from "./types.js";
@@ -11,6 +12,8 @@ import { t } from "./types.js";
 /** @typedef {[string, string][]} Pairs */
 
 const FETCH_OPTIONS = "url method headers query json form body timeoutMs atMostOnce secretsIn".split(" ");
+const CONNECTION_HEADERS = "connection content-length keep-alive te trailer transfer-encoding upgrade".split(" ");
+const HEADERS_MAX = 100;
 
 /** @type {(body: unknown) => Uint8Array | undefined} */
 function bytesOf(body) {
@@ -154,10 +157,43 @@ export function withWebhook(run) {
 /** @type {(given: unknown, isRefused: boolean) => object} */
 function completeResponse(given, isRefused) {
   const response = /** @type {WebhookResponse} */ (typeof given === "string" ? { body: given } : (given ?? {}));
+  const { status, headers, body, json } = response;
+  // An empty list, a `Map` or an `Error` has no keys, so it would pass as an empty response.
+  if (Object.prototype.toString.call(response) !== "[object Object]" && (status ?? body ?? json) === undefined) {
+    throw new TypeError("a webhook's response must be a text, or an object such as { json } or { body }");
+  }
   checkOptions("a webhook's response", response, ["status", "headers", "body", "json"]);
-  const { status, headers = {}, body, json } = response;
-  if (json === undefined) return { status, headers, body: bytesOf(body), isRefused };
-  const hasType = Object.keys(headers).some((name) => name.toLowerCase() === "content-type");
-  const typed = hasType ? headers : { ...headers, "content-type": "application/json" };
-  return { status, headers: typed, body: bytesOf(t.json.stringify(json)), isRefused };
+  if (json !== undefined && body) throw new TypeError("a webhook's response has only one of `json` and `body`");
+  const pairs = pairsOf("headers", headers || []);
+  const hasType = pairs.some(([name]) => name.toLowerCase() === "content-type");
+  if (json !== undefined && !hasType) pairs.push(["content-type", "application/json"]);
+  const bytes = bytesOf(json === undefined ? body : t.json.stringify(json));
+  return { status: responseStatus(status), headers: responseHeaders(pairs), body: bytes, isRefused };
+}
+
+/** @type {(status: unknown) => number | undefined} */
+function responseStatus(status) {
+  if (status === undefined || status === null || status === false) return undefined;
+  if (/^[2-5]\d\d$/.test(String(status))) return Number(status);
+  throw new TypeError(`\`status\` must be a whole number from 200 to 599, not ${inspect(status)}`);
+}
+
+/**
+ * Throws for headers that a node refuses (replicator/web/src/http/webhook/message.rs), so that unit tests notice them.
+ * @type {(pairs: Pairs) => Record<string, string>}
+ */
+function responseHeaders(pairs) {
+  for (const [name, value] of pairs) {
+    const wrong = (/** @type {string} */ why) => new TypeError(`${JSON.stringify(name)} in \`headers\` ${why}`);
+    if (!/^[\w!#$%&'*+.^`|~-]+$/.test(name)) throw wrong("is no valid name");
+    if (CONNECTION_HEADERS.includes(name.toLowerCase())) throw wrong("belongs to the connection: leave it out");
+    if (/[^\t -~\x80-\uffff]/.test(value)) throw wrong("has a line break or another control character");
+    // Browsers don't split joined cookies.
+    if (name.toLowerCase() === "set-cookie" && pairs.filter(([other]) => other === name).length > 1) {
+      throw wrong("can have only one value");
+    }
+  }
+  const joined = joinRepeated(pairs);
+  if (joined.length > HEADERS_MAX) throw new TypeError(`a webhook's response has at most ${HEADERS_MAX} headers`);
+  return Object.fromEntries(joined);
 }

@@ -171,6 +171,46 @@ test("nodes call webhooks, loggedIn, connected and init", async () => {
   expect(await service.anonymous.notes()).toEqual(notes);
 });
 
+test("a webhook's response keeps its status and headers in each form", async () => {
+  const service = start(app);
+  const json = { "content-type": "application/json" };
+  for (const [body, ...expected] of [
+    ["null", 200, {}, ""],
+    ["{ status: '401' }", 401, {}, ""],
+    ["{ status: 599n }", 599, {}, ""],
+    ["{ status: null, headers: null, json: null, body: null }", 200, json, "null"],
+    ["{ status: false, headers: false, json: 1 }", 200, json, "1"],
+    ["{ headers: [['a', 'b'], ['a', 'c']], body: 'd' }", 200, { a: "b, c" }, "d"],
+    ["{ headers: { a: 7, 'set-cookie': ['b=ü\\t🧀'] } }", 200, { a: "7", "set-cookie": "b=ü\t🧀" }, ""],
+    ["{ headers: new Map([['Content-Type', 'a/b']]), json: 1 }", 200, { "content-type": "a/b" }, "1"],
+    ["{ headers: { 'content-type': undefined }, json: 1 }", 200, json, "1"],
+  ] as const) {
+    const { status, headers, text } = await service.webhook("respond", { body });
+    expect([body, status, headers, text()]).toEqual([body, ...expected]);
+  }
+});
+
+test("a webhook's response that can't be sent is a fault that names the cause", async () => {
+  const service = start(app);
+  for (const [body, cause] of [
+    ...["0", "199", "600", "65736", "200.5", "NaN", "'ok'"].map((status) => [`{ status: ${status} }`, "200 to 599"]),
+    ...["7", "[]", "new Map([[1, 2]])", "new Error('no')"].map((other) => [other, "must be a text, or an object"]),
+    ["{ error: 'no' }", "has no option error"],
+    ["{ json: 1, body: 'a' }", "only one of `json` and `body`"],
+    ["{ headers: 'a: b', json: 1 }", "a list of pairs"],
+    ["{ headers: { a: {} } }", "a in `headers` is no text"],
+    ["{ headers: { 'a b': 'c' } }", '"a b" in `headers` is no valid name'],
+    ["{ headers: { a: 'b\\n' } }", "has a line break"],
+    ["{ headers: { 'Content-Length': '0' } }", "belongs to the connection"],
+    ["{ headers: { 'Set-Cookie': ['a=1', 'b=2'] } }", "only one value"],
+    ["{ headers: Array.from({ length: 100 }, (_, at) => [at, 'a']), json: 1 }", "at most 100 headers"],
+  ]) {
+    await expect(service.webhook("respond", { body })).rejects.toThrow(cause);
+  }
+  const refused = service.webhook("respond", { body: "{ status: 99 }", query: { refuse: "yes" } });
+  await expect(refused).rejects.toThrow("TypeError: `status` must be a whole number from 200 to 599, not 99");
+});
+
 test("a nested row takes a similar name only for a field that lacks its own", async () => {
   const read = (row: object) => start(app).anonymous.nested({ json: JSON.stringify(row) });
   expect(await read({ due_at: 5 })).toEqual({ dueAt: 5 });

@@ -92,6 +92,11 @@ export default service({
       if (hook.parameter("mode") === "test") throw new Refusal({ status: 409, body: "only a test" });
       return { json: { method: hook.method } };
     }),
+    respond: webhook((_, hook) => {
+      const response = (0, eval)(`(${hook.text()})`);
+      if (hook.parameter("refuse")) throw new Refusal(response);
+      return response;
+    }),
   },
   methods: {
     add: request(
