@@ -70,7 +70,7 @@ impl Hall {
 
     #[webhook]
     fn slack_command(&mut self, hook: Webhook) -> Result<Response, String> {
-        let seat = hook.field("text").ok_or("which seat?")?;
+        let seat = hook.field("text").filter(|text| !text.is_empty()).ok_or("which seat?")?;
         Ok(Response::json(&json!({ "text": self.status(&seat) })))
     }
 
@@ -117,6 +117,7 @@ fn paid_seat_gets_a_ticket_and_unpaid_seat_is_released() {
     hall.advance(Duration::from_mins(16));
     assert_eq!(hall.slack_command(Webhook::post("text=A1")).body(), br#"{"text":"taken"}"#);
     assert_eq!(hall.slack_command(Webhook::post("text=A2")).body(), br#"{"text":"free"}"#);
+    assert_eq!(hall.slack_command(Webhook::post("text=")).body(), b"which seat?");
 }
 
 #[test]

@@ -3,18 +3,18 @@
 
 import { onAnswer, query, refuse, request, service, sql, t, timer, webhook } from "replicator";
 
-const Offer = t.object("Offer", { price: t.int, seat: t.string });
+const Offer = t.object("Offer", { price: t.int.min(0), seat: t.string });
 
 const offer = request(Offer.fields, (cx, { price, seat }) => {
-  sql`insert into offer values (${price}, ${seat})`.run();
+  sql`replace into offer values (${price}, ${seat})`.run();
   cx.at("02:00 Europe/Berlin", cleanUp, {});
 });
 
 const cleanUp = timer({}, () => sql`delete from offer`.run());
 
 const cheapest = query({ after: Offer.optional() }, t.list(Offer), (cx, { after }) => {
-  const rest = after ? sql`(price, seat) > (${after.price}, ${after.seat})` : sql`true`;
-  return sql`select * from offer where ${rest} order by price, seat limit 50`.all(Offer);
+  const { price, seat } = after ?? { price: -1, seat: "" }; // before the first offer
+  return sql`select * from offer where (price, seat) > (${price}, ${seat}) order by price, seat limit 50`.all(Offer);
 });
 
 const book = request({ seat: t.string }, (cx, { seat }) => {
@@ -43,7 +43,7 @@ const mailed = onAnswer({ seat: t.string }, (cx, { seat }, answer) => {
 });
 
 const slack_command = webhook((cx, hook) => {
-  const seat = hook.field("text") ?? refuse("which seat?");
+  const seat = hook.field("text") || refuse("which seat?");
   return { json: { text: status(seat) } };
 });
 
