@@ -176,6 +176,7 @@ fn errors_name_file_and_line() {
         (&[("app/data.ts", "\nconst A = @a class {}")], "data.ts:2: a class with a decorator needs a name"),
         (&[("app/data.ts", "\n@a class A {}"), ("tsconfig.json", metadata)], "data.ts:2: a decorator can't get types"),
         (&[("tsconfig.json", "{\n\"a\" }")], "tsconfig.json is invalid: expected `:` at line 2"),
+        (&[("tsconfig.json", r#"{ "extends": "./lost" }"#)], "tsconfig.json: can't follow \"extends\""),
         (&[("tsconfig.json", r#"{ "extends": "./lost" }"#)], "lost"),
     ] {
         let project = Files::new(files);

@@ -31,7 +31,7 @@ const db = new Kysely<{ author: { id: Generated<number>; name: string } }>({
 
 export const methods = {
   add_author: request({ name: t.string }, t.bigint.optional(), async (_, { name }) => {
-    return (await db.insertInto("author").orIgnore().values({ name }).executeTakeFirstOrThrow()).insertId;
+    return (await db.insertInto("author").values({ name }).executeTakeFirstOrThrow()).insertId;
   }),
   rename: request({ id: t.int, name: t.string }, t.json, (_, { id, name }) =>
     db.updateTable("author").set({ name }).where("id", "=", id).returningAll().execute(),
