@@ -16,7 +16,7 @@ trap 'rm -rf "$work"' EXIT
 cd "$work"
 
 # With copies, no path of this machine gets into the object.
-cp "$here/module.c" "$(dirname "$manifest")/sqlite3/sqlite3.c" .
+cp "$here"/*.c "$(dirname "$manifest")/sqlite3/sqlite3.c" .
 clang --target=wasm32-wasi -O2 -mbulk-memory -msign-ext -mnontrapping-fptoint -mmutable-globals \
   -fvisibility=hidden -c module.c -o sqlite3.o
 

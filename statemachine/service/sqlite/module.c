@@ -71,7 +71,7 @@ static int compare_bytes(const void *left, const void *right, size_t n) {
 /* Never called: `src/sql` installs a replacement. */
 #define localtime(time) ((struct tm *)0)
 
-#include "sqlite3.c"
+#include "in_place.c"
 
 int sqlite3_os_init(void) { return SQLITE_OK; }
 int sqlite3_os_end(void) { return SQLITE_OK; }

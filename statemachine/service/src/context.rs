@@ -21,6 +21,8 @@ pub(crate) enum Format {
 
 /// Maximum size of an error in bytes. The host would truncate a longer one.
 const ERROR_BYTES_MAX: usize = 4_000;
+/// The room with which an answer begins, so that most need one allocation.
+const SHORT_ANSWER_BYTES: usize = 128;
 
 /// The context of a method call. It is the same on every replica.
 pub struct Context<'a> {
@@ -319,6 +321,7 @@ impl<'a> Context<'a> {
     #[doc(hidden)]
     pub fn reply<T: Serialize + ?Sized>(&mut self, value: &T) {
         let answer = One("ok", value);
+        self.answer.reserve(SHORT_ANSWER_BYTES);
         match self.format {
             Format::Json => serde_json::to_writer(&mut self.answer, &answer)
                 .expect("a map that goes to JSON has keys that are text or numbers"),

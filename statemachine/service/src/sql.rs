@@ -54,6 +54,7 @@ mod full_text;
 mod functions;
 mod hidden_table;
 mod import;
+mod in_place;
 mod journal;
 mod json;
 mod library;

@@ -13,6 +13,7 @@ use statemachine::{Context as Entry, setup};
 use super::{
     Error,
     database::Database,
+    in_place,
     rules::{Author, Seen},
 };
 use crate::context::part;
@@ -97,6 +98,7 @@ impl Scope {
 
 impl Drop for Scope {
     fn drop(&mut self) {
+        in_place::skip_journal(false);
         select(None);
     }
 }

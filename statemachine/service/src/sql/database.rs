@@ -1,4 +1,7 @@
 //! A connection to a module's database, and its transactions.
+//!
+//! Each call that writes has a transaction. SQLite's own may outlast it, and serve the next calls too. Between calls it is
+//! *idle*: the file has all its changes ([`in_place`]).
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -12,7 +15,7 @@ use super::{
     call::{self, CALL},
     functions,
     hidden_table::ChangedRows,
-    library,
+    in_place, library,
     orphans::Orphans,
     rules::{self, Author},
     script,
@@ -35,6 +38,8 @@ pub(super) struct Database {
     /// The handle of `connection`. rusqlite panics if it is asked for the handle while it prepares a statement.
     pub(super) handle: *mut ffi::sqlite3,
     pub(super) file: File,
+    /// Whether the current call has a transaction.
+    has_begun: Cell<bool>,
     /// How many rows the connection had changed before the current call.
     earlier_changes: Cell<u64>,
     /// Whether a script has asked for a `vacuum`, which must wait for the end of the transaction.
@@ -64,7 +69,7 @@ impl Database {
         let (begin, commit, statements) = (prepare("begin")?, prepare("commit")?, Statements::new(lasting));
         // SAFETY: the handle is only used to read, while the connection is open.
         let handle = unsafe { connection.handle() };
-        let (earlier_changes, wants_vacuum, changed_rows) = Default::default();
+        let (has_begun, earlier_changes, wants_vacuum, changed_rows) = Default::default();
         let database = Rc::new(Self {
             statements,
             begin,
@@ -72,6 +77,7 @@ impl Database {
             connection,
             handle,
             file,
+            has_begun,
             earlier_changes,
             wants_vacuum,
             changed_rows,
@@ -85,23 +91,49 @@ impl Database {
         if call::is_query() {
             return Err(Error::read_only());
         }
-        if self.connection.is_autocommit() {
+        if !self.has_begun.get() && self.connection.is_autocommit() {
             call::written_by(Author::Framework, || self.begin.borrow_mut().raw_execute())?;
         }
+        self.has_begun.set(true);
         Ok(())
     }
 
-    /// Commits the call's transaction, if it has one. After an error, the call must be undone.
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_begun.get()
+    }
+
+    /// Commits the call's transaction, if it has one, and SQLite's. After an error, the call must be undone.
     pub(super) fn commit(&self) -> Result<()> {
+        self.commit_call()?;
+        self.end_idle_transaction()
+    }
+
+    /// Like [`Self::commit`], but may leave SQLite's transaction idle.
+    pub(super) fn commit_call(&self) -> Result<()> {
         fatal_error()?;
         if CALL.with(|call| call.has_lost_journal.get()) {
             return Err(Error::new("a savepoint can undo at most 1 MiB of pages"));
         }
-        if !self.connection.is_autocommit() {
-            call::written_by(Author::Framework, || self.commit.borrow_mut().raw_execute())?;
+        if self.has_begun.replace(false) {
+            // This fails too if SQLite has rolled the transaction back.
+            if !in_place::flush(&self.connection) {
+                call::written_by(Author::Framework, || self.commit.borrow_mut().raw_execute())?;
+            }
             self.earlier_changes.set(self.connection.total_changes());
             // SAFETY: the connection is open.
             unsafe { ffi::sqlite3_set_last_insert_rowid(self.connection.handle(), 0) };
+        }
+        Ok(())
+    }
+
+    /// Ends SQLite's transaction if it is idle. Call this before statements that may write without [`Self::begin`]: they
+    /// must commit by themselves, which fails in a query.
+    pub(super) fn end_idle_transaction(&self) -> Result<()> {
+        if !self.has_begun.get() && !self.connection.is_autocommit() {
+            let was_query = CALL.with(|call| call.is_query.replace(false));
+            let ended = call::written_by(Author::Framework, || self.commit.borrow_mut().raw_execute());
+            CALL.with(|call| call.is_query.set(was_query));
+            ended?;
         }
         Ok(())
     }
@@ -149,12 +181,11 @@ impl Database {
 
     /// Runs statements of the application, whose errors it may handle. Notes if the transaction can't go on after them.
     pub(super) fn guard<T>(&self, run: impl FnOnce() -> Result<T>) -> Result<T> {
-        let had_begun = !self.connection.is_autocommit();
         let result = run();
         if let Err(error) = &result {
             trap_without_memory(error);
         }
-        if (had_begun && self.connection.is_autocommit()) || CALL.with(|call| call.has_lost_journal.get()) {
+        if (self.has_begun.get() && self.connection.is_autocommit()) || CALL.with(|call| call.has_lost_journal.get()) {
             let error = result.as_ref().err().cloned();
             prevent_commit(error.unwrap_or_else(|| Error::new("a statement has failed, and can't be undone alone")));
         }

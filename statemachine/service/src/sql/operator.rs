@@ -70,6 +70,7 @@ pub(super) fn execute(store: &mut Store, request: &[u8]) -> String {
 }
 
 fn try_execute(store: &mut Store, request: &[u8]) -> Result<String> {
+    store.database().end_idle_transaction()?;
     let known_faults = store.database().statements.faults.borrow().clone();
     let answer = match parse(request)? {
         (OperatorCall::Stage(stage), data) => {
@@ -101,7 +102,7 @@ fn make_step(store: &mut Store, Step { id, sql, parameters, resumes, rows, refus
 
 /// Answers a query.
 pub(super) fn answer(store: &Store, query: &[u8]) -> String {
-    let answer = parse(query).and_then(|(call, _)| read_or_write(store, call));
+    let answer = store.database().end_idle_transaction().and_then(|()| read_or_write(store, parse(query)?.0));
     answer.unwrap_or_else(|error| json(&One("error", &error)))
 }
 

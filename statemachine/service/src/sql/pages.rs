@@ -65,10 +65,16 @@ impl Pages {
         Some(chunk.as_ptr().wrapping_add(offset % CHUNK_BYTES))
     }
 
-    /// Returns a page, counted from 0. None if it is beyond the end, or was never written.
+    /// Whether `bytes` are the file's own at `offset`, as those of a page that SQLite has changed in place.
+    pub(super) fn is_at(&self, offset: usize, bytes: &[u8]) -> bool {
+        self.address(offset, bytes.len()).is_some_and(|address| ptr::eq(address, bytes.as_ptr()))
+    }
+
+    /// Returns a page, counted from 0. None if it is beyond the end, or was never written. No statement may run while
+    /// the page is borrowed.
     pub(super) fn page(&self, index: usize) -> Option<&Page> {
         let address = self.address(index.checked_mul(PAGE_BYTES)?, PAGE_BYTES)?;
-        // SAFETY: the bytes are initialised, and change only through `&mut self`.
+        // SAFETY: the bytes are initialised, and change only through `&mut self` and by statements.
         Some(unsafe { &*address.cast() })
     }
 

@@ -34,7 +34,9 @@ pub fn query(sql: &str) -> Query<'_> {
 pub fn with_connection<T>(run: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
     fatal_error()?;
     let database = call::database();
-    if !call::is_query() {
+    if call::is_query() {
+        database.end_idle_transaction()?;
+    } else {
         database.begin()?;
     }
     dependencies::announce_anything();

@@ -110,7 +110,7 @@ pub(super) fn foreign_keys(connection: &Connection) -> Result<BTreeSet<(String, 
 
 /// Returns the first column of a statement's rows.
 pub(super) fn texts(connection: &Connection, select: &str, parameters: impl Params) -> Result<Vec<String>> {
-    Ok(connection.prepare(select)?.query_map(parameters, |row| row.get(0))?.collect::<Result<_, _>>()?)
+    Ok(connection.prepare_cached(select)?.query_map(parameters, |row| row.get(0))?.collect::<Result<_, _>>()?)
 }
 
 /// Returns an expression that writes the values of these columns as SQL, with commas between them.

@@ -56,7 +56,7 @@ pub fn with_statement<T>(sql: &str, run: impl FnOnce(&mut Statement<'_>) -> Resu
     let prepared = database.guard(|| database.statements.find_or_prepare(sql, false));
     // Another schema may mend the statement.
     let mut prepared = prepared.inspect_err(|_| depends_on_everything())?;
-    if prepared.dependencies.changes_schema && database.connection.is_autocommit() {
+    if prepared.dependencies.changes_schema && !database.has_begun() {
         // A pragma acts when it is prepared, and some last only within a transaction.
         database.begin()?;
         prepared = database.guard(|| database.statements.find_or_prepare(sql, false))?;
@@ -98,7 +98,7 @@ impl Statements {
 
     /// Returns a statement that isn't running.
     fn find_or_prepare(&self, sql: &str, is_known: bool) -> Result<Rc<Prepared>> {
-        let is_idle = |prepared: &&Rc<Prepared>| prepared.sql == sql && Rc::strong_count(prepared) == 1;
+        let is_idle = |prepared: &&Rc<Prepared>| is_same_text(&prepared.sql, sql) && Rc::strong_count(prepared) == 1;
         if let Some(cached) = self.cache.borrow().get(&sql.len()).and_then(|similar| similar.iter().find(is_idle)) {
             return Ok(cached.clone());
         }
@@ -122,6 +122,13 @@ impl Statements {
         self.unknown_count.update(|count| count + usize::from(!prepared.is_known));
         cache.entry(prepared.sql.len()).or_default().push(prepared);
     }
+}
+
+/// Compares eight bytes at a time. In a module, `==` compares byte by byte, which took 5 % of a small request.
+fn is_same_text(one: &str, other: &str) -> bool {
+    let [(words, rest), (other_words, other_rest)] = [one, other].map(|text| text.as_bytes().as_chunks());
+    let is_same = |(word, other): (&[u8; 8], &[u8; 8])| u64::from_ne_bytes(*word) == u64::from_ne_bytes(*other);
+    one.len() == other.len() && words.iter().zip(other_words).all(is_same) && rest == other_rest
 }
 
 /// Checks that the `sql!` at this place gives a statement as many parameters as it has, and that its rows can be read.

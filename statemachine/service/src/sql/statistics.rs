@@ -37,7 +37,7 @@ pub(super) fn update_by_chance(database: &Database) -> Result<()> {
     for table in tables[first..].iter().chain(&tables[..first]).take(TABLES_PER_LOOK) {
         // Counting reads all pages, with the request's fuel. The range of the rowids mostly shows that it isn't needed.
         let span = format!("select (select max(_rowid_) from {0}) - (select min(_rowid_) from {0}) + 1", quoted(table));
-        let span = database.connection.query_row(&span, [], |row| row.get(0)).ok();
+        let span = read_number(database, &span, []);
         if span.is_none_or(|span| is_outdated(database, table, span)) && update(database, table)? {
             break;
         }
@@ -62,6 +62,11 @@ fn update(database: &Database, table: &str) -> Result<bool> {
 fn is_outdated(database: &Database, table: &str, rows: i64) -> bool {
     let select = format!("select cast(stat as integer) from sqlite_stat1 where {WHOLE_TABLE}");
     // This fails if the table has no statistics, or none has.
-    let known = database.connection.query_row(&select, [table], |row| row.get(0)).unwrap_or(0);
+    let known = read_number(database, &select, [table]).unwrap_or(0);
     rows >= ROWS_MIN && rows.max(known) / GROWTH_MAX >= rows.min(known)
+}
+
+/// Preparing a statement takes as long as many small requests, so it is kept for the next look.
+fn read_number(database: &Database, select: &str, parameters: impl rusqlite::Params) -> Option<i64> {
+    database.connection.prepare_cached(select).ok()?.query_row(parameters, |row| row.get(0)).ok()
 }

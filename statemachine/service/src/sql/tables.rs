@@ -10,7 +10,7 @@ use super::{
     database::{self, Database, trap_without_memory},
     dependencies, full_text, hidden_table,
     import::Staging,
-    migrations, operator,
+    in_place, migrations, operator,
     pages::Pages,
     statements::Fault,
     statistics, stream,
@@ -74,7 +74,10 @@ impl Tables {
 
     /// Lets the call for a log entry use the database, until [`commit`](Self::commit).
     pub(crate) fn enter(&self, entry: &Entry) -> Option<Scope> {
-        self.0.as_ref().map(|store| store.select(Scope::of_entry(entry)))
+        let scope = self.0.as_ref()?.select(Scope::of_entry(entry));
+        // The service's statements run within `Database::guard`, so a rollback refuses the call.
+        in_place::skip_journal(true);
+        Some(scope)
     }
 
     /// Lets a query read the database, as long as the result exists.
@@ -191,8 +194,9 @@ impl Store {
     pub(super) fn commit(&mut self) -> Result<()> {
         database::fatal_error()?;
         statistics::update_by_chance(self.database())?;
-        self.database().commit()?;
+        self.database().commit_call()?;
         if CALL.with(|call| call.has_changed_schema.get()) {
+            self.database().end_idle_transaction()?;
             dependencies::announce_anything();
             self.connect(self.database().file_for_next_connection()?)?;
         }

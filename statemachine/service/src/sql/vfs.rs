@@ -153,6 +153,7 @@ unsafe extern "C" fn read(file: *mut sqlite3_file, buffer: *mut c_void, len: c_i
 unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, len: c_int, offset: i64) -> c_int {
     let bytes = unsafe { slice::from_raw_parts(bytes.cast(), len as usize) };
     let written = match unsafe { content(file) } {
+        Content::Database(pages) if pages.borrow().is_at(position(offset), bytes) => Ok(()),
         Content::Database(pages) => pages.borrow_mut().write_with_headroom(position(offset), bytes),
         Content::Journal(journal) => journal.write(offset as u64, bytes),
         Content::Temporary(pages) => pages.write(position(offset), bytes),
