@@ -11,8 +11,8 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use replicator_client::Consistency;
 use replicator_tests::{
-    CommandOutput, Scenario, command_with, find_program, replicator, run, run_command, scenario, source, wait_until,
-    wait_until_within,
+    CommandOutput, Scenario, command_with, find_program, python, replicator, run, run_command, scenario, source,
+    wait_until, wait_until_within,
 };
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -212,6 +212,22 @@ fn engine_passes_its_own_tests() {
     scenario(async |s| {
         s.may_take(4);
         Folder(source()).run("test statemachine/typescript/tests").await?.exits(0).map(drop)
+    });
+}
+
+#[test]
+#[ignore = "needs other languages: make test-all"]
+fn random_statements_have_the_same_outcomes_as_in_plain_sqlite() {
+    scenario(async |s| {
+        const SEED: &str = "1";
+        s.may_take(4);
+        let app = Folder(source().join("tests/e2e/tests/typescript/judge"));
+        let module = s.dir().join("judge.wasm");
+        app.run(&format!("module build app.ts --out {}", module.display())).await?.exits(0)?;
+        let cluster = s.cluster(1, &module).await?;
+        let mut judge = Command::from(command_with(&python()?, [app.0.join("judge.py"), replicator()], &[]));
+        judge.arg(&cluster[0].client_address).arg(SEED).arg(s.next_version(&module)?).arg(&module);
+        run_command(judge, STEP_MAX).await?.exits(0).map(drop)
     });
 }
 
