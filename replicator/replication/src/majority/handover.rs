@@ -28,7 +28,7 @@ pub(super) const POLL: Duration = Duration::from_millis(5);
 /// What a leader knows about its successor.
 #[derive(Debug, Clone, Copy)]
 struct Successor {
-    /// Whether the successor is in contact with the leader, or was cut off and may still send its first answer.
+    /// Whether the successor is in contact with the leader, or was away and may still send its first answer.
     is_in_contact: bool,
     /// Whether the successor has answered a heartbeat since the transfer began.
     has_answered: bool,
@@ -98,12 +98,13 @@ impl Majority {
         Ok(())
     }
 
-    /// Whether a silent member may be behind a network partition, rather than stopped. Such a member is worth waiting
-    /// for, because its connection recovers only seconds after the partition ends.
-    fn may_be_cut(&self, disk: DiskId) -> bool {
+    /// Whether a member that is out of contact is worth waiting for, unlike a stopped one. After a network partition,
+    /// its connection recovers only within seconds. After a start, its first heartbeat takes several round trips.
+    async fn may_return(&self, disk: DiskId) -> bool {
         let had_outage = |channel: PeerChannel| channel.had_outage_within(2 * self.stall_max(disk));
         !self.links.followers.hesitation(disk).is_zero()
             || channel(&self.raft, &self.links, disk).is_some_and(had_outage)
+            || answers(&self.raft, &self.links, disk, self.stall_max(disk)).await
     }
 
     fn stall_max(&self, successor: DiskId) -> Duration {
@@ -115,7 +116,7 @@ impl Majority {
         let last = self.raft.with_raft_state(|state| state.log_ids.last().map(|id| id.index)).await;
         let entries = last.map_err(|_| ChangeError::Stopping)?.map_or(0, |last| last + 1);
         let (mut metrics, mut least_lack, mut progressed) = (self.raft.metrics(), u64::MAX, Instant::now());
-        let mut was_cut = false;
+        let mut may_return = false;
         loop {
             let (matched, is_joint) = {
                 let now = metrics.borrow_watched();
@@ -138,9 +139,9 @@ impl Majority {
             }
             let (is_in_contact, has_answered) =
                 (self.links.followers.is_in_contact(to), self.links.followers.has_answered(to, began));
-            was_cut |= !is_in_contact && self.may_be_cut(to);
+            may_return = may_return || !is_in_contact && !has_answered && self.may_return(to).await;
             let successor = Successor {
-                is_in_contact: is_in_contact || was_cut && !has_answered,
+                is_in_contact: is_in_contact || may_return && !has_answered,
                 has_answered,
                 lacks,
                 is_stalled: progressed.elapsed() > self.stall_max(to),
