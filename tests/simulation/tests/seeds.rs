@@ -45,6 +45,8 @@ fn stories_of_majority_mode_match_their_recorded_results() {
 /// In seed 672767409 only a slow learner can replace one of two members that are cut apart.
 /// In seed 673267019 a learner needs an image in an attempt. In seed 673521323 a successor loses contact during a transfer.
 /// In seed 700850479 a chain that is too short needs a learner whose link was cut before.
+/// In seed 714565097 a far successor has only just started. In seed 714876182 the disk of a primary hangs, and
+/// only its follower reaches the third node.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
@@ -68,6 +70,8 @@ fn seeds_that_once_found_a_fault_find_none() {
         "673267019",
         "673521323",
         "700850479",
+        "714565097",
+        "714876182",
     ] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));

@@ -27,7 +27,9 @@ use tokio::{
 };
 
 use super::{
-    MajorityRaft, encoding,
+    MajorityRaft,
+    blocking::CommitWatch,
+    encoding,
     network::{Destination, RETRY},
     notices::Append,
     timing::Limits,
@@ -153,10 +155,12 @@ impl Followers {
         self.all().values().filter_map(Weak::upgrade).for_each(|follower| follower.send(|_| {}));
     }
 
-    /// Makes openraft send heartbeats while this replica is the leader, the first ones immediately. Without a majority,
-    /// times with and without heartbeats take turns: a follower that hears the leader elects no other one.
+    /// Makes openraft send heartbeats while this replica is the leader, the first ones immediately. Without a majority
+    /// that stores entries, times with and without heartbeats take turns: a follower that hears the leader elects no
+    /// other one.
     pub(super) async fn beat(self, raft: MajorityRaft) {
         let (mut metrics, mut turn_began) = (raft.server_metrics(), None::<Instant>);
+        let mut commits = CommitWatch::default();
         let mut clock = tokio::time::interval(self.limits.heartbeat());
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -164,10 +168,14 @@ impl Followers {
                 _ = clock.tick(), if raft.is_leader() => {}
                 changed = metrics.changed() => if changed.is_err() { return },
             }
-            if !raft.is_leader() || self.has_quorum(&raft) {
+            let has_quorum = self.has_quorum(&raft);
+            let blocks = commits.blocks_others(&raft, self.limits.farthest_voter(), |disk| self.is_in_contact(disk));
+            // With a majority in contact, new entries renew the followers' leases for a part of the pause.
+            let turn = self.limits.quiet() * if has_quorum { 2 } else { 1 };
+            if !raft.is_leader() || has_quorum && !blocks {
                 self.is_quiet.store(false, Relaxed);
                 turn_began = None;
-            } else if turn_began.is_none_or(|began| began.elapsed() >= self.limits.quiet()) {
+            } else if turn_began.is_none_or(|began| began.elapsed() >= turn) {
                 self.is_quiet.fetch_not(Relaxed);
                 turn_began = Some(Instant::now());
             }

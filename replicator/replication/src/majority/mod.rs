@@ -25,11 +25,12 @@
 //!    waits for its voters' disks. Each further attempt comes 2 R and a growing pause later ([`elections`]).
 //! 4. A follower is *in contact* until it has owed an answer for 2 (E + R). A leader without a majority in contact
 //!    refuses reads and, E later, writes. It also pauses its heartbeats, so that the leases of 2 end. The next answer
-//!    undoes this.
+//!    undoes this. A leader whose commits wait for a hung disk pauses them too ([`blocking`]).
 //! 5. Streams of entries and a [`handover`] have no deadline. They end when the follower stops making progress.
 
 mod answering;
 mod batching;
+mod blocking;
 mod confirming;
 mod elections;
 mod encoding;

@@ -1,0 +1,55 @@
+//! Notices that this leader can't commit, although another one might.
+//!
+//! Heartbeats don't wait for disks. So a leader can have a majority in contact of which too few store entries, for
+//! example because its own disk hangs. A follower may reach the voters that the leader doesn't, but starts no election
+//! while it hears heartbeats.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use replicator_types::DiskId;
+use tokio::time::Instant;
+
+use super::MajorityRaft;
+
+/// How long entries may wait without any commit. Four round trips are added.
+const STALL_MAX: Duration = Duration::from_secs(8);
+
+/// Follows a leader's commits.
+#[derive(Default)]
+pub(super) struct CommitWatch(Option<Stall>);
+
+/// A time in which entries have waited, and none was committed.
+#[derive(Clone, Copy)]
+struct Stall {
+    since: Instant,
+    term: u64,
+    committed: Option<u64>,
+    /// The log's last index at the beginning of the stall.
+    awaited: Option<u64>,
+}
+
+impl CommitWatch {
+    /// Whether this leader has committed nothing for too long, and the other voters may have a majority that can. Call
+    /// this at each heartbeat.
+    pub(super) fn blocks_others(
+        &mut self,
+        raft: &MajorityRaft,
+        round_trip: Duration,
+        is_in_contact: impl Fn(DiskId) -> bool,
+    ) -> bool {
+        let metrics = raft.metrics();
+        let now = metrics.borrow_watched();
+        let (term, committed) = (now.vote.leader_id.term, now.cluster_committed.map(|id| id.index));
+        let lasting = self.0.take().filter(|stall| (stall.term, stall.committed) == (term, committed));
+        let Some(matched) = now.replication.as_ref().filter(|_| now.last_log_index > committed) else { return false };
+        let stall = lasting.unwrap_or(Stall { since: Instant::now(), term, committed, awaited: now.last_log_index });
+        self.0 = Some(stall);
+        let has_stored = |disk| matched.get(&disk).copied().flatten().map(|id| id.index) >= stall.awaited;
+        let may_store = |disk| disk != now.id && (has_stored(disk) || !is_in_contact(disk));
+        let has_majority =
+            |voters: &BTreeSet<DiskId>| voters.iter().filter(|disk| may_store(**disk)).count() > voters.len() / 2;
+        stall.since.elapsed() > STALL_MAX + 4 * round_trip
+            && now.membership_config.membership().get_joint_config().iter().all(has_majority)
+    }
+}
