@@ -55,12 +55,12 @@ static int read_in_place(PgHdr *page) {
   return SQLITE_OK;
 }
 
-/* A statement that may fail after a part of its changes opens a savepoint. If it writes a page that was skipped here,
- * SQLite saves the page then, in this journal or in that of the statement. */
+/* A statement that may fail after a part of its changes opens a savepoint. A skipped page counts as journaled, so
+ * SQLite saves it for such a statement only in the statement's journal. A later copy in this one would take priority. */
 static int journal_if_needed(PgHdr *page) {
   Pager *pager = page->pPager;
   int is_skipped = module_skips_journal && pager->nSavepoint == 0 && !btree_of(pager)->db->autoCommit;
-  return is_skipped ? SQLITE_OK : original_journal(page);
+  return is_skipped ? sqlite3BitvecSet(pager->pInJournal, page->pgno) : original_journal(page);
 }
 
 /* Puts the changes of the open transaction into the file, unless they need a commit. Returns whether it has done so.
@@ -71,7 +71,7 @@ int module_flush(sqlite3 *db) {
   /* A commit checks deferred constraints, lets virtual tables write their buffers, and ends what statements left. */
   if (db->nDeferredCons || db->nDeferredImmCons || (db->flags & (SQLITE_DeferFKs | SQLITE_CorruptRdOnly))) return 0;
   if (db->nVTrans || db->nSavepoint || db->nVdbeActive || (db->mDbFlags & DBFLAG_SchemaChange)) return 0;
-  if (btree->inTransaction != TRANS_WRITE || pager->errCode) return 0;
+  if (pager->eState != PAGER_WRITER_CACHEMOD) return 0;
   /* A rollback would play the journals back. */
   if (pager->journalOff > JOURNAL_HDR_SZ(pager) || pager->nSubRec) return 0;
   /* The first page changes whenever another one is allocated or freed. */
@@ -79,5 +79,9 @@ int module_flush(sqlite3 *db) {
   for (PgHdr *page; (page = pager->pPCache->pDirty); sqlite3PcacheMakeClean(page)) {
     if (!is_in_place(page) && sqlite3OsWrite(pager->fd, page->pData, pager->pageSize, offset_of(page))) return 0;
   }
+  Bitvec *no_pages = sqlite3BitvecCreate(pager->dbSize);
+  if (!no_pages) return 0;
+  sqlite3BitvecDestroy(pager->pInJournal);
+  pager->pInJournal = no_pages;
   return 1;
 }

@@ -184,6 +184,8 @@ impl Database {
         let result = run();
         if let Err(error) = &result {
             trap_without_memory(error);
+            // After it has found a damaged page, SQLite refuses all writes until the transaction ends.
+            let _ = self.end_idle_transaction();
         }
         if (self.has_begun.get() && self.connection.is_autocommit()) || CALL.with(|call| call.has_lost_journal.get()) {
             let error = result.as_ref().err().cloned();
