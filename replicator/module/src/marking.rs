@@ -16,6 +16,10 @@
 //! instructions that marking uses, and charges for `nop` instead ([`is_free`]). Where the module has one of
 //! these instructions, it gets a `nop` too, and its own `nop`s are removed. Marking adds no branch and no call, so the
 //! engine checks the fuel at the same places.
+//!
+//! **The marks also make a refusal cheap.** A module refuses by `unreachable`, which the engine catches by a signal: some
+//! 10 µs in a virtual machine. So a small function that ends with a call and `unreachable` first tries to grow the marks,
+//! and the host answers that with the same trap. The call has just stored the fuel, so that is the same too.
 
 use wasm_encoder::{CodeSection, Encode as _, Function, MemArg, MemoryType, Module, RawSection, SectionId, ValType};
 use wasmparser::{BinaryReaderError, FunctionBody, Operator, Parser, Payload};
@@ -29,6 +33,10 @@ use crate::{
 const MARKS: u32 = 1;
 /// The most bytes that a store writes.
 const STORE_BYTES_MAX: u64 = 8;
+/// The size up to which a function may be the one that refuses. Most larger ones end with a panic, which needn't be fast.
+const REFUSING_BYTES_MAX: usize = 256;
+/// The encoding of `unreachable` and `end`.
+const UNREACHABLE_END: [u8; 2] = [0x00, 0x0b];
 
 /// Passes the names of the instructions that marking uses to another macro. The engine's costs and [`is_free`] come from
 /// this one list, as fuel would be wrong if they disagreed.
@@ -69,7 +77,8 @@ pub fn add_marking(wasm: &[u8]) -> Result<Vec<u8>, BinaryReaderError> {
                 }
             }
             Payload::MemorySection(section) => {
-                let data = with_marks_memory(&wasm[section.original_position()..section.range().end]);
+                let own_max = section.clone().into_iter().next().transpose()?.and_then(|own| own.maximum);
+                let data = with_marks_memory(&wasm[section.original_position()..section.range().end], own_max);
                 module.section(&RawSection { id: SectionId::Memory.into(), data: &data });
                 continue;
             }
@@ -89,11 +98,12 @@ pub fn add_marking(wasm: &[u8]) -> Result<Vec<u8>, BinaryReaderError> {
     Ok(module.finish())
 }
 
-/// Returns the content of a memory section with the module's `own` memory, as it is encoded, and the marks.
-fn with_marks_memory(own: &[u8]) -> Vec<u8> {
+/// Returns the content of a memory section with the module's `own` memory, as it is encoded, and the marks. The host
+/// tells them apart by their maximum sizes.
+fn with_marks_memory(own: &[u8], own_max: Option<u64>) -> Vec<u8> {
     let (mut data, pages) = ([&[2], own].concat(), (MARKS_BYTES / limits::PAGE_BYTES) as u64);
-    MemoryType { minimum: pages, maximum: Some(pages), memory64: false, shared: false, page_size_log2: None }
-        .encode(&mut data);
+    let maximum = Some(if own_max == Some(pages) { pages + 1 } else { pages });
+    MemoryType { minimum: pages, maximum, memory64: false, shared: false, page_size_log2: None }.encode(&mut data);
     data
 }
 
@@ -110,10 +120,15 @@ fn marking_function(wasm: &[u8], body: &FunctionBody<'_>, parameters: u32) -> Re
     let mut operators = body.get_operators_reader()?;
     // The last instruction's value, if that was a constant.
     let mut constant = None;
+    let is_small = body.range().len() <= REFUSING_BYTES_MAX;
     while !operators.eof() {
         let (operator, start) = operators.read_with_offset()?;
         marker.add(&operator, &wasm[start..operators.original_position()], constant);
         constant = if let Operator::I32Const { value } = operator { Some(value as u32) } else { None };
+        let rest = &wasm[operators.original_position()..body.range().end];
+        if is_small && matches!(operator, Operator::Call { .. }) && rest == UNREACHABLE_END {
+            marker.function.instructions().i32_const(1).memory_grow(MARKS);
+        }
     }
     Ok(marker.function)
 }

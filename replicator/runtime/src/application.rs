@@ -223,7 +223,7 @@ impl Application {
                     return self.undo_trapped_call(trap, reply_bytes_max);
                 }
                 self.fuel = self.fuel.wrapping_add(self.last_call_fuel);
-                if self.journal.record_call(call, called.fingerprint, self.last_call_fuel, self.live.memory().len()) {
+                if self.journal.record_call(call, called.fingerprint, self.last_call_fuel, &mut self.live) {
                     self.take_copy(Rank::Log)?;
                 }
                 Ok(Some(Ok(called.output)))
@@ -251,6 +251,9 @@ impl Application {
 
     #[cold]
     fn roll_back(&mut self) -> Result<(), Halt> {
+        if self.journal.undo_last_call(&mut self.live)? {
+            return Ok(());
+        }
         if self.live.memory().len() > self.journal.memory_bytes {
             self.view = None; // The live memory is about to be replaced.
         }
@@ -265,6 +268,7 @@ impl Application {
         if self.journal.is_slow_to_replay(self.live.memory().len()) {
             self.take_copy(Rank::Log)?;
         }
+        self.journal.expect_traps(&mut self.live);
         Ok(())
     }
 

@@ -36,6 +36,7 @@ mod perf_map;
 mod presenter;
 mod program;
 mod query;
+mod recent_pages;
 mod rollback;
 mod sandbox;
 mod shadow;

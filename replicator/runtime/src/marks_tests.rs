@@ -1,10 +1,10 @@
 //! Tests the marks, and compares modules that set them with unchanged ones on an engine with the usual costs of fuel.
 
-use replicator_module::marking::add_marking;
+use replicator_module::{layout::BUDGET_BYTES, marking::add_marking, trap::TrapKind};
 use wasmtime::{Config, Engine, Instance, Module, Store};
 
 use super::*;
-use crate::{engine, memory::with_memory};
+use crate::{compile::precompile, engine, guest, memory::with_memory};
 
 const PAGE: u32 = PAGE_BYTES as u32;
 
@@ -70,4 +70,31 @@ fn bulk_instructions_mark_their_ranges_and_cost_the_usual_fuel() {
     assert_eq!(marked(copy, (2 * PAGE - 1, 0)), [(1, 3)]);
     let init = "(memory.init 1 (local.get $at) (i32.const 0) (local.get $len))";
     assert_eq!(marked(init, (2 * PAGE - 1, 7)), [(1, 3)]);
+}
+
+/// Calls the export `run` in an instance of the machine. Returns its result or trap, and the fuel that is left.
+fn run_with_host(memory: &str, body: &str, fuel: u64) -> (Result<i32, TrapKind>, u64) {
+    let guest = include_str!("../../machine/tests/machine/guest.wat").trim_end().strip_suffix(')').unwrap();
+    let guest = guest.replace(r#""memory") 2)"#, &format!(r#""memory") {memory})"#));
+    let wasm = wat::parse_str(format!(r#"{guest} (func (export "run") (result i32) {body}))"#)).unwrap();
+    let mut instance = guest::Instance::new(&precompile(&wasm).unwrap().program, 1 << 30, 1_000, None).unwrap();
+    instance.store.set_fuel(fuel).unwrap();
+    let called = instance.function::<u32, i32>("run").unwrap().call(&mut instance.store, BUDGET_BYTES);
+    (called.map_err(|error| instance.trap(&error).unwrap()), instance.store.get_fuel().unwrap())
+}
+
+#[test]
+fn refusal_without_a_signal_has_the_same_trap_and_fuel() {
+    let [quick, by_signal] = ["call $panic_text unreachable", "call $panic_text unreachable unreachable"];
+    for fuel in (0..40).chain([1_000]) {
+        assert_eq!(run_with_host("2", quick, fuel), run_with_host("2", by_signal, fuel), "with {fuel}");
+    }
+    assert_eq!(run_with_host("2", quick, 1_000).0, Err(TrapKind::Unreachable));
+}
+
+#[test]
+fn memory_with_the_size_of_the_marks_is_not_taken_for_them() {
+    for (memory, result) in [("80 80", -1), ("80 81", 80), ("81 81", -1), ("80", 80)] {
+        assert_eq!(run_with_host(memory, "(memory.grow (i32.const 1))", 1_000).0, Ok(result), "{memory}");
+    }
 }

@@ -18,10 +18,10 @@
 //! **How long one trap delays other requests**: at most the time to repeat [`CALLS_MAX`] calls, which used at most
 //! [`FUEL_MAX`] plus the fuel of one call, and 2 µs for each page that these calls and the trapped one wrote.
 //!
-//! **A burst of traps** costs no more per trap: if a rollback repeats more than a few calls ([`REPLAY_CALLS`],
-//! [`REPLAY_FUEL`]), a new copy is taken after it. So each further trap costs the pages of a few calls. A trap after
-//! `memory.grow` also costs a new instance and page table: 10 ms for each GiB, and 1 µs at the first access to each
-//! page. So while traps are frequent, a call that grows the memory is followed by a copy.
+//! **Frequent traps** cost only their own pages ([`crate::recent_pages`]). Where these are too many, a trap still
+//! repeats few calls: after a rollback that repeats more ([`REPLAY_CALLS`], [`REPLAY_FUEL`]), a new copy is taken. A trap
+//! after `memory.grow` also costs a new instance and page table: 10 ms for each GiB, and 1 µs at the first access to
+//! each page. So while traps are frequent, a call that grows the memory is followed by a copy.
 
 use std::{
     ops::Range,
@@ -39,6 +39,7 @@ use crate::{
     host_memory::{HostMemory, Rank},
     page_set::PrivatePages,
     page_sums::PageSums,
+    recent_pages::RecentPages,
     shadow::{FrozenMemory, Shadow},
 };
 
@@ -155,6 +156,8 @@ pub(crate) struct Journal {
     calls_max: usize,
     /// For this many more calls, the last rollback counts as recent.
     recent_rollback_calls: usize,
+    /// The pages that undo a call alone. None unless traps are frequent.
+    recent: Option<RecentPages>,
     /// The longest time that a rollback copy took, since (and including) the last one from which an image was made.
     pub(crate) longest_copy: CopyDuration,
 }
@@ -187,6 +190,7 @@ impl Journal {
             fuel: 0,
             calls_max: CALLS_MAX / 8,
             recent_rollback_calls: 0,
+            recent: None,
             longest_copy: CopyDuration::since(began),
         };
         journal.add_private_pages(&[], size);
@@ -206,6 +210,7 @@ impl Journal {
         self.is_torn = true;
         let began = (Instant::now(), thread_time());
         let size = guest.memory().len();
+        let recent = self.take_recent_pages(guest);
         let marked = guest.marks().ranges(size);
         let written = self.shadow.find_written(guest.memory(), &marked)?;
         self.sums.update(guest.memory(), &written);
@@ -229,6 +234,7 @@ impl Journal {
         self.adapt_copy_interval(written_bytes / PAGE_BYTES, guest);
         self.calls.clear();
         (self.bytes, self.fuel, self.is_torn) = (0, 0, false);
+        self.recent = recent.map(RecentPages::after_copy);
         self.longest_copy = self.longest_copy.max(CopyDuration::since(began));
         if let SecondCopy::Small { .. } = self.second_copy {
             // The next calls may write as many pages again, and each takes memory until the next copy.
@@ -288,15 +294,14 @@ impl Journal {
         self.calls_max = (self.calls_max / 8).max(CALLS_MIN_FROZEN);
     }
 
-    /// Stores a successful call that used `fuel`, and left a memory of `size`. Returns whether a new rollback copy is
-    /// due.
+    /// Stores a successful call of `guest` that used `fuel`. Returns whether a new rollback copy is due.
     #[inline]
     pub(crate) fn record_call(
         &mut self,
         input: &Input<'_>,
         fingerprint: CallFingerprint,
         fuel: u64,
-        size: usize,
+        guest: &mut Guest,
     ) -> bool {
         let body = [input.user, input.payload].concat().into();
         let call = Call { header: *input.header, user_bytes: input.user.len(), body };
@@ -305,14 +310,37 @@ impl Journal {
         self.calls.push((call, fingerprint));
         self.recent_rollback_calls = self.recent_rollback_calls.saturating_sub(1);
         let is_full = self.calls.len() > self.calls_max || self.bytes > BYTES_MAX || self.fuel > FUEL_MAX;
-        is_full || (self.recent_rollback_calls > 0 && size > self.memory_bytes)
+        if self.recent.as_mut().is_some_and(|recent| !recent.save_call(guest, fuel)) {
+            self.take_recent_pages(guest);
+        }
+        is_full
+            || self.recent.as_ref().is_some_and(RecentPages::is_half_full)
+            || (self.recent_rollback_calls > 0 && guest.memory().len() > self.memory_bytes)
+    }
+
+    /// Undoes the last call of `guest` without repeating others. Returns false if it needs [`Self::restore_copy`].
+    pub(crate) fn undo_last_call(&mut self, guest: &mut Guest) -> Result<bool, Halt> {
+        self.recent_rollback_calls = CALLS_MAX;
+        self.recent.as_mut().map_or(Ok(false), |recent| recent.undo_call(guest))
+    }
+
+    /// Makes the next calls of `guest` quick to undo.
+    pub(crate) fn expect_traps(&mut self, guest: &mut Guest) {
+        self.recent = RecentPages::begin(guest);
+    }
+
+    /// Stops saving the pages of each call. The marks then tell again where the memory may differ from the copy.
+    fn take_recent_pages(&mut self, guest: &mut Guest) -> Option<RecentPages> {
+        let mut recent = self.recent.take()?;
+        recent.return_marks(guest);
+        Some(recent)
     }
 
     /// Makes the memory and the globals of `guest` equal to the rollback copy again. If its memory has grown since,
     /// `guest` is replaced by another instance.
     pub(crate) fn restore_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
         assert!(!self.is_torn, "an interrupted copy is repeated before the next call");
-        self.recent_rollback_calls = CALLS_MAX;
+        self.take_recent_pages(guest);
         let (size, grown) = (self.memory_bytes, guest.memory().len());
         if grown > size {
             *guest = guest.successor(size)?;

@@ -18,6 +18,7 @@ static MESSAGE: Global<Message> = Global(UnsafeCell::new(Message::new()));
 /// The text that `rsm_show` has returned last.
 static SHOWN: Global<String> = Global(UnsafeCell::new(String::new()));
 
+#[inline(never)] // `refuse` must end with a call.
 pub(crate) fn set_message(text: fmt::Arguments<'_>) {
     // SAFETY: there is one thread, and `Message::set` calls only code that formats the text. That code can't call this
     // function again, except by a panic in a `Display`, which aborts.

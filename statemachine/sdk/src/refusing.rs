@@ -7,9 +7,9 @@ const REFUSED: &str = "refused: ";
 /// Refuses a request with `answer`, and undoes all its changes. In a tick, a connect or a disconnect, it only undoes
 /// the changes.
 ///
-/// The host rolls the machine back, as after a panic. That costs several times as much as a small request, and no
-/// other entry is applied meanwhile. If the request hasn't changed anything yet, reply instead. An answer longer than
-/// 4,000 bytes is truncated.
+/// The host copies back the pages of the memory that the call has written, which takes some microseconds. An answer
+/// longer than 4,000 bytes is truncated.
+#[inline(never)] // The host handles the trap fastest in a small function, right after a call.
 pub fn refuse(answer: &str) -> ! {
     #[cfg(target_arch = "wasm32")]
     {

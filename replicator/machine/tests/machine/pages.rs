@@ -265,3 +265,30 @@ fn query_in_slices_needs_exactly_the_fuel_of_a_whole_one() {
     outcomes.dedup();
     assert_eq!(outcomes, [false, true]);
 }
+
+#[test]
+fn frequent_traps_leave_no_trace_when_their_saved_pages_overflow() {
+    let run = |has_traps: bool| {
+        let mut node = Node::with(&MODULE, Limits { memory_pages: 256, apply_fuel: 10_000_000, ..limits() });
+        let mut client = node.open();
+        node.reply(&mut client, &Write { operation: SCATTER, address: START, length: 200, ..READ }.encode());
+        for number in 0..1_200 {
+            // Some calls write more pages than can be saved. A run of traps fills the room without a copy between.
+            let length = if number % 500 == 100 { 5 << 20 } else { 5_000 };
+            let write = Write { operation: 10, address: START + number * 6_000, length, value: number, then: 0 };
+            if has_traps && number % 7 != 0 {
+                node.send(&mut client, &Write { address: write.address - 3_000, value: 1, then: 1, ..write }.encode());
+            }
+            if !(150..900).contains(&number) {
+                node.reply(&mut client, &write.encode());
+            }
+        }
+        let mut image = Vec::new();
+        node.machine.image().expect("there is no other").write_to(&mut image).expect("a vector takes all");
+        let mut restored = Machine::from_image(&mut &image[..], Arc::clone(&node.modules) as _).expect("it is whole");
+        assert_eq!(restored.state_parts(), node.machine.state_parts());
+        // The input buffer before these pages has the position of the last entry.
+        node.machine.hash_state_pages().pages.split_off(START as usize / replicator_machine::SURVEY_PAGE_BYTES)
+    };
+    assert!(run(true) == run(false));
+}

@@ -172,7 +172,9 @@ fn diverging_replay_halts() {
     assert!(call(&mut application, b"u").unwrap().is_err());
     assert!(call(&mut application, b"h").unwrap().is_ok());
     application.journal.corrupt_first_call();
-    assert!(matches!(call(&mut application, b"u"), Err(Halt::RollbackDiffers { index: 41 })));
+    assert!(call(&mut application, b"u").expect("a frequent trap repeats no call").is_err());
+    // This trap has grown the memory, so it can't be undone alone.
+    assert!(matches!(call(&mut application, b"g"), Err(Halt::RollbackDiffers { index: 41 })));
 }
 
 #[test]

@@ -47,6 +47,7 @@ impl Instance {
     ) -> Result<Self, Halt> {
         let host = Host {
             memories: 0,
+            marks_max: None,
             memory_bytes_max,
             limit_reached: false,
             is_full: false,
@@ -145,6 +146,8 @@ impl Instance {
 pub(crate) struct Host {
     /// How many memories instantiation has created: first the module's, then the one with the marks.
     memories: u8,
+    /// The maximum in the type of the marks. That of the module's memory is another.
+    marks_max: Option<usize>,
     pub(crate) memory_bytes_max: usize,
     /// Whether the memory tried to grow beyond the limit.
     pub(crate) limit_reached: bool,
@@ -165,8 +168,12 @@ impl ResourceLimiter for Host {
         if self.memories < 2 {
             self.memories += 1;
             if self.memories == 2 {
+                self.marks_max = own_max;
                 return Ok(true); // The limit doesn't apply to the marks.
             }
+        } else if own_max == self.marks_max {
+            // The next instruction is `unreachable`, which would take a signal (`replicator_module::marking`).
+            return Err(wasmtime::Trap::UnreachableCodeReached.into());
         }
         let granted = desired <= self.memory_bytes_max;
         // The memory of a query comes on top of what this host needs for the state. If there isn't enough, the query
