@@ -22,7 +22,7 @@ MODULES_DIR := $(TARGET_DIR)/modules
 # sources of the standard library are installed (rustup component rust-src), the compiler uses their folder instead of
 # /rustc/COMMIT, and this maps it back. .cargo/module-rustc replaces the paths of dependencies.
 RUST_SOURCE = $$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$$(rustc -vV | sed -n 's/^commit-hash: //p')
-MODULE_FLAGS = --remap-path-prefix="$(CURDIR)=." --remap-path-prefix="$(RUST_SOURCE)" -C codegen-units=1 -C embed-bitcode=yes -C strip=symbols
+MODULE_FLAGS = --remap-path-prefix="$(CURDIR)=." --remap-path-prefix="$(RUST_SOURCE)" -C codegen-units=1 -C embed-bitcode=yes -C strip=debuginfo
 # Generated sources are in the target folder.
 MODULE_FLAGS += $(if $(CARGO_TARGET_DIR),--remap-path-prefix="$$(realpath -ms "$(TARGET_DIR)")=./target")
 # $(call build_modules,NAMES,CARGO COMMAND,LAST ARGUMENTS) builds modules by one call of Cargo, into MODULES_DIR. The
@@ -81,10 +81,10 @@ target:
 	  echo "this Rust can't build $(WASM); install rustup, or your distribution's wasm target for Rust"; exit 1; \
 	fi
 
-# Link-time optimisation makes the embedded modules small. It is a compiler flag here: with a separate Cargo profile, all
-# build tools would be compiled a second time.
+# The embedded modules must be small, so they get link-time optimisation, and lose the names that profiles show. These are
+# compiler flags here: with a separate Cargo profile, all build tools would be compiled a second time.
 chat-modules: target
-	$(call timed,chat modules,for chat in chat chat-v1; do $(call build_modules,$$chat,rustc,--crate-type cdylib -- -C lto=fat); done)
+	$(call timed,chat modules,for chat in chat chat-v1; do $(call build_modules,$$chat,rustc,--crate-type cdylib -- -C lto=fat -C strip=symbols); done)
 
 small-modules: target
 	$(call timed,small modules,$(call build_modules,$(PLAIN_MODULES),build); $(call build_modules,$(SESSIONLESS_MODULES),build))

@@ -22,7 +22,7 @@ library=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -
 export CARGO_ENCODED_RUSTFLAGS=--remap-path-prefix=$root=.$'\x1f'--remap-path-prefix=$library
 export MODULE_RUSTC_WRAPPER=${RUSTC_WRAPPER:-} RUSTC_WRAPPER=$PWD/rustc.sh
 touch src/lib.rs # Cargo doesn't know that the C library is new.
-cargo rustc --locked --release --target $wasm --target-dir "$target" -- -C strip=symbols \
+cargo rustc --locked --release --target $wasm --target-dir "$target" -- -C strip=debuginfo \
   -C link-arg="$target/quickjs/libquickjs.a" -C link-arg="$RQUICKJS_SYS/vendor/wasi-libc/lib/libc.a"
 # The parser recurses, so the compiler gets a stack of 16 MiB.
 compiler=(--locked --release --manifest-path compiler/Cargo.toml --target wasm32-wasip1 --target-dir "$target")
