@@ -186,6 +186,6 @@ fn describe(error: &ResolveError) -> String {
     match error {
         ResolveError::TsconfigLoadFailed { source, .. } => describe(source),
         ResolveError::Json(error) => format!("{} is invalid: {}", unescape(&error.path).display(), error.message),
-        other => other.to_string(),
+        other => unescape(Path::new(&other.to_string())).display().to_string(),
     }
 }
