@@ -342,8 +342,15 @@ impl<'a> Context<'a> {
     /// Answers with an error, and undoes all changes of the call.
     #[doc(hidden)]
     pub fn refuse<E: Serialize + ?Sized>(&mut self, error: &E) {
+        self.refuse_with_check(error, || false);
+    }
+
+    /// Like [`Context::refuse`], but only answers if the call `is_unchanged` after the error was encoded.
+    #[doc(hidden)]
+    pub fn refuse_with_check<E: Serialize + ?Sized>(&mut self, error: &E, is_unchanged: impl FnOnce() -> bool) {
         let text = json(&One("error", error));
         match text.len() {
+            0..=ERROR_BYTES_MAX if is_unchanged() => (self.keyed, self.answer) = (None, text.into_bytes()),
             0..=ERROR_BYTES_MAX => statemachine::refuse(&text),
             bytes => invalid(&format!(
                 "the request is refused, with an error of {bytes} bytes; at most {ERROR_BYTES_MAX} can be told"

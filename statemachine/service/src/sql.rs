@@ -97,7 +97,7 @@ pub use rusqlite;
 pub(crate) use self::tables::Tables;
 #[doc(hidden)]
 pub use self::{
-    call::ReadOnly,
+    call::{ReadOnly, has_only_read},
     columns::{RowUse, find_column, is_similar, json_text},
     dependencies::follow_tables,
     functions::{changes, last_insert_rowid},

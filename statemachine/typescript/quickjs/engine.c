@@ -19,8 +19,10 @@ static uint8_t *const pc = NULL;
 static inline void note_jump(struct JSStackFrame *frame, uint8_t *target);
 #define js_poll_interrupts(...) POLL_##__VA_ARGS__)
 #define POLL_JSContext original_poll_interrupts(JSContext
-#define POLL_caller_ctx (false
 #define POLL_ctx (note_jump(sf, pc), false
+// The poll at the beginning of each call serves effects.c.
+static inline void note_call(JSValue function);
+#define POLL_caller_ctx (note_call(func_obj), false
 
 // Puts `next_mapped_token` between the parser and its function `next_token`.
 static int next_mapped_token(struct JSParseState *s);
@@ -40,10 +42,16 @@ static int resolve_private(JSContext *ctx, struct JSFunctionDef *function, JSAto
 #define RESOLVE_PRIVATE_JSContext original_resolve_private(JSContext
 #define RESOLVE_PRIVATE_ctx resolve_private(ctx
 
+// QuickJS uses `dbuf_printf` only for the stacks of errors. With the C library's `printf`, they took a third of a refusal.
+#include "cutils.h"
+static void append_format(DynBuf *buffer, const char *format, ...);
+#define dbuf_printf append_format
+
 #include "quickjs.c"
 
 #include "collector.c"
 #include "corrections.c"
+#include "effects.c"
 #include "variables.c"
 
 // src/loader.rs
@@ -71,6 +79,20 @@ static int next_mapped_token(JSParseState *s) {
 static inline void note_jump(JSStackFrame *frame, uint8_t *target) {
     // The byte before `cur_pc` belongs to the current instruction.
     if (frame) frame->cur_pc = target + 1;
+}
+
+// Like `dbuf_printf`, for formats with only %s and %d.
+static void append_format(DynBuf *buffer, const char *format, ...) {
+    va_list arguments;
+    va_start(arguments, format);
+    if (!buffer->size) dbuf_claim(buffer, 256);
+    for (char digits[16]; *format; format++) {
+        if (*format != '%') dbuf_putc(buffer, *format);
+        else if (*++format == 's') dbuf_putstr(buffer, va_arg(arguments, const char *));
+        else if (*format == 'd') dbuf_put(buffer, digits, i32toa(digits, va_arg(arguments, int)));
+        else abort();
+    }
+    va_end(arguments);
 }
 
 // `RunningFrame` in src/quickjs.rs.

@@ -5,6 +5,7 @@ import "./globals/index.js";
 import { engine } from "./engine.js";
 import { inspect } from "./globals/inspect.js";
 import { advice } from "./globals/missing.js";
+import { harmless } from "./harmless.js";
 import { begin } from "./service.js";
 import { sqlError } from "./sql.js";
 import { changedVariables } from "./variables.js";
@@ -18,11 +19,12 @@ export { t } from "./types.js";
 // With the default of 10 calls, an error deep in a package would lack the author's line.
 Object.assign(Error, { stackTraceLimit: 40 });
 
-// The hooks that the engine calls.
+// The hooks that the engine uses.
 Object.assign(engine, {
   advice,
   begin,
   changedVariables,
+  harmless,
   sqlError,
   toPromise: Promise.resolve.bind(Promise),
   /** @type {(value: unknown) => string} */

@@ -13,6 +13,7 @@ mod date_text;
 mod dates;
 mod decode;
 mod definition;
+mod effects;
 mod encode;
 mod faults;
 mod js;

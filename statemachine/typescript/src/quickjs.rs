@@ -29,6 +29,8 @@ unsafe extern "C" {
     pub fn engine_object_like(ctx: *mut JSContext, model: JSValue, values: *const JSValue) -> JSValue;
     pub fn engine_latin1(value: JSValue, length: *mut size_t) -> *const u8;
     pub fn engine_is_template(value: JSValue) -> bool;
+    pub fn engine_watch_calls(ctx: *mut JSContext, is_wanted: bool);
+    pub fn engine_were_calls_harmless(listed: JSValue) -> bool;
     pub fn engine_renew_arenas(rt: *mut JSRuntime);
     pub fn engine_collect(rt: *mut JSRuntime);
     pub fn engine_fix_heap(rt: *mut JSRuntime);

@@ -63,7 +63,12 @@ pub(crate) fn start() {
 
 /// Calls a function that the runtime has added to `$native`.
 pub(crate) fn call_hook(name: &str, arguments: &[Value]) -> Result<Value> {
-    NATIVE.with(|native| native.get().expect("the engine has started").get(name))?.call(arguments)
+    hook(name)?.call(arguments)
+}
+
+/// Returns a value that the runtime has added to `$native`.
+pub(crate) fn hook(name: &str) -> Result<Value> {
+    NATIVE.with(|native| native.get().expect("the engine has started").get(name))
 }
 
 unsafe extern "C" fn track_rejection(

@@ -15,6 +15,7 @@ use crate::{
     context,
     decode::{self, Decoder},
     definition::{self, Function, Role, TimerMethods},
+    effects,
     encode::{self, Typed},
     faults,
     js::{self, Thrown, Value},
@@ -80,8 +81,12 @@ impl Script {
                 Err(thrown) => abi::trap(&faults::describe_at(&thrown.take(), Some(&function.place))),
             },
             (_, Ok(_)) => {}
-            (_, Err(error)) => cx.refuse(&Returned(function, Typed::new(&function.fails, &error, "refusal"))),
+            (_, Err(error)) => {
+                let error = Returned(function, Typed::new(&function.fails, &error, "refusal"));
+                cx.refuse_with_check(&error, effects::is_unchanged);
+            }
         }
+        effects::end_watch();
         runtime::collect();
     }
 
@@ -170,7 +175,10 @@ impl Service for Script {
             return Ok(());
         };
         let argument = match function.role {
-            Role::Request => Some(read_arguments(function, arguments)?),
+            Role::Request => {
+                effects::watch();
+                Some(read_arguments(function, arguments).inspect_err(|_| effects::end_watch())?)
+            }
             Role::LoggedIn => {
                 let LoginArguments { profile } = arguments.next_value()?;
                 cx.admit_profile(self, profile).map(context::profile)

@@ -232,6 +232,17 @@ fn random_statements_have_the_same_outcomes_as_in_plain_sqlite() {
 }
 
 #[test]
+#[ignore = "needs other languages: make test-all"]
+fn refusal_that_has_changed_nothing_is_a_reply_and_no_trap() {
+    scenario(async |s| {
+        let (app, module) = (Folder(source().join("statemachine/typescript/tests/refusals")), s.dir().join("app.wasm"));
+        app.run(&format!("module build app.ts --out {}", module.display())).await?.exits(0)?;
+        let script = source().join("tests/e2e/tests/typescript/refusals.mjs");
+        run(&find_program("node")?, [script, module], &[]).await?.exits(0).map(drop)
+    });
+}
+
+#[test]
 fn tables_timers_live_queries_and_topics_outlast_a_swap_and_a_failover() {
     scenario(async |s| {
         s.may_take(4);

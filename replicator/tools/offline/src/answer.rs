@@ -13,3 +13,11 @@ pub fn client_response(result: &RequestResult) -> Result<&[u8], &Trap> {
         RequestResult::Trap(trap) => trap.answer().map(str::as_bytes).ok_or(trap),
     }
 }
+
+/// Whether the module has refused a request. A service needs no trap for that if the request has changed nothing.
+pub(crate) fn is_refusal(result: &RequestResult) -> bool {
+    match result {
+        RequestResult::Reply(reply) => reply.starts_with(b"{\"error\""),
+        RequestResult::Trap(trap) => trap.answer().is_some(),
+    }
+}

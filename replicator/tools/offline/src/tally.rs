@@ -106,10 +106,8 @@ fn outcome(outcome: &Outcome) -> (usize, &'static str) {
         Outcome::SessionOpened { .. } => (1, "session opened"),
         Outcome::SessionClosed { .. } => (2, "session closed"),
         Outcome::Kept { .. } => (3, "session kept"),
+        Outcome::Executed { result, .. } if crate::answer::is_refusal(result) => (19, "refused by the module"),
         Outcome::Executed { result: RequestResult::Reply(_), .. } => (4, "executed"),
-        Outcome::Executed { result: RequestResult::Trap(trap), .. } if trap.answer().is_some() => {
-            (19, "refused by the module")
-        }
         Outcome::Executed { result: RequestResult::Trap(_), .. } => (5, "trapped"),
         Outcome::Ticked { .. } => (6, "ticked"),
         Outcome::Refused(_) => (7, "refused"),

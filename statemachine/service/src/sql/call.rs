@@ -142,6 +142,12 @@ pub(super) fn raw_connection() -> Option<*mut ffi::sqlite3> {
     CALL.with(|call| Some(call.database.try_borrow().ok()?.as_ref()?.handle))
 }
 
+/// Whether all statements of the current call were read-only, so that its commit does nothing.
+#[must_use]
+pub fn has_only_read() -> bool {
+    !database().has_begun() && CALL.with(|call| !call.has_changed_schema.get() && call.fatal_error.borrow().is_none())
+}
+
 pub(super) fn is_query() -> bool {
     CALL.with(|call| call.is_query.get())
 }

@@ -54,8 +54,8 @@ impl Coverage {
     }
 
     pub(super) fn add_request(&mut self, request: &[u8], result: &RequestResult) {
-        match (result, client_response(result)) {
-            (RequestResult::Reply(_), Ok(answer)) if !answer.starts_with(INVALID) => {
+        match client_response(result) {
+            Ok(answer) if !crate::answer::is_refusal(result) && !answer.starts_with(INVALID) => {
                 self.answers.insert(xxh3_64(answer));
                 if !self.methods.is_empty()
                     && answer.starts_with(b"{\"ok\"")
@@ -64,8 +64,8 @@ impl Coverage {
                     *method = true;
                 }
             }
-            (_, Ok(_)) => self.refused += 1,
-            (_, Err(_)) => {}
+            Ok(_) => self.refused += 1,
+            Err(_) => {}
         }
     }
 
