@@ -16,6 +16,12 @@ declare -A packages=(
 missing=()
 for program in "${!packages[@]}"; do command -v "$program" >/dev/null || missing+=("${packages[$program]}"); done
 [ -e /usr/lib/wasm32-wasi/libc.a ] || missing+=(wasi-libc)
+if ! command -v postgres >/dev/null && ! compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null; then
+  missing+=(postgresql)
+  # The package would create a database, whose server starts with each boot.
+  mkdir -p /etc/postgresql-common/createcluster.d
+  echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/no-main-cluster.conf
+fi
 if [ ${#missing[@]} != 0 ] || ! command -v promtool >/dev/null; then apt-get update -qq; fi
 if [ ${#missing[@]} != 0 ]; then
   # Debian starts installed servers, unless this program forbids it.

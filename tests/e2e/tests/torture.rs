@@ -198,6 +198,29 @@ fn bench_reports_its_load_and_whether_it_is_optimised() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: make test-all"]
+fn bench_compares_both_banks_with_postgres() {
+    scenario(async |s| {
+        // The warm-up of each bank makes even transfers.
+        for (mode, load) in
+            [("majority", "TypeScript bank, look-ups, 1 client"), ("chain", "Rust bank, hot transfers, 64 clients")]
+        {
+            let bench = ["bench", "--against", "postgres", "--seconds", "1", "--rounds", "1", "-o", "json"];
+            let args = [&bench[..], &["--mode", mode, "--only", load]].concat();
+            let report = run_in_test_dir(s, &args).await?.exits(0)?.json()?;
+            let figures = report["figures"].as_array().context("no figures")?;
+            for what in ["", ": p50", ": CPU of the nodes"].map(|end| format!("{load}{end}")) {
+                let figure = figures.iter().find(|figure| figure["what"] == what);
+                let figure = figure.with_context(|| format!("no {what} in {report}"))?;
+                assert_fields(figure, &[("compared_with", "postgres".into())])?;
+                above_zero(figure, &["median", "ratio"])?;
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "depends on speed: make test-all"]
 fn bench_measures_its_own_cluster() {
     scenario(async |s| {

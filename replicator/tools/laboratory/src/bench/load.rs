@@ -19,7 +19,11 @@ use hdrhistogram::Histogram;
 use replicator_client::{Client, ClientBuilder, Consistency, Error, Session};
 use replicator_cluster::load::journal;
 
-use super::{machine::cpu_seconds, template::Template};
+use super::{
+    bank::{self, Accounts},
+    machine::cpu_seconds,
+    template::Template,
+};
 use crate::{progress, random::SeededRandom};
 
 /// How long a request may take before it counts as an error.
@@ -50,6 +54,8 @@ pub(super) enum Work {
     Spin(u64),
     /// Transfers between two random accounts, for the module `transfers`.
     Transfers,
+    /// Transfers for the module `bank`, whose queries look up a balance.
+    Bank(Accounts),
     /// Requests from the user's text.
     Template(&'static Template),
 }
@@ -260,7 +266,9 @@ impl LoadClient for SessionClient {
                 None => self.session.execute(request).await.map(|done| done.response),
             };
             match answered {
-                Ok(answer) if self.requests.is_refused(&answer) => Err(String::from_utf8_lossy(&answer).into_owned()),
+                Ok(answer) if self.requests.is_refused(&answer, query.is_some()) => {
+                    Err(String::from_utf8_lossy(&answer).into_owned())
+                }
                 Ok(_) if self.requests.traps() => Err("a request that should trap was answered".into()),
                 Ok(_) => Ok(()),
                 Err(Error::ModuleTrapped { .. }) if self.requests.traps() => Ok(()),
@@ -290,9 +298,10 @@ impl Requests {
     }
 
     /// Whether the module refused a request. This is only known for some modules.
-    fn is_refused(&self, answer: &[u8]) -> bool {
+    fn is_refused(&self, answer: &[u8], query: bool) -> bool {
         match self.work {
             Work::Journal(_) | Work::Blocks { .. } | Work::Transfers => answer.starts_with(b"error: "),
+            Work::Bank(_) => !bank::is_success(answer, query),
             Work::Template(_) => answer.starts_with(br#"{"error":"#) || answer.starts_with(br#"{"invalid":"#),
             Work::Bytes(_) | Work::Traps { .. } | Work::Spin(_) => false,
         }
@@ -315,6 +324,7 @@ impl Requests {
             }
             Work::Traps { blocks } => format!("trap {}", self.random.next() % blocks).into(),
             Work::Template(template) => template.fill(&mut self.random).into(),
+            Work::Bank(accounts) => accounts.draw_call(&mut self.random, query).json().into(),
             Work::Spin(steps) => format!("spin {steps}").into(),
             Work::Transfers => {
                 let [from, to] = [(); 2].map(|()| self.random.below(ACCOUNTS) as u32);

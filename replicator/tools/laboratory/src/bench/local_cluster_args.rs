@@ -16,7 +16,7 @@ use replicator_proto::replicator::v1 as pb;
 use super::comparison::Comparison;
 
 /// Limit on sessions, higher than a cluster's default.
-const SESSIONS_MAX: u32 = 1 << 18;
+pub(super) const SESSIONS_MAX: u32 = 1 << 18;
 
 /// Flags that `replicator bench` and its experiments have in common.
 #[derive(Debug, Args)]
@@ -98,7 +98,8 @@ impl LocalClusterArgs {
                 measure(cluster).await
             })
             .await;
-        if unexpected_exits.is_empty() && (is_interrupted || result.is_ok()) {
+        // Ctrl-C in a terminal reaches the nodes too, so their exits are no surprise then.
+        if is_interrupted || (unexpected_exits.is_empty() && result.is_ok()) {
             let _ = std::fs::remove_dir_all(cluster.dir());
             return Ok(result?);
         }

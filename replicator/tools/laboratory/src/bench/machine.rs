@@ -96,8 +96,9 @@ pub(super) fn usage(pids: &[u32]) -> Usage {
         let line = status.lines().find_map(|line| line.strip_prefix(key));
         line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or_default()
     };
-    let mut usage = Usage { cpu_seconds: cpu_seconds(pids).unwrap_or_default(), ..Usage::default() };
+    let mut usage = Usage::default();
     for pid in pids {
+        usage.cpu_seconds += cpu_seconds(&[*pid]).unwrap_or_default();
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         usage.resident_bytes += number(&status, "VmRSS:") << 10;
         for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().filter_map(Result::ok) {
@@ -107,6 +108,17 @@ pub(super) fn usage(pids: &[u32]) -> Usage {
         }
     }
     usage
+}
+
+/// Returns these processes and their children.
+pub(super) fn with_children(pids: &[u32]) -> Vec<u32> {
+    let children = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| {
+        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        let parent = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?;
+        pids.contains(&parent).then_some(pid)
+    });
+    pids.iter().copied().chain(children).collect()
 }
 
 /// The events that `perf` counts, and their names in reports.
@@ -155,12 +167,12 @@ pub(super) fn cpu_seconds(pids: &[u32]) -> Option<f64> {
     Some(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// The CPU time in /proc/PID/stat: the sum of utime and stime, fields 14 and 15. The process name before them is in
-/// parentheses, and may contain anything.
+/// The CPU time in /proc/PID/stat: the sum of fields 14 to 17, which include the children that have ended. The process
+/// name before them is in parentheses, and may contain anything.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let mut after_name = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut next = || after_name.next()?.parse::<u64>().ok();
-    Some(next()? + next()?)
+    Some(next()? + next()? + next()? + next()?)
 }
 
 #[cfg(test)]
@@ -171,6 +183,7 @@ mod tests {
     fn cpu_time_is_found_after_any_process_name() {
         let stat = "42 (a ) b) S 1 2 3 4 5 6 7 8 9 10 700 35 0 0 20 0 9 0";
         assert_eq!(cpu_ticks(stat), Some(735));
+        assert_eq!(cpu_ticks(&stat.replace("35 0 0", "35 4 1")), Some(740));
         assert_eq!(cpu_ticks("42 (short) S 1"), None);
         assert!(cpu_seconds(&[std::process::id()]).is_some());
         assert_eq!(cpu_seconds(&[u32::MAX]), None);

@@ -5,6 +5,7 @@
 
 mod against;
 mod applications;
+mod bank;
 mod comparison;
 mod distance;
 mod failover;
@@ -56,6 +57,7 @@ them at the end. On one machine, clients and nodes share its cores: the last col
 
   replicator bench --clients 1,64,1024
   replicator bench --clients 64 --query --unary -o json
+  replicator bench --against postgres --seconds 3 --rounds 5
   replicator bench --against etcd,nats,zookeeper --seconds 1
   replicator bench images --state-mib 512"
 )]
@@ -107,6 +109,13 @@ pub struct BenchArgs {
     /// With --against: how often each load runs on each system, in turn
     #[arg(long, value_name = "N", default_value = "9", requires = "against", value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
+    /// With --against: run only the loads whose names contain this text, such as "64 clients". May be repeated
+    #[arg(long, value_name = "TEXT", requires = "against")]
+    only: Vec<String>,
+    /// With --against: also compare with the nodes of another replicator program, such as an earlier release. They run
+    /// the modules in the folder `modules` beside it
+    #[arg(long, value_name = "PROGRAM", requires = "against")]
+    baseline: Option<PathBuf>,
     #[command(flatten)]
     cluster: LocalClusterArgs,
 }

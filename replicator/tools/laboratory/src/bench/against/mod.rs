@@ -1,45 +1,48 @@
-//! `replicator bench --against`: runs the same loads on other systems and on ours, in turn, so that other work on the
-//! machine slows all of them.
+//! `replicator bench --against`: runs the same loads on other systems and on ours.
 //!
 //! All systems run on this machine, with their data on the same disk. The clients run in a closed loop, and share four
-//! connections to the leader.
+//! connections to the leader if its protocol allows that. Each system is warmed up before its first load.
 
 pub(super) mod etcd;
 mod nats;
 mod pipeline;
+mod postgres;
 mod processes;
+mod replicator;
 mod spacetimedb;
+mod suites;
+mod turns;
 mod zookeeper;
 
 use std::{
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+    path::{Path, PathBuf},
+    pin::pin,
+    sync::{Arc, atomic::AtomicU64},
 };
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
 use clap::ValueEnum as _;
-use futures::future::LocalBoxFuture;
+use futures::{FutureExt as _, future::LocalBoxFuture};
 use replicator_cli::{
     Failure,
     output::{self, Format},
+    run_until_signal,
 };
-use replicator_client::Consistency;
 use replicator_cluster::Cluster;
+use replicator_launcher::cluster_layout::ClusterLayout;
+use replicator_proto::replicator::v1 as pb;
 
-use self::{etcd::Etcd, nats::Nats, processes::find_program, spacetimedb::SpacetimeDb, zookeeper::Zookeeper};
+use self::{
+    etcd::Etcd, nats::Nats, postgres::Postgres, processes::find_program, spacetimedb::SpacetimeDb, suites::Suite,
+    turns::Contender, zookeeper::Zookeeper,
+};
 use super::{
     BenchArgs,
     comparison::Comparison,
-    load::{self, Load, LoadMeasurement, Work},
-    machine::{COUNTED, PerfCounters, Usage, usage},
+    load::{Load, LoadMeasurement, Work},
+    local_cluster_args::NodeSetup,
 };
-
-/// How long all systems are idle, to measure what that costs.
-const IDLE: Duration = Duration::from_secs(5);
 
 /// A system to compare with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -52,6 +55,8 @@ pub(super) enum OtherProgram {
     Zookeeper,
     /// One node, which answers before it syncs. Transfers between accounts are compared
     Spacetimedb,
+    /// A primary and two standbys, of which one syncs each commit before the answer. A bank in SQL is compared
+    Postgres,
 }
 
 impl OtherProgram {
@@ -62,6 +67,11 @@ impl OtherProgram {
             Self::Nats => ("nats", "NATS JetStream has 3 nodes, and answers before any of them syncs"),
             Self::Zookeeper => ("zookeeper", "ZooKeeper has 3 nodes, and syncs on a majority before it answers"),
             Self::Spacetimedb => ("spacetimedb", "SpacetimeDB has 1 node, and answers before it syncs"),
+            Self::Postgres => (
+                "postgres",
+                "PostgreSQL syncs on its primary and 1 of 2 standbys before it answers, reads without asking a standby, \
+                 and has a connection for each client",
+            ),
         }
     }
 
@@ -71,15 +81,17 @@ impl OtherProgram {
             Self::Nats => "nats-server",
             Self::Zookeeper => "zkServer.sh",
             Self::Spacetimedb => "spacetimedb-standalone",
+            Self::Postgres => "postgres",
         }
     }
 
     /// Whether the system has requests like those of the load.
     fn supports(self, load: &Load) -> bool {
         match self {
-            Self::Etcd | Self::Zookeeper => load.work != Work::Transfers,
-            Self::Nats => load.work != Work::Transfers && load.query.is_none(),
+            Self::Etcd | Self::Zookeeper => matches!(load.work, Work::Bytes(_)),
+            Self::Nats => matches!(load.work, Work::Bytes(_)) && load.query.is_none(),
             Self::Spacetimedb => load.work == Work::Transfers,
+            Self::Postgres => matches!(load.work, Work::Bank(_)) && load.clients <= postgres::CLIENTS_MAX,
         }
     }
 
@@ -90,6 +102,7 @@ impl OtherProgram {
             Self::Nats => Box::new(Nats::start(dir).await?),
             Self::Zookeeper => Box::new(Zookeeper::start(dir).await?),
             Self::Spacetimedb => Box::new(SpacetimeDb::start(dir).await?),
+            Self::Postgres => Box::new(Postgres::start(dir).await?),
         })
     }
 }
@@ -101,62 +114,52 @@ pub(super) trait OtherSystem {
 
     /// Runs a load, and counts the answers in `done`.
     fn run<'a>(&'a self, load: &'a Load, done: Arc<AtomicU64>) -> LocalBoxFuture<'a, anyhow::Result<LoadMeasurement>>;
+
+    /// Fails if the system has lost a replica or data during loads of this kind, so that their figures mean nothing.
+    fn check(&self, _: Work) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
-/// Loads with their names.
-type Loads = Vec<(&'static str, Load)>;
-
-/// The loads that any module can answer.
-fn general_loads(seconds: f64) -> Loads {
-    let writes = |clients, bytes| Load::new(clients, seconds, Work::Bytes(bytes));
-    let reads = || Load { query: Some(Consistency::Linearizable), ..writes(64, 128) };
-    vec![
-        ("writes, 1,024 clients, stream", writes(1_024, 128)),
-        ("writes, 64 clients, stream", writes(64, 128)),
-        ("writes, 1 client, stream", writes(1, 128)),
-        ("writes, 1,024 clients, unary", Load { unary: true, ..writes(1_024, 128) }),
-        ("writes, 64 clients, unary", Load { unary: true, ..writes(64, 128) }),
-        ("reads, 64 clients, stream", reads()),
-        ("reads, 64 clients, unary", Load { unary: true, ..reads() }),
-        ("nine reads to a write, 64 clients", Load { mixed: true, ..reads() }),
-        ("writes of 4 KiB, 64 clients", writes(64, 4 << 10)),
-        ("writes of 64 KiB, 64 clients", writes(64, 64 << 10)),
-    ]
-}
-
-/// The loads for the module `transfers`.
-fn transfer_loads(seconds: f64) -> Loads {
-    let transfers = |clients| Load::new(clients, seconds, Work::Transfers);
-    vec![
-        ("transfers, 1,024 clients", transfers(1_024)),
-        ("transfers, 64 clients", transfers(64)),
-        ("transfers, 1 client", transfers(1)),
-    ]
+/// The part of a suite that the flags select.
+struct Selection {
+    suite: Suite,
+    programs: Vec<OtherProgram>,
+    loads: Vec<(String, Load)>,
 }
 
 /// Compares with all programs of `--against`, and prints the figures of each load when it has ended.
 pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
+    let layout = args.cluster.mode.layout(args.nodes)?;
+    let selections = select(&args.against, &args.only, args.seconds.into()).map_err(Failure::Usage)?;
     let missing = args.against.iter().filter_map(|program| find_program(program.executable()).err());
     let missing: Vec<String> = missing.map(|error| error.to_string()).collect();
     if !missing.is_empty() {
         return Err(Failure::Failed(anyhow!(missing.join("\n"))));
     }
-    let seconds = args.seconds.into();
-    let layout = args.cluster.mode.layout(args.nodes)?;
+    let mut modules = Vec::new();
+    for selection in &selections {
+        modules.push(run_until_signal(find_modules(selection.suite, args.baseline.as_deref())).await??);
+    }
     let mut report = None;
-    for (module, loads) in [("echo", general_loads(seconds)), ("transfers", transfer_loads(seconds))] {
-        let programs = OtherProgram::value_variants().iter().copied();
-        let programs = programs.filter(|program| args.against.contains(program));
-        let programs: Vec<OtherProgram> =
-            programs.filter(|program| loads.iter().any(|(_, load)| program.supports(load))).collect();
-        if !programs.is_empty() {
-            let earlier = report.take();
-            let measuring = async |cluster: &mut Cluster| {
-                let mut report = earlier.unwrap_or_else(|| new_report(cluster, args));
-                compare(cluster, &programs, &loads, args, &mut report).await.map(|()| report)
+    // Remembers a signal that arrives while the systems of a suite are stopped.
+    let mut interruption = pin!(run_until_signal(std::future::pending::<()>()));
+    for (selection, (module, baseline)) in selections.iter().zip(modules) {
+        interruption.as_mut().now_or_never().transpose()?;
+        let measuring = async |cluster: &mut Cluster| {
+            let report = report.get_or_insert_with(|| new_report(cluster, &layout, args));
+            let baseline = match baseline {
+                Some((program, module)) => {
+                    let started =
+                        replicator::start_baseline(&program, &module, &layout, &cluster.dir().join("baseline")).await;
+                    Some(started.context("can't start the baseline")?)
+                }
+                None => None,
             };
-            report = Some(args.cluster.run(&layout, "", module, measuring).await?);
-        }
+            compare(cluster, baseline.as_ref(), selection, args, report).await
+        };
+        let setup = NodeSetup { program: None, settings: "", module, limits: pb::Limits::default() };
+        args.cluster.run_with(&layout, setup, measuring).await?;
     }
     let report = report.context("--against names no program")?;
     match args.cluster.output.output {
@@ -165,101 +168,81 @@ pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
     }
 }
 
-fn new_report(cluster: &Cluster, args: &BenchArgs) -> Comparison {
+/// Selects the suites of the programs in `against`. Unless `only` is empty, keeps just the loads whose names contain one
+/// of its texts.
+fn select(against: &[OtherProgram], only: &[String], seconds: f64) -> Result<Vec<Selection>, String> {
+    let mut selections = Vec::from(Suite::ALL.map(|suite| {
+        let loads = suite.loads(seconds);
+        let programs = OtherProgram::value_variants().iter().copied().filter(|program| against.contains(program));
+        let programs = programs.filter(|program| loads.iter().any(|(_, load)| program.supports(load))).collect();
+        Selection { suite, programs, loads }
+    }));
+    selections.retain(|selection| !selection.programs.is_empty());
+    let names: Vec<&str> = selections.iter().flat_map(|all| &all.loads).map(|(name, _)| name.as_str()).collect();
+    if let Some(text) = only.iter().find(|text| !names.iter().any(|name| name.contains(*text))) {
+        return Err(format!("--only {text:?} is part of no load's name; the loads are: {}", names.join("; ")));
+    }
+    for selection in &mut selections {
+        selection.loads.retain(|(name, _)| only.is_empty() || only.iter().any(|text| name.contains(text)));
+    }
+    selections.retain(|selection| !selection.loads.is_empty());
+    Ok(selections)
+}
+
+/// Returns our module for a suite, and the full path of the baseline with its own module.
+async fn find_modules(suite: Suite, baseline: Option<&Path>) -> anyhow::Result<(Bytes, Option<(PathBuf, Bytes)>)> {
+    let ours = suite.module(&std::env::current_exe()?).await?;
+    let Some(program) = baseline else { return Ok((ours, None)) };
+    let program = program.canonicalize().with_context(|| format!("can't find {}", program.display()))?;
+    let theirs = suite.module(&program).await?;
+    Ok((ours, Some((program, theirs))))
+}
+
+fn new_report(cluster: &Cluster, layout: &ClusterLayout, args: &BenchArgs) -> Comparison {
     let mut report = Comparison::new(cluster);
     let rounds = output::count(args.rounds as usize, "round");
     report.about = format!("{rounds} of {} s in turn; medians, and the median of each round's ratio", args.seconds);
+    report.notes.push(format!("replicator has {} in mode {layout}", output::count(cluster.len(), "node")));
+    report.notes.extend(args.baseline.iter().map(|program| format!("the baseline is {}", program.display())));
     let programs = OtherProgram::value_variants().iter().filter(|program| args.against.contains(program));
     report.notes.extend(programs.map(|program| program.describe().1.to_owned()));
     report
 }
 
-/// Starts the programs, and runs the loads on them and on the cluster.
+/// Starts the selected programs, and runs the selected loads on them and on the clusters.
 async fn compare(
     cluster: &Cluster,
-    programs: &[OtherProgram],
-    loads: &Loads,
+    baseline: Option<&Cluster>,
+    Selection { suite, programs, loads }: &Selection,
     args: &BenchArgs,
     report: &mut Comparison,
 ) -> anyhow::Result<()> {
-    let mut systems = Vec::new();
+    let mut others = Vec::new();
     for program in programs {
         let (name, _) = program.describe();
         let system = program.start(&cluster.dir().join(name)).await.with_context(|| format!("can't start {name}"))?;
-        systems.push((*program, name, system));
+        others.push((name, Some(*program), system));
     }
-    compare_idle(cluster, &systems, report).await;
-    report.print_ready(args.cluster.output.output)?;
-    for (load_name, load) in loads {
-        for _ in 0..args.rounds {
-            let primary = cluster.builder_of(cluster.wait_primary().await?);
-            let ours = measure(cluster.pids(), async |done| load::run(load, &primary, done).await);
-            let ours = ours.await.with_context(|| (*load_name).to_owned())?;
-            let mut others = Vec::new();
-            for (_, name, system) in systems.iter().filter(|(program, ..)| program.supports(load)) {
-                let theirs = measure(system.pids(), async |done| system.run(load, done).await);
-                others.push((*name, theirs.await.with_context(|| format!("{name}: {load_name}"))?));
-            }
-            for (index, (what, unit, ours)) in ours.into_iter().enumerate() {
-                let Some(ours) = ours else { continue };
-                let figure = report.figure(format!("{load_name}{what}"), unit, ours);
-                for (name, theirs) in &others {
-                    if let Some(theirs) = theirs[index].2 {
-                        figure.add_reference(name, theirs);
-                    }
-                }
-            }
-        }
+    let mut contenders = vec![Contender { name: "replicator", program: None, system: cluster }];
+    contenders.extend(baseline.map(|system| Contender { name: "baseline", program: None, system }));
+    contenders.extend(others.iter().map(|(name, program, system)| Contender {
+        name,
+        program: *program,
+        system: &**system,
+    }));
+    // PostgreSQL's processes share most of their memory, which the sum would count many times.
+    if args.only.is_empty() && !programs.contains(&OtherProgram::Postgres) {
+        turns::compare_idle(&contenders, report).await;
+        report.print_ready(args.cluster.output.output)?;
+    }
+    for contender in &contenders {
+        contender.warm_up(suite.warm_up_work(), loads.iter().any(|(_, load)| load.query.is_some())).await?;
+    }
+    for load in loads {
+        turns::compare_load(&contenders, load, args.rounds, report).await?;
         report.print_ready(args.cluster.output.output)?;
     }
     Ok(())
-}
-
-/// Compares the CPU time and memory of systems without clients.
-async fn compare_idle(
-    cluster: &Cluster,
-    systems: &[(OtherProgram, &'static str, Box<dyn OtherSystem>)],
-    report: &mut Comparison,
-) {
-    let pids: Vec<Vec<u32>> =
-        std::iter::once(cluster.pids()).chain(systems.iter().map(|(.., system)| system.pids())).collect();
-    let before: Vec<Usage> = pids.iter().map(|pids| usage(pids)).collect();
-    tokio::time::sleep(IDLE).await;
-    let used: Vec<Usage> = pids.iter().zip(&before).map(|(pids, before)| usage(pids).since(before)).collect();
-    let values = |usage: &Usage| [usage.cpu_seconds / IDLE.as_secs_f64() * 100.0, usage.resident_bytes as f64 / 1e6];
-    for (index, (what, unit)) in [("CPU", "% of a core"), ("memory", "MB")].into_iter().enumerate() {
-        let figure = report.figure(format!("left alone: {what}"), unit, values(&used[0])[index]);
-        for ((_, name, _), used) in systems.iter().zip(&used[1..]) {
-            figure.add_reference(name, values(used)[index]);
-        }
-    }
-}
-
-/// Runs `load`, which counts its answers in its argument, on the nodes with these process ids. Returns figures with
-/// their names, units, and values if they could be measured.
-async fn measure(
-    pids: Vec<u32>,
-    load: impl AsyncFnOnce(Arc<AtomicU64>) -> anyhow::Result<LoadMeasurement>,
-) -> anyhow::Result<Vec<(String, &'static str, Option<f64>)>> {
-    let done = Arc::new(AtomicU64::new(0));
-    let counting = PerfCounters::of(&pids).await;
-    let before = usage(&pids);
-    let measured = load(Arc::clone(&done)).await?;
-    if let Some(error) = &measured.first_error {
-        bail!("{} errors, the first: {error}", measured.errors);
-    }
-    let used = usage(&pids).since(&before);
-    // `done` counts the answers of the warm-up too, because `used` includes it.
-    let each = |total: f64| total / done.load(Ordering::Relaxed).max(1) as f64;
-    let mut figures = vec![
-        (String::new(), "/s", Some(measured.requests_per_sec())),
-        (": p50".to_owned(), "us", Some(measured.latency_us.value_at_quantile(0.5) as f64)),
-        (": CPU of the nodes".to_owned(), "us each", Some(each(used.cpu_seconds * 1e6))),
-        (": thread switches".to_owned(), "each", Some(each(used.switches as f64))),
-    ];
-    let counted = COUNTED.iter().zip(counting.end());
-    figures.extend(counted.map(|((_, what), count)| (format!(": {what}"), "each", count.map(each))));
-    Ok(figures)
 }
 
 #[cfg(test)]
@@ -269,9 +252,20 @@ mod tests {
     #[test]
     fn each_program_has_a_load() {
         for program in OtherProgram::value_variants() {
-            let loads = general_loads(1.0).into_iter().chain(transfer_loads(1.0));
+            let loads = Suite::ALL.into_iter().flat_map(|suite| suite.loads(1.0));
             let supported = loads.filter(|(_, load)| program.supports(load)).count();
             assert!(supported >= 3, "{program:?} has {supported} loads");
         }
+    }
+
+    #[test]
+    fn only_selects_among_the_loads_of_the_named_programs() {
+        let names = |only: &str| {
+            let selections = select(&[OtherProgram::Postgres], &[only.to_owned()], 1.0)?;
+            Ok::<Vec<String>, String>(selections.into_iter().flat_map(|one| one.loads).map(|(name, _)| name).collect())
+        };
+        let hot = ["Rust bank, hot transfers, 64 clients", "TypeScript bank, hot transfers, 64 clients"];
+        assert_eq!(names("hot").unwrap(), hot);
+        assert!(names("writes").unwrap_err().contains(hot[0]));
     }
 }

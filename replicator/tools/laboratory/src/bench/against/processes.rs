@@ -2,18 +2,20 @@
 
 use std::{
     env,
-    fs::File,
+    fs::{self, File},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
 use anyhow::Context as _;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Folders of server programs that aren't in every user's PATH.
 const SERVER_FOLDERS: [&str; 2] = ["/usr/sbin", "/usr/share/zookeeper/bin"];
 
 /// The programs, and how to install each.
-const INSTALLATION: [(&str, &str); 4] = [
+const INSTALLATION: [(&str, &str); 5] = [
+    ("postgres", "in Debian, install the package postgresql; elsewhere, add the folder of its programs to PATH"),
     ("etcd", "in Debian, install the package etcd-server"),
     ("nats-server", "in Debian, install the package nats-server"),
     ("zkServer.sh", "in Debian, install the package zookeeper"),
@@ -26,11 +28,20 @@ const INSTALLATION: [(&str, &str); 4] = [
 /// Returns the path of an installed program, or an error that says how to install it.
 pub(super) fn find_program(name: &str) -> anyhow::Result<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let mut folders = env::split_paths(&path).chain(SERVER_FOLDERS.map(PathBuf::from));
+    let mut folders = env::split_paths(&path).chain(SERVER_FOLDERS.map(PathBuf::from)).chain(newest_postgres_folder());
     folders.find_map(|folder| Some(folder.join(name)).filter(|program| program.is_file())).with_context(|| {
         let hint = INSTALLATION.iter().find(|(program, _)| *program == name).map_or("", |(_, hint)| hint);
         format!("{name} isn't installed: {hint}")
     })
+}
+
+/// The folder of PostgreSQL's server in Debian, which has one for each version.
+fn newest_postgres_folder() -> Option<PathBuf> {
+    let folders = fs::read_dir("/usr/lib/postgresql").ok()?.flatten().filter_map(|entry| {
+        let version: u32 = entry.file_name().to_str()?.parse().ok()?;
+        Some((version, entry.path().join("bin")))
+    });
+    folders.filter(|(_, folder)| folder.join("postgres").is_file()).max().map(|(_, folder)| folder)
 }
 
 /// Processes that are killed when this is dropped.
@@ -56,16 +67,23 @@ impl Processes {
         self.0[index].wait()?;
         Ok(())
     }
-}
 
-impl Drop for Processes {
-    fn drop(&mut self) {
+    /// Sends `signal` to the processes that still run, and waits for their ends.
+    pub(super) fn stop(&mut self, signal: Signal) {
         for process in &mut self.0 {
-            let _ = process.kill();
+            if matches!(process.try_wait(), Ok(None)) {
+                let _ = kill_process(Pid::from_child(process), signal);
+            }
         }
         for process in &mut self.0 {
             let _ = process.wait();
         }
+    }
+}
+
+impl Drop for Processes {
+    fn drop(&mut self) {
+        self.stop(Signal::KILL);
     }
 }
 

@@ -1,0 +1,133 @@
+//! The bank in PostgreSQL, with the durability of a majority of three: the primary and one of two standbys sync each
+//! commit before the answer.
+//!
+//! A transfer is one prepared call of a stored function, so no row stays locked while a client is asked. Each client has
+//! a connection of its own. The connections last through all loads, which keeps their plans and caches warm.
+
+mod connection;
+mod servers;
+
+use std::{
+    cell::RefCell,
+    path::Path,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
+
+use anyhow::{Context as _, bail, ensure};
+use futures::future::LocalBoxFuture;
+use replicator_client::Consistency;
+use replicator_cluster::wait_until;
+
+use self::{connection::Connection, servers::Servers};
+use super::OtherSystem;
+use crate::{
+    bench::{
+        bank::{self, ACCOUNTS, Accounts, Call, FIRST_BALANCE},
+        load::{self, DEADLINE, Load, LoadClient, LoadMeasurement, WARM_UP, Work},
+        machine::with_children,
+    },
+    random::SeededRandom,
+};
+
+/// Limit on the clients of a load. Each is a process of the primary, so users put a pool in front of many more.
+pub(super) const CLIENTS_MAX: usize = 64;
+
+/// Free space in each page lets updates leave the index alone. A transfer locks the lower account first, so that it
+/// never deadlocks.
+const SCHEMA: &str = "
+create table account (id int primary key, balance bigint not null check (balance >= 0)) with (fillfactor = 70);
+create function transfer(payer int, payee int, amount bigint) returns void language plpgsql as $$
+declare
+  change bigint := case when payer <= payee then -amount else amount end;
+begin
+  update account set balance = balance + change where id = least(payer, payee);
+  if not found then raise 'there is no account %', least(payer, payee); end if;
+  update account set balance = balance - change where id = greatest(payer, payee);
+  if not found then raise 'there is no account %', greatest(payer, payee); end if;
+end $$";
+
+const STATEMENTS: &str = "
+prepare transfer (int, int) as select transfer($1, $2, 1);
+prepare balance (int) as select balance from account where id = $1";
+
+/// Counts the standbys that can confirm a commit, provided that commits wait for their disks.
+const SYNCHRONOUS_STANDBYS: &str = "
+select count(*) from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'
+  and current_setting('synchronous_commit') = 'on' and current_setting('fsync') = 'on'";
+
+pub(super) struct Postgres {
+    /// The connections that no load uses now.
+    connections: RefCell<Vec<Connection>>,
+    servers: Servers,
+}
+
+impl Postgres {
+    pub(super) async fn start(dir: &Path) -> anyhow::Result<Self> {
+        let servers = Servers::start(dir).await?;
+        let mut admin = servers.connect().await?;
+        wait_until("PostgreSQL's standbys are synchronous", async || check_standbys(&mut admin).await).await?;
+        let fill = format!("insert into account select n - 1, {FIRST_BALANCE} from generate_series(1, {ACCOUNTS}) n");
+        for sql in [SCHEMA, &fill, "vacuum analyze account"] {
+            admin.query(sql).await?;
+        }
+        let mut connections = Vec::new();
+        for _ in 0..CLIENTS_MAX {
+            let mut connection = servers.connect().await?;
+            connection.query(STATEMENTS).await?;
+            connections.push(connection);
+        }
+        Ok(Self { connections: connections.into(), servers })
+    }
+}
+
+async fn check_standbys(primary: &mut Connection) -> anyhow::Result<()> {
+    let count = primary.query(SYNCHRONOUS_STANDBYS).await?.unwrap_or_default();
+    ensure!(count == "2", "only {} of 2 standbys can confirm a commit", String::from_utf8_lossy(&count));
+    Ok(())
+}
+
+impl OtherSystem for Postgres {
+    fn pids(&self) -> Vec<u32> {
+        with_children(&self.servers.pids())
+    }
+
+    fn run<'a>(&'a self, load: &'a Load, done: Arc<AtomicU64>) -> LocalBoxFuture<'a, anyhow::Result<LoadMeasurement>> {
+        Box::pin(async move {
+            let Work::Bank(accounts) = load.work else { bail!("PostgreSQL has only the bank") };
+            let connections = self.connections.borrow_mut().split_off(CLIENTS_MAX - load.clients);
+            let client =
+                |(number, connection)| BankClient { connection, accounts, random: SeededRandom::new(number, 0) };
+            let running = load::run_clients(load, (0..).zip(connections).map(client).collect(), done);
+            // Single calls have no deadline, because a hot account's lock can keep one waiting throughout the load.
+            let limit = WARM_UP + Duration::from_secs_f64(load.seconds) + DEADLINE;
+            let (measured, clients) = tokio::time::timeout(limit, running).await.context("a call got no answer")??;
+            self.connections.borrow_mut().extend(clients.into_iter().map(|client| client.connection));
+            Ok(measured)
+        })
+    }
+
+    fn check(&self, _: Work) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(async move {
+            let mut admin = self.servers.connect().await?;
+            check_standbys(&mut admin).await?;
+            bank::check_total(&admin.query("select sum(balance) from account").await?.unwrap_or_default())
+        })
+    }
+}
+
+struct BankClient {
+    connection: Connection,
+    accounts: Accounts,
+    random: SeededRandom,
+}
+
+impl LoadClient for BankClient {
+    async fn ask(&mut self, query: Option<Consistency>) -> Result<(), String> {
+        let row = match self.accounts.draw_call(&mut self.random, query.is_some()) {
+            Call::Transfer { from, to } => self.connection.call("transfer", &[from, to]).await,
+            Call::Balance { account } => self.connection.call("balance", &[account]).await,
+        };
+        row.and_then(|row| row.context("the answer has no row")).map(drop).map_err(|error| error.to_string())
+    }
+}

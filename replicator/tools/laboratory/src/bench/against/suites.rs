@@ -1,0 +1,122 @@
+//! The loads of `bench --against`, grouped by the module that answers them. Each group runs on new clusters.
+
+use std::{fs, path::Path};
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use replicator_client::Consistency;
+use replicator_launcher::local_cluster::module_beside;
+use tokio::process::Command;
+
+use crate::bench::{
+    bank::Accounts,
+    load::{Load, Work},
+};
+
+/// The files of the bank in TypeScript.
+const BANK_SOURCES: [(&str, &str); 2] = [
+    ("app.ts", include_str!("../../../../../../tests/modules/bank/app.ts")),
+    ("migrations/001_bank.sql", include_str!("../../../../../../tests/modules/bank/migrations/001_bank.sql")),
+];
+
+/// A module with its loads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Suite {
+    RustBank,
+    TypeScriptBank,
+    Echo,
+    Transfers,
+}
+
+impl Suite {
+    pub(super) const ALL: [Self; 4] = [Self::RustBank, Self::TypeScriptBank, Self::Echo, Self::Transfers];
+
+    /// The loads with their names, which differ from those of all other suites.
+    pub(super) fn loads(self, seconds: f64) -> Vec<(String, Load)> {
+        let (prefix, loads) = match self {
+            Self::RustBank => ("Rust bank, ", bank_loads(seconds)),
+            Self::TypeScriptBank => ("TypeScript bank, ", bank_loads(seconds)),
+            Self::Echo => ("", echo_loads(seconds)),
+            Self::Transfers => ("", transfer_loads(seconds)),
+        };
+        loads.into_iter().map(|(name, load)| (format!("{prefix}{name}"), load)).collect()
+    }
+
+    /// The writes that warm a system up.
+    pub(super) const fn warm_up_work(self) -> Work {
+        match self {
+            Self::RustBank | Self::TypeScriptBank => Work::Bank(Accounts::Even),
+            Self::Echo => Work::Bytes(128),
+            Self::Transfers => Work::Transfers,
+        }
+    }
+
+    /// Returns the module of the release to which `program` belongs.
+    pub(super) async fn module(self, program: &Path) -> anyhow::Result<Bytes> {
+        let name = match self {
+            Self::RustBank => "bank",
+            Self::TypeScriptBank => {
+                let built = build_bank(program).await;
+                return built.with_context(|| format!("{} can't build the bank in TypeScript", program.display()));
+            }
+            Self::Echo => "echo",
+            Self::Transfers => "transfers",
+        };
+        module_beside(program, name)?.with_context(|| {
+            format!("{name}.wasm is not in a folder `modules` beside {}; `make` builds it", program.display())
+        })
+    }
+}
+
+async fn build_bank(program: &Path) -> anyhow::Result<Bytes> {
+    let dir = tempfile::tempdir()?;
+    fs::create_dir(dir.path().join("migrations"))?;
+    for (name, text) in BANK_SOURCES {
+        fs::write(dir.path().join(name), text)?;
+    }
+    let mut build = Command::new(program);
+    build.args(["module", "build", "--out", "bank.wasm"]).current_dir(&dir).kill_on_drop(true);
+    let built = build.output().await?;
+    ensure!(built.status.success(), "{}: {}", built.status, String::from_utf8_lossy(&built.stderr).trim());
+    Ok(fs::read(dir.path().join("bank.wasm"))?.into())
+}
+
+fn bank_loads(seconds: f64) -> Vec<(&'static str, Load)> {
+    let transfers = |clients, accounts| Load::new(clients, seconds, Work::Bank(accounts));
+    let look_ups = |clients| Load { query: Some(Consistency::Linearizable), ..transfers(clients, Accounts::Even) };
+    vec![
+        ("even transfers, 64 clients", transfers(64, Accounts::Even)),
+        ("even transfers, 1 client", transfers(1, Accounts::Even)),
+        ("even transfers, 1,024 clients", transfers(1_024, Accounts::Even)),
+        ("look-ups, 64 clients", look_ups(64)),
+        ("look-ups, 1 client", look_ups(1)),
+        // Last, because the dead rows of hot accounts could slow PostgreSQL's other loads.
+        ("hot transfers, 64 clients", transfers(64, Accounts::Hot)),
+    ]
+}
+
+fn echo_loads(seconds: f64) -> Vec<(&'static str, Load)> {
+    let writes = |clients, bytes| Load::new(clients, seconds, Work::Bytes(bytes));
+    let reads = || Load { query: Some(Consistency::Linearizable), ..writes(64, 128) };
+    vec![
+        ("writes, 1,024 clients, stream", writes(1_024, 128)),
+        ("writes, 64 clients, stream", writes(64, 128)),
+        ("writes, 1 client, stream", writes(1, 128)),
+        ("writes, 1,024 clients, unary", Load { unary: true, ..writes(1_024, 128) }),
+        ("writes, 64 clients, unary", Load { unary: true, ..writes(64, 128) }),
+        ("reads, 64 clients, stream", reads()),
+        ("reads, 64 clients, unary", Load { unary: true, ..reads() }),
+        ("nine reads to a write, 64 clients", Load { mixed: true, ..reads() }),
+        ("writes of 4 KiB, 64 clients", writes(64, 4 << 10)),
+        ("writes of 64 KiB, 64 clients", writes(64, 64 << 10)),
+    ]
+}
+
+fn transfer_loads(seconds: f64) -> Vec<(&'static str, Load)> {
+    let transfers = |clients| Load::new(clients, seconds, Work::Transfers);
+    vec![
+        ("transfers, 1,024 clients", transfers(1_024)),
+        ("transfers, 64 clients", transfers(64)),
+        ("transfers, 1 client", transfers(1)),
+    ]
+}

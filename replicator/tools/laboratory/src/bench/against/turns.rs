@@ -1,0 +1,127 @@
+//! Measures running systems in turn, so that other work on the machine slows all of them.
+//!
+//! The first system of each list is ours. The figures of the others are its references.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use anyhow::{Context as _, bail, ensure};
+use replicator_client::Consistency;
+
+use super::{OtherProgram, OtherSystem};
+use crate::bench::{
+    comparison::Comparison,
+    load::{Load, LoadMeasurement, WARM_UP, Work},
+    machine::{COUNTED, PerfCounters, Usage, usage},
+};
+
+/// How long all systems are idle, to measure what that costs.
+const IDLE: Duration = Duration::from_secs(5);
+/// How long a new system gets writes, and then reads, before its first round. Each round begins with [`WARM_UP`] too.
+const FIRST_WARM_UP: Duration = Duration::from_secs(2);
+/// [`FIRST_WARM_UP`] for ZooKeeper, whose JVM compiles the code while it runs.
+const JVM_WARM_UP: Duration = Duration::from_secs(45);
+
+/// A system that takes turns.
+pub(super) struct Contender<'a> {
+    pub(super) name: &'static str,
+    /// None for replicator, which runs every load.
+    pub(super) program: Option<OtherProgram>,
+    pub(super) system: &'a dyn OtherSystem,
+}
+
+impl Contender<'_> {
+    fn supports(&self, load: &Load) -> bool {
+        self.program.is_none_or(|program| program.supports(load))
+    }
+
+    /// Sends the writes of `work` without measuring them, and then its queries if `with_queries`.
+    pub(super) async fn warm_up(&self, work: Work, with_queries: bool) -> anyhow::Result<()> {
+        let time = if self.program == Some(OtherProgram::Zookeeper) { JVM_WARM_UP } else { FIRST_WARM_UP };
+        let writes = Load::new(64, (time - WARM_UP).as_secs_f64(), work);
+        let reads = with_queries.then(|| Load { query: Some(Consistency::Linearizable), ..writes.clone() });
+        for load in std::iter::once(writes).chain(reads).filter(|load| self.supports(load)) {
+            run(self.system, &load, Arc::default()).await.with_context(|| format!("{}: warm-up", self.name))?;
+        }
+        Ok(())
+    }
+}
+
+/// Runs rounds of a load on each system that supports it, and then checks the systems.
+pub(super) async fn compare_load(
+    contenders: &[Contender<'_>],
+    (load_name, load): &(String, Load),
+    rounds: u32,
+    report: &mut Comparison,
+) -> anyhow::Result<()> {
+    let contenders: Vec<_> = contenders.iter().filter(|contender| contender.supports(load)).collect();
+    for _ in 0..rounds {
+        let mut measured = Vec::new();
+        for Contender { name, system, .. } in &contenders {
+            measured.push(measure(*system, load).await.with_context(|| format!("{name}: {load_name}"))?);
+        }
+        for (index, (what, unit, ours)) in measured[0].iter().enumerate() {
+            let Some(ours) = ours else { continue };
+            let figure = report.figure(format!("{load_name}{what}"), unit, *ours);
+            for (contender, theirs) in contenders.iter().zip(&measured).skip(1) {
+                if let Some(theirs) = theirs[index].2 {
+                    figure.add_reference(contender.name, theirs);
+                }
+            }
+        }
+    }
+    for Contender { name, system, .. } in contenders {
+        system.check(load.work).await.with_context(|| format!("{name}: after {load_name}"))?;
+    }
+    Ok(())
+}
+
+/// Compares the CPU time and memory of systems without clients.
+pub(super) async fn compare_idle(contenders: &[Contender<'_>], report: &mut Comparison) {
+    let pids: Vec<Vec<u32>> = contenders.iter().map(|contender| contender.system.pids()).collect();
+    let before: Vec<Usage> = pids.iter().map(|pids| usage(pids)).collect();
+    tokio::time::sleep(IDLE).await;
+    let used: Vec<Usage> = pids.iter().zip(&before).map(|(pids, before)| usage(pids).since(before)).collect();
+    let values = |usage: &Usage| [usage.cpu_seconds / IDLE.as_secs_f64() * 100.0, usage.resident_bytes as f64 / 1e6];
+    for (index, (what, unit)) in [("CPU", "% of a core"), ("memory", "MB")].into_iter().enumerate() {
+        let figure = report.figure(format!("left alone: {what}"), unit, values(&used[0])[index]);
+        for (contender, used) in contenders.iter().zip(&used).skip(1) {
+            figure.add_reference(contender.name, values(used)[index]);
+        }
+    }
+}
+
+/// Runs a load once. Returns figures with their names, units, and values if they could be measured.
+async fn measure(system: &dyn OtherSystem, load: &Load) -> anyhow::Result<Vec<(String, &'static str, Option<f64>)>> {
+    let done = Arc::new(AtomicU64::new(0));
+    let counting = PerfCounters::of(&system.pids()).await;
+    let before = usage(&system.pids());
+    let measured = run(system, load, Arc::clone(&done)).await?;
+    ensure!(!measured.latency_us.is_empty(), "no request ended in time; give it more --seconds");
+    let used = usage(&system.pids()).since(&before);
+    // `done` counts the answers of the warm-up too, because `used` includes it.
+    let each = |total: f64| total / done.load(Ordering::Relaxed).max(1) as f64;
+    let mut figures = vec![
+        (String::new(), "/s", Some(measured.requests_per_sec())),
+        (": p50".to_owned(), "us", Some(measured.latency_us.value_at_quantile(0.5) as f64)),
+        (": CPU of the nodes".to_owned(), "us each", Some(each(used.cpu_seconds * 1e6))),
+        (": thread switches".to_owned(), "each", Some(each(used.switches as f64))),
+    ];
+    let counted = COUNTED.iter().zip(counting.end());
+    figures.extend(counted.map(|((_, what), count)| (format!(": {what}"), "each", count.map(each))));
+    Ok(figures)
+}
+
+/// Runs a load, and fails if one of its requests has.
+async fn run(system: &dyn OtherSystem, load: &Load, done: Arc<AtomicU64>) -> anyhow::Result<LoadMeasurement> {
+    let measured = system.run(load, done).await?;
+    if let Some(error) = &measured.first_error {
+        bail!("{} errors, the first: {error}", measured.errors);
+    }
+    Ok(measured)
+}
