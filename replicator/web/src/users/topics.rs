@@ -112,7 +112,7 @@ impl Subscriber {
             let refusal = match answer.map_err(Status::from) {
                 Ok(answer) if answer.response[..] == *br#"{"ok":true}"# => continue,
                 Ok(_) => {
-                    let who = self.user.as_ref().map_or("an anonymous caller", User::as_str);
+                    let who = name_in_refusal(self.user.as_ref());
                     Status::permission_denied(format!("{who} may not follow the topic {topic:?}"))
                 }
                 Err(status) if matches!(status.code(), Code::Unavailable | Code::ResourceExhausted) => {
@@ -172,6 +172,15 @@ impl Subscriber {
     }
 }
 
+/// Returns what a refusal calls its caller. The hash of a login secret would mean nothing to the reader.
+fn name_in_refusal(user: Option<&User>) -> &str {
+    match user.map(User::as_str) {
+        None => "an anonymous caller",
+        Some(name) if name.starts_with("login:") => "this caller",
+        Some(name) => name,
+    }
+}
+
 /// The permission of a running subscription.
 struct Permission {
     subscriber: Arc<Subscriber>,
@@ -196,5 +205,17 @@ impl Permission {
         }
         self.next_verdict = self.subscriber.clone().judge_later();
         refused.into_iter().map(|(topic, status)| Guarded::Refused(topic, status)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_does_not_show_the_hash_of_a_login() {
+        let (login, ann) = (User::of_login(&[1; 32]), User::of_certificate("shop", "ann").unwrap());
+        let names = [None, Some(&login), Some(&ann)].map(name_in_refusal);
+        assert_eq!(names, ["an anonymous caller", "this caller", "certificate:shop#ann"]);
     }
 }
