@@ -96,7 +96,7 @@ impl Origins {
         let Ok(origin) = origin.to_str() else { return Err(Refusal::ForeignPage(format!("{origin:?}"))) };
         // Behind a proxy, `Host` may differ from the host in the page's address, so `Sec-Fetch-Site` decides too.
         let is_own = site.is_some_and(|site| site == "same-origin");
-        if is_own || self.is_own(origin, host) || self.allowed.iter().any(|allowed| is_allowed(allowed, origin)) {
+        if is_own || self.allowed.iter().any(|allowed| is_allowed(allowed, origin)) || self.is_own(origin, host) {
             return Ok(Some(PermittedPage::Own));
         }
         match self.allowed.iter().any(|allowed| allowed == EVERYBODY) {

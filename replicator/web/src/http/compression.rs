@@ -44,10 +44,10 @@ pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
 
 /// Whether the header `Accept-Encoding` lists gzip, and not with the weight 0.
 fn names_gzip(value: &HeaderValue) -> bool {
-    let text = value.to_str().unwrap_or_default().to_ascii_lowercase();
-    text.split(',').any(|coding| {
-        let mut parts = coding.split(';').map(str::trim);
-        parts.next() == Some("gzip") && !parts.any(|part| matches!(part, "q=0" | "q=0.0" | "q=0.00" | "q=0.000"))
+    let is_zero = |part: &str| ["q=0", "q=0.0", "q=0.00", "q=0.000"].iter().any(|zero| part.eq_ignore_ascii_case(zero));
+    value.to_str().unwrap_or_default().split(',').any(|coding| {
+        let mut parts = coding.split(';').map(str::trim_ascii);
+        parts.next().is_some_and(|name| name.eq_ignore_ascii_case("gzip")) && !parts.any(is_zero)
     })
 }
 

@@ -49,6 +49,14 @@ fn prefixes(site: &Site) -> &'static [&'static str] {
     }
 }
 
+/// Returns the cookies of a request that have a value.
+fn cookies_in(headers: &HeaderMap) -> impl Iterator<Item = SentCookie<'_>> {
+    // The cookies of other applications share the header, and may have any bytes.
+    let pairs = headers.get_all(COOKIE).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim_ascii().split_once('='));
+    pairs.map(|(name, value)| SentCookie { name, value }).filter(|cookie| !cookie.value.is_empty())
+}
+
 impl Cookie {
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -67,18 +75,13 @@ impl Cookie {
                 .filter_map(|prefix| name.strip_prefix(prefix)?.strip_prefix(self.name()))
                 .any(|end| end.is_empty() || self == Self::PendingLogin && end.starts_with('-'))
         };
-        // The cookies of other applications share the header, and may have any bytes.
-        let pairs = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        let pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim_ascii().split_once('='));
-        let cookies = pairs.map(|(name, value)| SentCookie { name, value });
-        cookies.filter(|cookie| is_mine(cookie.name) && !cookie.value.is_empty()).collect()
+        cookies_in(headers).filter(|cookie| is_mine(cookie.name)).collect()
     }
 
     /// Returns the value of the cookie in a request.
     pub(super) fn find<'a>(self, headers: &'a HeaderMap, site: &Site) -> Option<&'a str> {
-        let cookies = self.find_all(headers, site);
         let with_prefix =
-            |prefix: &&str| cookies.iter().find(|cookie| cookie.name == format!("{prefix}{}", self.name()));
+            |prefix: &&str| cookies_in(headers).find(|cookie| cookie.name.strip_prefix(*prefix) == Some(self.name()));
         prefixes(site).iter().find_map(with_prefix).map(|cookie| cookie.value)
     }
 

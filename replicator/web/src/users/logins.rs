@@ -29,7 +29,7 @@ use super::{
     LoggedIn, SECRET_BYTES, Users,
     cookie::{self, Cookie},
     openid::{self, Provider},
-    profile::{Claims, Profile, rules_suffix},
+    profile::{Claims, Profile},
 };
 use crate::{DEADLINE, errors, site::Site};
 
@@ -124,7 +124,7 @@ impl Users {
     async fn still_admits(&self, user: &User, secret: &str) -> bool {
         let name = user.as_str().strip_prefix("openid:").and_then(|name| name.split_once('#'));
         let Some((issuer, _)) = name else { return false };
-        self.provider_named(issuer).await.is_some_and(|provider| secret.ends_with(&rules_suffix(&provider.config)))
+        self.provider_named(issuer).await.is_some_and(|provider| secret.ends_with(&provider.rules_suffix))
     }
 
     /// Ends a stream when the user's login ends. The browser then connects again, as a stranger.
@@ -190,7 +190,7 @@ impl Users {
         let Some(node) = self.0.node.as_ref().filter(|_| is_stored) else {
             return cookies(token, UNSTORED_AGE, site);
         };
-        let secret = BASE64_URL_SAFE_NO_PAD.encode(random) + &rules_suffix(&provider.config);
+        let secret = BASE64_URL_SAFE_NO_PAD.encode(random) + &provider.rules_suffix;
         let lasts = provider.login_duration();
         let stored = node.requests.log_in(hash(&secret), user, lasts, node.requests.deadline(DEADLINE)).await;
         stored.map_err(|error| status(node, error))?;

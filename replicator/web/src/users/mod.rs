@@ -16,6 +16,7 @@ mod redeem;
 mod redirect;
 mod signatures;
 mod topics;
+mod verified_tokens;
 
 use std::{net::IpAddr, sync::Arc, time::Instant};
 

@@ -14,6 +14,7 @@ use jsonwebtoken::{
     dangerous::insecure_decode_claims,
     decode, decode_header,
     errors::ErrorKind,
+    get_current_timestamp,
     jwk::{Jwk, JwkSet, PublicKeyUse},
 };
 use replicator_environment::contain_panics;
@@ -24,7 +25,8 @@ use serde::Deserialize;
 use super::{
     discovery::Discovery,
     fetch,
-    profile::{Claims, Profile},
+    profile::{Claims, Profile, rules_suffix},
+    verified_tokens::VerifiedTokens,
 };
 
 /// The age at which keys are read again, so that revoked keys don't stay valid.
@@ -39,6 +41,8 @@ type DiscoveryResult = Result<Arc<Discovery>, String>;
 /// An OpenID Connect provider whose users may use the application.
 pub(crate) struct Provider {
     pub(super) config: LoginConfig,
+    /// The [`rules_suffix`] of `config`.
+    pub(super) rules_suffix: String,
     keys: Mutex<Keys>,
     /// Locked while the keys are read, so that only one call reads them at a time.
     reading: tokio::sync::Mutex<()>,
@@ -52,6 +56,8 @@ pub(crate) struct Provider {
 #[derive(Clone, Default)]
 struct Keys {
     set: Arc<Vec<Jwk>>,
+    /// Replaced with `set`, so that a withdrawn key takes its tokens along.
+    verified: Arc<VerifiedTokens>,
     read: Option<Instant>,
     tried: Option<Instant>,
     /// Why the last attempt to read the keys has failed.
@@ -72,6 +78,7 @@ pub(super) fn issuer_of(token: &str) -> Option<String> {
 impl Provider {
     pub(super) fn new(config: LoginConfig) -> Self {
         Self {
+            rules_suffix: rules_suffix(&config),
             config,
             keys: Mutex::default(),
             reading: tokio::sync::Mutex::default(),
@@ -109,15 +116,26 @@ impl Provider {
         // A provider for several tenants names the user's tenant.
         let host = |url: &str| url.split('/').nth(2).map(str::to_owned);
         let may_be_tenant = host(iss).is_some() && host(iss) == host(self.issuer());
-        let is_tenant = may_be_tenant && self.discovery().await.is_ok_and(|discovery| discovery.has_issuer(iss));
+        let is_tenant =
+            may_be_tenant && Box::pin(self.discovery()).await.is_ok_and(|discovery| discovery.has_issuer(iss));
         is_tenant.then(|| iss.to_owned())
     }
 
     /// Verifies a token, and returns its user. The error tells the caller why the token is invalid, or why the
     /// configuration doesn't admit its user.
     pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<User, String> {
-        let (user, claims) = self.verify_for(token, None).await?;
-        Profile::of_admitted(&claims, &self.config).map(|_| user)
+        let known = self.known();
+        if let Some(user) = known.verified.user_at(token, get_current_timestamp()) {
+            self.renew_old_keys(&known);
+            return Ok(user);
+        }
+        // Boxed, so that not every call has to reserve its size.
+        let (user, claims) = Box::pin(self.verify_for(token, None)).await?;
+        Profile::of_admitted(&claims, &self.config)?;
+        if let Some(expires_s) = claims.get("exp").and_then(|claim| claim.as_u64()) {
+            known.verified.insert(token, user.clone(), get_current_timestamp()..expires_s);
+        }
+        Ok(user)
     }
 
     /// Verifies a token, and returns its user and its claims. With `nonce`, the token must have been issued for the
@@ -161,15 +179,11 @@ impl Provider {
         Ok((user, claims))
     }
 
-    /// Returns the provider's key with this id. If the key isn't known, reads the provider's keys first. If the known
-    /// keys are old, starts to read new ones in the background.
+    /// Returns the provider's key with this id. If the key isn't known, reads the provider's keys first.
     async fn key(self: &Arc<Self>, id: Option<&str>) -> Result<DecodingKey, String> {
         let known = self.known();
         if let Some(key) = find(&known.set, id) {
-            if known.read.is_none_or(|read| read.elapsed() > KEYS_AGE_MAX) && is_due(&known) {
-                let provider = self.clone();
-                tokio::spawn(contain_panics(async move { provider.read_keys().await }));
-            }
+            self.renew_old_keys(&known);
             return key;
         }
         self.read_keys().await;
@@ -183,6 +197,14 @@ impl Provider {
                 }
             })
         })
+    }
+
+    /// Starts to read new keys in the background, if the known ones are old.
+    fn renew_old_keys(self: &Arc<Self>, known: &Keys) {
+        if known.read.is_none_or(|read| read.elapsed() > KEYS_AGE_MAX) && is_due(known) {
+            let provider = self.clone();
+            tokio::spawn(contain_panics(async move { provider.read_keys().await }));
+        }
     }
 
     fn known(&self) -> Keys {
@@ -201,6 +223,7 @@ impl Provider {
         match read {
             Ok(set) => {
                 (keys.set, keys.read, keys.failure) = (Arc::new(set.keys), keys.tried, None);
+                keys.verified = Arc::default();
             }
             Err(error) => {
                 tracing::warn!(issuer = self.issuer(), error, "the keys of an OpenID Connect provider can't be read");

@@ -85,6 +85,33 @@ async fn keys_are_replaced_without_a_restart() {
 }
 
 #[tokio::test]
+async fn token_is_remembered_until_it_expires_or_its_key_is_withdrawn() {
+    let (there, provider) = started().await;
+    let expires_s = 9_999_999_999_u64;
+    let token = there.sign(&json!({ "iss": there.issuer, "sub": "7", "aud": "shop", "exp": expires_s }));
+    provider.read_keys().await;
+    let user = provider.verify(&token).await.unwrap();
+    let remembered = [expires_s - 1, expires_s].map(|now_s| provider.known().verified.user_at(&token, now_s));
+    assert_eq!(remembered, [Some(user.clone()), None]);
+    assert_eq!(provider.verify(&token).await, Ok(user));
+    there.rotate();
+    forget_attempts(&provider);
+    provider.read_keys().await;
+    assert!(provider.verify(&token).await.is_err());
+}
+
+#[tokio::test]
+async fn token_of_a_user_who_is_not_admitted_is_refused_each_time() {
+    let (there, _) = started().await;
+    let provider =
+        Arc::new(Provider::new(LoginConfig { allowed_groups: vec!["staff".to_owned()], ..config(&there, None) }));
+    let token = there.token("7", "shop", 3_600);
+    for _ in 0..3 {
+        assert!(provider.verify(&token).await.unwrap_err().contains("only for certain groups"));
+    }
+}
+
+#[tokio::test]
 async fn keys_come_from_a_file_too_and_errors_name_it() {
     signatures::install();
     let (there, _) = started().await;

@@ -1,0 +1,68 @@
+//! Remembers the valid tokens of an OpenID Connect provider. A program sends the same token with each call, and
+//! verifying its signature costs as much as the rest of the call.
+//!
+//! The verdict on a token depends on the configuration, which is fixed, on the provider's keys, and on the time. So each
+//! set of keys has its own [`VerifiedTokens`], and each token has a period. This cache refuses nobody: a token that it
+//! doesn't know is verified in full.
+
+use std::{
+    collections::HashMap,
+    ops::Range,
+    sync::{Mutex, PoisonError},
+};
+
+use replicator_types::User;
+
+/// Limit on the total length of the tokens. A full cache is cleared.
+const TOKEN_BYTES_MAX: usize = 4 << 20;
+
+/// The tokens that one set of keys has verified. Times are in seconds since 1970.
+#[derive(Default)]
+pub(super) struct VerifiedTokens(Mutex<Tokens>);
+
+#[derive(Default)]
+struct Tokens {
+    users: HashMap<String, (User, Range<u64>)>,
+    bytes: usize,
+}
+
+impl VerifiedTokens {
+    /// Returns the user of a token that is known to be valid at `now_s`.
+    pub(super) fn user_at(&self, token: &str, now_s: u64) -> Option<User> {
+        let tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (user, valid_s) = tokens.users.get(token)?;
+        valid_s.contains(&now_s).then(|| user.clone())
+    }
+
+    pub(super) fn insert(&self, token: &str, user: User, valid_s: Range<u64>) {
+        let mut tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if tokens.bytes + token.len() > TOKEN_BYTES_MAX {
+            *tokens = Tokens::default();
+        }
+        if tokens.users.insert(token.to_owned(), (user, valid_s)).is_none() {
+            tokens.bytes += token.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_is_known_only_during_its_period() {
+        let (tokens, user) = (VerifiedTokens::default(), User::of_login(&[1; 32]));
+        tokens.insert("a.b.c", user.clone(), 10..20);
+        let found = [9, 10, 19, 20].map(|now_s| tokens.user_at("a.b.c", now_s));
+        assert_eq!(found, [None, Some(user.clone()), Some(user), None]);
+        assert_eq!(tokens.user_at("a.b.d", 10), None);
+    }
+
+    #[test]
+    fn full_cache_forgets_earlier_tokens() {
+        let tokens = VerifiedTokens::default();
+        let texts = ["a", "b", "c"].map(|letter| letter.repeat(TOKEN_BYTES_MAX / 2));
+        texts.iter().for_each(|token| tokens.insert(token, User::of_login(&[1; 32]), 0..1));
+        assert_eq!(texts.map(|token| tokens.user_at(&token, 0).is_some()), [false, false, true]);
+    }
+}
