@@ -13,7 +13,7 @@ use http_body_util::BodyExt as _;
 use replicator_environment::{CallGuard, ConnectionOrigin, contain_panics};
 use replicator_node::NodeError;
 use replicator_tls::Caller;
-use replicator_types::User;
+use replicator_types::{LoginHash, User};
 use tonic::{
     Code, Status,
     body::Body,
@@ -28,10 +28,9 @@ use tonic::{
 };
 
 use super::{
-    access::{self, AccessLevel, PlainHttp},
+    access::{self, AccessLevel},
     browsers::{forbid_buffering, is_long_lasting},
     errors,
-    http::HttpError,
     memory::{WholeMessages, memory_of},
     refusals,
     services::HttpService,
@@ -67,18 +66,6 @@ static FORWARDING_HEADERS: [HeaderName; 8] = [
     FORWARDED,
     VIA,
 ];
-
-fn is_plain_http(request: &http::Request<Body>) -> bool {
-    request.extensions().get::<PlainHttp>().is_some()
-}
-
-/// Formats a refusal for the caller's protocol.
-fn refusal(request: &http::Request<Body>, refused: Status) -> http::Response<Body> {
-    match is_plain_http(request) {
-        true => HttpError::from(refused).into(),
-        false => refused.into_http(),
-    }
-}
 
 /// Checks whether the caller may use the method. `login` is the call's verified login, if it has one.
 fn admit<B>(
@@ -173,8 +160,8 @@ pub(super) fn admit_and_count<B>(
     is_long_lasting: bool,
 ) -> Result<(AdmittedCaller, Option<CallGuard>), Status> {
     let origin = origin.ok_or_else(|| Status::internal(UNKNOWN_ORIGIN))?;
-    // [`super::browsers::Web`] removes the header `Origin` from requests of permitted web pages. Requests that still have it
-    // must be refused here: a browser lets any page send a request, even if the page can't read the answer.
+    // [`super::browsers::admit_page`] removes the header `Origin` from requests of permitted web pages. Requests that still
+    // have it must be refused here: a browser lets any page send a request, even if the page can't read the answer.
     if let Some(page) = request.headers().get(ORIGIN) {
         let path = request.uri().path();
         return Err(Status::permission_denied(format!("pages of {page:?} may not call {path}")));
@@ -198,7 +185,43 @@ fn report_refusal<B>(origin: &ConnectionOrigin, request: &http::Request<B>, refu
     }
 }
 
-/// A service that only certain callers may use: identifies the caller of each call, and checks whether the caller may
+/// A call that access control has let pass.
+pub(super) struct AdmittedCall {
+    guard: Option<CallGuard>,
+    is_long_lasting: bool,
+    stored_login: Option<LoginHash>,
+}
+
+impl AdmittedCall {
+    /// Checks whether a call with this verified login is allowed, and adds its [`AdmittedCaller`] to the request.
+    pub(super) fn begin<B>(
+        users: &Users,
+        login: Option<LoggedIn>,
+        request: &mut http::Request<B>,
+    ) -> Result<Self, Status> {
+        let stored_login = login.as_ref().and_then(|login| login.stored);
+        let is_long_lasting = is_long_lasting(request);
+        let origin = request.extensions().get::<ConnectionOrigin>();
+        let (admitted, guard) = admit_and_count(users, origin, login, request, is_long_lasting)?;
+        request.extensions_mut().insert(admitted);
+        Ok(Self { guard, is_long_lasting, stored_login })
+    }
+
+    /// Counts the call as in progress until `response` has been sent. A long-lasting response ends with its login.
+    pub(super) fn attach_to(self, mut response: http::Response<Body>, users: &Users) -> http::Response<Body> {
+        let Self { guard, is_long_lasting, stored_login } = self;
+        if is_long_lasting {
+            forbid_buffering(response.headers_mut());
+            if let Some(login) = stored_login {
+                response = response.map(|stream| users.end_with_login(login, stream));
+            }
+        }
+        let held = move |_: &Status| _ = &guard;
+        response.map(|body| Body::new(body.inspect_err(held)))
+    }
+}
+
+/// A gRPC service that only certain callers may use: identifies the caller of each call, and checks whether the caller may
 /// use the method. Also counts the calls in progress on each connection, and makes sure that a panic ends only the
 /// call, so that no caller can end the node.
 #[derive(Clone)]
@@ -226,41 +249,26 @@ impl<S: HttpService> AccessControlled<S> {
         login: Option<LoggedIn>,
         mut request: http::Request<Body>,
     ) -> BoxFuture<'static, Answer> {
-        let stored_login = login.as_ref().and_then(|login| login.stored);
-        let is_long_lasting = is_long_lasting(&request);
-        let origin = request.extensions().get::<ConnectionOrigin>();
-        let begun = match admit_and_count(&self.users, origin, login, &request, is_long_lasting) {
-            Ok((admitted, begun)) => {
-                request.extensions_mut().insert(admitted);
-                begun
-            }
-            Err(refused) => return refuse(&request, refused),
+        let call = match AdmittedCall::begin(&self.users, login, &mut request) {
+            Ok(call) => call,
+            Err(refused) => return refuse(refused),
         };
         let memory = memory_of(request.extensions());
-        if memory.is_counted() && !is_plain_http(&request) {
+        if memory.is_counted() {
             let is_stream = STREAMING_METHODS.iter().any(|method| request.uri().path().ends_with(method));
             request = request.map(|body| Body::new(WholeMessages::new(body, memory, is_stream)));
         }
         let (users, answered) = (self.users.clone(), self.service.call(request));
         contain_panics(async move {
-            let mut response = answered.await?;
-            if is_long_lasting {
-                forbid_buffering(response.headers_mut());
-                if let Some(login) = stored_login {
-                    response = response.map(|stream| users.end_with_login(login, stream));
-                }
-            }
-            // A call is in progress until its response has been sent. So the response's body holds the guard that
-            // counts the call.
-            let held = move |_: &Status| _ = &begun;
-            Ok(response.map(|body| Body::new(body.inspect_err(held))))
+            let response = answered.await?;
+            Ok(call.attach_to(response, &users))
         })
         .boxed()
     }
 }
 
-fn refuse(request: &http::Request<Body>, refused: Status) -> BoxFuture<'static, Answer> {
-    std::future::ready(Ok(refusal(request, refused))).boxed()
+fn refuse(refused: Status) -> BoxFuture<'static, Answer> {
+    std::future::ready(Ok(refused.into_http())).boxed()
 }
 
 impl<S: HttpService> Service<http::Request<Body>> for AccessControlled<S> {
@@ -280,12 +288,12 @@ impl<S: HttpService> Service<http::Request<Body>> for AccessControlled<S> {
                 contain_panics(async move {
                     match login.verify().await {
                         Ok(login) => service.admit_and_answer(login, request).await,
-                        Err(refused) => refuse(&request, refused).await,
+                        Err(refused) => refuse(refused).await,
                     }
                 })
                 .boxed()
             }
-            Err(refused) => refuse(&request, refused),
+            Err(refused) => refuse(refused),
         }
     }
 }
@@ -303,7 +311,7 @@ mod tests {
     use tonic::codegen::http::header::CACHE_CONTROL;
 
     use super::{
-        super::{browsers::Web, origins::Origins},
+        super::{access::PlainHttp, browsers::Web, origins::Origins},
         *,
     };
 

@@ -1,6 +1,6 @@
 //! Serves HTTP connections.
 
-use std::{convert::Infallible, pin::pin, time::Duration};
+use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{
@@ -29,8 +29,9 @@ use super::{
     counted_body::CountedBody,
     frequent_calls::{FrequentCalls, FrequentMethod, ResponseBody},
     grpc_timeout,
-    http::{HttpError, is_plain_call},
+    http::{HttpError, RequestBody},
     memory::{self, CallMemory},
+    plain_http::{PlainHttpService, needs_no_router},
     stream::STREAM_WINDOW_BYTES,
 };
 
@@ -53,8 +54,8 @@ pub(super) struct Dispatcher {
     pub(super) routes: Routes,
     /// None for a server without the application's methods.
     pub(super) frequent_calls: Option<FrequentCalls>,
-    /// Whether the routes answer HTTP/1.
-    pub(super) has_plain_http: bool,
+    /// The fallback of `routes`. None for a server that answers only gRPC, and no HTTP/1.
+    pub(super) plain_http: Option<Arc<PlainHttpService>>,
     /// The limit on the callers' memory. None for the server for peers.
     pub(super) memory: Option<ClientMemory>,
 }
@@ -98,22 +99,23 @@ impl Dispatcher {
         {
             return frequent_calls.answer(method, origin, memory, request);
         }
-        if let Some(frequent_calls) = &self.frequent_calls
-            && is_plain_call(&frequent_calls.origins, &request)
-        {
-            return frequent_calls.answer_http(origin, memory, request);
-        }
         let timeout = grpc_timeout(request.headers());
         request.extensions_mut().insert(memory);
         if let Some(origin) = origin {
             request.extensions_mut().insert(origin.clone());
         }
-        let answered = self.routes.clone().call(request).map(|Ok(response)| response.map(ResponseBody::General));
+        let answered = match &self.plain_http {
+            Some(plain_http) if needs_no_router(&request) => {
+                let request = request.map(|body| RequestBody::Unread(Body::new(body)));
+                plain_http.clone().answer(request).map(|response| response.map(ResponseBody::General)).boxed()
+            }
+            _ => self.routes.clone().call(request).map(|Ok(response)| response.map(ResponseBody::General)).boxed(),
+        };
         match timeout {
             Some(timeout) => tokio::time::timeout(timeout, answered)
                 .map(|answered| answered.unwrap_or_else(|_| Status::cancelled("Timeout expired").into_http()))
                 .boxed(),
-            None => answered.boxed(),
+            None => answered,
         }
     }
 }
@@ -158,7 +160,7 @@ async fn serve_connection(
     mut stopping: watch::Receiver<()>,
 ) {
     let executor = StreamExecutor { is_for_clients: memory.is_some() };
-    let (origin, is_http1) = (connection.connect_info(), dispatcher.has_plain_http && connection.is_http1());
+    let (origin, is_http1) = (connection.connect_info(), dispatcher.plain_http.is_some() && connection.is_http1());
     let service = service_fn(move |request| dispatcher.answer_counted(&origin, memory.as_ref(), request));
     let connection = TokioIo::new(connection);
     // Errors are no problem, because the client may disconnect at any time.
@@ -228,7 +230,7 @@ mod tests {
         });
         let routes = Routes::default().into_axum_router().fallback_service(answer).into();
         let memory = Some(ClientMemory::new(1 << 20));
-        let dispatcher = Dispatcher { routes, frequent_calls: None, has_plain_http: false, memory };
+        let dispatcher = Dispatcher { routes, frequent_calls: None, plain_http: None, memory };
         let (near, far) = tokio::io::duplex(1 << 16);
         let incoming = stream::iter([Ok(Connection::new(far))]).chain(stream::pending());
         tokio::spawn(serve(dispatcher, incoming.boxed(), std::future::pending()));

@@ -1,4 +1,4 @@
-//! Answers unary calls of `Execute` and `Query`, and `POST /v1/call`, which applications make for each request.
+//! Answers unary calls of `Execute` and `Query`, which applications make for each request.
 //!
 //! The general way of a call leads through tonic's router, several boxed services and bodies, and a buffer for messages
 //! that arrive in pieces. Without it, the nodes need about a fifth less CPU time for a unary write. Access control and
@@ -27,12 +27,9 @@ use tonic::{
 
 use super::{
     CLIENT_MESSAGE_BYTES_MAX,
-    access::PlainHttp,
     admission::admit_and_count,
     client::{CallContext, ClientApi},
-    http::HttpApi,
     memory::{CallMemory, PREFIX_BYTES, WholeMessages},
-    origins::Origins,
     users::Users,
 };
 
@@ -42,8 +39,6 @@ const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 #[derive(Clone)]
 pub(super) struct FrequentCalls {
     pub(super) api: Arc<ClientApi>,
-    pub(super) http: Arc<HttpApi>,
-    pub(super) origins: Origins,
     pub(super) users: Users,
 }
 
@@ -100,30 +95,6 @@ impl FrequentCalls {
                 }
                 Err(status) => status.into_http(),
             }
-        })
-        .boxed()
-    }
-
-    /// Answers an HTTP request for which [`crate::http::is_plain_call`] is true, if its caller may make it.
-    pub(super) fn answer_http<B>(
-        &self,
-        origin: Option<&ConnectionOrigin>,
-        memory: CallMemory,
-        mut request: Request<B>,
-    ) -> BoxFuture<'static, Response<ResponseBody>>
-    where
-        B: http_body::Body<Data = Bytes, Error: Into<tonic::codegen::StdError>> + Send + 'static,
-    {
-        request.extensions_mut().insert(PlainHttp);
-        let (caller, guard) = match admit_and_count(&self.users, origin, None, &request, false) {
-            Ok((caller, guard)) => (Ok(self.http.caller(caller, origin, request.headers())), guard),
-            Err(refused) => (Err(refused), None),
-        };
-        let answered = self.http.clone().answer_plain_call(caller, memory, request.map(Body::new));
-        contain_panics(async move {
-            // The response's body holds the guard, so that the call counts as in progress until it has been sent.
-            let held = move |_: &Status| _ = &guard;
-            answered.await.map(|body| ResponseBody::General(Body::new(body.inspect_err(held))))
         })
         .boxed()
     }

@@ -12,6 +12,7 @@ mod methods;
 mod metrics;
 mod modules;
 mod peer;
+mod plain_http;
 mod services;
 mod starting;
 mod status;
@@ -145,7 +146,7 @@ fn client_services(
     let services = Services::new(users)
         .limit_memory(node.requests.client_memory().clone())
         .add_for_pages(clients, origins.clone())
-        .add_frequent_calls(api, http.clone(), origins.clone())
+        .add_frequent_calls(api)
         .add(admin)
         .add(health)
         .add(reflect().build_v1().map_err(io::Error::other)?)

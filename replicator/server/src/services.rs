@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, sync::Arc};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
 use replicator_environment::{ClientMemory, Incoming};
 use tonic::{
     body::Body,
@@ -21,12 +21,13 @@ use super::{
     client::ClientApi,
     connections::{self, Dispatcher},
     frequent_calls::FrequentCalls,
-    http::{Fallback, HttpApi},
+    http::{HttpApi, RequestBody},
     origins::Origins,
+    plain_http::PlainHttpService,
     users::Users,
 };
 
-/// What each service can do, whether it speaks gRPC or plain HTTP.
+/// What each gRPC service can do.
 pub(super) trait HttpService:
     Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send + 'static>
     + Clone
@@ -54,8 +55,7 @@ pub(super) struct Services {
 impl Services {
     /// Creates a server without services. `users` identifies the callers of all services that are added.
     pub(super) fn new(users: Users) -> Self {
-        let dispatcher =
-            Dispatcher { routes: Routes::default(), frequent_calls: None, has_plain_http: false, memory: None };
+        let dispatcher = Dispatcher { routes: Routes::default(), frequent_calls: None, plain_http: None, memory: None };
         Self { users, dispatcher }
     }
 
@@ -77,17 +77,20 @@ impl Services {
         self.map_routes(|routes| routes.add_service(service))
     }
 
-    /// Answers the frequent calls of `api` and `http` without the general layers.
-    pub(super) fn add_frequent_calls(mut self, api: Arc<ClientApi>, http: HttpApi, origins: Origins) -> Self {
-        let (http, users) = (Arc::new(http), self.users.clone());
-        self.dispatcher.frequent_calls = Some(FrequentCalls { api, http, origins, users });
+    /// Answers the frequent calls of `api` without the general layers.
+    pub(super) fn add_frequent_calls(mut self, api: Arc<ClientApi>) -> Self {
+        self.dispatcher.frequent_calls = Some(FrequentCalls { api, users: self.users.clone() });
         self
     }
 
-    /// Lets `service` answer all requests that are no gRPC calls, also by HTTP/1.1.
-    pub(super) fn add_plain_http(mut self, service: impl HttpService, origins: Origins) -> Self {
-        let service = Fallback(Web::new(AccessControlled::new(service, &self.users), origins));
-        self.dispatcher.has_plain_http = true;
+    /// Lets `api` answer all requests that are no gRPC calls, also by HTTP/1.1.
+    pub(super) fn add_plain_http(mut self, api: HttpApi, origins: Origins) -> Self {
+        let plain_http = Arc::new(PlainHttpService { api: Arc::new(api), origins, users: self.users.clone() });
+        self.dispatcher.plain_http = Some(plain_http.clone());
+        let service = tower::service_fn(move |request: Request<_>| {
+            let request = request.map(|body| RequestBody::Unread(Body::new(body)));
+            plain_http.clone().answer(request).map(Ok::<_, Infallible>)
+        });
         self.map_routes(|routes| routes.into_axum_router().fallback_service(service).into())
     }
 

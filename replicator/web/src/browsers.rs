@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    ops::ControlFlow,
     task::{Context, Poll},
 };
 
@@ -33,8 +34,10 @@ use super::{
 };
 
 /// The response headers that a page may read.
-const EXPOSED: &str = "grpc-status, grpc-message, grpc-status-details-bin, log-position, content-security-policy, \
-     server-timing, retry-after";
+const EXPOSED: HeaderValue = HeaderValue::from_static(
+    "grpc-status, grpc-message, grpc-status-details-bin, log-position, content-security-policy, \
+     server-timing, retry-after",
+);
 
 /// Long-lasting calls, which end when the client wants and are mostly idle.
 const LONG_LASTING_METHODS: [&str; 5] = [
@@ -51,7 +54,7 @@ const LIVE_QUERY_METHOD: &str = "/v1/query";
 #[derive(Debug, Clone)]
 pub(super) struct FromPage(pub(super) HeaderValue);
 
-/// A service that browsers can use too. Other clients aren't affected.
+/// A gRPC service that browsers can use too. Other clients aren't affected.
 #[derive(Clone)]
 pub struct Web<S> {
     service: S,
@@ -84,65 +87,103 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let page = match admit_page(&self.origins, &mut request) {
+            ControlFlow::Continue(page) => page,
+            ControlFlow::Break(response) => return std::future::ready(Ok(response)).boxed(),
+        };
         let headers = request.headers();
         let is_grpc_web =
             headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc-web"));
-        let is_compressed = is_grpc_web && accepts_gzip(headers) && !is_long_lasting(&request);
-        let mut answered = |request| {
-            if !is_grpc_web {
-                return self.service.call(request);
-            }
+        let answered = if is_grpc_web {
+            let is_compressed = accepts_gzip(headers) && !is_long_lasting(&request);
             let answered = self.grpc_web.call(request);
             async move {
                 let response = answered.await?;
                 Answer::Ok(if is_compressed { compress_response(response).await } else { response })
             }
             .boxed()
+        } else {
+            self.service.call(request)
         };
-        let origin = headers.get(ORIGIN).cloned();
-        // A gRPC request without the header `Origin` doesn't come from a browser, because browsers send it with each
-        // gRPC-Web call. Their plain GET requests may lack it.
-        if origin.is_none() && request.extensions().get::<PlainHttp>().is_none() {
-            return answered(request);
+        match page {
+            Some(page) => answered.map(move |answered| answered.map(|response| page.allow_reading(response))).boxed(),
+            None => answered,
         }
-        // Behind a proxy, a webhook has any `Host`. That is no danger: pages send `Origin` with each request but a GET,
-        // and the GET of a webhook is one that any page can cause anyway.
-        if origin.is_none() && webhook_method(&request).is_some() {
-            return answered(request);
-        }
-        let page = match self.origins.check(request.uri(), headers) {
-            Ok(page) => page,
-            Err(refusal) => return refusal_response(refusal),
-        };
-        let (Some(origin), Some(page)) = (origin, page) else { return answered(request) };
-        if request.method() == Method::OPTIONS {
-            let asked = headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-            return async move {
-                let mut response = answer(StatusCode::NO_CONTENT, String::new()).await?;
-                let headers = response.headers_mut();
-                headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
-                headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("3600"));
-                headers.extend(asked.map(|asked| (ACCESS_CONTROL_ALLOW_HEADERS, asked)));
-                Ok(allow_origin(response, origin, page))
+    }
+}
+
+/// Checks the page that has sent a request, if any, and prepares the request for access control. Breaks with the
+/// response to a refused request or to a browser's preflight.
+pub fn admit_page<B>(origins: &Origins, request: &mut Request<B>) -> ControlFlow<Response<Body>, Option<AdmittedPage>> {
+    let has_origin = request.headers().contains_key(ORIGIN);
+    // A gRPC request without the header `Origin` doesn't come from a browser, because browsers send it with each
+    // gRPC-Web call. Their plain GET requests may lack it.
+    if !has_origin && request.extensions().get::<PlainHttp>().is_none() {
+        return ControlFlow::Continue(None);
+    }
+    // Behind a proxy, a webhook has any `Host`. That is no danger: pages send `Origin` with each request but a GET,
+    // and the GET of a webhook is one that any page can cause anyway.
+    if !has_origin && webhook_method(request).is_some() {
+        return ControlFlow::Continue(None);
+    }
+    let kind = match origins.check(request.uri(), request.headers()) {
+        Ok(Some(kind)) => kind,
+        Ok(None) => return ControlFlow::Continue(None),
+        Err(refusal) => return ControlFlow::Break(refusal_response(refusal)),
+    };
+    // Access control refuses requests that still have an origin.
+    let origin = request.headers_mut().remove(ORIGIN).expect("a page is permitted by its origin");
+    let page = AdmittedPage { origin, kind };
+    if request.method() == Method::OPTIONS {
+        return ControlFlow::Break(page.allow_reading(preflight_response(request.headers())));
+    }
+    if kind == PermittedPage::Foreign {
+        request.headers_mut().remove(COOKIE);
+    }
+    request.extensions_mut().insert(FromPage(page.origin.clone()));
+    ControlFlow::Continue(Some(page))
+}
+
+/// A permitted page that has sent a request.
+pub struct AdmittedPage {
+    origin: HeaderValue,
+    kind: PermittedPage,
+}
+
+impl AdmittedPage {
+    /// Adds the headers that make the browser let the page read the answer.
+    pub fn allow_reading(self, mut response: Response<Body>) -> Response<Body> {
+        let headers = response.headers_mut();
+        match self.kind {
+            PermittedPage::Own => {
+                drop(headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true")))
             }
-            .boxed();
+            PermittedPage::Foreign => drop(headers.remove(SET_COOKIE)),
         }
-        request.headers_mut().remove(ORIGIN); // Access control refuses requests that still have an origin.
-        if page == PermittedPage::Foreign {
-            request.headers_mut().remove(COOKIE);
-        }
-        request.extensions_mut().insert(FromPage(origin.clone()));
-        answered(request).map(move |answered| answered.map(|response| allow_origin(response, origin, page))).boxed()
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, self.origin);
+        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
+        headers.append(VARY, HeaderValue::from_static("origin"));
+        response
     }
 }
 
 /// Whether a call lasts until the client ends it.
-pub fn is_long_lasting(request: &Request<Body>) -> bool {
+pub fn is_long_lasting<B>(request: &Request<B>) -> bool {
     let (method, _) = access::method_access(request);
     LONG_LASTING_METHODS.contains(&method) || method == LIVE_QUERY_METHOD && is_live(request.headers())
 }
 
-fn refusal_response(refusal: Refusal) -> BoxFuture<'static, Answer> {
+fn preflight_response(request_headers: &HeaderMap) -> Response<Body> {
+    let asked = request_headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+    let mut response = answer(StatusCode::NO_CONTENT, String::new());
+    let headers = response.headers_mut();
+    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
+    headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("3600"));
+    headers.extend(asked.map(|asked| (ACCESS_CONTROL_ALLOW_HEADERS, asked)));
+    response
+}
+
+fn refusal_response(refusal: Refusal) -> Response<Body> {
     match refusal {
         Refusal::UnknownHost(host) => {
             let why = format!(
@@ -164,22 +205,9 @@ pub fn forbid_buffering(headers: &mut HeaderMap) {
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
 }
 
-/// Adds the headers that make the browser let the page read the answer.
-fn allow_origin(mut response: Response<Body>, origin: HeaderValue, page: PermittedPage) -> Response<Body> {
-    let headers = response.headers_mut();
-    match page {
-        PermittedPage::Own => drop(headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"))),
-        PermittedPage::Foreign => drop(headers.remove(SET_COOKIE)),
-    }
-    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
-    headers.append(VARY, HeaderValue::from_static("origin"));
-    response
-}
-
-fn answer(status: StatusCode, text: String) -> BoxFuture<'static, Answer> {
+fn answer(status: StatusCode, text: String) -> Response<Body> {
     let mut response = Response::new(Body::new(text));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    std::future::ready(Ok(response)).boxed()
+    response
 }

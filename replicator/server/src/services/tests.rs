@@ -2,6 +2,8 @@
 
 use std::{path::Path, sync::Arc};
 
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
 use prost::Message as _;
 use prost_types::{FileDescriptorSet, MethodDescriptorProto};
 use replicator_environment::{ConnectionOrigin, ConnectionSlots, Environment};
@@ -14,7 +16,10 @@ use replicator_tls::Caller;
 use replicator_web::fetches::Fetches;
 use tonic::{
     Code, Status,
-    codegen::http::{StatusCode, header::CONTENT_TYPE},
+    codegen::http::{
+        HeaderMap, StatusCode,
+        header::{CONTENT_LENGTH, CONTENT_TYPE},
+    },
 };
 
 use super::*;
@@ -75,6 +80,16 @@ impl Reached {
     async fn post(&self, path: &str, content_type: &str) -> Response<ResponseBody> {
         let request = Request::post(path).header(CONTENT_TYPE, content_type).body(Body::empty()).expect("a path");
         self.dispatcher.answer(self.origin.as_ref(), Arc::default(), request).await
+    }
+
+    /// Returns the whole answer to a POST with a small body, but for its length, which the connection adds.
+    async fn outcome(&self, url: &str, headers: &[(&str, &str)]) -> (u16, HeaderMap, Bytes) {
+        let request = headers.iter().fold(Request::post(url), |request, (name, value)| request.header(*name, *value));
+        let request = request.body(Body::new("{}".to_owned())).expect("the headers are valid");
+        let (mut parts, body) =
+            self.dispatcher.answer(self.origin.as_ref(), Arc::default(), request).await.into_parts();
+        parts.headers.remove(CONTENT_LENGTH);
+        (parts.status.as_u16(), parts.headers, body.collect().await.expect("the body is complete").to_bytes())
     }
 
     /// Returns the gRPC methods that answer, in alphabetical order. The empty calls fail there too, but for another
@@ -151,6 +166,48 @@ async fn no_spelling_of_a_path_avoids_access_control() {
     );
     let status = public.post("/v1/call/add", "application/json").await.status();
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "it is admitted, and the node has no application yet");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_and_logins_have_the_same_outcome_with_and_without_the_router() {
+    /// The status of an admitted call, because the node has no application.
+    const ADMITTED: u16 = 503;
+    let dir = tempfile::tempdir().expect("a folder");
+    let node = blank_node(dir.path()).await;
+    let access = AccessConfig { is_public_set: true, ..AccessConfig::default() };
+    let direct = Reached::by(&node, &access, origin(Caller::Anybody, "127.0.0.1:5"));
+    let dispatcher = Dispatcher { plain_http: None, ..direct.dispatcher.clone() };
+    let routed = Reached { dispatcher, origin: direct.origin.clone() };
+    let [cookie, token] = ["__Host-replicator-login=", "Bearer "].map(|start| start.to_owned() + &"A".repeat(43));
+    let (page, cookie, token) =
+        (("origin", "http://n1"), ("cookie", cookie.as_str()), ("authorization", token.as_str()));
+    for (headers, expected) in [
+        (vec![], ADMITTED),
+        (vec![page, cookie], ADMITTED),
+        (vec![page, ("cookie", "__Host-replicator-login=stored:ended")], ADMITTED),
+        (vec![token], ADMITTED),
+        (vec![cookie], 403),
+        (vec![("origin", "https://other.example"), cookie], 403),
+        (vec![page, ("authorization", "Bearer x.y.z")], 401),
+        (vec![page, cookie, ("x-forwarded-for", "192.0.2.1")], 401),
+    ] {
+        // HTTP/1.1 has the host in a header, and HTTP/2 in the URL.
+        for (url, more) in [
+            ("/v1/call/add", ("host", "n1")),
+            ("/v1/query/get", ("host", "n1")),
+            ("http://n1/v1/call/add", ("heartbeats", "1")),
+        ] {
+            let headers = [headers.clone(), vec![more]].concat();
+            let outcome = direct.outcome(url, &headers).await;
+            assert_eq!(outcome, routed.outcome(url, &headers).await, "{url} {headers:?}");
+            let (status, answered, _) = outcome;
+            assert_eq!(status, expected, "{url} {headers:?}");
+            for name in ["access-control-allow-origin", "access-control-allow-credentials", "vary"] {
+                assert_eq!(answered.contains_key(name), headers.contains(&page), "{name}: {url} {headers:?}");
+            }
+        }
+    }
+    assert_eq!(direct.outcome("http://other.example/v1/call/add", &[]).await.0, 421);
 }
 
 /// Returns the paths of all gRPC methods, according to the descriptions of the services.

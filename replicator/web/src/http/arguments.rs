@@ -1,6 +1,6 @@
 //! Reads the arguments of a method call from a request's body or URL.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
@@ -11,29 +11,48 @@ use serde_json::Value;
 use tonic::{
     Status,
     body::Body,
-    codegen::http::{HeaderValue, StatusCode},
+    codegen::http::{HeaderValue, Request, StatusCode},
 };
 
 use super::answer::HttpError;
 use crate::{
     CLIENT_MESSAGE_BYTES_MAX, DEADLINE_MAX,
     interface::{Interface, canonical_json},
-    memory::{REQUEST_COPIES, overloaded},
+    memory::{REQUEST_COPIES, memory_of, overloaded},
 };
 
 /// Largest size of a body that is read before the request is handled.
-pub(super) const SMALL_BODY_BYTES: u64 = 64 << 10;
+const SMALL_BODY_BYTES: u64 = 64 << 10;
 /// What an element of a parsed JSON array or object needs, and what an object itself needs.
 const JSON_VALUE_BYTES: usize = 128;
 const JSON_OBJECT_BYTES: usize = 640;
 
+/// The body of a request, which may have been read in advance.
+pub enum RequestBody {
+    Unread(Body),
+    Read(Bytes),
+}
+
+impl RequestBody {
+    pub(super) fn into_stream(self) -> Body {
+        match self {
+            Self::Unread(body) => body,
+            Self::Read(bytes) => Body::new(Full::new(bytes)),
+        }
+    }
+}
+
 /// Reads a small body in advance. If a refusal arrives before a client has sent the whole body, some HTTP/2 clients,
 /// such as `curl` 7.88, report a broken connection.
-pub(super) async fn buffer_small_body(body: Body, memory: &HeldMemory) -> Result<Body, HttpError> {
-    match body.size_hint().upper() {
-        Some(1..=SMALL_BODY_BYTES) => Ok(Body::new(Full::new(read(body, DEADLINE_MAX, memory).await?))),
-        _ => Ok(body),
+pub async fn read_small_body(request: &mut Request<RequestBody>) -> Result<(), HttpError> {
+    let RequestBody::Unread(body) = request.body_mut() else { return Ok(()) };
+    if matches!(body.size_hint().upper(), Some(1..=SMALL_BODY_BYTES)) {
+        let body = mem::take(body);
+        let memory = memory_of(request.extensions());
+        let bytes = read(body, DEADLINE_MAX, &memory).await?;
+        *request.body_mut() = RequestBody::Read(bytes);
     }
+    Ok(())
 }
 
 /// Reads a body. If nothing arrives for `silence_max`, this fails. The whole body may take longer, on a slow line.

@@ -25,7 +25,7 @@ use super::{
 use crate::browsers::forbid_buffering;
 
 /// The request header of clients that understand heartbeats.
-pub(super) const HEARTBEATS: HeaderName = HeaderName::from_static("heartbeats");
+pub const HEARTBEATS: HeaderName = HeaderName::from_static("heartbeats");
 /// Time until the first heartbeat, and between two of them.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -19,54 +19,47 @@ mod topics;
 mod watch;
 mod webhook;
 
-use std::{
-    convert::Infallible,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Instant,
-};
+use std::{sync::Arc, time::Instant};
 
-use bytes::Bytes;
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::FutureExt as _;
 use replicator_node::Node;
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::is_planted;
 use serde_json::Value;
 use tonic::{
-    Status,
     body::Body,
-    codegen::{
-        Service,
-        http::{
-            self, Method, Request, StatusCode,
-            header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, RANGE},
-            request::Parts,
-        },
+    codegen::http::{
+        self, Method, Request, StatusCode,
+        header::{CONTENT_LENGTH, HeaderName, HeaderValue, RANGE},
+        request::Parts,
     },
 };
 
 pub use self::{
     answer::HttpError,
     application::Application,
-    calls::{HttpCaller, caller_id, is_plain_call},
+    arguments::{RequestBody, read_small_body},
+    calls::{HttpCaller, caller_id},
+    heartbeats::HEARTBEATS,
+    notice::{explain, is_opened_by_person},
     pages::Pages,
     sessions::Sessions,
 };
 use self::{
     answer::{Answer, json_answer, module_answer},
     application::ModuleDescription,
-    arguments::{buffer_small_body, decoded, from_body, from_query, read},
+    arguments::{decoded, from_body, from_query, read},
     compression::{MessageCompressor, compress},
     events::{cursor_after, events, reconnect_answer, topics_in},
-    heartbeats::{HEARTBEATS, INTERVAL, answer_with_heartbeats},
+    heartbeats::{INTERVAL, answer_with_heartbeats},
     watch::{WatchedItems, watch},
 };
 pub(crate) use self::{compression::accepts_gzip, compression::compress_response, live::is_live};
 use super::{
     DEADLINE_MAX,
-    access::{ApiPath, PlainHttp},
+    access::ApiPath,
     interface::Interface,
-    memory::{is_grpc, memory_of},
+    memory::memory_of,
     query,
     users::{Subscriber, Users, user_of},
 };
@@ -74,55 +67,7 @@ use super::{
 /// The response header with the position of the last log entry that an answer reflects.
 const POSITION: HeaderName = HeaderName::from_static("log-position");
 
-/// Handles the requests that belong to no gRPC service.
-#[derive(Clone)]
-pub struct Fallback<S>(pub S);
-
-impl<S, B> Service<Request<B>> for Fallback<S>
-where
-    S: Service<Request<Body>, Response = Answer, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-    B: http_body::Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
-{
-    type Response = Answer;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Answer, Infallible>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.0.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: Request<B>) -> Self::Future {
-        let mut request = request.map(Body::new);
-        if is_grpc(request.headers()) {
-            return std::future::ready(Ok(Status::unimplemented("this node has no such service").into_http())).boxed();
-        }
-        request.extensions_mut().insert(PlainHttp);
-        // HTTP/2 requests have the host in `:authority`.
-        if let Some(authority) = request.uri().authority().map(|authority| HeaderValue::from_str(authority.as_str()))
-            && let Ok(host) = authority
-        {
-            request.headers_mut().entry(HOST).or_insert(host);
-        }
-        let is_for_person = request.method() == Method::GET && notice::is_opened_by_person(request.headers());
-        let mut service = self.0.clone();
-        if request.headers().contains_key(HEARTBEATS) {
-            return service.call(request).boxed(); // The heartbeats begin before the body is complete.
-        }
-        async move {
-            let (parts, body) = request.into_parts();
-            let answer = match buffer_small_body(body, &memory_of(&parts.extensions)).await {
-                Ok(body) => service.call(Request::from_parts(parts, body)).await?,
-                Err(failed) => failed.into(),
-            };
-            Ok(if is_for_person { notice::explain(answer).await } else { answer })
-        }
-        .boxed()
-    }
-}
-
 /// Handles the requests of the HTTP API and of the module's web page.
-#[derive(Clone)]
 pub struct HttpApi {
     node: Arc<Node>,
     application: Application,
@@ -132,17 +77,9 @@ pub struct HttpApi {
     compressor: Arc<MessageCompressor>,
 }
 
-impl Service<Request<Body>> for HttpApi {
-    type Response = Answer;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Answer, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let api = self.clone();
+impl HttpApi {
+    /// Answers a request that access control has admitted.
+    pub async fn answer(self: &Arc<Self>, mut request: Request<RequestBody>) -> Answer {
         let is_head = request.method() == Method::HEAD;
         if is_head {
             *request.method_mut() = Method::GET;
@@ -152,19 +89,30 @@ impl Service<Request<Body>> for HttpApi {
         let takes_heartbeats = request.headers().contains_key(HEARTBEATS)
             && !is_live(request.headers())
             && ApiPath::of(request.uri().path()).is_some_and(|path| matches!(path.name, "/v1/call" | "/v1/query"));
-        async move {
-            let node = api.node.clone();
-            let answering = async move { api.answer(request).await.unwrap_or_else(Answer::from) };
-            let answer = if takes_heartbeats {
-                let is_alive = move || node.requests.health().borrow().confirmed;
-                answer_with_heartbeats(answering.boxed(), INTERVAL, is_alive).await
-            } else {
-                answering.await
-            };
-            let answer = compress(answer, takes_gzip).await;
-            Ok(if is_head { without_body(answer) } else { answer })
+        // Boxed, because heartbeats move this future into the body of the response.
+        let answering = self.clone().route(request).map(|answer| answer.unwrap_or_else(Answer::from)).boxed();
+        let answer = if takes_heartbeats {
+            let node = self.node.clone();
+            let is_alive = move || node.requests.health().borrow().confirmed;
+            answer_with_heartbeats(answering, INTERVAL, is_alive).await
+        } else {
+            answering.await
+        };
+        let answer = compress(answer, takes_gzip).await;
+        if is_head { without_body(answer) } else { answer }
+    }
+
+    async fn route(self: Arc<Self>, mut request: Request<RequestBody>) -> Result<Answer, HttpError> {
+        read_small_body(&mut request).await?;
+        let (parts, body) = request.into_parts();
+        let route = Route::of(&parts.method, parts.uri.path())?;
+        match (route, body) {
+            (Route::Call(method), RequestBody::Read(body)) if !is_live(&parts.headers) => {
+                self.call_method(&method, &parts, body).await
+            }
+            // Boxed, so that not every call has to reserve the size of the other routes.
+            (route, body) => Box::pin(self.answer_route(route, &parts, body.into_stream())).await,
         }
-        .boxed()
     }
 }
 
@@ -232,9 +180,7 @@ impl HttpApi {
         Subscriber { node, application, user, caller, topics, memory: memory_of(&parts.extensions) }
     }
 
-    async fn answer(&self, request: Request<Body>) -> Result<Answer, HttpError> {
-        let (parts, body) = request.into_parts();
-        let route = Route::of(&parts.method, parts.uri.path())?;
+    async fn answer_route(&self, route: Route<'_>, parts: &Parts, body: Body) -> Result<Answer, HttpError> {
         let (query, memory) = (parts.uri.query().unwrap_or_default(), memory_of(&parts.extensions));
         let time_max = calls::time_max(&parts.headers);
         let describe = || self.application.active_description(&self.node, Instant::now() + time_max);
@@ -250,10 +196,10 @@ impl HttpApi {
                         Err(status) => return reconnect_answer(&parts.headers, status.into()),
                     }
                 }
-                return events(self.subscriber(&parts, topics), &parts.headers).await;
+                return events(self.subscriber(parts, topics), &parts.headers).await;
             }
             Route::Watch => {
-                let subscriber = self.subscriber(&parts, Vec::new());
+                let subscriber = self.subscriber(parts, Vec::new());
                 let items = match parts.method {
                     Method::POST => WatchedItems::in_body(&read(body, DEADLINE_MAX, &memory).await?, &memory)?,
                     _ => WatchedItems::in_url(query),
@@ -261,14 +207,14 @@ impl HttpApi {
                 return watch(subscriber, &self.pages, &self.compressor, items, &parts.headers).await;
             }
             Route::Page => {
-                return match self.redirect_to_https(&parts) {
+                return match self.redirect_to_https(parts) {
                     Some(redirect) => Ok(redirect),
                     None => self.pages.answer(&parts.uri, &parts.headers).await,
                 };
             }
-            Route::Login if parts.method == Method::GET => return self.redirect_login(&parts).await,
-            Route::Login => return self.log_in(&parts, body).await,
-            Route::Logout => return self.log_out(&parts).await,
+            Route::Login if parts.method == Method::GET => return self.redirect_login(parts).await,
+            Route::Login => return self.log_in(parts, body).await,
+            Route::Logout => return self.log_out(parts).await,
             Route::User => return Ok(login::user_answer(user_of(&parts.extensions).as_ref())),
             Route::Interface | Route::Call(_) | Route::Query(_) | Route::Webhook(_) => {}
         }
@@ -282,9 +228,9 @@ impl HttpApi {
         match route {
             Route::Call(method) => {
                 let body = read(body, DEADLINE_MAX, &memory).await?;
-                self.call_method(self.caller_of(&parts), &method, &parts.headers, body, &memory).await
+                self.call_method(&method, parts, body).await
             }
-            Route::Webhook(method) => self.take_webhook(interface, &method, &parts, body, time_max).await,
+            Route::Webhook(method) => self.take_webhook(interface, &method, parts, body, time_max).await,
             Route::Query(method) => {
                 let request = match parts.uri.query().filter(|_| parts.method == Method::GET) {
                     Some(query) => from_query(interface, &method, query)?,
@@ -296,7 +242,7 @@ impl HttpApi {
                         )
                     }
                 };
-                let (user, caller) = (user_of(&parts.extensions), self.caller_of(&parts).id);
+                let (user, caller) = (user_of(&parts.extensions), self.caller_of(parts).id);
                 if is_live(&parts.headers) {
                     return live::events(&self.node, user, caller, request.into(), &parts.headers).await;
                 }

@@ -41,7 +41,7 @@ pub(super) struct Notice<'a> {
 
 /// Whether a person waits for the answer, because a browser opens the address as a page. Browsers say so by
 /// `Sec-Fetch-Mode`, but over plain HTTP only to nodes on their own machine.
-pub(super) fn is_opened_by_person(headers: &HeaderMap) -> bool {
+pub fn is_opened_by_person(headers: &HeaderMap) -> bool {
     headers.get("sec-fetch-mode").map_or_else(|| prefers_html(headers), |mode| mode == "navigate")
 }
 
@@ -79,7 +79,7 @@ pub(super) struct ChosenByApplication;
 
 /// Replaces an error for programs by a page for a person. Other answers stay as they are, the errors of the application
 /// among them.
-pub(super) async fn explain(answer: Answer) -> Answer {
+pub async fn explain(answer: Answer) -> Answer {
     let status = answer.status();
     let is_page = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     let is_error = status.is_client_error() || status.is_server_error();

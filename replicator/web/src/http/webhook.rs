@@ -97,7 +97,7 @@ impl HttpApi {
             Some(_) => message::request(&name, &parts.method, query, &headers, &body),
             None => request_by_names(interface, &name, query, &headers, &body)?,
         };
-        let caller = self.caller(caller, parts.extensions.get(), &parts.headers);
+        let caller = self.caller(caller, parts);
         let executed = self.sessions.execute(caller, call.into(), time_max).await?;
         let answer = match marked {
             Some(_) => message::answer(executed.response)?,

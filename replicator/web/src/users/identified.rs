@@ -5,7 +5,6 @@ use replicator_node::config::WebhookConfig;
 use replicator_types::User;
 use tonic::{
     Status,
-    body::Body,
     codegen::http::{
         Extensions, HeaderMap, Method, Request,
         header::{AUTHORIZATION, COOKIE},
@@ -64,7 +63,7 @@ impl Users {
     /// Finds the login of a call. Ignores logins for methods that are open to everybody, so that a user with an invalid
     /// login can log in again. Certificates, and tokens made from them, are verified by
     /// [`ConnectionOrigin::caller`](replicator_environment::ConnectionOrigin::caller).
-    pub fn login_of(&self, request: &Request<Body>) -> Result<Option<PresentedLogin>, Status> {
+    pub fn login_of<B>(&self, request: &Request<B>) -> Result<Option<PresentedLogin>, Status> {
         let headers = request.headers();
         let shows_nothing = !headers.contains_key(AUTHORIZATION) && !headers.contains_key(COOKIE);
         if shows_nothing || matches!(access::method_access(request), (_, Some(AccessLevel::Everybody))) {
