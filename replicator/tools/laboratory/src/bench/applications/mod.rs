@@ -81,7 +81,7 @@ enum Scenario {
     LongQuery,
     /// A write and a query, with a small and a large state
     Memory,
-    /// A service's calls over HTTP: plain ones, with keys, and failing ones
+    /// A service's calls over HTTP: plain ones, with keys, failing ones, and those of a page with a login
     Calls,
     /// Bursts of events to many listeners, over HTTP and gRPC
     Events,
