@@ -170,8 +170,13 @@ impl Followers {
             }
             let has_quorum = self.has_quorum(&raft);
             let blocks = commits.blocks_others(&raft, self.limits.farthest_voter(), |disk| self.is_in_contact(disk));
-            // With a majority in contact, new entries renew the followers' leases for a part of the pause.
-            let turn = self.limits.quiet() * if has_quorum { 2 } else { 1 };
+            // With a majority in contact, new entries renew the followers' leases for a part of the pause. And reads
+            // work between the pauses, so these are rarer.
+            let turn = match (has_quorum, self.is_quiet.load(Relaxed)) {
+                (false, _) => self.limits.quiet(),
+                (true, true) => 2 * self.limits.quiet(),
+                (true, false) => 16 * self.limits.quiet(),
+            };
             if !raft.is_leader() || has_quorum && !blocks {
                 self.is_quiet.store(false, Relaxed);
                 turn_began = None;
