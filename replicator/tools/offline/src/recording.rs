@@ -65,6 +65,14 @@ impl Recording {
         (input[4..8] == [0; 4] && input[8..16] == at.0.to_le_bytes()).then_some(result)
     }
 
+    /// Drops the requests before the last call that the module has refused, also by a reply. Only for services in
+    /// TypeScript: other modules may reply so after a change.
+    pub fn drop_refusals(&mut self) {
+        let last = self.calls.pop();
+        self.calls.retain(|call| !(call.input[4..8] == [0; 4] && crate::answer::is_refusal(&call.result)));
+        self.calls.extend(last);
+    }
+
     /// Returns the number of recorded calls.
     #[must_use]
     pub const fn len(&self) -> usize {

@@ -83,7 +83,10 @@ pub(super) fn run(args: &ReplayArgs, history: &dyn History, until: LogIndex, fil
         let progress = &mut |at: LogIndex| bar.set_position(at.0);
         let mut replay = Replay::begin(history, from, history.modules())?;
         replay.run_to(from, progress)?;
-        let recording = Recording::run(&mut replay, until, progress)?;
+        let mut recording = Recording::run(&mut replay, until, progress)?;
+        if matches!(language, Language::TypeScript) {
+            recording.drop_refusals();
+        }
         let machine = replay.machine();
         let module = machine.active_module().and_then(|module| history.modules().module(&module));
         let module = module.context("the log has no module")?;
