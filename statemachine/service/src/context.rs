@@ -32,6 +32,8 @@ pub struct Context<'a> {
     pub(crate) framework: Option<&'a mut FrameworkState>,
     pub(crate) format: Format,
     pub(crate) answer: Vec<u8>,
+    /// Whether `answer` refuses a request that has changed nothing. The framework must change nothing either.
+    pub(crate) is_refused: bool,
     /// The caller as the application knows them. Set for requests and queries.
     pub(crate) user: Option<User>,
     /// The idempotency key under which the answer will be stored.
@@ -106,7 +108,20 @@ impl<'a> Context<'a> {
         let format = Format::Json; // until a request turns out to be MessagePack
         let knows_caller = Cell::new(false);
         let (answer, user, keyed, fetched, random) = (Vec::new(), None, None, None, None);
-        Self { entry, output, framework, format, answer, user, keyed, timer: 0, fetched, random, knows_caller }
+        Self {
+            entry,
+            output,
+            framework,
+            format,
+            answer,
+            is_refused: false,
+            user,
+            keyed,
+            timer: 0,
+            fetched,
+            random,
+            knows_caller,
+        }
     }
 
     /// Returns the client's session. Whoever knows it can act as the client, so never reveal it: use
@@ -350,7 +365,7 @@ impl<'a> Context<'a> {
     pub fn refuse_with_check<E: Serialize + ?Sized>(&mut self, error: &E, is_unchanged: impl FnOnce() -> bool) {
         let text = json(&One("error", error));
         match text.len() {
-            0..=ERROR_BYTES_MAX if is_unchanged() => (self.keyed, self.answer) = (None, text.into_bytes()),
+            0..=ERROR_BYTES_MAX if is_unchanged() => (self.is_refused, self.answer) = (true, text.into_bytes()),
             0..=ERROR_BYTES_MAX => statemachine::refuse(&text),
             bytes => invalid(&format!(
                 "the request is refused, with an error of {bytes} bytes; at most {ERROR_BYTES_MAX} can be told"

@@ -111,11 +111,13 @@ impl<S: Service> Hosted<S> {
         Some(call)
     }
 
+    /// Runs a request as one transaction, like [`Self::in_transaction`].
     fn run_request(&mut self, entry: &Entry, request: &[u8], output: &mut Output) {
-        let user = self.user_of(entry);
+        let (scope, user) = (self.tables.enter(entry), self.user_of(entry));
         let mut cx = Context::new(entry, output, Some(&mut self.framework));
         cx.user = user;
         match requests::call(Target::Request(&mut self.state), &mut cx, request) {
+            _ if cx.is_refused => return cx.output.reply(&cx.answer),
             Ok(()) => {
                 cx.output.reply(&cx.answer);
                 let (keyed, answer) = (cx.keyed, cx.answer);
@@ -125,6 +127,7 @@ impl<S: Service> Hosted<S> {
             // The error was found after the call, for example surplus bytes. `invalid` undoes the call.
             Err(why) => invalid(&why),
         }
+        self.tables.commit(scope, &mut self.framework.timers.last_call_us);
     }
 }
 
@@ -152,7 +155,7 @@ impl<S: Service> StateMachine for Hosted<S> {
             return output.reply(self.framework.timers.end(request).as_bytes());
         }
         if !self.tables.execute_for_operator(entry, request, output, &mut self.framework.timers.last_call_us) {
-            self.in_transaction(entry, |this| this.run_request(entry, request, output));
+            self.run_request(entry, request, output);
         }
     }
 
