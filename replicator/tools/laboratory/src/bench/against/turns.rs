@@ -99,7 +99,8 @@ pub(super) async fn compare_idle(contenders: &[Contender<'_>], report: &mut Comp
 /// Runs a load once. Returns figures with their names, units, and values if they could be measured.
 async fn measure(system: &dyn OtherSystem, load: &Load) -> anyhow::Result<Vec<(String, &'static str, Option<f64>)>> {
     let done = Arc::new(AtomicU64::new(0));
-    let counting = PerfCounters::of(&system.pids()).await;
+    // Counting slows each system call, and PostgreSQL makes many more of them for a request.
+    let counting = if matches!(load.work, Work::Bank(_)) { None } else { Some(PerfCounters::of(&system.pids()).await) };
     let before = usage(&system.pids());
     let measured = run(system, load, Arc::clone(&done)).await?;
     ensure!(!measured.latency_us.is_empty(), "no request ended in time; give it more --seconds");
@@ -112,7 +113,7 @@ async fn measure(system: &dyn OtherSystem, load: &Load) -> anyhow::Result<Vec<(S
         (": CPU of the nodes".to_owned(), "us each", Some(each(used.cpu_seconds * 1e6))),
         (": thread switches".to_owned(), "each", Some(each(used.switches as f64))),
     ];
-    let counted = COUNTED.iter().zip(counting.end());
+    let counted = COUNTED.iter().zip(counting.into_iter().flat_map(PerfCounters::end));
     figures.extend(counted.map(|((_, what), count)| (format!(": {what}"), "each", count.map(each))));
     Ok(figures)
 }
