@@ -39,7 +39,8 @@ impl User {
     /// The user who has the login secret with this SHA-256.
     #[must_use]
     pub fn of_login(hash: &[u8; 32]) -> Self {
-        Self(hash.iter().fold("login:".to_owned(), |name, byte| name + &format!("{byte:02x}")))
+        let digits = hash.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        Self("login:".chars().chain(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))).collect())
     }
 
     /// The sender of a webhook for `method`, whose signature a node has checked.

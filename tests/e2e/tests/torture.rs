@@ -339,7 +339,7 @@ fn bench_applications_runs_each_load_and_compares_with_a_baseline() {
         let program = replicator().display().to_string();
         for (flags, figures_expected) in [
             (&["--loads", "overload"][..], 6),
-            (&["--loads", "long-query,memory,calls"], 13),
+            (&["--loads", "long-query,memory,calls"], 17),
             (&["--loads", "events,writes"], 6),
             (&["--loads", "live", "--baseline", &program], 3),
         ] {
