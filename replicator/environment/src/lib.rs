@@ -439,7 +439,9 @@ impl Threads for OsThreads {
     }
 
     fn start_apply(&self, name: &str, stack_bytes: usize, body: BoxFuture<'static, ()>) -> io::Result<()> {
-        start(name, Some(stack_bytes), body).map(drop)
+        // tokio makes a system call before it returns from a task to the future of `block_on`, but none between tasks.
+        let as_task = async { drop(tokio::spawn(body).await) };
+        start(name, Some(stack_bytes), as_task.boxed()).map(drop)
     }
 
     fn start_low_priority(&self, name: &str, body: Box<dyn FnOnce() + Send>) -> io::Result<()> {
