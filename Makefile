@@ -81,10 +81,10 @@ target:
 	  echo "this Rust can't build $(WASM); install rustup, or your distribution's wasm target for Rust"; exit 1; \
 	fi
 
-# The embedded modules must be small, so they get link-time optimisation, and lose the names that profiles show. These are
-# compiler flags here: with a separate Cargo profile, all build tools would be compiled a second time.
+# Link-time optimisation makes the embedded modules small. It is a compiler flag here: with a separate Cargo profile, all
+# build tools would be compiled a second time.
 chat-modules: target
-	$(call timed,chat modules,for chat in chat chat-v1; do $(call build_modules,$$chat,rustc,--crate-type cdylib -- -C lto=fat -C strip=symbols); done)
+	$(call timed,chat modules,for chat in chat chat-v1; do $(call build_modules,$$chat,rustc,--crate-type cdylib -- -C lto=fat); done)
 
 small-modules: target
 	$(call timed,small modules,$(call build_modules,$(PLAIN_MODULES),build); $(call build_modules,$(SESSIONLESS_MODULES),build))
