@@ -88,7 +88,7 @@ pub(super) async fn update(
         },
     };
     // Until a node has activated the version, it would tell a client that the new methods don't exist.
-    for index in 0..=COMPARED_NODE {
+    for index in 0..cluster.len() {
         if cluster.status(index).await.is_ok() {
             let _ =
                 cluster.wait_status(index, "has activated it", |status| status.applied_log_index >= log_index).await;

@@ -70,7 +70,7 @@ impl OtherProgram {
             Self::Postgres => (
                 "postgres",
                 "PostgreSQL syncs on its primary and 1 of 2 standbys before it answers, reads without asking a standby, \
-                 and has a connection for each client",
+                 and has a connection for each client, so it gets no load of 1,024",
             ),
         }
     }

@@ -70,13 +70,16 @@ impl Processes {
 
     /// Sends `signal` to the processes that still run, and waits for their ends.
     pub(super) fn stop(&mut self, signal: Signal) {
-        for process in &mut self.0 {
-            if matches!(process.try_wait(), Ok(None)) {
+        // A process that has only just started may still ignore the signal, so it is repeated.
+        loop {
+            self.0.retain_mut(|process| matches!(process.try_wait(), Ok(None)));
+            if self.0.is_empty() {
+                return;
+            }
+            for process in &self.0 {
                 let _ = kill_process(Pid::from_child(process), signal);
             }
-        }
-        for process in &mut self.0 {
-            let _ = process.wait();
+            std::thread::sleep(std::time::Duration::from_millis(100));
         }
     }
 }
