@@ -61,13 +61,15 @@ fn wrong_answers_become_typescript_tests_that_pass_after_the_correction() {
     });
 }
 
-/// Writes a test of a wrong result, and one of a fault. The first ticket is in the recorded state.
+/// Writes a test of a wrong result, and one of a fault. The first ticket is in the recorded state. The refused gift must
+/// not become a ticket after the correction.
 async fn record_mistakes(reader: &Reader<'_>) -> Result<()> {
     let script = r#"ann='--user certificate:test#ann'
         entry() { replicator log requests | awk '/ buy / { entry = $1 } END { print entry }'; }
         replicator call $ann buy --text first
         first=$(entry)
         replicator call $ann buy --text $'"); `${1}` */ \\ \n'
+        replicator call $ann gift || true
         replicator call $ann buy --text third
         replicator replay --from $first $ann --query mine --test tests/lost.test.ts
         replicator call buy --text '' || true

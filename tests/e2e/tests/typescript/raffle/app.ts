@@ -1,5 +1,5 @@
-// A service with three mistakes, whose answers depend on users, times and random numbers.
-import { query, request, service, sql, t } from "replicator";
+// A service with four mistakes, whose answers depend on users, times and random numbers.
+import { Refusal, query, request, service, sql, t } from "replicator";
 
 export default service({
   app: "raffle",
@@ -7,6 +7,10 @@ export default service({
     buy: request({ text: t.string }, (cx, { text }) => {
       if (text === "") throw new Error("no text");
       sql`insert into ticket values (${cx.id()}, ${cx.user}, ${text}, ${Date.now()})`.run();
+    }),
+    gift: request({}, (cx) => {
+      if (cx.user !== null) throw new Refusal("no gifts");
+      sql`insert into ticket values ('gift', ${cx.user}, '', 0)`.run();
     }),
     mine: query({}, t.json, (cx) => {
       const Ticket = { id: t.string, text: t.string, at: t.int };
