@@ -20,3 +20,37 @@ static int resolve_private(JSContext *ctx, JSFunctionDef *function, JSAtom name,
     JS_FreeAtom(ctx, name);
     return result;
 }
+
+// Compiles an operation. If the body of `for await` throws, the loop must await `return()` and ignore its errors.
+static void emit_operation(const char *caller, JSParseState *s, uint8_t op) {
+    original_emit_op(s, op);
+    if (op != OP_for_await_of_start || strcmp(caller, "js_parse_for_in_of")) return;
+    emit_op(s, OP_drop); // QuickJS's handler, which doesn't wait
+    int thrown = emit_goto(s, OP_catch, -1), loop = emit_goto(s, OP_goto, -1);
+    emit_label(s, thrown); // iterator, next, error
+    emit_op(s, OP_nip);
+    int failed = emit_goto(s, OP_catch, -1);
+    emit_op(s, OP_dup3);
+    emit_op(s, OP_drop);
+    emit_op(s, OP_drop); // iterator, error, handler, iterator
+    emit_op(s, OP_get_field2);
+    emit_atom(s, JS_ATOM_return);
+    emit_op(s, OP_call_method);
+    emit_u16(s, 0);
+    emit_op(s, OP_await);
+    emit_op(s, OP_throw); // Like a missing or failing `return`, this reaches the next line.
+    emit_label(s, failed);
+    emit_op(s, OP_drop);
+    emit_op(s, OP_throw);
+    emit_label(s, loop);
+}
+
+// Calls `Symbol.dispose` for `await using`. An exception must become a rejection, which is awaited.
+static JSValue(js_sync_dispose_wrapper)(JSContext *ctx, JSValue self, int count, JSValue *args, int magic, JSValue *data) {
+    JSValue result = original_sync_dispose(ctx, self, count, args, magic, data);
+    if (!JS_IsException(result)) return result;
+    JSValue error = JS_GetException(ctx);
+    result = js_promise_resolve(ctx, ctx->promise_ctor, 1, &error, true);
+    JS_FreeValue(ctx, error);
+    return result;
+}

@@ -41,6 +41,13 @@ static int resolve_private(JSContext *ctx, struct JSFunctionDef *function, JSAto
 #define resolve_scope_private_field(...) RESOLVE_PRIVATE_##__VA_ARGS__)
 #define RESOLVE_PRIVATE_JSContext original_resolve_private(JSContext
 #define RESOLVE_PRIVATE_ctx resolve_private(ctx
+static void emit_operation(const char *caller, struct JSParseState *s, uint8_t op);
+#define emit_op(...) EMIT_OP_##__VA_ARGS__)
+#define EMIT_OP_JSParseState original_emit_op(JSParseState
+#define EMIT_OP_s emit_operation(__func__, s
+// QuickJS only takes the address of this function, so the macro renames just its declaration and definition.
+static JSCFunctionData js_sync_dispose_wrapper;
+#define js_sync_dispose_wrapper(...) original_sync_dispose(__VA_ARGS__)
 
 // QuickJS uses `dbuf_printf` only for the stacks of errors. With the C library's `printf`, they took a third of a refusal.
 #include "cutils.h"

@@ -103,3 +103,40 @@ export async function failedIteratorIsNotClosed() {
   }
   return seen;
 }
+
+export async function everyExitOfForAwaitWaitsForTheCleanup() {
+  const seen: unknown[] = [];
+  async function* rows(name: string, fails: boolean) {
+    try {
+      yield 1;
+    } finally {
+      await (fails ? Promise.reject(`${name} failed`) : null);
+      seen.push(`${name} closed`);
+    }
+  }
+  async function leave(exit: string, fails: boolean) {
+    outer: for await (const a of rows("outer", false)) {
+      for await (const b of rows("inner", fails)) {
+        if (exit === "throw") throw new Error("thrown");
+        if (exit === "reject") await Promise.reject("rejected");
+        if (exit === "return") return a + b;
+        if (exit === "break") break outer;
+        if (exit === "continue") continue outer;
+      }
+    }
+    return exit;
+  }
+  for (const exit of ["throw", "reject", "return", "break", "continue", "end"]) {
+    for (const fails of [false, true]) seen.push(await leave(exit, fails).catch(String));
+  }
+  return seen;
+}
+
+export async function forAwaitKeepsItsErrorWithoutReturnMethod() {
+  try {
+    for await (const row of { [Symbol.asyncIterator]: () => ({ next: async () => ({ value: "thrown" }) }) }) throw row;
+  } catch (error) {
+    return error;
+  }
+  return "nothing";
+}
