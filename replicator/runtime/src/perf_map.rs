@@ -5,8 +5,8 @@
 //! modules without their custom sections.
 
 use std::{
-    fs::File,
-    io::Write as _,
+    fmt,
+    io::Write,
     sync::{Mutex, PoisonError},
 };
 
@@ -14,18 +14,23 @@ use replicator_module::names::FunctionNames;
 use wasmtime::Module;
 
 /// The file from which `perf` reads the names of this process's compiled functions.
-#[derive(Debug)]
 pub struct PerfMap {
-    file: File,
+    file: Mutex<Box<dyn Write + Send>>,
     /// The code that the file names. The file can't say when an address gets other code, so none is ever freed.
     modules: Mutex<Vec<Module>>,
+}
+
+impl fmt::Debug for PerfMap {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("PerfMap").finish_non_exhaustive()
+    }
 }
 
 impl PerfMap {
     /// Writes to `file`, which `perf` expects at `/tmp/perf-PID.map`.
     #[must_use]
-    pub fn new(file: File) -> Self {
-        Self { file, modules: Mutex::default() }
+    pub fn new(file: impl Write + Send + 'static) -> Self {
+        Self { file: Mutex::new(Box::new(file)), modules: Mutex::default() }
     }
 
     /// Adds the functions of newly loaded code. One without a name gets its index.
@@ -35,9 +40,9 @@ impl PerfMap {
             let name = names.get(index).unwrap_or_else(|| format!("wasm-function[{index}]"));
             format!("{address:x} {:x} {}\n", function.len, name.replace(char::is_control, " "))
         });
-        let mut modules = self.modules.lock().unwrap_or_else(PoisonError::into_inner);
-        modules.push(module.clone());
-        if let Err(error) = (&self.file).write_all(lines.collect::<String>().as_bytes()) {
+        self.modules.lock().unwrap_or_else(PoisonError::into_inner).push(module.clone());
+        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Err(error) = file.write_all(lines.collect::<String>().as_bytes()) {
             tracing::warn!(%error, "can't write the names of a module's functions for perf");
         }
     }
@@ -53,7 +58,7 @@ mod tests {
         let wasm = r#"(module (func $_ZN4shop4rank17h0123456789abcdefE) (func) (func (@name "two\nlines")))"#;
         let wasm = wat::parse_str(wasm).unwrap();
         let (module, (reader, writer)) = (compile(&wasm).unwrap(), std::io::pipe().unwrap());
-        PerfMap::new(std::os::fd::OwnedFd::from(writer).into()).add(&module, &FunctionNames::of(&wasm));
+        PerfMap::new(writer).add(&module, &FunctionNames::of(&wasm));
 
         let text = std::io::read_to_string(reader).unwrap();
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.splitn(3, ' ').collect()).collect();
