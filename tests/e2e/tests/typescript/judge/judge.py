@@ -111,7 +111,7 @@ class Module:
 def compare(plain, module, method, statements):
     expected, actual = plain.call(method, statements), module.call(method, statements)
     assert (actual is None) == (expected is None), f"{statements}: got {actual}, expected {expected}"
-    for statement, wanted, got in zip(statements, expected or [], actual or []):
+    for statement, wanted, got in zip(statements, expected or [], actual or [], strict=expected is not None):
         assert got == wanted, f"{statement}: got {got!s:.500}, expected {wanted!s:.500}"
 
 
