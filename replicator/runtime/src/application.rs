@@ -254,7 +254,8 @@ impl Application {
         if self.journal.undo_last_call(&mut self.live)? {
             return Ok(());
         }
-        if self.live.memory().len() > self.journal.memory_bytes {
+        let trapped_bytes = self.live.memory().len();
+        if trapped_bytes > self.journal.memory_bytes {
             self.view = None; // The live memory is about to be replaced.
         }
         self.journal.restore_copy(&mut self.live)?;
@@ -268,7 +269,10 @@ impl Application {
         if self.journal.is_slow_to_replay(self.live.memory().len()) {
             self.take_copy(Rank::Log)?;
         }
-        self.journal.expect_traps(&mut self.live);
+        // A call that grows the memory can't be undone alone, so saving pages for more of them would only take memory.
+        if trapped_bytes == self.live.memory().len() {
+            self.journal.expect_traps(&mut self.live);
+        }
         Ok(())
     }
 
