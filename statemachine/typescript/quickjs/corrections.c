@@ -21,10 +21,31 @@ static int resolve_private(JSContext *ctx, JSFunctionDef *function, JSAtom name,
     return result;
 }
 
-// Compiles an operation. If the body of `for await` throws, the loop must await `return()` and ignore its errors.
-static void emit_operation(const char *caller, JSParseState *s, uint8_t op) {
-    original_emit_op(s, op);
-    if (op != OP_for_await_of_start || strcmp(caller, "js_parse_for_in_of")) return;
+// Makes the existing closures keep the variables of `scope`, so that later ones get new variables.
+static void emit_new_variables(JSParseState *s, int scope) {
+    emit_op(s, OP_leave_scope);
+    emit_u16(s, scope);
+}
+
+// Begins a block that `break` or `continue` can leave. Notes the scope of a `for (;;)`, as QuickJS does only for `using`.
+static void push_block(int for_scope, JSFunctionDef *function, BlockEnv *block, JSAtom name, int on_break,
+                       int on_continue, int drop_count) {
+    original_push_block(function, block, name, on_break, on_continue, drop_count);
+    block->using_scope_level = for_scope;
+}
+
+// Compiles a jump. Each round of `for (let …;;)` must have its own variables, also after `continue`.
+static int emit_jump(const char *caller, JSParseState *s, int op, int label) {
+    if (op == OP_goto && !strcmp(caller, "emit_break")) {
+        for (BlockEnv *block = s->cur_func->top_break; block; block = block->prev) {
+            if (block->label_cont == label && block->using_scope_level >= 0) emit_new_variables(s, block->using_scope_level);
+        }
+    }
+    return original_emit_goto(s, op, label);
+}
+
+// If the body of `for await` throws, the loop must await `return()` and ignore its errors.
+static void emit_for_await_handler(JSParseState *s) {
     emit_op(s, OP_drop); // QuickJS's handler, which doesn't wait
     int thrown = emit_goto(s, OP_catch, -1), loop = emit_goto(s, OP_goto, -1);
     emit_label(s, thrown); // iterator, next, error
@@ -43,6 +64,23 @@ static void emit_operation(const char *caller, JSParseState *s, uint8_t op) {
     emit_op(s, OP_drop);
     emit_op(s, OP_throw);
     emit_label(s, loop);
+}
+
+// Compiles an operation. A block in a loop must get new variables, even if an exception has ended its last round.
+static void emit_operation(const char *caller, JSParseState *s, uint8_t op) {
+    if (op == OP_enter_scope && s->cur_func->top_break) emit_new_variables(s, s->cur_func->scope_count - 1);
+    original_emit_op(s, op);
+    if (op == OP_for_await_of_start && !strcmp(caller, "js_parse_for_in_of")) emit_for_await_handler(s);
+}
+
+// Continues an async generator after `await`. If it ends, all waiting calls of `next()` must get an answer.
+static JSValue(js_async_generator_resolve_function)(JSContext *ctx, JSValue self, int count, JSValue *args, int magic, JSValue *data) {
+    JSValue result = original_continue_generator(ctx, self, count, args, magic, data);
+    JSAsyncGeneratorData *generator = JS_GetOpaque(data[0], JS_CLASS_ASYNC_GENERATOR);
+    while (generator->state == JS_ASYNC_GENERATOR_STATE_COMPLETED && !list_empty(&generator->queue)) {
+        js_async_generator_resume_next(ctx, generator);
+    }
+    return result;
 }
 
 // Calls `Symbol.dispose` for `await using`. An exception must become a rejection, which is awaited.

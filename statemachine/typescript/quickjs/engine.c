@@ -45,8 +45,22 @@ static void emit_operation(const char *caller, struct JSParseState *s, uint8_t o
 #define emit_op(...) EMIT_OP_##__VA_ARGS__)
 #define EMIT_OP_JSParseState original_emit_op(JSParseState
 #define EMIT_OP_s emit_operation(__func__, s
-// QuickJS only takes the address of this function, so the macro renames just its declaration and definition.
-static JSCFunctionData js_sync_dispose_wrapper;
+static int emit_jump(const char *caller, struct JSParseState *s, int op, int label);
+#define emit_goto(...) EMIT_GOTO_##__VA_ARGS__)
+#define EMIT_GOTO_JSParseState original_emit_goto(JSParseState
+#define EMIT_GOTO_s emit_jump(__func__, s
+// The parser of `for (;;)` has a variable of this name; other statements see the constant.
+static const int for_scope_level = -1;
+struct BlockEnv;
+static void push_block(int for_scope, struct JSFunctionDef *function, struct BlockEnv *block, JSAtom name, int on_break,
+                       int on_continue, int drop_count);
+#define push_break_entry(...) PUSH_BLOCK_##__VA_ARGS__)
+#define PUSH_BLOCK_JSFunctionDef original_push_block(JSFunctionDef
+#define PUSH_BLOCK_s push_block(for_scope_level, s
+#define PUSH_BLOCK_fd push_block(for_scope_level, fd
+// QuickJS only takes the addresses of these functions, so the macros rename just their declarations and definitions.
+static JSCFunctionData js_sync_dispose_wrapper, js_async_generator_resolve_function;
+#define js_async_generator_resolve_function(...) original_continue_generator(__VA_ARGS__)
 #define js_sync_dispose_wrapper(...) original_sync_dispose(__VA_ARGS__)
 
 // QuickJS uses `dbuf_printf` only for the stacks of errors. With the C library's `printf`, they took a third of a refusal.

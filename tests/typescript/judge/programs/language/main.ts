@@ -140,3 +140,49 @@ export async function forAwaitKeepsItsErrorWithoutReturnMethod() {
   }
   return "nothing";
 }
+
+export function eachRoundKeepsItsVariablesAfterContinue() {
+  const reads: (() => unknown)[] = [];
+  outer: for (let i = 0; i < 3; i++) {
+    for (let j = 0; ; ) {
+      reads.push(() => [i, j]);
+      if (j++ === 1) continue outer;
+      continue;
+    }
+  }
+  for (const name of ["a", "b"]) if (reads.push(() => name)) continue;
+  for (let i = 0; i < 4; i++) {
+    try {
+      if (reads.push(() => i)) continue;
+    } finally {
+      i++;
+    }
+  }
+  // The rounds of the inner loop share the variable of the outer one.
+  for (let i = 0; i < 1; i++) while (i++ < 2) if (reads.push(() => i)) continue;
+  return reads.map((read) => read());
+}
+
+export function eachRoundKeepsItsVariablesAfterAnException() {
+  const reads: (() => unknown)[] = [];
+  for (const text of ["a", "1", "b", "c"]) {
+    try {
+      const copy = text;
+      for (const letter of text) {
+        reads.push(() => [copy, letter]);
+        JSON.parse(letter);
+      }
+    } catch {
+      reads.push(() => "failed");
+    }
+  }
+  return reads.map((read) => read());
+}
+
+export async function endedGeneratorAnswersAllWaitingCalls() {
+  async function* jobs() {
+    yield 1;
+  }
+  const [ended, returned] = [jobs(), jobs()];
+  return Promise.all([...[1, 2, 3, 4, 5].map(() => ended.next()), returned.return(), returned.next(), returned.next()]);
+}
