@@ -44,6 +44,14 @@ static int emit_jump(const char *caller, JSParseState *s, int op, int label) {
     return original_emit_goto(s, op, label);
 }
 
+// Compiles the target of a jump. That of `catch` is inside the parameter's scope, which must get new variables too.
+static int emit_target(bool is_of_try, JSParseState *s, int label) {
+    bool is_catch = is_of_try && get_prev_opcode(s->cur_func) == OP_enter_scope;
+    int position = original_emit_label(s, label);
+    if (is_catch) emit_new_variables(s, s->cur_func->scope_level);
+    return position;
+}
+
 // If the body of `for await` throws, the loop must await `return()` and ignore its errors.
 static void emit_for_await_handler(JSParseState *s) {
     emit_op(s, OP_drop); // QuickJS's handler, which doesn't wait

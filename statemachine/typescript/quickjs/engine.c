@@ -49,8 +49,12 @@ static int emit_jump(const char *caller, struct JSParseState *s, int op, int lab
 #define emit_goto(...) EMIT_GOTO_##__VA_ARGS__)
 #define EMIT_GOTO_JSParseState original_emit_goto(JSParseState
 #define EMIT_GOTO_s emit_jump(__func__, s
-// The parser of `for (;;)` has a variable of this name; other statements see the constant.
-static const int for_scope_level = -1;
+// The parsers of `for (;;)` and of `try` have variables of these names; other statements see the constants.
+static const int for_scope_level = -1, label_catch2 = -1;
+static int emit_target(bool is_of_try, struct JSParseState *s, int label);
+#define emit_label(...) EMIT_LABEL_##__VA_ARGS__)
+#define EMIT_LABEL_JSParseState original_emit_label(JSParseState
+#define EMIT_LABEL_s emit_target(label_catch2 >= 0, s
 struct BlockEnv;
 static void push_block(int for_scope, struct JSFunctionDef *function, struct BlockEnv *block, JSAtom name, int on_break,
                        int on_continue, int drop_count);

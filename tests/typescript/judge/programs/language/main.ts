@@ -170,7 +170,12 @@ export function eachRoundKeepsItsVariablesAfterAnException() {
       const copy = text;
       for (const letter of text) {
         reads.push(() => [copy, letter]);
-        JSON.parse(letter);
+        try {
+          if (letter !== "1") throw letter;
+        } catch (error) {
+          reads.push(() => error);
+          throw error;
+        }
       }
     } catch {
       reads.push(() => "failed");
