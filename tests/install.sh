@@ -9,7 +9,7 @@ export PATH=$tools/bin:$PATH:/usr/sbin DEBIAN_FRONTEND=noninteractive
 
 # Programs, and the packages that have them.
 declare -A packages=(
-  [chromium]=chromium [firefox-esr]=firefox-esr [nginx]=nginx-light [caddy]=caddy [haproxy]=haproxy
+  [chromium]=chromium [firefox-esr]=firefox-esr [nginx]=nginx-light [caddy]=caddy [haproxy]=haproxy [patch]=patch
   [clang]=clang [wasm-ld]=lld [llvm-ar]=llvm [sqlite3]=sqlite3 [shellcheck]=shellcheck [ip]=iproute2 [xz]=xz-utils
   [nft]=nftables [mkfs.ext4]=e2fsprogs [mkfs.btrfs]=btrfs-progs [debootstrap]=debootstrap [systemd-nspawn]=systemd-container
 )

@@ -3,11 +3,12 @@
 set -euo pipefail
 source=$1 out=$2 here=$(cd "$(dirname "$0")" && pwd)
 mkdir -p "$out"
+patch --quiet --fuzz 0 --output "$out/corrected-quickjs.c" "$source/quickjs/quickjs.c" "$here/corrections.patch"
 flags=(
   --target=wasm32-unknown-unknown -O2 -w -mbulk-memory -msign-ext -mnontrapping-fptoint -fvisibility=hidden
   # The configuration of the crate's own build script. Its C library has no system calls.
   -D_GNU_SOURCE -DNDEBUG -DEMSCRIPTEN=1 -DFE_DOWNWARD=0 -DFE_UPWARD=0
-  -isystem "$source/vendor/wasi-libc/include" -isystem "$source/wasm-shim/include" -I "$source/quickjs"
+  -isystem "$source/vendor/wasi-libc/include" -isystem "$source/wasm-shim/include" -I "$source/quickjs" -I "$out"
   # src/allocator.rs
   -Dmalloc=engine_malloc -Dcalloc=engine_calloc -Drealloc=engine_realloc -Dfree=engine_free
 )

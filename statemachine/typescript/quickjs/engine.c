@@ -1,5 +1,5 @@
 // QuickJS, and the few functions that need its private types. build.sh compiles this file with the source from the
-// crate rquickjs-sys.
+// crate rquickjs-sys, after applying corrections.patch to it.
 
 #include "quickjs.h"
 
@@ -30,52 +30,14 @@ static int next_mapped_token(struct JSParseState *s);
 #define NEXT_TOKEN_JSParseState original_next_token(JSParseState
 #define NEXT_TOKEN_s next_mapped_token(s
 
-// Likewise for the functions in corrections.c.
-struct JSAsyncFunctionState;
-static JSValue resume_function(JSContext *ctx, struct JSAsyncFunctionState *state);
-#define async_func_resume(...) RESUME_##__VA_ARGS__)
-#define RESUME_JSContext original_resume(JSContext
-#define RESUME_ctx resume_function(ctx
-struct JSFunctionDef;
-static int resolve_private(JSContext *ctx, struct JSFunctionDef *function, JSAtom name, int scope, int op, void *code);
-#define resolve_scope_private_field(...) RESOLVE_PRIVATE_##__VA_ARGS__)
-#define RESOLVE_PRIVATE_JSContext original_resolve_private(JSContext
-#define RESOLVE_PRIVATE_ctx resolve_private(ctx
-static void emit_operation(const char *caller, struct JSParseState *s, uint8_t op);
-#define emit_op(...) EMIT_OP_##__VA_ARGS__)
-#define EMIT_OP_JSParseState original_emit_op(JSParseState
-#define EMIT_OP_s emit_operation(__func__, s
-static int emit_jump(const char *caller, struct JSParseState *s, int op, int label);
-#define emit_goto(...) EMIT_GOTO_##__VA_ARGS__)
-#define EMIT_GOTO_JSParseState original_emit_goto(JSParseState
-#define EMIT_GOTO_s emit_jump(__func__, s
-// The parsers of `for (;;)` and of `try` have variables of these names; other statements see the constants.
-static const int for_scope_level = -1, label_catch2 = -1;
-static int emit_target(bool is_of_try, struct JSParseState *s, int label);
-#define emit_label(...) EMIT_LABEL_##__VA_ARGS__)
-#define EMIT_LABEL_JSParseState original_emit_label(JSParseState
-#define EMIT_LABEL_s emit_target(label_catch2 >= 0, s
-struct BlockEnv;
-static void push_block(int for_scope, struct JSFunctionDef *function, struct BlockEnv *block, JSAtom name, int on_break,
-                       int on_continue, int drop_count);
-#define push_break_entry(...) PUSH_BLOCK_##__VA_ARGS__)
-#define PUSH_BLOCK_JSFunctionDef original_push_block(JSFunctionDef
-#define PUSH_BLOCK_s push_block(for_scope_level, s
-#define PUSH_BLOCK_fd push_block(for_scope_level, fd
-// QuickJS only takes the addresses of these functions, so the macros rename just their declarations and definitions.
-static JSCFunctionData js_sync_dispose_wrapper, js_async_generator_resolve_function;
-#define js_async_generator_resolve_function(...) original_continue_generator(__VA_ARGS__)
-#define js_sync_dispose_wrapper(...) original_sync_dispose(__VA_ARGS__)
-
 // QuickJS uses `dbuf_printf` only for the stacks of errors. With the C library's `printf`, they took a third of a refusal.
 #include "cutils.h"
 static void append_format(DynBuf *buffer, const char *format, ...);
 #define dbuf_printf append_format
 
-#include "quickjs.c"
+#include "corrected-quickjs.c"
 
 #include "collector.c"
-#include "corrections.c"
 #include "effects.c"
 #include "variables.c"
 

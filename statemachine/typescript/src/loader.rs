@@ -40,7 +40,7 @@ pub(crate) struct Module {
 thread_local! {
     /// The modules by their names. One that QuickJS has loaded has no source any more.
     static MODULES: RefCell<BTreeMap<String, Module>> = const { RefCell::new(BTreeMap::new()) };
-    /// The lines of the source that the loader is compiling.
+    /// While the loader compiles a script: the map from its offsets to the lines of the author's TypeScript.
     static LOADING: RefCell<Option<Lines>> = const { RefCell::new(None) };
     /// The line of the last token that QuickJS has read.
     static LAST_LINE: Cell<c_int> = const { Cell::new(0) };

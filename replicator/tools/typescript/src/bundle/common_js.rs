@@ -94,7 +94,7 @@ pub(super) struct Facade {
     /// Whether an importer takes all exports.
     is_whole: bool,
     names: BTreeSet<String>,
-    /// The names that must exist. Packages rely on bundlers to give `undefined` for a missing one.
+    /// The imported names that are an error if missing. Packages' imports aren't: bundlers give them `undefined`.
     demanded: BTreeSet<String>,
 }
 

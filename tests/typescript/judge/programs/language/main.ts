@@ -191,3 +191,76 @@ export async function endedGeneratorAnswersAllWaitingCalls() {
   const [ended, returned] = [jobs(), jobs()];
   return Promise.all([...[1, 2, 3, 4, 5].map(() => ended.next()), returned.return(), returned.next(), returned.next()]);
 }
+
+export function defaultCannotReadALaterVariable() {
+  const seen: unknown[] = [];
+  const rows: { a?: number; b: number }[] = [{ a: 1, b: 2 }, { b: 3 }];
+  const now = (read: () => number): number => read();
+  try {
+    for (const { a = now((): number => b), b } of rows) seen.push([a, b]);
+  } catch (error) {
+    seen.push((error as Error).name);
+  }
+  try {
+    for (const row of rows) {
+      try {
+        throw row;
+        // @ts-expect-error: the type of an exception is unknown.
+      } catch ({ a = now((): number => b), b }) {
+        seen.push([a, b]);
+      }
+    }
+  } catch (error) {
+    seen.push((error as Error).name);
+  }
+  return seen;
+}
+
+export async function forAwaitLeavesAFailedIteratorOpen() {
+  const seen: unknown[] = [];
+  const fail = (): never => {
+    throw new RangeError();
+  };
+  const withGetter = (name: string) => () => Object.defineProperty({}, name, { get: fail });
+  for (const second of [fail, () => 5, async () => fail(), withGetter("value"), withGetter("done")]) {
+    const results = [() => ({ value: "first" }), second];
+    const iterator = { next: () => results.shift()?.(), return: async () => ({ value: seen.push("closed") }) };
+    try {
+      for await (const row of { [Symbol.asyncIterator]: () => iterator } as AsyncIterable<unknown>) seen.push(row);
+    } catch (error) {
+      seen.push((error as Error).name);
+    }
+  }
+  return seen;
+}
+
+export async function returnInsideAPatternClosesTheLoop() {
+  const seen: unknown[] = [];
+  function* rows(): Generator<unknown[]> {
+    try {
+      yield [];
+    } finally {
+      seen.push("closed");
+    }
+  }
+  function* declares(): Generator {
+    for (const [cell = yield] of rows()) seen.push(cell);
+  }
+  async function* assigns(cell?: unknown): AsyncGenerator {
+    for await ([cell = yield] of rows()) seen.push(cell);
+  }
+  for (const loop of [declares(), assigns()]) seen.push(await loop.next(), await loop.return("ended"));
+  return seen;
+}
+
+export function continueNamesAnyLabelOfItsLoop() {
+  const seen: number[] = [];
+  first: second: for (let i = 0; i < 3; i++) {
+    for (const j of [0, 1]) {
+      seen.push(10 * i + j);
+      if (i === 0) continue first;
+      if (i === 1) continue second;
+    }
+  }
+  return seen;
+}
