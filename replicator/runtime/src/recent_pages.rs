@@ -38,7 +38,8 @@ pub(crate) struct RecentPages {
     pages: Vec<SavedPage>,
     globals: Vec<GlobalBits>,
     calls_since_trap: usize,
-    /// What a rollback to the shadow would cost now, less what saving has cost since the last trap.
+    /// The remaining budget for saving pages, in page copies. It starts at the cost of a rollback to the shadow, grows with
+    /// the fuel that such a rollback would replay, and shrinks with each saved page.
     gain: usize,
 }
 
@@ -117,7 +118,8 @@ impl RecentPages {
         self
     }
 
-    /// Returns the pages of the last call, unless it has grown the memory, or they may not fit with their overhangs.
+    /// Returns the address ranges that the last call has marked as written. None if the call has grown the memory, or if
+    /// saving the ranges, each with the page into which its last store may reach, could exceed [`PAGES_MAX`].
     fn marked_ranges(&self, guest: &mut Guest) -> Option<Vec<Range<usize>>> {
         let size = Some(guest.memory().len()).filter(|size| size / PAGE_BYTES == self.places.len())?;
         let marked = guest.marks().ranges(size);

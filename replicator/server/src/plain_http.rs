@@ -72,7 +72,8 @@ impl PlainHttpService {
                 call.attach_to(response, &self.users)
             }
             Err(refused) => {
-                let _ = read_small_body(&mut request).await; // The refusal matters more than a broken body.
+                // The body of a call with heartbeats is still unread. The refusal matters more than a broken body.
+                let _ = read_small_body(&mut request).await;
                 HttpError::from(refused).into()
             }
         };

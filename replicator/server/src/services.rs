@@ -27,7 +27,7 @@ use super::{
     users::Users,
 };
 
-/// What each gRPC service can do.
+/// The bounds that the router and our layers need of a gRPC service: a tower service for HTTP that never fails.
 pub(super) trait HttpService:
     Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send + 'static>
     + Clone

@@ -27,7 +27,7 @@ const FIRST_WARM_UP: Duration = Duration::from_secs(2);
 /// [`FIRST_WARM_UP`] for ZooKeeper, whose JVM compiles the code while it runs.
 const JVM_WARM_UP: Duration = Duration::from_secs(45);
 
-/// A system that takes turns.
+/// One of the compared systems. In each round, they run the same load one after the other.
 pub(super) struct Contender<'a> {
     pub(super) name: &'static str,
     /// None for replicator, which runs every load.
