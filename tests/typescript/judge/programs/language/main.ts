@@ -222,7 +222,7 @@ export async function forAwaitLeavesAFailedIteratorOpen() {
     throw new RangeError();
   };
   const withGetter = (name: string) => () => Object.defineProperty({}, name, { get: fail });
-  for (const second of [fail, () => 5, async () => fail(), withGetter("value"), withGetter("done")]) {
+  for (const second of [fail, () => 5, async () => fail(), withGetter("value"), withGetter("done"), () => Object.assign(withGetter("value")(), { done: true })]) {
     const results = [() => ({ value: "first" }), second];
     const iterator = { next: () => results.shift()?.(), return: async () => ({ value: seen.push("closed") }) };
     try {
@@ -249,7 +249,17 @@ export async function returnInsideAPatternClosesTheLoop() {
   async function* assigns(cell?: unknown): AsyncGenerator {
     for await ([cell = yield] of rows()) seen.push(cell);
   }
-  for (const loop of [declares(), assigns()]) seen.push(await loop.next(), await loop.return("ended"));
+  function* stores(): Generator {
+    for (seen[(yield) as number] of rows());
+  }
+  function* uses(): Generator {
+    for (const row of rows()) {
+      using first = { [Symbol.dispose]: () => void seen.push("disposed") },
+        second = (yield) as Disposable;
+      seen.push(row, first, second);
+    }
+  }
+  for (const loop of [declares(), assigns(), stores(), uses()]) seen.push(await loop.next(), await loop.return("ended"));
   return seen;
 }
 
@@ -260,6 +270,25 @@ export function continueNamesAnyLabelOfItsLoop() {
       seen.push(10 * i + j);
       if (i === 0) continue first;
       if (i === 1) continue second;
+    }
+  }
+  return seen;
+}
+
+export function finallyRunsIfThePatternOfCatchThrows() {
+  const seen: unknown[] = [];
+  for (const thrown of [{ response: { status: 404 } }, new Error()]) {
+    try {
+      try {
+        throw thrown;
+        // @ts-expect-error: the type of an exception is unknown.
+      } catch ({ response: { status } }) {
+        seen.push(status);
+      } finally {
+        seen.push("finally");
+      }
+    } catch (error) {
+      seen.push((error as Error).name);
     }
   }
   return seen;
