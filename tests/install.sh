@@ -61,6 +61,12 @@ if ! command -v actionlint >/dev/null; then
   micromamba create --quiet --yes --prefix "$(realpath "$tools")/actionlint" --channel conda-forge actionlint
   ln -sf ../actionlint/bin/actionlint "$tools/bin/"
 fi
+# The S3 server for the tests of backups.
+if ! command -v minio >/dev/null; then
+  command -v micromamba >/dev/null || { echo "install MinIO, or micromamba"; exit 1; }
+  micromamba create --quiet --yes --prefix "$(realpath "$tools")/minio" --channel conda-forge minio-server
+  ln -sf ../minio/bin/minio "$tools/bin/"
+fi
 rustup target list --installed | grep -qx wasm32-wasip1 || rustup target add wasm32-wasip1
 
 python3 -m venv "$tools/python"

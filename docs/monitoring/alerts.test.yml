@@ -249,3 +249,14 @@ tests:
             exp_annotations:
               summary: "n1 is overloaded: its clients wait for the application, or are refused. The method import takes 90% of the time"
       - { alertname: ReplicatorApplicationOverloaded, eval_time: 13m, exp_alerts: [] }
+  - name: the continuous backup reaches only one node, and dies after twenty minutes
+    interval: 1m
+    input_series:
+      - { series: 'replicator_backup_timestamp_seconds{job="replicator-a", instance="n1"}', values: 0+60x20 1200+0x20 }
+      - { series: 'replicator_backup_timestamp_seconds{job="replicator-a", instance="n2"}', values: -1+0x40 }
+      - { series: 'replicator_backup_timestamp_seconds{job="replicator-b", instance="n3"}', values: -1+0x40 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 25m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 32m
+        exp_samples: [{ labels: '{alertname="ReplicatorBackupBehind", job="replicator-a"}', value: 1 }]

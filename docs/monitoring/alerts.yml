@@ -68,9 +68,17 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.host }} answers no requests of {{ $labels.job }}" }
       - alert: ReplicatorBackupOld
-        expr: time() - max by (job) (replicator_saved_snapshot_timestamp_seconds > 0) > 2 * 86400
+        # The bases of a continuous backup count as saved snapshots, and an idle cluster needs no new one.
+        expr: >-
+          time() - max by (job) (replicator_saved_snapshot_timestamp_seconds > 0) > 2 * 86400
+          unless on (job) replicator_backup_timestamp_seconds >= 0
         labels: { severity: warning }
         annotations: { summary: "the last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old" }
+      - alert: ReplicatorBackupBehind
+        expr: time() - max by (job) (replicator_backup_timestamp_seconds >= 0) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "the continuous backup of {{ $labels.job }} has stopped, or can't keep up" }
 
       # One node.
       - alert: ReplicatorNodeDown

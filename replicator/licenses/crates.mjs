@@ -11,7 +11,7 @@ import { basename, dirname, join } from "node:path";
  */
 
 const NOTICE_FILE = /^((un)?licen[cs]e|copying|copyright|notice)(?![a-z])(?!.*\.rs$)/i;
-const NOT_LINKED = /^(tests?|examples|benches)\//;
+const NOT_LINKED = /^(tests?|examples|benches|compare)\//;
 /** Crates with code in C or assembly, for which we have checked that the notices cover that code. */
 const WITH_C = [
   "chrono-tz",

@@ -27,11 +27,11 @@ for shell in bash/completions:bash:replicator zsh/site-functions:zsh:_replicator
   "$tree/bin/replicator" completions "$kind" >"$tree/share/$folder/$file"
 done
 units=$tree/lib/systemd/system
-install -Dm644 -t "$units" "$here"/replicator.service "$here"/replicator-backup.{service,timer}
+install -Dm644 -t "$units" "$here"/*.{service,timer}
 sed "s/^Description=.*/Description=A witness of a chain (replicator)/; s/replicator node/replicator witness/" "$here/replicator.service" \
   >"$units/replicator-witness.service"
 # Template units such as replicator@NAME.service, for several clusters on one machine.
-for unit in replicator.service replicator-witness.service replicator-backup.service replicator-backup.timer; do
+for unit in replicator{,-witness,-backup-follow}.service replicator-backup{,-verify}.{service,timer}; do
   sed "s|^Description=.*|&: %i|; s|/etc/replicator/node\.toml|/etc/replicator/%i.toml|; s|/etc/replicator/backup\.env|/etc/replicator/%i.env|
     s|^ExecStartPre=.*|& /var/backups/replicator/%i|; s|^\(ExecStart=.*/var/backups/replicator\)$|\1/%i|" "$units/$unit" >"$units/${unit/./@.}"
 done

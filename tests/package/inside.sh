@@ -98,7 +98,10 @@ first_boot() {
   echo REPLICATOR_ENDPOINTS=127.0.0.1:7102 >/etc/replicator/a.env
   check "a backup of the second cluster" systemctl start replicator-backup@a
   check "is in a folder of its own" sh -c 'test -s /var/backups/replicator/a/*.snapshot'
-  systemctl enable --now replicator-backup@a.timer
+  echo REPLICATOR_BACKUP_STORE=/var/backups/replicator/store >>/etc/replicator/a.env
+  systemctl enable --now replicator-backup@a.timer replicator-backup-follow@a replicator-backup-verify@a.timer
+  check "a continuous backup" within 30 sh -c 'replicator status --endpoints 127.0.0.1:7102 | grep -q "backup: .* s old"'
+  check "passes its verification" systemctl start replicator-backup-verify@a
   check "a service in TypeScript, without Rust or Node.js" \
     sh -c 'cd /root && replicator module new --typescript app && replicator test app && replicator module build app'
   check "the licences of its engine" grep -q -i quickjs /usr/share/doc/replicator/copyright

@@ -39,7 +39,7 @@ impl AccessLevel {
 }
 
 /// The access levels of gRPC methods. Nobody may use other methods.
-pub const METHODS: [(&str, AccessLevel); 43] = [
+pub const METHODS: [(&str, AccessLevel); 47] = [
     ("/replicator.v1.ReplicatorService/OpenSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/CloseSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/KeepAlive", AccessLevel::Public),
@@ -68,6 +68,7 @@ pub const METHODS: [(&str, AccessLevel); 43] = [
     ("/replicator.v1.AdminService/EndLogins", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ListFetches", AccessLevel::Operators),
     ("/replicator.v1.AdminService/GiveUpFetch", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ReleaseFetches", AccessLevel::Operators),
     ("/replicator.v1.AdminService/Bootstrap", AccessLevel::Operators),
     ("/replicator.v1.AdminService/TransferPrimary", AccessLevel::Operators),
     ("/replicator.v1.AdminService/TakeSnapshot", AccessLevel::Operators),
@@ -75,6 +76,9 @@ pub const METHODS: [(&str, AccessLevel); 43] = [
     ("/replicator.v1.AdminService/QueryAs", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ExecuteAs", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ReadLog", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ReportBackup", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ReadBackupLog", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ForgetBackup", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ListChanges", AccessLevel::Operators),
     ("/replicator.v1.AdminService/RemoveNode", AccessLevel::Operators),
     ("/replicator.v1.AdminService/AddNode", AccessLevel::Operators),

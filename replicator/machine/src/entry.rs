@@ -23,7 +23,7 @@ pub struct Entry {
 impl Format for Entry {
     const WHAT: &'static str = "log entry";
     const VERSION: u8 = 2;
-    const VERSION_MAX: u8 = 5;
+    const VERSION_MAX: u8 = 6;
 
     fn version(&self) -> u8 {
         match self.command {
@@ -33,6 +33,7 @@ impl Format for Entry {
             | Command::OpenSharedSession
             | Command::AnswerFetch { .. } => 4,
             Command::Erase { .. } | Command::MarkFetch { .. } => 5,
+            Command::HoldFetches { .. } => 6,
             _ => Self::VERSION,
         }
     }
@@ -224,6 +225,11 @@ pub enum Command {
         /// The mark that the fetch must have. Otherwise the command has no effect.
         from: FetchMark,
         to: FetchMark,
+    },
+    /// Keeps all primaries from sending fetches, or lets them send again. A restore can begin with this, because the
+    /// lost cluster may have sent the same requests. From feature level 6 on.
+    HoldFetches {
+        is_held: bool,
     },
 }
 

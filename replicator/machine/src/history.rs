@@ -64,6 +64,9 @@ pub(crate) struct HistoryMetadata {
     /// The last erasure. Images contain it from level 5 on.
     #[serde(skip)]
     pub(crate) erasure: Erasure,
+    /// Whether fetches wait for an operator. Images contain it from level 6 on.
+    #[serde(skip)]
+    pub(crate) holds_fetches: bool,
 }
 
 impl HistoryMetadata {
@@ -79,6 +82,7 @@ impl HistoryMetadata {
             level: first_level(),
             kept_reply_bytes: 0,
             erasure: Erasure::default(),
+            holds_fetches: false,
         }
     }
 
@@ -126,6 +130,7 @@ impl HistoryMetadata {
         let lineages = self.lineages.iter().map(|lineage| lineage.0);
         let limits = Limit::ALL.into_iter().map(|limit| self.limit(limit));
         let raised = [u64::from(self.level)].into_iter().chain(limits).filter(|_| self.rules().changes_limits);
+        let raised = raised.chain(self.holds_fetches.then_some(1));
         [self.time_us as u64, self.clock_us, self.ticked_at_us as u64].into_iter().chain(lineages).chain(raised)
     }
 }

@@ -29,7 +29,7 @@ use crate::{
 mod pages;
 pub(crate) mod reading;
 
-pub use reading::ImageChecker;
+pub use reading::{ImageChecker, image_time_us};
 
 /// A machine's state at one position, which any thread can write.
 ///
@@ -105,7 +105,8 @@ impl Format for Head {
 }
 
 /// The additional fields from version 3 on: the feature level, and the limit `kept_reply_bytes`. From version 4 on, the
-/// numbers of logins and of pending fetches follow, and from version 6 on the last erasure.
+/// numbers of logins and of pending fetches follow, and from version 6 on the last erasure. From version 7 on, a last
+/// byte 1 says that fetches are held.
 type HeadExtension = (u8, u64);
 
 impl Head {
@@ -133,10 +134,21 @@ impl Head {
         if self.version() >= 6 {
             codec::encode_body(&self.metadata.erasure, &mut bytes);
         }
+        bytes.extend(self.metadata.holds_fetches.then_some(1));
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        Self::decode_fields(bytes).or_else(|error| {
+            let [7..=u8::MAX, .., 1] = bytes else { return Err(error) };
+            let mut head = Self::decode_fields(&bytes[..bytes.len() - 1])?;
+            head.metadata.holds_fetches = true;
+            Ok(head)
+        })
+    }
+
+    /// Decodes a head without the optional last byte. Fails if any byte is left over.
+    fn decode_fields(bytes: &[u8]) -> Result<Self, CodecError> {
         let (mut head, extension, logins, fetches): (Self, HeadExtension, u64, u64) = match bytes.split_first() {
             Some((6..=IMAGE_VERSION, body)) => {
                 let (mut head, extension, logins, fetches, erasure): (Self, _, _, _, _) =

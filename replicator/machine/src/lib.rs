@@ -37,7 +37,7 @@ pub use entry::{Command, Entry, Genesis};
 pub use fetches::{FetchMark, PendingFetch, PendingFetches};
 pub use frames::{IMAGE_VERSION, ImageError};
 pub use history::{Erasure, ModuleSpan};
-pub use image::{Image, ImageChecker, ImageSummary, ImageUnavailable};
+pub use image::{Image, ImageChecker, ImageSummary, ImageUnavailable, image_time_us};
 pub use logins::{LOGINS_MAX, LogOut, Login, LoginTable, USER_LOGINS_MAX};
 pub use machine::{
     CHECKPOINT_ENTRIES, LogTime, Machine, ModuleSource, SURVEY_PAGE_BYTES, StateHashes, StatePartHashes, Stats,

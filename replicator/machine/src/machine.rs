@@ -406,6 +406,12 @@ impl Machine {
         self.state.as_ref().map_or_else(PendingFetches::default, |state| state.fetches.clone())
     }
 
+    /// Whether no fetch may be sent until an operator releases them.
+    #[must_use]
+    pub fn holds_fetches(&self) -> bool {
+        self.metadata().is_some_and(|metadata| metadata.holds_fetches)
+    }
+
     /// Returns up to `max` abandoned sessions, the least recently used ones first. A session counts as abandoned if its
     /// client has stopped keeping it alive. Reads the whole table, which takes 10 ns per session.
     #[must_use]

@@ -133,6 +133,8 @@ pub enum Outcome {
         /// Whether the fetch is pending, and has the new mark.
         has_mark: bool,
     },
+    /// Fetches were held or released.
+    FetchHoldSet,
 }
 
 impl Format for Outcome {

@@ -41,6 +41,8 @@ pub struct Rules {
     pub orders_batches: bool,
     /// Migrations and operators' long requests get more fuel.
     pub allows_long_work: bool,
+    /// Fetches can be held until an operator releases them.
+    pub holds_fetches: bool,
 }
 
 impl Rules {
@@ -66,6 +68,7 @@ impl Rules {
             gives_setup: level >= 6,
             orders_batches: level >= 6,
             allows_long_work: level >= 6,
+            holds_fetches: level >= 6,
         }
     }
 

@@ -53,9 +53,27 @@ impl FetchQueue {
         self.applier.state.borrow().fetches.clone()
     }
 
-    /// Yields the pending requests at once, and again whenever they may have changed. Ends with the apply loop.
+    /// Yields the requests to send at once, and again whenever they may have changed. Ends with the apply loop.
     pub fn watch(&self) -> impl Stream<Item = PendingFetches> + Unpin + use<> {
-        WatchStream::new(self.applier.slow_state.clone()).map(|state| state.fetches)
+        WatchStream::new(self.applier.slow_state.clone())
+            .map(|state| if state.holds_fetches { PendingFetches::default() } else { state.fetches })
+    }
+
+    /// Whether all requests wait until an operator releases them.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.applier.state.borrow().holds_fetches
+    }
+
+    /// Lets the primary send the held requests. Returns false if requests weren't held.
+    pub async fn release(&self) -> Result<bool, NodeError> {
+        self.catch_up().await?;
+        // Only a cluster that holds requests is known to have the feature level for this command.
+        if !self.is_held() {
+            return Ok(false);
+        }
+        self.requests.submit(Command::HoldFetches { is_held: false }, self.requests.deadline(LOG_MAX)).await?;
+        Ok(true)
     }
 
     /// Waits until this replica has applied all answers that are acknowledged.

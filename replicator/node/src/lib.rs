@@ -38,7 +38,7 @@ use futures::{FutureExt, future::BoxFuture};
 use replicator_environment::{Environment, ReplicationRuntime};
 use replicator_replication::{
     Member,
-    transport::{DigestsAnswer, Join},
+    transport::{DigestAt, DigestsAnswer, Join},
 };
 use replicator_types::{ClusterId, Lineage, LogIndex};
 use tokio::sync::{mpsc, oneshot};
@@ -235,6 +235,16 @@ impl Node {
     pub fn read_log(&self, from: LogIndex) -> Result<LogReading, ReadLogError> {
         let running = self.running().map_err(|error| ReadLogError::NotReady(error.to_string()))?;
         self.images.read_log(running, from)
+    }
+
+    /// Returns the digests of the checkpoints from `first` to `last` and of the entry `last`, as far as this replica
+    /// still has them.
+    ///
+    /// # Errors
+    /// If this replica's state isn't trusted.
+    pub fn trusted_digests(&self, first: LogIndex, last: LogIndex) -> Result<Vec<DigestAt>, NodeError> {
+        let quarantine = &self.applier.quarantine;
+        quarantine.check().map(|()| quarantine.digests.within(first, last))
     }
 }
 

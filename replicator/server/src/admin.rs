@@ -2,6 +2,7 @@
 
 mod change_list;
 mod limits;
+mod log;
 mod operator_change;
 mod removal;
 
@@ -17,7 +18,7 @@ use replicator_environment::{ConnectionSlots, SlotHolder};
 use replicator_machine::{Limits, LogOut};
 use replicator_node::{
     ActivateError, ActivationResult, AdmissionError, CallerId, ClusterSettings, EraseError, FoundingError, Node,
-    ReadLogError, RunningReplica, SetLimitsError, UpgradeError,
+    RunningReplica, SetLimitsError, UpgradeError,
 };
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
 use replicator_replication::{ChangeError, Member, Placement, ReplicaRole};
@@ -61,14 +62,6 @@ fn invalid_argument(message: impl Into<String>) -> Status {
 
 fn refused(error: impl fmt::Display) -> Status {
     Status::failed_precondition(error.to_string())
-}
-
-fn log_unreadable(error: ReadLogError) -> Status {
-    match error {
-        error @ ReadLogError::Purged { .. } => Status::out_of_range(error.to_string()),
-        error @ ReadLogError::NotReady(_) => Status::failed_precondition(error.to_string()),
-        error => Status::internal(error.to_string()),
-    }
 }
 
 /// Returns the first twelve digits of a module's hash, as commands print them.
@@ -354,7 +347,16 @@ impl AdminService for AdminApi {
             failure: fetch.failure,
         };
         let fetches = self.fetches.list().into_iter().map(fetch).collect();
-        Ok(Response::new(pb::ListFetchesResponse { fetches }))
+        Ok(Response::new(pb::ListFetchesResponse { fetches, held: self.node.fetches.is_held() }))
+    }
+
+    async fn release_fetches(
+        &self,
+        request: Request<pb::ReleaseFetchesRequest>,
+    ) -> Result<Response<pb::ReleaseFetchesResponse>, Status> {
+        let change = self.change(&request, "release the held requests of the module").await;
+        let released = self.node.fetches.release().await.map_err(|error| errors::error_with_details(&self.node, error));
+        Ok(Response::new(pb::ReleaseFetchesResponse { released: change.end(released).await? }))
     }
 
     async fn give_up_fetch(
@@ -488,20 +490,32 @@ impl AdminService for AdminApi {
     type ReadLogStream = Answers<pb::ReadLogResponse>;
 
     async fn read_log(&self, request: Request<pb::ReadLogRequest>) -> Result<Response<Self::ReadLogStream>, Status> {
-        let reading = self.node.read_log(LogIndex(request.into_inner().from_log_index)).map_err(log_unreadable)?;
-        let batches = stream::try_unfold(reading, async |mut reading| {
-            let batch = reading.next().await.map_err(log_unreadable)?;
-            Ok(batch.map(|batch| {
-                let entries = batch.into_iter().map(|(position, entry)| pb::LoggedEntry {
-                    log_index: position.index.0,
-                    epoch: position.epoch.0,
-                    own: entry.is_none(),
-                    entry: entry.unwrap_or_default(),
-                });
-                (pb::ReadLogResponse { entries: entries.collect(), to_log_index: reading.until.0 }, reading)
-            }))
-        });
-        Ok(Response::new(Box::pin(batches)))
+        log::read(&self.node, LogIndex(request.get_ref().from_log_index)).map(Response::new)
+    }
+
+    async fn report_backup(
+        &self,
+        request: Request<pb::ReportBackupRequest>,
+    ) -> Result<Response<pb::ReportBackupResponse>, Status> {
+        log::report_backup(&self.node, request.get_ref()).map(Response::new)
+    }
+
+    type ReadBackupLogStream = Answers<pb::ReadLogResponse>;
+
+    async fn read_backup_log(
+        &self,
+        request: Request<pb::ReadBackupLogRequest>,
+    ) -> Result<Response<Self::ReadBackupLogStream>, Status> {
+        log::read_for_backup(self.node.clone(), request.get_ref()).map(Response::new)
+    }
+
+    async fn forget_backup(
+        &self,
+        request: Request<pb::ForgetBackupRequest>,
+    ) -> Result<Response<pb::ForgetBackupResponse>, Status> {
+        let change = self.change(&request, "forget the continuous backup").await;
+        change.end(self.node.images.forget_backup().await.map_err(refused)).await?;
+        Ok(Response::new(pb::ForgetBackupResponse {}))
     }
 
     async fn list_changes(

@@ -100,6 +100,9 @@ pub(super) async fn status(
         upgrade_held: status.upgrade_held,
         open: node.config().tls.is_none(),
         host_memory_limit_bytes: replicator_machine::host_memory_limit().unwrap_or_default(),
+        backup: node.images.backup_complete_us().map(|complete_us| pb::ContinuousBackup {
+            age_ms: (complete_us > 0).then(|| node.environment.clock.now_us().abs_diff(complete_us) / 1_000),
+        }),
         pending_fetches: status.applied.fetches.len() as u64,
     })
 }

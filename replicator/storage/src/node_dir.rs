@@ -172,6 +172,14 @@ impl NodeDir {
         Self::of(path, FoundMeta::blank(meta), lock)
     }
 
+    /// Checks that a folder is blank, or doesn't exist. Changes nothing.
+    ///
+    /// # Errors
+    /// [`StorageError::NotEmpty`] if it has other content.
+    pub fn check_blank(path: &Path) -> Result<(), StorageError> {
+        content(path)?.map_or(Ok(()), |what| Err(StorageError::NotEmpty { path: path.to_owned(), what }))
+    }
+
     /// Creates the handle of an open folder with the `meta` that was found in it. Repairs a damaged `meta` file, and
     /// creates a missing one.
     fn of(path: PathBuf, found: FoundMeta, lock: DirLock) -> Result<Self, StorageError> {

@@ -24,6 +24,19 @@ impl Note for LastBackup {
     const MAGIC: [u8; 8] = *b"RPLBACK\n";
 }
 
+/// Until when the continuous backup is complete, in microseconds since 1970. None if the operator has ended it.
+#[derive(Serialize, Deserialize)]
+struct ContinuousBackup(Option<i64>);
+
+impl Format for ContinuousBackup {
+    const WHAT: &'static str = "note of a continuous backup";
+}
+
+impl Note for ContinuousBackup {
+    const FILE: &'static str = "continuous-backup";
+    const MAGIC: [u8; 8] = *b"RPLCONT\n";
+}
+
 /// The position of the last entry whose execution ended the process by a panic.
 #[derive(Serialize, Deserialize)]
 struct PanickedEntry(Position);
@@ -60,6 +73,20 @@ impl NodeDir {
     /// If the note can't be written.
     pub fn set_last_backup_us(&self, began_us: i64) -> Result<(), StorageError> {
         self.set_note(&LastBackup(began_us))
+    }
+
+    /// Returns until when the continuous backup was complete, in microseconds since 1970. None if there is none.
+    #[must_use]
+    pub fn continuous_backup_us(&self) -> Option<i64> {
+        self.note().and_then(|ContinuousBackup(complete_us)| complete_us)
+    }
+
+    /// Notes the value of [`Self::continuous_backup_us`]. Durable on return.
+    ///
+    /// # Errors
+    /// If the note can't be written.
+    pub fn set_continuous_backup_us(&self, complete_us: Option<i64>) -> Result<(), StorageError> {
+        self.set_note(&ContinuousBackup(complete_us))
     }
 
     /// Returns the last log entry that ended the process by a panic. If the same entry does so again, the node halts at

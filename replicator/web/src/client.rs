@@ -32,7 +32,7 @@ const IDLE_MAX: Duration = Duration::from_secs(4);
 /// Why a request to a web server has no answer.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
-pub(crate) struct WebError {
+pub struct WebError {
     pub(crate) why: String,
     /// Whether another attempt would fail too.
     pub(crate) is_final: bool,
@@ -61,11 +61,11 @@ impl WebError {
 
 /// A pool of connections to web servers. All of them have passed the same check of addresses, so callers with different
 /// rules need different clients.
-pub(crate) struct WebClient(Client<Connector, Full<Bytes>>);
+pub struct WebClient(Client<Connector, Full<Bytes>>);
 
 impl WebClient {
     /// Creates a client that connects only to addresses for which `may_connect` is true.
-    pub(crate) fn new(
+    pub fn new(
         network: Arc<dyn Network>,
         proxy: Proxy,
         may_connect: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
@@ -80,7 +80,7 @@ impl WebClient {
     ///
     /// # Errors
     /// If there is no complete answer within `time_max`, or its body has more than `body_bytes_max` bytes.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         mut request: Request<Bytes>,
         time_max: Duration,

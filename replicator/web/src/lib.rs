@@ -2,7 +2,7 @@
 //! module makes to other servers. It uses only the node's public calls.
 
 pub mod browsers;
-mod client;
+pub mod client;
 pub mod fetches;
 pub mod http;
 pub mod interface;

@@ -1,5 +1,7 @@
 //! Requests of a module to another server, while the nodes that send them die.
 
+#[path = "fetches/held.rs"]
+mod held;
 #[path = "fetches/mails.rs"]
 mod mails;
 #[path = "fetches/secure.rs"]

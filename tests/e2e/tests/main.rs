@@ -3,6 +3,7 @@
 
 mod alerts;
 mod auction;
+mod backups;
 mod calls;
 mod chain;
 mod chat;

@@ -66,6 +66,14 @@ impl ImageChecker {
     }
 }
 
+/// Returns the log time of an image's state. Reads only the image's head.
+///
+/// # Errors
+/// If the head is damaged, or has an unknown version.
+pub fn image_time_us(image: &mut dyn Read) -> Result<i64, ImageError> {
+    Ok(read_head(&mut FrameReader::new(image)?)?.metadata.time_us)
+}
+
 fn read_head(frames: &mut FrameReader<'_>) -> Result<Head, ImageError> {
     frames.header(FrameKind::Head)?;
     if frames.frame.0 != FrameKind::Head {

@@ -100,6 +100,10 @@ impl State {
                 let has_mark = self.metadata.rules().marks_fetches && self.fetches.mark(fetch, *from, *to);
                 Outcome::FetchMarked { has_mark }.into()
             }
+            Command::HoldFetches { is_held } => {
+                self.metadata.holds_fetches = *is_held && self.metadata.rules().holds_fetches;
+                Outcome::FetchHoldSet.into()
+            }
             Command::Erase { before } => self.erase(position, entry.seed, *before)?.into(),
             Command::Activate { .. } => unreachable!("the machine calls `activate` for that"),
         };

@@ -32,6 +32,8 @@ pub struct AppliedState {
     pub(crate) logins: LoginTable,
     /// The module's HTTP requests that have no answer yet.
     pub fetches: PendingFetches,
+    /// Whether the module's HTTP requests wait until an operator releases them.
+    pub holds_fetches: bool,
     /// Number of the module's timers that keep failing.
     pub failing_timers: u64,
     /// The size of the module's memory.
@@ -79,6 +81,7 @@ pub(crate) struct SlowState {
     pub(crate) bytes_since_image: u64,
     pub(crate) last_costly_swap: Option<LogIndex>,
     pub(crate) fetches: PendingFetches,
+    pub(crate) holds_fetches: bool,
     pub(crate) last_erasure: Erasure,
 }
 
@@ -93,6 +96,7 @@ impl SlowState {
             bytes_since_image: bytes >> beyond << beyond,
             last_costly_swap: state.last_costly_swap,
             fetches: state.fetches.clone(),
+            holds_fetches: state.holds_fetches,
             last_erasure: state.last_erasure,
         }
     }
@@ -192,6 +196,7 @@ impl ApplyLoop {
         state.sessions = stats.sessions;
         state.logins = machine.logins();
         state.fetches = machine.pending_fetches();
+        state.holds_fetches = machine.holds_fetches();
         state.last_erasure = machine.last_erasure();
         state.failing_timers = stats.failing_timers;
         state.memory_bytes = stats.memory_bytes;

@@ -446,7 +446,7 @@ fn is_transient(outcome: &Outcome) -> bool {
         | Outcome::Erased
         | Outcome::LoggedIn
         | Outcome::LoggedOut { .. }
-        | Outcome::FetchMarked { .. }
+        | Outcome::FetchMarked { .. } | Outcome::FetchHoldSet
         | Outcome::FetchAnswered { .. } => false,
     }
 }

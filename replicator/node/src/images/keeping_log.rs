@@ -44,12 +44,13 @@ impl NodeImages {
         if let Some(newest) = self.newest() {
             reserved.set_newest_image(newest.position.index);
         }
-        if reserved.after(Instant::now()).iter().any(|after| *after < through.index) {
+        let needed = [reserved, &self.backup.reserved].map(|reserved| reserved.after(Instant::now()));
+        if needed.iter().flatten().any(|after| *after < through.index) {
             match self.log.file_bytes() {
                 Ok(bytes) if bytes <= self.config.reserved_log_bytes => return,
                 Ok(bytes) => tracing::warn!(
                     bytes,
-                    "purging the log although a node that catches up needs it: it exceeds `reserved_log_bytes`"
+                    "purging the log although a node or a backup still needs it: it exceeds `reserved_log_bytes`"
                 ),
                 Err(error) => tracing::warn!(%error, "can't determine the size of the log; purging it"),
             }

@@ -10,6 +10,7 @@
 //! *Invariant:* an image is deleted, and the log before it purged, only when this program has read a replacement
 //! (safety rule 22).
 
+mod backup;
 mod catalog;
 mod erasing;
 mod fetching;
@@ -45,7 +46,7 @@ use tokio::{
     sync::{oneshot, watch},
 };
 
-use self::outgoing::TransferPace;
+use self::{backup::ContinuousBackup, outgoing::TransferPace};
 pub use self::{
     outgoing::OutgoingImage,
     reading::{LogReading, ReadLogError},
@@ -173,6 +174,7 @@ pub struct NodeImages {
     wanted: watch::Sender<Position>,
     /// When this node last gave its state for a backup, in microseconds since 1970.
     last_backup_us: RwLock<Option<i64>>,
+    backup: ContinuousBackup,
     /// The last image transfer since this node's start that the node needed to catch up.
     catch_up: watch::Sender<Option<ImageTransfer>>,
     /// The least position of the image that this node needed last, and why it couldn't be fetched.
@@ -193,6 +195,7 @@ impl NodeImages {
         Ok(Arc::new(Self {
             store: folder.dir.snapshots(IMAGES, ImageStoreOptions::default())?,
             last_backup_us: RwLock::new(folder.dir.last_backup_us()),
+            backup: ContinuousBackup::open(&folder.dir),
             folder,
             log,
             shelf,

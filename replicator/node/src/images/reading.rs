@@ -46,6 +46,8 @@ pub struct LogReading {
     pub until: LogIndex,
     /// Whether the empty batch at the end was sent.
     ended: bool,
+    /// Whether reading renews the reservation that operators' tools share.
+    reserves: bool,
     pace: TransferPace,
     rested_at: Instant,
     runtime: Handle,
@@ -66,6 +68,7 @@ impl NodeImages {
             next: from,
             until,
             ended: false,
+            reserves: true,
             pace: TransferPace::new(&self.config),
             rested_at: Instant::now(),
             runtime: self.runtime.clone(),
@@ -76,6 +79,12 @@ impl NodeImages {
 }
 
 impl LogReading {
+    /// Leaves the reservation of other tools alone, for a reader that has its own.
+    #[must_use]
+    pub fn without_reservation(self) -> Self {
+        Self { reserves: false, ..self }
+    }
+
     fn check_purged(&self) -> Result<(), ReadLogError> {
         match self.log.ends().purged {
             Some(purged) if purged.index >= self.next => Err(ReadLogError::Purged { through: purged.index }),
@@ -93,7 +102,9 @@ impl LogReading {
         }
         self.pace.wait().await;
         tokio::time::sleep_until(self.rested_at.into()).await;
-        reserve_for_tool(&self.running, LogIndex(self.next.0.saturating_sub(1)));
+        if self.reserves {
+            reserve_for_tool(&self.running, LogIndex(self.next.0.saturating_sub(1)));
+        }
         let (log, from, to) = (self.log.clone(), self.next, self.until.next());
         let read = self.runtime.spawn_blocking(move || {
             let began = Instant::now();

@@ -271,6 +271,7 @@ impl NodeImages {
         });
         removed.await.expect("reading an image doesn't panic")?;
         running.strategy.group().reserved_log().clear();
+        self.backup.reserved.clear();
         self.purge_log(running).await;
         Ok(())
     }

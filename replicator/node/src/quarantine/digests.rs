@@ -126,6 +126,13 @@ impl Digests {
         indexes.iter().filter_map(|index| kept.at(*index)).collect()
     }
 
+    /// Returns the known digests of the checkpoints from `first` to `last`, and of the entry `last`.
+    pub(crate) fn within(&self, first: LogIndex, last: LogIndex) -> Vec<DigestAt> {
+        let kept = self.lock();
+        let checkpoints = kept.checkpoints.range(kept.checkpoints.partition_point(|at| at.index < first)..);
+        checkpoints.take_while(|at| at.index < last).copied().chain(kept.at(last)).collect()
+    }
+
     /// Returns the indexes of the newest checkpoints.
     pub(crate) fn checkpoints(&self, count: usize) -> Vec<LogIndex> {
         self.lock().checkpoints.iter().rev().take(count).map(|at| at.index).collect()

@@ -114,13 +114,13 @@ impl Recovery {
                 .map_err(|source| RecoveryError::Unreadable { what: "interrupted recovery", source })?;
             return match begun {
                 PendingOperation::Recovery(plan) => Ok(Self { dir, account: None, plan, opened_us }),
-                PendingOperation::Restore(_) | PendingOperation::RestoreWithLimits(..) => {
-                    Err(RecoveryError::Refused(format!(
-                        "{}: a restore of a saved snapshot was begun here and has not ended; run `replicator snapshot restore` with the same file and folder \
+                PendingOperation::Restore(_)
+                | PendingOperation::RestoreWithLimits(..)
+                | PendingOperation::RestoreHoldingFetches(..) => Err(RecoveryError::Refused(format!(
+                    "{}: a restore of a saved snapshot was begun here and has not ended; run `replicator snapshot restore` with the same file and folder \
                      again, or restore into another folder",
-                        path.display()
-                    )))
-                }
+                    path.display()
+                ))),
             };
         }
         let found = Findings::of(&dir, &meta)?;

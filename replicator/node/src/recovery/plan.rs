@@ -30,15 +30,21 @@ pub(crate) enum PendingOperation {
     Restore(Box<RestorePlan>),
     /// `replicator snapshot restore` with limits that the operator has set.
     RestoreWithLimits(Box<RestorePlan>, Vec<(Limit, u64)>),
+    /// A restore with `--hold-fetches`, and the limits that the operator has set, if any.
+    RestoreHoldingFetches(Box<RestorePlan>, Vec<(Limit, u64)>),
 }
 
 impl Format for PendingOperation {
     const WHAT: &'static str = "interrupted recovery or restore";
     const VERSION: u8 = 2;
-    const VERSION_MAX: u8 = 3;
+    const VERSION_MAX: u8 = 4;
 
     fn version(&self) -> u8 {
-        if matches!(self, Self::RestoreWithLimits(..)) { 3 } else { Self::VERSION }
+        match self {
+            Self::Recovery(_) | Self::Restore(_) => Self::VERSION,
+            Self::RestoreWithLimits(..) => 3,
+            Self::RestoreHoldingFetches(..) => 4,
+        }
     }
 }
 

@@ -120,6 +120,8 @@ fn write_images(page: &mut MetricsText, node: &Node) {
     let saved_us = node.images.last_backup_us().unwrap_or_default();
     let help = "When this node's state was last saved to a file, since 1970. 0: never.";
     page.gauge("saved_snapshot_timestamp_seconds", help, seconds(saved_us));
+    let help = "When the continuous backup last had all acknowledged writes, since 1970. 0: never. -1: there is none.";
+    page.gauge("backup_timestamp_seconds", help, node.images.backup_complete_us().map_or(-1.0, seconds));
     let received = node.restarting.start_report().fetched.map_or(0, |fetched| fetched.bytes.0);
     let help = "What this node has received of the last image that it needed from another node.";
     page.gauge("image_received_bytes", help, received as f64);

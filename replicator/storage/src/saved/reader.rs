@@ -83,6 +83,15 @@ impl SavedSnapshot {
         self.data_at() + self.head.manifest.data_bytes
     }
 
+    /// Returns `bytes` bytes of the file from `offset` on, without checking them.
+    ///
+    /// # Errors
+    /// If they can't be read.
+    pub fn read_at(&self, offset: u64, bytes: usize) -> Result<Vec<u8>, StorageError> {
+        let mut read = vec![0; bytes];
+        read_exact(&self.path, &self.file, &mut read, offset).map(|()| read)
+    }
+
     fn data_at(&self) -> u64 {
         self.modules_at + self.head.modules.iter().map(|module| module.bytes).sum::<u64>()
     }

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use replicator_backup::BackupError;
 use replicator_client::Error;
 use replicator_node::{RecoveryError, RestoreError, StartError};
 use replicator_offline::{FixtureError, OfflineError};
@@ -42,9 +43,11 @@ impl Failure {
         }
         let mistaken = is(&error, |e: &Error| matches!(e, Error::InvalidEndpoint { .. } | Error::NoEndpoints))
             || is(&error, |e| matches!(e, Unreachable { .. } | Beyond { .. } | SameModule(_)))
+            || is(&error, |e| matches!(e, BackupError::Usage(_) | BackupError::Key(_)))
             || is(&error, |e: &RestoreError| matches!(e, RestoreError::Settings(_)));
         let damaged = is(&error, StorageError::is_damage)
             || is(&error, OfflineError::is_damage)
+            || is(&error, |e| matches!(e, BackupError::Damaged(_)))
             || is(&error, FixtureError::is_damage)
             || is(&error, StoppedError::is_damage)
             || is(&error, RestoreError::is_damage)

@@ -1,4 +1,4 @@
-//! `replicator fetches`: lists the module's HTTP requests to other servers, and gives some up.
+//! `replicator fetches`: lists the module's HTTP requests to other servers, gives some up, and releases held ones.
 
 use anyhow::Context as _;
 use clap::Args;
@@ -16,20 +16,37 @@ pub struct FetchesArgs {
     /// End these requests, by the ids in the list
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     give_up: Vec<FetchId>,
+    /// End all requests in the list
+    #[arg(long, conflicts_with = "give_up")]
+    give_up_all: bool,
+    /// Send the requests that are held since a restore, and all later ones
+    #[arg(long, conflicts_with_all = ["give_up", "give_up_all"])]
+    release: bool,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
 
-pub(super) async fn run(FetchesArgs { give_up, cluster }: FetchesArgs) -> Result<(), Failure> {
+pub(super) async fn run(
+    FetchesArgs { mut give_up, give_up_all, release, cluster }: FetchesArgs,
+) -> Result<(), Failure> {
     let (client, nodes) = cluster.survey().await?;
     // Only the primary knows why attempts have failed.
     let mut replicas: Vec<_> = answers(&nodes).filter(|(_, status)| !status.witness).collect();
     replicas.sort_by_key(|(_, status)| status.state() != NodeState::Primary);
     let (endpoint, _) = replicas.first().context("no replica answers")?;
     let mut admin = client.admin(endpoint).await?;
+    if release {
+        let released = admin.release_fetches(pb::ReleaseFetchesRequest {}).await?.into_inner();
+        let text = if released.released { "requests to other servers are sent again" } else { "no requests were held" };
+        return cluster.print(json!(released), || text.to_owned());
+    }
     if give_up.is_empty() {
-        let fetches = admin.list_fetches(pb::ListFetchesRequest {}).await?.into_inner().fetches;
-        return cluster.print(json!({ "fetches": fetches }), || table(&fetches));
+        let list = admin.list_fetches(pb::ListFetchesRequest {}).await?.into_inner();
+        if !give_up_all {
+            let held = "all requests are held since a restore. End those that the old cluster has sent with --give-up, then --release the others";
+            return cluster.print(json!(list), || table(&list.fetches) + if list.held { held } else { "" });
+        }
+        give_up = list.fetches.iter().map(|fetch| FetchId::try_from(&fetch.fetch_id[..])).collect::<Result<_, _>>()?;
     }
     let mut ended = Vec::new();
     for id in give_up {

@@ -3,6 +3,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the output is closed")]
 
 pub mod app_config;
+mod backup;
 mod call;
 mod certificates;
 pub mod chain;
@@ -92,12 +93,15 @@ pub enum Command {
     Erase(erase::EraseArgs),
     /// Log a user out in all browsers
     Logout(logout::LogoutArgs),
-    /// List the module's requests to other servers that have no answer yet, or give one up
+    /// List the module's requests to other servers that have no answer yet, give some up, or release held ones
     Fetches(fetches::FetchesArgs),
     /// List the timers of a service, with their failures, or end one
     Timers(timers::TimersArgs),
     /// Check whether the cluster has this program's wasm engine. If not, and you confirm, stop all replicas to switch
     Upgrade(upgrade::UpgradeArgs),
+    /// Back up a cluster every second to S3 or a folder, verify the backup, and restore any time from it
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
     /// Create and list images of a node's state, save one as a snapshot file, and restore it into a new cluster
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
@@ -241,6 +245,7 @@ impl Command {
                 Self::Fetches(args) => fetches::run(args).await,
                 Self::Timers(args) => timers::run(args).await,
                 Self::Upgrade(args) => upgrade::run(args).await,
+                Self::Backup(command) => backup::run(command).await,
                 Self::Snapshot(command) => snapshot::run(command).await,
                 Self::Log(command) => log::run(command).await,
                 Self::Replay(args) => replay::run(&args).await,

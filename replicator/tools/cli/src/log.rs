@@ -251,6 +251,8 @@ pub(super) fn command_text(command: &Command) -> String {
         Command::AnswerFetch { fetch, answer } => format!("answer to fetch {fetch}, {} bytes", answer.len()),
         Command::MarkFetch { fetch, to, .. } if to.is_sent() => format!("fetch {fetch} is about to be sent"),
         Command::MarkFetch { fetch, .. } => format!("fetch {fetch} may be sent again"),
+        Command::HoldFetches { is_held: true } => "hold all fetches".to_owned(),
+        Command::HoldFetches { is_held: false } => "release the held fetches".to_owned(),
     }
 }
 

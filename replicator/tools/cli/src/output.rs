@@ -42,6 +42,15 @@ pub fn bar(what: &'static str, length: u64, template: &str) -> ProgressBar {
     ProgressBar::new(length).with_prefix(what).with_style(style)
 }
 
+/// Shows a [`bar`] that counts bytes. Returns a function that takes the bytes so far, and their total.
+pub(crate) fn byte_bar(what: &'static str) -> impl Fn(u64, u64) {
+    let bar = bar(what, 0, BYTES);
+    move |bytes, total| {
+        bar.set_length(total);
+        bar.set_position(bytes);
+    }
+}
+
 /// Prints a JSON document over several lines.
 pub fn print_json(value: &Value) -> anyhow::Result<()> {
     Ok(print_text(format_args!("{value:#}"))?)

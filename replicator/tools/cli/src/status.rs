@@ -30,7 +30,7 @@ pub(super) use self::{
     survey::{Surveyor, longest_round_trip},
     work::work_lines,
 };
-use super::{ClusterArgs, Failure, chain, connections, module::nodes::short, output, watch};
+use super::{ClusterArgs, Failure, backup, chain, connections, module::nodes::short, output, watch};
 
 /// How long `--verify` begins new attempts to find the replicas at the same index. It ends none of them.
 const VERIFY_MAX: Duration = Duration::from_secs(10);
@@ -221,6 +221,7 @@ fn text(nodes: &[NodeSurvey]) -> String {
         .chain(chain::lines(nodes))
         .chain(placement_lines(answers(nodes).map(|(_, status)| status)))
         .chain(answers(nodes).flat_map(|(_, status)| work_lines(status)))
+        .chain(backup::describe_age(nodes))
         .chain(describe_fetches(nodes))
         .chain(describe_held_upgrade(nodes))
         .chain(describe_blocked_upgrade(nodes))

@@ -6,8 +6,9 @@
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use clap::Args;
-use replicator_machine::description::word;
+use replicator_machine::{Machine, QueryOutcome, RequestResult, description::word};
 use replicator_proto::replicator::v1 as pb;
+use replicator_types::User;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 use tonic::{Request, Status};
@@ -108,6 +109,30 @@ pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) 
         };
         ended.iter().map(line).collect()
     })
+}
+
+/// Describes the timers in a saved state that are due at `now_us`. Also returns whether there may be further ones.
+pub(crate) fn list_due(machine: &mut Machine, now_us: i64) -> (Vec<String>, bool) {
+    let description = machine.stats().module_description;
+    if word(&description, "timers") != Some("1") {
+        return (Vec::new(), false);
+    }
+    let operator = User::try_from(OPERATOR.to_owned()).expect("the name is short");
+    let request = json!({ "$timers": { "method": null, "limit": 1_000 } }).to_string();
+    let list = match machine.query_as(Some(&operator), None, request.as_bytes()) {
+        Ok(QueryOutcome::Answered { result: RequestResult::Reply(answer), .. }) => read(&answer).ok(),
+        _ => None,
+    };
+    let Some(TimerList { total, timers }) = list else { return (Vec::new(), true) };
+    // The list ends with the single timers, in the order in which they are due.
+    let is_single = |timer: &Timer| timer.failures == 0 && timer.every_us.is_none() && timer.schedule.is_none();
+    let has_all =
+        timers.len() as u64 == total || timers.last().is_some_and(|last| is_single(last) && last.due_us > Some(now_us));
+    let describe = |timer: &Timer| match timer.due_us.filter(|due_us| *due_us <= now_us)? {
+        0 => Some(timer.call.clone()),
+        due_us => Some(format!("{}, due at {}", timer.call, output::utc(due_us))),
+    };
+    (timers.iter().filter_map(describe).collect(), !has_all)
 }
 
 fn is_not_ready(status: &Status) -> bool {

@@ -13,9 +13,7 @@ use replicator_proto::replicator::v1 as pb;
 use serde_json::json;
 
 use super::{
-    ClusterArgs, Failure,
-    module::store,
-    output,
+    ClusterArgs, Failure, output,
     status::{NodeSurvey, answers},
 };
 
@@ -81,7 +79,7 @@ async fn check_modules(client: &Client, endpoint: &str, nodes: &[NodeSurvey]) ->
     let named = replicas.flat_map(|(_, status)| [&status.module_sha256, &status.previous_module_sha256]);
     let hashes: BTreeSet<_> = named.filter(|hash| !hash.is_empty()).cloned().collect();
     for hash in hashes {
-        let module = store::fetch(&mut client.admin(endpoint).await?, &hash).await?;
+        let module = replicator_backup::download_module(&mut client.admin(endpoint).await?, &hash).await?;
         let checked = tokio::task::spawn_blocking(move || precompile(&module).map(drop)).await?;
         checked.with_context(|| {
             format!(

@@ -1,12 +1,12 @@
 //! A history whose entries are in a temporary file, so that a long log takes no memory.
 
-use std::{fs::File, io::Read, os::unix::fs::FileExt as _, sync::Arc};
+use std::{collections::BTreeMap, fs::File, io::Read, os::unix::fs::FileExt as _, sync::Arc};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use replicator_machine::ModuleSource;
 use replicator_types::{LogIndex, Position};
 
-use crate::{History, HistoryEntry, InMemoryHistory, Modules, OfflineError};
+use crate::{History, HistoryEntry, InMemoryHistory, Modules, OfflineError, RecordedDigest};
 
 /// The length that marks an entry that only replication uses.
 const NO_ENTRY: u32 = u32::MAX;
@@ -20,6 +20,7 @@ pub struct DownloadedHistory {
     batches: Vec<Batch>,
     last: Option<Position>,
     modules: Arc<dyn ModuleSource>,
+    digests: BTreeMap<LogIndex, Vec<RecordedDigest>>,
 }
 
 /// Entries that were appended together, and are read together.
@@ -36,7 +37,14 @@ impl DownloadedHistory {
     /// If the temporary file can't be created.
     pub fn after(start: InMemoryHistory) -> Result<Self, OfflineError> {
         let file = tempfile::tempfile().map_err(OfflineError::Scratch)?;
-        Ok(Self { file, batches: Vec::new(), last: start.purged(), modules: start.modules(), start })
+        Ok(Self {
+            file,
+            batches: Vec::new(),
+            last: start.purged(),
+            modules: start.modules(),
+            digests: BTreeMap::new(),
+            start,
+        })
     }
 
     /// Appends entries.
@@ -59,6 +67,11 @@ impl DownloadedHistory {
         self.batches.push(Batch { first, offset, bytes: encoded.len() });
         self.last = Some(last.position);
         Ok(())
+    }
+
+    /// Adds a digest that every replay must reproduce.
+    pub fn add_digest(&mut self, recorded: RecordedDigest) {
+        self.digests.entry(recorded.index).or_insert_with(|| Vec::with_capacity(1)).push(recorded);
     }
 
     /// Adds a module that an entry names.
@@ -113,6 +126,10 @@ impl History for DownloadedHistory {
 
     fn modules(&self) -> Arc<dyn ModuleSource> {
         Arc::clone(&self.modules)
+    }
+
+    fn recorded_digests(&self, index: LogIndex) -> &[RecordedDigest] {
+        self.digests.get(&index).map_or(&[], Vec::as_slice)
     }
 }
 

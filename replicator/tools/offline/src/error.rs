@@ -70,6 +70,9 @@ pub enum OfflineError {
     /// The log lacks the entry with this index.
     #[error("entry {0} is missing in the log")]
     Missing(LogIndex),
+    /// The replay has another digest than the cluster had.
+    #[error("after entry {0}, the replay has another state than the cluster had")]
+    Differs(LogIndex),
     /// The module can't replace the active one.
     #[error("the module would be refused if it were activated: {0}")]
     ModuleRefused(ActivationRefusal),
@@ -106,7 +109,7 @@ impl OfflineError {
             Self::Storage(error) => error.is_damage(),
             Self::Fixture(error) => error.is_damage(),
             Self::Image { source, .. } => !matches!(source, ImageError::Refused(_)),
-            Self::Entry { .. } | Self::Missing(_) => true,
+            Self::Entry { .. } | Self::Missing(_) | Self::Differs(_) => true,
             _ => false,
         }
     }

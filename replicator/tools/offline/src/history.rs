@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io::Read, sync::Arc};
 
 use bytes::Bytes;
 use replicator_machine::{Entry, ModuleSource};
-use replicator_types::{LogIndex, ModuleHash, Position, codec};
+use replicator_types::{Digest, LogIndex, ModuleHash, Position, codec};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -22,6 +22,16 @@ impl HistoryEntry {
         let decoded = self.entry.as_deref().map(codec::decode).transpose();
         decoded.map_err(|source| OfflineError::Entry { position: self.position, source })
     }
+}
+
+/// What a replica of the cluster had computed after a log entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedDigest {
+    pub index: LogIndex,
+    /// The running digest.
+    pub digest: Digest,
+    /// The hash of the state, if the entry is a checkpoint.
+    pub checkpoint: Option<Digest>,
 }
 
 /// A log, and the images from which it can be replayed.
@@ -60,6 +70,11 @@ pub trait History: Send + Sync {
     fn entries(&self, from: LogIndex, to: LogIndex, bytes_max: usize) -> Result<Vec<HistoryEntry>, OfflineError>;
 
     fn modules(&self) -> Arc<dyn ModuleSource>;
+
+    /// The digests that the cluster had after the entry at `index`. A replay fails unless it reproduces all of them.
+    fn recorded_digests(&self, _index: LogIndex) -> &[RecordedDigest] {
+        &[]
+    }
 
     /// The error for a module that [`Self::modules`] didn't return: it can't be read, or it doesn't exist.
     fn no_module(&self, hash: ModuleHash) -> OfflineError {

@@ -44,7 +44,7 @@ pub use error::OfflineError;
 pub use fixture::{Fixture, FixtureError, FixtureHead, FixtureTail, FixtureWriter, Verified};
 pub use folder::{Folder, Framing};
 pub use fuel::{DearestCall, FuelUse};
-pub use history::{History, HistoryEntry, Modules};
+pub use history::{History, HistoryEntry, Modules, RecordedDigest};
 pub use in_memory_history::InMemoryHistory;
 pub use point_in_time::PointInTime;
 pub use recording::Recording;

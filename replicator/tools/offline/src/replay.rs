@@ -57,6 +57,7 @@ impl<'h> Replay<'h> {
             match replay.restore(position) {
                 Ok(machine) => {
                     (replay.machine, replay.image, replay.next) = (machine, Some(position), position.index.next());
+                    replay.compare_with_cluster(position)?;
                     return Ok(replay);
                 }
                 Err(error) if error.is_damage() => replay.notes.push(format!("{error}; going on without it")),
@@ -186,10 +187,23 @@ impl<'h> Replay<'h> {
                     self.machine.skip(position);
                     self.tally.add_own();
                 }
+                self.compare_with_cluster(position)?;
                 self.next = position.index.next();
                 each(&mut self.machine, position, entry.as_ref().zip(applied.as_ref()), found)?;
             }
             progress(self.next);
+        }
+        Ok(())
+    }
+
+    /// Checks the machine against the digests that the history has recorded for `position`.
+    fn compare_with_cluster(&mut self, position: Position) -> Result<(), OfflineError> {
+        for recorded in self.history.recorded_digests(position.index) {
+            let checkpoint = recorded.checkpoint.map_or(Ok(None), |_| self.machine.checkpoint());
+            let checkpoint = checkpoint.map_err(|source| OfflineError::Halt { position, source })?;
+            if (self.machine.digest(), checkpoint) != (recorded.digest, recorded.checkpoint) {
+                return Err(OfflineError::Differs(position.index));
+            }
         }
         Ok(())
     }

@@ -13,8 +13,8 @@ const OWN: usize = 14;
 /// The numbers of entries, outcomes and pushes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
-    kinds: [Count; 18],
-    outcomes: [Count; 23],
+    kinds: [Count; 19],
+    outcomes: [Count; 24],
     /// The number of events pushed by the module.
     pub pushes: u64,
     /// The total size of the pushed events.
@@ -97,6 +97,7 @@ const fn kind(command: &Command) -> (usize, &'static str) {
         Command::AnswerFetch { .. } => (15, "fetch answered"),
         Command::Erase { .. } => (16, "erasure"),
         Command::MarkFetch { .. } => (17, "fetch marked"),
+        Command::HoldFetches { .. } => (18, "fetches held or released"),
     }
 }
 
@@ -125,5 +126,6 @@ fn outcome(outcome: &Outcome) -> (usize, &'static str) {
         Outcome::FetchAnswered { .. } => (20, "fetch answered"),
         Outcome::Erased => (21, "erased"),
         Outcome::FetchMarked { .. } => (22, "fetch marked"),
+        Outcome::FetchHoldSet => (23, "fetches held or released"),
     }
 }

@@ -68,6 +68,12 @@ pub struct ListedFetch {
     pub failure: String,
 }
 
+/// Returns the method and the URL of a pending request, with placeholders instead of secrets.
+#[must_use]
+pub fn describe_request(fetch: &PendingFetch) -> String {
+    FetchRequest::parse(&fetch.request).map_or_else(|why| why, |request| format!("{} {}", request.method, request.url))
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -233,8 +239,11 @@ impl Fetches {
         pending.iter().map(|(_, fetch)| fetch.began_us).min().map(|began_us| self.queue.age(began_us))
     }
 
-    /// Describes the requests that fail for long. None if there are none.
+    /// Describes the requests that are held, or fail for long. None if there are none.
     pub fn describe_problem(&self) -> Option<String> {
+        if self.queue.is_held() {
+            return Some("requests to other servers are held since a restore; see `replicator fetches`".to_owned());
+        }
         let pending = self.queue.pending();
         // In a long queue, an old request may have been refused just once.
         let failing = self.sender.progress().into_iter().filter(|(_, progress)| progress.attempts > 1);

@@ -70,6 +70,7 @@ impl StateChanges {
             | Outcome::LimitsRefused(_)
             | Outcome::UpgradeRefused { .. }
             | Outcome::FetchMarked { .. }
+            | Outcome::FetchHoldSet
             | Outcome::FetchAnswered { .. } => {}
             Outcome::SessionClosed { .. } | Outcome::Ticked { .. } => self.lock().add(Dependency::SessionEnd, index),
             // Swaps, limits, recoveries and so on can change any result, and the module names no parts for them.

@@ -75,6 +75,8 @@ pub struct Restore {
     lineages: Vec<Lineage>,
     /// The limits that the new cluster begins with, where they differ from the saved ones.
     limits: Vec<(Limit, u64)>,
+    /// Whether the new cluster sends no requests to other servers until an operator releases them.
+    holds_fetches: bool,
 }
 
 impl Restore {
@@ -83,6 +85,14 @@ impl Restore {
     /// # Errors
     /// If the file is damaged, has another version or isn't a saved snapshot, or if this program can't use its image.
     pub fn open(path: &Path) -> Result<Self, RestoreError> {
+        Ok(Self::open_with_machine(path)?.0)
+    }
+
+    /// Like [`Self::open`], and also returns the machine, so that the caller can look at the saved state.
+    ///
+    /// # Errors
+    /// Those of [`Self::open`].
+    pub fn open_with_machine(path: &Path) -> Result<(Self, Machine), RestoreError> {
         let saved = SavedSnapshot::open(path)?;
         saved.verify()?;
         let modules = saved.modules()?;
@@ -106,7 +116,22 @@ impl Restore {
             )));
         }
         let lineages = machine.lineages().to_vec();
-        Ok(Self { saved, modules, lineages, limits: Vec::new() })
+        Ok((Self { saved, modules, lineages, limits: Vec::new(), holds_fetches: false }, machine))
+    }
+
+    /// Checks that a new restore could create this node, for callers that need long to get the snapshot.
+    ///
+    /// # Errors
+    /// If the settings allow no cluster, or the folder isn't blank.
+    pub fn check_target(config: &NodeConfig, witnesses: &[String]) -> Result<(), RestoreError> {
+        check(config, witnesses)?;
+        Ok(NodeDir::check_blank(&config.data_dir)?)
+    }
+
+    /// Sets whether the new cluster begins by holding the module's requests to other servers.
+    #[must_use]
+    pub fn holding_fetches(self, holds_fetches: bool) -> Self {
+        Self { holds_fetches, ..self }
     }
 
     /// Sets the limits with which the new cluster begins. First applies them to a machine with the saved state, as a
@@ -170,10 +195,15 @@ impl Restore {
         check(config, witnesses)?;
         let path = &config.data_dir;
         let begin = |disk| {
-            let commands = commands(&self.limits);
+            let mut commands = commands(&self.limits);
+            if self.holds_fetches {
+                let level = Rules::level_of(|rules| rules.holds_fetches);
+                commands.extend([Command::RaiseLevel { level }, Command::HoldFetches { is_held: true }]);
+            }
             let plan =
                 Box::new(RestorePlan::make(&self.saved, &self.lineages, asked.clone(), commands, disk, environment));
             codec::encode(&match self.limits.as_slice() {
+                limits if self.holds_fetches => PendingOperation::RestoreHoldingFetches(plan, limits.to_vec()),
                 [] => PendingOperation::Restore(plan),
                 limits => PendingOperation::RestoreWithLimits(plan, limits.to_vec()),
             })
@@ -188,18 +218,19 @@ impl Restore {
         let other = |what: &str, instead: &str| {
             Err(refused(format!("{what} was begun here and has not ended. Nothing was changed; {instead}")))
         };
-        let (plan, limits) = match begun {
+        let (plan, limits, holds_fetches) = match begun {
             PendingOperation::Recovery(_) => return other("a recovery", "carry that on with `replicator recover`"),
-            PendingOperation::Restore(plan) => (plan, Vec::new()),
-            PendingOperation::RestoreWithLimits(plan, limits) => (plan, limits),
+            PendingOperation::Restore(plan) => (plan, Vec::new(), false),
+            PendingOperation::RestoreWithLimits(plan, limits) => (plan, limits, false),
+            PendingOperation::RestoreHoldingFetches(plan, limits) => (plan, limits, true),
         };
         if plan.seal != self.saved.seal() {
             return other("the restore of another file", "name that file, or another folder");
         }
-        if plan.asked != asked || limits != self.limits {
+        if plan.asked != asked || limits != self.limits || holds_fetches != self.holds_fetches {
             return other(
                 "a restore with other settings",
-                "give the same name, addresses, peers, mode and limits, or another folder",
+                "give the same name, addresses, peers, mode, limits and --hold-fetches, or another folder",
             );
         }
         let what = "restore a saved snapshot as a new cluster".to_owned();

@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
+use replicator_backup::{Goal, Store};
 use replicator_machine::keep_memory_once;
 use replicator_offline::{History, OfflineError, PointInTime, Replay};
 use replicator_types::LogIndex;
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 use super::in_background;
 use crate::{
     ClusterArgs, Failure,
+    backup::store::ReadStoreArgs,
     module::{
         nodes::Nodes,
         online::{Reach, Replica},
@@ -23,8 +25,8 @@ use crate::{
 /// Whose state is read, and of which moment.
 #[derive(Debug, Default, Args)]
 pub(crate) struct StateArgs {
-    /// Read a saved snapshot, a stopped node's data folder or a fixture, instead of a running cluster
-    #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["node", "before_activation"])]
+    /// Read a backup's store, a saved snapshot, a stopped node's data folder or a fixture, instead of a running cluster
+    #[arg(long, value_name = "STORE|DIR|FILE", conflicts_with_all = ["node", "before_activation"])]
     from: Option<PathBuf>,
     /// The running node to read from. Default: a replica that isn't the primary
     #[arg(long, value_name = "NAME")]
@@ -38,6 +40,8 @@ pub(crate) struct StateArgs {
     /// The state just before the active module was activated
     #[arg(long, group = "moment")]
     before_activation: bool,
+    #[command(flatten)]
+    store: ReadStoreArgs,
 }
 
 impl StateArgs {
@@ -61,6 +65,10 @@ impl StateArgs {
         let index =
             if self.before_activation { Some(before_activation(cluster).await?) } else { self.index.map(LogIndex) };
         let source = match &self.from {
+            Some(path) if Store::is_at(path) => {
+                let goal = self.index.map(Goal::Index).or(at.map(Goal::Time)).unwrap_or(Goal::Newest);
+                Source::Log(Box::new(self.store.download(path, goal, format).await?.history))
+            }
             Some(path) => Source::open(path, format)?,
             None => {
                 let reach = index.map(Reach::Index).or(at.map(Reach::Time)).unwrap_or(Reach::NewestImage);

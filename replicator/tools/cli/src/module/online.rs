@@ -2,21 +2,19 @@
 
 use std::{
     collections::BTreeSet,
-    io::{Seek as _, Write as _},
-    os::fd::AsRawFd as _,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, anyhow};
+use replicator_backup::{download_module, download_snapshot};
 use replicator_client::Client;
 use replicator_machine::{Command, Entry};
-use replicator_offline::{DownloadedHistory, History as _, HistoryEntry, InMemoryHistory, OfflineError, PointInTime};
+use replicator_offline::{DownloadedHistory, History as _, HistoryEntry, InMemoryHistory, PointInTime};
 use replicator_proto::replicator::v1 as pb;
-use replicator_storage::{SavedSnapshot, restrict_umask};
+use replicator_storage::restrict_umask;
 use replicator_types::{LogIndex, Position, codec};
 use tonic::{Code, Status};
 
-use super::store;
 use crate::{
     ClusterArgs, Failure,
     output::{self, Format},
@@ -108,21 +106,8 @@ impl Replica {
             latest_log_index: if let Reach::Index(index) = reach { Some(index.0) } else { None },
             latest_time_us: if let Reach::Time(time_us) = reach { Some(time_us) } else { None },
         };
-        let mut pieces = self.client.admin(&self.endpoint).await?.save_snapshot(request).await?.into_inner();
-        // The file has no name, so no copy of the data is left, however this process ends.
-        let mut file = tempfile::tempfile().map_err(OfflineError::Scratch)?;
-        let bar = output::bar("downloading", 0, output::BYTES);
-        while let Some(pb::SaveSnapshotResponse { total_bytes, piece, .. }) = pieces.message().await? {
-            file.write_all(&piece).map_err(OfflineError::Scratch)?;
-            bar.inc_length(total_bytes);
-            bar.inc(piece.len() as u64);
-        }
-        if bar.length() != Some(bar.position()) {
-            return Err(anyhow!("the node ended the transfer early").into());
-        }
-        drop(bar);
-        file.rewind().map_err(OfflineError::Scratch)?;
-        let saved = SavedSnapshot::open(format!("/dev/fd/{}", file.as_raw_fd()))?;
+        let mut admin = self.client.admin(&self.endpoint).await?;
+        let saved = download_snapshot(&mut admin, request, &output::byte_bar("downloading")).await?;
         let mut history = DownloadedHistory::after(InMemoryHistory::from_saved_snapshot(saved)?)?;
         match self.catch_up(&mut history, self.applied).await {
             Err(Failure::Failed(error)) if is_purged(&error) => {
@@ -193,7 +178,7 @@ impl Replica {
         }
         named.retain(|hash| history.modules().module(hash).is_none());
         for hash in named {
-            match store::fetch(&mut admin, &hash.0).await {
+            match download_module(&mut admin, &hash.0).await {
                 Ok(module) => history.add_module(module),
                 // A refused activation may name a module that nobody has. If the module is needed after all, the replay
                 // reports that it is missing.

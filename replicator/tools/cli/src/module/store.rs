@@ -3,17 +3,14 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, anyhow};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use clap::Args;
-use replicator_node::MODULE_BYTES_MAX;
+use replicator_backup::download_module;
 use replicator_proto::replicator::v1 as pb;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-use super::{
-    nodes::{self, Admin, Nodes, short},
-    upload,
-};
+use super::nodes::{self, Nodes, short};
 use crate::{ClusterArgs, Failure, new_file::NewFile, output};
 
 /// How long the cluster may take to list its modules.
@@ -101,25 +98,7 @@ pub(super) async fn fetch_from_any(nodes: &Nodes, hash: &[u8]) -> anyhow::Result
         Code::NotFound => Status::unavailable(status.message()),
         _ => status,
     };
-    nodes.call(async |mut admin| fetch(&mut admin, hash).await.map_err(elsewhere)).await
-}
-
-/// Downloads a module from one node. If the bytes don't match the hash, the error is UNAVAILABLE, so that the next node
-/// is asked.
-pub(crate) async fn fetch(admin: &mut Admin, hash: &[u8]) -> Result<Bytes, Status> {
-    let request = pb::DownloadModuleRequest { sha256: hash.to_vec().into() };
-    let mut chunks = admin.download_module(request).await?.into_inner();
-    let mut module = BytesMut::new();
-    while let Some(pb::DownloadModuleResponse { chunk }) = chunks.message().await? {
-        if module.len() + chunk.len() > MODULE_BYTES_MAX {
-            return Err(Status::unavailable("the node sent more than a module may have"));
-        }
-        module.extend_from_slice(&chunk);
-    }
-    match upload::hash(&module) == hash {
-        true => Ok(module.freeze()),
-        false => Err(Status::unavailable("the node sent another module")),
-    }
+    nodes.call(async |mut admin| download_module(&mut admin, hash).await.map_err(elsewhere)).await
 }
 
 pub(super) async fn remove(RemoveArgs { module, cluster }: RemoveArgs) -> Result<(), Failure> {

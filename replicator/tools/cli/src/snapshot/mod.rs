@@ -3,7 +3,8 @@
 pub(super) mod images;
 mod keeping;
 pub(super) mod online;
-mod restore;
+mod overdue;
+pub(super) mod restore;
 mod save;
 pub(super) mod until;
 

@@ -1,6 +1,9 @@
-//! `replicator snapshot restore`.
+//! `replicator snapshot restore`, which is also the last step of `replicator backup restore`.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use clap::Args;
 use replicator_environment::Environment;
@@ -12,52 +15,123 @@ use replicator_storage::restrict_umask;
 use replicator_tls::Tls;
 use serde_json::json;
 
-use super::images::saved_json;
-use crate::{Failure, Output, limits::ChangeFlags, output, recover};
+use super::{images::saved_json, overdue::OverdueWork};
+use crate::{
+    Failure, Output,
+    export::in_background,
+    limits::ChangeFlags,
+    module::losses::ask,
+    output::{self, Format},
+    recover,
+};
 
 #[derive(Debug, Args)]
-#[command(
-    mut_arg("rejoin", |arg| arg.hide(true)),
-    mut_arg("log", |arg| arg.hide(true)),
-    mut_arg("persist_order", |arg| arg.hide(true)),
-    after_help = "\
+#[command(after_help = "\
 Use the same options as for starting the node, or its configuration file. The node becomes the first one of a new cluster, with \
 a new id and history, and possibly another mode. The saved cluster isn't affected. The configuration's other nodes join by \
 themselves when they are started with new folders.
 
-If the command is interrupted, no node starts with the folder. The same command then continues."
-)]
+If the command is interrupted, no node starts with the folder. The same command then continues.")]
 pub struct RestoreArgs {
     /// The saved snapshot
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
+    node: NewNodeArgs,
+}
+
+/// The first node of a restored cluster.
+#[derive(Debug, Args)]
+#[command(
+    mut_arg("rejoin", |arg| arg.hide(true)),
+    mut_arg("log", |arg| arg.hide(true)),
+    mut_arg("persist_order", |arg| arg.hide(true)),
+)]
+pub(crate) struct NewNodeArgs {
+    #[command(flatten)]
     flags: NodeFlags,
     /// The names of the peers that are witnesses, which vote in a chain and hold no data
     #[arg(long = "witness", value_name = "NAME,…", value_delimiter = ',')]
     witnesses: Vec<String>,
+    /// Send none of the module's requests to other servers until `replicator fetches --release`, because the old cluster
+    /// may have sent them already
+    #[arg(long)]
+    hold_fetches: bool,
     #[command(flatten)]
     limits: ChangeFlags,
     #[command(flatten)]
-    output: Output,
+    pub(crate) output: Output,
 }
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     restrict_umask();
-    if args.flags.rejoin {
-        return Err(Failure::Usage("--rejoin is for `replicator node`: restore into an empty folder".into()));
+    args.node.restore(&args.node.config()?, &args.file).await
+}
+
+impl NewNodeArgs {
+    fn config(&self) -> Result<NodeConfig, Failure> {
+        if self.flags.rejoin {
+            return Err(Failure::Usage("--rejoin is for `replicator node`: restore into an empty folder".into()));
+        }
+        NodeConfig::load(&self.flags, false).map_err(|error| Failure::Usage(error.to_string()))
     }
-    let config = NodeConfig::load(&args.flags, false).map_err(|error| Failure::Usage(error.to_string()))?;
-    let restore = Restore::open(&args.file)?.with_limits(args.limits.changes()?)?;
-    let bar = output::bar("restoring", restore.head().manifest.data_bytes, output::BYTES);
-    let restored =
-        restore.carry_out(&config, &args.witnesses, &Environment::real(), &mut |bytes, _| bar.set_position(bytes));
-    bar.finish_and_clear();
-    let restored = restored?;
-    let format = args.output.output;
-    if let Some(old) = old_cluster(&config).await {
-        output::print_remark(format, &old);
+
+    /// Returns the node's configuration, after all checks that need no snapshot.
+    pub(crate) fn config_of_blank_node(&self) -> Result<NodeConfig, Failure> {
+        let config = self.config()?;
+        self.limits.changes()?;
+        Restore::check_target(&config, &self.witnesses)?;
+        Ok(config)
     }
+
+    /// Creates the node's folder from the saved snapshot in `file`, and prints the next steps.
+    pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path) -> Result<(), Failure> {
+        let (file, limits) = (file.to_owned(), self.limits.changes()?);
+        let (restore, overdue) = in_background(move || {
+            let (restore, mut machine) = Restore::open_with_machine(&file)?;
+            let overdue = OverdueWork::find(&mut machine, Environment::real().clock.now_us());
+            drop(machine);
+            Ok((restore.with_limits(limits)?, overdue))
+        })
+        .await?;
+        let holds_fetches = self.decide_hold(&overdue).await?;
+        let restore = restore.holding_fetches(holds_fetches);
+        let restored =
+            restore.carry_out(config, &self.witnesses, &Environment::real(), &mut output::byte_bar("restoring"))?;
+        if let Some(old) = old_cluster(config).await {
+            output::print_remark(self.output.output, &old);
+        }
+        print(self.output.output, config, &restore, &restored, (&overdue, holds_fetches))
+    }
+
+    /// Names the overdue work. Returns whether requests are to be held, and asks if a person is at the terminal.
+    async fn decide_hold(&self, overdue: &OverdueWork) -> Result<bool, Failure> {
+        let (format, is_held) = (self.output.output, self.hold_fetches || overdue.is_held);
+        let Some(work) = overdue.describe() else { return Ok(is_held) };
+        output::print_remark(format, &work);
+        if is_held {
+            return Ok(true);
+        }
+        let question = "Send requests to other servers at once? Otherwise they wait until you release them.";
+        let sends = match format {
+            Format::Table => tokio::task::spawn_blocking(|| ask(question)).await??,
+            Format::Json => None,
+        };
+        if sends.is_none() {
+            let advice = "that may repeat a payment or a mail. To look at each request first, don't start the node: empty its folder, and restore with --hold-fetches";
+            output::print_remark(format, advice);
+        }
+        Ok(sends == Some(false))
+    }
+}
+
+fn print(
+    format: Format,
+    config: &NodeConfig,
+    restore: &Restore,
+    restored: &Recovered,
+    (overdue, holds_fetches): (&OverdueWork, bool),
+) -> Result<(), Failure> {
     if restored.carried_on {
         output::print_remark(format, "a restore was begun here before, and had not ended: it was carried on");
     }
@@ -72,19 +146,26 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
             "least_chain": restored.least_chain,
             "join": restored.others.iter().map(|(name, _)| name).collect::<Vec<_>>(),
             "carried_on": restored.carried_on,
+            "holds_fetches": holds_fetches,
         },
+        "overdue": overdue,
     });
     output::print(format, json, || {
-        let Recovered { node, disk, cluster, lineage, .. } = &restored;
+        let Recovered { node, disk, cluster, lineage, .. } = restored;
         let old = &restore.head().manifest.info;
+        let held = if holds_fetches {
+            "\n- requests to other servers are held: `replicator fetches` lists, ends and releases them"
+        } else {
+            ""
+        };
         let joining = ["with new folders: they join by themselves", "with `replicator witness`, with new folders too"];
         format!(
             "{node} is the first node of the new cluster {cluster}, lineage {lineage}, as disk {disk}, with all of {} up to entry {}. Next:\n{}\
              - clients with a session, an event cursor or a log index of the old cluster get LINEAGE_MISMATCH here: they open a new session, and read \
-             the state again",
+             the state again{held}",
             old.cluster,
             old.position.index,
-            recover::next(&restored, joining)
+            recover::next(restored, joining)
         )
     })
 }

@@ -161,6 +161,36 @@ impl server::AdminService for Node {
         Err(Status::unimplemented("the fake sends no requests"))
     }
 
+    async fn release_fetches(
+        &self,
+        _: Request<pb::ReleaseFetchesRequest>,
+    ) -> Result<Response<pb::ReleaseFetchesResponse>, Status> {
+        Err(Status::unimplemented("the fake sends no requests"))
+    }
+
+    async fn report_backup(
+        &self,
+        _: Request<pb::ReportBackupRequest>,
+    ) -> Result<Response<pb::ReportBackupResponse>, Status> {
+        Err(Status::unimplemented("the fake has no backup"))
+    }
+
+    type ReadBackupLogStream = Self::ReadLogStream;
+
+    async fn read_backup_log(
+        &self,
+        _: Request<pb::ReadBackupLogRequest>,
+    ) -> Result<Response<Self::ReadBackupLogStream>, Status> {
+        Err(Status::unimplemented("the fake has no backup"))
+    }
+
+    async fn forget_backup(
+        &self,
+        _: Request<pb::ForgetBackupRequest>,
+    ) -> Result<Response<pb::ForgetBackupResponse>, Status> {
+        Err(Status::unimplemented("the fake has no backup"))
+    }
+
     async fn add_node(&self, _: Request<pb::AddNodeRequest>) -> Result<Response<pb::AddNodeResponse>, Status> {
         Err(Status::unimplemented("the fake keeps its members"))
     }

@@ -104,7 +104,8 @@ function Safety({ metrics }: { metrics: Metrics }) {
         <thead>
           <tr>
             <th>Node</th>
-            <th>Last backup</th>
+            <th>Continuous backup</th>
+            <th>Last saved snapshot</th>
             <th>Last image</th>
             <th>Certificate expires</th>
           </tr>
@@ -115,6 +116,7 @@ function Safety({ metrics }: { metrics: Metrics }) {
             return (
               <tr key={node}>
                 <td>{node}</td>
+                <td>{since(at(node, "replicator_backup_timestamp_seconds"))}</td>
                 <td>{since(at(node, "replicator_saved_snapshot_timestamp_seconds"))}</td>
                 <td>{since(at(node, "replicator_image_timestamp_seconds"))}</td>
                 <td>{expiries.length > 0 ? `in ${span(Math.min(...expiries) * 1_000 - Date.now())}` : "no TLS"}</td>

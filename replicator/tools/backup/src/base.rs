@@ -1,0 +1,92 @@
+//! A base: a saved snapshot in parts, so that neither much memory nor a multipart upload is needed.
+//!
+//! The parts are uploaded in order. So a base without its last part is unfinished, and one that lacks another is damaged.
+
+use std::{collections::BTreeSet, io::Write as _};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use replicator_machine::image_time_us;
+use replicator_offline::OfflineError;
+use replicator_storage::{SavedSnapshot, StorageError};
+
+use crate::{
+    BackupError, HistoryId, Moment, Store,
+    names::{BaseName, ObjectName, engine_id},
+    transfers::open_nameless,
+};
+
+const PART_BYTES: u64 = 8 << 20;
+
+/// What a listing shows of a base.
+#[derive(Debug, Clone)]
+pub(crate) struct Base {
+    pub(crate) name: BaseName,
+    /// The numbers of the parts that exist.
+    pub(crate) parts: BTreeSet<u32>,
+    pub(crate) bytes: u64,
+}
+
+impl Base {
+    pub(crate) fn is_finished(&self) -> bool {
+        self.parts.contains(&self.name.parts)
+    }
+
+    pub(crate) fn missing_part(&self) -> Option<ObjectName> {
+        (1..=self.name.parts).find(|part| !self.parts.contains(part)).map(|part| ObjectName::Part(self.name, part))
+    }
+}
+
+impl BaseName {
+    pub(crate) fn of(saved: &SavedSnapshot) -> Result<Self, StorageError> {
+        let info = &saved.head().manifest.info;
+        Ok(Self {
+            index: info.position.index.0,
+            // The backup goes on if the nodes were upgraded first, and write a newer format.
+            time_us: image_time_us(&mut saved.image()?).unwrap_or(info.created_us).max(0),
+            engine: engine_id(&info.engine),
+            seal: u64::from_be_bytes(*saved.seal().first_chunk().expect("a seal has 32 bytes")),
+            parts: saved.bytes().div_ceil(PART_BYTES) as u32,
+        })
+    }
+
+    pub(crate) const fn moment(self) -> Moment {
+        Moment { log_index: self.index, time_us: self.time_us }
+    }
+
+    pub(crate) const fn last_part(self) -> ObjectName {
+        ObjectName::Part(self, self.parts)
+    }
+
+    /// Yields the checked parts in order, and downloads up to `at_once` of them.
+    pub(crate) fn get_parts(
+        self,
+        store: &Store,
+        history: HistoryId,
+        at_once: usize,
+    ) -> impl Stream<Item = Result<Bytes, BackupError>> + Unpin {
+        stream::iter(1..=self.parts).map(move |part| store.get(history, ObjectName::Part(self, part))).buffered(at_once)
+    }
+
+    /// Downloads the base into a temporary file. `received` gets the size of each part.
+    pub(crate) async fn get(
+        self,
+        store: &Store,
+        history: HistoryId,
+        mut received: impl FnMut(u64),
+    ) -> anyhow::Result<SavedSnapshot> {
+        let mut file = tempfile::tempfile().map_err(OfflineError::Scratch)?;
+        let mut parts = self.get_parts(store, history, 4);
+        while let Some(part) = parts.try_next().await? {
+            file.write_all(&part).map_err(OfflineError::Scratch)?;
+            received(part.len() as u64);
+        }
+        Ok(open_nameless(&file)?)
+    }
+}
+
+/// Returns the content of a part, counted from 1.
+pub(crate) fn read_part(saved: &SavedSnapshot, part: u32) -> Result<Vec<u8>, StorageError> {
+    let offset = u64::from(part - 1) * PART_BYTES;
+    saved.read_at(offset, PART_BYTES.min(saved.bytes() - offset) as usize)
+}

@@ -1,0 +1,215 @@
+//! Downloads a base and the log after it, up to a wanted state, as a history for the offline engine.
+//!
+//! A damaged object is passed over if others replace it: an older base, or the piece of a second writer. Otherwise the
+//! download fails. It never settles for an earlier state than the wanted one.
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use replicator_machine::{Command, Entry};
+use replicator_offline::{DownloadedHistory, InMemoryHistory, OfflineError, RecordedDigest};
+use replicator_storage::{SavedOrigin, SavedSnapshot};
+use replicator_terminal::utc;
+use replicator_types::{Digest, LogIndex};
+
+use crate::{
+    BackupError, Catalog, Fault, HistoryId, Moment, Store,
+    error::fault_of,
+    names::{BaseName, ObjectName, PieceName},
+    piece::Piece,
+};
+
+/// How many pieces are downloaded at once. Most are small, so the store's latency limits the rate.
+const PIECES_AT_ONCE_MAX: u64 = 64;
+/// About how many bytes these pieces may have together.
+const BYTES_AT_ONCE: u64 = 16 << 20;
+
+/// Gets the number of bytes so far, and their expected total.
+pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+
+/// The wanted state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Goal {
+    Newest,
+    /// The state before the first entry that is later than this time, in microseconds since 1970.
+    Time(i64),
+    /// The state after this entry.
+    Index(u64),
+}
+
+impl Goal {
+    const fn includes(self, moment: Moment) -> bool {
+        match self {
+            Self::Newest => true,
+            Self::Time(time_us) => moment.time_us <= time_us,
+            Self::Index(index) => moment.log_index <= index,
+        }
+    }
+}
+
+/// A base, and the entries after it.
+pub struct Download {
+    /// Ends at `end`, and has the cluster's digests.
+    pub history: DownloadedHistory,
+    pub origin: SavedOrigin,
+    pub end: Moment,
+    /// The objects that couldn't be used.
+    pub faults: Vec<Fault>,
+    /// The pieces that were read.
+    pub(crate) read: Vec<ObjectName>,
+    /// The states for which the history has a digest, oldest first.
+    pub(crate) recorded: Vec<Moment>,
+    /// Whether the entry after `end` was found, and lies beyond the goal.
+    has_passed_goal: bool,
+}
+
+/// Downloads what is needed for the state at `goal`.
+///
+/// # Errors
+/// [`BackupError::Damaged`] if an object for it is lost, and [`BackupError::Usage`] if the store has never had that
+/// state. Both name the last state before it that can be restored.
+pub async fn download(
+    store: &Store,
+    history: HistoryId,
+    goal: Goal,
+    progress: Progress<'_>,
+) -> anyhow::Result<Download> {
+    let mut catalog = Catalog::without_log(store, history).await?;
+    catalog.check_key(store).await?;
+    let (bases, mut faults) = (catalog.complete_bases(), Vec::new());
+    for base in bases.iter().rev().filter(|base| goal.includes(base.moment())) {
+        catalog.list_log(store, base.index).await?;
+        match fault_of(Download::from_base(store, &catalog, *base, goal, progress).await)? {
+            Ok(mut download) => {
+                download.faults.append(&mut faults);
+                download.check_goal(&catalog, *base, goal)?;
+                return Ok(download);
+            }
+            Err(message) => faults.push(Fault { needed_until: base.index, message }),
+        }
+    }
+    faults.extend(catalog.missing().into_iter().filter(|fault| fault.needed_until == catalog.floor()));
+    let later = match bases.iter().find(|base| !goal.includes(base.moment())) {
+        Some(base) => format!("the backup begins later, at {}", base.moment()),
+        None => format!("{store} has no whole base, so nothing can be restored"),
+    };
+    Err(match faults.first() {
+        Some(fault) => BackupError::Damaged(format!("{}; {later}", fault.message)).into(),
+        None => BackupError::Usage(later).into(),
+    })
+}
+
+impl Download {
+    /// Downloads `base`, and the log until the goal or the first hole. Only a damaged base is an error.
+    pub(crate) async fn from_base(
+        store: &Store,
+        catalog: &Catalog,
+        base: BaseName,
+        goal: Goal,
+        progress: Progress<'_>,
+    ) -> anyhow::Result<Self> {
+        let until = match goal {
+            Goal::Newest => u64::MAX,
+            Goal::Index(index) => index,
+            Goal::Time(time_us) => {
+                let is_later = |(piece, _): &(PieceName, u64)| piece.first > base.index && piece.time_us > time_us;
+                catalog.pieces.iter().copied().find(is_later).map_or(u64::MAX, |(piece, _)| piece.last)
+            }
+        };
+        let (history, pieces) = (catalog.history, Vec::from_iter(catalog.pieces_within(base.index, until)));
+        let log_bytes: u64 = pieces.iter().map(|(_, bytes)| bytes).sum();
+        let (mut done, total) = (0, catalog.bases[&base].bytes + log_bytes);
+        let mut received = |bytes| {
+            done += bytes;
+            progress(done, total);
+        };
+        let mut download = Self::begin(base, base.get(store, history, &mut received).await?)?;
+        let at_once = (BYTES_AT_ONCE * pieces.len() as u64 / log_bytes.max(1)).clamp(1, PIECES_AT_ONCE_MAX) as usize;
+        let get =
+            |(name, bytes)| store.get(history, ObjectName::Piece(name)).map(move |content| (name, bytes, content));
+        let mut contents = stream::iter(pieces).map(get).buffered(at_once);
+        while let Some((name, bytes, content)) = contents.next().await {
+            if name.first > download.end.log_index + 1 {
+                break;
+            }
+            let object = ObjectName::Piece(name);
+            download.read.push(object);
+            match fault_of(content.and_then(|content| Piece::decode(history, name, &content)))? {
+                Ok(piece) => download.append(piece, goal)?,
+                Err(message) => download.faults.push(Fault { needed_until: object.needed_until(), message }),
+            }
+            received(bytes);
+        }
+        Ok(download)
+    }
+
+    fn begin(base: BaseName, saved: SavedSnapshot) -> Result<Self, OfflineError> {
+        let (origin, digest) = (saved.head().origin.clone(), Digest(saved.head().manifest.info.digest as u64));
+        let mut history = DownloadedHistory::after(InMemoryHistory::from_saved_snapshot(saved)?)?;
+        history.add_digest(RecordedDigest { index: LogIndex(base.index), digest, checkpoint: None });
+        let end = base.moment();
+        Ok(Self {
+            history,
+            origin,
+            end,
+            faults: Vec::new(),
+            read: Vec::new(),
+            recorded: vec![end],
+            has_passed_goal: false,
+        })
+    }
+
+    /// Appends the entries of a piece that follow `end`, as far as the goal includes them.
+    fn append(&mut self, Piece { mut entries, digests, module }: Piece, goal: Goal) -> Result<(), OfflineError> {
+        entries.retain(|entry| entry.position.index.0 > self.end.log_index);
+        let mut count = 0;
+        for logged in &entries {
+            let (position, entry) = (logged.position, logged.entry.as_ref().map(Entry::decode).transpose());
+            let time_us = match entry.map_err(|source| OfflineError::Entry { position, source })? {
+                Some(Entry { time_us, command: Command::SetBack { .. }, .. }) => time_us,
+                entry => self.end.time_us.max(entry.map_or(0, |entry| entry.time_us)),
+            };
+            let next = Moment { log_index: position.index.0, time_us };
+            if !goal.includes(next) {
+                self.has_passed_goal = true;
+                break;
+            }
+            (self.end, count) = (next, count + 1);
+            if digests.binary_search_by_key(&position.index, |recorded| recorded.index).is_ok() {
+                self.recorded.push(next);
+            }
+        }
+        digests.into_iter().for_each(|recorded| self.history.add_digest(recorded));
+        module.into_iter().for_each(|module| self.history.add_module(module));
+        self.history.append(&entries[..count])
+    }
+
+    /// Fails unless `end` is the state that `goal` means.
+    fn check_goal(&self, catalog: &Catalog, base: BaseName, goal: Goal) -> Result<(), BackupError> {
+        let end = self.end;
+        let (is_reached, wanted) = match goal {
+            Goal::Newest => (end.log_index >= catalog.last_index(), "the newest state".to_owned()),
+            Goal::Index(index) => (end.log_index == index, format!("the state after entry {index}")),
+            Goal::Time(time_us) => {
+                (self.has_passed_goal || end.time_us == time_us, format!("the state of {}", utc(time_us)))
+            }
+        };
+        if is_reached {
+            return Ok(());
+        }
+        let next_base = catalog
+            .complete_bases()
+            .into_iter()
+            .find(|next| next.index > end.log_index && !goal.includes(next.moment()));
+        let unreached = end.log_index..next_base.map_or(u64::MAX, |next| next.index);
+        let damaged = self.faults.iter().filter(|fault| fault.needed_until >= end.log_index).cloned();
+        let missing =
+            catalog.missing_after(Some(base.index)).into_iter().filter(|fault| unreached.contains(&fault.needed_until));
+        let explain = |why: &str| {
+            format!("{wanted} can't be restored: {why}. The last time before it that can be restored is {end}")
+        };
+        Err(match (damaged.chain(missing).min(), next_base) {
+            (Some(fault), _) => BackupError::Damaged(explain(&fault.message)),
+            (None, Some(next)) => BackupError::Usage(explain(&format!("the backup has a gap until {}", next.moment()))),
+            (None, None) => BackupError::Usage(explain("the backup ends earlier")),
+        })
+    }
+}

@@ -1,0 +1,239 @@
+//! Keeps a store up to date with a running cluster.
+//!
+//! Each second, the follower asks all [replicas] how far they are, [reads](reading) the new entries from the most
+//! advanced one, and uploads them as a piece. Bases and pruning run beside that ([`upkeep`]). The follower has no state
+//! of its own: it finds the [`Tail`] from the names in the store.
+//!
+//! While an upload fails, the follower repeats it and doesn't talk to the nodes. They then purge their logs as usual,
+//! and report the backup's growing age. If no replica has the next entry afterwards, a new base bridges the gap.
+
+mod reading;
+mod replicas;
+mod tail;
+mod upkeep;
+mod uploader;
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::ensure;
+use replicator_client::Client;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use self::{
+    reading::{NewEntries, read_from_any},
+    replicas::{Offers, Replicas, Report},
+    tail::Tail,
+    upkeep::Upkeep,
+    uploader::{Trouble, Uploader},
+};
+use crate::{
+    BackupError, Catalog, Store,
+    names::{Gap, ObjectName},
+};
+
+/// The time between two pieces.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The time between two pieces without writes, as providers charge for each upload.
+const IDLE_PERIOD: Duration = Duration::from_mins(1);
+/// How often the follower checks that the store still has the newest base.
+const CHECK_PERIOD: Duration = Duration::from_mins(1);
+/// How long the last upload may take when the follower is stopped.
+const STOP_MAX: Duration = Duration::from_secs(5);
+
+/// Gets what the operator should know, as one sentence each.
+pub type Notes = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// Backs up the cluster until `stop` completes. With `keep`, prunes what only older states need.
+///
+/// # Errors
+/// If the store has another key, or refuses the first request. All other errors are noted, and the work is repeated.
+pub async fn follow(
+    client: Client,
+    store: Store,
+    keep: Option<Duration>,
+    notes: Notes,
+    stop: impl Future,
+) -> anyhow::Result<()> {
+    let uploader = Uploader::new(store, notes.clone());
+    let mut follower = Follower {
+        replicas: Replicas::new(client),
+        upkeep: Upkeep::new(uploader.clone(), keep),
+        trouble: Trouble::new(notes),
+        uploader,
+        tail: None,
+        report: Report::default(),
+        awaited: None,
+        uploaded_at: Instant::now(),
+        checked_at: Instant::now(),
+    };
+    tokio::select! {
+        error = follower.run() => return Err(error),
+        _ = stop => {}
+    }
+    let last_upload = async {
+        while follower.tail.is_some() && follower.step(true).await? == Next::AtOnce {}
+        anyhow::Ok(())
+    };
+    if !matches!(timeout(STOP_MAX, last_upload).await, Ok(Ok(()))) {
+        follower.uploader.note("stopped without a last upload, so the store may lack the newest writes");
+    }
+    Ok(())
+}
+
+/// When the next step is due.
+#[derive(PartialEq)]
+enum Next {
+    AtOnce,
+    AfterPeriod,
+}
+
+struct Follower {
+    replicas: Replicas,
+    uploader: Uploader,
+    upkeep: Upkeep,
+    trouble: Trouble,
+    /// None until it was found in the store, and whenever it is in doubt.
+    tail: Option<Tail>,
+    /// What the replicas are told with the next poll.
+    report: Report,
+    /// An earlier moment, and the index that was committed then, which the store hasn't reached yet.
+    awaited: Option<(Instant, u64)>,
+    uploaded_at: Instant,
+    checked_at: Instant,
+}
+
+impl Follower {
+    async fn run(&mut self) -> anyhow::Error {
+        loop {
+            match check_keys(&self.uploader.store).await {
+                Ok(()) => break,
+                Err(BackupError::Unavailable(why)) => self.trouble.begin(&why),
+                Err(error) => return error.into(),
+            }
+            sleep(PERIOD).await;
+        }
+        loop {
+            let began = Instant::now();
+            match self.step(false).await {
+                Ok(Next::AtOnce) => continue,
+                Ok(Next::AfterPeriod) => self.trouble.end("the backup goes on"),
+                Err(error) if matches!(error.downcast_ref(), Some(BackupError::Key(_))) => return error,
+                Err(error) => self.trouble.begin(&format!("{error:#}")),
+            }
+            sleep_until(began + PERIOD).await;
+        }
+    }
+
+    /// Uploads at most one piece. The future may be dropped at any point.
+    async fn step(&mut self, is_last: bool) -> anyhow::Result<Next> {
+        self.check_base().await?;
+        let (asked_at, offers) = (Instant::now(), self.replicas.poll(self.report, false).await?);
+        if offers.history != self.report.history {
+            self.uploader.note(&format!("backing up {} to {}", offers.history, self.uploader.store));
+            (self.tail, self.awaited) = (None, None);
+            self.upkeep.keep_pruning(&offers);
+            self.report = Report { history: offers.history, ..Report::default() };
+        }
+        let Some(tail) = &mut self.tail else { return self.resume(&offers, None).await };
+        let stored = tail.end.log_index;
+        ensure!(
+            offers.committed().is_none_or(|committed| committed >= stored),
+            "the store has the entries up to {stored}, and the replicas that answer have fewer. If their folders were set back, use a new store"
+        );
+        if !is_last {
+            self.upkeep.advance(tail, &offers);
+        }
+        let mut read = read_from_any(&offers, tail.end).await?;
+        if read.is_none() {
+            // A replica that answers late may still have the entries.
+            let all = self.replicas.poll(self.report, true).await?;
+            ensure!(all.history == offers.history, "the cluster has begun another history");
+            read = read_from_any(&all, tail.end).await?;
+        }
+        let Some(NewEntries { piece, name, has_writes, is_cut }) = read else {
+            return self.resume(&offers, Some(stored)).await;
+        };
+        if !piece.entries.is_empty() && (has_writes || is_cut || is_last || self.uploaded_at.elapsed() >= IDLE_PERIOD) {
+            let (digest, content) = (piece.last_digest(), piece.encode());
+            self.uploader.put(offers.history, ObjectName::Piece(name), &content).await;
+            tail.advance(name, digest, content.len() as u64);
+            (self.report.stored, self.uploaded_at) = (name.last, Instant::now());
+        }
+        self.record_progress(name.last, offers.committed().map(|committed| (asked_at, committed)));
+        Ok(if is_cut { Next::AtOnce } else { Next::AfterPeriod })
+    }
+
+    /// Notes that the store has all writes up to the entry `reached`. `committed` is the result of the last poll.
+    fn record_progress(&mut self, reached: u64, committed: Option<(Instant, u64)>) {
+        for (at, index) in self.awaited.take().into_iter().chain(committed) {
+            if index <= reached {
+                self.report.complete_at = Some(at);
+            } else {
+                self.awaited.get_or_insert((at, index));
+            }
+        }
+    }
+
+    /// Notices a store that was emptied or replaced. Further pieces would be useless there.
+    async fn check_base(&mut self) -> Result<(), BackupError> {
+        if let Some(tail) = self.tail.as_ref().filter(|_| self.checked_at.elapsed() >= CHECK_PERIOD) {
+            if !self.uploader.store.has(self.report.history, tail.base.last_part()).await? {
+                self.tail = None;
+            }
+            self.checked_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Finds the tail in the store. If there is none, or it is no further than `lost_after`, after which no replica has
+    /// the log, continues at a later base.
+    async fn resume(&mut self, offers: &Offers, lost_after: Option<u64>) -> anyhow::Result<Next> {
+        self.upkeep.stop();
+        loop {
+            let mut catalog = Catalog::without_log(&self.uploader.store, offers.history).await?;
+            catalog.check_key(&self.uploader.store).await?;
+            let first = match Tail::find(&self.uploader, &mut catalog).await? {
+                Some(tail) if Some(tail.end.log_index) > lost_after => {
+                    (self.report.stored, self.tail) = (tail.end.log_index, Some(tail));
+                    return Ok(Next::AtOnce);
+                }
+                tail => tail.map_or(0, |tail| tail.end.log_index + 1),
+            };
+            let Some(base) = catalog.complete_bases().into_iter().find(|base| base.index >= first) else {
+                self.upload_base(offers, first).await?;
+                continue;
+            };
+            self.uploader.put(offers.history, ObjectName::Gap(Gap { first, last: base.index }), &[]).await;
+            if first > 0 {
+                let base = base.moment();
+                self.uploader
+                    .note(&format!("no replica has entry {first} any more, so the backup has a gap until {base}"));
+            }
+        }
+    }
+
+    /// Uploads a base with at least the entry `index_min`. Meanwhile the replicas keep the log after it.
+    async fn upload_base(&mut self, offers: &Offers, index_min: u64) -> anyhow::Result<()> {
+        let report = Report { stored: offers.applied(), ..self.report };
+        let keep_reserving = async {
+            loop {
+                if !self.uploader.is_failing() {
+                    let _ = self.replicas.poll(report, false).await; // Without the reservation, another gap may follow.
+                }
+                sleep(PERIOD).await;
+            }
+        };
+        tokio::select! {
+            uploaded = self.upkeep.upload_base(offers, index_min) => uploaded,
+            never = keep_reserving => never,
+        }
+    }
+}
+
+/// Checks the key against all histories, so that a restored cluster isn't backed up without encryption by mistake.
+async fn check_keys(store: &Store) -> Result<(), BackupError> {
+    for history in store.histories().await? {
+        Catalog::without_log(store, history).await?.check_key(store).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,160 @@
+//! Uploads new bases and prunes, in tasks beside the one that uploads the log.
+//!
+//! A new base bounds the time of a restore, and lets older objects expire. It is first copied to a temporary file and
+//! checked there, so a slow store keeps no node busy.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use replicator_client::proto as pb;
+use replicator_environment::Environment;
+use replicator_storage::SavedSnapshot;
+use replicator_terminal::bytes;
+use tokio::{
+    task::{JoinSet, spawn_blocking},
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{Offers, PERIOD, Tail, Uploader};
+use crate::{
+    Catalog, HistoryId,
+    base::read_part,
+    download_snapshot,
+    error::describe,
+    names::{BaseName, ObjectName, engine_id},
+    prune::prune,
+    transfers::Admin,
+};
+
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
+/// A base is due when the pieces since the last one are larger than this, and than that base.
+const LOG_BYTES_MIN: u64 = 128 << 20;
+/// The longest pause after a failed base. Each attempt costs a node an image.
+const BACKOFF_MAX: Duration = Duration::from_mins(10);
+
+pub(super) struct Upkeep {
+    uploader: Uploader,
+    keep: Option<Duration>,
+    /// At most one task, which returns a new base and its size.
+    uploading: JoinSet<anyhow::Result<(BaseName, u64)>>,
+    /// At most one task.
+    pruning: JoinSet<()>,
+    /// The last index at which the store and the cluster had different digests.
+    differed_at: Option<u64>,
+    backoff: Duration,
+    upload_not_before: Instant,
+}
+
+impl Upkeep {
+    pub(super) fn new(uploader: Uploader, keep: Option<Duration>) -> Self {
+        let (uploading, pruning, now) = (JoinSet::new(), JoinSet::new(), Instant::now());
+        Self { uploader, keep, uploading, pruning, differed_at: None, backoff: PERIOD, upload_not_before: now }
+    }
+
+    /// Abandons the upload of a base, because the tail is looked for again.
+    pub(super) fn stop(&mut self) {
+        (self.uploading, self.differed_at) = (JoinSet::new(), None);
+    }
+
+    /// Takes the results of finished work, and starts what is due.
+    pub(super) fn advance(&mut self, tail: &mut Tail, offers: &Offers) {
+        if let Some(Ok(uploaded)) = self.uploading.try_join_next() {
+            match self.back_off(uploaded) {
+                Ok((base, bytes)) => (tail.base, tail.base_bytes, tail.log_bytes) = (base, bytes, 0),
+                Err(error) => self.uploader.note(&format!("{error:#}; trying again")),
+            }
+        }
+        let index = tail.end.log_index;
+        if tail.digest.zip(offers.best().stored_digest).is_some_and(|(ours, theirs)| ours != theirs) {
+            self.uploader.note(&format!("the store and the cluster differ after entry {index}, so a new base follows"));
+            (self.differed_at, tail.digest) = (Some(index), None);
+        }
+        if self.uploading.is_empty()
+            && Instant::now() >= self.upload_not_before
+            && let Some(index_min) = self.due_base(tail, offers.best())
+        {
+            self.uploading.spawn(ensure_base(self.uploader.clone(), offers.clone(), index_min));
+        }
+    }
+
+    /// Returns the index that a new base must at least have. None if no base is due.
+    fn due_base(&self, tail: &Tail, replica: &pb::ReportBackupResponse) -> Option<u64> {
+        let age = Duration::from_micros(tail.end.time_us.abs_diff(tail.base.time_us));
+        let is_outdated = age >= self.keep.unwrap_or(DAY).clamp(HOUR, DAY)
+            || tail.log_bytes > tail.base_bytes.max(LOG_BYTES_MIN)
+            || tail.base.engine != engine_id(&replica.engine);
+        let after_base = (is_outdated && tail.end.log_index > tail.base.index).then_some(tail.base.index + 1);
+        let after_difference =
+            self.differed_at.map(|index| index + 1).filter(|next| *next <= replica.applied_log_index);
+        after_base.max(after_difference).max(Some(replica.erasure_log_index)).filter(|index| *index > tail.base.index)
+    }
+
+    /// Prunes in the background from now on, also while uploads fail: that may make room in a full store.
+    pub(super) fn keep_pruning(&mut self, offers: &Offers) {
+        let Some(keep) = self.keep else { return };
+        let (uploader, history) = (self.uploader.clone(), offers.history);
+        let (node_us, asked_at) = (offers.best().time_us, Instant::now());
+        self.pruning = JoinSet::new();
+        self.pruning.spawn(async move {
+            loop {
+                // One clock that is ahead must not delete anything early.
+                let now_us = Environment::real().clock.now_us().min(node_us + asked_at.elapsed().as_micros() as i64);
+                match prune(&uploader.store, history, now_us - keep.as_micros() as i64).await {
+                    Ok(Some(first)) => uploader.note(&format!("pruned: the backup now begins at {first}")),
+                    Ok(None) => {}
+                    Err(error) => uploader.note(&format!("pruning is put off: {error}")),
+                }
+                sleep((keep / 4).clamp(PERIOD, HOUR)).await;
+            }
+        });
+    }
+
+    /// Uploads a base now, for a log that can't go on without it.
+    pub(super) async fn upload_base(&mut self, offers: &Offers, index_min: u64) -> anyhow::Result<()> {
+        sleep_until(self.upload_not_before).await;
+        let uploaded = ensure_base(self.uploader.clone(), offers.clone(), index_min).await;
+        self.back_off(uploaded).map(drop)
+    }
+
+    fn back_off<T>(&mut self, uploaded: anyhow::Result<T>) -> anyhow::Result<T> {
+        self.backoff = if uploaded.is_ok() { PERIOD } else { BACKOFF_MAX.min(2 * self.backoff) };
+        self.upload_not_before = Instant::now() + self.backoff;
+        uploaded
+    }
+}
+
+/// Returns a base with at least the entry `index_min`, and its size. Uploads one, unless a second follower has done so.
+async fn ensure_base(uploader: Uploader, offers: Offers, index_min: u64) -> anyhow::Result<(BaseName, u64)> {
+    let catalog = Catalog::without_log(&uploader.store, offers.history).await?;
+    if let Some(base) = catalog.complete_bases().pop().filter(|base| base.index >= index_min) {
+        return Ok((base, catalog.bases[&base].bytes));
+    }
+    // The least advanced of the ready replicas is rarely the primary.
+    let mut replicas = offers.all;
+    replicas.sort_by_key(|offer| (!offer.log.ready, offer.log.applied_log_index));
+    let mut failures = Vec::new();
+    for offer in replicas {
+        match save(offer.admin, offers.history, index_min).await {
+            Ok(saved) => {
+                let base = BaseName::of(&saved)?;
+                for part in 1..=base.parts {
+                    uploader.put(offers.history, ObjectName::Part(base, part), &read_part(&saved, part)?).await;
+                }
+                uploader.note(&format!("stored a base of {} at {}", bytes(saved.bytes()), base.moment()));
+                return Ok((base, saved.bytes()));
+            }
+            Err(error) => failures.push(format!("{}: {}", offer.endpoint, describe(&*error))),
+        }
+    }
+    bail!("can't get a new base from {}", failures.join("; "))
+}
+
+/// Copies and checks the current state of a replica.
+async fn save(mut admin: Admin, history: HistoryId, index_min: u64) -> anyhow::Result<SavedSnapshot> {
+    let saved = download_snapshot(&mut admin, pb::SaveSnapshotRequest::default(), &|_, _| {}).await?;
+    let info = &saved.head().manifest.info;
+    ensure!(HistoryId { cluster: info.cluster, lineage: info.lineage } == history, "the node has another history now");
+    ensure!(info.position.index.0 >= index_min, "the node lags behind");
+    Ok(spawn_blocking(|| saved.verify().map(|()| saved)).await??)
+}

@@ -1,0 +1,38 @@
+//! Continuous backups: a copy of a cluster's state and log in S3-compatible storage or a folder.
+//!
+//! A [`Store`] has *bases*, which are saved snapshots, and *pieces* of the log with the digests that the cluster had.
+//! [`follow`] writes them, outside of the nodes. A [`Catalog`] reads from their names what can be restored. [`download`]
+//! makes a history for the offline engine, whose replay must reproduce the digests, and [`verify`] replays everything.
+//!
+//! *Invariant:* no object is ever changed, and there is no index, lock or conditional write. The committed entries of a
+//! history never differ, so pieces may overlap. That makes a crash or a second writer harmless.
+//!
+//! *Invariant:* every entry before the last piece is in a piece, or in a *gap*: an object that says that these entries
+//! are absent on purpose. A gap ends at a base. So a lost object can be told from a pruned one.
+
+mod base;
+mod catalog;
+mod download;
+mod envelope;
+mod error;
+mod follow;
+mod names;
+mod piece;
+mod prune;
+mod s3;
+mod store;
+#[cfg(test)]
+mod tests;
+mod transfers;
+mod verify;
+
+pub use self::{
+    catalog::{Catalog, Fault, Moment, Span},
+    download::{Download, Goal, Progress, download},
+    error::BackupError,
+    follow::{Notes, follow},
+    names::HistoryId,
+    store::{Access, Store},
+    transfers::{download_module, download_snapshot},
+    verify::{Verdict, verify},
+};

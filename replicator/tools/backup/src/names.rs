@@ -1,0 +1,116 @@
+//! The names of objects (`docs/formats.md`). They say enough to plan a restore without reading any object.
+
+use std::fmt;
+
+use replicator_types::{ClusterId, Lineage};
+use ring::digest::{SHA256, digest};
+
+/// One history of one cluster. Each has its own folder in a store, so a restored cluster can't spoil its backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HistoryId {
+    pub cluster: ClusterId,
+    pub lineage: Lineage,
+}
+
+impl HistoryId {
+    pub(crate) fn parse(folder: &str) -> Option<Self> {
+        let (cluster, lineage) = folder.split_once('-')?;
+        Some(Self { cluster: cluster.parse().ok()?, lineage: lineage.parse().ok()? })
+    }
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.cluster, self.lineage)
+    }
+}
+
+/// Identifies a saved snapshot that is stored in parts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BaseName {
+    /// Index of the last entry that the state includes.
+    pub(crate) index: u64,
+    /// Log time of the state.
+    pub(crate) time_us: i64,
+    /// The [`engine_id`] of the programs that can load the state.
+    pub(crate) engine: u32,
+    /// The beginning of the file's seal. Two snapshots of one state are different files, whose parts must not mix.
+    pub(crate) seal: u64,
+    pub(crate) parts: u32,
+}
+
+/// Identifies the log entries from `first` to `last`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PieceName {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    /// The latest time among the entries.
+    pub(crate) time_us: i64,
+}
+
+/// Says that the entries from `first` to `last` are absent on purpose, and that there is a base at `last`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Gap {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+}
+
+/// The name of an object below the folder of its history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ObjectName {
+    /// A part of a base, counted from 1.
+    Part(BaseName, u32),
+    Piece(PieceName),
+    Gap(Gap),
+}
+
+impl ObjectName {
+    /// Returns None for any name that this program wouldn't write.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let index = |digits: &str| digits.parse::<i64>().ok().map(i64::unsigned_abs);
+        let name = match text.split(['/', '-']).collect::<Vec<_>>()[..] {
+            ["base", last, time, engine, seal, part, "of", parts] => {
+                let (engine, seal) = (u32::from_str_radix(engine, 16).ok()?, u64::from_str_radix(seal, 16).ok()?);
+                let (time_us, parts) = (time.parse().ok()?, parts.parse().ok()?);
+                Self::Part(BaseName { index: index(last)?, time_us, engine, seal, parts }, part.parse().ok()?)
+            }
+            ["log", last, first, time] => {
+                Self::Piece(PieceName { first: index(first)?, last: index(last)?, time_us: time.parse().ok()? })
+            }
+            ["gap", last, first] => Self::Gap(Gap { first: index(first)?, last: index(last)? }),
+            _ => return None,
+        };
+        let is_possible = match name {
+            Self::Part(base, part) => (1..=base.parts).contains(&part),
+            Self::Piece(PieceName { first, last, .. }) | Self::Gap(Gap { first, last }) => first <= last,
+        };
+        (is_possible && name.to_string() == text).then_some(name)
+    }
+
+    /// Returns the highest index at which a store's first base may be while this object is still needed.
+    pub(crate) const fn needed_until(self) -> u64 {
+        match self {
+            Self::Part(base, _) => base.index,
+            Self::Piece(piece) => piece.last.saturating_sub(1),
+            Self::Gap(gap) => gap.last,
+        }
+    }
+}
+
+impl fmt::Display for ObjectName {
+    /// Writes the last index first, so that a listing can begin at the piece that has a certain entry.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Part(BaseName { index, time_us, engine, seal, parts }, part) => {
+                write!(f, "base/{index:020}-{time_us}-{engine:08x}-{seal:016x}-{part}-of-{parts}")
+            }
+            Self::Piece(PieceName { first, last, time_us }) => write!(f, "log/{last:020}-{first}-{time_us}"),
+            Self::Gap(Gap { first, last }) => write!(f, "gap/{last:020}-{first}"),
+        }
+    }
+}
+
+/// Shortens the fingerprint of a wasm engine for the name of a base.
+pub(crate) fn engine_id(fingerprint: &str) -> u32 {
+    u32::from_be_bytes(*digest(&SHA256, fingerprint.as_bytes()).as_ref().first_chunk().expect("a SHA-256 has 32 bytes"))
+}

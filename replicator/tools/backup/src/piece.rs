@@ -1,0 +1,56 @@
+//! A piece of the log: consecutive entries, with all that is needed to replay them and to check the result.
+
+use bytes::Bytes;
+use replicator_offline::{HistoryEntry, RecordedDigest};
+use replicator_types::codec::{self, Format};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    BackupError, HistoryId, Store,
+    names::{ObjectName, PieceName},
+    store::OBJECT_BYTES_MAX,
+};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Piece {
+    pub(crate) entries: Vec<HistoryEntry>,
+    /// What the replica had computed after some of the entries, in their order.
+    pub(crate) digests: Vec<RecordedDigest>,
+    /// The module that the first entry activates. No other entry is an activation.
+    pub(crate) module: Option<Bytes>,
+}
+
+impl Format for Piece {
+    const WHAT: &'static str = "piece of a backup's log";
+}
+
+impl Piece {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let encoded = codec::encode(&self);
+        drop(self);
+        lz4_flex::compress_prepend_size(&encoded)
+    }
+
+    /// Decodes the content of the object `name`.
+    pub(crate) fn decode(history: HistoryId, name: PieceName, content: &[u8]) -> Result<Self, BackupError> {
+        let sized = lz4_flex::block::uncompressed_size(content).ok().filter(|(bytes, _)| *bytes <= OBJECT_BYTES_MAX);
+        let encoded = sized.and_then(|(bytes, block)| lz4_flex::decompress(block, bytes).ok());
+        let fits = |piece: &Self| piece.entries.iter().map(|entry| entry.position.index.0).eq(name.first..=name.last);
+        encoded.and_then(|encoded| codec::decode(&encoded).ok()).filter(fits).ok_or_else(|| {
+            BackupError::Damaged(format!(
+                "{history}/{} doesn't have the entries that it names",
+                ObjectName::Piece(name)
+            ))
+        })
+    }
+
+    pub(crate) async fn get(store: &Store, history: HistoryId, name: PieceName) -> Result<Self, BackupError> {
+        Self::decode(history, name, &store.get(history, ObjectName::Piece(name)).await?)
+    }
+
+    /// Returns the running digest after the last entry, if the replica still had it.
+    pub(crate) fn last_digest(&self) -> Option<u64> {
+        let (recorded, last) = self.digests.last().zip(self.entries.last())?;
+        (recorded.index == last.position.index).then_some(recorded.digest.0)
+    }
+}

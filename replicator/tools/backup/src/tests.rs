@@ -1,0 +1,236 @@
+//! Damages and prunes a small store in a folder. Whatever is then restored must be what the original machine had.
+
+use std::{fs, path::PathBuf, sync::Arc};
+
+use bytes::Bytes;
+use replicator_machine::{Command, Entry, Genesis, Limits, Machine, engine_fingerprint};
+use replicator_offline::{History as _, HistoryEntry, Modules, RecordedDigest, Replay};
+use replicator_storage::{ImageInfo, ImageStoreOptions, NodeDir};
+use replicator_types::{ClusterId, Digest, Lineage, LogIndex, Position, Seed};
+use tempfile::TempDir;
+
+use crate::{
+    Access, Catalog, Goal, HistoryId, Store, Verdict, download,
+    names::{BaseName, Gap, ObjectName, PieceName, engine_id},
+    piece::Piece,
+    prune::prune,
+    verify,
+};
+
+const HISTORY: HistoryId = HistoryId { cluster: ClusterId([1; 16]), lineage: Lineage(2) };
+const LAST: u64 = 18;
+const BASES: [u64; 3] = [2, 5, 14];
+/// Two of the pieces overlap, and one reaches across a base.
+const PIECES: [(u64, u64); 7] = [(3, 3), (4, 6), (7, 8), (7, 9), (10, 10), (15, 16), (17, LAST)];
+const GAPS: [Gap; 2] = [Gap { first: 0, last: 2 }, Gap { first: 11, last: 14 }];
+
+const fn time_of(index: u64) -> i64 {
+    1_000 * index as i64
+}
+
+struct Backup {
+    folder: TempDir,
+    store: Store,
+    /// The hash of the whole state after each entry.
+    states: Vec<Digest>,
+}
+
+impl Backup {
+    /// Runs a machine, and stores its history. `change` may alter each piece first.
+    async fn new(change: impl Fn(&mut Piece)) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(folder.path(), &Access::default(), false).unwrap();
+        let guest = Bytes::from(wat::parse_str(include_str!("../../../machine/tests/machine/guest.wat")).unwrap());
+        let mut modules = Modules::default();
+        let genesis = Genesis {
+            cluster: HISTORY.cluster,
+            lineage: HISTORY.lineage,
+            module: modules.add(guest.clone()),
+            app_config: Bytes::new(),
+            limits: Limits { request_bytes: 100, memory_pages: 8, ..Limits::default() },
+            engine: engine_fingerprint(),
+        };
+        let (mut machine, mut log, mut states) = (Machine::new(Arc::new(modules)), Vec::new(), Vec::new());
+        for index in 0..=LAST {
+            let command = match index {
+                0 => Command::Genesis(Box::new(genesis.clone())),
+                _ if index % 2 == 0 => Command::Tick,
+                _ => Command::OpenSession { ttl_us: 0 },
+            };
+            let (position, entry) =
+                (Position::new(1, index), Entry { time_us: time_of(index), seed: Seed([3; 16]), command });
+            machine.apply(position, &entry).unwrap();
+            let checkpoint = machine.checkpoint().unwrap().filter(|_| index % 2 == 0);
+            let recorded = RecordedDigest { index: position.index, digest: machine.digest(), checkpoint };
+            log.push((HistoryEntry { position, entry: Some(entry.encode().into()) }, recorded));
+            states.push(machine.state_hash());
+            if BASES.contains(&index) {
+                put_base(&store, &mut machine, &guest).await;
+            }
+        }
+        for (first, last) in PIECES {
+            let (entries, digests) = log[first as usize..=last as usize].iter().cloned().unzip();
+            let mut piece = Piece { entries, digests, module: None };
+            change(&mut piece);
+            store
+                .put(HISTORY, ObjectName::Piece(PieceName { first, last, time_us: time_of(last) }), &piece.encode())
+                .await
+                .unwrap();
+        }
+        for gap in GAPS {
+            store.put(HISTORY, ObjectName::Gap(gap), &[]).await.unwrap();
+        }
+        Self { folder, store, states }
+    }
+
+    fn path(&self, name: ObjectName) -> PathBuf {
+        self.folder.path().join(format!("{HISTORY}/{name}"))
+    }
+
+    async fn catalog(&self) -> Catalog {
+        Catalog::read(&self.store, HISTORY).await.unwrap()
+    }
+
+    /// Returns the index of the restored state, which must be that of the original machine.
+    async fn restore(&self, goal: Goal) -> anyhow::Result<u64> {
+        let download = download(&self.store, HISTORY, goal, &|_, _| {}).await?;
+        let end = LogIndex(download.end.log_index);
+        let mut replay = Replay::begin(&download.history, end, download.history.modules())?;
+        replay.run_to(end, &mut |_| {})?;
+        assert_eq!(replay.machine().state_hash(), self.states[end.0 as usize]);
+        Ok(end.0)
+    }
+
+    /// Verifies the store, and checks that exactly the times of the verdict can be restored.
+    async fn verify(&self, case: &str) -> (Verdict, Vec<(u64, u64)>) {
+        let verdict = verify(&self.store, &self.catalog().await, &|_, _| {}).await.unwrap();
+        let spans = Vec::from_iter(verdict.spans.iter().map(|span| (span.first.log_index, span.last.log_index)));
+        for index in 0..=LAST + 1 {
+            let is_promised = spans.iter().any(|(first, last)| (*first..=*last).contains(&index));
+            let restored = self.restore(Goal::Time(time_of(index))).await;
+            assert_eq!(restored.as_ref().ok(), is_promised.then_some(&index), "{case}: {spans:?}, {restored:?}");
+        }
+        (verdict, spans)
+    }
+}
+
+/// Stores the state of `machine` as a base of two parts.
+async fn put_base(store: &Store, machine: &mut Machine, module: &[u8]) {
+    let (folder, image) = (tempfile::tempdir().unwrap(), machine.image().unwrap());
+    let (dir, index) = (NodeDir::open(folder.path(), "n1").unwrap(), image.position().index.0);
+    let info = ImageInfo {
+        position: image.position(),
+        lineage: HISTORY.lineage,
+        cluster: HISTORY.cluster,
+        module: image.module(),
+        engine: engine_fingerprint(),
+        digest: image.digest().0.into(),
+        extra: Vec::new(),
+        created_us: 0,
+    };
+    dir.modules().unwrap().put(module).unwrap();
+    let mut writer = dir.snapshots("snapshots", ImageStoreOptions::default()).unwrap().begin(info).unwrap();
+    image.write_to(&mut writer).unwrap();
+    writer.finish().unwrap();
+    drop(dir);
+    let (source, mut file) = (NodeDir::saved(folder.path(), None, "test", 0).unwrap().unwrap(), Vec::new());
+    while (file.len() as u64) < source.bytes() {
+        file.extend(source.read_at(file.len() as u64, 1 << 20).unwrap().bytes);
+    }
+    let base = BaseName { index, time_us: time_of(index), engine: engine_id(&engine_fingerprint()), seal: 7, parts: 2 };
+    for (part, content) in (1..).zip([&file[..100], &file[100..]]) {
+        store.put(HISTORY, ObjectName::Part(base, part), content).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn intact_store_restores_all_times_outside_its_gap() {
+    let backup = Backup::new(|_| {}).await;
+    let (verdict, spans) = backup.verify("intact").await;
+    assert_eq!((verdict.faults.len(), spans), (0, vec![(2, 10), (14, LAST)]));
+    assert_eq!(backup.catalog().await.spans(), verdict.spans);
+    assert_eq!(backup.restore(Goal::Newest).await.unwrap(), LAST);
+    assert_eq!(backup.restore(Goal::Time(time_of(4) - 1)).await.unwrap(), 3);
+    for (time_us, why) in [(1_999, "begins later"), (10_001, "has a gap until"), (18_001, "ends earlier")] {
+        let error = backup.restore(Goal::Time(time_us)).await.unwrap_err().to_string();
+        assert!(error.contains(why), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn each_deleted_cut_changed_or_foreign_object_is_noticed() {
+    let backup = Backup::new(|_| {}).await;
+    let names = Vec::from_iter(backup.catalog().await.names());
+    for (name, other) in names.iter().zip(names.iter().cycle().skip(1)) {
+        let (path, object) = (backup.path(*name), fs::read(backup.path(*name)).unwrap());
+        let mut changed = object.clone();
+        changed[object.len() / 2] ^= 4;
+        for damaged in [&object[..object.len() - 1], &changed, &fs::read(backup.path(*other)).unwrap()] {
+            fs::write(&path, damaged).unwrap();
+            let (verdict, _) = backup.verify(&format!("damaged {name}")).await;
+            assert!(
+                verdict.faults.len() == 1
+                    && verdict.faults.iter().all(|fault| fault.message.contains(&name.to_string())),
+                "{name}: {verdict:?}"
+            );
+            match backup.restore(Goal::Newest).await {
+                Ok(index) => assert_eq!(index, LAST),
+                Err(error) => assert!(error.to_string().contains(&name.to_string()), "{name}: {error}"),
+            }
+        }
+        fs::remove_file(&path).unwrap();
+        let (verdict, spans) = backup.verify(&format!("deleted {name}")).await;
+        // Nothing refers to the newest piece, so without it the store is as it was a moment earlier.
+        let end = if matches!(name, ObjectName::Piece(piece) if piece.last == LAST) { 16 } else { LAST };
+        assert!(!verdict.faults.is_empty() || spans == [(2, 10), (14, end)], "{name}: {spans:?}");
+        match backup.restore(Goal::Newest).await {
+            Ok(index) => assert_eq!(index, end),
+            Err(error) => assert!(error.to_string().contains("is missing"), "{name}: {error}"),
+        }
+        fs::write(&path, object).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn replay_must_reproduce_the_digest_and_the_state_hash() {
+    let changes: [fn(&mut RecordedDigest); 2] = [|at| at.digest.0 ^= 1, |at| at.checkpoint = Some(Digest(1))];
+    for change in changes {
+        let backup = Backup::new(|piece| piece.digests.iter_mut().filter(|at| at.index.0 == 16).for_each(change)).await;
+        let (verdict, spans) = backup.verify("another state").await;
+        assert_eq!(spans, [(2, 10), (14, 15)]);
+        assert!(verdict.faults.first().unwrap().message.contains("after entry 16, the replay has another state"));
+    }
+}
+
+#[tokio::test]
+async fn pruning_keeps_exactly_what_the_kept_times_need() {
+    let backup = Backup::new(|_| {}).await;
+    let unfinished = format!("{}#1", backup.path(backup.catalog().await.names().next().unwrap()).display());
+    fs::write(&unfinished, "orders").unwrap();
+    for (since, kept, objects) in
+        [(4, &[(2, 10), (14, LAST)][..], 15), (13, &[(5, 10), (14, LAST)], 12), (99, &[(14, LAST)], 6)]
+    {
+        prune(&backup.store, HISTORY, time_of(since)).await.unwrap();
+        let (verdict, spans) = backup.verify("pruned").await;
+        assert_eq!((verdict.faults.len(), &spans[..], backup.catalog().await.object_count()), (0, kept, objects));
+    }
+    assert!(!fs::exists(unfinished).unwrap());
+}
+
+#[tokio::test]
+async fn nothing_is_pruned_in_favour_of_a_damaged_base() {
+    let backup = Backup::new(|_| {}).await;
+    fs::write(backup.path(backup.catalog().await.complete_bases()[1].last_part()), "").unwrap();
+    prune(&backup.store, HISTORY, time_of(8)).await.unwrap_err();
+    assert_eq!(backup.restore(Goal::Index(8)).await.unwrap(), 8);
+}
+
+#[tokio::test]
+async fn interrupted_pruning_is_no_fault_and_is_finished_later() {
+    let backup = Backup::new(|_| {}).await;
+    backup.store.put(HISTORY, ObjectName::Gap(Gap { first: 0, last: 14 }), &[]).await.unwrap();
+    backup.store.delete_before(HISTORY, "base", 14).await.unwrap();
+    assert!(backup.verify("half pruned").await.0.faults.is_empty());
+    prune(&backup.store, HISTORY, time_of(14)).await.unwrap();
+    assert_eq!(backup.catalog().await.object_count(), 6);
+}

@@ -1,0 +1,129 @@
+//! Proves that a backup gives the states that the cluster had.
+//!
+//! Every object is read. The log is replayed from each base to the next one. The replay must reproduce each stored
+//! digest, and end with exactly the state of the next base.
+
+use std::collections::BTreeSet;
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use replicator_machine::{Halt, engine_fingerprint, with_apply_stack};
+use replicator_offline::{History as _, OfflineError, Replay};
+use replicator_types::{Digest, LogIndex};
+
+use crate::{
+    Catalog, Download, Fault, Goal, Progress, Span, Store,
+    error::fault_of,
+    names::{BaseName, ObjectName, engine_id},
+};
+
+/// The result of a verification.
+#[derive(Debug, Default)]
+pub struct Verdict {
+    /// The periods that can be restored. Of those for another engine, only the checksums were verified.
+    pub spans: Vec<Span>,
+    pub faults: BTreeSet<Fault>,
+    pub replayed_entries: u64,
+    pub compared_digests: usize,
+}
+
+/// Verifies the objects in `catalog`. Blocks its thread while it replays.
+///
+/// # Errors
+/// If the store or this machine fails, or the key is wrong. Damage is part of the verdict.
+pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) -> anyhow::Result<Verdict> {
+    catalog.check_key(store).await?;
+    let (history, bases, total) = (catalog.history, catalog.complete_bases(), catalog.bytes());
+    let mut verdict = Verdict { faults: catalog.missing().into_iter().collect(), ..Verdict::default() };
+    let (mut read, mut ends, mut done) = (Vec::new(), Vec::new(), 0);
+    // The newest base comes first. If one is damaged, the replay from the base before it goes on in its place.
+    let mut next: Option<(BaseName, Option<Digest>)> = None;
+    for base in bases.into_iter().rev() {
+        let until = next.map_or(u64::MAX, |(next, _)| next.index);
+        let downloaded =
+            Download::from_base(store, catalog, base, Goal::Index(until), &|bytes, _| progress(done + bytes, total))
+                .await;
+        let mut download = match fault_of(downloaded)? {
+            Ok(download) => download,
+            Err(message) => {
+                verdict.faults.insert(Fault { needed_until: base.index, message });
+                continue;
+            }
+        };
+        done +=
+            catalog.bases[&base].bytes + catalog.pieces_within(base.index, until).map(|(_, bytes)| bytes).sum::<u64>();
+        read.extend((1..=base.parts).map(|part| ObjectName::Part(base, part)).chain(download.read.drain(..)));
+        verdict.faults.extend(download.faults.drain(..));
+        let mut base_hash = None;
+        if base.engine == engine_id(&engine_fingerprint()) {
+            let end_hash = next.and_then(|(_, hash)| hash).filter(|_| download.end.log_index == until);
+            let replayed = with_apply_stack(|| replay(&download, base, &mut base_hash, end_hash))?;
+            verdict.record_replay(catalog, &mut download, base, replayed)?;
+        }
+        ends.push((base, download.end));
+        next = Some((base, base_hash));
+    }
+    ends.into_iter().rev().for_each(|(base, end)| Span::add(&mut verdict.spans, base, end));
+    read.sort_unstable();
+    let unread = catalog.names().filter(|name| read.binary_search(name).is_err());
+    let mut checked = stream::iter(unread)
+        .map(|name| store.get(history, name).map(move |content| (name, content.map(drop))))
+        .buffered(8);
+    while let Some((name, result)) = checked.next().await {
+        verdict
+            .faults
+            .extend(fault_of(result)?.err().map(|message| Fault { needed_until: name.needed_until(), message }));
+    }
+    // Objects may have been pruned meanwhile.
+    let floor = Catalog::without_log(store, history).await?.floor();
+    verdict.faults.retain(|fault| fault.needed_until >= floor);
+    Ok(verdict)
+}
+
+impl Verdict {
+    /// Counts a replay. If it has stopped early, moves the download's end back to the last state that was equal.
+    fn record_replay(
+        &mut self,
+        catalog: &Catalog,
+        download: &mut Download,
+        base: BaseName,
+        replayed: Result<(), OfflineError>,
+    ) -> Result<(), OfflineError> {
+        if let Err(error) = replayed {
+            let index = match error {
+                OfflineError::Halt { position, source: Halt::AwaitsEngine { .. } } => position.index.0,
+                OfflineError::Differs(LogIndex(index)) => {
+                    let piece = catalog.pieces_within(index.saturating_sub(1), index).next();
+                    let object = piece.map_or(base.last_part(), |(piece, _)| ObjectName::Piece(piece));
+                    self.faults.insert(Fault {
+                        needed_until: base.index,
+                        message: format!("{}/{object}: {error}", catalog.history),
+                    });
+                    index
+                }
+                error => return Err(error),
+            };
+            download.recorded.retain(|moment| moment.log_index < index);
+            download.end = download.recorded.last().copied().unwrap_or(base.moment());
+        }
+        self.replayed_entries += download.end.log_index - base.index;
+        self.compared_digests += download.recorded.len();
+        Ok(())
+    }
+}
+
+/// Replays a download. Sets `base_hash` to the hash of its whole first state, and compares the last one with `end_hash`.
+fn replay(
+    download: &Download,
+    base: BaseName,
+    base_hash: &mut Option<Digest>,
+    end_hash: Option<Digest>,
+) -> Result<(), OfflineError> {
+    let (history, end) = (&download.history, LogIndex(download.end.log_index));
+    let mut replay = Replay::begin(history, LogIndex(base.index), history.modules())?;
+    *base_hash = Some(replay.machine().state_hash());
+    replay.run_to(end, &mut |_| {})?;
+    match end_hash {
+        Some(hash) if hash != replay.machine().state_hash() => Err(OfflineError::Differs(end)),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,62 @@
+//! `replicator backup restore`: replays a store into a saved snapshot, and restores that like any other.
+
+use std::path::PathBuf;
+
+use anyhow::anyhow;
+use clap::Args;
+use replicator_backup::Goal;
+use replicator_offline::OfflineError;
+use replicator_types::LogIndex;
+
+use super::store::ReadStoreArgs;
+use crate::{
+    Failure, output, run_until_signal,
+    snapshot::{
+        restore::NewNodeArgs,
+        until::{parse_time, save_at},
+    },
+};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Use the same options as for starting the node, or its configuration file. Its folder must be empty. The log is replayed on this \
+machine, and compared with the digests that the cluster had. TMPDIR needs room for three copies of the compressed state, and the \
+log since the last base.")]
+pub struct RestoreArgs {
+    /// s3://BUCKET/PATH, or a folder
+    #[arg(value_name = "STORE", env = "REPLICATOR_BACKUP_STORE")]
+    store: PathBuf,
+    /// Restore the state of this time, in UTC: "2026-12-22 14:05:30". Default: the newest state
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<i64>,
+    #[command(flatten)]
+    reading: ReadStoreArgs,
+    #[command(flatten)]
+    node: NewNodeArgs,
+}
+
+pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
+    let (config, format) = (args.node.config_of_blank_node()?, args.node.output.output);
+    let download = args.reading.download(&args.store, args.until.map_or(Goal::Newest, Goal::Time), format).await?;
+    output::print_remark(format, &format!("replaying until {}", download.end));
+    // Returning drops the folder, which deletes the unencrypted state.
+    let scratch = tempfile::tempdir().map_err(OfflineError::Scratch)?;
+    let file = scratch.path().join("state.snapshot");
+    let replaying = tokio::task::spawn_blocking({
+        let file = file.clone();
+        move || {
+            let (last, origin) = (LogIndex(download.end.log_index), &download.origin);
+            save_at(&download.history, last, (&origin.node, &origin.mode), &file, format)
+        }
+    });
+    let restoring = async {
+        replaying.await?.map_err(|failure| match failure {
+            Failure::Damage(error) => {
+                Failure::Damage(anyhow!("{error}. `replicator backup verify` shows which times can be restored"))
+            }
+            other => other,
+        })?;
+        args.node.restore(&config, &file).await
+    };
+    run_until_signal(restoring).await?
+}

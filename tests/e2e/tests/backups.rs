@@ -1,0 +1,225 @@
+//! Continuous backups to a folder and to S3: outages, earlier times, keys, pruning, and what operators see.
+
+#[path = "backups/disaster.rs"]
+mod disaster;
+#[path = "backups/store.rs"]
+pub(crate) mod store;
+
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use jiff::Timestamp;
+use replicator_client::proto::RollbackModuleRequest;
+use replicator_tests::{
+    Cluster, PATIENCE, Scenario, module, python, replicator, run, run_command, scenario, source, wait_until,
+    wait_until_within,
+};
+use serde_json::Value;
+
+use self::store::{Kind, TestStore};
+
+/// Returns the age of the backup as the first node reports it.
+async fn age(cluster: &Cluster) -> Result<Duration> {
+    let backup = cluster.status(0).await?.backup.context("no backup has reported")?;
+    Ok(Duration::from_millis(backup.age_ms.context("the backup has never been complete")?))
+}
+
+/// Waits until the first node says that all writes so far are in the store.
+pub(crate) async fn wait_backed_up(cluster: &Cluster) -> Result<()> {
+    let began = Instant::now();
+    wait_until_within(3 * PATIENCE, "the backup is complete", async || {
+        let (waited, age) = (began.elapsed(), age(cluster).await?);
+        // The node takes the report for as much newer as it was under way.
+        ensure!(age + Duration::from_millis(300) < waited, "it is {age:?} old");
+        Ok(())
+    })
+    .await
+}
+
+/// Adds 1 to a counter. Returns a time between this write and the next one.
+async fn add(cluster: &Cluster) -> Result<String> {
+    cluster.replicator(&["call", "add a 1"]).await?.exits(0)?;
+    Ok(Timestamp::now().to_string())
+}
+
+async fn listed(store: &TestStore) -> Result<Value> {
+    Ok(store.run("list", &[]).await?.exits(0)?.json()?["histories"][0].take())
+}
+
+#[test]
+fn folder_that_was_away_for_long_has_a_gap() {
+    scenario(async |s| outlast_the_log(s, Kind::Folder).await);
+}
+
+#[test]
+#[ignore = "needs MinIO"]
+fn s3_that_was_away_for_long_has_a_gap() {
+    scenario(async |s| outlast_the_log(s, Kind::Minio).await);
+}
+
+async fn outlast_the_log(s: &Scenario, kind: Kind) -> Result<()> {
+    let mut store = TestStore::new(s, kind).await?;
+    let mut cluster = s.prepare_with(1, 0, "[images]\nreserved_log_bytes = 0\n").await?;
+    cluster.start_all().await?;
+    cluster.init(&module("counter"), &[]).await?;
+    let _follow = store.follow(&cluster, &[])?;
+    wait_backed_up(&cluster).await?;
+    let before = add(&cluster).await?;
+    add(&cluster).await?;
+    wait_backed_up(&cluster).await?;
+    store.leave().await?;
+    add(&cluster).await?;
+    store.wait_for_note("can't write to").await?;
+    let within = add(&cluster).await?;
+    let last = cluster.status(0).await?.applied_log_index;
+    for _ in 0..2 {
+        add(&cluster).await?;
+        cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
+    }
+    cluster.wait_status(0, "the log is purged", |status| status.purged_log_index >= last).await?;
+    store.come_back()?;
+    wait_backed_up(&cluster).await?;
+    add(&cluster).await?;
+    wait_backed_up(&cluster).await?;
+    let verified = store.run("verify", &[]).await?.exits(0)?.json()?;
+    let spans = &listed(&store).await?["restorable"];
+    ensure!(
+        spans.as_array().map(Vec::len) == Some(2) && *spans == verified["histories"][0]["restorable"],
+        "{spans}, {verified}"
+    );
+
+    cluster[0].kill()?;
+    let config = cluster[0].config.display().to_string();
+    store.run("restore", &["--config", &config]).await?.exits(1)?.complains_of(&["isn't empty"])?;
+    cluster.wipe(0)?;
+    store.run("restore", &["--config", &config, "--until", &within]).await?.exits(2)?.complains_of(&["gap"])?;
+    store.restore(&mut cluster, &[]).await?;
+    cluster.expect_counter("a", 7).await?;
+
+    // The command follows the restored cluster into a second history, and leaves the first one alone.
+    wait_backed_up(&cluster).await?;
+    cluster[0].kill()?;
+    cluster.wipe(0)?;
+    let lineage = verified["histories"][0]["lineage"].as_str().context("no lineage")?;
+    store.run("restore", &["--config", &config]).await?.exits(2)?.complains_of(&["--lineage", lineage])?;
+    store.restore(&mut cluster, &["--lineage", lineage, "--until", &before]).await?;
+    cluster.expect_counter("a", 1).await
+}
+
+#[test]
+fn encrypted_store_is_exported_pruned_and_watched() {
+    scenario(async |s| {
+        let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("hall")).await?);
+        let key = s.file("key", format!("\u{feff}{}\r\n", "0A".repeat(32)))?.display().to_string();
+        let wrong_key = s.file("wrong-key", "0b".repeat(32))?.display().to_string();
+        let mut follow = store.follow(&cluster, &["--key-file", &key, "--keep", "1s"])?;
+        wait_backed_up(&cluster).await?;
+        cluster.replicator(&["call", "book", "1-1", "ann"]).await?.exits(0)?;
+        let between = Timestamp::now().to_string();
+        cluster.replicator(&["call", "book", "1-2", "bob"]).await?.exits(0)?;
+        wait_backed_up(&cluster).await?;
+        let export = async |flags: &[&str]| {
+            run(
+                &replicator(),
+                [&["export", "seats", "--from", &store.location, "--key-file", &key], flags].concat(),
+                &[],
+            )
+            .await
+        };
+        let (then, now) = (export(&["--at", &between]).await?.exits(0)?.stdout, export(&[]).await?.exits(0)?.stdout);
+        ensure!(then.contains("ann") && !then.contains("bob") && now.contains("bob"), "{then}, {now}");
+        for (flags, why) in [(&[][..], "key is missing"), (&["--key-file", &wrong_key], "wrong key")] {
+            store.run("verify", flags).await?.exits(2)?.complains_of(&[why])?;
+            store
+                .run("follow", &[flags, &["--endpoints", &cluster.endpoints()[0]]].concat())
+                .await?
+                .exits(2)?
+                .complains_of(&[why])?;
+        }
+
+        let (idle, applied) = (listed(&store).await?, cluster.status(0).await?.applied_log_index);
+        cluster.wait_status(0, "a tick", |status| status.applied_log_index > applied).await?;
+        wait_backed_up(&cluster).await?;
+        ensure!(listed(&store).await? == idle, "ticks were uploaded at once");
+
+        cluster.replicator(&["erase"]).await?.exits(0)?;
+        store.wait_for_note("pruned").await?;
+        export(&["--at", &between]).await?.exits(2)?.complains_of(&["begins later"])?;
+        ensure!(export(&[]).await?.exits(0)?.stdout == now, "pruning has changed the newest state");
+        store.run("verify", &["--key-file", &key]).await?.exits(0)?;
+
+        follow.kill().await?;
+        let died_at = Instant::now();
+        cluster[0].kill()?;
+        cluster.restart(0).await?;
+        ensure!(died_at.elapsed() < age(&cluster).await?, "the backup doesn't age");
+        ensure!(cluster.replicator(&["status"]).await?.stdout.contains(" s old"), "`status` doesn't show the age");
+        cluster.replicator(&["backup", "forget"]).await?.exits(0)?;
+        ensure!(cluster.status(0).await?.backup.is_none(), "the node still expects a backup");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs Python's cryptography"]
+fn another_library_decrypts_a_base() {
+    scenario(async |s| {
+        let (store, cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
+        let (key, snapshot) = (s.file("key", "1f".repeat(32))?, s.dir().join("decrypted"));
+        let _follow = store.follow(&cluster, &["--key-file", &key.display().to_string()])?;
+        store.wait_for_note("stored a base").await?;
+        let script = source().join("tests/e2e/tests/backups/decrypt.py");
+        run(&python()?, [&script, Path::new(&store.location), &key, &snapshot], &[]).await?.exits(0)?;
+        run(&replicator(), ["snapshot", "inspect", &snapshot.display().to_string()], &[]).await?.exits(0).map(drop)
+    });
+}
+
+#[test]
+#[ignore = "needs MinIO"]
+fn s3_with_more_objects_than_one_listing_is_restored_and_pruned() {
+    scenario(async |s| {
+        let (store, mut cluster) = (TestStore::new(s, Kind::Minio).await?, s.cluster(1, &module("counter")).await?);
+        let endpoint = cluster.endpoints().remove(0);
+        for (location, password, why) in
+            [("s3://backups", "wrong", "SignatureDoesNotMatch"), ("s3://other", "testsecret", "NoSuchBucket")]
+        {
+            let mut follow = store.command(&["backup", "follow", location, "--endpoints", &endpoint]);
+            follow.env("AWS_SECRET_ACCESS_KEY", password);
+            run_command(follow, PATIENCE).await?.exits(1)?.complains_of(&[why])?;
+        }
+        let mut follow = store.follow(&cluster, &[])?;
+        wait_backed_up(&cluster).await?;
+        // Each swap begins a piece.
+        cluster.replicator(&["module", "activate", &s.next_version(&module("counter"))?]).await?.exits(0)?;
+        let mut admin = cluster.client()?.admin(&endpoint).await?;
+        for _ in 0..1_010 {
+            admin.rollback_module(RollbackModuleRequest::default()).await?;
+        }
+        wait_backed_up(&cluster).await?;
+        follow.kill().await?;
+        follow = store.follow(&cluster, &["--keep", "1s"])?;
+        add(&cluster).await?;
+        wait_backed_up(&cluster).await?;
+        let verified = store.run("verify", &[]).await?.exits(0)?.json()?["histories"][0].take();
+        ensure!(
+            verified["objects"].as_u64() > Some(1_010) && verified["compared_digests"].as_u64() > Some(1_010),
+            "{verified}"
+        );
+
+        cluster.replicator(&["erase"]).await?.exits(0)?;
+        wait_until("the old pieces are pruned", async || {
+            let left = listed(&store).await?;
+            ensure!(left["objects"].as_u64() < Some(5), "{left}");
+            Ok(())
+        })
+        .await?;
+        follow.kill().await?;
+        cluster[0].kill()?;
+        cluster.wipe(0)?;
+        store.restore(&mut cluster, &[]).await?;
+        cluster.expect_counter("a", 1).await
+    });
+}

@@ -1,0 +1,70 @@
+//! A restored cluster that holds the module's requests until the operator ends or releases them.
+
+use anyhow::{Context as _, ensure};
+use replicator_tests::{module, scenario, wait_until};
+use serde_json::json;
+
+use super::{Phase, TicketServer, order_ticket};
+use crate::backups::{
+    store::{Kind, TestStore},
+    wait_backed_up,
+};
+
+#[test]
+fn held_requests_outlast_an_image_and_a_failover() {
+    scenario(async |s| {
+        let (server, store) = (TicketServer::start().await?, TestStore::new(s, Kind::Folder).await?);
+        let (host, secret) = (server.url.split('/').nth(2).context("no host")?, s.file("secret", "s3cret")?);
+        let settings = format!("[[fetch_host]]\nhost = \"{host}\"\nsecret_files = {{ mail = {secret:?} }}\n");
+        let config = s.file("hall.json", json!({ "ticket_url": server.url }).to_string())?.display().to_string();
+        let mut cluster = s.cluster_by("majority", &settings, &module("hall"), &["--app-config", &config]).await?;
+        let mut follow = store.follow(&cluster, &[])?;
+        order_ticket(&cluster, &server, Phase::During, "1-1").await?;
+        wait_backed_up(&cluster).await?;
+        follow.kill().await?;
+        cluster.kill(&[0, 1, 2])?;
+        (0..3).try_for_each(|index| cluster.wipe(index))?;
+
+        store.restore(&mut cluster, &["--hold-fetches"]).await?.complains_of(&["pending request POST", &server.url])?;
+        let sent_before = server.requests();
+        cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
+        (1..3).try_for_each(|index| cluster[index].start(&[]))?;
+        cluster.replicator(&["status", "--wait", "ready"]).await?.exits(0)?;
+        cluster.verify().await?;
+        cluster.replicator(&["member", "transfer", "n2"]).await?.exits(0)?;
+        let listed = cluster.replicator(&["fetches", "-o", "json"]).await?.exits(0)?.json()?;
+        ensure!(listed["held"] == true && listed["fetches"][0]["method"] == "POST", "{listed}");
+        ensure!(cluster.replicator(&["status"]).await?.stdout.contains("are held"), "`status` doesn't mention it");
+        ensure!(server.requests() == sent_before, "a held request was sent");
+        cluster.replicator(&["fetches", "--give-up-all"]).await?.exits(0)?;
+        order_ticket(&cluster, &server, Phase::Before, "1-2").await?;
+        server.phase.send_replace(Phase::After);
+        cluster.verify().await?;
+        ensure!(!server.keys().contains_key("1-2"), "a new request wasn't held");
+
+        cluster.replicator(&["fetches", "--release"]).await?.exits(0)?;
+        wait_until("the released request is answered", async || {
+            let sent = cluster.replicator(&["query", "tickets_sent"]).await?.exits(0)?.stdout;
+            ensure!(sent.trim() == "1" && server.keys().contains_key("1-2"), "{sent} tickets were sent");
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
+fn restore_of_a_snapshot_names_an_overdue_timer() {
+    scenario(async |s| {
+        // Without ticks the timer stays overdue.
+        let config = s.file("hall.json", r#"{"hold_seconds": 0}"#)?.display().to_string();
+        let flags = ["--app-config", &config, "--tick-ms", "60000", "--session-ttl-ms", "600000"];
+        let mut cluster = s.cluster_with(1, &module("hall"), &flags).await?;
+        let (file, node) = (s.dir().join("saved").display().to_string(), cluster[0].config.display().to_string());
+        cluster.replicator(&["call", "book", "7-7", "ann"]).await?.exits(0)?;
+        cluster.replicator(&["snapshot", "save", &file]).await?.exits(0)?;
+        cluster[0].kill()?;
+        cluster.wipe(0)?;
+        let restored = cluster.replicator(&["snapshot", "restore", &file, "--config", &node]).await?.exits(0)?;
+        restored.complains_of(&["overdue timer", "release", "7-7", "--hold-fetches"]).map(drop)
+    });
+}
