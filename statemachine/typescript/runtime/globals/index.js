@@ -2,6 +2,7 @@
 //
 // None of them keeps a state between calls: the state of a service is in its tables.
 
+import { fromAsync } from "./array.js";
 import { structuredClone } from "./clone.js";
 import { console } from "./console.js";
 import { crypto } from "./crypto.js";
@@ -14,4 +15,5 @@ import { URL, URLSearchParams } from "./url.js";
 const globals = { console, crypto, Date, Intl, structuredClone, TextDecoder, TextEncoder, URL, URLSearchParams };
 for (const [name, value] of Object.entries(globals)) define(globalThis, name, value);
 define(globalThis, "$advice", advice);
+define(Array, "fromAsync", fromAsync);
 removeMisleading();

@@ -293,3 +293,22 @@ export function finallyRunsIfThePatternOfCatchThrows() {
   }
   return seen;
 }
+
+export async function fromAsyncClosesLikeForAwait() {
+  type Mapper = (row: number, index: number) => unknown;
+  async function withLoop(rows: AsyncIterable<number>, map: Mapper) {
+    const all: unknown[] = [];
+    for await (const row of rows) all.push(await map(row, all.length));
+    return all;
+  }
+  // Node.js 20 lacks the function.
+  const fromAsync = (Array as { fromAsync?: typeof withLoop }).fromAsync ?? withLoop;
+  const seen: unknown[] = [];
+  for (const map of [async (row: number, index: number) => [row, index], () => Promise.reject("mapper")]) {
+    const rows = [5, 6].values();
+    const close = async () => Promise.reject(seen.push(await "closed"));
+    const cursor = { [Symbol.asyncIterator]: () => ({ next: async () => rows.next(), return: close }) };
+    seen.push(await fromAsync(cursor, map).catch(String));
+  }
+  return seen;
+}
