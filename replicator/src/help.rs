@@ -17,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("set up a cluster", &["certificates", "node", "witness", "init"]),
     (
         "operate a cluster",
-        &["status", "console", "metrics", "log", "member", "limits", "snapshot", "upgrade", "recover"],
+        &["status", "console", "metrics", "log", "member", "limits", "backup", "snapshot", "upgrade", "recover"],
     ),
     ("measure and test replicator", &["bench", "torture"]),
     ("get help", &["completions", "licenses", "help"]),

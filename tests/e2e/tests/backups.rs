@@ -6,6 +6,7 @@ mod disaster;
 pub(crate) mod store;
 
 use std::{
+    fs,
     path::Path,
     time::{Duration, Instant},
 };
@@ -107,6 +108,64 @@ async fn outlast_the_log(s: &Scenario, kind: Kind) -> Result<()> {
     store.run("restore", &["--config", &config]).await?.exits(2)?.complains_of(&["--lineage", lineage])?;
     store.restore(&mut cluster, &["--lineage", lineage, "--until", &before]).await?;
     cluster.expect_counter("a", 1).await
+}
+
+#[test]
+fn lost_piece_and_damaged_base_are_replaced() {
+    scenario(async |s| {
+        let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
+        let _follow = store.follow(&cluster, &[])?;
+        wait_backed_up(&cluster).await?;
+        add(&cluster).await?;
+        wait_backed_up(&cluster).await?;
+        let history = fs::read_dir(&store.location)?.next().context("no history")??.path();
+        let base = fs::read_dir(history.join("base"))?.next().context("no base")??.path();
+        fs::write(base, "cut")?;
+        add(&cluster).await?;
+        fs::rename(history.join("log"), s.dir().join("unmounted"))?;
+        store.wait_for_note("checksum is wrong").await?;
+        wait_until("a new base is stored", async || {
+            ensure!(
+                store.run("verify", &[]).await?.exits(3)?.json()?["histories"][0]["restorable"][0].is_object(),
+                "none is"
+            );
+            Ok(())
+        })
+        .await?;
+        cluster[0].kill()?;
+        cluster.wipe(0)?;
+        store.restore(&mut cluster, &[]).await?;
+        cluster.expect_counter("a", 2).await
+    });
+}
+
+#[test]
+fn cluster_that_was_set_back_does_not_continue_the_stored_log() {
+    scenario(async |s| {
+        let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
+        let (mut follow, copy) = (store.follow(&cluster, &[])?, s.dir().join("copy"));
+        wait_backed_up(&cluster).await?;
+        cluster[0].kill()?;
+        run(Path::new("cp"), [Path::new("-a"), &cluster[0].data_dir, &copy], &[]).await?.exits(0)?;
+        cluster.restart(0).await?;
+        cluster.replicator(&["call", "add a 100"]).await?.exits(0)?;
+        wait_backed_up(&cluster).await?;
+        follow.kill().await?;
+        cluster[0].kill()?;
+        cluster.wipe(0)?;
+        fs::rename(copy, &cluster[0].data_dir)?;
+        cluster.restart(0).await?;
+        for _ in 0..5 {
+            add(&cluster).await?;
+        }
+        let _follow = store.follow(&cluster, &[])?;
+        store.wait_for_note("has a gap").await?;
+        store.run("verify", &[]).await?.exits(0)?;
+        cluster[0].kill()?;
+        cluster.wipe(0)?;
+        store.restore(&mut cluster, &[]).await?;
+        cluster.expect_counter("a", 5).await
+    });
 }
 
 #[test]

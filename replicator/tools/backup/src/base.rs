@@ -4,8 +4,7 @@
 
 use std::{collections::BTreeSet, io::Write as _};
 
-use bytes::Bytes;
-use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use replicator_machine::image_time_us;
 use replicator_offline::OfflineError;
 use replicator_storage::{SavedSnapshot, StorageError};
@@ -16,7 +15,7 @@ use crate::{
     transfers::open_nameless,
 };
 
-const PART_BYTES: u64 = 8 << 20;
+const PART_BYTES: u64 = 4 << 20;
 
 /// What a listing shows of a base.
 #[derive(Debug, Clone)]
@@ -58,14 +57,12 @@ impl BaseName {
         ObjectName::Part(self, self.parts)
     }
 
-    /// Yields the checked parts in order, and downloads up to `at_once` of them.
-    pub(crate) fn get_parts(
-        self,
-        store: &Store,
-        history: HistoryId,
-        at_once: usize,
-    ) -> impl Stream<Item = Result<Bytes, BackupError>> + Unpin {
-        stream::iter(1..=self.parts).map(move |part| store.get(history, ObjectName::Part(self, part))).buffered(at_once)
+    /// Reads all parts, and fails if one is damaged.
+    pub(crate) async fn check(self, store: &Store, history: HistoryId) -> Result<(), BackupError> {
+        for part in 1..=self.parts {
+            store.get(history, ObjectName::Part(self, part)).await?;
+        }
+        Ok(())
     }
 
     /// Downloads the base into a temporary file. `received` gets the size of each part.
@@ -76,7 +73,8 @@ impl BaseName {
         mut received: impl FnMut(u64),
     ) -> anyhow::Result<SavedSnapshot> {
         let mut file = tempfile::tempfile().map_err(OfflineError::Scratch)?;
-        let mut parts = self.get_parts(store, history, 4);
+        let mut parts =
+            stream::iter(1..=self.parts).map(|part| store.get(history, ObjectName::Part(self, part))).buffered(6);
         while let Some(part) = parts.try_next().await? {
             file.write_all(&part).map_err(OfflineError::Scratch)?;
             received(part.len() as u64);

@@ -2,10 +2,12 @@
 //!
 //! A damaged object is passed over if others replace it: an older base, or the piece of a second writer. Otherwise the
 //! download fails. It never settles for an earlier state than the wanted one.
+//!
+//! Only some entries have a digest. Each one covers all earlier entries, so a state between two is checked by the later one.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use replicator_machine::{Command, Entry};
-use replicator_offline::{DownloadedHistory, InMemoryHistory, OfflineError, RecordedDigest};
+use replicator_machine::{Command, Entry, Halt, with_apply_stack};
+use replicator_offline::{DownloadedHistory, History as _, InMemoryHistory, OfflineError, RecordedDigest, Replay};
 use replicator_storage::{SavedOrigin, SavedSnapshot};
 use replicator_terminal::utc;
 use replicator_types::{Digest, LogIndex};
@@ -47,9 +49,10 @@ impl Goal {
 
 /// A base, and the entries after it.
 pub struct Download {
-    /// Ends at `end`, and has the cluster's digests.
+    /// Has the cluster's digests, and may go on after `end`.
     pub history: DownloadedHistory,
     pub origin: SavedOrigin,
+    /// The last state that the goal includes.
     pub end: Moment,
     /// The objects that couldn't be used.
     pub faults: Vec<Fault>,
@@ -57,8 +60,8 @@ pub struct Download {
     pub(crate) read: Vec<ObjectName>,
     /// The states for which the history has a digest, oldest first.
     pub(crate) recorded: Vec<Moment>,
-    /// Whether the entry after `end` was found, and lies beyond the goal.
-    has_passed_goal: bool,
+    /// The last state of the history.
+    last: Moment,
 }
 
 /// Downloads what is needed for the state at `goal`.
@@ -81,6 +84,7 @@ pub async fn download(
             Ok(mut download) => {
                 download.faults.append(&mut faults);
                 download.check_goal(&catalog, *base, goal)?;
+                download.compare_next_digest()?;
                 return Ok(download);
             }
             Err(message) => faults.push(Fault { needed_until: base.index, message }),
@@ -125,9 +129,9 @@ impl Download {
         let at_once = (BYTES_AT_ONCE * pieces.len() as u64 / log_bytes.max(1)).clamp(1, PIECES_AT_ONCE_MAX) as usize;
         let get =
             |(name, bytes)| store.get(history, ObjectName::Piece(name)).map(move |content| (name, bytes, content));
-        let mut contents = stream::iter(pieces).map(get).buffered(at_once);
+        let mut contents = stream::iter(catalog.pieces_within(base.index, u64::MAX)).map(get).buffered(at_once);
         while let Some((name, bytes, content)) = contents.next().await {
-            if name.first > download.end.log_index + 1 {
+            if name.first > download.last.log_index + 1 || name.first > until && download.next_digest().is_some() {
                 break;
             }
             let object = ObjectName::Piece(name);
@@ -146,40 +150,50 @@ impl Download {
         let mut history = DownloadedHistory::after(InMemoryHistory::from_saved_snapshot(saved)?)?;
         history.add_digest(RecordedDigest { index: LogIndex(base.index), digest, checkpoint: None });
         let end = base.moment();
-        Ok(Self {
-            history,
-            origin,
-            end,
-            faults: Vec::new(),
-            read: Vec::new(),
-            recorded: vec![end],
-            has_passed_goal: false,
-        })
+        Ok(Self { history, origin, end, faults: Vec::new(), read: Vec::new(), recorded: vec![end], last: end })
     }
 
-    /// Appends the entries of a piece that follow `end`, as far as the goal includes them.
+    /// Appends the entries of a piece that are new, and moves `end` as far as the goal includes them.
     fn append(&mut self, Piece { mut entries, digests, module }: Piece, goal: Goal) -> Result<(), OfflineError> {
-        entries.retain(|entry| entry.position.index.0 > self.end.log_index);
-        let mut count = 0;
+        entries.retain(|entry| entry.position.index.0 > self.last.log_index);
         for logged in &entries {
             let (position, entry) = (logged.position, logged.entry.as_ref().map(Entry::decode).transpose());
             let time_us = match entry.map_err(|source| OfflineError::Entry { position, source })? {
                 Some(Entry { time_us, command: Command::SetBack { .. }, .. }) => time_us,
-                entry => self.end.time_us.max(entry.map_or(0, |entry| entry.time_us)),
+                entry => self.last.time_us.max(entry.map_or(0, |entry| entry.time_us)),
             };
             let next = Moment { log_index: position.index.0, time_us };
-            if !goal.includes(next) {
-                self.has_passed_goal = true;
-                break;
+            if self.end == self.last && goal.includes(next) {
+                self.end = next;
             }
-            (self.end, count) = (next, count + 1);
+            self.last = next;
             if digests.binary_search_by_key(&position.index, |recorded| recorded.index).is_ok() {
                 self.recorded.push(next);
             }
         }
         digests.into_iter().for_each(|recorded| self.history.add_digest(recorded));
         module.into_iter().for_each(|module| self.history.add_module(module));
-        self.history.append(&entries[..count])
+        self.history.append(&entries)
+    }
+
+    /// Returns the index of the first digest that covers `end`. None if the replica no longer had one.
+    #[must_use]
+    pub fn next_digest(&self) -> Option<u64> {
+        let earlier = self.recorded.partition_point(|moment| moment.log_index < self.end.log_index);
+        self.recorded.get(earlier).map(|moment| moment.log_index)
+    }
+
+    /// Replays up to the digest after `end`, unless `end` has one, which the caller's own replay compares.
+    fn compare_next_digest(&self) -> anyhow::Result<()> {
+        let Some(index) = self.next_digest().filter(|index| *index > self.end.log_index).map(LogIndex) else {
+            return Ok(());
+        };
+        match with_apply_stack(|| {
+            Replay::begin(&self.history, index, self.history.modules())?.run_to(index, &mut |_| {})
+        })? {
+            Err(OfflineError::Halt { source: Halt::AwaitsEngine { .. }, .. }) => Ok(()),
+            replayed => Ok(replayed?),
+        }
     }
 
     /// Fails unless `end` is the state that `goal` means.
@@ -189,7 +203,7 @@ impl Download {
             Goal::Newest => (end.log_index >= catalog.last_index(), "the newest state".to_owned()),
             Goal::Index(index) => (end.log_index == index, format!("the state after entry {index}")),
             Goal::Time(time_us) => {
-                (self.has_passed_goal || end.time_us == time_us, format!("the state of {}", utc(time_us)))
+                (self.last != end || end.time_us == time_us, format!("the state of {}", utc(time_us)))
             }
         };
         if is_reached {
@@ -209,7 +223,9 @@ impl Download {
         Err(match (damaged.chain(missing).min(), next_base) {
             (Some(fault), _) => BackupError::Damaged(explain(&fault.message)),
             (None, Some(next)) => BackupError::Usage(explain(&format!("the backup has a gap until {}", next.moment()))),
-            (None, None) => BackupError::Usage(explain("the backup ends earlier")),
+            (None, None) => {
+                BackupError::Usage(explain("the backup ends earlier, so name no time to get its newest state"))
+            }
         })
     }
 }

@@ -3,7 +3,7 @@
 //! Both cover the object's name, so an object from another place is never accepted. The checksum is outside of the
 //! encryption, which tells a damaged object from a wrong key.
 
-use std::path::Path;
+use std::{io::ErrorKind, path::Path};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -28,9 +28,11 @@ pub(crate) struct Key([u8; 32]);
 
 impl Key {
     pub(crate) fn read(file: &Path) -> Result<Self, BackupError> {
-        let key = read_text(file).map_err(|error| error.to_string()).and_then(|text| {
-            Self::parse(&text).ok_or_else(|| "it must have 32 bytes, as hexadecimal digits or in Base64".to_owned())
-        });
+        let key = match read_text(file) {
+            Err(error) if error.kind() != ErrorKind::InvalidData => Err(error.to_string()),
+            text => Self::parse(&text.unwrap_or_default())
+                .ok_or("it must have 32 bytes, in hexadecimal or Base64".to_owned()),
+        };
         key.map_err(|why| {
             BackupError::Usage(format!(
                 "can't use the key file {}: {why}. `openssl rand -hex 32` makes a key",

@@ -3,8 +3,6 @@
 //! A gap first says that the older entries are absent on purpose, so a reader finds no fault while they go. The older
 //! gaps go last, and so show the next attempt that an interrupted one has left something.
 
-use futures::{TryStreamExt as _, future::ready};
-
 use crate::{
     BackupError, Catalog, HistoryId, Moment, Store,
     names::{Gap, ObjectName},
@@ -20,10 +18,15 @@ pub(crate) async fn prune(store: &Store, history: HistoryId, since_us: i64) -> R
         return Ok(None);
     }
     // If this base is damaged, the older objects are the only way to the kept states.
-    base.get_parts(store, history, 1).try_for_each(|_| ready(Ok(()))).await?;
-    store.put(history, ObjectName::Gap(Gap { first: 0, last: base.index }), &[]).await?;
-    for kind in ["base", "log", "gap"] {
+    base.check(store, history).await?;
+    let gap = ObjectName::Gap(Gap { first: 0, last: base.index });
+    let is_announced = store.put(history, gap, &[]).await.is_ok();
+    for kind in ["base", "log"] {
         store.delete_before(history, kind, base.index).await?;
     }
+    if !is_announced {
+        store.put(history, gap, &[]).await?; // A full store has room only now.
+    }
+    store.delete_before(history, "gap", base.index).await?;
     Ok(Some(base.moment()))
 }

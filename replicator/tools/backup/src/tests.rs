@@ -203,6 +203,30 @@ async fn replay_must_reproduce_the_digest_and_the_state_hash() {
 }
 
 #[tokio::test]
+async fn state_without_a_digest_is_checked_by_the_next_one() {
+    for is_wrong in [false, true] {
+        let backup = Backup::new(|piece| {
+            piece.digests.retain(|at| !(15..LAST).contains(&at.index.0));
+            piece
+                .entries
+                .iter_mut()
+                .filter(|logged| is_wrong && logged.position.index.0 == 15)
+                .for_each(|logged| logged.entry = None);
+        })
+        .await;
+        assert_eq!(backup.verify("few digests").await.1, [(2, 10), (14, if is_wrong { 14 } else { LAST })]);
+    }
+}
+
+#[tokio::test]
+async fn store_that_takes_no_upload_is_pruned_all_the_same() {
+    let backup = Backup::new(|_| {}).await;
+    fs::create_dir(backup.path(ObjectName::Gap(Gap { first: 0, last: 14 }))).unwrap();
+    prune(&backup.store, HISTORY, time_of(14)).await.unwrap_err();
+    assert_eq!((backup.catalog().await.bases.len(), backup.restore(Goal::Newest).await.unwrap()), (1, LAST));
+}
+
+#[tokio::test]
 async fn pruning_keeps_exactly_what_the_kept_times_need() {
     let backup = Backup::new(|_| {}).await;
     let unfinished = format!("{}#1", backup.path(backup.catalog().await.names().next().unwrap()).display());

@@ -106,7 +106,7 @@ impl Verdict {
             download.end = download.recorded.last().copied().unwrap_or(base.moment());
         }
         self.replayed_entries += download.end.log_index - base.index;
-        self.compared_digests += download.recorded.len();
+        self.compared_digests += download.recorded.partition_point(|moment| moment.log_index <= download.end.log_index);
         Ok(())
     }
 }

@@ -25,7 +25,7 @@ fn held_requests_outlast_an_image_and_a_failover() {
         cluster.kill(&[0, 1, 2])?;
         (0..3).try_for_each(|index| cluster.wipe(index))?;
 
-        store.restore(&mut cluster, &["--hold-fetches"]).await?.complains_of(&["pending request POST", &server.url])?;
+        store.restore(&mut cluster, &[]).await?.complains_of(&["pending request POST", &server.url])?;
         let sent_before = server.requests();
         cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
         (1..3).try_for_each(|index| cluster[index].start(&[]))?;
@@ -65,6 +65,12 @@ fn restore_of_a_snapshot_names_an_overdue_timer() {
         cluster[0].kill()?;
         cluster.wipe(0)?;
         let restored = cluster.replicator(&["snapshot", "restore", &file, "--config", &node]).await?.exits(0)?;
-        restored.complains_of(&["overdue timer", "release", "7-7", "--hold-fetches"]).map(drop)
+        restored.complains_of(&["overdue timer", "release", "7-7", "--hold-fetches"])?;
+        cluster.wipe(0)?;
+        cluster.replicator(&["snapshot", "restore", &file, "--config", &node, "--hold-fetches"]).await?.exits(0)?;
+        cluster.restart(0).await?;
+        let released = cluster.replicator(&["fetches", "--release", "-o", "json"]).await?.exits(0)?.json()?;
+        ensure!(released["released"] == true, "nothing was held");
+        Ok(())
     });
 }

@@ -35,8 +35,8 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(1);
 /// The time between two pieces without writes, as providers charge for each upload.
 const IDLE_PERIOD: Duration = Duration::from_mins(1);
-/// How often the follower checks that the store still has the newest base.
-const CHECK_PERIOD: Duration = Duration::from_mins(1);
+/// How often the follower checks that the store still has what it was given.
+const CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// How long the last upload may take when the follower is stopped.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
@@ -126,7 +126,13 @@ impl Follower {
 
     /// Uploads at most one piece. The future may be dropped at any point.
     async fn step(&mut self, is_last: bool) -> anyhow::Result<Next> {
-        self.check_base().await?;
+        if let Some(tail) = self.tail.as_mut().filter(|_| self.checked_at.elapsed() >= CHECK_PERIOD) {
+            if !tail.is_in_store(&self.uploader.store, self.report.history).await? {
+                self.uploader.note("objects have left the store, so it is read again");
+                self.tail = None;
+            }
+            self.checked_at = Instant::now();
+        }
         let (asked_at, offers) = (Instant::now(), self.replicas.poll(self.report, false).await?);
         if offers.history != self.report.history {
             self.uploader.note(&format!("backing up {} to {}", offers.history, self.uploader.store));
@@ -140,6 +146,10 @@ impl Follower {
             offers.committed().is_none_or(|committed| committed >= stored),
             "the store has the entries up to {stored}, and the replicas that answer have fewer. If their folders were set back, use a new store"
         );
+        if tail.is_forked(&offers) {
+            self.uploader.note(&format!("the cluster no longer has the state that was stored with entry {stored}"));
+            return self.resume(&offers, Some(stored)).await;
+        }
         if !is_last {
             self.upkeep.advance(tail, &offers);
         }
@@ -159,7 +169,9 @@ impl Follower {
             tail.advance(name, digest, content.len() as u64);
             (self.report.stored, self.uploaded_at) = (name.last, Instant::now());
         }
-        self.record_progress(name.last, offers.committed().map(|committed| (asked_at, committed)));
+        if !self.upkeep.is_failing() {
+            self.record_progress(name.last, offers.committed().map(|committed| (asked_at, committed)));
+        }
         Ok(if is_cut { Next::AtOnce } else { Next::AfterPeriod })
     }
 
@@ -174,17 +186,6 @@ impl Follower {
         }
     }
 
-    /// Notices a store that was emptied or replaced. Further pieces would be useless there.
-    async fn check_base(&mut self) -> Result<(), BackupError> {
-        if let Some(tail) = self.tail.as_ref().filter(|_| self.checked_at.elapsed() >= CHECK_PERIOD) {
-            if !self.uploader.store.has(self.report.history, tail.base.last_part()).await? {
-                self.tail = None;
-            }
-            self.checked_at = Instant::now();
-        }
-        Ok(())
-    }
-
     /// Finds the tail in the store. If there is none, or it is no further than `lost_after`, after which no replica has
     /// the log, continues at a later base.
     async fn resume(&mut self, offers: &Offers, lost_after: Option<u64>) -> anyhow::Result<Next> {
@@ -192,6 +193,12 @@ impl Follower {
         loop {
             let mut catalog = Catalog::without_log(&self.uploader.store, offers.history).await?;
             catalog.check_key(&self.uploader.store).await?;
+            if let Some(oldest) = catalog.complete_bases().first().filter(|oldest| catalog.floor() < oldest.index) {
+                let gap = Gap { first: 0, last: oldest.index };
+                self.uploader.put(offers.history, ObjectName::Gap(gap), &[]).await;
+                self.uploader.note(&format!("the backup begins at {}", oldest.moment()));
+                catalog.gaps.push(gap);
+            }
             let first = match Tail::find(&self.uploader, &mut catalog).await? {
                 Some(tail) if Some(tail.end.log_index) > lost_after => {
                     (self.report.stored, self.tail) = (tail.end.log_index, Some(tail));
@@ -204,11 +211,10 @@ impl Follower {
                 continue;
             };
             self.uploader.put(offers.history, ObjectName::Gap(Gap { first, last: base.index }), &[]).await;
-            if first > 0 {
-                let base = base.moment();
-                self.uploader
-                    .note(&format!("no replica has entry {first} any more, so the backup has a gap until {base}"));
-            }
+            let base = base.moment();
+            self.uploader.note(&format!(
+                "no replica can continue the stored log at entry {first}, so the backup has a gap until {base}"
+            ));
         }
     }
 

@@ -1,20 +1,23 @@
 //! Reads the next piece of the log from a replica.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use anyhow::bail;
+use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use replicator_client::proto as pb;
 use replicator_machine::{Command, Entry};
 use replicator_offline::{HistoryEntry, RecordedDigest};
 use replicator_types::{Digest, LogIndex, ModuleHash, Position};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use super::Offers;
 use crate::{HistoryId, Moment, download_module, error::describe, names::PieceName, piece::Piece, transfers::Admin};
 
 /// A piece ends once its entries take this much memory.
-const PIECE_BYTES: usize = 8 << 20;
+const PIECE_BYTES: usize = 4 << 20;
+/// After this time without entries, the next replica is asked too.
+const HEDGE_AFTER: Duration = Duration::from_millis(400);
 /// How long a replica may take for the next entries, if its connection is alive: its disk may hang.
 const BATCH_MAX: Duration = Duration::from_secs(60);
 
@@ -31,8 +34,19 @@ pub(super) struct NewEntries {
 /// Reads the entries `after` a state from the first replica that gives them. None if they or their module are gone.
 pub(super) async fn read_from_any(offers: &Offers, after: Moment) -> anyhow::Result<Option<NewEntries>> {
     let (mut failures, mut is_gone) = (Vec::new(), false);
-    for offer in offers.all.iter().filter(|offer| offer.log.applied_log_index > after.log_index) {
-        match read(offer.admin.clone(), offers.history, after).await {
+    let heard_at = Cell::new(Instant::now());
+    let mut replicas = offers.all.iter().filter(|offer| offer.log.applied_log_index > after.log_index);
+    let mut reads = FuturesUnordered::new();
+    loop {
+        if reads.is_empty() || heard_at.get().elapsed() >= HEDGE_AFTER {
+            heard_at.set(Instant::now());
+            reads.extend(replicas.next().map(|offer| {
+                read(offer.admin.clone(), offers.history, after, &heard_at).map(move |result| (offer, result))
+            }));
+        }
+        let Ok(next) = timeout_at(heard_at.get() + HEDGE_AFTER, reads.next()).await else { continue };
+        let Some((offer, result)) = next else { break };
+        match result {
             Ok(entries) => return Ok(Some(entries)),
             Err(status) if matches!(status.code(), Code::OutOfRange | Code::NotFound) => is_gone = true,
             Err(status) => failures.push(format!("{}: {}", offer.endpoint, describe(&status))),
@@ -44,7 +58,13 @@ pub(super) async fn read_from_any(offers: &Offers, after: Moment) -> anyhow::Res
     Ok((!is_gone).then(|| NewEntries::after(after)))
 }
 
-async fn read(mut admin: Admin, history: HistoryId, after: Moment) -> Result<NewEntries, Status> {
+/// Reads from one replica, and sets `heard_at` whenever entries arrive.
+async fn read(
+    mut admin: Admin,
+    history: HistoryId,
+    after: Moment,
+    heard_at: &Cell<Instant>,
+) -> Result<NewEntries, Status> {
     let mut new = NewEntries::after(after);
     let (cluster_id, lineage) = (history.cluster.0.to_vec().into(), history.lineage.0);
     let request = pb::ReadBackupLogRequest { cluster_id, lineage, from_log_index: new.name.first };
@@ -54,6 +74,7 @@ async fn read(mut admin: Admin, history: HistoryId, after: Moment) -> Result<New
         let batch =
             timeout(BATCH_MAX, batches.message()).await.map_err(|_| Status::unavailable("no entries in time"))?;
         let Some(batch) = batch? else { break };
+        heard_at.set(Instant::now());
         for logged in batch.entries {
             if logged.log_index != new.name.last + 1 {
                 return Err(Status::internal("the node sent entries out of order"));

@@ -1,7 +1,7 @@
 //! Tells all replicas how far the backup is, and learns from their answers where to read.
 //!
 //! A node acknowledges only what it has applied, so the most advanced replica has all acknowledged writes. Asking all of
-//! them each time means that a dead, frozen or cut-off node delays nothing.
+//! them each time means that a dead, frozen or cut-off node is passed over at once.
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 

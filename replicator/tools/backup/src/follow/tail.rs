@@ -1,9 +1,11 @@
-//! Finds the place at which a follower continues.
+//! Finds the place at which a follower continues, and checks that store and cluster still agree on it.
 
-use super::Uploader;
+use futures::{StreamExt as _, TryStreamExt as _, future::ready, stream};
+
+use super::{Offers, Uploader};
 use crate::{
-    BackupError, Catalog, Moment,
-    names::{BaseName, PieceName},
+    BackupError, Catalog, HistoryId, Moment, Store,
+    names::{BaseName, ObjectName, PieceName},
     piece::Piece,
 };
 
@@ -17,6 +19,10 @@ pub(super) struct Tail {
     pub(super) base_bytes: u64,
     /// Size of the pieces since `base`.
     pub(super) log_bytes: u64,
+    /// An index from which on the store must be shown to have an intact base.
+    pub(super) wanted_base: Option<u64>,
+    /// The newest piece, and all others since the last call of [`Self::is_in_store`].
+    unchecked: Vec<ObjectName>,
 }
 
 impl Tail {
@@ -32,7 +38,15 @@ impl Tail {
             }
             let log_bytes = catalog.pieces_within(newest.index, u64::MAX).map(|(_, bytes)| bytes).sum();
             let base_bytes = catalog.bases[&newest].bytes;
-            let mut tail = Self { end: base.moment(), digest: None, base: newest, base_bytes, log_bytes };
+            let mut tail = Self {
+                end: base.moment(),
+                digest: None,
+                base: newest,
+                base_bytes,
+                log_bytes,
+                wanted_base: Some(newest.index),
+                unchecked: Vec::new(),
+            };
             while let Some(name) = catalog.last_piece_after(base.index, u64::MAX) {
                 match Piece::get(store, catalog.history, name).await {
                     Err(BackupError::Damaged(fault)) => uploader.note(&fault),
@@ -48,8 +62,37 @@ impl Tail {
         Ok(None)
     }
 
-    pub(super) const fn advance(&mut self, piece: PieceName, digest: Option<u64>, bytes: u64) {
+    pub(super) fn advance(&mut self, piece: PieceName, digest: Option<u64>, bytes: u64) {
         (self.end, self.digest) = (Moment { log_index: piece.last, time_us: piece.time_us }, digest);
         self.log_bytes += bytes;
+        self.unchecked.push(ObjectName::Piece(piece));
+    }
+
+    pub(super) fn set_base(&mut self, base: BaseName, bytes: u64) {
+        self.wanted_base.take_if(|index| *index <= base.index);
+        if base != self.base {
+            (self.base, self.base_bytes, self.log_bytes) = (base, bytes, 0);
+        }
+    }
+
+    /// Whether the base and the latest pieces still exist. A folder may have been emptied, or unmounted for a while.
+    pub(super) async fn is_in_store(&mut self, store: &Store, history: HistoryId) -> Result<bool, BackupError> {
+        self.unchecked.retain(|piece| piece.needed_until() >= self.base.index); // Older ones may be pruned.
+        let names = stream::iter(self.unchecked.iter().copied().chain([self.base.last_part()]));
+        let has_all = names.map(|name| store.has(history, name)).buffer_unordered(32).try_all(ready).await?;
+        self.unchecked.drain(..self.unchecked.len().saturating_sub(1));
+        Ok(has_all)
+    }
+
+    /// Whether the cluster has other entries than the store, as after a machine was set back to an old copy of its disk.
+    /// If no replica can tell, asks for a new base, which is right in either case.
+    pub(super) fn is_forked(&mut self, offers: &Offers) -> bool {
+        let Some(ours) = self.digest.filter(|_| offers.applied() >= self.end.log_index) else { return false };
+        let theirs = Vec::from_iter(offers.all.iter().filter_map(|offer| offer.log.stored_digest));
+        if theirs.is_empty() && self.base.index <= self.end.log_index {
+            self.wanted_base = Some(offers.applied());
+            self.digest = None;
+        }
+        !theirs.is_empty() && !theirs.contains(&ours)
     }
 }

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{Offers, PERIOD, Tail, Uploader};
 use crate::{
-    Catalog, HistoryId,
+    BackupError, Catalog, HistoryId,
     base::read_part,
     download_snapshot,
     error::describe,
@@ -40,8 +40,8 @@ pub(super) struct Upkeep {
     uploading: JoinSet<anyhow::Result<(BaseName, u64)>>,
     /// At most one task.
     pruning: JoinSet<()>,
-    /// The last index at which the store and the cluster had different digests.
-    differed_at: Option<u64>,
+    /// When the running upload began.
+    began_at: Instant,
     backoff: Duration,
     upload_not_before: Instant,
 }
@@ -49,31 +49,32 @@ pub(super) struct Upkeep {
 impl Upkeep {
     pub(super) fn new(uploader: Uploader, keep: Option<Duration>) -> Self {
         let (uploading, pruning, now) = (JoinSet::new(), JoinSet::new(), Instant::now());
-        Self { uploader, keep, uploading, pruning, differed_at: None, backoff: PERIOD, upload_not_before: now }
+        Self { uploader, keep, uploading, pruning, began_at: now, backoff: PERIOD, upload_not_before: now }
     }
 
     /// Abandons the upload of a base, because the tail is looked for again.
     pub(super) fn stop(&mut self) {
-        (self.uploading, self.differed_at) = (JoinSet::new(), None);
+        self.uploading = JoinSet::new();
+    }
+
+    /// Whether a due base has failed, or doesn't end. The backup then doesn't count as complete, so that operators notice.
+    pub(super) fn is_failing(&self) -> bool {
+        self.backoff > PERIOD || !self.uploading.is_empty() && self.began_at.elapsed() > HOUR
     }
 
     /// Takes the results of finished work, and starts what is due.
     pub(super) fn advance(&mut self, tail: &mut Tail, offers: &Offers) {
         if let Some(Ok(uploaded)) = self.uploading.try_join_next() {
             match self.back_off(uploaded) {
-                Ok((base, bytes)) => (tail.base, tail.base_bytes, tail.log_bytes) = (base, bytes, 0),
+                Ok((base, bytes)) => tail.set_base(base, bytes),
                 Err(error) => self.uploader.note(&format!("{error:#}; trying again")),
             }
-        }
-        let index = tail.end.log_index;
-        if tail.digest.zip(offers.best().stored_digest).is_some_and(|(ours, theirs)| ours != theirs) {
-            self.uploader.note(&format!("the store and the cluster differ after entry {index}, so a new base follows"));
-            (self.differed_at, tail.digest) = (Some(index), None);
         }
         if self.uploading.is_empty()
             && Instant::now() >= self.upload_not_before
             && let Some(index_min) = self.due_base(tail, offers.best())
         {
+            self.began_at = Instant::now();
             self.uploading.spawn(ensure_base(self.uploader.clone(), offers.clone(), index_min));
         }
     }
@@ -85,9 +86,8 @@ impl Upkeep {
             || tail.log_bytes > tail.base_bytes.max(LOG_BYTES_MIN)
             || tail.base.engine != engine_id(&replica.engine);
         let after_base = (is_outdated && tail.end.log_index > tail.base.index).then_some(tail.base.index + 1);
-        let after_difference =
-            self.differed_at.map(|index| index + 1).filter(|next| *next <= replica.applied_log_index);
-        after_base.max(after_difference).max(Some(replica.erasure_log_index)).filter(|index| *index > tail.base.index)
+        let after_erasure = Some(replica.erasure_log_index).filter(|index| *index > tail.base.index);
+        after_base.max(after_erasure).max(tail.wanted_base)
     }
 
     /// Prunes in the background from now on, also while uploads fail: that may make room in a full store.
@@ -124,11 +124,15 @@ impl Upkeep {
     }
 }
 
-/// Returns a base with at least the entry `index_min`, and its size. Uploads one, unless a second follower has done so.
+/// Returns an intact base with at least the entry `index_min`, and its size. Uploads one if the store has none.
 async fn ensure_base(uploader: Uploader, offers: Offers, index_min: u64) -> anyhow::Result<(BaseName, u64)> {
     let catalog = Catalog::without_log(&uploader.store, offers.history).await?;
-    if let Some(base) = catalog.complete_bases().pop().filter(|base| base.index >= index_min) {
-        return Ok((base, catalog.bases[&base].bytes));
+    let mut bases = catalog.complete_bases();
+    while let Some(base) = bases.pop_if(|base| base.index >= index_min) {
+        match base.check(&uploader.store, offers.history).await {
+            Err(BackupError::Damaged(fault)) => uploader.note(&fault),
+            checked => return Ok(checked.map(|()| (base, catalog.bases[&base].bytes))?),
+        }
     }
     // The least advanced of the ready replicas is rarely the primary.
     let mut replicas = offers.all;

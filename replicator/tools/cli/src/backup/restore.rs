@@ -1,6 +1,6 @@
 //! `replicator backup restore`: replays a store into a saved snapshot, and restores that like any other.
 
-use std::path::PathBuf;
+use std::{fs::File, os::fd::AsRawFd as _, path::PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
@@ -56,7 +56,11 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
             }
             other => other,
         })?;
-        args.node.restore(&config, &file).await
+        // Without a name, the file is gone however this process ends.
+        let nameless = File::open(&file).map_err(OfflineError::Scratch)?;
+        drop(scratch);
+        let file = PathBuf::from(format!("/dev/fd/{}", nameless.as_raw_fd()));
+        args.node.restore(&config, &file, !config.fetch_hosts.is_empty()).await
     };
     run_until_signal(restoring).await?
 }

@@ -75,6 +75,12 @@ impl ReadStoreArgs {
         for fault in &download.faults {
             output::print_remark(format, &format!("{}; this state doesn't need it", fault.message));
         }
+        if download.next_digest().is_none() {
+            output::print_remark(
+                format,
+                "the store has no digest for its last entries, so only their checksums are verified",
+            );
+        }
         Ok(download)
     }
 }

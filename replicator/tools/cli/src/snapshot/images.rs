@@ -70,8 +70,19 @@ pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     output::print(args.output.output, json, || text)
 }
 
+/// Fails with advice if `path` is the store of a continuous backup.
+pub(super) fn refuse_store(path: &Path) -> Result<(), Failure> {
+    let advice = "is a store, and no saved snapshot: use `replicator backup list` and `replicator backup restore`";
+    if replicator_backup::Store::is_at(path) {
+        Err(Failure::Usage(format!("{} {advice}", path.display())))
+    } else {
+        Ok(())
+    }
+}
+
 /// Verifies a saved snapshot, and describes it.
 fn describe_file(path: &Path) -> Result<Value, Failure> {
+    refuse_store(path)?;
     let saved = SavedSnapshot::open(path)?;
     saved.verify()?;
     let mut described = saved_json(saved.head());

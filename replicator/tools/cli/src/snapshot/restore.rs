@@ -5,17 +5,21 @@ use std::{
     sync::Arc,
 };
 
+use anyhow::anyhow;
 use clap::Args;
 use replicator_environment::Environment;
 use replicator_node::{
-    Recovered, Restore, clusters_of_peers,
+    Recovered, Restore, RestoreError, clusters_of_peers,
     config::{NodeConfig, NodeFlags},
 };
-use replicator_storage::restrict_umask;
+use replicator_storage::{StorageError, restrict_umask};
 use replicator_tls::Tls;
 use serde_json::json;
 
-use super::{images::saved_json, overdue::OverdueWork};
+use super::{
+    images::{refuse_store, saved_json},
+    overdue::OverdueWork,
+};
 use crate::{
     Failure, Output,
     export::in_background,
@@ -65,7 +69,8 @@ pub(crate) struct NewNodeArgs {
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     restrict_umask();
-    args.node.restore(&args.node.config()?, &args.file).await
+    refuse_store(&args.file)?;
+    args.node.restore(&args.node.config()?, &args.file, false).await
 }
 
 impl NewNodeArgs {
@@ -80,12 +85,17 @@ impl NewNodeArgs {
     pub(crate) fn config_of_blank_node(&self) -> Result<NodeConfig, Failure> {
         let config = self.config()?;
         self.limits.changes()?;
-        Restore::check_target(&config, &self.witnesses)?;
-        Ok(config)
+        match Restore::check_target(&config, &self.witnesses) {
+            Err(error @ RestoreError::Storage(StorageError::NotEmpty { .. })) => {
+                Err(anyhow!("{error}. If an interrupted restore has left this, delete it").into())
+            }
+            checked => Ok(checked.map(|()| config)?),
+        }
     }
 
-    /// Creates the node's folder from the saved snapshot in `file`, and prints the next steps.
-    pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path) -> Result<(), Failure> {
+    /// Creates the node's folder from the saved snapshot in `file`, and prints the next steps. If work is overdue and
+    /// nobody can be asked, `holds_unasked` decides whether requests are held.
+    pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path, holds_unasked: bool) -> Result<(), Failure> {
         let (file, limits) = (file.to_owned(), self.limits.changes()?);
         let (restore, overdue) = in_background(move || {
             let (restore, mut machine) = Restore::open_with_machine(&file)?;
@@ -94,7 +104,7 @@ impl NewNodeArgs {
             Ok((restore.with_limits(limits)?, overdue))
         })
         .await?;
-        let holds_fetches = self.decide_hold(&overdue).await?;
+        let holds_fetches = self.decide_hold(&overdue, holds_unasked).await?;
         let restore = restore.holding_fetches(holds_fetches);
         let restored =
             restore.carry_out(config, &self.witnesses, &Environment::real(), &mut output::byte_bar("restoring"))?;
@@ -105,7 +115,7 @@ impl NewNodeArgs {
     }
 
     /// Names the overdue work. Returns whether requests are to be held, and asks if a person is at the terminal.
-    async fn decide_hold(&self, overdue: &OverdueWork) -> Result<bool, Failure> {
+    async fn decide_hold(&self, overdue: &OverdueWork, holds_unasked: bool) -> Result<bool, Failure> {
         let (format, is_held) = (self.output.output, self.hold_fetches || overdue.is_held);
         let Some(work) = overdue.describe() else { return Ok(is_held) };
         output::print_remark(format, &work);
@@ -117,11 +127,11 @@ impl NewNodeArgs {
             Format::Table => tokio::task::spawn_blocking(|| ask(question)).await??,
             Format::Json => None,
         };
-        if sends.is_none() {
+        if sends.is_none() && !holds_unasked {
             let advice = "that may repeat a payment or a mail. To look at each request first, don't start the node: empty its folder, and restore with --hold-fetches";
             output::print_remark(format, advice);
         }
-        Ok(sends == Some(false))
+        Ok(sends.map_or(holds_unasked, |sends| !sends))
     }
 }
 
