@@ -204,6 +204,7 @@ async fn replay_must_reproduce_the_digest_and_the_state_hash() {
 
 #[tokio::test]
 async fn state_without_a_digest_is_checked_by_the_next_one() {
+    let other = Entry { time_us: time_of(15), seed: Seed([3; 16]), command: Command::Tick };
     for is_wrong in [false, true] {
         let backup = Backup::new(|piece| {
             piece.digests.retain(|at| !(15..LAST).contains(&at.index.0));
@@ -211,7 +212,7 @@ async fn state_without_a_digest_is_checked_by_the_next_one() {
                 .entries
                 .iter_mut()
                 .filter(|logged| is_wrong && logged.position.index.0 == 15)
-                .for_each(|logged| logged.entry = None);
+                .for_each(|logged| logged.entry = Some(other.encode().into()));
         })
         .await;
         assert_eq!(backup.verify("few digests").await.1, [(2, 10), (14, if is_wrong { 14 } else { LAST })]);
