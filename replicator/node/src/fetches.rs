@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use replicator_machine::{Command, FetchMark, Outcome, PendingFetches, Rules};
 use replicator_replication::ReplicaRole;
+use replicator_storage::{DiskLog, Log as _};
 use replicator_types::FetchId;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -27,12 +28,18 @@ pub struct FetchQueue {
     requests: Arc<Requests>,
     applier: ApplyHandle,
     clocks: Arc<Clocks>,
+    log: Arc<DiskLog>,
     is_primary: watch::Sender<bool>,
 }
 
 impl FetchQueue {
-    pub(crate) fn new(requests: Arc<Requests>, applier: ApplyHandle, clocks: Arc<Clocks>) -> Arc<Self> {
-        Arc::new(Self { requests, applier, clocks, is_primary: watch::Sender::new(false) })
+    pub(crate) fn new(
+        requests: Arc<Requests>,
+        applier: ApplyHandle,
+        clocks: Arc<Clocks>,
+        log: Arc<DiskLog>,
+    ) -> Arc<Self> {
+        Arc::new(Self { requests, applier, clocks, log, is_primary: watch::Sender::new(false) })
     }
 
     /// Keeps track of whether this node is the primary, until the group ends.
@@ -55,8 +62,19 @@ impl FetchQueue {
 
     /// Yields the requests to send at once, and again whenever they may have changed. Ends with the apply loop.
     pub fn watch(&self) -> impl Stream<Item = PendingFetches> + Unpin + use<> {
-        WatchStream::new(self.applier.slow_state.clone())
-            .map(|state| if state.holds_fetches { PendingFetches::default() } else { state.fetches })
+        // The slow state only wakes the stream. It is published later, so it may lack what `catch_up` has waited for.
+        let state = self.applier.state.clone();
+        WatchStream::new(self.applier.slow_state.clone()).map(move |_| {
+            let state = state.borrow();
+            if state.holds_fetches { PendingFetches::default() } else { state.fetches.clone() }
+        })
+    }
+
+    /// Waits until this replica has applied all entries that its log has now. After a restore, they may hold the requests,
+    /// and no read must see them, as they were never acknowledged.
+    pub async fn apply_own_log(&self) {
+        let last = self.log.ends().last.map(|last| last.index);
+        let _ = self.applier.state.clone().wait_for(|state| state.index() >= last).await; // Fails when the node ends.
     }
 
     /// Whether all requests wait until an operator releases them.

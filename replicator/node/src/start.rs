@@ -97,7 +97,7 @@ pub(crate) async fn start(
         log.clone(),
         config.timing.round_trip_max(),
     );
-    let fetches = FetchQueue::new(requests.clone(), applier.clone(), clocks.clone());
+    let fetches = FetchQueue::new(requests.clone(), applier.clone(), clocks.clone(), logs.application.clone());
     let images = NodeImages::open(
         folder.clone(),
         log.clone(),

@@ -141,31 +141,42 @@ fn lost_piece_and_damaged_base_are_replaced() {
 
 #[test]
 fn cluster_that_was_set_back_does_not_continue_the_stored_log() {
-    scenario(async |s| {
-        let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
-        let (mut follow, copy) = (store.follow(&cluster, &[])?, s.dir().join("copy"));
+    scenario(async |s| set_cluster_back(s, true).await);
+}
+
+#[test]
+fn cluster_that_was_set_back_does_not_continue_the_stored_base() {
+    scenario(async |s| set_cluster_back(s, false).await);
+}
+
+async fn set_cluster_back(s: &Scenario, has_pieces: bool) -> Result<()> {
+    let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
+    let copy = s.dir().join("copy");
+    cluster[0].kill()?;
+    run(Path::new("cp"), [Path::new("-a"), &cluster[0].data_dir, &copy], &[]).await?.exits(0)?;
+    cluster.restart(0).await?;
+    cluster.replicator(&["call", "add a 100"]).await?.exits(0)?;
+    let mut follow = store.follow(&cluster, &[])?;
+    wait_backed_up(&cluster).await?;
+    if has_pieces {
+        add(&cluster).await?;
         wait_backed_up(&cluster).await?;
-        cluster[0].kill()?;
-        run(Path::new("cp"), [Path::new("-a"), &cluster[0].data_dir, &copy], &[]).await?.exits(0)?;
-        cluster.restart(0).await?;
-        cluster.replicator(&["call", "add a 100"]).await?.exits(0)?;
-        wait_backed_up(&cluster).await?;
-        follow.kill().await?;
-        cluster[0].kill()?;
-        cluster.wipe(0)?;
-        fs::rename(copy, &cluster[0].data_dir)?;
-        cluster.restart(0).await?;
-        for _ in 0..5 {
-            add(&cluster).await?;
-        }
-        let _follow = store.follow(&cluster, &[])?;
-        store.wait_for_note("has a gap").await?;
-        store.run("verify", &[]).await?.exits(0)?;
-        cluster[0].kill()?;
-        cluster.wipe(0)?;
-        store.restore(&mut cluster, &[]).await?;
-        cluster.expect_counter("a", 5).await
-    });
+    }
+    follow.kill().await?;
+    cluster[0].kill()?;
+    cluster.wipe(0)?;
+    fs::rename(copy, &cluster[0].data_dir)?;
+    cluster.restart(0).await?;
+    for _ in 0..5 {
+        add(&cluster).await?;
+    }
+    let _follow = store.follow(&cluster, &[])?;
+    store.wait_for_note("has a gap").await?;
+    store.run("verify", &[]).await?.exits(0)?;
+    cluster[0].kill()?;
+    cluster.wipe(0)?;
+    store.restore(&mut cluster, &[]).await?;
+    cluster.expect_counter("a", 5).await
 }
 
 #[test]

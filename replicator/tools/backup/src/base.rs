@@ -43,6 +43,7 @@ impl BaseName {
             index: info.position.index.0,
             // The backup goes on if the nodes were upgraded first, and write a newer format.
             time_us: image_time_us(&mut saved.image()?).unwrap_or(info.created_us).max(0),
+            digest: info.digest as u64,
             engine: engine_id(&info.engine),
             seal: u64::from_be_bytes(*saved.seal().first_chunk().expect("a seal has 32 bytes")),
             parts: saved.bytes().div_ceil(PART_BYTES) as u32,

@@ -190,7 +190,12 @@ impl Catalog {
 
     /// Returns the index of the base before which the store is pruned, or is being pruned.
     pub(crate) fn floor(&self) -> u64 {
-        self.gaps.iter().filter(|gap| gap.first == 0).map(|gap| gap.last).max().unwrap_or(0)
+        self.gaps
+            .iter()
+            .filter(|gap| gap.first == 0 && self.has_base_after(**gap))
+            .map(|gap| gap.last)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns the names of all objects.
@@ -218,7 +223,7 @@ impl Catalog {
         let (bases, mut spans) = (self.complete_bases(), Vec::new());
         for (number, base) in bases.iter().enumerate() {
             let last = self.last_piece_after(base.index, bases.get(number + 1).map_or(u64::MAX, |next| next.index));
-            let last = last.map(|piece| Moment { log_index: piece.last, time_us: piece.time_us.max(base.time_us) });
+            let last = last.map(|piece| Moment { log_index: piece.last, time_us: piece.time_us });
             Span::add(&mut spans, *base, last.unwrap_or(base.moment()));
         }
         spans
@@ -232,16 +237,8 @@ impl Catalog {
 
     /// Like [`Self::missing`], if the log was listed only from the base at `base_index` on.
     pub(crate) fn missing_after(&self, base_index: Option<u64>) -> Vec<Fault> {
-        let (history, mut faults) = (self.history, Vec::new());
-        let mut add =
-            |needed_until, what: String| faults.push(Fault { needed_until, message: format!("{history}/{what}") });
-        let finished = || self.bases.values().filter(|base| base.is_finished());
-        for part in finished().filter_map(Base::missing_part) {
-            add(part.needed_until(), format!("{part} is missing"));
-        }
-        for gap in self.gaps.iter().filter(|gap| finished().all(|base| base.name.index != gap.last)) {
-            add(gap.last, format!("base/{:020}-* is missing, or its last part is", gap.last));
-        }
+        let mut faults = self.missing_bases();
+        let mut add = |needed_until, what: String| faults.push(self.fault(needed_until, &what));
         let (mut ranges, mut next) = (Vec::from_iter(self.ranges()), base_index.map_or(0, |index| index + 1));
         ranges.sort_unstable();
         for (first, last) in ranges {
@@ -258,5 +255,39 @@ impl Catalog {
         faults.retain(|fault| fault.needed_until >= floor);
         faults.sort();
         faults
+    }
+
+    /// Looks for a missing object between the base at `base_index` and the entry `last`.
+    pub(crate) async fn find_loss(
+        store: &Store,
+        history: HistoryId,
+        base_index: u64,
+        last: u64,
+    ) -> Result<Option<Fault>, BackupError> {
+        let mut catalog = Self::without_log(store, history).await?;
+        catalog.list_log(store, base_index).await?;
+        Ok(catalog.missing_after(Some(base_index)).into_iter().find(|fault| fault.needed_until <= last))
+    }
+
+    /// Names the missing parts of finished bases, and the missing bases of gaps.
+    pub(crate) fn missing_bases(&self) -> Vec<Fault> {
+        let parts = self.bases.values().filter(|base| base.is_finished()).filter_map(Base::missing_part);
+        let gaps = self.gaps.iter().filter(|gap| !self.has_base_after(**gap));
+        let parts = parts.map(|part| self.fault(part.needed_until(), &format!("{part} is missing")));
+        parts
+            .chain(
+                gaps.map(|gap| {
+                    self.fault(gap.last, &format!("base/{:020}-* is missing, or its last part is", gap.last))
+                }),
+            )
+            .collect()
+    }
+
+    fn has_base_after(&self, gap: Gap) -> bool {
+        self.bases.values().any(|base| base.name.index == gap.last && base.is_finished())
+    }
+
+    fn fault(&self, needed_until: u64, what: &str) -> Fault {
+        Fault { needed_until, message: format!("{}/{what}", self.history) }
     }
 }

@@ -6,7 +6,7 @@
 //! Only some entries have a digest. Each one covers all earlier entries, so a state between two is checked by the later one.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use replicator_machine::{Command, Entry, Halt, with_apply_stack};
+use replicator_machine::{Entry, Halt, with_apply_stack};
 use replicator_offline::{DownloadedHistory, History as _, InMemoryHistory, OfflineError, RecordedDigest, Replay};
 use replicator_storage::{SavedOrigin, SavedSnapshot};
 use replicator_terminal::utc;
@@ -15,8 +15,8 @@ use replicator_types::{Digest, LogIndex};
 use crate::{
     BackupError, Catalog, Fault, HistoryId, Moment, Store,
     error::fault_of,
-    names::{BaseName, ObjectName, PieceName},
-    piece::Piece,
+    names::{BaseName, ObjectName},
+    piece::{Piece, time_after},
 };
 
 /// How many pieces are downloaded at once. Most are small, so the store's latency limits the rate.
@@ -31,7 +31,7 @@ pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
     Newest,
-    /// The state before the first entry that is later than this time, in microseconds since 1970.
+    /// The last state whose log time isn't later than this, in microseconds since 1970.
     Time(i64),
     /// The state after this entry.
     Index(u64),
@@ -62,6 +62,8 @@ pub struct Download {
     pub(crate) recorded: Vec<Moment>,
     /// The last state of the history.
     last: Moment,
+    /// The time of the entry after `end`, if the history has it.
+    next_us: Option<i64>,
 }
 
 /// Downloads what is needed for the state at `goal`.
@@ -90,7 +92,13 @@ pub async fn download(
             Err(message) => faults.push(Fault { needed_until: base.index, message }),
         }
     }
-    faults.extend(catalog.missing().into_iter().filter(|fault| fault.needed_until == catalog.floor()));
+    let first_whole = bases.first().map_or(u64::MAX, |base| base.index);
+    faults.extend(
+        catalog
+            .missing_bases()
+            .into_iter()
+            .filter(|fault| (catalog.floor()..first_whole).contains(&fault.needed_until)),
+    );
     let later = match bases.iter().find(|base| !goal.includes(base.moment())) {
         Some(base) => format!("the backup begins later, at {}", base.moment()),
         None => format!("{store} has no whole base, so nothing can be restored"),
@@ -114,8 +122,10 @@ impl Download {
             Goal::Newest => u64::MAX,
             Goal::Index(index) => index,
             Goal::Time(time_us) => {
-                let is_later = |(piece, _): &(PieceName, u64)| piece.first > base.index && piece.time_us > time_us;
-                catalog.pieces.iter().copied().find(is_later).map_or(u64::MAX, |(piece, _)| piece.last)
+                // Log time may have been set back, so later times can come before the wanted one.
+                let included =
+                    catalog.pieces_within(base.index, u64::MAX).filter(|(piece, _)| piece.time_us <= time_us);
+                included.map(|(piece, _)| piece.last).max().unwrap_or(base.index) + 1
             }
         };
         let (history, pieces) = (catalog.history, Vec::from_iter(catalog.pieces_within(base.index, until)));
@@ -131,12 +141,13 @@ impl Download {
             |(name, bytes)| store.get(history, ObjectName::Piece(name)).map(move |content| (name, bytes, content));
         let mut contents = stream::iter(catalog.pieces_within(base.index, u64::MAX)).map(get).buffered(at_once);
         while let Some((name, bytes, content)) = contents.next().await {
-            if name.first > download.last.log_index + 1 || name.first > until && download.next_digest().is_some() {
+            if name.first > until && download.next_digest().is_some() {
                 break;
             }
             let object = ObjectName::Piece(name);
             download.read.push(object);
             match fault_of(content.and_then(|content| Piece::decode(history, name, &content)))? {
+                Ok(_) if name.first > download.last.log_index + 1 => break,
                 Ok(piece) => download.append(piece, goal)?,
                 Err(message) => download.faults.push(Fault { needed_until: object.needed_until(), message }),
             }
@@ -146,11 +157,20 @@ impl Download {
     }
 
     fn begin(base: BaseName, saved: SavedSnapshot) -> Result<Self, OfflineError> {
-        let (origin, digest) = (saved.head().origin.clone(), Digest(saved.head().manifest.info.digest as u64));
+        let (origin, digest) = (saved.head().origin.clone(), Digest(base.digest));
         let mut history = DownloadedHistory::after(InMemoryHistory::from_saved_snapshot(saved)?)?;
         history.add_digest(RecordedDigest { index: LogIndex(base.index), digest, checkpoint: None });
         let end = base.moment();
-        Ok(Self { history, origin, end, faults: Vec::new(), read: Vec::new(), recorded: vec![end], last: end })
+        Ok(Self {
+            history,
+            origin,
+            end,
+            faults: Vec::new(),
+            read: Vec::new(),
+            recorded: vec![end],
+            last: end,
+            next_us: None,
+        })
     }
 
     /// Appends the entries of a piece that are new, and moves `end` as far as the goal includes them.
@@ -158,13 +178,13 @@ impl Download {
         entries.retain(|entry| entry.position.index.0 > self.last.log_index);
         for logged in &entries {
             let (position, entry) = (logged.position, logged.entry.as_ref().map(Entry::decode).transpose());
-            let time_us = match entry.map_err(|source| OfflineError::Entry { position, source })? {
-                Some(Entry { time_us, command: Command::SetBack { .. }, .. }) => time_us,
-                entry => self.last.time_us.max(entry.map_or(0, |entry| entry.time_us)),
-            };
+            let entry = entry.map_err(|source| OfflineError::Entry { position, source })?;
+            let time_us = time_after(self.last.time_us, entry.as_ref());
             let next = Moment { log_index: position.index.0, time_us };
-            if self.end == self.last && goal.includes(next) {
-                self.end = next;
+            if goal.includes(next) {
+                (self.end, self.next_us) = (next, None);
+            } else {
+                self.next_us.get_or_insert(time_us);
             }
             self.last = next;
             if digests.binary_search_by_key(&position.index, |recorded| recorded.index).is_ok() {
@@ -192,6 +212,10 @@ impl Download {
             Replay::begin(&self.history, index, self.history.modules())?.run_to(index, &mut |_| {})
         })? {
             Err(OfflineError::Halt { source: Halt::AwaitsEngine { .. }, .. }) => Ok(()),
+            Err(error) if error.is_damage() => Err(BackupError::Damaged(format!(
+                "{error}. `replicator backup verify` shows which times can be restored"
+            ))
+            .into()),
             replayed => Ok(replayed?),
         }
     }
@@ -199,12 +223,15 @@ impl Download {
     /// Fails unless `end` is the state that `goal` means.
     fn check_goal(&self, catalog: &Catalog, base: BaseName, goal: Goal) -> Result<(), BackupError> {
         let end = self.end;
+        let is_time_unknown =
+            catalog.pieces_within(end.log_index, u64::MAX).any(|(piece, _)| Some(piece.time_us) < self.next_us);
         let (is_reached, wanted) = match goal {
             Goal::Newest => (end.log_index >= catalog.last_index(), "the newest state".to_owned()),
             Goal::Index(index) => (end.log_index == index, format!("the state after entry {index}")),
-            Goal::Time(time_us) => {
-                (self.last != end || end.time_us == time_us, format!("the state of {}", utc(time_us)))
-            }
+            Goal::Time(time_us) => (
+                self.next_us.is_some() && !is_time_unknown || end.time_us == time_us,
+                format!("the state of {}", utc(time_us)),
+            ),
         };
         if is_reached {
             return Ok(());
@@ -220,8 +247,9 @@ impl Download {
         let explain = |why: &str| {
             format!("{wanted} can't be restored: {why}. The last time before it that can be restored is {end}")
         };
-        Err(match (damaged.chain(missing).min(), next_base) {
+        Err(match (damaged.min().or(missing.min()), next_base) {
             (Some(fault), _) => BackupError::Damaged(explain(&fault.message)),
+            (None, _) if is_time_unknown => BackupError::Usage(explain("the cluster's clock was ahead then")),
             (None, Some(next)) => BackupError::Usage(explain(&format!("the backup has a gap until {}", next.moment()))),
             (None, None) => {
                 BackupError::Usage(explain("the backup ends earlier, so name no time to get its newest state"))

@@ -32,6 +32,8 @@ pub(crate) struct BaseName {
     pub(crate) index: u64,
     /// Log time of the state.
     pub(crate) time_us: i64,
+    /// The running digest of the state.
+    pub(crate) digest: u64,
     /// The [`engine_id`] of the programs that can load the state.
     pub(crate) engine: u32,
     /// The beginning of the file's seal. Two snapshots of one state are different files, whose parts must not mix.
@@ -44,7 +46,7 @@ pub(crate) struct BaseName {
 pub(crate) struct PieceName {
     pub(crate) first: u64,
     pub(crate) last: u64,
-    /// The latest time among the entries.
+    /// Log time after the last entry.
     pub(crate) time_us: i64,
 }
 
@@ -69,10 +71,11 @@ impl ObjectName {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let index = |digits: &str| digits.parse::<i64>().ok().map(i64::unsigned_abs);
         let name = match text.split(['/', '-']).collect::<Vec<_>>()[..] {
-            ["base", last, time, engine, seal, part, "of", parts] => {
+            ["base", last, time, digest, engine, seal, part, "of", parts] => {
                 let (engine, seal) = (u32::from_str_radix(engine, 16).ok()?, u64::from_str_radix(seal, 16).ok()?);
+                let digest = u64::from_str_radix(digest, 16).ok()?;
                 let (time_us, parts) = (time.parse().ok()?, parts.parse().ok()?);
-                Self::Part(BaseName { index: index(last)?, time_us, engine, seal, parts }, part.parse().ok()?)
+                Self::Part(BaseName { index: index(last)?, time_us, digest, engine, seal, parts }, part.parse().ok()?)
             }
             ["log", last, first, time] => {
                 Self::Piece(PieceName { first: index(first)?, last: index(last)?, time_us: time.parse().ok()? })
@@ -101,8 +104,8 @@ impl fmt::Display for ObjectName {
     /// Writes the last index first, so that a listing can begin at the piece that has a certain entry.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Part(BaseName { index, time_us, engine, seal, parts }, part) => {
-                write!(f, "base/{index:020}-{time_us}-{engine:08x}-{seal:016x}-{part}-of-{parts}")
+            Self::Part(BaseName { index, time_us, digest, engine, seal, parts }, part) => {
+                write!(f, "base/{index:020}-{time_us}-{digest:016x}-{engine:08x}-{seal:016x}-{part}-of-{parts}")
             }
             Self::Piece(PieceName { first, last, time_us }) => write!(f, "log/{last:020}-{first}-{time_us}"),
             Self::Gap(Gap { first, last }) => write!(f, "gap/{last:020}-{first}"),

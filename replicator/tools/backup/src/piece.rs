@@ -1,6 +1,7 @@
 //! A piece of the log: consecutive entries, with all that is needed to replay them and to check the result.
 
 use bytes::Bytes;
+use replicator_machine::{Command, Entry};
 use replicator_offline::{HistoryEntry, RecordedDigest};
 use replicator_types::codec::{self, Format};
 use serde::{Deserialize, Serialize};
@@ -52,5 +53,17 @@ impl Piece {
     pub(crate) fn last_digest(&self) -> Option<u64> {
         let (recorded, last) = self.digests.last().zip(self.entries.last())?;
         (recorded.index == last.position.index).then_some(recorded.digest.0)
+    }
+}
+
+/// Returns the log time after an entry, as a machine computes it from the time before.
+pub(crate) fn time_after(before_us: i64, entry: Option<&Entry>) -> i64 {
+    match entry {
+        Some(&Entry { time_us, command: Command::SetBack { from_us }, .. })
+            if before_us >= from_us && from_us > time_us =>
+        {
+            time_us.max(0)
+        }
+        entry => before_us.max(entry.map_or(0, |entry| entry.time_us)),
     }
 }

@@ -8,13 +8,23 @@ use crate::{
     names::{Gap, ObjectName},
 };
 
-/// Prunes a history so that all states since `since_us` stay. Returns its new beginning, if anything was deleted.
-pub(crate) async fn prune(store: &Store, history: HistoryId, since_us: i64) -> Result<Option<Moment>, BackupError> {
+/// Prunes a history so that all states since `since_us` stay. Returns its new beginning, if that has moved.
+///
+/// Otherwise the long list of pieces is read only with `sweeps_log`. A writer that was stalled may have added an old one.
+pub(crate) async fn prune(
+    store: &Store,
+    history: HistoryId,
+    since_us: i64,
+    sweeps_log: bool,
+) -> Result<Option<Moment>, BackupError> {
     let catalog = Catalog::without_log(store, history).await?;
     let Some(base) = catalog.complete_bases().into_iter().rfind(|base| base.time_us <= since_us) else {
         return Ok(None);
     };
     if catalog.names().all(|name| name.needed_until() >= base.index) {
+        if sweeps_log {
+            store.delete_before(history, "log", base.index).await?;
+        }
         return Ok(None);
     }
     // If this base is damaged, the older objects are the only way to the kept states.

@@ -38,6 +38,12 @@ struct Backup {
 impl Backup {
     /// Runs a machine, and stores its history. `change` may alter each piece first.
     async fn new(change: impl Fn(&mut Piece)) -> Self {
+        Self::with_entries(|_, _| {}, change).await
+    }
+
+    /// Like [`Self::new`], and `choose` may alter each entry before the machine gets it.
+    async fn with_entries(choose: impl Fn(u64, &mut Entry), change: impl Fn(&mut Piece)) -> Self {
+        let mut times = Vec::new();
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path(), &Access::default(), false).unwrap();
         let guest = Bytes::from(wat::parse_str(include_str!("../../../machine/tests/machine/guest.wat")).unwrap());
@@ -57,9 +63,11 @@ impl Backup {
                 _ if index % 2 == 0 => Command::Tick,
                 _ => Command::OpenSession { ttl_us: 0 },
             };
-            let (position, entry) =
+            let (position, mut entry) =
                 (Position::new(1, index), Entry { time_us: time_of(index), seed: Seed([3; 16]), command });
+            choose(index, &mut entry);
             machine.apply(position, &entry).unwrap();
+            times.push(machine.time().unwrap().now_us);
             let checkpoint = machine.checkpoint().unwrap().filter(|_| index % 2 == 0);
             let recorded = RecordedDigest { index: position.index, digest: machine.digest(), checkpoint };
             log.push((HistoryEntry { position, entry: Some(entry.encode().into()) }, recorded));
@@ -73,7 +81,11 @@ impl Backup {
             let mut piece = Piece { entries, digests, module: None };
             change(&mut piece);
             store
-                .put(HISTORY, ObjectName::Piece(PieceName { first, last, time_us: time_of(last) }), &piece.encode())
+                .put(
+                    HISTORY,
+                    ObjectName::Piece(PieceName { first, last, time_us: times[last as usize] }),
+                    &piece.encode(),
+                )
                 .await
                 .unwrap();
         }
@@ -137,7 +149,14 @@ async fn put_base(store: &Store, machine: &mut Machine, module: &[u8]) {
     while (file.len() as u64) < source.bytes() {
         file.extend(source.read_at(file.len() as u64, 1 << 20).unwrap().bytes);
     }
-    let base = BaseName { index, time_us: time_of(index), engine: engine_id(&engine_fingerprint()), seal: 7, parts: 2 };
+    let base = BaseName {
+        index,
+        time_us: time_of(index),
+        digest: machine.digest().0,
+        engine: engine_id(&engine_fingerprint()),
+        seal: 7,
+        parts: 2,
+    };
     for (part, content) in (1..).zip([&file[..100], &file[100..]]) {
         store.put(HISTORY, ObjectName::Part(base, part), content).await.unwrap();
     }
@@ -223,7 +242,7 @@ async fn state_without_a_digest_is_checked_by_the_next_one() {
 async fn store_that_takes_no_upload_is_pruned_all_the_same() {
     let backup = Backup::new(|_| {}).await;
     fs::create_dir(backup.path(ObjectName::Gap(Gap { first: 0, last: 14 }))).unwrap();
-    prune(&backup.store, HISTORY, time_of(14)).await.unwrap_err();
+    prune(&backup.store, HISTORY, time_of(14), false).await.unwrap_err();
     assert_eq!((backup.catalog().await.bases.len(), backup.restore(Goal::Newest).await.unwrap()), (1, LAST));
 }
 
@@ -235,7 +254,7 @@ async fn pruning_keeps_exactly_what_the_kept_times_need() {
     for (since, kept, objects) in
         [(4, &[(2, 10), (14, LAST)][..], 15), (13, &[(5, 10), (14, LAST)], 12), (99, &[(14, LAST)], 6)]
     {
-        prune(&backup.store, HISTORY, time_of(since)).await.unwrap();
+        prune(&backup.store, HISTORY, time_of(since), false).await.unwrap();
         let (verdict, spans) = backup.verify("pruned").await;
         assert_eq!((verdict.faults.len(), &spans[..], backup.catalog().await.object_count()), (0, kept, objects));
     }
@@ -246,7 +265,7 @@ async fn pruning_keeps_exactly_what_the_kept_times_need() {
 async fn nothing_is_pruned_in_favour_of_a_damaged_base() {
     let backup = Backup::new(|_| {}).await;
     fs::write(backup.path(backup.catalog().await.complete_bases()[1].last_part()), "").unwrap();
-    prune(&backup.store, HISTORY, time_of(8)).await.unwrap_err();
+    prune(&backup.store, HISTORY, time_of(8), false).await.unwrap_err();
     assert_eq!(backup.restore(Goal::Index(8)).await.unwrap(), 8);
 }
 
@@ -256,6 +275,45 @@ async fn interrupted_pruning_is_no_fault_and_is_finished_later() {
     backup.store.put(HISTORY, ObjectName::Gap(Gap { first: 0, last: 14 }), &[]).await.unwrap();
     backup.store.delete_before(HISTORY, "base", 14).await.unwrap();
     assert!(backup.verify("half pruned").await.0.faults.is_empty());
-    prune(&backup.store, HISTORY, time_of(14)).await.unwrap();
+    prune(&backup.store, HISTORY, time_of(14), false).await.unwrap();
+    assert_eq!(backup.catalog().await.object_count(), 6);
+}
+
+#[tokio::test]
+async fn times_after_a_clock_that_was_ahead_are_found() {
+    let choose = |index, entry: &mut Entry| match index {
+        6 => entry.time_us = time_of(500),
+        8 => entry.command = Command::SetBack { from_us: time_of(500) },
+        _ => {}
+    };
+    let backup = Backup::with_entries(choose, |_| {}).await;
+    for index in [5, 8, 9, 10] {
+        assert_eq!(backup.restore(Goal::Time(time_of(index))).await.unwrap(), index);
+    }
+    assert!(backup.restore(Goal::Time(time_of(7))).await.unwrap_err().to_string().contains("clock was ahead"));
+}
+
+#[tokio::test]
+async fn foreign_names_are_reported_and_hide_no_loss() {
+    let backup = Backup::new(|_| {}).await;
+    let stranger = ObjectName::Piece(PieceName { first: 90, last: 99, time_us: time_of(99) });
+    fs::write(backup.path(stranger), "junk").unwrap();
+    assert!(backup.restore(Goal::Newest).await.unwrap_err().to_string().contains(&stranger.to_string()));
+    assert_eq!(Catalog::find_loss(&backup.store, HISTORY, 14, LAST).await.unwrap(), None);
+    let piece = ObjectName::Piece(PieceName { first: 15, last: 16, time_us: time_of(16) });
+    fs::remove_file(backup.path(piece)).unwrap();
+    assert!(Catalog::find_loss(&backup.store, HISTORY, 14, LAST).await.unwrap().unwrap().message.contains("15 to 16"));
+    for name in [piece, ObjectName::Gap(Gap { first: 0, last: 99 })] {
+        fs::write(backup.path(name), "junk").unwrap();
+    }
+    assert!(backup.verify("foreign gap").await.0.faults.iter().any(|fault| fault.message.contains(&piece.to_string())));
+}
+
+#[tokio::test]
+async fn piece_of_a_stalled_writer_is_swept_later() {
+    let backup = Backup::new(|_| {}).await;
+    prune(&backup.store, HISTORY, time_of(14), false).await.unwrap();
+    backup.store.put(HISTORY, ObjectName::Piece(PieceName { first: 3, last: 4, time_us: 0 }), b"erased").await.unwrap();
+    prune(&backup.store, HISTORY, time_of(14), true).await.unwrap();
     assert_eq!(backup.catalog().await.object_count(), 6);
 }

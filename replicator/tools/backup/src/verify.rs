@@ -62,7 +62,6 @@ pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) ->
         ends.push((base, download.end));
         next = Some((base, base_hash));
     }
-    ends.into_iter().rev().for_each(|(base, end)| Span::add(&mut verdict.spans, base, end));
     read.sort_unstable();
     let unread = catalog.names().filter(|name| read.binary_search(name).is_err());
     let mut checked = stream::iter(unread)
@@ -76,6 +75,8 @@ pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) ->
     // Objects may have been pruned meanwhile.
     let floor = Catalog::without_log(store, history).await?.floor();
     verdict.faults.retain(|fault| fault.needed_until >= floor);
+    ends.retain(|(base, _)| base.index >= floor);
+    ends.into_iter().rev().for_each(|(base, end)| Span::add(&mut verdict.spans, base, end));
     Ok(verdict)
 }
 

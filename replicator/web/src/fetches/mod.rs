@@ -105,6 +105,7 @@ impl Fetches {
             tracing::debug!(%error, "pending requests of the module have to wait");
             tokio::time::sleep(LOG_AGAIN).await;
         }
+        self.queue.apply_own_log().await;
         let mut changes = self.queue.watch();
         let (mut tasks, mut handles) = (JoinSet::new(), HashMap::<FetchId, AbortHandle>::new());
         let last_taken_over = self.queue.pending().iter().map(|(_, fetch)| fetch.index).max();

@@ -25,8 +25,8 @@ fn held_requests_outlast_an_image_and_a_failover() {
         cluster.kill(&[0, 1, 2])?;
         (0..3).try_for_each(|index| cluster.wipe(index))?;
 
-        store.restore(&mut cluster, &[]).await?.complains_of(&["pending request POST", &server.url])?;
         let sent_before = server.requests();
+        store.restore(&mut cluster, &[]).await?.complains_of(&["pending request POST", &server.url])?;
         cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
         (1..3).try_for_each(|index| cluster[index].start(&[]))?;
         cluster.replicator(&["status", "--wait", "ready"]).await?.exits(0)?;

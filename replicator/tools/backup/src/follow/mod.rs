@@ -57,7 +57,7 @@ pub async fn follow(
     let uploader = Uploader::new(store, notes.clone());
     let mut follower = Follower {
         replicas: Replicas::new(client),
-        upkeep: Upkeep::new(uploader.clone(), keep),
+        upkeep: Upkeep::new(Uploader::new(uploader.store.clone(), notes.clone()), keep),
         trouble: Trouble::new(notes),
         uploader,
         tail: None,
@@ -127,7 +127,7 @@ impl Follower {
     /// Uploads at most one piece. The future may be dropped at any point.
     async fn step(&mut self, is_last: bool) -> anyhow::Result<Next> {
         if let Some(tail) = self.tail.as_mut().filter(|_| self.checked_at.elapsed() >= CHECK_PERIOD) {
-            if !tail.is_in_store(&self.uploader.store, self.report.history).await? {
+            if !tail.check_in_store(&self.uploader.store, self.report.history).await? {
                 self.uploader.note("objects have left the store, so it is read again");
                 self.tail = None;
             }
@@ -137,7 +137,6 @@ impl Follower {
         if offers.history != self.report.history {
             self.uploader.note(&format!("backing up {} to {}", offers.history, self.uploader.store));
             (self.tail, self.awaited) = (None, None);
-            self.upkeep.keep_pruning(&offers);
             self.report = Report { history: offers.history, ..Report::default() };
         }
         let Some(tail) = &mut self.tail else { return self.resume(&offers, None).await };
@@ -146,7 +145,7 @@ impl Follower {
             offers.committed().is_none_or(|committed| committed >= stored),
             "the store has the entries up to {stored}, and the replicas that answer have fewer. If their folders were set back, use a new store"
         );
-        if tail.is_forked(&offers) {
+        if tail.detect_fork(&offers) {
             self.uploader.note(&format!("the cluster no longer has the state that was stored with entry {stored}"));
             return self.resume(&offers, Some(stored)).await;
         }
@@ -189,10 +188,9 @@ impl Follower {
     /// Finds the tail in the store. If there is none, or it is no further than `lost_after`, after which no replica has
     /// the log, continues at a later base.
     async fn resume(&mut self, offers: &Offers, lost_after: Option<u64>) -> anyhow::Result<Next> {
-        self.upkeep.stop();
+        self.upkeep.restart(offers);
         loop {
-            let mut catalog = Catalog::without_log(&self.uploader.store, offers.history).await?;
-            catalog.check_key(&self.uploader.store).await?;
+            let mut catalog = self.list_bases(offers).await?;
             if let Some(oldest) = catalog.complete_bases().first().filter(|oldest| catalog.floor() < oldest.index) {
                 let gap = Gap { first: 0, last: oldest.index };
                 self.uploader.put(offers.history, ObjectName::Gap(gap), &[]).await;
@@ -218,12 +216,27 @@ impl Follower {
         }
     }
 
+    /// Lists the bases and gaps, without foreign objects whose names would send the follower ahead of the cluster.
+    async fn list_bases(&self, offers: &Offers) -> Result<Catalog, BackupError> {
+        let store = &self.uploader.store;
+        let mut catalog = Catalog::without_log(store, offers.history).await?;
+        catalog.check_key(store).await?;
+        for base in catalog.complete_bases().into_iter().filter(|base| base.index > offers.applied()) {
+            if let Err(BackupError::Damaged(fault)) = store.get(offers.history, base.last_part()).await {
+                self.uploader.note(&fault);
+                catalog.bases.remove(&base);
+            }
+        }
+        Ok(catalog)
+    }
+
     /// Uploads a base with at least the entry `index_min`. Meanwhile the replicas keep the log after it.
     async fn upload_base(&mut self, offers: &Offers, index_min: u64) -> anyhow::Result<()> {
         let report = Report { stored: offers.applied(), ..self.report };
+        let uploader = self.upkeep.uploader.clone();
         let keep_reserving = async {
             loop {
-                if !self.uploader.is_failing() {
+                if !uploader.is_failing() {
                     let _ = self.replicas.poll(report, false).await; // Without the reservation, another gap may follow.
                 }
                 sleep(PERIOD).await;

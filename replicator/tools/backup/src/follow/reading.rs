@@ -12,7 +12,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use super::Offers;
-use crate::{HistoryId, Moment, download_module, error::describe, names::PieceName, piece::Piece, transfers::Admin};
+use crate::{
+    HistoryId, Moment, download_module,
+    error::describe,
+    names::PieceName,
+    piece::{Piece, time_after},
+    transfers::Admin,
+};
 
 /// A piece ends once its entries take this much memory.
 const PIECE_BYTES: usize = 4 << 20;
@@ -69,7 +75,7 @@ async fn read(
     let (cluster_id, lineage) = (history.cluster.0.to_vec().into(), history.lineage.0);
     let request = pb::ReadBackupLogRequest { cluster_id, lineage, from_log_index: new.name.first };
     let mut batches = admin.read_backup_log(request).await?.into_inner();
-    let (mut bytes, mut activated, mut time_us) = (0, None::<ModuleHash>, None);
+    let (mut bytes, mut activated) = (0, None::<ModuleHash>);
     while !new.is_cut {
         let batch =
             timeout(BATCH_MAX, batches.message()).await.map_err(|_| Status::unavailable("no entries in time"))?;
@@ -91,7 +97,7 @@ async fn read(
                 Some(Command::Tick | Command::KeepAlive { .. }) => {}
                 _ => new.has_writes |= encoded.is_some(),
             }
-            time_us = time_us.max(entry.map(|entry| entry.time_us));
+            new.name.time_us = time_after(new.name.time_us, entry.as_ref());
             bytes += size_of::<HistoryEntry>() + encoded.as_ref().map_or(0, |encoded| encoded.len());
             new.piece
                 .entries
@@ -111,7 +117,6 @@ async fn read(
     if let Some(hash) = activated {
         new.piece.module = Some(download_module(&mut admin, &hash.0).await?);
     }
-    new.name.time_us = time_us.unwrap_or(after.time_us).max(0);
     Ok(new)
 }
 

@@ -14,6 +14,8 @@ pub(super) struct Tail {
     pub(super) end: Moment,
     /// The running digest at `end`, if the last piece has it.
     pub(super) digest: Option<u64>,
+    /// Whether the cluster was compared with the store since this tail was found.
+    is_confirmed: bool,
     /// The newest base. The log may not have reached it yet.
     pub(super) base: BaseName,
     pub(super) base_bytes: u64,
@@ -21,7 +23,7 @@ pub(super) struct Tail {
     pub(super) log_bytes: u64,
     /// An index from which on the store must be shown to have an intact base.
     pub(super) wanted_base: Option<u64>,
-    /// The newest piece, and all others since the last call of [`Self::is_in_store`].
+    /// The newest piece, and all others since the last call of [`Self::check_in_store`].
     unchecked: Vec<ObjectName>,
 }
 
@@ -40,7 +42,8 @@ impl Tail {
             let base_bytes = catalog.bases[&newest].bytes;
             let mut tail = Self {
                 end: base.moment(),
-                digest: None,
+                digest: Some(base.digest),
+                is_confirmed: false,
                 base: newest,
                 base_bytes,
                 log_bytes,
@@ -75,8 +78,8 @@ impl Tail {
         }
     }
 
-    /// Whether the base and the latest pieces still exist. A folder may have been emptied, or unmounted for a while.
-    pub(super) async fn is_in_store(&mut self, store: &Store, history: HistoryId) -> Result<bool, BackupError> {
+    /// Returns whether the base and the latest pieces still exist. A folder may have been emptied, or unmounted a while.
+    pub(super) async fn check_in_store(&mut self, store: &Store, history: HistoryId) -> Result<bool, BackupError> {
         self.unchecked.retain(|piece| piece.needed_until() >= self.base.index); // Older ones may be pruned.
         let names = stream::iter(self.unchecked.iter().copied().chain([self.base.last_part()]));
         let has_all = names.map(|name| store.has(history, name)).buffer_unordered(32).try_all(ready).await?;
@@ -84,15 +87,20 @@ impl Tail {
         Ok(has_all)
     }
 
-    /// Whether the cluster has other entries than the store, as after a machine was set back to an old copy of its disk.
-    /// If no replica can tell, asks for a new base, which is right in either case.
-    pub(super) fn is_forked(&mut self, offers: &Offers) -> bool {
-        let Some(ours) = self.digest.filter(|_| offers.applied() >= self.end.log_index) else { return false };
-        let theirs = Vec::from_iter(offers.all.iter().filter_map(|offer| offer.log.stored_digest));
-        if theirs.is_empty() && self.base.index <= self.end.log_index {
-            self.wanted_base = Some(offers.applied());
-            self.digest = None;
+    /// Returns true if the cluster has other entries than the store, as after a machine was set back to an old copy of
+    /// its disk. If the digests to tell are missing, asks for a new base, which is right in either case.
+    pub(super) fn detect_fork(&mut self, offers: &Offers) -> bool {
+        if offers.applied() < self.end.log_index {
+            return false;
         }
-        !theirs.is_empty() && !theirs.contains(&ours)
+        let theirs = Vec::from_iter(offers.all.iter().filter_map(|offer| offer.log.stored_digest));
+        match self.digest {
+            Some(ours) if !theirs.is_empty() && !theirs.contains(&ours) => return true,
+            Some(_) if !theirs.is_empty() => {}
+            None if self.is_confirmed => {}
+            _ => (self.wanted_base, self.digest) = (Some(offers.applied()), None),
+        }
+        self.is_confirmed = true;
+        false
     }
 }

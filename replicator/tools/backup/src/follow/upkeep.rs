@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{Offers, PERIOD, Tail, Uploader};
 use crate::{
-    BackupError, Catalog, HistoryId,
+    BackupError, Catalog, Fault, HistoryId,
     base::read_part,
     download_snapshot,
     error::describe,
@@ -33,13 +33,20 @@ const LOG_BYTES_MIN: u64 = 128 << 20;
 /// The longest pause after a failed base. Each attempt costs a node an image.
 const BACKOFF_MAX: Duration = Duration::from_mins(10);
 
+/// How often the objects since the newest base are listed, to notice one that was lost.
+const AUDIT_PERIOD: Duration = Duration::from_mins(10);
+
 pub(super) struct Upkeep {
-    uploader: Uploader,
+    /// Uploads only bases, so its failures are theirs.
+    pub(super) uploader: Uploader,
     keep: Option<Duration>,
     /// At most one task, which returns a new base and its size.
     uploading: JoinSet<anyhow::Result<(BaseName, u64)>>,
     /// At most one task.
     pruning: JoinSet<()>,
+    /// At most one task, which returns a fault that makes the newest state unreachable.
+    auditing: JoinSet<Option<Fault>>,
+    audited_at: Instant,
     /// When the running upload began.
     began_at: Instant,
     backoff: Duration,
@@ -49,17 +56,29 @@ pub(super) struct Upkeep {
 impl Upkeep {
     pub(super) fn new(uploader: Uploader, keep: Option<Duration>) -> Self {
         let (uploading, pruning, now) = (JoinSet::new(), JoinSet::new(), Instant::now());
-        Self { uploader, keep, uploading, pruning, began_at: now, backoff: PERIOD, upload_not_before: now }
+        Self {
+            uploader,
+            keep,
+            uploading,
+            pruning,
+            auditing: JoinSet::new(),
+            audited_at: now,
+            began_at: now,
+            backoff: PERIOD,
+            upload_not_before: now,
+        }
     }
 
-    /// Abandons the upload of a base, because the tail is looked for again.
-    pub(super) fn stop(&mut self) {
-        self.uploading = JoinSet::new();
+    /// Abandons all tasks, because the tail is looked for again.
+    pub(super) fn restart(&mut self, offers: &Offers) {
+        (self.uploading, self.auditing) = (JoinSet::new(), JoinSet::new());
+        self.keep_pruning(offers);
     }
 
     /// Whether a due base has failed, or doesn't end. The backup then doesn't count as complete, so that operators notice.
     pub(super) fn is_failing(&self) -> bool {
-        self.backoff > PERIOD || !self.uploading.is_empty() && self.began_at.elapsed() > HOUR
+        self.backoff > PERIOD
+            || !self.uploading.is_empty() && (self.uploader.is_failing() || self.began_at.elapsed() > HOUR)
     }
 
     /// Takes the results of finished work, and starts what is due.
@@ -69,6 +88,17 @@ impl Upkeep {
                 Ok((base, bytes)) => tail.set_base(base, bytes),
                 Err(error) => self.uploader.note(&format!("{error:#}; trying again")),
             }
+        }
+        if let Some(Ok(Some(fault))) = self.auditing.try_join_next() {
+            self.uploader.note(&fault.message);
+            tail.wanted_base = Some(offers.applied());
+        }
+        if self.auditing.is_empty() && self.audited_at.elapsed() >= AUDIT_PERIOD {
+            let (store, history, base, end) = (self.uploader.store.clone(), offers.history, tail.base, tail.end);
+            self.audited_at = Instant::now();
+            // If the store fails, the uploads report that.
+            self.auditing
+                .spawn(async move { Catalog::find_loss(&store, history, base.index, end.log_index).await.ok()? });
         }
         if self.uploading.is_empty()
             && Instant::now() >= self.upload_not_before
@@ -83,6 +113,7 @@ impl Upkeep {
     fn due_base(&self, tail: &Tail, replica: &pb::ReportBackupResponse) -> Option<u64> {
         let age = Duration::from_micros(tail.end.time_us.abs_diff(tail.base.time_us));
         let is_outdated = age >= self.keep.unwrap_or(DAY).clamp(HOUR, DAY)
+            || tail.end.time_us < tail.base.time_us
             || tail.log_bytes > tail.base_bytes.max(LOG_BYTES_MIN)
             || tail.base.engine != engine_id(&replica.engine);
         let after_base = (is_outdated && tail.end.log_index > tail.base.index).then_some(tail.base.index + 1);
@@ -91,16 +122,16 @@ impl Upkeep {
     }
 
     /// Prunes in the background from now on, also while uploads fail: that may make room in a full store.
-    pub(super) fn keep_pruning(&mut self, offers: &Offers) {
+    fn keep_pruning(&mut self, offers: &Offers) {
         let Some(keep) = self.keep else { return };
         let (uploader, history) = (self.uploader.clone(), offers.history);
         let (node_us, asked_at) = (offers.best().time_us, Instant::now());
         self.pruning = JoinSet::new();
         self.pruning.spawn(async move {
-            loop {
+            for round in 0_u64.. {
                 // One clock that is ahead must not delete anything early.
                 let now_us = Environment::real().clock.now_us().min(node_us + asked_at.elapsed().as_micros() as i64);
-                match prune(&uploader.store, history, now_us - keep.as_micros() as i64).await {
+                match prune(&uploader.store, history, now_us - keep.as_micros() as i64, round == 0).await {
                     Ok(Some(first)) => uploader.note(&format!("pruned: the backup now begins at {first}")),
                     Ok(None) => {}
                     Err(error) => uploader.note(&format!("pruning is put off: {error}")),

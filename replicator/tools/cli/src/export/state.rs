@@ -61,13 +61,15 @@ impl StateArgs {
         read: impl FnOnce(Replay<'_>) -> Result<T, Failure> + Send + 'static,
     ) -> Result<(T, Value), Failure> {
         keep_memory_once();
-        let (format, at) = (cluster.format(), self.at);
-        let index =
+        let (format, mut at) = (cluster.format(), self.at);
+        let mut index =
             if self.before_activation { Some(before_activation(cluster).await?) } else { self.index.map(LogIndex) };
         let source = match &self.from {
             Some(path) if Store::is_at(path) => {
                 let goal = self.index.map(Goal::Index).or(at.map(Goal::Time)).unwrap_or(Goal::Newest);
-                Source::Log(Box::new(self.store.download(path, goal, format).await?.history))
+                let download = self.store.download(path, goal, format).await?;
+                (index, at) = (Some(LogIndex(download.end.log_index)), None);
+                Source::Log(Box::new(download.history))
             }
             Some(path) => Source::open(path, format)?,
             None => {

@@ -39,7 +39,7 @@ impl OverdueWork {
             );
         }
         lines.extend(self.has_unlisted_timers.then(|| "any overdue timers that the module doesn't list".to_owned()));
-        let head = "the new cluster will carry out the following, which the old one may have done after the backup:";
+        let head = "the new cluster takes over the following, which the old one may have done after the backup:";
         (!lines.is_empty()).then(|| format!("{head}\n  {}", lines.join("\n  ")))
     }
 }
