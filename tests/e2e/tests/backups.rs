@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
-use replicator_client::proto::RollbackModuleRequest;
+use replicator_client::proto::{RollbackModuleRequest, UpgradeEngineRequest};
 use replicator_tests::{
     Cluster, PATIENCE, Scenario, module, python, replicator, run, run_command, scenario, source, wait_until,
     wait_until_within,
@@ -177,6 +177,33 @@ async fn set_cluster_back(s: &Scenario, has_pieces: bool) -> Result<()> {
     cluster.wipe(0)?;
     store.restore(&mut cluster, &[]).await?;
     cluster.expect_counter("a", 5).await
+}
+
+#[test]
+fn upgrade_of_the_engine_gets_a_base_at_its_barrier() {
+    scenario(async |s| {
+        let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
+        let _follow = store.follow(&cluster, &[])?;
+        store.wait_for_note("stored a base").await?;
+        let before = add(&cluster).await?;
+        let upgrade = UpgradeEngineRequest { from_engine: cluster.status(0).await?.engine, to_engine: "next".into() };
+        let barrier = cluster
+            .client()?
+            .admin(&cluster.endpoints()[0])
+            .await?
+            .upgrade_engine(upgrade)
+            .await?
+            .into_inner()
+            .log_index;
+        store.wait_for_note(&format!("(entry {barrier})")).await?;
+        let verified = store.run("verify", &[]).await?.exits(1)?.complains_of(&["another wasm engine"])?.json()?;
+        let spans = &verified["histories"][0]["restorable"];
+        ensure!(spans[0]["last"]["log_index"] == barrier - 1 && spans[1]["first"]["log_index"] == barrier, "{spans}");
+        cluster[0].kill()?;
+        cluster.wipe(0)?;
+        store.restore(&mut cluster, &["--until", &before]).await?;
+        cluster.expect_counter("a", 1).await
+    });
 }
 
 #[test]

@@ -33,7 +33,10 @@ impl NodeImages {
         mode: Mode,
         newest: bool,
     ) -> Result<(OutgoingImage, bool), TakeImageError> {
-        let running = requests.running_replica()?;
+        // A node that has halted for another engine has a good image, from which a backup continues.
+        let is_at_barrier =
+            self.applier.state.borrow().awaited_engine.is_some() && !self.applier.quarantine.is_silent();
+        let running = if newest && is_at_barrier { requests.replica.running()? } else { requests.running_replica()? };
         if newest {
             let position = self.newest().ok_or(TakeImageError::NoImage)?.position;
             return Ok((self.send_existing(&running, position, mode).await?, false));

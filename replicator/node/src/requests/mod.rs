@@ -141,7 +141,7 @@ fn outcome_of(done: EntryOutcome) -> Result<ExecutedRequest, NodeError> {
 pub struct Requests {
     is_witness: bool,
     environment: Environment,
-    replica: Replica,
+    pub(crate) replica: Replica,
     applier: ApplyHandle,
     clocks: Arc<Clocks>,
     /// Reports whether the disk has space for more entries.

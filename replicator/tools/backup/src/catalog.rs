@@ -217,7 +217,7 @@ impl Catalog {
         self.bases.values().map(|base| base.bytes).chain(self.pieces.iter().map(|(_, bytes)| *bytes)).sum()
     }
 
-    /// Returns the periods that can be restored if all objects are intact, oldest first.
+    /// Returns the periods that can be restored, oldest first. Names don't show damage, nor where an engine was upgraded.
     #[must_use]
     pub fn spans(&self) -> Vec<Span> {
         let (bases, mut spans) = (self.complete_bases(), Vec::new());

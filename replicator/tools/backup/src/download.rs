@@ -6,7 +6,7 @@
 //! Only some entries have a digest. Each one covers all earlier entries, so a state between two is checked by the later one.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use replicator_machine::{Entry, Halt, with_apply_stack};
+use replicator_machine::{Command, Entry, with_apply_stack};
 use replicator_offline::{DownloadedHistory, History as _, InMemoryHistory, OfflineError, RecordedDigest, Replay};
 use replicator_storage::{SavedOrigin, SavedSnapshot};
 use replicator_terminal::utc;
@@ -15,7 +15,7 @@ use replicator_types::{Digest, LogIndex};
 use crate::{
     BackupError, Catalog, Fault, HistoryId, Moment, Store,
     error::fault_of,
-    names::{BaseName, ObjectName},
+    names::{BaseName, ObjectName, engine_id},
     piece::{Piece, time_after},
 };
 
@@ -64,6 +64,8 @@ pub struct Download {
     last: Moment,
     /// The time of the entry after `end`, if the history has it.
     next_us: Option<i64>,
+    /// Whether the history ends with an upgrade of the wasm engine, after which only a later base helps.
+    is_upgraded: bool,
 }
 
 /// Downloads what is needed for the state at `goal`.
@@ -141,14 +143,14 @@ impl Download {
             |(name, bytes)| store.get(history, ObjectName::Piece(name)).map(move |content| (name, bytes, content));
         let mut contents = stream::iter(catalog.pieces_within(base.index, u64::MAX)).map(get).buffered(at_once);
         while let Some((name, bytes, content)) = contents.next().await {
-            if name.first > until && download.next_digest().is_some() {
+            if download.is_upgraded || name.first > until && download.next_digest().is_some() {
                 break;
             }
             let object = ObjectName::Piece(name);
             download.read.push(object);
             match fault_of(content.and_then(|content| Piece::decode(history, name, &content)))? {
                 Ok(_) if name.first > download.last.log_index + 1 => break,
-                Ok(piece) => download.append(piece, goal)?,
+                Ok(piece) => download.append(piece, goal, base.engine)?,
                 Err(message) => download.faults.push(Fault { needed_until: object.needed_until(), message }),
             }
             received(bytes);
@@ -170,25 +172,35 @@ impl Download {
             recorded: vec![end],
             last: end,
             next_us: None,
+            is_upgraded: false,
         })
     }
 
     /// Appends the entries of a piece that are new, and moves `end` as far as the goal includes them.
-    fn append(&mut self, Piece { mut entries, digests, module }: Piece, goal: Goal) -> Result<(), OfflineError> {
+    fn append(
+        &mut self,
+        Piece { mut entries, digests, module }: Piece,
+        goal: Goal,
+        engine: u32,
+    ) -> Result<(), OfflineError> {
         entries.retain(|entry| entry.position.index.0 > self.last.log_index);
         for logged in &entries {
             let (position, entry) = (logged.position, logged.entry.as_ref().map(Entry::decode).transpose());
             let entry = entry.map_err(|source| OfflineError::Entry { position, source })?;
             let time_us = time_after(self.last.time_us, entry.as_ref());
             let next = Moment { log_index: position.index.0, time_us };
-            if goal.includes(next) {
-                (self.end, self.next_us) = (next, None);
-            } else {
+            self.is_upgraded = entry.is_some_and(|entry| matches!(entry.command, Command::Upgrade { from, to } if engine_id(&from) == engine && from != to));
+            if !goal.includes(next) {
                 self.next_us.get_or_insert(time_us);
+            } else if !self.is_upgraded {
+                (self.end, self.next_us) = (next, None);
             }
             self.last = next;
             if digests.binary_search_by_key(&position.index, |recorded| recorded.index).is_ok() {
                 self.recorded.push(next);
+            }
+            if self.is_upgraded {
+                break;
             }
         }
         digests.into_iter().for_each(|recorded| self.history.add_digest(recorded));
@@ -211,7 +223,6 @@ impl Download {
         match with_apply_stack(|| {
             Replay::begin(&self.history, index, self.history.modules())?.run_to(index, &mut |_| {})
         })? {
-            Err(OfflineError::Halt { source: Halt::AwaitsEngine { .. }, .. }) => Ok(()),
             Err(error) if error.is_damage() => Err(BackupError::Damaged(format!(
                 "{error}. `replicator backup verify` shows which times can be restored"
             ))
@@ -223,8 +234,9 @@ impl Download {
     /// Fails unless `end` is the state that `goal` means.
     fn check_goal(&self, catalog: &Catalog, base: BaseName, goal: Goal) -> Result<(), BackupError> {
         let end = self.end;
+        let connected = catalog.last_piece_after(base.index, u64::MAX).map_or(0, |piece| piece.last);
         let is_time_unknown =
-            catalog.pieces_within(end.log_index, u64::MAX).any(|(piece, _)| Some(piece.time_us) < self.next_us);
+            catalog.pieces_within(end.log_index, connected).any(|(piece, _)| Some(piece.time_us) < self.next_us);
         let (is_reached, wanted) = match goal {
             Goal::Newest => (end.log_index >= catalog.last_index(), "the newest state".to_owned()),
             Goal::Index(index) => (end.log_index == index, format!("the state after entry {index}")),
@@ -250,6 +262,9 @@ impl Download {
         Err(match (damaged.min().or(missing.min()), next_base) {
             (Some(fault), _) => BackupError::Damaged(explain(&fault.message)),
             (None, _) if is_time_unknown => BackupError::Usage(explain("the cluster's clock was ahead then")),
+            (None, _) if self.is_upgraded => {
+                BackupError::Usage(explain("the wasm engine was upgraded, and no base follows at once"))
+            }
             (None, Some(next)) => BackupError::Usage(explain(&format!("the backup has a gap until {}", next.moment()))),
             (None, None) => {
                 BackupError::Usage(explain("the backup ends earlier, so name no time to get its newest state"))

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use replicator_machine::{Halt, engine_fingerprint, with_apply_stack};
+use replicator_machine::{engine_fingerprint, with_apply_stack};
 use replicator_offline::{History as _, OfflineError, Replay};
 use replicator_types::{Digest, LogIndex};
 
@@ -90,19 +90,11 @@ impl Verdict {
         replayed: Result<(), OfflineError>,
     ) -> Result<(), OfflineError> {
         if let Err(error) = replayed {
-            let index = match error {
-                OfflineError::Halt { position, source: Halt::AwaitsEngine { .. } } => position.index.0,
-                OfflineError::Differs(LogIndex(index)) => {
-                    let piece = catalog.pieces_within(index.saturating_sub(1), index).next();
-                    let object = piece.map_or(base.last_part(), |(piece, _)| ObjectName::Piece(piece));
-                    self.faults.insert(Fault {
-                        needed_until: base.index,
-                        message: format!("{}/{object}: {error}", catalog.history),
-                    });
-                    index
-                }
-                error => return Err(error),
-            };
+            let OfflineError::Differs(LogIndex(index)) = error else { return Err(error) };
+            let piece = catalog.pieces_within(index.saturating_sub(1), index).next();
+            let object = piece.map_or(base.last_part(), |(piece, _)| ObjectName::Piece(piece));
+            self.faults
+                .insert(Fault { needed_until: base.index, message: format!("{}/{object}: {error}", catalog.history) });
             download.recorded.retain(|moment| moment.log_index < index);
             download.end = download.recorded.last().copied().unwrap_or(base.moment());
         }

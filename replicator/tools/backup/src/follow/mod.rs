@@ -28,7 +28,7 @@ use self::{
 };
 use crate::{
     BackupError, Catalog, Store,
-    names::{Gap, ObjectName},
+    names::{Gap, ObjectName, engine_id},
 };
 
 /// The time between two pieces.
@@ -168,7 +168,7 @@ impl Follower {
             tail.advance(name, digest, content.len() as u64);
             (self.report.stored, self.uploaded_at) = (name.last, Instant::now());
         }
-        if !self.upkeep.is_failing() {
+        if !self.upkeep.is_failing() && tail.base.engine == engine_id(&offers.best().engine) {
             self.record_progress(name.last, offers.committed().map(|committed| (asked_at, committed)));
         }
         Ok(if is_cut { Next::AtOnce } else { Next::AfterPeriod })

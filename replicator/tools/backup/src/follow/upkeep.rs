@@ -158,7 +158,8 @@ impl Upkeep {
 /// Returns an intact base with at least the entry `index_min`, and its size. Uploads one if the store has none.
 async fn ensure_base(uploader: Uploader, offers: Offers, index_min: u64) -> anyhow::Result<(BaseName, u64)> {
     let catalog = Catalog::without_log(&uploader.store, offers.history).await?;
-    let mut bases = catalog.complete_bases();
+    let (mut bases, engine) = (catalog.complete_bases(), engine_id(&offers.best().engine));
+    let is_upgraded = bases.last().is_some_and(|base| base.engine != engine);
     while let Some(base) = bases.pop_if(|base| base.index >= index_min) {
         match base.check(&uploader.store, offers.history).await {
             Err(BackupError::Damaged(fault)) => uploader.note(&fault),
@@ -170,7 +171,14 @@ async fn ensure_base(uploader: Uploader, offers: Offers, index_min: u64) -> anyh
     replicas.sort_by_key(|offer| (!offer.log.ready, offer.log.applied_log_index));
     let mut failures = Vec::new();
     for offer in replicas {
-        match save(offer.admin, offers.history, index_min).await {
+        // No program can replay across an upgrade of the engine. The image that nodes take there leaves no time out.
+        let at_barrier =
+            if is_upgraded { save(offer.admin.clone(), offers.history, index_min, true).await.ok() } else { None };
+        let saved = match at_barrier.filter(|saved| engine_id(&saved.head().manifest.info.engine) == engine) {
+            Some(saved) => Ok(saved),
+            None => save(offer.admin, offers.history, index_min, false).await,
+        };
+        match saved {
             Ok(saved) => {
                 let base = BaseName::of(&saved)?;
                 for part in 1..=base.parts {
@@ -185,9 +193,10 @@ async fn ensure_base(uploader: Uploader, offers: Offers, index_min: u64) -> anyh
     bail!("can't get a new base from {}", failures.join("; "))
 }
 
-/// Copies and checks the current state of a replica.
-async fn save(mut admin: Admin, history: HistoryId, index_min: u64) -> anyhow::Result<SavedSnapshot> {
-    let saved = download_snapshot(&mut admin, pb::SaveSnapshotRequest::default(), &|_, _| {}).await?;
+/// Copies and checks the current state of a replica, or its `newest` image.
+async fn save(mut admin: Admin, history: HistoryId, index_min: u64, newest: bool) -> anyhow::Result<SavedSnapshot> {
+    let saved =
+        download_snapshot(&mut admin, pb::SaveSnapshotRequest { newest, ..Default::default() }, &|_, _| {}).await?;
     let info = &saved.head().manifest.info;
     ensure!(HistoryId { cluster: info.cluster, lineage: info.lineage } == history, "the node has another history now");
     ensure!(info.position.index.0 >= index_min, "the node lags behind");

@@ -48,7 +48,7 @@ pub(super) async fn verify(args: &ContentsArgs) -> Result<(), Failure> {
         json.push(described);
         text += &history_text(&catalog, &spans, &faults);
         text += &format!("  replayed {replayed_entries} entries; {compared_digests} digests equal the cluster's\n");
-        has_state |= !spans.is_empty();
+        has_state |= spans.last().is_some_and(|span| !span.needs_other_engine);
         damage = damage.or(faults.first().map(|fault| match spans.last() {
             Some(span) => anyhow!("{fault}. The last time that can be restored is {}", span.last),
             None => anyhow!("{fault}. Nothing can be restored"),
@@ -58,7 +58,9 @@ pub(super) async fn verify(args: &ContentsArgs) -> Result<(), Failure> {
     match damage {
         Some(damage) => Err(Failure::Damage(damage)),
         None if has_state => Ok(()),
-        None => Err(anyhow!("{store} has no whole base, so nothing can be restored").into()),
+        None => {
+            Err(anyhow!("{store} has no whole base, or its newest one needs a program with another wasm engine").into())
+        }
     }
 }
 
