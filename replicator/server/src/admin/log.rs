@@ -55,7 +55,7 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
         cluster_id: Bytes::copy_from_slice(&cluster.0),
         lineage: lineage.0,
         time_us: node.environment.clock.now_us(),
-        ready: node.is_ready(),
+        ready: node.is_ready() || status.applied.awaited_engine.is_some(),
         committed_log_index: status.committed.max(applied).0,
         applied_log_index: applied.0,
         stored_digest: digests.first().map(|at| at.digest.0),

@@ -65,7 +65,11 @@ pub struct Download {
     /// The time of the entry after `end`, if the history has it.
     next_us: Option<i64>,
     /// Whether the history ends with an upgrade of the wasm engine, after which only a later base helps.
-    is_upgraded: bool,
+    pub(crate) is_upgraded: bool,
+    /// Whether the last entry for the machine has no time. A node that has just started doesn't trust its clock yet.
+    is_unstamped: bool,
+    /// Whether entries without a time follow `end`, and may have been written before the wanted time.
+    pub omits_unstamped: bool,
 }
 
 /// Downloads what is needed for the state at `goal`.
@@ -173,6 +177,8 @@ impl Download {
             last: end,
             next_us: None,
             is_upgraded: false,
+            is_unstamped: false,
+            omits_unstamped: false,
         })
     }
 
@@ -189,11 +195,14 @@ impl Download {
             let entry = entry.map_err(|source| OfflineError::Entry { position, source })?;
             let time_us = time_after(self.last.time_us, entry.as_ref());
             let next = Moment { log_index: position.index.0, time_us };
+            self.is_unstamped = entry.as_ref().map_or(self.is_unstamped, |entry| entry.time_us == 0);
+            let may_be_later = self.is_unstamped && matches!(goal, Goal::Time(wanted_us) if wanted_us > time_us);
+            self.omits_unstamped |= may_be_later;
             self.is_upgraded = entry.is_some_and(|entry| matches!(entry.command, Command::Upgrade { from, to } if engine_id(&from) == engine && from != to));
-            if !goal.includes(next) {
+            if !goal.includes(next) || may_be_later {
                 self.next_us.get_or_insert(time_us);
             } else if !self.is_upgraded {
-                (self.end, self.next_us) = (next, None);
+                (self.end, self.next_us, self.omits_unstamped) = (next, None, false);
             }
             self.last = next;
             if digests.binary_search_by_key(&position.index, |recorded| recorded.index).is_ok() {

@@ -317,3 +317,10 @@ async fn piece_of_a_stalled_writer_is_swept_later() {
     prune(&backup.store, HISTORY, time_of(14), true).await.unwrap();
     assert_eq!(backup.catalog().await.object_count(), 6);
 }
+
+#[tokio::test]
+async fn entry_without_a_time_counts_only_from_the_next_one_on() {
+    let backup = Backup::with_entries(|index, entry| entry.time_us *= i64::from(index != 17), |_| {}).await;
+    assert_eq!(backup.restore(Goal::Time(time_of(16) + 1)).await.unwrap(), 16);
+    assert_eq!(backup.restore(Goal::Time(time_of(LAST))).await.unwrap(), LAST);
+}

@@ -53,6 +53,13 @@ pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) ->
             catalog.bases[&base].bytes + catalog.pieces_within(base.index, until).map(|(_, bytes)| bytes).sum::<u64>();
         read.extend((1..=base.parts).map(|part| ObjectName::Part(base, part)).chain(download.read.drain(..)));
         verdict.faults.extend(download.faults.drain(..));
+        if download.is_upgraded && next.is_none() {
+            let message = format!(
+                "{history}/base/{:020}-* is missing: the wasm engine was upgraded there",
+                download.end.log_index + 1
+            );
+            verdict.faults.insert(Fault { needed_until: base.index, message });
+        }
         let mut base_hash = None;
         if base.engine == engine_id(&engine_fingerprint()) {
             let end_hash = next.and_then(|(_, hash)| hash).filter(|_| download.end.log_index == until);

@@ -111,11 +111,13 @@ impl Upkeep {
 
     /// Returns the index that a new base must at least have. None if no base is due.
     fn due_base(&self, tail: &Tail, replica: &pb::ReportBackupResponse) -> Option<u64> {
+        if tail.base.engine != engine_id(&replica.engine) {
+            return Some(tail.base.index + 1); // A higher index would rule out the image of the upgrade.
+        }
         let age = Duration::from_micros(tail.end.time_us.abs_diff(tail.base.time_us));
         let is_outdated = age >= self.keep.unwrap_or(DAY).clamp(HOUR, DAY)
             || tail.end.time_us < tail.base.time_us
-            || tail.log_bytes > tail.base_bytes.max(LOG_BYTES_MIN)
-            || tail.base.engine != engine_id(&replica.engine);
+            || tail.log_bytes > tail.base_bytes.max(LOG_BYTES_MIN);
         let after_base = (is_outdated && tail.end.log_index > tail.base.index).then_some(tail.base.index + 1);
         let after_erasure = Some(replica.erasure_log_index).filter(|index| *index > tail.base.index);
         after_base.max(after_erasure).max(tail.wanted_base)

@@ -36,7 +36,7 @@ pub(super) async fn list(args: &ContentsArgs) -> Result<(), Failure> {
 
 pub(super) async fn verify(args: &ContentsArgs) -> Result<(), Failure> {
     let (store, histories) = args.reading.open(&args.store).await?;
-    let (mut json, mut text, mut damage, mut has_state) = (Vec::new(), String::new(), None, false);
+    let (mut json, mut text, mut damage, mut newest) = (Vec::new(), String::new(), None, Vec::new());
     for history in histories {
         let catalog = Catalog::read(&store, history).await?;
         let Verdict { spans, faults, replayed_entries, compared_digests } =
@@ -48,19 +48,20 @@ pub(super) async fn verify(args: &ContentsArgs) -> Result<(), Failure> {
         json.push(described);
         text += &history_text(&catalog, &spans, &faults);
         text += &format!("  replayed {replayed_entries} entries; {compared_digests} digests equal the cluster's\n");
-        has_state |= spans.last().is_some_and(|span| !span.needs_other_engine);
+        newest.extend(spans.last().copied());
         damage = damage.or(faults.first().map(|fault| match spans.last() {
             Some(span) => anyhow!("{fault}. The last time that can be restored is {}", span.last),
             None => anyhow!("{fault}. Nothing can be restored"),
         }));
     }
     output::print(args.output.output, json!({ "histories": json }), || text)?;
-    match damage {
-        Some(damage) => Err(Failure::Damage(damage)),
-        None if has_state => Ok(()),
-        None => {
-            Err(anyhow!("{store} has no whole base, or its newest one needs a program with another wasm engine").into())
+    match (damage, newest.into_iter().max_by_key(|span| span.last.time_us)) {
+        (Some(damage), _) => Err(Failure::Damage(damage)),
+        (_, None) => Err(anyhow!("{store} has no whole base, so nothing can be restored").into()),
+        (_, Some(span)) if span.needs_other_engine => {
+            Err(anyhow!("the newest state wasn't replayed: it needs a program with another wasm engine").into())
         }
+        _ => Ok(()),
     }
 }
 
@@ -80,7 +81,10 @@ fn history_text(catalog: &Catalog, spans: &[Span], faults: &[String]) -> String 
     let (objects, bytes) = (output::count(catalog.object_count(), "object"), output::bytes(catalog.bytes()));
     let mut text = format!("{}: {objects}, {bytes}\n", catalog.history);
     for (number, Span { first, last, needs_other_engine }) in spans.iter().enumerate() {
-        if let Some(before) = spans[..number].last().filter(|before| before.last.log_index < first.log_index) {
+        let is_gap = |before: &&Span| {
+            before.last.log_index + u64::from(before.needs_other_engine != *needs_other_engine) < first.log_index
+        };
+        if let Some(before) = spans[..number].last().filter(is_gap) {
             text += &format!("  gap         {} to {first}\n", before.last);
         }
         let engine = if *needs_other_engine { ", by a program with the wasm engine of that time" } else { "" };

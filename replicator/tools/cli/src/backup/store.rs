@@ -81,6 +81,12 @@ impl ReadStoreArgs {
                 "the store has no digest for its last entries, so only their checksums are verified",
             );
         }
+        if download.omits_unstamped {
+            output::print_remark(
+                format,
+                "the next entries are left out: a node that had just started wrote them, at an unknown time",
+            );
+        }
         Ok(download)
     }
 }
