@@ -41,7 +41,7 @@ check ruff check --quiet --no-cache --config tests/tools/ruff.toml < <(new '\.py
 check mypy --strict --no-error-summary --cache-dir=/dev/null < <(new '\.py$' | without_tests)
 check eslint --config tests/tools/eslint.config.mjs < <(new "$scripts")
 check tsc --noEmit --strict --allowJs --checkJs --target esnext --lib esnext --module preserve --typeRoots none \
-  statemachine/typescript/replicator.d.ts < <(new "$scripts" | grep -E "$in_engine")
+  statemachine/typescript/{replicator,runtime/globals/globals}.d.ts < <(new "$scripts" | grep -E "$in_engine")
 # The pages and the client library have a tsconfig.json, and other checks run tsc on all of their TypeScript.
 check tsc --noEmit --strict --allowJs --checkJs --skipLibCheck --target es2022 --module nodenext \
   --typeRoots tests/tools/node_modules/@types --types node < <(new "$scripts" | without_tests | grep -vE "$in_engine" |

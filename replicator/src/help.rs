@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("write an application", &["demo", "dev", "test", "module", "replay"]),
     (
         "use an application and its data",
-        &["call", "query", "listen", "sql", "export", "import", "timers", "fetches", "logout", "erase"],
+        &["call", "query", "listen", "sql", "export", "import", "timers", "workflows", "fetches", "logout", "erase"],
     ),
     ("set up a cluster", &["certificates", "node", "witness", "init"]),
     (

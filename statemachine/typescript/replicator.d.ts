@@ -150,6 +150,8 @@ declare module "replicator" {
       /** Returns the user of the account with this name, whatever its case. */
       find(name: string): string | null;
     };
+    /** Returns how far a run of this workflow is. Null if there is none, or if it has ended over a day ago. */
+    findRun<A, R>(workflow: Workflow<A, R>, runId: string): Run<R> | null;
   }
 
   /** What a request or a timer can do. Timers are named by ids, which can be stored in a column. */
@@ -166,6 +168,12 @@ declare module "replicator" {
     fetch<A>(request: FetchInit, then: AnswerTimer<A>, args: NoInfer<A>): string;
     /** Returns false if the timer has already been called or cancelled. */
     cancel(timerId: string): boolean;
+    /** Starts a run at the end of this transaction, and returns its id. If a run has this `id`, nothing happens. */
+    start<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>, options?: { id?: string }): string;
+    /** Sends a value to a run, which keeps it until its `waitFor`. Returns false if the run has ended. */
+    signal<T>(runId: string, signal: Signal<T>, value: NoInfer<T>): boolean;
+    /** Makes a run and its children throw `Cancelled` where they sleep or wait. Returns false if the run has ended. */
+    cancelRun(runId: string): boolean;
     readonly accounts: QueryContext["accounts"] & {
       /** Creates a one-time code for setting a new password. Refuses if the user has no account, or 3 valid codes. */
       passwordCode(user: string, validMs: number): string;
@@ -282,6 +290,55 @@ declare module "replicator" {
     readonly mayHaveArrived: boolean;
   }
 
+  // Workflows
+
+  export interface Workflow<A, R> {
+    readonly kind: "workflow";
+    readonly args: Type<A>;
+    readonly returns: Type<R>;
+  }
+
+  /** What a workflow can do. `user` is the one who has started the run. */
+  export interface WorkflowContext extends Context {
+    readonly runId: string;
+    /** Whether somebody has cancelled the run. */
+    readonly isCancelled: boolean;
+    sleep(ms: number): Promise<void>;
+    /** Returns the next value of a signal, or undefined after the timeout. */
+    waitFor<T>(signal: Signal<T>): Promise<T>;
+    waitFor<T>(signal: Signal<T>, options: { timeoutMs?: number }): Promise<T | undefined>;
+    /** Starts a run with a journal of its own. Returns its result, or throws its `Refusal` or `Cancelled`. */
+    run<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>): Promise<R>;
+  }
+
+  /** Declares a function that can wait for `fetch`, time and signals. The code between two waits is one transaction. */
+  export function workflow<F extends Fields, R>(
+    args: F,
+    returns: Type<R>,
+    run: (cx: WorkflowContext, args: Shape<F>) => Returned<NoInfer<R>>,
+  ): Workflow<Shape<F>, R>;
+  export function workflow<F extends Fields>(
+    args: F,
+    run: (cx: WorkflowContext, args: Shape<F>) => void,
+  ): Workflow<Shape<F>, void>;
+
+  export type Run<R> = { user: string | null } & (
+    | { status: "waiting" | "cancelled" }
+    | { status: "done"; result: R }
+    | { status: "refused"; error: Json }
+  );
+
+  export interface Signal<T> {
+    readonly name: string;
+    readonly type: Type<T>;
+  }
+
+  /** Declares a kind of message to runs. Those that wait for their run are stored by `name`. */
+  export function signal<T>(name: string, type: Type<T>): Signal<T>;
+
+  /** What the waits of a cancelled run throw. */
+  export class Cancelled extends Error {}
+
   // Calls by nodes
 
   export interface WebhookRequest extends Body {
@@ -333,6 +390,8 @@ declare module "replicator" {
     methods: M;
     /** Pending timers are stored by these names. */
     timers?: Record<string, Timer<unknown> | AnswerTimer<unknown>>;
+    /** Waiting runs are stored by these names. */
+    workflows?: Record<string, Workflow<unknown, unknown>>;
     webhooks?: Record<string, Webhook>;
     /** The named types that `cx.emit` sends. */
     events?: Type<unknown>[];

@@ -152,7 +152,7 @@ impl<S: Service> StateMachine for Hosted<S> {
 
     fn apply(&mut self, entry: &Entry, request: &[u8], output: &mut Output) {
         if S::TIMERS && entry.user() == Some(OPERATOR) {
-            return output.reply(self.framework.timers.end(request).as_bytes());
+            return output.reply(self.framework.timers.end(request, S::timer_methods()).as_bytes());
         }
         if !self.tables.execute_for_operator(entry, request, output, &mut self.framework.timers.last_call_us) {
             self.run_request(entry, request, output);

@@ -228,7 +228,7 @@ impl Timers {
     /// its next time.
     pub(crate) fn failed(&mut self, timer: DueTimer, reason: &str, now_us: i64) {
         let DueTimer { number, call, answer, failures, is_repeated } = timer;
-        let has_returned_error = reason.starts_with("refused: ");
+        let has_returned_error = reason.starts_with("refused: ") && !is_step(&call);
         if !has_returned_error {
             self.failing.insert(method_of(&call).to_owned());
         }
@@ -295,6 +295,12 @@ fn arguments_of(call: &str, methods: TimerMethods) -> Option<&'static [&'static 
 /// Returns the name of the method in a timer's call, such as `{"clean":{"lot":7}}` or `"clean"`.
 fn method_of(call: &str) -> &str {
     call.split('"').nth(1).unwrap_or_default()
+}
+
+/// Whether a timer continues a run of a workflow in TypeScript. Without it the run would wait for ever, so neither a
+/// refused commit nor an operator ends it.
+fn is_step(call: &str) -> bool {
+    method_of(call).starts_with("$run:")
 }
 
 #[cfg(test)]

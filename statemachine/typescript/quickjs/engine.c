@@ -30,6 +30,12 @@ static int next_mapped_token(struct JSParseState *s);
 #define NEXT_TOKEN_JSParseState original_next_token(JSParseState
 #define NEXT_TOKEN_s next_mapped_token(s
 
+// Puts `join_strings` in front of each concatenation.
+static JSValue join_strings(JSContext *ctx, JSValue left, JSValue right);
+#define JS_ConcatString(...) CONCAT_##__VA_ARGS__)
+#define CONCAT_JSContext original_join_strings(JSContext
+#define CONCAT_ctx join_strings(ctx
+
 // QuickJS uses `dbuf_printf` only for the stacks of errors. With the C library's `printf`, they took a third of a refusal.
 #include "cutils.h"
 static void append_format(DynBuf *buffer, const char *format, ...);
@@ -46,6 +52,17 @@ bool engine_is_loading(void);
 int engine_source_line(size_t offset, int line);
 // src/literals.rs
 bool engine_keep_literal(JSValue value);
+JSValue engine_join_scheme(const JSValue *scheme, const JSValue *key);
+
+static JSValue join_strings(JSContext *ctx, JSValue left, JSValue right) {
+    bool are_strings = JS_VALUE_GET_TAG(left) == JS_TAG_STRING && JS_VALUE_GET_TAG(right) == JS_TAG_STRING;
+    bool may_be_key = are_strings && JS_VALUE_GET_STRING(right)->len && string_get(JS_VALUE_GET_STRING(right), 0) == '{';
+    JSValue joined = may_be_key ? engine_join_scheme(&left, &right) : JS_UNDEFINED;
+    if (JS_IsUndefined(joined)) return original_join_strings(ctx, left, right);
+    JS_FreeValue(ctx, left);
+    JS_FreeValue(ctx, right);
+    return joined;
+}
 
 // Compiles a constant. A literal with a placeholder for a secret isn't interned, so no other string has its address.
 static int push_constant(JSParseState *s, JSValue value, bool as_atom) {

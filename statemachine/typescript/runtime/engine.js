@@ -32,6 +32,7 @@
  * @property {(user: string) => boolean} deleteAccount
  * @property {(name: string) => boolean} freeName
  * @property {(user: string, validMs: number) => {code?: string, error?: string}} passwordCode
+ * @property {(workflows: Named[], cx: object) => {functions: Named[], cx: object}} [declareWorkflows] workflows/index.js
  */
 
 /**
@@ -50,6 +51,8 @@
  * A variable as an object, whose `value` follows it. Functions that share a variable see the same `address`.
  * @typedef {{name: string, address: number, value: unknown}} Variable
  */
+
+/** @typedef {[name: string, declaration: import("./functions.js").Declaration]} Named */
 
 /** @typedef {(cx: object, args: never, answer: never) => unknown} Run */
 

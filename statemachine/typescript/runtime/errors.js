@@ -16,6 +16,13 @@ export function refuse(error) {
   throw new Refusal(error);
 }
 
+export class Cancelled extends Error {
+  constructor() {
+    super("the run was cancelled");
+  }
+}
+Cancelled.prototype.name = "Cancelled";
+
 export class SqlError extends Error {
   /**
    * @param {string} message

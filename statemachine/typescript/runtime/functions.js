@@ -1,7 +1,7 @@
-// Declarations of methods, timers and webhooks.
+// Declarations of methods, timers, webhooks and workflows.
 
 import { engine } from "./engine.js";
-import { checkOptions } from "./errors.js";
+import { checkName, checkOptions } from "./errors.js";
 import { withAnswer, withWebhook } from "./http.js";
 import { asType, t } from "./types.js";
 
@@ -12,7 +12,7 @@ import { asType, t } from "./types.js";
 /** A function of the service. It gets its name from `service()`. */
 export class Declaration {
   /**
-   * @param {string} role One of `Role` in src/definition.rs.
+   * @param {string} role One of `Role` in src/definition.rs, or `workflow`.
    * @param {Fields} args
    * @param {unknown} returns
    * @param {unknown} run
@@ -66,4 +66,17 @@ export const onAnswer = (args, run) => new Declaration("answer", args, t.void, r
 export function webhook(run, options = {}) {
   checkOptions("a webhook", options, ["unsigned"]);
   return new Declaration(options.unsigned ? "unsigned_webhook" : "webhook", {}, t.void, run && withWebhook(run));
+}
+
+/** @type {(args: Fields, returns: unknown, run?: Run) => Declaration} */
+export function workflow(args, returns, run) {
+  // The build loads ./workflows only for this import, and before the packages that need its globals.
+  if (!engine.declareWorkflows) throw new TypeError('import this function by name: import { workflow } from "replicator"');
+  return run ? new Declaration("workflow", args, returns, run) : new Declaration("workflow", args, t.void, returns);
+}
+
+/** @type {(name: string, type: unknown) => {name: string, type: Type}} */
+export function signal(name, type) {
+  checkName("a signal", name);
+  return Object.freeze({ name, type: asType(type) });
 }

@@ -10,7 +10,8 @@ import { asType, isRequired, schemaOf, t } from "./types.js";
 /** @typedef {import("./types.js").Schema} Schema */
 /** @typedef {import("replicator").Definition<import("replicator").Methods>} Definition */
 
-const OPTIONS = "app version methods timers webhooks events accounts web init topics loggedIn connected disconnected";
+const OPTIONS =
+  "app version methods timers workflows webhooks events accounts web init topics loggedIn connected disconnected";
 /** The names of the methods that nodes call for `topics` and `loggedIn`. */
 const [TOPICS, LOGGED_IN] = ["may_subscribe", "logged_in"];
 
@@ -61,10 +62,13 @@ export function service(definition) {
   const timers = namedFunctions("timers", definition.timers, ["timer", "answer"]);
   const events = eventTypes(definition.events ?? []);
   const description = { app, version, ...describe(called, events, definition), language: "typescript" };
+  const plain = createContext(new Map(timers.map(([name, timer]) => [timer, name])), events);
+  const workflows = namedFunctions("workflows", definition.workflows, ["workflow"]);
+  const { functions = [], cx = plain } = engine.declareWorkflows?.(workflows, plain) ?? {};
   engine.declare(
     JSON.stringify({ app, version, web, has_accounts: Boolean(definition.accounts), interface: description }),
-    [...called, ...timers].map(([name, declaration]) => ({ ...declaration, name })),
-    createContext(new Map(timers.map(([name, timer]) => [timer, name])), events),
+    [...called, ...timers, ...functions].map(([name, declaration]) => ({ ...declaration, name })),
+    cx,
     Refusal,
   );
   declared = definition;

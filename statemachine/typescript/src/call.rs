@@ -12,6 +12,7 @@ use crate::{
     binding::Arguments,
     faults,
     js::{self, Result, Thrown, Value},
+    workflows,
 };
 
 /// What the script runs for.
@@ -114,7 +115,7 @@ extern "C" fn __rquickjs_host_now_us() -> f64 {
         Phase::Build if !js::context().is_null() => note_untimely("the time"),
         _ => statemachine::parts::depends_on_time(),
     }
-    TIME_US.get() as f64
+    workflows::time_us().unwrap_or(TIME_US.get()) as f64
 }
 
 /// SplitMix64.
@@ -129,7 +130,9 @@ pub(crate) fn random_number(_: &Arguments<'_>) -> Result<Value> {
     if phase() == Phase::Build {
         note_untimely("randomness");
     }
+    let mut drawn = [0; 8];
     let bits = match phase() {
+        _ if workflows::draw(&mut drawn) => u64::from_le_bytes(drawn),
         Phase::Entry | Phase::Query => with_context(|cx| cx.random().next_u64())?,
         Phase::Init => setup::random().next_u64(),
         _ => next_predictable(),
@@ -140,6 +143,7 @@ pub(crate) fn random_number(_: &Arguments<'_>) -> Result<Value> {
 pub(crate) fn random_bytes(arguments: &Arguments<'_>) -> Result<Value> {
     let mut bytes = vec![0; arguments.number(0)? as usize];
     match phase() {
+        _ if workflows::draw(&mut bytes) => {}
         Phase::Entry => with_context(|cx| cx.random().fill_bytes(&mut bytes))?,
         Phase::Init => setup::random().fill_bytes(&mut bytes),
         Phase::Tool => bytes.fill_with(|| next_predictable() as u8),

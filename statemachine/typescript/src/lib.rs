@@ -30,6 +30,7 @@ mod tables;
 mod types;
 mod variables;
 mod web;
+mod workflows;
 
 use service::Hosted;
 use statemachine::abi;

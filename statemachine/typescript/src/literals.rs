@@ -4,7 +4,10 @@
 //! script passes the string, while all that is parsed or concatenated has a new one. Only interning could give a user's
 //! text the address of an equal string, so the author's are never interned.
 
-use std::{borrow::Cow, cell::RefCell};
+use std::{
+    borrow::Cow,
+    cell::{Cell, RefCell},
+};
 
 use service::Request;
 
@@ -18,6 +21,8 @@ pub(crate) const PLACEHOLDER: &str = "{secret:";
 thread_local! {
     /// The author's strings, each with a copy that [`Request`] takes for a literal.
     static LITERALS: RefCell<Vec<(Value, &'static str)>> = const { RefCell::new(Vec::new()) };
+    /// Whether [`engine_join_scheme`] applies. Only services with workflows need it.
+    pub(crate) static JOINS_SCHEMES: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Remembers a value as the author's if it is a string with a placeholder, and returns whether it has done so. The
@@ -37,6 +42,19 @@ extern "C" fn engine_keep_literal(value: Value) -> bool {
         LITERALS.with_borrow_mut(|literals| literals.push((value, text)));
     }
     is_unique
+}
+
+/// Joins `Bearer ` or `Token ` and one of the author's placeholders to another of the author's strings. Vendors' libraries
+/// do that with their key. Returns undefined for all other strings, which quickjs/engine.c then joins as usual.
+#[unsafe(no_mangle)]
+extern "C" fn engine_join_scheme(scheme: &Value, key: &Value) -> Value {
+    let joined = || {
+        let key = find(key).filter(|key| JOINS_SCHEMES.get() && key.starts_with(PLACEHOLDER))?;
+        let text = scheme.to_text().ok().filter(|scheme| matches!(&**scheme, "Bearer " | "Token " | "token "))? + key;
+        let known = LITERALS.with_borrow(|literals| Some(literals.iter().find(|(_, known)| *known == text)?.0.clone()));
+        known.or_else(|| Some(Value::from(&*text)).filter(|joined| engine_keep_literal(joined.clone())))
+    };
+    joined().unwrap_or(Value::UNDEFINED)
 }
 
 /// Treats the strings in top-level variables as literals. Call this during the build, before there are users.

@@ -9,6 +9,7 @@ use crate::{
     call::{self, Phase},
     dates, faults,
     js::{Result, Thrown, Value},
+    workflows,
 };
 
 thread_local! {
@@ -38,6 +39,7 @@ pub(crate) fn take_logs() -> Vec<String> {
 fn log(arguments: &Arguments<'_>) -> Result<Value> {
     let line = arguments.text(0)?;
     match call::phase() {
+        _ if workflows::is_replaying() => {}
         Phase::Build | Phase::Tool => LOGS.with_borrow_mut(|logs| logs.push(line.into_owned())),
         // `rsm_init` has no output.
         _ => drop(call::try_with_context(|cx| cx.log(&line))),

@@ -11,7 +11,7 @@ use crate::{
     js::{CONTEXT, Result, Thrown, Value, context},
     loader, natives,
     quickjs::*,
-    statement, types, variables, web,
+    statement, types, variables, web, workflows,
 };
 
 /// How much of the stack of 1 MiB scripts may use before they get a `RangeError`: about 1,900 calls, which the host
@@ -52,6 +52,7 @@ pub(crate) fn start() {
         definition::install,
         web::install,
         variables::install,
+        workflows::install,
     ] {
         install(&native);
     }
@@ -89,15 +90,27 @@ unsafe extern "C" fn track_rejection(
 /// A rejection that nobody handles is thrown too, so that a forgotten `await` doesn't hide an error.
 pub(crate) fn settle(result: Result<Value>) -> Result<Value> {
     // The jobs run after an exception too, so that none is left for the next call.
-    let mut result = result.map_err(Thrown::take);
+    let (result, jobs) = (result.map_err(Thrown::take), run_jobs());
+    let result = result.and_then(|value| jobs.map(|()| value));
+    let unhandled = UNHANDLED.take();
+    let value = outcome(result.map_err(Thrown::new)?)?;
+    unhandled.into_iter().next().map_or(Ok(value), outcome)
+}
+
+/// Runs jobs until none is left. Returns the first exception that one of them has thrown.
+pub(crate) fn run_jobs() -> std::result::Result<(), Value> {
+    let mut result = Ok(());
     while unsafe { JS_IsJobPending(runtime()) } {
         if unsafe { JS_ExecutePendingJob(runtime(), &mut ptr::null_mut()) } < 0 {
             result = result.and(Err(Thrown.take()));
         }
     }
-    let unhandled = UNHANDLED.take();
-    let value = outcome(result.map_err(Thrown::new)?)?;
-    unhandled.into_iter().next().map_or(Ok(value), outcome)
+    result
+}
+
+/// Returns the errors of the promises that were rejected without a handler so far, and forgets them.
+pub(crate) fn take_unhandled() -> Vec<Value> {
+    UNHANDLED.take().into_iter().filter_map(|promise| outcome(promise).map_err(Thrown::take).err()).collect()
 }
 
 fn outcome(value: Value) -> Result<Value> {

@@ -21,6 +21,7 @@ use crate::{
     js::{self, Thrown, Value},
     runtime, statement,
     types::{Path, Type},
+    workflows,
 };
 
 /// The user who may ask which variables calls have changed. Only operators can act as this user, whose fuel grows
@@ -61,8 +62,14 @@ impl Script {
     fn invoke(&self, cx: &mut Context<'_>, function: &Function, arguments: [Value; 2]) -> Result<Value, Value> {
         let (definition, [first, second]) = (definition::get(), arguments);
         let arguments = [definition.context.clone(), first, second];
-        let result = call::lend(cx, self.accounts.as_ref(), || run_to_end(|| function.run.call(&arguments)));
-        result.map_err(|thrown| {
+        let result = call::lend(cx, self.accounts.as_ref(), || {
+            let result = run_to_end(|| function.run.call(&arguments))?;
+            if workflows::take_new_runs() {
+                run_to_end(|| runtime::call_hook("beginRuns", &[]))?;
+            }
+            Ok(result)
+        });
+        result.map_err(|thrown: Thrown| {
             let exception = thrown.take();
             let error = exception.is_instance_of(&definition.refusal).then(|| exception.get("error").ok()).flatten();
             error.unwrap_or_else(|| abi::trap(&faults::describe_at(&exception, Some(&function.place))))
@@ -222,7 +229,10 @@ impl Service for Script {
             _ => {
                 let methods =
                     definition.functions.iter().filter(|known| matches!(known.role, Role::Request | Role::Query));
-                return Err(no_method(method, &methods.map(|known| known.name.as_str()).collect::<Vec<_>>()));
+                return Err(no_method(
+                    method,
+                    &methods.map(|known| known.name.as_str()).filter(|name| !name.starts_with('$')).collect::<Vec<_>>(),
+                ));
             }
         }
         Ok(())

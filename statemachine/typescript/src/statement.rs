@@ -13,6 +13,7 @@ use crate::{
     rows::RowReader,
     runtime,
     types::Type,
+    workflows::hash,
 };
 
 /// A statement or a fragment: text with a `?` for each parameter.
@@ -34,6 +35,7 @@ thread_local! {
 
 pub(crate) fn install(native: &Value) {
     add_functions(native, &[(c"sql", template), (c"sqlList", list), (c"sqlJson", json), (c"sqlUnsafe", from_text)]);
+    add_functions(native, &[(c"describeSql", describe)]);
     let prototype = CLASS.with(|class| class.register(c"Sql"));
     add_functions(&prototype, &[(c"run", run), (c"all", all), (c"one", one), (c"first", first), (c"arrays", arrays)]);
 }
@@ -239,6 +241,21 @@ fn execute(arguments: &Arguments<'_>, limit: usize, mut reader: Option<RowReader
             Err(sql_error(&error.to_string(), is_constraint))
         }
     }
+}
+
+/// Returns the text of a statement and a hash of its parameters, for the journal of a workflow. That counts as its use.
+fn describe(arguments: &Arguments<'_>) -> Result<Value> {
+    let statement = CLASS.with(|class| class.content(arguments.get(0)));
+    let statement = statement.ok_or_else(|| Thrown::type_error("this isn't a statement of sql`…`"))?;
+    statement.mark_used();
+    let parameters = statement.parameters.iter().fold(0, |before, value| match value {
+        SqlValue::Null => hash(before, &[]),
+        SqlValue::Integer(integer) => hash(before, &integer.to_le_bytes()),
+        SqlValue::Real(number) => hash(before, &number.to_le_bytes()),
+        SqlValue::Text(text) => hash(before, text.as_bytes()),
+        SqlValue::Blob(bytes) => hash(before, bytes),
+    });
+    Ok(Value::array(vec![statement.text.as_str().into(), f64::from(parameters).into()]))
 }
 
 fn sql_error(message: &str, is_constraint: bool) -> Thrown {

@@ -38,6 +38,7 @@ mod stopped;
 mod timers;
 mod upgrade;
 mod watch;
+mod workflows;
 
 use std::path::{Path, PathBuf};
 
@@ -97,6 +98,8 @@ pub enum Command {
     Fetches(fetches::FetchesArgs),
     /// List the timers of a service, with their failures, or end one
     Timers(timers::TimersArgs),
+    /// List the runs of a service's workflows, show the steps of one, or cancel it
+    Workflows(workflows::WorkflowsArgs),
     /// Check whether the cluster has this program's wasm engine. If not, and you confirm, stop all replicas to switch
     Upgrade(upgrade::UpgradeArgs),
     /// Back up a cluster every second to S3 or a folder, verify the backup, and restore any time from it
@@ -244,6 +247,7 @@ impl Command {
                 Self::Logout(args) => logout::run(args).await,
                 Self::Fetches(args) => fetches::run(args).await,
                 Self::Timers(args) => timers::run(args).await,
+                Self::Workflows(args) => workflows::run(args).await,
                 Self::Upgrade(args) => upgrade::run(args).await,
                 Self::Backup(command) => backup::run(command).await,
                 Self::Snapshot(command) => snapshot::run(command).await,

@@ -22,7 +22,7 @@ use super::{
 };
 
 /// The user to whom a module shows its timers.
-const OPERATOR: &str = "operator:timers";
+pub(crate) const OPERATOR: &str = "operator:timers";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -140,10 +140,13 @@ fn is_not_ready(status: &Status) -> bool {
 }
 
 /// Reads the module's answer `{"ok": …}`.
-fn read<T: DeserializeOwned>(answer: &[u8]) -> anyhow::Result<T> {
+pub(crate) fn read<T: DeserializeOwned>(answer: &[u8]) -> anyhow::Result<T> {
     #[derive(Deserialize)]
     struct Answer<T> {
         ok: T,
+    }
+    if let Some(why) = serde_json::from_slice::<serde_json::Value>(answer).unwrap_or_default()["error"].as_str() {
+        bail!("{why}");
     }
     match serde_json::from_slice(answer) {
         Ok(Answer { ok }) => Ok(ok),

@@ -17,7 +17,7 @@ enum Operands {
 }
 
 /// Commands with their flags, and their operands.
-const COMMANDS: [(&str, &str, Operands); 30] = [
+const COMMANDS: [(&str, &str, Operands); 31] = [
     ("status", "--watch --verify --connections", Operands::Plain),
     ("metrics", "--last", Operands::Plain),
     ("call", "--user", Operands::Request),
@@ -47,6 +47,7 @@ const COMMANDS: [(&str, &str, Operands); 30] = [
     ),
     ("logout", "", Operands::Plain),
     ("fetches", "--give-up", Operands::Plain),
+    ("workflows", "--show --cancel --limit", Operands::Plain),
     ("timers", "--end --method --limit", Operands::Plain),
     ("snapshot take", "", Operands::Plain),
     ("snapshot save", "--node", Operands::Files),

@@ -82,6 +82,9 @@ pub enum OfflineError {
     /// A statement of a migration would fail in a step after its swap.
     #[error("a migration would fail after the swap: {0}")]
     Backfill(String),
+    /// The module has failed to list the runs of its workflows.
+    #[error("the runs of workflows can't be listed: {0}")]
+    Runs(String),
     /// A module that the history needs is missing.
     #[error(
         "module {0} is not in the folder; start the node, which fetches it from its peers, or take another node's folder"

@@ -36,6 +36,7 @@ mod shown;
 mod spool;
 mod state;
 mod tally;
+mod workflows;
 
 pub use answer::client_response;
 pub use calls::{CallFilter, CallKind, LoggedCall, list_calls};
@@ -57,3 +58,4 @@ pub use state::{
     StateDifferences, Table, quoted,
 };
 pub use tally::Tally;
+pub use workflows::{StrandedRuns, WORKFLOWS_USER, has_workflows};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use replicator_machine::{Machine, ModuleSource};
 use replicator_types::{LogIndex, ModuleHash, Position};
 
-use crate::{History, Losses, ModuleState, Modules, OfflineError, Progress, Replay};
+use crate::{History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StrandedRuns};
 
 /// The result of [`rehearse`].
 #[derive(Debug)]
@@ -21,6 +21,7 @@ pub struct Rehearsal {
     /// Hash and description of the new module.
     pub new: (ModuleHash, String),
     pub losses: Losses,
+    pub stranded: StrandedRuns,
     /// How long the swap has taken on this computer.
     pub pause: Duration,
 }
@@ -48,6 +49,7 @@ pub fn rehearse(
         return Err(OfflineError::SameModule(hash));
     }
     let written = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
+    let waiting = StrandedRuns::all_waiting(&mut machine)?;
     // Migrations run at the time of the activation, however long ago the last entry was.
     machine.skip_time(UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as i64));
     let began = Instant::now();
@@ -57,8 +59,9 @@ pub fn rehearse(
     crate::check::finish_backfills(&interface, &mut machine)?;
     let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let new = (hash, machine.stats().module_description);
+    let stranded = StrandedRuns::find(&mut machine)?.unwrap_or(waiting);
     drop(machine);
-    Ok(Rehearsal { position, old, new, pause, losses: Losses::between(&written, &kept)? })
+    Ok(Rehearsal { position, old, new, pause, stranded, losses: Losses::between(&written, &kept)? })
 }
 
 /// Replaces the machine's module. Returns the state that the new module writes, and how long the replacement took.

@@ -74,6 +74,11 @@ impl Bundle {
         self.modules.iter().map(|module| json!({ "module": module })).chain(facades)
     }
 
+    /// Whether a file imports `workflow`. Other services are spared its code and its globals.
+    pub(crate) fn has_workflows(&self) -> bool {
+        self.imported.contains_key(&("workflow".to_owned(), BUILT_IN[0].1.to_owned()))
+    }
+
     /// Rewords the engine's error for a name that a module doesn't export, as that doesn't say where the import is.
     pub(crate) fn locate_missing_export(&self, error: &str) -> Option<String> {
         let (name, module) = error.strip_prefix("SyntaxError: Could not find export '")?.split_once("' in module '")?;

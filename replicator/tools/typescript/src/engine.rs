@@ -116,6 +116,9 @@ fn unzip(zipped: &[u8]) -> Result<Vec<u8>> {
 
 impl Instance {
     pub(crate) fn register(&mut self, bundle: &Bundle) -> Result<()> {
+        if bundle.has_workflows() {
+            self.command::<Value>(&json!({ "run": format!("{RUNTIME_PREFIX}workflows/index.js") }))?;
+        }
         bundle.commands().try_for_each(|command| self.command(&command))
     }
 

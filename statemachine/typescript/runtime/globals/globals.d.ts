@@ -1,5 +1,5 @@
-// The globals that a service has besides those of the language. The editor flags all others, such as `setTimeout`,
-// `fetch` and `process`: use the context of a method instead.
+// The globals that a service has besides those of the language. The editor flags all others, such as `setInterval`
+// and `process`: use the context of a method instead.
 
 /** Writes to the log of every node that executes the call. `replicator dev` shows these lines. */
 declare const console: {
@@ -98,6 +98,82 @@ interface Uint8Array {
 interface Uint8ArrayConstructor {
   fromBase64(text: string, options?: { alphabet?: "base64" | "base64url" }): Uint8Array;
   fromHex(text: string): Uint8Array;
+}
+
+// These exist only in services with workflows. `fetch` and the timeouts work only within a workflow.
+
+declare function fetch(url: string | URL | Request, options?: RequestInit): Promise<Response>;
+declare function setTimeout<A extends unknown[]>(callback: (...args: A) => void, ms?: number, ...args: A): number;
+declare function clearTimeout(timeout: number | undefined): void;
+
+type HeadersInit = Record<string, string> | Iterable<readonly string[]>;
+type BodyInit = string | URLSearchParams | ArrayBuffer | ArrayBufferView;
+
+interface RequestInit {
+  method?: string;
+  headers?: HeadersInit;
+  body?: BodyInit | null;
+  /** Once the request has begun, this aborts only GET and HEAD. */
+  signal?: AbortSignal | null;
+  /** As for `cx.fetch`, like the next two. */
+  timeoutMs?: number;
+  atMostOnce?: boolean;
+  secretsIn?: string[];
+}
+
+declare class Headers {
+  constructor(headers?: HeadersInit);
+  get(name: string): string | null;
+  getSetCookie(): string[];
+  has(name: string): boolean;
+  set(name: string, value: string): void;
+  append(name: string, value: string): void;
+  delete(name: string): void;
+  forEach(callback: (value: string, name: string, headers: Headers) => void): void;
+  keys(): IterableIterator<string>;
+  values(): IterableIterator<string>;
+  entries(): IterableIterator<[string, string]>;
+  [Symbol.iterator](): IterableIterator<[string, string]>;
+}
+
+declare abstract class HttpMessage {
+  readonly url: string;
+  readonly headers: Headers;
+  readonly bodyUsed: boolean;
+  text(): Promise<string>;
+  json(): Promise<ReturnType<typeof JSON.parse>>;
+  bytes(): Promise<Uint8Array>;
+  arrayBuffer(): Promise<ArrayBuffer>;
+  clone(): this;
+}
+
+declare class Request extends HttpMessage {
+  constructor(url: string | URL | Request, options?: RequestInit);
+  readonly method: string;
+  readonly signal: AbortSignal;
+}
+
+declare class Response extends HttpMessage {
+  constructor(body?: BodyInit | null, options?: { status?: number; statusText?: string; headers?: HeadersInit });
+  readonly ok: boolean;
+  readonly status: number;
+  /** Empty in the answer to `fetch`, as with HTTP/2. */
+  readonly statusText: string;
+}
+
+declare class AbortSignal {
+  static timeout(ms: number): AbortSignal;
+  static any(signals: AbortSignal[]): AbortSignal;
+  readonly aborted: boolean;
+  readonly reason: unknown;
+  throwIfAborted(): void;
+  addEventListener(type: "abort", listener: () => void, options?: { once?: boolean }): void;
+  removeEventListener(type: "abort", listener: () => void): void;
+}
+
+declare class AbortController {
+  readonly signal: AbortSignal;
+  abort(reason?: unknown): void;
 }
 
 // The language's library declares these methods, so they can only be struck out.

@@ -13,7 +13,7 @@ const MISSING = [
   ["clearTimeout clearInterval clearImmediate", "Use cx.cancel()"],
   [
     "fetch Request Response Headers FormData XMLHttpRequest AbortController AbortSignal",
-    "A call can't wait for another server. Use cx.fetch(), which gives the answer to a timer of the service",
+    "A call can't wait for another server. Use cx.fetch(), which gives the answer to a timer, or a workflow()",
   ],
   ["WebSocket EventSource EventTarget BroadcastChannel", "Clients follow live queries, and the events of cx.emit()"],
   ["process Deno Bun", "A service has no environment. Its settings are its configuration (--app-config)"],

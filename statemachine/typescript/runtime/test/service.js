@@ -115,6 +115,13 @@ export function start(definition, { config, time, recording } = {}) {
 
     logs: () => act("logs"),
 
+    swap: async () => void (await act("swap")),
+
+    async runs() {
+      const body = JSON.stringify({ $runs: { limit: 1_000 } });
+      return Object(t.json.parse(await call({ user: "operator:workflows" }, body, true))).runs;
+    },
+
     fetches: async () => /** @type {{ id: string, request: number[] }[]} */ (await act("fetches")).map(toFetch),
 
     /** @type {TestService<Methods>["webhook"]} */

@@ -49,6 +49,10 @@ declare module "replicator/test" {
     logs(): Promise<string[]>;
     /** Returns the service's HTTP requests that have no answer yet, oldest first. */
     fetches(): Promise<Fetch[]>;
+    /** Lets a new instance of the module take over, as at a new version: all variables begin anew. */
+    swap(): Promise<void>;
+    /** Returns up to 1,000 runs of workflows: first the waiting ones, oldest first. */
+    runs(): Promise<{ id: string; workflow: string; status: string; waits: string[]; result: string | null }[]>;
     /** Sends a request to a webhook. Unless it is `unsigned`, the node has accepted its signature. */
     webhook(
       name: string,

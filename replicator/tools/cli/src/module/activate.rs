@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
-use replicator_offline::OfflineError;
+use replicator_offline::{OfflineError, StrandedRuns, has_workflows};
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::LogIndex;
 use serde_json::Value;
@@ -79,7 +79,10 @@ struct SwitchArgs {
     /// Don't ask if data is lost
     #[arg(short, long)]
     yes: bool,
-    /// Don't look for losses, which takes as much memory on this computer as an activation takes on a node
+    /// Go on although waiting runs of workflows don't fit the module. They wait for a version that fits
+    #[arg(long)]
+    strand_runs: bool,
+    /// Don't look for losses and stranded runs, which takes as much memory on this computer as an activation takes on a node
     #[arg(long, conflicts_with_all = ["dry_run", "save_dir", "max_pause"])]
     skip_check: bool,
     /// Refuse if the service would pause for longer, as measured on this computer
@@ -137,7 +140,19 @@ impl SwitchArgs {
         let check = self.rehearse(nodes, incoming, expected).await?.context(nothing)?;
         check.replica.release_log().await;
         self.check_pause(&check)?;
-        check.print(&self.cluster)
+        check.print(&self.cluster)?;
+        Ok(self.check_runs(&check)?)
+    }
+
+    /// Fails if the module can't continue all waiting runs, unless the operator accepts that.
+    fn check_runs(&self, LossCheck { rehearsal, .. }: &LossCheck) -> anyhow::Result<()> {
+        let StrandedRuns { count: count @ 1.., examples } = &rehearsal.stranded else { return Ok(()) };
+        let text =
+            format!("the module can't continue {}:\n  {}", output::count(*count, "waiting run"), examples.join("\n  "));
+        let advice = "Keep the old function under its name until its runs have ended, and give the new one another name. --strand-runs goes on anyway";
+        anyhow::ensure!(self.strand_runs, "{text}\n{advice}");
+        output::print_remark(self.cluster.format(), &text);
+        Ok(())
     }
 
     fn check_pause(&self, LossCheck { rehearsal, .. }: &LossCheck) -> anyhow::Result<()> {
@@ -173,7 +188,10 @@ impl SwitchArgs {
             return Ok(None);
         }
         let rehearsed = self.rehearse(nodes, incoming, expected).await;
-        rehearsed.iter().flatten().try_for_each(|check| self.check_pause(check))?;
+        rehearsed
+            .iter()
+            .flatten()
+            .try_for_each(|check| self.check_runs(check).and_then(|()| self.check_pause(check)))?;
         let (warning, check) = match rehearsed {
             Err(failure) if self.max_pause.is_some() => return Err(failure),
             Ok(Some(check)) if !check.rehearsal.losses.list.is_empty() => {
@@ -188,7 +206,18 @@ impl SwitchArgs {
             Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::ModuleRefused(_))) => {
                 return Ok(None);
             }
-            Err(failure) => (format!("can't find out whether data is lost: {}", failure.message()), None),
+            Err(failure) => {
+                let modules = nodes.renew(self.timeout).list().await.unwrap_or_default();
+                if !self.strand_runs && modules.iter().any(|module| module.active && has_workflows(&module.description))
+                {
+                    return Err(anyhow!(
+                        "can't check the waiting runs: {}. --strand-runs goes on anyway",
+                        failure.message()
+                    )
+                    .into());
+                }
+                (format!("can't find out whether data is lost: {}", failure.message()), None)
+            }
         };
         let format = self.cluster.format();
         output::print_remark(format, &warning);

@@ -62,7 +62,7 @@ impl LossCheck {
 
     /// Prints the result of a dry run.
     pub(super) fn print(&self, cluster: &ClusterArgs) -> Result<(), Failure> {
-        let Rehearsal { position, old, new, losses, pause } = &self.rehearsal;
+        let Rehearsal { position, old, new, losses, pause, stranded } = &self.rehearsal;
         let module =
             |(hash, module): &(ModuleHash, String)| json!({ "module": module, "module_sha256": hash.to_string() });
         let json = json!({
@@ -71,6 +71,7 @@ impl LossCheck {
             "new": module(new),
             "losses": losses_json(losses),
             "pause_us": pause.as_micros() as u64,
+            "stranded_runs": stranded,
             "migrates": losses.migrates,
         });
         cluster.print(json, || match losses.list.is_empty() {

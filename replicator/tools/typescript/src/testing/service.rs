@@ -8,7 +8,9 @@ use replicator_machine::{
     Command, Entry, Genesis, Limits, Machine, ModuleSource, Outcome, Push, QueryOutcome, RequestResult,
     engine_fingerprint, load,
 };
-use replicator_types::{ClusterId, FEATURE_LEVEL, Lineage, ModuleHash, Position, Seed, Sequence, SessionId, User};
+use replicator_types::{
+    ClusterId, FEATURE_LEVEL, Lineage, LogIndex, ModuleHash, Position, Seed, Sequence, SessionId, User,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -40,6 +42,8 @@ pub(super) enum Action {
     Logs,
     /// Returns the ids and the bytes of the pending fetches, oldest first.
     Fetches,
+    /// Lets a new instance of the module take over the state.
+    Swap,
     Answer {
         fetch: String,
         answer: Vec<u8>,
@@ -143,6 +147,10 @@ impl Service {
                 events.map(|push| String::from_utf8_lossy(&push.payload).into_owned()).collect()
             }
             Action::Logs => self.logs[mem::replace(&mut self.logs_read, self.logs.len())..].into(),
+            Action::Swap => match self.apply(Command::Erase { before: LogIndex(0) })? {
+                Outcome::ActivationRefused(refusal) => return Err(refusal.into()),
+                _ => Value::Null,
+            },
             Action::Fetches => {
                 let pending = self.machine.pending_fetches();
                 let mut fetches: Vec<_> = pending.iter().collect();

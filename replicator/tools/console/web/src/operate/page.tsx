@@ -9,6 +9,7 @@ import { Limits } from "./limits";
 import { Members } from "./members";
 import { Modules } from "./modules";
 import { Timers } from "./timers";
+import { Workflows } from "./workflows";
 
 /** Everything that changes the cluster. Each button shows its command before it runs. */
 export const OperatePage = () => (
@@ -17,6 +18,7 @@ export const OperatePage = () => (
     <Members />
     <Snapshots />
     <Limits />
+    <Workflows />
     <Timers />
     <Users />
     <Changes />

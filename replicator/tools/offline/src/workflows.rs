@@ -1,0 +1,92 @@
+//! Finds the waiting runs of workflows that a module can't continue. The module itself replays their journals, in
+//! queries of an operator (`docs/reference/guest-abi.md`).
+
+use replicator_machine::{Machine, QueryOutcome, RequestResult, description::word};
+use replicator_types::User;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+
+use crate::OfflineError;
+
+/// The user to whom a module shows its runs.
+pub const WORKFLOWS_USER: &str = "operator:workflows";
+const EXAMPLES_MAX: usize = 10;
+/// How many runs one query replays, if its fuel suffices.
+const BATCH_RUNS: usize = 128;
+
+/// Whether the module with this description answers [`WORKFLOWS_USER`].
+#[must_use]
+pub fn has_workflows(description: &str) -> bool {
+    word(description, "workflows") == Some("1")
+}
+
+/// The runs that a module can't continue.
+#[derive(Debug, Default, Serialize)]
+pub struct StrandedRuns {
+    pub count: usize,
+    /// Run, step, line and reason of the first few.
+    pub examples: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Batch {
+    /// The id of the last run. None if there was none.
+    last: Option<String>,
+    faults: Vec<String>,
+}
+
+impl StrandedRuns {
+    /// Returns all waiting runs of the machine's module, as a module without workflows would strand them.
+    pub(crate) fn all_waiting(machine: &mut Machine) -> Result<Self, OfflineError> {
+        if !has_workflows(&machine.stats().module_description) {
+            return Ok(Self::default());
+        }
+        let list: Value = ask(machine, &json!({ "$runs": { "limit": EXAMPLES_MAX } }))?;
+        let count = list["waiting"].as_u64().unwrap_or(0) as usize;
+        let runs = list["runs"].as_array().into_iter().flatten().take(count);
+        let examples = runs.map(|run| format!("run {} of {}: the module has no workflows", run["id"], run["workflow"]));
+        Ok(Self { count, examples: examples.collect() })
+    }
+
+    /// Replays all waiting runs with the machine's module. None if that has no workflows.
+    pub(crate) fn find(machine: &mut Machine) -> Result<Option<Self>, OfflineError> {
+        if !has_workflows(&machine.stats().module_description) {
+            return Ok(None);
+        }
+        let (mut stranded, mut after, mut limit) = (Self::default(), String::new(), BATCH_RUNS);
+        loop {
+            let query =
+                |replays: bool| json!({ "$check_runs": { "after": after, "limit": limit, "replays": replays } });
+            let Batch { last, faults } = match ask(machine, &query(true)) {
+                // A trap, as for lack of fuel, ends the whole query. Smaller batches show whether one run is the cause.
+                Err(OfflineError::Runs(_)) if limit > 1 => {
+                    limit = limit.div_ceil(4);
+                    continue;
+                }
+                Err(OfflineError::Runs(why)) => {
+                    let Batch { last, .. } = ask(machine, &query(false))?;
+                    Batch { faults: vec![format!("run {}: {why}", json!(last))], last }
+                }
+                batch => batch?,
+            };
+            stranded.count += faults.len();
+            stranded.examples.extend(faults);
+            stranded.examples.truncate(EXAMPLES_MAX);
+            let Some(last) = last else { return Ok(Some(stranded)) };
+            (after, limit) = (last, BATCH_RUNS.min(limit + 1));
+        }
+    }
+}
+
+fn ask<T: DeserializeOwned>(machine: &mut Machine, query: &Value) -> Result<T, OfflineError> {
+    let user = User::try_from(WORKFLOWS_USER.to_owned()).expect("the name is short");
+    match machine.query_as(Some(&user), None, query.to_string().as_bytes()).map_err(OfflineError::Query)? {
+        QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } => {
+            let answer: Value = serde_json::from_slice(&reply).unwrap_or_default();
+            answer.get("ok").and_then(|ok| T::deserialize(ok).ok()).ok_or_else(|| answer.to_string())
+        }
+        QueryOutcome::Answered { result: RequestResult::Trap(trap), .. } => Err(trap.message),
+        QueryOutcome::Refused(refusal) => Err(refusal.to_string()),
+    }
+    .map_err(OfflineError::Runs)
+}

@@ -1,0 +1,240 @@
+// One execution of a workflow's function: it replays the stretches of a journal, and then records new ones.
+//
+// A stretch begins with one event, such as an answer, and runs all jobs. So the order of events decides `Promise.race`.
+// Within a stretch, calls are matched by their labels, so a new version may reorder them. Any other difference is a
+// fault. The function can't catch it, because libraries would take it for an error of the network.
+
+import { Cancelled } from "../errors.js";
+import { native } from "./native.js";
+import { pack, packError, unpack, unpackError } from "./values.js";
+
+/**
+ * `hash` tells calls with equal labels apart.
+ * @typedef {[label: string, hash: number, result: unknown, error?: import("./values.js").PackedError]} Call
+ */
+
+/**
+ * @typedef {object} Stretch
+ * @property {number} time In milliseconds since 1970.
+ * @property {string} after `START`, `CANCEL`, or the id of the wait that has ended: `STEP.CALL`, both counted from 1.
+ * @property {unknown} [value] The arguments, or what the wait has got.
+ * @property {Call[]} calls
+ * @property {string} [seed] Only if the stretch has drawn random bytes, like the next.
+ * @property {number} [drawn]
+ */
+
+/**
+ * @typedef {object} Wait
+ * @property {string} label
+ * @property {(value: never) => void} end Gets the event's value.
+ * @property {(error: Error) => void} [interrupt] Only for waits that a cancellation ends.
+ * @property {string} [message] The name of the message that ends the wait.
+ * @property {(doubtedSince?: number) => {value: unknown} | undefined} [take] Reads the event when the timer
+ *   is due, or sets another timer.
+ */
+
+export const [START, CANCEL] = ["start", "cancel"];
+
+/** The execution whose function is running. Null while one of its calls takes effect. @type {Execution | null} */
+export let current = null;
+
+/** @type {(execution: Execution | null) => void} */
+const setCurrent = (execution) => void (current = execution);
+
+/** @type {(name: string, advice: string) => Execution} */
+export function currentFor(name, advice) {
+  if (!current)
+    throw new TypeError(`${name} works only in a workflow(), because other calls can't wait. Use ${advice}`);
+  return current;
+}
+
+/**
+ * Returns the call of the timer that wakes a run.
+ * @type {(run: {id: string, workflow: string}, more?: object) => string}
+ */
+export const wakeCall = (run, more) => JSON.stringify({ [`$run:${run.workflow}`]: { run: run.id, ...more } });
+
+export class Execution {
+  /** The waits that haven't ended, by their ids, oldest first. @type {Map<string, Wait>} */
+  waits = new Map();
+  /** How the function has ended. @type {{value: unknown} | {error: unknown} | undefined} */
+  outcome;
+  /** The number of the current stretch, from 1. */
+  step = 0;
+  /** How many fetches the function has begun. */
+  fetches = 0;
+  /** The ids of the waits of `setTimeout`. @type {string[]} */
+  timeouts = [];
+  isCancelled = false;
+  /** Whether the run was cancelled, and no wait has thrown because of that yet. */
+  owesCancellation = false;
+  /** The first difference from the journal. @type {string | undefined} */
+  #fault;
+  /** The calls of the current stretch. @type {Call[]} */
+  #calls = [];
+  /** In a replay, the positions of the calls that the function hasn't made yet. @type {Set<number> | null} */
+  #unmatched = null;
+  /** The position of the last call in its stretch. */
+  #position = 0;
+
+  /**
+   * @param {import("./tables.js").Run} run
+   * @param {import("../functions.js").Declaration} workflow
+   * @param {(execution: Execution) => object} createContext
+   */
+  constructor(run, workflow, createContext) {
+    this.run = run;
+    this.workflow = workflow;
+    this.cx = createContext(this);
+  }
+
+  /** Returns the error that undoes the call and leaves the run as it was. @param {string} why */
+  fail(why) {
+    const place = /^\S+:\d+: /.test(why) ? "" : `${native.location() ?? this.workflow.place}: `;
+    this.#fault ??= `run ${JSON.stringify(this.run.id)} of ${this.run.workflow}, step ${this.step}: ${place}${why}`;
+    return new Error(this.#fault);
+  }
+
+  /** @param {Stretch} stretch */
+  replay(stretch) {
+    const unmatched = (this.#unmatched = new Set(stretch.calls.keys()));
+    const drawn = this.#execute(stretch, stretch.seed ?? "");
+    if (this.outcome && "error" in this.outcome) throw this.fail(native.describeError(this.outcome.error));
+    for (const position of unmatched) throw this.fail(`the code no longer does "${stretch.calls[position][0]}"`);
+    if (this.outcome) throw this.fail("the code ends where the run has waited");
+    if (drawn !== (stretch.drawn ?? 0)) throw this.fail("the code draws other random numbers than the run did");
+  }
+
+  /** Executes a new stretch, and returns its record. @type {(after: string, value: unknown) => Stretch} */
+  advance(after, value) {
+    this.#unmatched = null;
+    const [stretch, seed] = [{ time: Date.now(), after, value, calls: [] }, native.id()];
+    const drawn = this.#execute(stretch, seed);
+    return drawn ? { ...stretch, seed, drawn } : stretch;
+  }
+
+  /** Returns how many random bytes the stretch has drawn. @type {(stretch: Stretch, seed: string) => number} */
+  #execute({ time, after, value, calls }, seed) {
+    this.step++;
+    this.#calls = calls;
+    native.enterStretch(time, seed, this.#unmatched !== null);
+    setCurrent(this);
+    for (const part of [() => this.#deliver(after, value), native.runJobs]) {
+      try {
+        part();
+      } catch (error) {
+        this.fail(native.describeError(error));
+      }
+    }
+    setCurrent(null);
+    const drawn = native.leaveStretch();
+    if (this.#fault) throw this.fail("");
+    return drawn;
+  }
+
+  /** @type {(after: string, value: unknown) => void} */
+  #deliver(after, value) {
+    if (after === START) {
+      const [run, args] = [this.workflow.run, this.workflow.args.parse(String(value), "arguments")];
+      (async () => Reflect.apply(run, undefined, [this.cx, args]))().then(
+        (value) => (this.outcome = { value }),
+        (error) => (this.outcome = { error }),
+      );
+    } else if (after === CANCEL) {
+      this.isCancelled = this.owesCancellation = true;
+      for (const [id, wait] of this.waits)
+        if (wait.interrupt && this.waits.delete(id)) wait.interrupt(this.cancellation());
+    } else {
+      const wait = this.waits.get(after);
+      if (!wait) throw this.fail("the code no longer waits for what has woken the run");
+      this.waits.delete(after);
+      wait.end(/** @type {never} */ (value));
+    }
+  }
+
+  /** Returns the error that tells the function of its cancellation. Later waits work again, so that it can clean up. */
+  cancellation() {
+    this.owesCancellation = false;
+    return new Cancelled();
+  }
+
+  get isReplaying() {
+    return this.#unmatched !== null;
+  }
+
+  /**
+   * Performs a call and records its result, or returns the recorded result.
+   * @template T
+   * @param {string} label
+   * @param {number} hash
+   * @param {() => T} perform
+   * @returns {T}
+   */
+  call(label, hash, perform) {
+    if (current !== this)
+      throw (current ?? this).fail("a variable has passed `cx` or a promise from one run to another call");
+    if (this.#unmatched) {
+      const [, , result, error] = this.#calls[this.#match(this.#unmatched, label, hash)];
+      if (error) throw unpackError(error);
+      return /** @type {T} */ (unpack(result));
+    }
+    this.#position = this.#calls.length;
+    setCurrent(null);
+    try {
+      const result = perform();
+      this.#calls.push([label, hash, pack(result)]);
+      return result;
+    } catch (error) {
+      this.#calls.push([label, hash, null, packError(error)]);
+      throw error;
+    } finally {
+      setCurrent(this);
+    }
+  }
+
+  /** @type {(unmatched: Set<number>, label: string, hash: number) => number} */
+  #match(unmatched, label, hash) {
+    let [found, candidates] = [-1, 0];
+    for (const position of unmatched) {
+      if (this.#calls[position][0] !== label) continue;
+      const isExact = this.#calls[position][1] === hash;
+      [found, candidates] = [position, isExact ? 1 : candidates + 1];
+      if (isExact) break;
+    }
+    if (candidates > 1)
+      throw this.fail(`"${label}" has changed, and the run did that ${candidates} times in this step`);
+    if (candidates === 0) {
+      const [next] = unmatched;
+      throw this.fail(
+        `the code does "${label}", where the run did ${next === undefined ? "nothing" : `"${this.#calls[next][0]}"`}`,
+      );
+    }
+    unmatched.delete(found);
+    return (this.#position = found);
+  }
+
+  /**
+   * Begins a wait, and returns its id.
+   * @param {Wait} wait
+   * @param {number} hash
+   * @param {(call: string) => string | null} setTimer Sets the timer that ends the wait, and returns the timer's id.
+   */
+  wait(wait, hash, setTimer) {
+    const id = () => `${this.step}.${this.#position + 1}`;
+    this.call(wait.label, hash, () => {
+      this.run.waits[id()] = {
+        label: wait.label,
+        message: wait.message,
+        timer: setTimer(wakeCall(this.run, { wait: id() })),
+      };
+      return null;
+    });
+    this.waits.set(id(), wait);
+    return id();
+  }
+
+  /** Gives up a wait. Returns false if it has ended. @type {(id: string, label: string) => boolean} */
+  abandon(id, label) {
+    return this.waits.has(id) && this.call(label, 0, () => true) && this.waits.delete(id);
+  }
+}

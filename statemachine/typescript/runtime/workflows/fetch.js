@@ -1,0 +1,117 @@
+// The standard `fetch`, as a wait for a fetch of the cluster.
+//
+// A request that changes something must not be reported as failed while it may still succeed. So once it has begun,
+// neither an abort nor a cancellation ends the wait. And if the node gives up without knowing the result, a request
+// with an `Idempotency-Key` is sent again, for as long as payment providers remember such keys.
+
+import { completeRequest } from "../http.js";
+import { currentFor, wakeCall } from "./execution.js";
+import { native } from "./native.js";
+import { pack, unpack } from "./values.js";
+import { Request, Response, contentOf } from "./web/messages.js";
+
+/** @import { Execution } from "./execution.js" */
+/**
+ * @typedef {{status?: number, error?: string, mayHaveArrived: boolean, headers: [string, string][], body: string |
+ *   Uint8Array}} Answer
+ */
+
+/** The headers that the node sets itself. It also decompresses answers, unless a request has `accept-encoding`. */
+const OWN_HEADERS = "accept-encoding connection content-length expect host te trailer transfer-encoding upgrade".split(
+  " ",
+);
+const KEY = "idempotency-key";
+const DOUBT_MAX_MS = 23 * 3_600_000;
+const PAUSE_MS = 60_000;
+
+/** @type {(input: unknown, options?: import("./web/messages.js").RequestOptions) => Promise<Response>} */
+export function fetch(input, options) {
+  // A library may turn the error into a result, so the log gets it too.
+  const failing = (/** @type {unknown} */ error) => (native.log(`fetch() has failed: ${Object(error).message}`), error);
+  return new Promise((resolve, reject) => {
+    try {
+      begin(currentFor("fetch()", "cx.fetch()"), new Request(input, options), resolve, (error) =>
+        reject(failing(error)),
+      );
+    } catch (error) {
+      throw failing(error);
+    }
+  });
+}
+
+/**
+ * @type {(execution: Execution, request: Request, resolve: (response: Response) => void, reject: (error: unknown) =>
+ *   void) => void}
+ */
+function begin(execution, request, resolve, reject) {
+  const { method, url, signal, headers, settings } = request;
+  signal.throwIfAborted();
+  const body = contentOf(request) ?? undefined;
+  const hash = native.hash(native.hash(0, url), typeof body === "object" ? body.toBase64() : (body ?? ""));
+  // A later version of the library may choose another key, but a repetition must have the first one.
+  const key = headers.has(KEY) && execution.call(KEY, hash, () => headers.get(KEY));
+  if (key) headers.set(KEY, key);
+  /** @type {(call: string) => string} */
+  const send = (call) => {
+    const sent = Object.fromEntries([...headers].filter(([name]) => !OWN_HEADERS.includes(name)));
+    return native.fetch(completeRequest({ ...settings, url, method, headers: sent, body }), call);
+  };
+  const mayRepeat = key && !settings.atMostOnce && settings.timeoutMs === undefined;
+
+  /** @type {import("./execution.js").Wait} */
+  const wait = {
+    label: `${method} ${url.split("?", 1)[0]}`,
+    take(doubtedSince) {
+      const [bytes, stored] = [native.answerBytes(), execution.run.waits[id]];
+      const [answer, isRepeated] = [parseAnswer(bytes), doubtedSince !== undefined];
+      const call = wakeCall(execution.run, { wait: id, doubtedSince: (doubtedSince ??= Date.now()) });
+      answer.mayHaveArrived ||= isRepeated;
+      const isPatient = mayRepeat && Date.now() - doubtedSince < DOUBT_MAX_MS;
+      if (!isPatient || !leavesDoubt(answer, isRepeated)) return { value: { ...answer, body: pack(answer.body) } };
+      // The timer of the pause has no answer.
+      stored.timer = isRepeated && bytes.length === 0 ? send(call) : native.after(PAUSE_MS, call);
+      return undefined;
+    },
+    /** @param {Answer} answer */
+    end({ status, error, mayHaveArrived, headers, body }) {
+      if (status) return resolve(Object.assign(new Response(unpack(body), { status, headers }, true), { url }));
+      const message = `${wait.label}: ${error}${mayHaveArrived ? "; the request may have arrived" : ""}`;
+      reject(Object.assign(new TypeError(message), { mayHaveArrived }));
+    },
+  };
+  const id = execution.wait(wait, hash, send);
+  execution.fetches++;
+  if (method === "GET" || method === "HEAD") {
+    signal.addEventListener("abort", () => execution.abandon(id, "abort") && reject(signal.reason));
+  }
+}
+
+/**
+ * Whether the server may still act on a request, or may have acted.
+ * @type {(answer: Answer, isRepeated: boolean) => boolean}
+ */
+function leavesDoubt({ status, error, mayHaveArrived, body }, isRepeated) {
+  if (!status) return mayHaveArrived && !error?.startsWith("an operator");
+  // Stripe and Resend answer so while they work on the first copy.
+  if (status === 409) return /idempotency_key_in_use|concurrent_idempotent/.test(`${body}`);
+  return status >= 500 ? status !== 501 && status !== 505 : status === 429 || (status === 408 && isRepeated);
+}
+
+/** @type {(bytes: Uint8Array) => Answer} */
+function parseAnswer(bytes) {
+  let end = bytes.indexOf(10);
+  while (end >= 0 && bytes[end + 1] !== 10) end = bytes.indexOf(10, end + 1);
+  if (end < 0)
+    return { error: "the answer doesn't fit the module's memory", mayHaveArrived: true, headers: [], body: "" };
+  const split = (/** @type {string} */ line, at = line.indexOf(":", 1)) => [
+    line.slice(0, at),
+    line.slice(at + 1).trim(),
+  ];
+  const lines = native.decodeUtf8(bytes.subarray(0, end), false).split("\n");
+  const fields = /** @type {[string, string][]} */ (lines.map((line) => split(line)));
+  const { ":status": status, ":error": error, ":arrived": arrived } = Object.fromEntries(fields);
+  const [content, headers] = [bytes.subarray(end + 2), fields.filter(([name]) => name[0] !== ":")];
+  const text = native.decodeUtf8(content, false);
+  const body = text.includes("\ufffd") ? content : text;
+  return { status: status ? Number(status) : undefined, error, mayHaveArrived: arrived !== "no", headers, body };
+}

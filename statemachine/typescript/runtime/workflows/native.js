@@ -1,0 +1,19 @@
+// The functions of the engine that only workflows use: src/workflows.rs.
+
+/**
+ * @typedef {object} Native
+ * @property {(timeMs: number, seed: string, isReplay: boolean) => void} enterStretch A replay writes no log lines.
+ * @property {() => number} leaveStretch Returns how many random bytes were drawn.
+ * @property {() => void} runJobs Runs the callbacks of promises until none is left.
+ * @property {() => unknown[]} takeUnhandled The errors of promises that have no handler so far.
+ * @property {() => void} noteNewRuns Makes the engine call the hook `beginRuns` at the end of this call.
+ * @property {() => void} joinSchemes Lets `"Bearer " + literal` count as a literal. src/literals.rs
+ * @property {() => Uint8Array} answerBytes The answer of the running timer, as in docs/reference/guest-abi.md.
+ * @property {(error: unknown) => string} describeError With file and line.
+ * @property {(statement: unknown) => [text: string, parameters: number]} describeSql src/statement.rs
+ * @property {(before: number, text: string) => number} hash
+ * @property {() => void} collect Frees cycles, such as those of a function that waits for ever.
+ */
+
+/** @type {Native & import("../native.js").Native & import("../engine.js").Engine} */
+export const native = Reflect.get(globalThis, "$native");

@@ -1,0 +1,102 @@
+// The calls of `replicator workflows`, and the check before an activation (docs/reference/guest-abi.md).
+
+import { refuse } from "../errors.js";
+import { Declaration } from "../functions.js";
+import { asType, t } from "../types.js";
+import { native } from "./native.js";
+import { Activation, CANCEL_MESSAGE, cancelChildren, end, send } from "./runs.js";
+import { change, findRun, journalOf, select, selectRuns } from "./tables.js";
+
+/** @import { Stretch } from "./execution.js" */
+/** @import { Run } from "./tables.js" */
+
+const OPERATOR = "operator:workflows";
+
+/** Keeps an answer below the limit on outputs. @type {(text: string, length?: number) => string} */
+const cut = (text, length = 100) => (text.length > length ? `${text.slice(0, length).toWellFormed()}…` : text);
+
+/** @type {(labels: string[], max: number) => string[]} */
+const some = (labels, max) => [
+  ...labels.slice(0, max).map((label) => cut(label)),
+  ...(labels.length > max ? [`${labels.length - max} more`] : []),
+];
+
+/** @type {(run: Run) => object} */
+function describe({ id, workflow, status, user, started_ms, waits, result }) {
+  const labels = Object.values(waits).map(({ label }) => label);
+  return { id, workflow, status, user, started_ms, waits: some(labels, 3), result: result && cut(result) };
+}
+
+/** @type {(args: {limit: number, first?: string[]}) => object} */
+function listRuns({ limit, first = [] }) {
+  const runs = first.flatMap((id) => findRun(id) ?? []);
+  for (const which of ["is null order by started_ms", "is not null order by ended_ms desc"]) {
+    runs.push(...selectRuns(`ended_ms ${which} limit ?`, limit).filter(({ id }) => !first.includes(id)));
+  }
+  /** @type {object[]} */
+  const [counts] = select("select count(*) total, count(*) - count(ended_ms) waiting from rsm_runs");
+  return { total: 0, waiting: 0, ...counts, runs: runs.slice(0, limit).map(describe) };
+}
+
+/** @type {(args: {id: string}) => object | null} */
+function listSteps({ id }) {
+  /** @type {Stretch[]} */
+  const journal = journalOf(id).map(({ stretch }) => JSON.parse(stretch));
+  const steps = journal.map(({ time, after, value, calls }) => {
+    const [[step, call], { status = "", error = "" }] = [after.split(".").map(Number), Object(value)];
+    const event = `${journal[step - 1]?.calls[call - 1][0] ?? after} ${status}${error}`.trim();
+    const labels = calls.map(([label]) => label);
+    return { time_ms: time, after: cut(event, 200), calls: some(labels, 8) };
+  });
+  const run = findRun(id);
+  return run ? { ...describe(run), steps } : null;
+}
+
+/** @type {(args: {after: string, limit: number, replays: boolean}) => object} */
+function checkRuns({ after, limit, replays }) {
+  const [runs, faults] = [
+    selectRuns("id > ? and status = 'waiting' order by id limit ?", after, limit),
+    /** @type {string[]} */ ([]),
+  ];
+  for (const run of replays ? runs : []) {
+    try {
+      new Activation(run, journalOf(run.id));
+    } catch (error) {
+      faults.push(cut(Object(error).message, 1_000));
+    }
+    native.takeUnhandled();
+    native.collect();
+  }
+  return { last: runs.at(-1)?.id ?? null, faults };
+}
+
+/** @type {(args: {id: string}) => boolean} */
+function endRun({ id }) {
+  const run = findRun(id);
+  if (run?.status === "waiting") {
+    cancelChildren(run);
+    end(run, "cancelled", null);
+  } else if (run) change("delete from rsm_runs where id = ?", id);
+  return run !== undefined;
+}
+
+/**
+ * @type {(role: string, args: Record<string, import("../types.js").Type>, run: (args: never) => unknown) =>
+ *   Declaration}
+ */
+function forOperators(role, args, run) {
+  /** @type {(cx: object, args: never) => unknown} */
+  const checked = (_, args) =>
+    native.user() === OPERATOR ? run(args) : refuse("this is for operators: use `replicator workflows`");
+  return new Declaration(role, args, t.json, checked);
+}
+
+export const operatorFunctions = Object.entries({
+  $runs: forOperators("query", { limit: t.int, first: asType(t.list(t.string).optional()) }, listRuns),
+  $steps: forOperators("query", { id: t.string }, listSteps),
+  $check_runs: forOperators("query", { after: t.string, limit: t.int, replays: t.boolean }, checkRuns),
+  $cancel_run: forOperators("request", { id: t.string }, (/** @type {{id: string}} */ { id }) =>
+    send(id, CANCEL_MESSAGE, ""),
+  ),
+  $end_run: forOperators("request", { id: t.string }, endRun),
+});

@@ -1,0 +1,76 @@
+// The tables of runs, of their journals, and of the messages that wait for them (docs/reference/guest-abi.md).
+//
+// The first run creates them. Those that are written in the middle of a stretch have no rowid, so that the author's
+// `last_insert_rowid()` stays what it was.
+
+import { SqlError } from "../errors.js";
+import { native } from "./native.js";
+
+/**
+ * @typedef {object} Run
+ * @property {string} id
+ * @property {string} workflow
+ * @property {"waiting" | "done" | "refused" | "cancelled"} status
+ * @property {string | null} user
+ * @property {string | null} parent
+ * @property {number} started_ms
+ * @property {string | null} result The result or the refusal, as JSON.
+ * @property {Record<string, {label: string, timer: string | null, message?: string}>} waits By the ids of the waits.
+ */
+
+const SCHEMA = [
+  `create table rsm_runs (id text primary key, workflow text not null, status text not null, user text, parent text,
+     started_ms integer not null, ended_ms integer, result text, waits text not null) strict, without rowid`,
+  "create index rsm_runs_by_time on rsm_runs (ended_ms, started_ms)",
+  "create table rsm_steps (run text not null, number integer not null, stretch text not null, primary key (run, number)) strict",
+  `create table rsm_messages (run text, number integer, name text not null, value text not null,
+     primary key (run, number)) strict, without rowid`,
+];
+
+/** The methods of statements before statements.js makes them use the journal. */
+const { all, run } = Object.getPrototypeOf(native.sqlUnsafe(""));
+
+/** @type {(error: unknown) => boolean} */
+const lacksTables = (error) => error instanceof SqlError && error.message.includes("no such table: rsm_");
+
+/** @type {<T>(text: string, ...parameters: unknown[]) => T[]} */
+export function select(text, ...parameters) {
+  try {
+    return all.call(native.sqlUnsafe(text, parameters));
+  } catch (error) {
+    if (lacksTables(error)) return [];
+    throw error;
+  }
+}
+
+/** Returns the number of changed rows. @type {(text: string, ...parameters: unknown[]) => number} */
+export function change(text, ...parameters) {
+  try {
+    return run.call(native.sqlUnsafe(text, parameters));
+  } catch (error) {
+    if (!lacksTables(error)) throw error;
+    for (const statement of SCHEMA) run.call(native.sqlUnsafe(statement));
+    return run.call(native.sqlUnsafe(text, parameters));
+  }
+}
+
+/** @type {(condition: string, ...parameters: unknown[]) => Run[]} */
+export function selectRuns(condition, ...parameters) {
+  /** @type {Run[]} */
+  const runs = select(`select * from rsm_runs where ${condition}`, ...parameters);
+  for (const run of runs) run.waits = JSON.parse(String(run.waits));
+  return runs;
+}
+
+/** @type {(id: unknown) => Run | undefined} */
+export function findRun(id) {
+  if (typeof id !== "string") throw new TypeError("the id of a run must be a string");
+  return selectRuns("id = ?", id)[0];
+}
+
+/**
+ * Returns the stretches of a run as JSON, with their sizes.
+ * @type {(id: string) => {stretch: string, bytes: number}[]}
+ */
+export const journalOf = (id) =>
+  select("select stretch, octet_length(stretch) bytes from rsm_steps where run = ? order by number", id);

@@ -1,0 +1,46 @@
+// Converts the results and errors of calls to JSON for the journal, and back to exactly what they were.
+
+import { Refusal, SqlError } from "../errors.js";
+
+/** The first element of an array in the journal says what the array stands for. */
+const [LIST, BIGINT, BYTES, UNDEFINED, NUMBER] = [0, 1, 2, 3, 4];
+
+/** @type {(object: object, convert: (value: unknown) => unknown) => object} */
+const mapValues = (object, convert) =>
+  Object.fromEntries(Object.entries(object).map(([key, value]) => [key, convert(value)]));
+
+/** @type {(value: unknown) => unknown} */
+export function pack(value) {
+  if (value === undefined) return [UNDEFINED];
+  if (typeof value === "bigint") return [BIGINT, `${value}`];
+  if (Object.is(value, -0)) return [NUMBER, "-0"];
+  if (typeof value === "number") return Number.isFinite(value) ? value : [NUMBER, `${value}`];
+  if (typeof value !== "object" || value === null) return value;
+  if (value instanceof Uint8Array) return [BYTES, value.toBase64()];
+  return Array.isArray(value) ? [LIST, value.map(pack)] : mapValues(value, pack);
+}
+
+/** @type {(packed: unknown) => unknown} */
+export function unpack(packed) {
+  if (typeof packed !== "object" || packed === null) return packed;
+  if (!Array.isArray(packed)) return mapValues(packed, unpack);
+  const [kind, content] = packed;
+  if (kind === LIST) return content.map(unpack);
+  if (kind === BYTES) return Uint8Array.fromBase64(content);
+  return kind === BIGINT ? BigInt(content) : kind === NUMBER ? Number(content) : undefined;
+}
+
+/** @typedef {[name: string, message: string, detail: unknown]} PackedError */
+
+/** @type {(error: unknown) => PackedError} */
+export function packError(error) {
+  const { name = "Error", message = `${error}`, isConstraint, error: refusal } = Object(error);
+  return [name, message, pack(isConstraint ?? refusal)];
+}
+
+/** @type {(packed: PackedError) => Error} */
+export function unpackError([name, message, detail]) {
+  if (name === "Refusal") return new Refusal(unpack(detail));
+  if (name === "SqlError") return new SqlError(message, detail === true);
+  return new ([TypeError, RangeError, SyntaxError].find((type) => type.name === name) ?? Error)(message);
+}

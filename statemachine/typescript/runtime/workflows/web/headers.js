@@ -1,0 +1,101 @@
+// `Headers` of the Fetch standard. A single value stays the same string, by which a literal with a secret is known.
+
+/** @type {(name: unknown) => string} */
+function normalName(name) {
+  if (!/^[\w!#$%&'*+.^`|~-]+$/.test(`${name}`))
+    throw new TypeError(`${JSON.stringify(name)} is an invalid header name`);
+  return String(name).toLowerCase();
+}
+
+/** @type {(name: string, value: unknown) => string} */
+function normalValue(name, value) {
+  const text = String(value).trim();
+  if (text.includes("\n") || text.includes("\r") || text.includes("\0"))
+    throw new TypeError(`the header ${name} has an invalid value`);
+  return text;
+}
+
+export class Headers {
+  /** @type {Map<string, string[]>} */
+  #values = new Map();
+
+  /** @param {unknown} [given] */
+  constructor(given) {
+    if (given === undefined) return;
+    if (typeof given !== "object" || given === null) throw new TypeError("headers must be an object, or pairs");
+    if (#values in given) {
+      this.#values = new Map(given.#values);
+      return;
+    }
+    for (const pair of Symbol.iterator in given ? /** @type {Iterable<string[]>} */ (given) : Object.entries(given)) {
+      if (pair.length !== 2) throw new TypeError("each header must be a pair of a name and a value");
+      this.append(pair[0], pair[1]);
+    }
+  }
+
+  /** @type {(name: string, value: unknown) => void} */
+  append(name, value) {
+    const [key, text] = [normalName(name), normalValue(name, value)];
+    this.#values.set(key, this.#values.get(key)?.concat(text) ?? [text]);
+  }
+
+  /** @type {(name: string, value: unknown) => void} */
+  set(name, value) {
+    this.#values.set(normalName(name), [normalValue(name, value)]);
+  }
+
+  /** @param {string} name */
+  delete(name) {
+    this.#values.delete(normalName(name));
+  }
+
+  /** @param {string} name */
+  has(name) {
+    return this.#values.has(normalName(name));
+  }
+
+  /** @param {string} name */
+  get(name) {
+    return this.#joined(normalName(name));
+  }
+
+  /** @param {string} name */
+  #joined(name) {
+    const values = this.#values.get(name);
+    return values?.length === 1 ? values[0] : (values?.join(name === "cookie" ? "; " : ", ") ?? null);
+  }
+
+  getSetCookie() {
+    return [...(this.#values.get("set-cookie") ?? [])];
+  }
+
+  entries() {
+    const pairs = [];
+    for (const name of [...this.#values.keys()].sort()) {
+      if (name === "set-cookie") for (const value of this.getSetCookie()) pairs.push([name, value]);
+      else pairs.push([name, this.#joined(name) ?? ""]);
+    }
+    return pairs.values();
+  }
+
+  keys() {
+    return this.entries().map(([name]) => name);
+  }
+
+  values() {
+    return this.entries().map(([, value]) => value);
+  }
+
+  /** @type {(callback: (value: string, name: string, headers: Headers) => void, receiver?: unknown) => void} */
+  forEach(callback, receiver) {
+    for (const [name, value] of this) callback.call(receiver, value, name, this);
+  }
+
+  [Symbol.iterator]() {
+    return this.entries();
+  }
+
+  get [Symbol.toStringTag]() {
+    return "Headers";
+  }
+}

@@ -1,0 +1,170 @@
+// `Request` and `Response` of the Fetch standard, with whole bodies. The log has no streams, so what needs one throws.
+
+import { URL, URLSearchParams } from "../../globals/url.js";
+import { native } from "../native.js";
+import { AbortSignal } from "./events.js";
+import { Headers } from "./headers.js";
+
+/** @typedef {{timeoutMs?: number, atMostOnce?: boolean, secretsIn?: string[]}} Settings */
+/**
+ * @typedef {Settings & {method?: string, headers?: unknown, body?: unknown, signal?: AbortSignal, redirect?: string}}
+ *   RequestOptions
+ */
+
+/** @type {() => never} */
+function refuseStream() {
+  throw new TypeError(
+    "a workflow has no streams, blobs or multipart forms: send and read whole texts or bytes, and turn `stream` off",
+  );
+}
+
+/** The `body` of a message. Libraries cancel it before they try again. */
+const STREAM = Object.freeze({
+  locked: false,
+  cancel: async () => {},
+  getReader: refuseStream,
+  pipeThrough: refuseStream,
+  pipeTo: refuseStream,
+  tee: refuseStream,
+  [Symbol.asyncIterator]: () => ({ next: refuseStream, return: async () => ({ done: true }) }),
+});
+
+/** Exists because libraries ask whether a body is one. */
+export class FormData {
+  constructor() {
+    refuseStream();
+  }
+}
+
+/** Returns the body of a message without using it up. @type {(message: Message) => string | Uint8Array | null} */
+export let contentOf;
+
+class Message {
+  /** @type {string | Uint8Array | null} */
+  #content = null;
+  bodyUsed = false;
+  url = "";
+
+  static {
+    contentOf = (message) => message.#content;
+  }
+
+  /**
+   * @param {unknown} body
+   * @param {unknown} headers
+   * @param {boolean} keepsHeaders Whether the body must not add its `content-type`.
+   */
+  constructor(body, headers, keepsHeaders) {
+    this.headers = new Headers(headers);
+    if (body === undefined || body === null) return;
+    if (body instanceof ArrayBuffer) this.#content = new Uint8Array(body).slice();
+    else if (ArrayBuffer.isView(body))
+      this.#content = new Uint8Array(body.buffer, body.byteOffset, body.byteLength).slice();
+    else if (Symbol.asyncIterator in Object(body)) refuseStream();
+    else {
+      this.#content = String(body);
+      const type = body instanceof URLSearchParams ? "application/x-www-form-urlencoded" : "text/plain";
+      if (!keepsHeaders && !this.headers.has("content-type")) this.headers.set("content-type", `${type};charset=UTF-8`);
+    }
+  }
+
+  get body() {
+    return this.#content === null ? null : STREAM;
+  }
+
+  #use() {
+    if (this.bodyUsed) throw new TypeError("the body has already been read");
+    this.bodyUsed = this.#content !== null;
+    return this.#content ?? "";
+  }
+
+  async text() {
+    const content = this.#use();
+    const text = typeof content === "string" ? content : native.decodeUtf8(content, false);
+    return text[0] === "\ufeff" ? text.slice(1) : text;
+  }
+
+  async json() {
+    return JSON.parse(await this.text());
+  }
+
+  async bytes() {
+    const content = this.#use();
+    return typeof content === "string" ? native.encodeUtf8(content) : content;
+  }
+
+  async arrayBuffer() {
+    return (await this.bytes()).buffer;
+  }
+
+  async blob() {
+    refuseStream();
+  }
+
+  async formData() {
+    refuseStream();
+  }
+}
+
+export class Request extends Message {
+  /**
+   * @param {unknown} input
+   * @param {RequestOptions | null} [options]
+   */
+  constructor(input, options) {
+    /** @type {Request | undefined} */
+    const model = input instanceof Request ? input : undefined;
+    const {
+      method = model?.method ?? "GET",
+      headers = model?.headers,
+      body,
+      signal,
+      redirect = "follow",
+    } = options ?? {};
+    super(body ?? (model && contentOf(model)), headers, false);
+    /** @type {string} */
+    const url = model?.url ?? String(input);
+    // `URL` would encode a placeholder, and the node parses the URL anyway.
+    this.url = url.includes("{secret:") ? url : new URL(url).toString();
+    /** @type {string} */
+    this.method = method.toUpperCase();
+    /** @type {AbortSignal} */
+    this.signal = signal ?? model?.signal ?? new AbortSignal();
+    const { timeoutMs, atMostOnce, secretsIn } = { ...model?.settings, ...options };
+    /** @type {Settings} */
+    this.settings = { timeoutMs, atMostOnce, secretsIn };
+    if (this.body && (this.method === "GET" || this.method === "HEAD"))
+      throw new TypeError("GET and HEAD can't have a body");
+    if (redirect !== "follow")
+      throw new TypeError(`the node follows redirects, so \`redirect\` can't be "${redirect}"`);
+  }
+
+  clone() {
+    return new Request(this);
+  }
+}
+
+export class Response extends Message {
+  /**
+   * @param {unknown} [body]
+   * @param {{status?: number, statusText?: string, headers?: unknown}} [options]
+   */
+  constructor(body, { status = 200, statusText = "", headers } = {}, isReceived = false) {
+    super([204, 205, 304].includes(status) ? null : body, headers, isReceived);
+    this.status = status;
+    this.statusText = statusText;
+    this.ok = status >= 200 && status < 300;
+  }
+
+  /** @type {(value: unknown, options?: object) => Response} */
+  static json(value, options) {
+    const response = new Response(JSON.stringify(value), options, true);
+    if (!response.headers.has("content-type")) response.headers.set("content-type", "application/json");
+    return response;
+  }
+
+  clone() {
+    if (this.bodyUsed) throw new TypeError("the body has already been read");
+    return Object.assign(new Response(contentOf(this), this, true), { url: this.url });
+  }
+}

@@ -1,0 +1,85 @@
+//! What `runtime/workflows` needs of the engine. While a stretch of a run executes, it has a clock and random numbers of
+//! its own, which each replay gets again.
+
+use std::cell::{Cell, RefCell};
+
+use rand::{Rng as _, SeedableRng as _, rngs::ChaCha12Rng};
+
+use crate::{
+    binding::{Arguments, add_functions},
+    call::with_context,
+    faults,
+    js::{Result, Thrown, Value},
+    literals, runtime,
+};
+
+struct Stretch {
+    time_us: i64,
+    random: ChaCha12Rng,
+    drawn_bytes: usize,
+    is_replay: bool,
+}
+
+thread_local! {
+    static STRETCH: RefCell<Option<Stretch>> = const { RefCell::new(None) };
+    /// Whether the current call has started runs, which begin when its own function has ended.
+    static HAS_NEW_RUNS: Cell<bool> = const { Cell::new(false) };
+}
+
+pub(crate) fn install(native: &Value) {
+    add_functions(
+        native,
+        &[
+            (c"enterStretch", enter_stretch),
+            (c"leaveStretch", |_| Ok(STRETCH.take().map(|stretch| stretch.drawn_bytes as f64).into())),
+            (c"runJobs", |_| runtime::run_jobs().map(|()| Value::UNDEFINED).map_err(Thrown::new)),
+            (c"takeUnhandled", |_| Ok(Value::array(runtime::take_unhandled()))),
+            (c"noteNewRuns", |_| Ok(HAS_NEW_RUNS.replace(true).into())),
+            (c"joinSchemes", |_| Ok(literals::JOINS_SCHEMES.replace(true).into())),
+            (c"answerBytes", |_| with_context(|cx| cx.fetched().unwrap_or_default().into())),
+            (c"describeError", |arguments| Ok(faults::describe(arguments.get(0)).as_str().into())),
+            (c"hash", |arguments| {
+                Ok(f64::from(hash(arguments.number(0)? as u32, arguments.text(1)?.as_bytes())).into())
+            }),
+            (c"collect", |_| {
+                runtime::collect();
+                Ok(Value::UNDEFINED)
+            }),
+        ],
+    );
+}
+
+/// Takes the time in milliseconds, a seed of up to 32 characters, and whether the stretch is replayed.
+fn enter_stretch(arguments: &Arguments<'_>) -> Result<Value> {
+    let (time_us, text) = (arguments.number(0)? as i64 * 1_000, arguments.text(1)?);
+    let random = ChaCha12Rng::from_seed(std::array::from_fn(|at| text.as_bytes().get(at).copied().unwrap_or(0)));
+    STRETCH.set(Some(Stretch { time_us, random, drawn_bytes: 0, is_replay: arguments.get(2).is_true() }));
+    Ok(Value::UNDEFINED)
+}
+
+pub(crate) fn time_us() -> Option<i64> {
+    STRETCH.with_borrow(|stretch| Some(stretch.as_ref()?.time_us))
+}
+
+pub(crate) fn is_replaying() -> bool {
+    STRETCH.with_borrow(|stretch| stretch.as_ref().is_some_and(|stretch| stretch.is_replay))
+}
+
+/// Fills `bytes` from the generator of the running stretch. Returns false if none is running.
+pub(crate) fn draw(bytes: &mut [u8]) -> bool {
+    STRETCH.with_borrow_mut(|stretch| {
+        let Some(stretch) = stretch else { return false };
+        stretch.drawn_bytes += bytes.len();
+        stretch.random.fill_bytes(bytes);
+        true
+    })
+}
+
+pub(crate) fn take_new_runs() -> bool {
+    HAS_NEW_RUNS.get() && HAS_NEW_RUNS.take()
+}
+
+/// Adds `bytes` to the hash `before`, like FNV-1a. Journals store the result, so this function must never change.
+pub(crate) fn hash(before: u32, bytes: &[u8]) -> u32 {
+    bytes.iter().chain(&[0xff]).fold(before, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
+}

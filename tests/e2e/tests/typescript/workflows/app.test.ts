@@ -1,0 +1,94 @@
+import { expect, start, test } from "replicator/test";
+
+import app from "./app";
+
+async function begun(name: string, text = "") {
+  const service = start(app);
+  const ann = service.as("ann");
+  await ann.begin({ name, text });
+  const answer = async () => (await service.fetches())[0].answer({ body: "a" });
+  return { service, ann, answer, run: () => ann.find({ id: "it" }) };
+}
+
+test("a replay sees the same time, random numbers, rows and errors, and logs nothing", async () => {
+  const { service, ann, run } = await begun("stable");
+  await service.advance({ seconds: 1 });
+  expect(await run()).toEqual({ status: "done", user: "certificate:test#ann", result: [true, ...(await ann.notes())] });
+  expect(await service.logs()).toEqual(["once"]);
+});
+
+test("an id starts one run, and is forgotten a day after the end", async () => {
+  const { service, ann, run } = await begun("stable");
+  await service.advance({ hours: 23 });
+  await ann.begin({ name: "stable", text: "" });
+  expect(await ann.notes()).toHaveLength(1);
+  await service.advance({ hours: 3 });
+  expect(await run()).toBeNull();
+});
+
+test("a refused request starts nothing", async () => {
+  const service = start(app);
+  await expect(service.anonymous.begin({ name: "stable", text: "refuse" })).rejects.toThrow("no");
+  await service.anonymous.begin({ name: "signals", text: "" });
+  expect(await service.anonymous.notes()).toEqual([]);
+  expect(await service.runs()).toMatchObject([{ waits: ["cx.sleep"] }]);
+});
+
+test("early signals are kept in order", async () => {
+  const { service, ann, run } = await begun("signals");
+  for (const value of [2, 1, 3]) await ann.tell({ id: "it", value });
+  await service.advance({ seconds: 1 });
+  expect(await run()).toMatchObject({ result: [2, 1] });
+  expect(await ann.tell({ id: "it", value: 4 })).toBe(false);
+  expect(await service.sql`select * from rsm_messages`).toEqual([]);
+});
+
+test("a cancellation reaches children, waits for their requests, and lets them clean up", async () => {
+  const { service, ann, answer, run } = await begun("parent", "compensating");
+  await ann.cancel();
+  await service.advance({ seconds: 5 });
+  await answer();
+  await service.advance({ seconds: 5 });
+  expect(await ann.notes()).toEqual(["paid", "refunded", "parent"]);
+  expect(await run()).toMatchObject({ status: "cancelled" });
+});
+
+test("a refusal reaches the parent", async () => {
+  const { service, run } = await begun("parent", "refusing");
+  await service.advance({ seconds: 1 });
+  expect(await run()).toMatchObject({ status: "refused", error: "sold out" });
+});
+
+test("a fault undoes its step, which is repeated later", async () => {
+  const { service, ann } = await begun("faulty");
+  await service.sql`insert into notes values ('taken')`;
+  await expect(service.advance({ ms: 1 })).rejects.toThrow(/run "it" of scripted, step 2: app.ts:\d+: .*UNIQUE/);
+  expect(await ann.notes()).toEqual(["taken"]);
+  await service.sql`delete from notes`;
+  await service.advance({ hours: 2 });
+  expect(await ann.notes()).toEqual(["before", "taken"]);
+});
+
+test("what can't work says so", async () => {
+  const caching = await begun("caching");
+  await caching.answer();
+  await expect(caching.service.advance({ seconds: 1 })).rejects.toThrow('does "cx.sleep", where the run did "GET');
+  await expect((await begun("endless")).service.advance({ days: 1 })).rejects.toThrow("cx.run()");
+  await expect(begun("stuck")).rejects.toThrow("no fetch, timer, signal or child will settle");
+  await expect((await begun("streaming")).answer()).rejects.toThrow("no streams");
+});
+
+test("an abort ends a GET, but not a POST", async () => {
+  const get = await begun("aborting", "GET");
+  await get.service.advance({ seconds: 2 });
+  expect((await get.run()).result).toContain("TimeoutError");
+  const post = await begun("aborting", "POST");
+  await post.service.advance({ seconds: 2 });
+  await post.answer();
+  expect(await post.run()).toMatchObject({ result: 200 });
+});
+
+test("a user's text gets no secret", async () => {
+  const { service } = await begun("authorized", "{secret:stripe}");
+  await expect(service.fetches()).rejects.toThrow('"authorization" was computed at run time');
+});
