@@ -71,12 +71,16 @@ export function webhook(run, options = {}) {
 /** @type {(args: Fields, returns: unknown, run?: Run) => Declaration} */
 export function workflow(args, returns, run) {
   // The build loads ./workflows only for this import, and before the packages that need its globals.
-  if (!engine.declareWorkflows) throw new TypeError('import this function by name: import { workflow } from "replicator"');
+  if (!engine.declareWorkflows) throw new TypeError('import it by name: import { workflow } from "replicator"');
   return run ? new Declaration("workflow", args, returns, run) : new Declaration("workflow", args, t.void, returns);
 }
+
+/** The types of signals, by their names. @type {Map<string, Type>} */
+export const signalTypes = new Map();
 
 /** @type {(name: string, type: unknown) => {name: string, type: Type}} */
 export function signal(name, type) {
   checkName("a signal", name);
+  signalTypes.set(name, asType(type));
   return Object.freeze({ name, type: asType(type) });
 }

@@ -1,6 +1,6 @@
 // What workflows add to the `cx` of all calls, and the `cx` of a run, whose calls go through its journal.
 
-import { Refusal, checkOptions } from "../errors.js";
+import { Cancelled, Refusal, checkOptions } from "../errors.js";
 import { t } from "../types.js";
 import { native } from "./native.js";
 import { CANCEL_MESSAGE, CHILD, nameOf, send, start } from "./runs.js";
@@ -20,17 +20,21 @@ function asSignal(signal) {
 const resultOf = (workflow, json) =>
   workflow.returns === t.void ? undefined : workflow.returns.parse(json ?? "null", "result");
 
-/** @type {(user: string | null, workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
-function startAs(user, workflow, args, options = {}) {
+/** @typedef {{id?: string, user: string | null}} Starter A run, or a call without an `id`. */
+
+/** @type {(starter: Starter, workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
+function startAs(starter, workflow, args, options = {}) {
   checkOptions("cx.start()", options, ["id"]);
-  return start(workflow, args, { id: options.id ?? native.id(), user });
+  const id = options.id ?? native.id();
+  if (id === starter.id) throw new TypeError("the successor of a run needs an id of its own");
+  return start(workflow, args, { id, user: starter.user });
 }
 
 /** @type {(plain: object) => object} */
 export function withRuns(plain) {
   const more = {
     /** @type {(workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
-    start: (workflow, args, options) => startAs(native.user(), workflow, args, options),
+    start: (workflow, args, options) => startAs({ user: native.user() }, workflow, args, options),
     /** @type {(id: string, signal: Signal, value: unknown) => boolean} */
     signal: (id, signal, value) => send(id, asSignal(signal).name, signal.type.stringify(value)),
     /** @type {(id: string) => boolean} */
@@ -56,7 +60,6 @@ function waitAtMost(execution, wait, ms, read) {
   if (typeof ms !== "number" || Number.isNaN(ms))
     throw new TypeError(`the time of ${wait.label} must be a number of milliseconds`);
   return new Promise((resolve, interrupt) => {
-    if (execution.owesCancellation) throw execution.cancellation();
     const end = (/** @type {string | undefined} */ json) => resolve(json === undefined ? undefined : read?.(json));
     execution.wait({ ...wait, end, interrupt }, native.hash(0, `${ms}`), (call) =>
       ms === Infinity ? null : native.after(ms, call),
@@ -67,15 +70,18 @@ function waitAtMost(execution, wait, ms, read) {
 /** @type {(execution: Execution, workflow: Declaration, args: unknown) => Promise<unknown>} */
 function runChild(execution, workflow, args) {
   return new Promise((resolve, reject) => {
-    if (execution.owesCancellation) throw execution.cancellation();
+    if (execution.owesCancellation) return void execution.interrupted.push(reject);
     const [name, { id: parent, user }] = [nameOf(workflow), execution.run];
     const begin = () => start(workflow, args, { id: native.id(), user, parent });
     const child = execution.call(`cx.start ${name}`, native.hash(0, workflow.args.stringify(args ?? {})), begin);
+    if (execution.hasChanged) throw execution.fail(`the code gives ${name} other arguments than the run did`);
     /** @type {Wait["end"]} */
     const end = (json) => {
       const [status, result] = JSON.parse(json);
       if (status === "done") resolve(resultOf(workflow, result));
-      else reject(status === "refused" ? new Refusal(t.json.parse(result)) : execution.cancellation());
+      else if (status === "refused") reject(new Refusal(t.json.parse(result)));
+      else if (execution.owesCancellation) execution.interrupted.push(reject);
+      else reject(new Cancelled());
     };
     execution.wait({ label: `cx.run ${child}`, message: CHILD + child, end }, 0, () => null);
   });
@@ -113,7 +119,7 @@ export function contextOfRun(cx) {
     caller: () => null,
     runId: ({ run }) => run.id,
     isCancelled: ({ isCancelled }) => isCancelled,
-    start: (execution) => journalled(execution, "cx.start", startAs.bind(null, execution.run.user)),
+    start: (execution) => journalled(execution, "cx.start", startAs.bind(null, execution.run)),
     run: (execution) => runChild.bind(null, execution),
     sleep: (execution) => (/** @type {number} */ ms) => waitAtMost(execution, { label: "cx.sleep" }, ms),
     waitFor:

@@ -4,7 +4,7 @@
 // Within a stretch, calls are matched by their labels, so a new version may reorder them. Any other difference is a
 // fault. The function can't catch it, because libraries would take it for an error of the network.
 
-import { Cancelled } from "../errors.js";
+import { Cancelled, Refusal } from "../errors.js";
 import { native } from "./native.js";
 import { pack, packError, unpack, unpackError } from "./values.js";
 
@@ -28,12 +28,19 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {string} label
  * @property {(value: never) => void} end Gets the event's value.
  * @property {(error: Error) => void} [interrupt] Only for waits that a cancellation ends.
+ * @property {boolean} [isWrite] For a request that may change something. The run neither ends nor cleans up before it.
  * @property {string} [message] The name of the message that ends the wait.
- * @property {(doubtedSince?: number) => {value: unknown} | undefined} [take] Reads the event when the timer
+ * @property {(isRepeated: boolean) => {value: unknown} | undefined} [take] Reads the event when the timer
  *   is due, or sets another timer.
  */
 
 export const [START, CANCEL] = ["start", "cancel"];
+
+/** Matches the labels of calls that do no harm if they are made twice. */
+const HARMLESS = /^(cx\.(sleep|waitFor|findRun)|setTimeout|GET|HEAD|select|idempotency-key)\b/;
+
+/** Whether an error is a regular end of a run, and no fault. @type {(error: unknown) => boolean} */
+const isEnding = (error) => error instanceof Cancelled || error instanceof Refusal;
 
 /** The execution whose function is running. Null while one of its calls takes effect. @type {Execution | null} */
 export let current = null;
@@ -63,11 +70,22 @@ export class Execution {
   step = 0;
   /** How many fetches the function has begun. */
   fetches = 0;
+  /** How many rows the function has read. */
+  rows = 0;
+  /** When the idempotency keys of requests with unknown results were first sent. @type {Map<string, number>} */
+  doubts = new Map();
   /** The ids of the waits of `setTimeout`. @type {string[]} */
   timeouts = [];
   isCancelled = false;
   /** Whether the run was cancelled, and no wait has thrown because of that yet. */
   owesCancellation = false;
+  /** The waits for children that will throw with the run's other waits. @type {((error: Error) => void)[]} */
+  interrupted = [];
+  /** Whether the last call had other arguments when it was recorded. */
+  hasChanged = false;
+  /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */
+  #replaced = new Set();
+  #callCount = 0;
   /** The first difference from the journal. @type {string | undefined} */
   #fault;
   /** The calls of the current stretch. @type {Call[]} */
@@ -95,13 +113,16 @@ export class Execution {
     return new Error(this.#fault);
   }
 
+  get isOver() {
+    return this.outcome !== undefined && ![...this.waits.values()].some((wait) => wait.isWrite);
+  }
+
   /** @param {Stretch} stretch */
   replay(stretch) {
     const unmatched = (this.#unmatched = new Set(stretch.calls.keys()));
     const drawn = this.#execute(stretch, stretch.seed ?? "");
-    if (this.outcome && "error" in this.outcome) throw this.fail(native.describeError(this.outcome.error));
     for (const position of unmatched) throw this.fail(`the code no longer does "${stretch.calls[position][0]}"`);
-    if (this.outcome) throw this.fail("the code ends where the run has waited");
+    if (this.isOver) throw this.fail("the code ends where the run has waited");
     if (drawn !== (stretch.drawn ?? 0)) throw this.fail("the code draws other random numbers than the run did");
   }
 
@@ -119,7 +140,7 @@ export class Execution {
     this.#calls = calls;
     native.enterStretch(time, seed, this.#unmatched !== null);
     setCurrent(this);
-    for (const part of [() => this.#deliver(after, value), native.runJobs]) {
+    for (const part of [() => this.#deliver(after, value), native.runJobs, () => this.#interruptIfCancelled()]) {
       try {
         part();
       } catch (error) {
@@ -128,6 +149,8 @@ export class Execution {
     }
     setCurrent(null);
     const drawn = native.leaveStretch();
+    // As in Node.js, an error must have its handler when the jobs end. Otherwise half of a branch would take effect.
+    for (const error of native.takeUnhandled()) if (!isEnding(error)) this.fail(native.describeError(error));
     if (this.#fault) throw this.fail("");
     return drawn;
   }
@@ -138,12 +161,10 @@ export class Execution {
       const [run, args] = [this.workflow.run, this.workflow.args.parse(String(value), "arguments")];
       (async () => Reflect.apply(run, undefined, [this.cx, args]))().then(
         (value) => (this.outcome = { value }),
-        (error) => (this.outcome = { error }),
+        (error) => (isEnding(error) ? (this.outcome = { error }) : this.fail(native.describeError(error))),
       );
     } else if (after === CANCEL) {
       this.isCancelled = this.owesCancellation = true;
-      for (const [id, wait] of this.waits)
-        if (wait.interrupt && this.waits.delete(id)) wait.interrupt(this.cancellation());
     } else {
       const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
@@ -152,10 +173,17 @@ export class Execution {
     }
   }
 
-  /** Returns the error that tells the function of its cancellation. Later waits work again, so that it can clean up. */
-  cancellation() {
+  /** Tells the function of its cancellation, once it knows what its requests and children have done. */
+  #interruptIfCancelled() {
+    const isWork = (/** @type {Wait} */ wait) => wait.isWrite || (wait.message && !wait.interrupt);
+    if (!this.owesCancellation || [...this.waits.values()].some(isWork)) return;
+    for (const [id, { interrupt }] of this.waits) if (interrupt && this.waits.delete(id)) interrupt(new Cancelled());
+    for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
+    const before = this.#callCount;
     this.owesCancellation = false;
-    return new Cancelled();
+    native.runJobs();
+    // If nothing has happened, only losers of a `Promise.race` were waiting.
+    this.owesCancellation = this.#callCount === before;
   }
 
   get isReplaying() {
@@ -173,10 +201,17 @@ export class Execution {
   call(label, hash, perform) {
     if (current !== this)
       throw (current ?? this).fail("a variable has passed `cx` or a promise from one run to another call");
-    if (this.#unmatched) {
-      const [, , result, error] = this.#calls[this.#match(this.#unmatched, label, hash)];
+    this.#callCount++;
+    const recorded = this.#unmatched && this.#calls[this.#match(this.#unmatched, label, hash)];
+    this.hasChanged = recorded !== null && recorded[1] !== hash;
+    if (recorded) {
+      const [, oldHash, result, error] = recorded;
+      if (this.hasChanged && !HARMLESS.test(label)) this.#replaced.add(`${oldHash} ${label}`);
       if (error) throw unpackError(error);
       return /** @type {T} */ (unpack(result));
+    }
+    if (this.#replaced.size > 0 && this.#replaced.has(`${hash} ${label}`)) {
+      throw this.fail(`the code would repeat "${label}", which the run did in an earlier step of another version`);
     }
     this.#position = this.#calls.length;
     setCurrent(null);
@@ -194,16 +229,22 @@ export class Execution {
 
   /** @type {(unmatched: Set<number>, label: string, hash: number) => number} */
   #match(unmatched, label, hash) {
-    let [found, candidates] = [-1, 0];
+    let candidates = [];
     for (const position of unmatched) {
       if (this.#calls[position][0] !== label) continue;
-      const isExact = this.#calls[position][1] === hash;
-      [found, candidates] = [position, isExact ? 1 : candidates + 1];
-      if (isExact) break;
+      candidates.push(position);
+      if (this.#calls[position][1] !== hash) continue;
+      candidates = [position];
+      break;
     }
-    if (candidates > 1)
-      throw this.fail(`"${label}" has changed, and the run did that ${candidates} times in this step`);
-    if (candidates === 0) {
+    const found = candidates[0];
+    if (candidates.length > 1) {
+      // Statements that have changed equally many rows can stand for each other.
+      const results = candidates.map((position) => this.#calls[position][2]);
+      if (results.some((result) => typeof result !== "number" || result !== results[0])) {
+        throw this.fail(`"${label}" has changed, and the run did that ${candidates.length} times in this step`);
+      }
+    } else if (candidates.length === 0) {
       const [next] = unmatched;
       throw this.fail(
         `the code does "${label}", where the run did ${next === undefined ? "nothing" : `"${this.#calls[next][0]}"`}`,

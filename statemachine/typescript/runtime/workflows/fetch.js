@@ -22,6 +22,7 @@ const OWN_HEADERS = "accept-encoding connection content-length expect host te tr
 );
 const KEY = "idempotency-key";
 const DOUBT_MAX_MS = 23 * 3_600_000;
+const TOO_LATE = "the result is unknown after 23 hours, and the server may have forgotten the idempotency key";
 const PAUSE_MS = 60_000;
 
 /** @type {(input: unknown, options?: import("./web/messages.js").RequestOptions) => Promise<Response>} */
@@ -57,31 +58,42 @@ function begin(execution, request, resolve, reject) {
     return native.fetch(completeRequest({ ...settings, url, method, headers: sent, body }), call);
   };
   const mayRepeat = key && !settings.atMostOnce && settings.timeoutMs === undefined;
+  // A library's own attempts share the time of the first.
+  const firstSent = (key && execution.doubts.get(key)) || Date.now();
+  const isTooLate = () => Date.now() - firstSent >= DOUBT_MAX_MS;
+  if (isTooLate()) throw Object.assign(new TypeError(TOO_LATE), { mayHaveArrived: true });
 
   /** @type {import("./execution.js").Wait} */
   const wait = {
     label: `${method} ${url.split("?", 1)[0]}`,
-    take(doubtedSince) {
-      const [bytes, stored] = [native.answerBytes(), execution.run.waits[id]];
-      const [answer, isRepeated] = [parseAnswer(bytes), doubtedSince !== undefined];
-      const call = wakeCall(execution.run, { wait: id, doubtedSince: (doubtedSince ??= Date.now()) });
+    isWrite: method !== "GET" && method !== "HEAD",
+    take(isRepeated) {
+      const bytes = native.answerBytes();
+      // The timer of a pause has no answer.
+      const [answer, hasPaused] = [parseAnswer(bytes), isRepeated && bytes.length === 0];
+      if (hasPaused) answer.error = TOO_LATE;
       answer.mayHaveArrived ||= isRepeated;
-      const isPatient = mayRepeat && Date.now() - doubtedSince < DOUBT_MAX_MS;
-      if (!isPatient || !leavesDoubt(answer, isRepeated)) return { value: { ...answer, body: pack(answer.body) } };
-      // The timer of the pause has no answer.
-      stored.timer = isRepeated && bytes.length === 0 ? send(call) : native.after(PAUSE_MS, call);
+      if (!mayRepeat || isTooLate() || !leavesDoubt(answer, isRepeated)) {
+        return { value: { ...answer, body: pack(answer.body) } };
+      }
+      if (hasPaused && hasChanged) throw execution.fail(`"${wait.label}" must be sent again, but has changed`);
+      const call = wakeCall(execution.run, { wait: id, isRepeated: true });
+      execution.run.waits[id].timer = hasPaused ? send(call) : native.after(PAUSE_MS, call);
       return undefined;
     },
     /** @param {Answer} answer */
-    end({ status, error, mayHaveArrived, headers, body }) {
+    end(answer) {
+      const { status, error, mayHaveArrived, headers, body } = answer;
+      if (key && leavesDoubt(answer, true)) execution.doubts.set(key, firstSent);
       if (status) return resolve(Object.assign(new Response(unpack(body), { status, headers }, true), { url }));
       const message = `${wait.label}: ${error}${mayHaveArrived ? "; the request may have arrived" : ""}`;
       reject(Object.assign(new TypeError(message), { mayHaveArrived }));
     },
   };
   const id = execution.wait(wait, hash, send);
+  const { hasChanged } = execution;
   execution.fetches++;
-  if (method === "GET" || method === "HEAD") {
+  if (!wait.isWrite) {
     signal.addEventListener("abort", () => execution.abandon(id, "abort") && reject(signal.reason));
   }
 }

@@ -1,7 +1,7 @@
 // The calls of `replicator workflows`, and the check before an activation (docs/reference/guest-abi.md).
 
 import { refuse } from "../errors.js";
-import { Declaration } from "../functions.js";
+import { Declaration, signalTypes } from "../functions.js";
 import { asType, t } from "../types.js";
 import { native } from "./native.js";
 import { Activation, CANCEL_MESSAGE, cancelChildren, end, send } from "./runs.js";
@@ -52,6 +52,15 @@ function listSteps({ id }) {
   return run ? { ...describe(run), steps } : null;
 }
 
+/** Throws if a signal that waits for a run doesn't fit its declaration. @type {(run: Run) => void} */
+function checkSignals({ id, workflow }) {
+  /** @type {{name: string, value: string}[]} */
+  const messages = select("select name, value from rsm_messages where run = ?", id);
+  for (const { name, value } of messages) {
+    signalTypes.get(name)?.parse(value, `run ${JSON.stringify(id)} of ${workflow}: the pending signal ${name}`);
+  }
+}
+
 /** @type {(args: {after: string, limit: number, replays: boolean}) => object} */
 function checkRuns({ after, limit, replays }) {
   const [runs, faults] = [
@@ -61,10 +70,10 @@ function checkRuns({ after, limit, replays }) {
   for (const run of replays ? runs : []) {
     try {
       new Activation(run, journalOf(run.id));
+      checkSignals(run);
     } catch (error) {
       faults.push(cut(Object(error).message, 1_000));
     }
-    native.takeUnhandled();
     native.collect();
   }
   return { last: runs.at(-1)?.id ?? null, faults };

@@ -4,7 +4,7 @@
 // anybody else's call. Signals, the results of children and cancellations are *messages*, which wait in a table until
 // the run asks for them.
 
-import { Cancelled, Refusal } from "../errors.js";
+import { Refusal } from "../errors.js";
 import { asType, t } from "../types.js";
 import { CANCEL, Execution, START, wakeCall } from "./execution.js";
 import { native } from "./native.js";
@@ -14,7 +14,8 @@ import { change, findRun, journalOf, select } from "./tables.js";
 /** @import { Run } from "./tables.js" */
 
 /** Each wake-up replays the whole journal, within the fuel of one call. A library's request takes the most. */
-const [STEPS_MAX, FETCHES_MAX, JOURNAL_BYTES_MAX] = [1_000, 200, 4 << 20];
+const [STEPS_MAX, FETCHES_MAX, ROWS_MAX, JOURNAL_BYTES_MAX] = [1_000, 200, 10_000, 4 << 20];
+const MESSAGES_AT_ONCE = 50;
 const MESSAGES_MAX = 1_000;
 const ID_BYTES_MAX = 200;
 const HOUR_MS = 3_600_000;
@@ -23,9 +24,12 @@ const KEPT_MS = 24 * HOUR_MS;
 const FORGOTTEN_AT_ONCE = 2_000;
 /** The names of messages that aren't signals. The child's id follows `CHILD`. */
 export const [CANCEL_MESSAGE, CHILD] = ["$cancel", "$child:"];
+const NEXT_MESSAGE = `select number, name, value from rsm_messages
+  where run = ? and (name glob '$*' or name in (select value from json_each(?)))
+  order by name != '${CANCEL_MESSAGE}', number limit 1`;
 export const FORGET = "$forget_runs";
 /** The arguments of the timer that wakes a run. Without `wait`, the run only looks for messages. */
-export const WAKE = { run: t.string, wait: asType(t.string.optional()), doubtedSince: asType(t.int.optional()) };
+export const WAKE = { run: t.string, wait: asType(t.string.optional()), isRepeated: asType(t.boolean.optional()) };
 
 /** @type {Map<string, Declaration>} */
 let workflows = new Map();
@@ -90,14 +94,14 @@ export function beginRuns() {
   newRuns = [];
 }
 
-/** @type {(cx: object, args: {run: string, wait?: string, doubtedSince?: number}) => void} */
-export function wake(_, { run: id, wait = "", doubtedSince }) {
+/** @type {(cx: object, args: {run: string, wait?: string, isRepeated?: boolean}) => void} */
+export function wake(_, { run: id, wait = "", isRepeated = false }) {
   const run = findRun(id);
   if (run?.status !== "waiting") return;
   const activation = new Activation(run, journalOf(id));
   activation.deliverMessages();
-  const due = activation.execution.outcome ? undefined : activation.execution.waits.get(wait);
-  const event = due && (due.take ? due.take(doubtedSince) : { value: undefined });
+  const due = activation.execution.isOver ? undefined : activation.execution.waits.get(wait);
+  const event = due && (due.take ? due.take(isRepeated) : { value: undefined });
   if (event) activation.advance(wait, event.value);
   activation.finish();
 }
@@ -107,17 +111,25 @@ export function wake(_, { run: id, wait = "", doubtedSince }) {
  * @type {(id: string, name: string, json: string) => boolean}
  */
 export function send(id, name, json) {
-  const run = findRun(id);
-  if (run?.status !== "waiting") return false;
-  /** @type {{count: number, last: number | null}[]} */
-  const [{ count, last }] = select("select count(*) count, max(number) last from rsm_messages where run = ?", id);
-  if (count >= MESSAGES_MAX && !name.startsWith("$"))
+  if (typeof id !== "string") throw new TypeError("the id of a run must be a string");
+  /** @type {{id: string, workflow: string}[]} */
+  const [run] = select("select id, workflow from rsm_runs where id = ? and status = 'waiting'", id);
+  if (!run) return false;
+  const isSignal = !name.startsWith("$");
+  const has = (/** @type {string} */ condition, /** @type {unknown} */ value) =>
+    select(`select 1 from rsm_messages where run = ? ${condition}`, id, value).length > 0;
+  if (isSignal && has("limit 1 offset ?", MESSAGES_MAX - 1)) {
     throw new RangeError(`${MESSAGES_MAX} signals wait for this run already`);
-  if (name === CANCEL_MESSAGE && select("select 1 from rsm_messages where run = ? and name = ?", id, name).length)
-    return true;
-  change("insert into rsm_messages values (?, ?, ?, ?)", id, (last ?? 0) + 1, name, json);
-  const isAwaited = name === CANCEL_MESSAGE || Object.values(run.waits).some((wait) => wait.message === name);
-  if (isAwaited) native.after(0, wakeCall(run));
+  }
+  // If a message of the same kind is pending, its timer serves this one too.
+  const isFirst = name.startsWith(CHILD)
+    ? !has("and name glob ? limit 1", `${CHILD}*`)
+    : !has("and name = ? limit 1", name);
+  if (name === CANCEL_MESSAGE && !isFirst) return true;
+  const number = "select coalesce(max(number), 0) + 1 from rsm_messages where run = ?";
+  change(`insert into rsm_messages values (?, (${number}), ?, ?)`, id, id, name, json);
+  const isAwaited = () => Object.values(findRun(id)?.waits ?? {}).some((wait) => wait.message === name);
+  if (isFirst && (!isSignal || isAwaited())) native.after(0, wakeCall(run));
   return true;
 }
 
@@ -154,6 +166,7 @@ export function forgetEndedRuns() {
 /** A run during one call: from the replay of its journal until it waits again. */
 export class Activation {
   #journalBytes = 0;
+  #delivered = 0;
 
   /**
    * @param {Run} run
@@ -176,44 +189,41 @@ export class Activation {
   advance(after, value) {
     const { execution } = this;
     const stretch = execution.advance(after, value);
-    if (execution.outcome) return;
+    if (execution.isOver) return;
     const json = JSON.stringify(stretch);
     this.#journalBytes += native.encodeUtf8(json).length;
     // A run that is at a limit can still clean up after its cancellation.
     const room = execution.isCancelled ? 1.1 : 1;
-    if (
-      Math.max(execution.step / STEPS_MAX, execution.fetches / FETCHES_MAX, this.#journalBytes / JOURNAL_BYTES_MAX) >
-      room
-    ) {
+    const { step, fetches, rows } = execution;
+    const shares = [step / STEPS_MAX, fetches / FETCHES_MAX, rows / ROWS_MAX, this.#journalBytes / JOURNAL_BYTES_MAX];
+    if (Math.max(...shares) > room) {
       throw execution.fail(
-        `the journal is too long: it may have ${STEPS_MAX} steps, ${FETCHES_MAX} fetches and 4 MiB of rows and answers. ` +
+        `the journal is too long: it may have ${STEPS_MAX} steps, ${FETCHES_MAX} fetches, ${ROWS_MAX} rows and 4 MiB. ` +
           "Move parts into children with cx.run(), or let the run return after cx.start() of a successor",
       );
     }
     change("insert into rsm_steps values (?, ?, ?)", execution.run.id, execution.step, json);
   }
 
-  /** Gives the run the messages that it waits for, oldest first. */
+  /** Gives the run the messages that it waits for, oldest first. A cancellation goes before them, as they may fail. */
   deliverMessages() {
     const { execution } = this;
-    while (!execution.outcome) {
-      // The newest step gets a signal, because an older wait may have lost a `Promise.race`.
-      const waits = [...execution.waits]
-        .filter(([, wait]) => wait.message)
-        .sort(([a], [b]) => parseInt(b) - parseInt(a));
-      const names = JSON.stringify([CANCEL_MESSAGE, ...waits.map(([, wait]) => wait.message)]);
-      const wanted = "run = ? and name in (select value from json_each(?))";
+    const { run, waits } = execution;
+    while (!execution.isOver && this.#delivered < MESSAGES_AT_ONCE) {
+      const signals = [];
+      for (const { interrupt, message } of waits.values()) if (interrupt && message) signals.push(message);
       /** @type {{number: number, name: string, value: string}[]} */
-      const [message] = select(
-        `select number, name, value from rsm_messages where ${wanted} order by number limit 1`,
-        execution.run.id,
-        names,
-      );
+      const [message] = select(NEXT_MESSAGE, run.id, JSON.stringify(signals));
       if (!message) return;
-      change("delete from rsm_messages where run = ? and number = ?", execution.run.id, message.number);
-      const wait = waits.find(([, wait]) => wait.message === message.name);
-      if (wait) this.advance(wait[0], message.value);
-      else if (!execution.isCancelled) {
+      change("delete from rsm_messages where run = ? and number = ?", run.id, message.number);
+      if (++this.#delivered === MESSAGES_AT_ONCE) native.after(0, wakeCall(run));
+      // The newest step gets a signal, because an older wait may have lost a `Promise.race`.
+      let receiver = "";
+      waits.forEach((wait, id) => {
+        if (wait.message === message.name && (!receiver || parseInt(id) > parseInt(receiver))) receiver = id;
+      });
+      if (receiver) this.advance(receiver, message.value);
+      else if (message.name === CANCEL_MESSAGE && !execution.isCancelled) {
         cancelChildren(execution.run);
         this.advance(CANCEL, undefined);
       }
@@ -225,16 +235,14 @@ export class Activation {
     this.deliverMessages();
     const { execution } = this;
     const { run, outcome, waits, workflow } = execution;
-    // A promise may get its handler after a later wait. So its error counts only if the run has no future.
-    const unhandled = native.takeUnhandled().filter((error) => !(error instanceof Cancelled));
-    if (outcome && "error" in outcome) {
-      if (outcome.error instanceof Cancelled) return end(run, "cancelled", null);
-      if (outcome.error instanceof Refusal) return end(run, "refused", t.json.stringify(outcome.error.error));
-      throw execution.fail(native.describeError(outcome.error));
+    if (outcome && execution.isOver) {
+      if ("value" in outcome)
+        return end(run, "done", workflow.returns === t.void ? null : workflow.returns.stringify(outcome.value));
+      const { error } = outcome;
+      return error instanceof Refusal
+        ? end(run, "refused", t.json.stringify(error.error))
+        : end(run, "cancelled", null);
     }
-    if ((outcome || waits.size === 0) && unhandled.length > 0) throw execution.fail(native.describeError(unhandled[0]));
-    if (outcome)
-      return end(run, "done", workflow.returns === t.void ? null : workflow.returns.stringify(outcome.value));
     if (waits.size === 0)
       throw execution.fail("the run waits for a promise that no fetch, timer, signal or child will settle");
     for (const [id, { timer }] of Object.entries(run.waits).filter(([id]) => !waits.has(id))) {

@@ -51,7 +51,8 @@ export function journalStatements() {
       const [words, hash] = labelOf(text);
       const label = name === "run" ? words : `${words}: ${name}${type ? "" : ` untyped #${hash}`}`;
       const result = execution.call(label, (hash ^ parameters) >>> 0, () => perform.call(this, type));
-      const rows = name === "all" ? result : name === "first" && result === null ? [] : [result];
+      const rows = name === "all" || name === "arrays" ? result : name === "first" && result === null ? [] : [result];
+      if (name !== "run") execution.rows += rows.length;
       const misfit = type && execution.isReplaying && findMisfit(rows, type);
       if (misfit) throw execution.fail(`the rows that the run has read don't fit: ${misfit}`);
       return result;

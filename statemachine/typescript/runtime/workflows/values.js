@@ -3,7 +3,14 @@
 import { Refusal, SqlError } from "../errors.js";
 
 /** The first element of an array in the journal says what the array stands for. */
-const [LIST, BIGINT, BYTES, UNDEFINED, NUMBER] = [0, 1, 2, 3, 4];
+const [LIST, BIGINT, BYTES, UNDEFINED, NUMBER, PLAIN] = [0, 1, 2, 3, 4, 5];
+
+/** Whether JSON keeps a value as it is. @type {(value: unknown) => boolean} */
+function isPlain(value) {
+  if (typeof value === "number") return Number.isFinite(value) && !Object.is(value, -0);
+  if (typeof value !== "object") return typeof value === "string" || typeof value === "boolean";
+  return value === null || (!(value instanceof Uint8Array) && Object.values(value).every(isPlain));
+}
 
 /** @type {(object: object, convert: (value: unknown) => unknown) => object} */
 const mapValues = (object, convert) =>
@@ -17,6 +24,8 @@ export function pack(value) {
   if (typeof value === "number") return Number.isFinite(value) ? value : [NUMBER, `${value}`];
   if (typeof value !== "object" || value === null) return value;
   if (value instanceof Uint8Array) return [BYTES, value.toBase64()];
+  // Plain values cost a replay nothing. They are copied, as the function may change them.
+  if (isPlain(value)) return [PLAIN, JSON.parse(JSON.stringify(value))];
   return Array.isArray(value) ? [LIST, value.map(pack)] : mapValues(value, pack);
 }
 
@@ -25,6 +34,7 @@ export function unpack(packed) {
   if (typeof packed !== "object" || packed === null) return packed;
   if (!Array.isArray(packed)) return mapValues(packed, unpack);
   const [kind, content] = packed;
+  if (kind === PLAIN) return content;
   if (kind === LIST) return content.map(unpack);
   if (kind === BYTES) return Uint8Array.fromBase64(content);
   return kind === BIGINT ? BigInt(content) : kind === NUMBER ? Number(content) : undefined;

@@ -65,7 +65,13 @@ fn no_version_strands_a_run_unasked() {
         for id in ["a", "b", "c"] {
             command(&cluster, &format!("call begin {id}")).await?.exits(0)?;
         }
-        command(&cluster, "module rollback --yes").await?.exits(1)?.complains_of(&["3 waiting runs", "no workflows"])?;
+        command(&cluster, "module rollback --yes")
+            .await?
+            .exits(1)?
+            .complains_of(&["3 waiting runs", "no workflows"])?;
+        let file = s.dir().join("tables.sqlite").display().to_string();
+        command(&cluster, &format!("export --file {file}")).await?.exits(0)?;
+        command(&cluster, &format!("import --replace {file}")).await?.exits(1)?.complains_of(&["waiting runs"])?;
         let place = r#"run "a" of job, step 1: app.ts:3: "#;
         command(&cluster, &format!("module activate --yes {unfit}")).await?.exits(1)?.complains_of(&[place])?;
 
@@ -175,7 +181,8 @@ fn each_order_is_charged_once_through_kills_and_swaps() {
 #[test]
 fn code_in_the_guide_is_from_the_example() {
     let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
-    let example = ["app.ts", "app.test.ts"].map(|file| read(&format!("statemachine/examples/checkout/{file}"))).concat();
+    let example =
+        ["app.ts", "app.test.ts"].map(|file| read(&format!("statemachine/examples/checkout/{file}"))).concat();
     let page = read("docs/guide/workflows.md");
     let blocks = Vec::from_iter(page.split("```").filter_map(|block| block.strip_prefix("ts\n")));
     assert!(!blocks.is_empty());

@@ -92,6 +92,7 @@ fn convert(copy: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
         .try_for_each(|(name, _)| source.execute_batch(&format!("reindex main.{}", quoted(name))))?;
     check_integrity(&source)?;
     check_backfills(&source)?;
+    check_runs(&source)?;
     let encoding: String = source.query_row("pragma encoding", [], |row| row.get(0))?;
     if encoding == "UTF-8" {
         source.execute_batch(PAGE_FORMAT)?;
@@ -101,6 +102,18 @@ fn convert(copy: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
         copy_objects(&source, &Connection::open(&result)?)?;
     }
     Ok(fs::read(result)?)
+}
+
+/// Fails if runs of workflows are waiting, because their timers and requests aren't part of a database.
+fn check_runs(source: &Connection) -> anyhow::Result<()> {
+    let has = |sql: &str| source.prepare(sql)?.exists([]);
+    ensure!(
+        !has("select 1 from sqlite_schema where name = 'rsm_runs'")?
+            || !has("select 1 from rsm_runs where status = 'waiting'")?,
+        "it has waiting runs of workflows, but not their timers. Restore a backup to keep them, or drop the file's \
+         tables rsm_runs, rsm_steps and rsm_messages"
+    );
+    Ok(())
 }
 
 /// Fails if the database is damaged. An FTS3 or FTS4 index that differs from its content is no damage: modules neither

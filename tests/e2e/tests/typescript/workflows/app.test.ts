@@ -74,6 +74,8 @@ test("what can't work says so", async () => {
   await caching.answer();
   await expect(caching.service.advance({ seconds: 1 })).rejects.toThrow('does "cx.sleep", where the run did "GET');
   await expect((await begun("endless")).service.advance({ days: 1 })).rejects.toThrow("cx.run()");
+  await expect((await begun("paging")).service.advance({ minutes: 1 })).rejects.toThrow("cx.run()");
+  await expect(begun("again")).rejects.toThrow("an id of its own");
   await expect(begun("stuck")).rejects.toThrow("no fetch, timer, signal or child will settle");
   await expect((await begun("streaming")).answer()).rejects.toThrow("no streams");
 });
@@ -91,4 +93,50 @@ test("an abort ends a GET, but not a POST", async () => {
 test("a user's text gets no secret", async () => {
   const { service } = await begun("authorized", "{secret:stripe}");
   await expect(service.fetches()).rejects.toThrow('"authorization" was computed at run time');
+});
+
+test("an error without a handler undoes its step", async () => {
+  const { service, ann } = await begun("unhandled");
+  await expect(service.advance({ ms: 1 })).rejects.toThrow("UNIQUE");
+  expect(await ann.notes()).toEqual([]);
+});
+
+for (const [name, notes] of Object.entries({ raced: [], paying: ["paid", "over"] })) {
+  test(`a cancellation during a request takes effect after it: ${name}`, async () => {
+    const { service, ann, answer, run } = await begun(name);
+    await service.advance({ ms: 1 });
+    await ann.cancel();
+    await service.advance({ ms: 1 });
+    await answer();
+    expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", notes]);
+  });
+}
+
+test("a run that fails at a signal can be cancelled", async () => {
+  const { service, ann, run } = await begun("poisoned");
+  await ann.tell({ id: "it", value: 1 });
+  await expect(service.advance({ ms: 1 })).rejects.toThrow("TypeError");
+  await ann.cancel();
+  await service.advance({ minutes: 1 });
+  expect(await run()).toMatchObject({ status: "cancelled" });
+});
+
+test("hundreds of children can end at once", async () => {
+  const { service, run } = await begun("wide");
+  await service.advance({ seconds: 2 });
+  expect(await run()).toMatchObject({ result: 300 });
+});
+
+test("an idempotency key isn't sent after 23 hours", async () => {
+  const { service, run } = await begun("insisting");
+  await service.advance({ hours: 23 });
+  await (await service.fetches())[0].fail("timeout");
+  expect((await run()).result).toContain("unknown after 23 hours");
+});
+
+test("a changed order of steps repeats no request", async () => {
+  const { service, answer } = await begun("listing");
+  await answer();
+  await service.swap();
+  await expect(service.advance({ ms: 1 })).rejects.toThrow('would repeat "POST');
 });

@@ -5,7 +5,7 @@ import { program } from "./program.mjs";
 const number = signal("number", t.int);
 const note = (text: unknown) => void sql`insert into notes values (${String(text)})`.run();
 const URL = "https://a.example/";
-let cached = false;
+let [cached, isListSorted] = [false, false];
 
 const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, depth }) => {
   const count = () => sql`select count(*) from notes`.one(t.int);
@@ -54,6 +54,40 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   async endless(cx) {
     for (;;) await cx.sleep(sql`select hex(zeroblob(300000))`.one(t.string).length);
   },
+  async unhandled(cx) {
+    const branch = cx.sleep(1).then(() => [note("half"), note("half")]);
+    await cx.sleep(1_000);
+    await branch;
+  },
+  async raced(cx) {
+    await Promise.race([cx.sleep(1), cx.sleep(60_000)]);
+    await fetch(URL);
+    await cx.sleep(1_000);
+  },
+  paying: (cx) =>
+    Promise.all([fetch(URL, { method: "POST" }).then(() => note("paid")), cx.waitFor(number)]).finally(() =>
+      note("over"),
+    ),
+  poisoned: (cx) => cx.waitFor(number).then(() => null.length),
+  napping: (cx) => cx.sleep(1_000),
+  wide: async (cx) =>
+    (await Promise.all(Array.from({ length: 300 }, () => cx.run(scripted, { name: "napping", text: "" })))).length,
+  async paging(cx) {
+    const page = sql`with recursive n(a) as (select 1 union all select a + 1 from n limit 2000) select a, a b from n`;
+    for (;;) await cx.sleep(page.all(t.object({ a: t.int, b: t.int })).length);
+  },
+  again: async (cx) => cx.start(scripted, { name: "again", text: "" }, { id: cx.runId }),
+  async insisting() {
+    const pay = () => fetch(URL, { method: "POST", headers: { "Idempotency-Key": "1" } });
+    return pay().catch(pay).catch(String);
+  },
+  async listing(cx) {
+    // A swap resets the variable, and so reverses the list as a new version might.
+    for (const name of isListSorted ? ["ann", "bob"] : ["bob", "ann"]) {
+      await fetch(URL, { method: "POST", body: name });
+      await cx.sleep(1);
+    }
+  },
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
@@ -70,6 +104,7 @@ export default service({
   methods: {
     begin_random: request({ seed: t.int }, (cx, { seed }) => void cx.start(random, { seed, depth: 4 }, { id: "root" })),
     begin: request(Script, (cx, script) => {
+      isListSorted = true;
       cx.start(scripted, script, { id: "it" });
       if (script.text === "refuse") refuse("no");
     }),

@@ -7,6 +7,7 @@ import { program, randomFrom } from "./program.mjs";
 async function record(seed) {
   const [random, notes, events, children] = [randomFrom(seed), [], [], []];
   let [now, timers, fetches, result] = [Date.UTC(2030, 0), [], [], undefined];
+  const returned = new Map();
   const after = (run, ms, fire) => timers.push({ run, due: now + ms, fire });
 
   function start(seed, depth, done) {
@@ -22,19 +23,24 @@ async function record(seed) {
       run: (seed, depth) =>
         new Promise((resolve) => children.push([seed, depth, (value) => after(run, 0, () => resolve(value))])),
     };
-    program(world, seed, depth).then((value) => ((run.hasEnded = true), done(value)));
+    program(world, seed, depth).then((value) => returned.set(run, () => done(value)));
     return run;
   }
 
   const root = start(seed, 4, (value) => (result = value));
   for (;;) {
     await runJobs();
+    for (const [run, done] of returned) {
+      if (fetches.some((fetch) => fetch.run === run)) continue;
+      returned.delete(run);
+      run.hasEnded = true;
+      done();
+    }
     if (children.length) {
       start(...children.shift());
       continue;
     }
-    [timers, fetches] = [timers, fetches].map((waits) => waits.filter(({ run }) => !run.hasEnded));
-    timers.sort((a, b) => a.due - b.due);
+    timers = timers.filter(({ run }) => !run.hasEnded).sort((a, b) => a.due - b.due);
     const listening = timers.findIndex(({ run, listens }) => listens && run === root);
     const [isDue, value] = [timers[0]?.due === now, random(100)];
     if (!isDue && listening >= 0 && random(3) === 0) {
