@@ -29,7 +29,8 @@ const checkout = workflow({ order: t.int, card: t.string }, async (cx, { order, 
     });
     record(order, payment.status, payment.id);
   } catch (error) {
-    if (!(error instanceof Stripe.errors.StripeCardError)) throw error;
+    const { StripeCardError, StripeInvalidRequestError } = Stripe.errors;
+    if (!(error instanceof StripeCardError || error instanceof StripeInvalidRequestError)) throw error;
     return record(order, "declined", error.message);
   }
   await cx.sleep(3 * DAY_MS);

@@ -70,7 +70,6 @@ function waitAtMost(execution, wait, ms, read) {
 /** @type {(execution: Execution, workflow: Declaration, args: unknown) => Promise<unknown>} */
 function runChild(execution, workflow, args) {
   return new Promise((resolve, reject) => {
-    if (execution.owesCancellation) return void execution.interrupted.push(reject);
     const [name, { id: parent, user }] = [nameOf(workflow), execution.run];
     const begin = () => start(workflow, args, { id: native.id(), user, parent });
     const child = execution.call(`cx.start ${name}`, native.hash(0, workflow.args.stringify(args ?? {})), begin);
@@ -80,7 +79,7 @@ function runChild(execution, workflow, args) {
       const [status, result] = JSON.parse(json);
       if (status === "done") resolve(resultOf(workflow, result));
       else if (status === "refused") reject(new Refusal(t.json.parse(result)));
-      else if (execution.owesCancellation) execution.interrupted.push(reject);
+      else if (execution.isCancelled) execution.interrupted.push(reject);
       else reject(new Cancelled());
     };
     execution.wait({ label: `cx.run ${child}`, message: CHILD + child, end }, 0, () => null);

@@ -77,15 +77,13 @@ export class Execution {
   /** The ids of the waits of `setTimeout`. @type {string[]} */
   timeouts = [];
   isCancelled = false;
-  /** Whether the run was cancelled, and no wait has thrown because of that yet. */
-  owesCancellation = false;
-  /** The waits for children that will throw with the run's other waits. @type {((error: Error) => void)[]} */
+  /** The waits that will throw `Cancelled` when no work is under way. @type {((error: Error) => void)[]} */
   interrupted = [];
   /** Whether the last call had other arguments when it was recorded. */
   hasChanged = false;
   /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */
   #replaced = new Set();
-  #callCount = 0;
+
   /** The first difference from the journal. @type {string | undefined} */
   #fault;
   /** The calls of the current stretch. @type {Call[]} */
@@ -140,7 +138,7 @@ export class Execution {
     this.#calls = calls;
     native.enterStretch(time, seed, this.#unmatched !== null);
     setCurrent(this);
-    for (const part of [() => this.#deliver(after, value), native.runJobs, () => this.#interruptIfCancelled()]) {
+    for (const part of [() => this.#deliver(after, value), native.runJobs, () => this.#stopWaiting()]) {
       try {
         part();
       } catch (error) {
@@ -164,7 +162,7 @@ export class Execution {
         (error) => (isEnding(error) ? (this.outcome = { error }) : this.fail(native.describeError(error))),
       );
     } else if (after === CANCEL) {
-      this.isCancelled = this.owesCancellation = true;
+      this.isCancelled = true;
     } else {
       const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
@@ -173,17 +171,21 @@ export class Execution {
     }
   }
 
-  /** Tells the function of its cancellation, once it knows what its requests and children have done. */
-  #interruptIfCancelled() {
-    const isWork = (/** @type {Wait} */ wait) => wait.isWrite || (wait.message && !wait.interrupt);
-    if (!this.owesCancellation || [...this.waits.values()].some(isWork)) return;
-    for (const [id, { interrupt }] of this.waits) if (interrupt && this.waits.delete(id)) interrupt(new Cancelled());
-    for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
-    const before = this.#callCount;
-    this.owesCancellation = false;
-    native.runJobs();
-    // If nothing has happened, only losers of a `Promise.race` were waiting.
-    this.owesCancellation = this.#callCount === before;
+  /**
+   * Keeps time and signals from continuing a function that has ended or was cancelled. A cancelled one learns of that
+   * once it knows what its requests and children have done, so that it can undo this.
+   */
+  #stopWaiting() {
+    while (this.isCancelled || this.outcome) {
+      for (const [id, { interrupt, message }] of this.waits) {
+        if (interrupt) this.interrupted.push(interrupt);
+        if (interrupt || (message && this.outcome)) this.waits.delete(id);
+      }
+      const isWorking = [...this.waits.values()].some((wait) => wait.isWrite || wait.message);
+      if (this.outcome || isWorking || this.interrupted.length === 0) return;
+      for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
+      native.runJobs();
+    }
   }
 
   get isReplaying() {
@@ -201,7 +203,6 @@ export class Execution {
   call(label, hash, perform) {
     if (current !== this)
       throw (current ?? this).fail("a variable has passed `cx` or a promise from one run to another call");
-    this.#callCount++;
     const recorded = this.#unmatched && this.#calls[this.#match(this.#unmatched, label, hash)];
     this.hasChanged = recorded !== null && recorded[1] !== hash;
     if (recorded) {

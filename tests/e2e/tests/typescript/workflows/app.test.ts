@@ -101,16 +101,23 @@ test("an error without a handler undoes its step", async () => {
   expect(await ann.notes()).toEqual([]);
 });
 
-for (const [name, notes] of Object.entries({ raced: [], paying: ["paid", "over"] })) {
+for (const [name, notes] of Object.entries({ raced: ["lost"], late: [], paying: ["paid", "over"] })) {
   test(`a cancellation during a request takes effect after it: ${name}`, async () => {
     const { service, ann, answer, run } = await begun(name);
     await service.advance({ ms: 1 });
     await ann.cancel();
-    await service.advance({ ms: 1 });
+    await service.advance({ ms: 10 });
     await answer();
     expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", notes]);
   });
 }
+
+test("no branch wakes after a refusal", async () => {
+  const { service, ann, answer, run } = await begun("late", "with a refusal");
+  await service.advance({ ms: 10 });
+  await answer();
+  expect([(await run()).status, await ann.notes()]).toEqual(["refused", []]);
+});
 
 test("a run that fails at a signal can be cancelled", async () => {
   const { service, ann, run } = await begun("poisoned");

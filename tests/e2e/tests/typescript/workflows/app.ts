@@ -36,7 +36,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
       note("paid");
       await cx.sleep(Infinity);
     } finally {
-      await cx.sleep(1_000);
+      await cx.run(scripted, { name: "napping", text: "" });
       note("refunded");
     }
   },
@@ -60,7 +60,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     await branch;
   },
   async raced(cx) {
-    await Promise.race([cx.sleep(1), cx.sleep(60_000)]);
+    await Promise.race([cx.sleep(1), cx.sleep(60_000).finally(() => note("lost"))]);
     await fetch(URL);
     await cx.sleep(1_000);
   },
@@ -68,6 +68,12 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     Promise.all([fetch(URL, { method: "POST" }).then(() => note("paid")), cx.waitFor(number)]).finally(() =>
       note("over"),
     ),
+  late: (cx, ending) =>
+    Promise.all([
+      fetch(URL, { method: "POST" }),
+      cx.sleep(5).then(() => note("charged")),
+      ending && scripts.refusing(cx, ""),
+    ]),
   poisoned: (cx) => cx.waitFor(number).then(() => null.length),
   napping: (cx) => cx.sleep(1_000),
   wide: async (cx) =>
