@@ -82,7 +82,11 @@ function runChild(execution, workflow, args) {
       else if (execution.isCancelled) execution.interrupted.push(reject);
       else reject(new Cancelled());
     };
-    execution.wait({ label: `cx.run ${child}`, message: CHILD + child, end }, 0, () => null);
+    execution.wait(
+      { label: `cx.run ${child}`, message: CHILD + child, end, isWork: execution.interruptions > 0 },
+      0,
+      () => null,
+    );
   });
 }
 

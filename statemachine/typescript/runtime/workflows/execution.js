@@ -28,13 +28,16 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {string} label
  * @property {(value: never) => void} end Gets the event's value.
  * @property {(error: Error) => void} [interrupt] Only for waits that a cancellation ends.
- * @property {boolean} [isWrite] For a request that may change something. The run neither ends nor cleans up before it.
+ * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
+ *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {(isRepeated: boolean) => {value: unknown} | undefined} [take] Reads the event when the timer
  *   is due, or sets another timer.
  */
 
 export const [START, CANCEL] = ["start", "cancel"];
+
+const INTERRUPTIONS_MAX = 3;
 
 /** Matches the labels of calls that do no harm if they are made twice. */
 const HARMLESS = /^(cx\.(sleep|waitFor|findRun)|setTimeout|GET|HEAD|select|idempotency-key)\b/;
@@ -79,6 +82,10 @@ export class Execution {
   isCancelled = false;
   /** The waits that will throw `Cancelled` when no work is under way. @type {((error: Error) => void)[]} */
   interrupted = [];
+  /** How often waits have thrown `Cancelled`. From the first time on, the function is cleaning up. */
+  interruptions = 0;
+  /** The step that has got an answer after which libraries pause and try again. */
+  retryStep = 0;
   /** Whether the last call had other arguments when it was recorded. */
   hasChanged = false;
   /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */
@@ -111,8 +118,12 @@ export class Execution {
     return new Error(this.#fault);
   }
 
+  get #isWorking() {
+    return [...this.waits.values()].some((wait) => wait.isWork);
+  }
+
   get isOver() {
-    return this.outcome !== undefined && ![...this.waits.values()].some((wait) => wait.isWrite);
+    return this.outcome !== undefined && !this.#isWorking;
   }
 
   /** @param {Stretch} stretch */
@@ -163,6 +174,7 @@ export class Execution {
       );
     } else if (after === CANCEL) {
       this.isCancelled = true;
+      for (const wait of this.waits.values()) if (wait.message && !wait.interrupt) wait.isWork = true;
     } else {
       const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
@@ -177,12 +189,13 @@ export class Execution {
    */
   #stopWaiting() {
     while (this.isCancelled || this.outcome) {
-      for (const [id, { interrupt, message }] of this.waits) {
+      for (const [id, { interrupt, message, isWork }] of this.waits) {
         if (interrupt) this.interrupted.push(interrupt);
-        if (interrupt || (message && this.outcome)) this.waits.delete(id);
+        if (interrupt || (message && this.outcome && !isWork)) this.waits.delete(id);
       }
-      const isWorking = [...this.waits.values()].some((wait) => wait.isWrite || wait.message);
-      if (this.outcome || isWorking || this.interrupted.length === 0) return;
+      if (this.outcome || this.#isWorking || this.interrupted.length === 0) return;
+      if (++this.interruptions > INTERRUPTIONS_MAX)
+        throw this.fail("the code keeps waiting after `Cancelled`: rethrow it");
       for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
       native.runJobs();
     }

@@ -57,6 +57,7 @@ function begin(execution, request, resolve, reject) {
     const sent = Object.fromEntries([...headers].filter(([name]) => !OWN_HEADERS.includes(name)));
     return native.fetch(completeRequest({ ...settings, url, method, headers: sent, body }), call);
   };
+  const isRead = method === "GET" || method === "HEAD";
   const mayRepeat = key && !settings.atMostOnce && settings.timeoutMs === undefined;
   // A library's own attempts share the time of the first.
   const firstSent = (key && execution.doubts.get(key)) || Date.now();
@@ -66,7 +67,7 @@ function begin(execution, request, resolve, reject) {
   /** @type {import("./execution.js").Wait} */
   const wait = {
     label: `${method} ${url.split("?", 1)[0]}`,
-    isWrite: method !== "GET" && method !== "HEAD",
+    isWork: !isRead || execution.interruptions > 0,
     take(isRepeated) {
       const bytes = native.answerBytes();
       // The timer of a pause has no answer.
@@ -85,6 +86,8 @@ function begin(execution, request, resolve, reject) {
     end(answer) {
       const { status, error, mayHaveArrived, headers, body } = answer;
       if (key && leavesDoubt(answer, true)) execution.doubts.set(key, firstSent);
+      if (wait.isWork && (!status || status >= 500 || [408, 409, 429].includes(status)))
+        execution.retryStep = execution.step;
       if (status) return resolve(Object.assign(new Response(unpack(body), { status, headers }, true), { url }));
       const message = `${wait.label}: ${error}${mayHaveArrived ? "; the request may have arrived" : ""}`;
       reject(Object.assign(new TypeError(message), { mayHaveArrived }));
@@ -93,7 +96,7 @@ function begin(execution, request, resolve, reject) {
   const id = execution.wait(wait, hash, send);
   const { hasChanged } = execution;
   execution.fetches++;
-  if (!wait.isWrite) {
+  if (isRead) {
     signal.addEventListener("abort", () => execution.abandon(id, "abort") && reject(signal.reason));
   }
 }
@@ -124,6 +127,6 @@ function parseAnswer(bytes) {
   const { ":status": status, ":error": error, ":arrived": arrived } = Object.fromEntries(fields);
   const [content, headers] = [bytes.subarray(end + 2), fields.filter(([name]) => name[0] !== ":")];
   const text = native.decodeUtf8(content, false);
-  const body = text.includes("\ufffd") ? content : text;
+  const body = text.includes("\ufffd") || text.includes("\0") ? content : text;
   return { status: status ? Number(status) : undefined, error, mayHaveArrived: arrived !== "no", headers, body };
 }

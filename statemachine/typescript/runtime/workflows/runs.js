@@ -223,7 +223,7 @@ export class Activation {
         if (wait.message === message.name && (!receiver || parseInt(id) > parseInt(receiver))) receiver = id;
       });
       if (receiver) this.advance(receiver, message.value);
-      else if (message.name === CANCEL_MESSAGE && !execution.isCancelled) {
+      else if (message.name === CANCEL_MESSAGE) {
         cancelChildren(execution.run);
         this.advance(CANCEL, undefined);
       }

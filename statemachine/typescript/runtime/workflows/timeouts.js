@@ -8,7 +8,7 @@ export function setTimeout(callback, ms, ...args) {
   const execution = currentFor("setTimeout()", "cx.after()");
   if (typeof callback !== "function") throw new TypeError("the first argument of setTimeout() must be a function");
   const delay = Number.isFinite(Number(ms)) ? Number(ms) : 0;
-  const wait = { label: "setTimeout", end: () => callback(...args) };
+  const wait = { label: "setTimeout", end: () => callback(...args), isWork: execution.retryStep === execution.step };
   return execution.timeouts.push(execution.wait(wait, delay, (call) => native.after(delay, call)));
 }
 

@@ -101,7 +101,12 @@ test("an error without a handler undoes its step", async () => {
   expect(await ann.notes()).toEqual([]);
 });
 
-for (const [name, notes] of Object.entries({ raced: ["lost"], late: [], paying: ["paid", "over"] })) {
+for (const [name, notes] of Object.entries({
+  raced: ["lost"],
+  late: [],
+  branching: ["clean"],
+  paying: ["paid", "over"],
+})) {
   test(`a cancellation during a request takes effect after it: ${name}`, async () => {
     const { service, ann, answer, run } = await begun(name);
     await service.advance({ ms: 1 });
@@ -117,6 +122,30 @@ test("no branch wakes after a refusal", async () => {
   await service.advance({ ms: 10 });
   await answer();
   expect([(await run()).status, await ann.notes()]).toEqual(["refused", []]);
+});
+
+test("a cancellation waits for a library's next attempt", async () => {
+  const { service, ann, answer } = await begun("retrying");
+  await ann.cancel();
+  await (await service.fetches())[0].answer({ status: 409 });
+  await service.advance({ ms: 5 });
+  await answer();
+  expect(await ann.notes()).toEqual(["paid", "over"]);
+});
+
+test("a second cancellation reaches a newer child", async () => {
+  const { service, ann, answer, run } = await begun("delegating");
+  await ann.cancel();
+  await answer();
+  await ann.cancel();
+  await service.advance({ ms: 1 });
+  expect(await run()).toMatchObject({ status: "cancelled" });
+});
+
+test("a loop that swallows its cancellation is a fault", async () => {
+  const { service, ann } = await begun("deaf");
+  await ann.cancel();
+  await expect(service.advance({ ms: 1 })).rejects.toThrow("rethrow it");
 });
 
 test("a run that fails at a signal can be cancelled", async () => {

@@ -74,6 +74,17 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
       cx.sleep(5).then(() => note("charged")),
       ending && scripts.refusing(cx, ""),
     ]),
+  async retrying(cx) {
+    const pay = async () =>
+      (await fetch(URL, { method: "POST" })).ok || new Promise((go) => setTimeout(go, 5)).then(pay);
+    await Promise.all([pay().then(() => note("paid")), cx.waitFor(number)]).finally(() => note("over"));
+  },
+  branching: (cx) =>
+    Promise.all([cx.waitFor(number), cx.sleep(1_000).finally(() => fetch(URL).then(() => note("clean")))]),
+  delegating: (cx) => fetch(URL).then(() => cx.run(scripted, { name: "napping", text: "" })),
+  async deaf(cx) {
+    for (;;) await cx.sleep(1_000).catch(() => {});
+  },
   poisoned: (cx) => cx.waitFor(number).then(() => null.length),
   napping: (cx) => cx.sleep(1_000),
   wide: async (cx) =>
