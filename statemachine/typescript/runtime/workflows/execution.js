@@ -43,7 +43,10 @@ const INTERRUPTIONS_MAX = 3;
 const HARMLESS = /^(cx\.(sleep|waitFor|findRun)|setTimeout|GET|HEAD|select|idempotency-key)\b/;
 
 /** Whether an error is a regular end of a run, and no fault. @type {(error: unknown) => boolean} */
-const isEnding = (error) => error instanceof Cancelled || error instanceof Refusal;
+const isEnding = (error) =>
+  error instanceof Cancelled ||
+  error instanceof Refusal ||
+  (error instanceof AggregateError && error.errors.some((one) => one instanceof Cancelled));
 
 /** The execution whose function is running. Null while one of its calls takes effect. @type {Execution | null} */
 export let current = null;
@@ -86,6 +89,8 @@ export class Execution {
   interruptions = 0;
   /** The step that has got an answer after which libraries pause and try again. */
   retryStep = 0;
+  /** How many pauses have delayed the end or the cancellation. */
+  latePauses = 0;
   /** Whether the last call had other arguments when it was recorded. */
   hasChanged = false;
   /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */
@@ -189,11 +194,12 @@ export class Execution {
    */
   #stopWaiting() {
     while (this.isCancelled || this.outcome) {
-      for (const [id, { interrupt, message, isWork }] of this.waits) {
+      for (const [id, { interrupt, isWork }] of this.waits) {
         if (interrupt) this.interrupted.push(interrupt);
-        if (interrupt || (message && this.outcome && !isWork)) this.waits.delete(id);
+        if (interrupt || (this.outcome && !isWork)) this.waits.delete(id);
       }
-      if (this.outcome || this.#isWorking || this.interrupted.length === 0) return;
+      const mayThrow = !this.outcome || (this.isCancelled && this.interruptions === 0);
+      if (!mayThrow || this.#isWorking || this.interrupted.length === 0) return;
       if (++this.interruptions > INTERRUPTIONS_MAX)
         throw this.fail("the code keeps waiting after `Cancelled`: rethrow it");
       for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());

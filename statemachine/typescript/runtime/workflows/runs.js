@@ -224,7 +224,7 @@ export class Activation {
       });
       if (receiver) this.advance(receiver, message.value);
       else if (message.name === CANCEL_MESSAGE) {
-        cancelChildren(execution.run);
+        if (execution.interruptions === 0) cancelChildren(run);
         this.advance(CANCEL, undefined);
       }
     }

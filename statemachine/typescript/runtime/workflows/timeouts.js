@@ -3,12 +3,24 @@
 import { current, currentFor } from "./execution.js";
 import { native } from "./native.js";
 
+const [PAUSE_MAX_MS, LATE_PAUSES_MAX] = [60_000, 10];
+
+/**
+ * Whether a timeout is a pause between a library's attempts, or within a clean-up. The limits tell these from deadlines
+ * and from endless loops.
+ * @type {(execution: import("./execution.js").Execution, ms: number) => boolean}
+ */
+function isPauseInWork(execution, ms) {
+  if (ms > PAUSE_MAX_MS || (execution.retryStep !== execution.step && execution.interruptions === 0)) return false;
+  return !(execution.outcome || execution.isCancelled) || ++execution.latePauses <= LATE_PAUSES_MAX;
+}
+
 /** @type {(callback: (...args: unknown[]) => void, ms?: number, ...args: unknown[]) => number} */
 export function setTimeout(callback, ms, ...args) {
   const execution = currentFor("setTimeout()", "cx.after()");
   if (typeof callback !== "function") throw new TypeError("the first argument of setTimeout() must be a function");
   const delay = Number.isFinite(Number(ms)) ? Number(ms) : 0;
-  const wait = { label: "setTimeout", end: () => callback(...args), isWork: execution.retryStep === execution.step };
+  const wait = { label: "setTimeout", end: () => callback(...args), isWork: isPauseInWork(execution, delay) };
   return execution.timeouts.push(execution.wait(wait, delay, (call) => native.after(delay, call)));
 }
 

@@ -104,6 +104,8 @@ test("an error without a handler undoes its step", async () => {
 for (const [name, notes] of Object.entries({
   raced: ["lost"],
   late: [],
+  any: [],
+  outrun: ["clean"],
   branching: ["clean"],
   paying: ["paid", "over"],
 })) {
@@ -146,6 +148,22 @@ test("a loop that swallows its cancellation is a fault", async () => {
   const { service, ann } = await begun("deaf");
   await ann.cancel();
   await expect(service.advance({ ms: 1 })).rejects.toThrow("rethrow it");
+});
+
+test("a second cancellation spares the clean-up", async () => {
+  const { service, ann, answer } = await begun("compensating");
+  await ann.cancel();
+  await answer();
+  await ann.cancel();
+  await service.advance({ seconds: 5 });
+  expect(await ann.notes()).toEqual(["paid", "refunded"]);
+});
+
+test("a deadline after a failed request doesn't delay the end", async () => {
+  const { service, run } = await begun("deadline");
+  await (await service.fetches())[0].answer({ status: 503 });
+  await service.advance({ ms: 1 });
+  expect(await run()).toMatchObject({ status: "done" });
 });
 
 test("a run that fails at a signal can be cancelled", async () => {

@@ -1,9 +1,10 @@
-import { type WorkflowContext, query, refuse, request, service, signal, sql, t, workflow } from "replicator";
+import { Cancelled, type WorkflowContext, query, refuse, request, service, signal, sql, t, workflow } from "replicator";
 
 import { program } from "./program.mjs";
 
 const number = signal("number", t.int);
 const note = (text: unknown) => void sql`insert into notes values (${String(text)})`.run();
+const nap = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const URL = "https://a.example/";
 let [cached, isListSorted] = [false, false];
 
@@ -75,16 +76,29 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
       ending && scripts.refusing(cx, ""),
     ]),
   async retrying(cx) {
-    const pay = async () =>
-      (await fetch(URL, { method: "POST" })).ok || new Promise((go) => setTimeout(go, 5)).then(pay);
+    const pay = async () => (await fetch(URL, { method: "POST" })).ok || nap(5).then(pay);
     await Promise.all([pay().then(() => note("paid")), cx.waitFor(number)]).finally(() => note("over"));
   },
   branching: (cx) =>
-    Promise.all([cx.waitFor(number), cx.sleep(1_000).finally(() => fetch(URL).then(() => note("clean")))]),
+    Promise.all([
+      cx.waitFor(number),
+      cx.sleep(1_000).finally(() =>
+        nap(5)
+          .then(() => fetch(URL))
+          .then(() => note("clean")),
+      ),
+    ]),
   delegating: (cx) => fetch(URL).then(() => cx.run(scripted, { name: "napping", text: "" })),
   async deaf(cx) {
     for (;;) await cx.sleep(1_000).catch(() => {});
   },
+  any: (cx) => Promise.any([fetch(URL).then(() => cx.sleep(1)), cx.waitFor(number)]),
+  outrun: (cx) =>
+    Promise.all([
+      fetch(URL, { method: "POST" }).then(() => Promise.reject(new Cancelled())),
+      cx.sleep(1_000).finally(() => note("clean")),
+    ]),
+  deadline: (cx) => fetch(URL, { method: "POST" }).then(() => Promise.race([nap(86_400_000), cx.sleep(1)])),
   poisoned: (cx) => cx.waitFor(number).then(() => null.length),
   napping: (cx) => cx.sleep(1_000),
   wide: async (cx) =>

@@ -17,8 +17,7 @@ async function record(seed) {
       count: () => notes.length,
       note: (text) => notes.push(text),
       sleep: (ms) => new Promise((resolve) => after(run, ms, resolve)),
-      setTimeout: (callback, ms, value) =>
-        timers.push({ run, due: now + ms, fire: () => callback(value), isTimeout: true }),
+      setTimeout: (callback, ms, value) => after(run, ms, () => callback(value)),
       fetch: (url) => new Promise((resolve) => fetches.push({ run, url, resolve })),
       waitFor: (ms) => new Promise((resolve) => timers.push({ run, due: now + ms, fire: resolve, listens: true })),
       run: (seed, depth) =>
@@ -41,7 +40,7 @@ async function record(seed) {
       start(...children.shift());
       continue;
     }
-    timers = timers.filter(({ run, isTimeout }) => !run.hasEnded && (isTimeout || !returned.has(run)));
+    timers = timers.filter(({ run }) => !run.hasEnded && !returned.has(run));
     timers.sort((a, b) => a.due - b.due);
     const listening = timers.findIndex(({ run, listens }) => listens && run === root);
     const [isDue, value] = [timers[0]?.due === now, random(100)];
