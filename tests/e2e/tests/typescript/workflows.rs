@@ -86,8 +86,13 @@ fn no_version_strands_a_run_unasked() {
         command(&cluster, &format!("module activate --strand-runs {unfit}")).await?.exits(0)?;
         command(&cluster, "call tell a").await?.exits(0)?;
         shows("a", "failure", place).await?;
-        let status = command(&cluster, "status").await?.stdout;
-        ensure!(status.contains("app.ts:3"), "{status}");
+        wait_until("the status warns, after the second failure", async || {
+            let status = command(&cluster, "status").await?.stdout;
+            ensure!(status.contains("keeps failing, and `replicator timers` says why"), "{status}");
+            Ok(())
+        })
+        .await?;
+        ensure!(command(&cluster, "timers").await?.stdout.contains("step 1: app.ts:3: "));
         command(&cluster, "workflows --end c").await?.exits(0)?;
         command(&cluster, &format!("module activate {fit}")).await?.exits(0)?;
         shows("a", "result", "42").await?;

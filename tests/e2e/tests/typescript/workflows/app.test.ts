@@ -113,7 +113,7 @@ for (const [name, notes] of Object.entries({
     const { service, ann, answer, run } = await begun(name);
     await service.advance({ ms: 1 });
     await ann.cancel();
-    await service.advance({ ms: 10 });
+    await service.advance({ seconds: 2 });
     await answer();
     expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", notes]);
   });
