@@ -310,5 +310,14 @@ export async function fromAsyncClosesLikeForAwait() {
     const cursor = { [Symbol.asyncIterator]: () => ({ next: async () => rows.next(), return: close }) };
     seen.push(await fromAsync(cursor, map).catch(String));
   }
+  const counted = {
+    get [Symbol.asyncIterator]() {
+      seen.push("read");
+      return async function* () {
+        yield 7;
+      };
+    },
+  };
+  seen.push(await fromAsync(counted, Object.assign((row: number) => row, { call: () => "wrong" })));
   return seen;
 }
