@@ -228,7 +228,8 @@ impl Timers {
     /// its next time.
     pub(crate) fn failed(&mut self, timer: DueTimer, reason: &str, now_us: i64) {
         let DueTimer { number, call, answer, failures, is_repeated } = timer;
-        let has_returned_error = reason.starts_with("refused: ") && !is_step(&call);
+        let is_step = is_step(&call);
+        let has_returned_error = reason.starts_with("refused: ") && !is_step;
         if !has_returned_error {
             self.failing.insert(method_of(&call).to_owned());
         }
@@ -238,7 +239,7 @@ impl Timers {
             self.insert(number, call, TimerDetails { due_us, failures, answer, ..TimerDetails::default() });
         }
         match self.details.get(&number) {
-            Some(details) => self.failures.add(number, reason, details.every_us),
+            Some(details) => self.failures.add(number, reason, details.every_us, is_step),
             None => self.failures.remove(number),
         }
     }

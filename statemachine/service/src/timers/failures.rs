@@ -36,7 +36,7 @@ impl Failures {
     }
 
     /// Counts a failure of a timer with the period `every_us`, which is 0 if it isn't repeated.
-    pub(super) fn add(&mut self, number: u64, reason: &str, every_us: i64) {
+    pub(super) fn add(&mut self, number: u64, reason: &str, every_us: i64, is_step: bool) {
         let failure = match self.place(number) {
             Ok(place) => &mut self.0[place],
             Err(_) if self.0.len() >= TIMERS_MAX => return,
@@ -44,7 +44,7 @@ impl Failures {
         };
         failure.count = failure.count.saturating_add(1);
         reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].clone_into(&mut failure.reason);
-        failure.is_lasting = failure.count > 1 || every_us >= LONG_PERIOD_US;
+        failure.is_lasting = is_step || failure.count > 1 || every_us >= LONG_PERIOD_US;
         self.publish();
     }
 

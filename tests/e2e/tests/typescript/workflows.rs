@@ -86,7 +86,7 @@ fn no_version_strands_a_run_unasked() {
         command(&cluster, &format!("module activate --strand-runs {unfit}")).await?.exits(0)?;
         command(&cluster, "call tell a").await?.exits(0)?;
         shows("a", "failure", place).await?;
-        wait_until("the status warns, after the second failure", async || {
+        wait_until("the status warns", async || {
             let status = command(&cluster, "status").await?.stdout;
             ensure!(status.contains("keeps failing, and `replicator timers` says why"), "{status}");
             Ok(())
