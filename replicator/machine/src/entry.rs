@@ -54,6 +54,12 @@ impl Entry {
         }
     }
 
+    /// Decodes only the time of an entry. None if the bytes are too few.
+    #[must_use]
+    pub fn decode_time_us(encoded: &[u8]) -> Option<i64> {
+        Some(codec::decode_fields(encoded.get(1..)?)?.0)
+    }
+
     /// Encodes the entry, as [`codec::encode`] does. A request takes a fraction of the time, and is copied only once.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -278,6 +284,7 @@ mod tests {
                 let entry = entry(time_us, seed, command);
                 let encoded = Bytes::from(codec::encode(&entry));
                 prop_assert_eq!(&entry.encode(), &encoded);
+                prop_assert_eq!(Entry::decode_time_us(&encoded), Some(time_us));
                 prop_assert_eq!(Entry::decode_request(&encoded), Some(entry));
                 let cut = encoded.slice(..cut % encoded.len());
                 prop_assert_eq!(Entry::decode_request(&cut), None);

@@ -4,8 +4,11 @@
 //! Each second, a node asks the voters for their clocks and uses the median. Between these rounds, and while no
 //! majority answers or the clocks disagree too much, it continues with its monotonic ("steady") clock, which nobody can
 //! set. A median that jumps (because all nodes run on one machine, or there is only one) counts only after it has been
-//! stable for half a minute. The first median counts at once. Until there is one, new entries don't advance the log's
-//! time.
+//! stable for half a minute. The first median counts at once.
+//!
+//! A node that has just started doesn't know the time, so the primary dates its entries. Such a primary takes no entries
+//! until the voters have answered: modules and backups would get the time from before the outage. If the answers give no
+//! median, writes go on without advancing the log's time.
 //!
 //! [`Clocks::stamp`] gives the time for entries of this node's clients, [`Clocks::clamp_future_time`] limits the time
 //! in entries from other nodes, and [`Clocks::tick`] gives the time for ticks, which always advances the log's time. If
@@ -19,9 +22,10 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::{FutureExt as _, future::join_all};
 use replicator_environment::Clock;
-use replicator_machine::LogTime;
+use replicator_machine::{Entry, LogTime};
 
 use crate::{addresses::Addresses, replica::RunningReplica};
 
@@ -69,6 +73,8 @@ struct ObservedClocks {
     median: Option<(i64, i64)>,
     /// Whether the clocks have ever agreed.
     agreed: bool,
+    /// Whether as many voters have ever answered as a commit needs.
+    has_heard_quorum: bool,
     /// How far this machine's clock is ahead of the other voters' clocks: the median of the differences.
     ahead_us: i64,
 }
@@ -116,9 +122,23 @@ impl Clocks {
         self.now_us().unwrap_or_else(|| self.clock.now_us())
     }
 
-    /// The time for a new entry. While the time is unknown it is 0, which leaves the log's time unchanged.
+    /// The time for a new entry. While the time is unknown it is 0, which [`Self::date_undated`] replaces.
     pub(crate) fn stamp(&self) -> i64 {
         self.now_us().unwrap_or(0)
+    }
+
+    /// Whether the time is unknown only because the voters haven't answered yet.
+    pub(crate) fn awaits_answers(&self) -> bool {
+        self.offset_us.load(Ordering::Relaxed) == UNKNOWN && !self.seen().has_heard_quorum
+    }
+
+    /// Gives the current time to the encoded entries that have none.
+    pub(crate) fn date_undated(&self, entries: &mut [Bytes]) {
+        for encoded in entries.iter_mut().filter(|encoded| Entry::decode_time_us(encoded) == Some(0)) {
+            if let (Some(time_us), Ok(entry)) = (self.now_us(), Entry::decode(encoded)) {
+                *encoded = Entry { time_us, ..entry }.encode().into();
+            }
+        }
     }
 
     /// Returns the time of an entry from another node, or the current time if the given one is in the future.
@@ -161,6 +181,7 @@ impl Clocks {
 
         offsets.extend(votes.then_some(own));
         offsets.sort_unstable();
+        seen.has_heard_quorum |= 2 * offsets.len() > voters;
         // Of two clocks, the earlier one counts: time can wait, but not go back.
         let median = offsets.get(offsets.len().saturating_sub(1) / 2).copied().unwrap_or(own);
         let agree = offsets.iter().filter(|other| other.abs_diff(median) <= APART_US.unsigned_abs()).count();
@@ -181,6 +202,9 @@ impl Clocks {
 
     /// Compares the clocks once a second while the node is a member.
     pub(crate) async fn compare_periodically(self: Arc<Self>, running: Arc<RunningReplica>, addresses: Addresses) {
+        if running.strategy.view().wait_for(|view| !view.members.is_empty()).await.is_err() {
+            return;
+        }
         loop {
             let members = running.members();
             let others = members.iter().filter(|member| member.voter && member.disk != running.envelope.from);
@@ -191,10 +215,12 @@ impl Clocks {
             let asked: Vec<_> = asked.collect();
             let votes = !running.never_votes();
             let voters = asked.len() + usize::from(votes);
-            let answered = join_all(asked).await.into_iter().flatten().collect();
-            if !members.is_empty() {
-                self.record_offsets(answered, voters, votes);
-            }
+            let answered = Vec::from_iter(join_all(asked).await.into_iter().flatten());
+            // A chain commits without a majority of the voters.
+            let is_whole_chain = running.is_primary()
+                && running.strategy.chain().is_some_and(|chain| answered.len() + 1 >= chain.members.len());
+            self.record_offsets(answered, voters, votes);
+            self.seen().has_heard_quorum |= is_whole_chain;
             let known = self.offset_us.load(Ordering::Relaxed) != UNKNOWN;
             tokio::time::sleep(if known { PERIOD } else { PERIOD_AT_FIRST }).await;
         }

@@ -1,4 +1,6 @@
 use futures::{FutureExt as _, future::BoxFuture};
+use replicator_machine::Command;
+use replicator_types::Seed;
 
 use super::*;
 
@@ -63,6 +65,22 @@ impl Node {
     fn log_ahead_by(&self, ahead_us: i64) -> LogTime {
         LogTime { now_us: self.right_us() + ahead_us, ticked_at_us: self.right_us() + ahead_us }
     }
+}
+
+#[test]
+fn starting_node_awaits_a_majority_of_clocks_but_not_their_agreement() {
+    let node = Node::new();
+    let tick = |time_us| Bytes::from(Entry { time_us, seed: Seed([7; 16]), command: Command::Tick }.encode());
+    node.seconds(3, &[None, None]);
+    assert!(node.clocks.awaits_answers());
+    node.second(&[Some(TEN_YEARS_US), None]);
+    assert!(!node.clocks.awaits_answers(), "one wrong clock must not stop writes");
+    let mut entries = [tick(0), tick(NOW_US)];
+    node.clocks.date_undated(&mut entries);
+    assert_eq!(entries, [tick(0), tick(NOW_US)]);
+    node.second(&[Some(TEN_YEARS_US), Some(0)]);
+    node.clocks.date_undated(&mut entries);
+    assert_eq!(entries, [tick(node.right_us()), tick(NOW_US)]);
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl Requests {
             }
         }
         running.strategy.announce_commits_soon();
-        Ok(propose(running, &*self.log, entries).await)
+        Ok(propose(running, &*self.log, &self.clocks, entries).await)
     }
 }
 

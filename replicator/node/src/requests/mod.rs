@@ -214,6 +214,7 @@ impl Requests {
             log: self.log.clone(),
             addresses: addresses.clone(),
             clock: self.environment.clock.clone(),
+            clocks: self.clocks.clone(),
             applied: self.applied(),
         };
         group.spawn(proposer.run());
@@ -538,7 +539,7 @@ impl Requests {
                 let state = self.applier.state.borrow();
                 (state.time, state.wants_ticks)
             };
-            let Some(time) = time.filter(|_| running.is_primary()) else { continue };
+            let Some(time) = time.filter(|_| running.is_primary() && !self.clocks.awaits_answers()) else { continue };
             if self.clocks.sets_back(time) {
                 tracing::warn!("the log's time is ahead of the nodes' clocks, which agree: setting it back");
                 let _ = self.submit(Command::SetBack { from_us: time.now_us }, Instant::now() + tick).await;

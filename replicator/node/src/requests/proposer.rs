@@ -33,6 +33,7 @@ use super::{
 use crate::{
     addresses::Addresses,
     apply::{AppliedState, Waiters},
+    clocks::Clocks,
     error::NodeError,
     replica::{Delays, RunningReplica},
 };
@@ -60,6 +61,7 @@ pub(super) struct Proposer {
     pub(super) log: Arc<dyn Log>,
     pub(super) addresses: Addresses,
     pub(super) clock: Arc<dyn Clock>,
+    pub(super) clocks: Arc<Clocks>,
     pub(super) applied: watch::Receiver<AppliedState>,
 }
 
@@ -263,7 +265,7 @@ impl Proposer {
         let given = if batch.is_empty() {
             std::future::ready((ProposalOutcome::Applied, LogIndex(0))).boxed() // No client waits for these entries.
         } else if is_own {
-            propose(&self.running, &*self.log, batch).await.map(|fate| (fate, LogIndex(0))).boxed()
+            propose(&self.running, &*self.log, &self.clocks, batch).await.map(|fate| (fate, LogIndex(0))).boxed()
         } else {
             order.number += 1;
             let own_order = Rules::at(self.applied.borrow().level).orders_batches.then_some(*order);
@@ -288,11 +290,16 @@ impl Proposer {
 pub(super) async fn propose(
     running: &RunningReplica,
     log: &dyn Log,
-    entries: Vec<Bytes>,
+    clocks: &Clocks,
+    mut entries: Vec<Bytes>,
 ) -> BoxFuture<'static, ProposalOutcome> {
     if running.is_primary() && !log.room().open {
         return std::future::ready(ProposalOutcome::NoRoom).boxed();
     }
+    if clocks.awaits_answers() {
+        return std::future::ready(ProposalOutcome::Refused).boxed();
+    }
+    clocks.date_undated(&mut entries);
     running.strategy.propose(entries).await
 }
 
