@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
-use replicator_client::proto::{RollbackModuleRequest, UpgradeEngineRequest};
+use replicator_client::proto::{EraseRequest, RollbackModuleRequest, UpgradeEngineRequest};
 use replicator_tests::{
     Cluster, PATIENCE, Scenario, module, python, replicator, run, run_command, scenario, source, wait_until,
     wait_until_within,
@@ -48,6 +48,70 @@ async fn add(cluster: &Cluster) -> Result<String> {
 
 async fn listed(store: &TestStore) -> Result<Value> {
     Ok(store.run("list", &[]).await?.exits(0)?.json()?["histories"][0].take())
+}
+
+async fn store_and_counter(s: &Scenario, kind: Kind) -> Result<(TestStore, Cluster)> {
+    Ok((TestStore::new(s, kind).await?, s.cluster(1, &module("counter")).await?))
+}
+
+/// Loses the first node, restores it with `flags`, and checks the counter.
+async fn expect_restored(store: &TestStore, cluster: &mut Cluster, flags: &[&str], count: u64) -> Result<()> {
+    cluster[0].kill()?;
+    cluster.wipe(0)?;
+    store.restore(cluster, flags).await?;
+    let found = cluster.counter_at(0, "a").await?;
+    ensure!(found == count, "{flags:?} restores {found} writes, not {count}");
+    Ok(())
+}
+
+#[test]
+fn first_write_after_an_outage_is_restored_by_its_own_time() {
+    scenario(async |s| {
+        let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(3, &module("counter")).await?);
+        let mut follow = store.follow(&cluster, &[])?;
+        store.wait_for_note("stored a base").await?;
+        add(&cluster).await?;
+        cluster.kill(&[0, 1])?;
+        cluster[2].pause()?; // A silent voter delays the comparison of clocks.
+        let during = Timestamp::now().to_string();
+        cluster[0].start(&[])?;
+        cluster[1].start(&[])?;
+        run(&replicator(), ["call", "add a 1", "--endpoints", &cluster.endpoints()[0]], &[]).await?.exits(0)?;
+        let after = Timestamp::now().to_string();
+        cluster[2].resume()?;
+        add(&cluster).await?;
+        wait_backed_up(&cluster).await?;
+        follow.kill().await?;
+        cluster.kill(&[1, 2])?;
+        expect_restored(&store, &mut cluster, &["--until", &during], 1).await?;
+        expect_restored(&store, &mut cluster, &["--until", &after], 2).await
+    });
+}
+
+#[test]
+fn erasure_before_the_first_report_to_a_restarted_node_leaves_no_gap() {
+    scenario(async |s| {
+        let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
+        let mut follow = store.follow(&cluster, &[])?;
+        wait_backed_up(&cluster).await?;
+        follow.kill().await?;
+        let before = add(&cluster).await?;
+        cluster[0].kill()?;
+        cluster.restart(0).await?;
+        let erased = cluster
+            .client()?
+            .admin(&cluster.endpoints()[0])
+            .await?
+            .erase(EraseRequest::default())
+            .await?
+            .into_inner()
+            .log_index;
+        cluster.wait_status(0, "an image", |status| status.snapshot_log_index >= erased).await?;
+        let _follow = store.follow(&cluster, &[])?;
+        wait_backed_up(&cluster).await?;
+        cluster.wait_status(0, "the log is purged", |status| status.purged_log_index >= erased).await?;
+        expect_restored(&store, &mut cluster, &["--until", &before], 1).await
+    });
 }
 
 #[test]
@@ -113,7 +177,7 @@ async fn outlast_the_log(s: &Scenario, kind: Kind) -> Result<()> {
 #[test]
 fn lost_piece_and_damaged_base_are_replaced() {
     scenario(async |s| {
-        let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
+        let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
         let _follow = store.follow(&cluster, &[])?;
         wait_backed_up(&cluster).await?;
         add(&cluster).await?;
@@ -132,10 +196,7 @@ fn lost_piece_and_damaged_base_are_replaced() {
             Ok(())
         })
         .await?;
-        cluster[0].kill()?;
-        cluster.wipe(0)?;
-        store.restore(&mut cluster, &[]).await?;
-        cluster.expect_counter("a", 2).await
+        expect_restored(&store, &mut cluster, &[], 2).await
     });
 }
 
@@ -150,7 +211,7 @@ fn cluster_that_was_set_back_does_not_continue_the_stored_base() {
 }
 
 async fn set_cluster_back(s: &Scenario, has_pieces: bool) -> Result<()> {
-    let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
+    let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
     let copy = s.dir().join("copy");
     cluster[0].kill()?;
     run(Path::new("cp"), [Path::new("-a"), &cluster[0].data_dir, &copy], &[]).await?.exits(0)?;
@@ -173,16 +234,13 @@ async fn set_cluster_back(s: &Scenario, has_pieces: bool) -> Result<()> {
     let _follow = store.follow(&cluster, &[])?;
     store.wait_for_note("has a gap").await?;
     store.run("verify", &[]).await?.exits(0)?;
-    cluster[0].kill()?;
-    cluster.wipe(0)?;
-    store.restore(&mut cluster, &[]).await?;
-    cluster.expect_counter("a", 5).await
+    expect_restored(&store, &mut cluster, &[], 5).await
 }
 
 #[test]
 fn upgrade_of_the_engine_gets_a_base_at_its_barrier() {
     scenario(async |s| {
-        let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
+        let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
         let _follow = store.follow(&cluster, &[])?;
         store.wait_for_note("stored a base").await?;
         let before = add(&cluster).await?;
@@ -199,10 +257,7 @@ fn upgrade_of_the_engine_gets_a_base_at_its_barrier() {
         let verified = store.run("verify", &[]).await?.exits(1)?.complains_of(&["another wasm engine"])?.json()?;
         let spans = &verified["histories"][0]["restorable"];
         ensure!(spans[0]["last"]["log_index"] == barrier - 1 && spans[1]["first"]["log_index"] == barrier, "{spans}");
-        cluster[0].kill()?;
-        cluster.wipe(0)?;
-        store.restore(&mut cluster, &["--until", &before]).await?;
-        cluster.expect_counter("a", 1).await
+        expect_restored(&store, &mut cluster, &["--until", &before], 1).await
     });
 }
 
@@ -264,7 +319,7 @@ fn encrypted_store_is_exported_pruned_and_watched() {
 #[ignore = "needs Python's cryptography"]
 fn another_library_decrypts_a_base() {
     scenario(async |s| {
-        let (store, cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("counter")).await?);
+        let (store, cluster) = store_and_counter(s, Kind::Folder).await?;
         let (key, snapshot) = (s.file("key", "1f".repeat(32))?, s.dir().join("decrypted"));
         let _follow = store.follow(&cluster, &["--key-file", &key.display().to_string()])?;
         store.wait_for_note("stored a base").await?;
@@ -278,7 +333,7 @@ fn another_library_decrypts_a_base() {
 #[ignore = "needs MinIO"]
 fn s3_with_more_objects_than_one_listing_is_restored_and_pruned() {
     scenario(async |s| {
-        let (store, mut cluster) = (TestStore::new(s, Kind::Minio).await?, s.cluster(1, &module("counter")).await?);
+        let (store, mut cluster) = store_and_counter(s, Kind::Minio).await?;
         let endpoint = cluster.endpoints().remove(0);
         for (location, password, why) in
             [("s3://backups", "wrong", "SignatureDoesNotMatch"), ("s3://other", "testsecret", "NoSuchBucket")]
@@ -314,9 +369,6 @@ fn s3_with_more_objects_than_one_listing_is_restored_and_pruned() {
         })
         .await?;
         follow.kill().await?;
-        cluster[0].kill()?;
-        cluster.wipe(0)?;
-        store.restore(&mut cluster, &[]).await?;
-        cluster.expect_counter("a", 1).await
+        expect_restored(&store, &mut cluster, &[], 1).await
     });
 }

@@ -18,6 +18,9 @@ use super::NodeImages;
 /// How far the note on disk may lag behind the reports.
 const NOTE_PERIOD_US: u64 = 60_000_000;
 
+/// Stands for the command from the node's start until its first report.
+const EXPECTED_READER: DiskId = DiskId(0);
+
 pub(super) struct ContinuousBackup {
     /// The log that each command still needs. These reservations can't displace those of peers and other tools.
     pub(super) reserved: ReservedLog,
@@ -37,7 +40,11 @@ impl ContinuousBackup {
     pub(super) fn open(dir: &NodeDir) -> Self {
         let noted_us = dir.continuous_backup_us();
         let times = Mutex::new(BackupTimes { complete_us: noted_us, noted_us });
-        Self { reserved: ReservedLog::default(), times, writing: tokio::sync::Mutex::default() }
+        let reserved = ReservedLog::default();
+        if noted_us.is_some() {
+            reserved.renew(EXPECTED_READER, LogIndex(0), Instant::now());
+        }
+        Self { reserved, times, writing: tokio::sync::Mutex::default() }
     }
 
     fn times(&self) -> MutexGuard<'_, BackupTimes> {
@@ -54,6 +61,7 @@ impl NodeImages {
 
     /// Records that the command `reader` needs the log after `stored`, and that its store was complete `age` ago.
     pub fn record_backup_report(self: &Arc<Self>, reader: u64, stored: LogIndex, age: Option<Duration>) {
+        self.backup.reserved.cancel(EXPECTED_READER);
         self.backup.reserved.renew(DiskId(reader), stored, Instant::now());
         let now_us = self.environment.clock.now_us();
         let reported_us = age.map_or(0, |age| now_us.saturating_sub(age.as_micros().try_into().unwrap_or(i64::MAX)));
@@ -78,6 +86,7 @@ impl NodeImages {
     /// If the note can't be written.
     pub async fn forget_backup(&self) -> Result<(), StorageError> {
         *self.backup.times() = BackupTimes { complete_us: None, noted_us: None };
+        self.backup.reserved.clear();
         self.write_backup_note().await
     }
 

@@ -66,6 +66,11 @@ impl ReservedLog {
         })
     }
 
+    /// Cancels the reservation of one disk.
+    pub fn cancel(&self, disk: DiskId) {
+        self.with_state(|state| state.reservations.remove(&disk));
+    }
+
     /// Cancels all reservations, because this node needs the space.
     pub fn clear(&self) {
         self.with_state(|state| state.reservations.clear());

@@ -66,7 +66,7 @@ pub struct Download {
     next_us: Option<i64>,
     /// Whether the history ends with an upgrade of the wasm engine, after which only a later base helps.
     pub(crate) is_upgraded: bool,
-    /// Whether the last entry for the machine has no time. A node that has just started doesn't trust its clock yet.
+    /// Whether the last entry for the machine has no time. That happens if the clocks disagree after a restart.
     is_unstamped: bool,
     /// Whether entries without a time follow `end`, and may have been written before the wanted time.
     pub omits_unstamped: bool,
@@ -196,7 +196,7 @@ impl Download {
             let time_us = time_after(self.last.time_us, entry.as_ref());
             let next = Moment { log_index: position.index.0, time_us };
             self.is_unstamped = entry.as_ref().map_or(self.is_unstamped, |entry| entry.time_us == 0);
-            let may_be_later = self.is_unstamped && matches!(goal, Goal::Time(wanted_us) if wanted_us > time_us);
+            let may_be_later = self.is_unstamped && matches!(goal, Goal::Time(wanted_us) if wanted_us >= time_us);
             self.omits_unstamped |= may_be_later;
             self.is_upgraded = entry.is_some_and(|entry| matches!(entry.command, Command::Upgrade { from, to } if engine_id(&from) == engine && from != to));
             if !goal.includes(next) || may_be_later {
@@ -249,10 +249,11 @@ impl Download {
         let (is_reached, wanted) = match goal {
             Goal::Newest => (end.log_index >= catalog.last_index(), "the newest state".to_owned()),
             Goal::Index(index) => (end.log_index == index, format!("the state after entry {index}")),
-            Goal::Time(time_us) => (
-                self.next_us.is_some() && !is_time_unknown || end.time_us == time_us,
-                format!("the state of {}", utc(time_us)),
-            ),
+            Goal::Time(time_us) => {
+                // Entries without a time don't show that the log has passed the goal.
+                let is_passed = self.next_us.is_some() && (!self.omits_unstamped || self.last.time_us > time_us);
+                (is_passed && !is_time_unknown || end.time_us == time_us, format!("the state of {}", utc(time_us)))
+            }
         };
         if is_reached {
             return Ok(());

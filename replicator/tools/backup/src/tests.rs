@@ -321,6 +321,14 @@ async fn piece_of_a_stalled_writer_is_swept_later() {
 #[tokio::test]
 async fn entry_without_a_time_counts_only_from_the_next_one_on() {
     let backup = Backup::with_entries(|index, entry| entry.time_us *= i64::from(index != 17), |_| {}).await;
+    assert_eq!(backup.restore(Goal::Time(time_of(16))).await.unwrap(), 16);
     assert_eq!(backup.restore(Goal::Time(time_of(16) + 1)).await.unwrap(), 16);
     assert_eq!(backup.restore(Goal::Time(time_of(LAST))).await.unwrap(), LAST);
+}
+
+#[tokio::test]
+async fn entry_without_a_time_does_not_extend_the_backup() {
+    let backup = Backup::with_entries(|index, entry| entry.time_us *= i64::from(index != LAST), |_| {}).await;
+    let error = backup.restore(Goal::Time(time_of(LAST + 100))).await.unwrap_err().to_string();
+    assert!(error.contains("the backup ends earlier"), "{error}");
 }

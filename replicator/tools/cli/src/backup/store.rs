@@ -84,7 +84,7 @@ impl ReadStoreArgs {
         if download.omits_unstamped {
             output::print_remark(
                 format,
-                "the next entries are left out: a node that had just started wrote them, at an unknown time",
+                "the next entries are left out: their time is unknown, as the nodes' clocks hadn't agreed on one",
             );
         }
         Ok(download)
