@@ -47,7 +47,7 @@ const COMMANDS: [(&str, &str, Operands); 31] = [
     ),
     ("logout", "", Operands::Plain),
     ("fetches", "--give-up", Operands::Plain),
-    ("workflows", "--show --cancel --limit", Operands::Plain),
+    ("workflows", "--show --cancel --end --limit", Operands::Plain),
     ("timers", "--end --method --limit", Operands::Plain),
     ("snapshot take", "", Operands::Plain),
     ("snapshot save", "--node", Operands::Files),

@@ -1,5 +1,6 @@
 import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
+import { ListSection } from "../view/list-section";
 import { count, cut, span, when } from "../view/units";
 
 interface Timer {
@@ -22,30 +23,23 @@ export function Timers() {
   if (!error && !value?.total) return null;
   const end = ({ id, call }: Timer) =>
     propose({ title: "End the timer", command: ["timers", "--end", String(id)], text: `${cut(call, 200)} won't run again, unless the service sets it again.`, isDangerous: true, done: reload });
+  const footnote = value && value.total > value.timers.length && <>{count(value.total - value.timers.length)} more aren't shown. <code>replicator timers --method NAME</code> lists those of one method.</>;
   return (
-    <section aria-label="Timers">
-      <header>
-        <h2>Timers</h2>
-        <button type="button" onClick={reload}>
-          Refresh
-        </button>
-      </header>
-      {error && <p class="hint">{error}</p>}
-      <ul class="list">
-        {value?.timers.map((timer) => (
-          <li key={timer.id}>
-            <span class="grows">
-              {cut(timer.call, 120)} {timer.failures > 0 && <span class="tag">{timer.failures === 1 ? "failed" : `failed ${count(timer.failures)} times`}</span>}
-              <small>{describe(timer)}</small>
-            </span>
+    <ListSection title="Timers" error={error} reload={reload} footnote={footnote}>
+      {value?.timers.map((timer) => (
+        <li key={timer.id}>
+          <span class="grows">
+            {cut(timer.call, 120)} {timer.failures > 0 && <span class="tag bad">{timer.failures === 1 ? "failed" : `failed ${count(timer.failures)} times`}</span>}
+            <small>{describe(timer)}</small>
+          </span>
+          {!timer.call.startsWith('{"$run:') && (
             <button type="button" onClick={() => end(timer)}>
               End…
             </button>
-          </li>
-        ))}
-      </ul>
-      {value && value.total > value.timers.length && <p class="hint">{count(value.total - value.timers.length)} more aren't shown. <code>replicator timers --method NAME</code> lists those of one method.</p>}
-    </section>
+          )}
+        </li>
+      ))}
+    </ListSection>
   );
 }
 

@@ -1,7 +1,8 @@
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 
 import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
+import { ListSection } from "../view/list-section";
 import { count, cut, when } from "../view/units";
 
 interface Run {
@@ -21,44 +22,44 @@ export function Workflows() {
   const [shown, setShown] = useState<string>();
   if (!error && !value?.total) return null;
   const cancel = ({ id, workflow }: Run) =>
-    propose({ title: "Cancel the run", command: ["workflows", "--cancel", id], text: `The waits of this run of ${workflow} throw, so that it can clean up. Requests that have begun are still sent.`, isDangerous: true, done: reload });
+    propose({ title: "Stop the workflow", command: ["workflows", `--cancel=${id}`], text: `The waits of this run of ${workflow} throw, so that it can clean up. Requests that have begun are still sent.`, isDangerous: true, done: reload });
+  const end = ({ id, workflow }: Run) =>
+    propose({ title: "End the workflow", command: ["workflows", `--end=${id}`], text: `This run of ${workflow} executes no more code, and so doesn't clean up.`, isDangerous: true, done: reload });
+  const footnote = value && value.total > value.runs.length && <>{count(value.total - value.runs.length)} more aren't shown.</>;
   return (
-    <section aria-label="Workflows">
-      <header>
-        <h2>Workflows</h2>
-        <button type="button" onClick={reload}>
-          Refresh
-        </button>
-      </header>
-      {error && <p class="hint">{error}</p>}
-      <ul class="list">
-        {value?.runs.map((run) => (
-          <li key={run.id}>
-            <span class="grows">
-              {run.workflow} {cut(run.id, 60)} <span class="tag">{run.failure ? "failing" : run.status}</span>
-              <small>{[`started ${when(run.started_ms)}`, ...run.waits, run.result, run.failure].filter(Boolean).join(" · ")}</small>
-              {shown === run.id && <Steps id={run.id} />}
-            </span>
-            {run.status === "waiting" && (
-              <>
-                <button type="button" aria-expanded={shown === run.id} onClick={() => setShown(shown === run.id ? undefined : run.id)}>
-                  Steps
+    <ListSection title="Workflows" error={error} reload={reload} footnote={footnote}>
+      {value?.runs.map((run) => (
+        <li key={run.id}>
+          <span class="grows">
+            {run.workflow} {cut(run.id, 60)} <span class={run.failure ? "tag bad" : "tag"}>{run.failure ? "failing" : run.status}</span>
+            <small>{[`started ${when(run.started_ms)}`, ...run.waits, run.result, run.failure].filter(Boolean).join(" · ")}</small>
+            {shown === run.id && <Steps run={run} />}
+          </span>
+          {run.status === "waiting" && (
+            <>
+              <button type="button" aria-expanded={shown === run.id} onClick={() => setShown(shown === run.id ? undefined : run.id)}>
+                Steps
+              </button>
+              <button type="button" onClick={() => cancel(run)}>
+                Cancel…
+              </button>
+              {run.failure && (
+                <button type="button" onClick={() => end(run)}>
+                  End…
                 </button>
-                <button type="button" onClick={() => cancel(run)}>
-                  Cancel…
-                </button>
-              </>
-            )}
-          </li>
-        ))}
-      </ul>
-      {value && value.total > value.runs.length && <p class="hint">{count(value.total - value.runs.length)} more aren't shown.</p>}
-    </section>
+              )}
+            </>
+          )}
+        </li>
+      ))}
+    </ListSection>
   );
 }
 
-function Steps({ id }: { id: string }) {
-  const { value, error } = useAnswer<Run>(["workflows", "--show", id]);
+function Steps({ run }: { run: Run }) {
+  const { value, error, isLoading, reload } = useAnswer<Run>(["workflows", `--show=${run.id}`]);
+  // A refresh of the list makes a new `run`.
+  useEffect(() => void (isLoading || reload()), [run]);
   const lines = value?.steps?.map(({ time_ms, after, calls }, at) => `${at + 1}. ${when(time_ms)}, after ${after}: ${calls.join("; ")}`);
   return (
     <>
