@@ -168,7 +168,10 @@ declare module "replicator" {
     fetch<A>(request: FetchInit, then: AnswerTimer<A>, args: NoInfer<A>): string;
     /** Returns false if the timer has already been called or cancelled. */
     cancel(timerId: string): boolean;
-    /** Starts a run at the end of this transaction, and returns its id. If a run has this `id`, nothing happens. */
+    /**
+     * Starts a run at the end of this transaction, and returns its id. If a run has this `id`, nothing happens, but the
+     * id of a cancelled run throws. A run that gives its own id begins anew when its function has returned.
+     */
     start<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>, options?: { id?: string }): string;
     /** Sends a value to a run, which keeps it until its `waitFor`. Returns false if the run has ended. */
     signal<T>(runId: string, signal: Signal<T>, value: NoInfer<T>): boolean;

@@ -27,12 +27,14 @@ function bytesOf(body) {
  * @type {(option: string, given: unknown) => Pairs}
  */
 function pairsOf(option, given) {
+  if (given === undefined) return [];
   const fields = typeof given === "string" && option !== "headers" ? new URLSearchParams(given) : (given ?? []);
   const wrong = () => new TypeError(`\`${option}\` must be an object, or a list of pairs of a name and a value`);
   if (typeof fields !== "object") throw wrong();
   const entries = Symbol.iterator in fields ? [.../** @type {Iterable<unknown>} */ (fields)] : Object.entries(fields);
   return entries.flatMap((entry) => {
     if (!Array.isArray(entry) || entry.length !== 2) throw wrong();
+    if (typeof entry[1] === "string") return [[String(entry[0]), entry[1]]];
     const [name, values] = [String(entry[0]), [entry[1]].flat().filter((value) => value !== undefined)];
     if (!values.every(hasText)) {
       throw new TypeError(`${name} in \`${option}\` is no text: use JSON.stringify, or names such as "${name}[key]"`);
@@ -52,6 +54,7 @@ function hasText(value) {
  * @type {(headers: Pairs) => Pairs}
  */
 function joinRepeated(headers) {
+  if (headers.length < 2) return headers;
   /** @type {Map<string, string>} */
   const joined = new Map();
   for (const [name, value] of headers) joined.set(name, joined.has(name) ? `${joined.get(name)}, ${value}` : value);

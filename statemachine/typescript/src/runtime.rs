@@ -2,6 +2,7 @@
 
 use std::{
     cell::{OnceCell, RefCell},
+    collections::VecDeque,
     ptr,
 };
 
@@ -22,7 +23,7 @@ thread_local! {
     /// The object `$native`, with the engine's functions. The runtime adds its own to it.
     static NATIVE: OnceCell<Value> = const { OnceCell::new() };
     /// The rejected promises that have no handler so far.
-    static UNHANDLED: RefCell<Vec<Value>> = const { RefCell::new(Vec::new()) };
+    static UNHANDLED: RefCell<VecDeque<Value>> = const { RefCell::new(VecDeque::new()) };
 }
 
 // SAFETY, for all calls of QuickJS in this file: `start` has made the runtime and the context, which are never freed.
@@ -80,7 +81,11 @@ unsafe extern "C" fn track_rejection(
     _: *mut c_void,
 ) {
     UNHANDLED.with_borrow_mut(|promises| match is_handled {
-        true => drop(promises.iter().rposition(|known| known.raw() == promise).map(|at| promises.remove(at))),
+        true => {
+            // `await` handles the newest promise, and `Promise.allSettled` the oldest ones.
+            let mut from_both_ends = (0..promises.len()).flat_map(|at| [promises.len() - 1 - at, at]);
+            drop(from_both_ends.find(|at| promises[*at].raw() == promise).and_then(|at| promises.remove(at)));
+        }
         false => promises.extend(unsafe { Value::checked(JS_DupValue(context(), promise)) }),
     });
 }

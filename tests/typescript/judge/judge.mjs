@@ -2,7 +2,7 @@
 //
 // A program is `programs/NAME.ts`, or a folder `programs/NAME` with `main.ts`. It can import the packages of
 // tests/tools. A folder's own tsconfig.json replaces the one beside this file. tsc checks the types, unless the name
-// contains "packages".
+// contains "packages". If it contains "workflow", the service has the globals of workflows.
 //
 // Each exported function is a case. It runs in Node.js, and as one request of a built module, with the default fuel.
 // Both must return and log the same, and neither may throw. REPLICATOR names another program than the release build.
@@ -72,6 +72,9 @@ function runInNode(folder) {
 /** @type {(folder: string, cases: string[]) => Outcomes} */
 function runInModule(folder, cases) {
   fs.cpSync(path.join(HERE, "service"), folder, { recursive: true });
+  if (path.basename(folder).includes("workflow")) {
+    fs.appendFileSync(path.join(folder, "app.ts"), 'export { workflow } from "replicator";');
+  }
   fs.writeFileSync(path.join(folder, "judge-cases.json"), JSON.stringify(cases));
   const { tests } = run(REPLICATOR, ["test", "--output", "json", path.join(folder, "app.test.ts")]);
   return JSON.parse(tests[0].logs.at(-1));

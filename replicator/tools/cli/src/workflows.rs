@@ -21,6 +21,9 @@ use crate::{
     timers,
 };
 
+const FUEL_ADVICE: &str = "A step shares its fuel with the replay of all earlier ones, and with the first steps of its children. Move parts into \
+    children with cx.run(), start fewer at once, or raise apply_fuel with `replicator limits`";
+
 #[derive(Debug, Args)]
 #[command(
     after_help = "Lists the runs that fail, then the other waiting ones, oldest first, and then those that have ended in the last day."
@@ -115,7 +118,15 @@ async fn list_failures(client: &Client) -> anyhow::Result<BTreeMap<String, Strin
     let failure = |timer: &Value| {
         let call: BTreeMap<String, Value> = serde_json::from_str(timer["call"].as_str()?).ok()?;
         let (_, arguments) = call.iter().find(|(method, _)| method.starts_with("$run:"))?;
-        Some((arguments["run"].as_str()?.to_owned(), timer["failure"].as_str()?.to_owned()))
+        let (id, why) = (arguments["run"].as_str()?.to_owned(), timer["failure"].as_str()?);
+        Some((
+            id,
+            if why.contains("out of fuel") {
+                format!("run {}: {why}. {FUEL_ADVICE}", arguments["run"])
+            } else {
+                why.to_owned()
+            },
+        ))
     };
     Ok(list["timers"].as_array().into_iter().flatten().filter_map(failure).collect())
 }

@@ -40,6 +40,8 @@ pub(crate) struct Bundle {
     pub(crate) statements: Vec<Value>,
     /// File and line of an import of the library for tests.
     pub(crate) test_import: Option<String>,
+    /// The author's calls of globals that only workflows have, as `FILE:LINE: NAME()`.
+    waiting_calls: Vec<String>,
     /// The first place at which each name is imported from each module: `(NAME, MODULE)` to `FILE:LINE`.
     imported: BTreeMap<(String, String), String>,
 }
@@ -79,6 +81,14 @@ impl Bundle {
         self.imported.contains_key(&("workflow".to_owned(), BUILT_IN[0].1.to_owned()))
     }
 
+    /// Names the calls that will throw, although their types exist. A `catch` would take that for an error of the network.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let calls = self.waiting_calls.iter().filter(|_| !self.has_workflows());
+        calls
+            .map(|call| format!("{call} throws, as only a workflow() can wait. Use cx.fetch() or cx.after()"))
+            .collect()
+    }
+
     /// Rewords the engine's error for a name that a module doesn't export, as that doesn't say where the import is.
     pub(crate) fn locate_missing_export(&self, error: &str) -> Option<String> {
         let (name, module) = error.strip_prefix("SyntaxError: Could not find export '")?.split_once("' in module '")?;
@@ -104,6 +114,8 @@ impl Bundle {
             }
             let found = script.statements.iter();
             let at = |line| format!("{name}:{line}");
+            self.waiting_calls
+                .extend(script.waiting_calls.iter().map(|(call, line)| format!("{}: {call}()", at(*line))));
             self.statements.extend(found.map(|one| json!({ "sql": one.sql, "rows": one.rows, "at": at(one.line) })));
         }
         let (source, lines) = (script.code.clone(), script.lines.clone());

@@ -48,7 +48,7 @@ pub struct Built {
     pub app: String,
     /// The folder with the service's web page.
     pub web: Option<PathBuf>,
-    /// What the script has written to the console while it was evaluated.
+    /// What the script has written to the console while it was evaluated, and warnings.
     pub logs: Vec<String>,
 }
 
@@ -78,7 +78,7 @@ impl Builder {
             bail!("{place}: only tests can import replicator/test; run them with `replicator test`");
         }
         let mut instance = self.engine.start_runtime(false)?;
-        let logs = instance.evaluate(&bundle)?;
+        let logs = [instance.evaluate(&bundle)?, bundle.warnings()].concat();
         let finish = json!({ "finish": { "migrations": migrations, "statements": bundle.statements } });
         let Definition { app, web } = instance.command(&finish)?;
         let module = image::with_memory(self.engine.wasm(), instance.memory())?;

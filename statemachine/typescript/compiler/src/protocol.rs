@@ -75,6 +75,8 @@ pub(crate) struct Script {
     pub(crate) exports: Vec<String>,
     /// The line of a use of `import.meta` that asks for the place of the file.
     pub(crate) location_line: Option<usize>,
+    /// The name and the line of each call of a global that only workflows have. Empty for files of packages.
+    pub(crate) waiting_calls: Vec<(String, usize)>,
     /// Empty for files of packages.
     pub(crate) statements: Vec<Statement>,
 }

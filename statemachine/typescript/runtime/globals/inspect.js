@@ -81,6 +81,9 @@ function showObject(value, name, showItem) {
     const entries = items(value, value.size, ([key, item]) => `${showItem(key)} => ${showItem(item)}`);
     return enclose(`${name}(${value.size}) `, "{}", entries);
   }
+  if (name === "Headers" && Symbol.iterator in value) {
+    return showObject(Object.fromEntries(/** @type {Iterable<string[]>} */ (value)), name, showItem);
+  }
   if (value instanceof ArrayBuffer) return `${name} { byteLength: ${value.byteLength} }`;
   const fields = Reflect.ownKeys(value).flatMap((key) => {
     const property = Object.getOwnPropertyDescriptor(value, key);

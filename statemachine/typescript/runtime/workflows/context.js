@@ -2,13 +2,18 @@
 
 import { Cancelled, Refusal, checkOptions } from "../errors.js";
 import { t } from "../types.js";
+import { countUses } from "./combinators.js";
+import { wakeCall } from "./execution.js";
 import { native } from "./native.js";
 import { CANCEL_MESSAGE, CHILD, nameOf, send, start } from "./runs.js";
-import { findRun } from "./tables.js";
+import { findRun, hasMessage } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
 /** @import { Execution, Wait } from "./execution.js" */
 /** @typedef {{name: string, type: import("../types.js").Type}} Signal */
+
+/** How much later a `waitFor` times out if its signal has come while nobody awaited it. */
+const POSTPONED_MS = 3_600_000;
 
 /** @type {(signal: Signal) => Signal} */
 function asSignal(signal) {
@@ -20,21 +25,29 @@ function asSignal(signal) {
 const resultOf = (workflow, json) =>
   workflow.returns === t.void ? undefined : workflow.returns.parse(json ?? "null", "result");
 
-/** @typedef {{id?: string, user: string | null}} Starter A run, or a call without an `id`. */
-
-/** @type {(starter: Starter, workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
-function startAs(starter, workflow, args, options = {}) {
+/** @type {(user: string | null, workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
+function startAs(user, workflow, args, options = {}) {
   checkOptions("cx.start()", options, ["id"]);
-  const id = options.id ?? native.id();
-  if (id === starter.id) throw new TypeError("the successor of a run needs an id of its own");
-  return start(workflow, args, { id, user: starter.user });
+  return start(workflow, args, { id: options.id ?? native.id(), user });
+}
+
+/** @type {(execution: Execution, workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
+function startFromRun(execution, workflow, args, options) {
+  const { id, user } = execution.run;
+  if (options?.id !== id)
+    return execution.call("cx.start", hashOf([args, options]), () => startAs(user, workflow, args, options));
+  if (workflow !== execution.workflow || execution.step === 1) {
+    throw new TypeError("a successor needs an id of its own, unless it has the same workflow and the run has waited");
+  }
+  execution.nextArgs = workflow.args.stringify(args ?? {});
+  return id;
 }
 
 /** @type {(plain: object) => object} */
 export function withRuns(plain) {
   const more = {
     /** @type {(workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
-    start: (workflow, args, options) => startAs({ user: native.user() }, workflow, args, options),
+    start: (workflow, args, options) => startAs(native.user(), workflow, args, options),
     /** @type {(id: string, signal: Signal, value: unknown) => boolean} */
     signal: (id, signal, value) => send(id, asSignal(signal).name, signal.type.stringify(value)),
     /** @type {(id: string) => boolean} */
@@ -52,25 +65,60 @@ export function withRuns(plain) {
 }
 
 /**
- * Begins a wait that a cancellation interrupts, and that ends after `ms` at the latest.
- * @type {(execution: Execution, wait: {label: string, message?: string}, ms: number, read?: (json: string) =>
- *   unknown) => Promise<unknown>}
+ * Begins a wait that ends after `ms` at the latest, and returns its id.
+ * @type {(execution: Execution, wait: Wait, ms: number) => string}
  */
-function waitAtMost(execution, wait, ms, read) {
+function waitAtMost(execution, wait, ms) {
   if (typeof ms !== "number" || Number.isNaN(ms))
     throw new TypeError(`the time of ${wait.label} must be a number of milliseconds`);
-  return new Promise((resolve, interrupt) => {
-    const end = (/** @type {string | undefined} */ json) => resolve(json === undefined ? undefined : read?.(json));
-    execution.wait({ ...wait, end, interrupt }, native.hash(0, `${ms}`), (call) =>
-      ms === Infinity ? null : native.after(ms, call),
-    );
-  });
+  return execution.wait(wait, native.hash(0, `${ms}`), (call) => (ms === Infinity ? null : native.after(ms, call)));
+}
+
+/** @type {(execution: Execution, ms: number) => Promise<unknown>} */
+function sleep(execution, ms) {
+  const { promise, resolve, reject } = Promise.withResolvers();
+  waitAtMost(execution, { label: "cx.sleep", end: resolve, interrupt: reject }, ms);
+  return promise;
+}
+
+/** @type {(execution: Execution, signal: Signal, options?: {timeoutMs?: number}) => Promise<unknown>} */
+function waitFor(execution, signal, options = {}) {
+  checkOptions("the second argument of cx.waitFor()", options, ["timeoutMs"]);
+  const [{ name, type }, { run }] = [asSignal(signal), execution];
+  const { promise, resolve, reject } = Promise.withResolvers();
+  const takesSignal = countUses(promise);
+  /** @type {Wait} */
+  const wait = {
+    label: `cx.waitFor ${name}`,
+    message: name,
+    takesSignal,
+    interrupt: reject,
+    end: (json) => resolve(json === undefined ? undefined : type.parse(json, name)),
+    take() {
+      if (!hasMessage(run.id, name)) return { value: undefined };
+      run.waits[id].timer = native.after(takesSignal() ? 0 : POSTPONED_MS, wakeCall(run, id));
+      return undefined;
+    },
+  };
+  const id = waitAtMost(execution, wait, options.timeoutMs ?? Infinity);
+  return promise;
 }
 
 /** @type {(execution: Execution, workflow: Declaration, args: unknown) => Promise<unknown>} */
 function runChild(execution, workflow, args) {
   return new Promise((resolve, reject) => {
     const [name, { id: parent, user }] = [nameOf(workflow), execution.run];
+    if (execution.isCancelled && !execution.isCleaningUp) {
+      execution.stoppedWorkflows.add(name);
+      return void execution.interrupted.push(reject);
+    }
+    // A limiter or a retry would go on with the cancelled work.
+    if (execution.stoppedWorkflows.has(name)) {
+      if (!execution.hasSkippedChild)
+        native.log(`run ${JSON.stringify(parent)} is cancelled, so cx.run() starts no further ${name}`);
+      execution.hasSkippedChild = true;
+      return execution.interruptions > 0 ? reject(new Cancelled()) : void execution.interrupted.push(reject);
+    }
     const begin = () => start(workflow, args, { id: native.id(), user, parent });
     const child = execution.call(`cx.start ${name}`, native.hash(0, workflow.args.stringify(args ?? {})), begin);
     if (execution.hasChanged) throw execution.fail(`the code gives ${name} other arguments than the run did`);
@@ -83,7 +131,7 @@ function runChild(execution, workflow, args) {
       else reject(new Cancelled());
     };
     execution.wait(
-      { label: `cx.run ${child}`, message: CHILD + child, end, isWork: execution.interruptions > 0 },
+      { label: `cx.run ${child}`, message: CHILD + child, child: name, end, isWork: execution.isCleaningUp },
       0,
       () => null,
     );
@@ -121,18 +169,11 @@ export function contextOfRun(cx) {
     user: ({ run }) => run.user,
     caller: () => null,
     runId: ({ run }) => run.id,
-    isCancelled: ({ isCancelled }) => isCancelled,
-    start: (execution) => journalled(execution, "cx.start", startAs.bind(null, execution.run)),
+    isCancelled: (execution) => (execution.knowsOfCancellation = execution.isCancelled),
+    start: (execution) => startFromRun.bind(null, execution),
     run: (execution) => runChild.bind(null, execution),
-    sleep: (execution) => (/** @type {number} */ ms) => waitAtMost(execution, { label: "cx.sleep" }, ms),
-    waitFor:
-      (execution) =>
-      (/** @type {Signal} */ signal, options = { timeoutMs: Infinity }) => {
-        checkOptions("the second argument of cx.waitFor()", options, ["timeoutMs"]);
-        const { name, type } = asSignal(signal);
-        const wait = { label: `cx.waitFor ${name}`, message: name };
-        return waitAtMost(execution, wait, options.timeoutMs ?? Infinity, (json) => type.parse(json, name));
-      },
+    sleep: (execution) => sleep.bind(null, execution),
+    waitFor: (execution) => waitFor.bind(null, execution),
     accounts(execution) {
       const functions = Object.entries(Reflect.get(cx, "accounts"));
       return Object.fromEntries(

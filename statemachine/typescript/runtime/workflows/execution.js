@@ -3,6 +3,8 @@
 // A stretch begins with one event, such as an answer, and runs all jobs. So the order of events decides `Promise.race`.
 // Within a stretch, calls are matched by their labels, so a new version may reorder them. Any other difference is a
 // fault. The function can't catch it, because libraries would take it for an error of the network.
+//
+// Iterators are slow in QuickJS, so the code for each call avoids `for … of` and the destructuring of arrays.
 
 import { Cancelled, Refusal } from "../errors.js";
 import { native } from "./native.js";
@@ -31,6 +33,8 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
  *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
  * @property {string} [message] The name of the message that ends the wait.
+ * @property {() => boolean} [takesSignal] Only for waits for a signal.
+ * @property {string} [child] The workflow of the child that is awaited.
  * @property {(isRepeated: boolean) => {value: unknown} | undefined} [take] Reads the event when the timer
  *   is due, or sets another timer.
  */
@@ -38,12 +42,14 @@ import { pack, packError, unpack, unpackError } from "./values.js";
 export const [START, CANCEL] = ["start", "cancel"];
 
 const INTERRUPTIONS_MAX = 3;
+export const TOP_LEVEL_ADVICE =
+  "A run must not depend on a top-level variable that changes, such as a cache or a limiter";
 
 /** Matches the labels of calls that do no harm if they are made twice. */
 const HARMLESS = /^(cx\.(sleep|waitFor|findRun)|setTimeout|GET|HEAD|select|idempotency-key)\b/;
 
 /** Whether an error is a regular end of a run, and no fault. @type {(error: unknown) => boolean} */
-const isEnding = (error) =>
+export const isEnding = (error) =>
   error instanceof Cancelled ||
   error instanceof Refusal ||
   (error instanceof AggregateError && error.errors.some((one) => one instanceof Cancelled));
@@ -63,9 +69,10 @@ export function currentFor(name, advice) {
 
 /**
  * Returns the call of the timer that wakes a run.
- * @type {(run: {id: string, workflow: string}, more?: object) => string}
+ * @type {(run: {id: string, workflow: string}, wait?: string, isRepeated?: true) => string}
  */
-export const wakeCall = (run, more) => JSON.stringify({ [`$run:${run.workflow}`]: { run: run.id, ...more } });
+export const wakeCall = (run, wait, isRepeated) =>
+  JSON.stringify({ [`$run:${run.workflow}`]: { run: run.id, wait, isRepeated } });
 
 export class Execution {
   /** The waits that haven't ended, by their ids, oldest first. @type {Map<string, Wait>} */
@@ -76,13 +83,21 @@ export class Execution {
   step = 0;
   /** How many fetches the function has begun. */
   fetches = 0;
-  /** How many rows the function has read. */
+  /** How many rows the function has read. Each statement counts as at least one. */
   rows = 0;
   /** When the idempotency keys of requests with unknown results were first sent. @type {Map<string, number>} */
   doubts = new Map();
   /** The ids of the waits of `setTimeout`. @type {string[]} */
   timeouts = [];
   isCancelled = false;
+  /** Whether the function has seen its cancellation in `cx.isCancelled`. */
+  knowsOfCancellation = false;
+  /** The workflows of the children that the cancellation has stopped. @type {Set<string>} */
+  stoppedWorkflows = new Set();
+  /** Whether the log says already that a child of these workflows wasn't started. */
+  hasSkippedChild = false;
+  /** The arguments with which the run begins anew when the function has returned. @type {string | undefined} */
+  nextArgs;
   /** The waits that will throw `Cancelled` when no work is under way. @type {((error: Error) => void)[]} */
   interrupted = [];
   /** How often waits have thrown `Cancelled`. From the first time on, the function is cleaning up. */
@@ -100,8 +115,10 @@ export class Execution {
   #fault;
   /** The calls of the current stretch. @type {Call[]} */
   #calls = [];
-  /** In a replay, the positions of the calls that the function hasn't made yet. @type {Set<number> | null} */
+  /** In a replay, the calls that the function hasn't made yet, with null for the others. @type {(Call | null)[] | null} */
   #unmatched = null;
+  /** The position of the first call in `#unmatched`. */
+  #firstUnmatched = 0;
   /** The position of the last call in its stretch. */
   #position = 0;
 
@@ -124,7 +141,11 @@ export class Execution {
   }
 
   get #isWorking() {
-    return [...this.waits.values()].some((wait) => wait.isWork);
+    return this.waits.size > 0 && this.waits.values().some((wait) => wait.isWork);
+  }
+
+  get isCleaningUp() {
+    return this.knowsOfCancellation || this.interruptions > 0;
   }
 
   get isOver() {
@@ -133,9 +154,11 @@ export class Execution {
 
   /** @param {Stretch} stretch */
   replay(stretch) {
-    const unmatched = (this.#unmatched = new Set(stretch.calls.keys()));
+    this.#unmatched = stretch.calls.slice();
+    this.#firstUnmatched = 0;
     const drawn = this.#execute(stretch, stretch.seed ?? "");
-    for (const position of unmatched) throw this.fail(`the code no longer does "${stretch.calls[position][0]}"`);
+    const omitted = stretch.calls[this.#firstUnmatched];
+    if (omitted) throw this.fail(`the code no longer does "${omitted[0]}". ${TOP_LEVEL_ADVICE}`);
     if (this.isOver) throw this.fail("the code ends where the run has waited");
     if (drawn !== (stretch.drawn ?? 0)) throw this.fail("the code draws other random numbers than the run did");
   }
@@ -143,7 +166,8 @@ export class Execution {
   /** Executes a new stretch, and returns its record. @type {(after: string, value: unknown) => Stretch} */
   advance(after, value) {
     this.#unmatched = null;
-    const [stretch, seed] = [{ time: Date.now(), after, value, calls: [] }, native.id()];
+    const stretch = { time: Date.now(), after, value, calls: [] };
+    const seed = native.id();
     const drawn = this.#execute(stretch, seed);
     return drawn ? { ...stretch, seed, drawn } : stretch;
   }
@@ -154,32 +178,43 @@ export class Execution {
     this.#calls = calls;
     native.enterStretch(time, seed, this.#unmatched !== null);
     setCurrent(this);
-    for (const part of [() => this.#deliver(after, value), native.runJobs, () => this.#stopWaiting()]) {
-      try {
-        part();
-      } catch (error) {
-        this.fail(native.describeError(error));
-      }
-    }
+    this.#attempt(() => this.#deliver(after, value));
+    this.#attempt(native.runJobs);
+    if (this.waits.size > 0 || this.interrupted.length > 0) this.#attempt(this.#stopWaiting);
     setCurrent(null);
     const drawn = native.leaveStretch();
     // As in Node.js, an error must have its handler when the jobs end. Otherwise half of a branch would take effect.
-    for (const error of native.takeUnhandled()) if (!isEnding(error)) this.fail(native.describeError(error));
+    const errors = native.takeUnhandled();
+    if (!errors.every(isEnding)) this.fail(native.describeError(errors.find((error) => !isEnding(error))));
     if (this.#fault) throw this.fail("");
     return drawn;
+  }
+
+  /** @param {() => void} part */
+  #attempt(part) {
+    try {
+      part.call(this);
+    } catch (error) {
+      this.fail(native.describeError(error));
+    }
   }
 
   /** @type {(after: string, value: unknown) => void} */
   #deliver(after, value) {
     if (after === START) {
-      const [run, args] = [this.workflow.run, this.workflow.args.parse(String(value), "arguments")];
+      const { run } = this.workflow;
+      const args = this.workflow.args.parse(String(value), "arguments");
       (async () => Reflect.apply(run, undefined, [this.cx, args]))().then(
         (value) => (this.outcome = { value }),
         (error) => (isEnding(error) ? (this.outcome = { error }) : this.fail(native.describeError(error))),
       );
     } else if (after === CANCEL) {
       this.isCancelled = true;
-      for (const wait of this.waits.values()) if (wait.message && !wait.interrupt) wait.isWork = true;
+      for (const wait of this.waits.values()) {
+        if (!wait.child || this.isCleaningUp) continue;
+        wait.isWork = true;
+        this.stoppedWorkflows.add(wait.child);
+      }
     } else {
       const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
@@ -190,7 +225,8 @@ export class Execution {
 
   /**
    * Keeps time and signals from continuing a function that has ended or was cancelled. A cancelled one learns of that
-   * once it knows what its requests and children have done, so that it can undo this.
+   * once it knows what its requests and children have done, so that it can undo this. So do the other branches of a
+   * function that has thrown.
    */
   #stopWaiting() {
     while (this.isCancelled || this.outcome) {
@@ -198,7 +234,7 @@ export class Execution {
         if (interrupt) this.interrupted.push(interrupt);
         if (interrupt || (this.outcome && !isWork)) this.waits.delete(id);
       }
-      const mayThrow = !this.outcome || (this.isCancelled && this.interruptions === 0);
+      const mayThrow = !this.outcome || ((this.isCancelled || "error" in this.outcome) && this.interruptions === 0);
       if (!mayThrow || this.#isWorking || this.interrupted.length === 0) return;
       if (++this.interruptions > INTERRUPTIONS_MAX)
         throw this.fail("the code keeps waiting after `Cancelled`: rethrow it");
@@ -225,7 +261,7 @@ export class Execution {
     const recorded = this.#unmatched && this.#calls[this.#match(this.#unmatched, label, hash)];
     this.hasChanged = recorded !== null && recorded[1] !== hash;
     if (recorded) {
-      const [, oldHash, result, error] = recorded;
+      const { 1: oldHash, 2: result, 3: error } = recorded;
       if (this.hasChanged && !HARMLESS.test(label)) this.#replaced.add(`${oldHash} ${label}`);
       if (error) throw unpackError(error);
       return /** @type {T} */ (unpack(result));
@@ -247,17 +283,24 @@ export class Execution {
     }
   }
 
-  /** @type {(unmatched: Set<number>, label: string, hash: number) => number} */
+  /** @type {(unmatched: (Call | null)[], label: string, hash: number) => number} */
   #match(unmatched, label, hash) {
-    let candidates = [];
-    for (const position of unmatched) {
-      if (this.#calls[position][0] !== label) continue;
-      candidates.push(position);
-      if (this.#calls[position][1] !== hash) continue;
-      candidates = [position];
-      break;
-    }
-    const found = candidates[0];
+    let found = this.#firstUnmatched;
+    while (found < unmatched.length && (unmatched[found]?.[0] !== label || unmatched[found]?.[1] !== hash)) found++;
+    if (found === unmatched.length) found = this.#findChanged(unmatched, label);
+    unmatched[found] = null;
+    while (unmatched[this.#firstUnmatched] === null) this.#firstUnmatched++;
+    return (this.#position = found);
+  }
+
+  /**
+   * Returns the position of a call that had other arguments.
+   * @type {(unmatched: (Call | null)[], label: string) => number}
+   */
+  #findChanged(unmatched, label) {
+    const candidates = [];
+    for (let at = this.#firstUnmatched; at < unmatched.length; at++)
+      if (unmatched[at]?.[0] === label) candidates.push(at);
     if (candidates.length > 1) {
       // Statements that have changed equally many rows can stand for each other.
       const results = candidates.map((position) => this.#calls[position][2]);
@@ -265,13 +308,10 @@ export class Execution {
         throw this.fail(`"${label}" has changed, and the run did that ${candidates.length} times in this step`);
       }
     } else if (candidates.length === 0) {
-      const [next] = unmatched;
-      throw this.fail(
-        `the code does "${label}", where the run did ${next === undefined ? "nothing" : `"${this.#calls[next][0]}"`}`,
-      );
+      const next = unmatched[this.#firstUnmatched];
+      throw this.fail(`the code does "${label}", where the run did ${next ? `"${next[0]}"` : "nothing"}`);
     }
-    unmatched.delete(found);
-    return (this.#position = found);
+    return candidates[0];
   }
 
   /**
@@ -281,17 +321,18 @@ export class Execution {
    * @param {(call: string) => string | null} setTimer Sets the timer that ends the wait, and returns the timer's id.
    */
   wait(wait, hash, setTimer) {
-    const id = () => `${this.step}.${this.#position + 1}`;
     this.call(wait.label, hash, () => {
-      this.run.waits[id()] = {
-        label: wait.label,
-        message: wait.message,
-        timer: setTimer(wakeCall(this.run, { wait: id() })),
-      };
+      const id = this.#lastId;
+      this.run.waits[id] = { label: wait.label, message: wait.message, timer: setTimer(wakeCall(this.run, id)) };
       return null;
     });
-    this.waits.set(id(), wait);
-    return id();
+    const id = this.#lastId;
+    this.waits.set(id, wait);
+    return id;
+  }
+
+  get #lastId() {
+    return `${this.step}.${this.#position + 1}`;
   }
 
   /** Gives up a wait. Returns false if it has ended. @type {(id: string, label: string) => boolean} */

@@ -8,11 +8,12 @@ import { completeRequest } from "../http.js";
 import { currentFor, wakeCall } from "./execution.js";
 import { native } from "./native.js";
 import { pack, unpack } from "./values.js";
-import { Request, Response, contentOf } from "./web/messages.js";
+import { setReceived } from "./web/headers.js";
+import { Request, Response, contentOf, signalOf } from "./web/messages.js";
 
 /** @import { Execution } from "./execution.js" */
 /**
- * @typedef {{status?: number, error?: string, mayHaveArrived: boolean, headers: [string, string][], body: string |
+ * @typedef {{status?: number, error?: string, mayHaveArrived: boolean, headers: string, body: string |
  *   Uint8Array}} Answer
  */
 
@@ -27,17 +28,18 @@ const PAUSE_MS = 60_000;
 
 /** @type {(input: unknown, options?: import("./web/messages.js").RequestOptions) => Promise<Response>} */
 export function fetch(input, options) {
-  // A library may turn the error into a result, so the log gets it too.
-  const failing = (/** @type {unknown} */ error) => (native.log(`fetch() has failed: ${Object(error).message}`), error);
-  return new Promise((resolve, reject) => {
-    try {
-      begin(currentFor("fetch()", "cx.fetch()"), new Request(input, options), resolve, (error) =>
-        reject(failing(error)),
-      );
-    } catch (error) {
-      throw failing(error);
-    }
-  });
+  const { promise, resolve, reject } = Promise.withResolvers();
+  const fail = (/** @type {unknown} */ error) => {
+    // A library may turn the error into a result, so the log gets it too.
+    native.log(`fetch() has failed: ${Object(error).message}`);
+    reject(error);
+  };
+  try {
+    begin(currentFor("fetch()", "cx.fetch()"), new Request(input, options), resolve, fail);
+  } catch (error) {
+    fail(error);
+  }
+  return promise;
 }
 
 /**
@@ -45,8 +47,9 @@ export function fetch(input, options) {
  *   void) => void}
  */
 function begin(execution, request, resolve, reject) {
-  const { method, url, signal, headers, settings } = request;
-  signal.throwIfAborted();
+  const { method, url, headers, settings } = request;
+  const signal = signalOf(request);
+  signal?.throwIfAborted();
   const body = contentOf(request) ?? undefined;
   const hash = native.hash(native.hash(0, url), typeof body === "object" ? body.toBase64() : (body ?? ""));
   // A later version of the library may choose another key, but a repetition must have the first one.
@@ -54,7 +57,7 @@ function begin(execution, request, resolve, reject) {
   if (key) headers.set(KEY, key);
   /** @type {(call: string) => string} */
   const send = (call) => {
-    const sent = Object.fromEntries([...headers].filter(([name]) => !OWN_HEADERS.includes(name)));
+    const sent = Object.fromEntries([...headers].filter((header) => !OWN_HEADERS.includes(header[0])));
     return native.fetch(completeRequest({ ...settings, url, method, headers: sent, body }), call);
   };
   const isRead = method === "GET" || method === "HEAD";
@@ -71,14 +74,15 @@ function begin(execution, request, resolve, reject) {
     take(isRepeated) {
       const bytes = native.answerBytes();
       // The timer of a pause has no answer.
-      const [answer, hasPaused] = [parseAnswer(bytes), isRepeated && bytes.length === 0];
+      const hasPaused = isRepeated && bytes.length === 0;
+      const answer = parseAnswer(bytes);
       if (hasPaused) answer.error = TOO_LATE;
       answer.mayHaveArrived ||= isRepeated;
       if (!mayRepeat || isTooLate() || !leavesDoubt(answer, isRepeated)) {
-        return { value: { ...answer, body: pack(answer.body) } };
+        return { value: Object.assign(answer, { body: pack(answer.body) }) };
       }
       if (hasPaused && hasChanged) throw execution.fail(`"${wait.label}" must be sent again, but has changed`);
-      const call = wakeCall(execution.run, { wait: id, isRepeated: true });
+      const call = wakeCall(execution.run, id, true);
       execution.run.waits[id].timer = hasPaused ? send(call) : native.after(PAUSE_MS, call);
       return undefined;
     },
@@ -88,8 +92,14 @@ function begin(execution, request, resolve, reject) {
       if (key && leavesDoubt(answer, true)) execution.doubts.set(key, firstSent);
       if (wait.isWork && (!status || status >= 500 || [408, 409, 429].includes(status)))
         execution.retryStep = execution.step;
-      if (status) return resolve(Object.assign(new Response(unpack(body), { status, headers }, true), { url }));
-      const message = `${wait.label}: ${error}${mayHaveArrived ? "; the request may have arrived" : ""}`;
+      if (status) {
+        const response = new Response(unpack(body), { status }, true);
+        response.url = url;
+        setReceived(response.headers, headers);
+        return resolve(response);
+      }
+      // Packages such as p-retry know errors of the network by this form, which is that of Chrome.
+      const message = `Failed to fetch (${wait.label}: ${error}${mayHaveArrived ? "; the request may have arrived" : ""})`;
       reject(Object.assign(new TypeError(message), { mayHaveArrived }));
     },
   };
@@ -97,7 +107,7 @@ function begin(execution, request, resolve, reject) {
   const { hasChanged } = execution;
   execution.fetches++;
   if (isRead) {
-    signal.addEventListener("abort", () => execution.abandon(id, "abort") && reject(signal.reason));
+    signal?.addEventListener("abort", () => execution.abandon(id, "abort") && reject(signal.reason));
   }
 }
 
@@ -117,16 +127,26 @@ function parseAnswer(bytes) {
   let end = bytes.indexOf(10);
   while (end >= 0 && bytes[end + 1] !== 10) end = bytes.indexOf(10, end + 1);
   if (end < 0)
-    return { error: "the answer doesn't fit the module's memory", mayHaveArrived: true, headers: [], body: "" };
-  const split = (/** @type {string} */ line, at = line.indexOf(":", 1)) => [
-    line.slice(0, at),
-    line.slice(at + 1).trim(),
-  ];
-  const lines = native.decodeUtf8(bytes.subarray(0, end), false).split("\n");
-  const fields = /** @type {[string, string][]} */ (lines.map((line) => split(line)));
-  const { ":status": status, ":error": error, ":arrived": arrived } = Object.fromEntries(fields);
-  const [content, headers] = [bytes.subarray(end + 2), fields.filter(([name]) => name[0] !== ":")];
+    return { error: "the answer doesn't fit the module's memory", mayHaveArrived: true, headers: "", body: "" };
+  // The node's own fields, such as `:status`, come first.
+  let headers = native.decodeUtf8(bytes.subarray(0, end + 1), false);
+  /** @type {Record<string, string | undefined>} */
+  const own = {};
+  while (headers[0] === ":") {
+    const colon = headers.indexOf(":", 1);
+    const next = headers.indexOf("\n") + 1;
+    own[headers.slice(1, colon)] = headers.slice(colon + 1, next).trim();
+    headers = headers.slice(next);
+  }
+  const { status, error, arrived } = own;
+  const content = bytes.subarray(end + 2);
   const text = native.decodeUtf8(content, false);
   const body = text.includes("\ufffd") || text.includes("\0") ? content : text;
-  return { status: status ? Number(status) : undefined, error, mayHaveArrived: arrived !== "no", headers, body };
+  return {
+    status: status ? Number(status) : undefined,
+    error,
+    mayHaveArrived: arrived !== "no",
+    headers: headers.trimEnd(),
+    body,
+  };
 }

@@ -8,7 +8,9 @@
 
 import { Declaration } from "../functions.js";
 import { define } from "../globals/missing.js";
+import { setTag } from "../globals/webidl.js";
 import { t } from "../types.js";
+import { watchCombinators } from "./combinators.js";
 import { contextOfRun, withRuns } from "./context.js";
 import { fetch } from "./fetch.js";
 import { native } from "./native.js";
@@ -16,15 +18,19 @@ import { operatorFunctions } from "./operator.js";
 import { FORGET, WAKE, beginRuns, forgetEndedRuns, register, wake } from "./runs.js";
 import { journalStatements } from "./statements.js";
 import { clearTimeout, setTimeout } from "./timeouts.js";
-import { AbortController, AbortSignal, Event, EventTarget } from "./web/events.js";
+import { AbortController, AbortSignal, CustomEvent, Event, EventTarget } from "./web/events.js";
 import { Headers } from "./web/headers.js";
 import { FormData, Request, Response } from "./web/messages.js";
 
-const classes = { AbortController, AbortSignal, Event, EventTarget, FormData, Headers, Request, Response };
-for (const [name, value] of Object.entries({ ...classes, clearTimeout, fetch, setTimeout }))
+const classes = { AbortController, AbortSignal, CustomEvent, Event, EventTarget, FormData, Headers, Request, Response };
+Object.values(classes).forEach(setTag);
+// Libraries measure the time between their attempts with this clock.
+const performance = { timeOrigin: 0, now: () => Date.now() };
+for (const [name, value] of Object.entries({ ...classes, clearTimeout, fetch, performance, setTimeout }))
   define(globalThis, name, value);
 native.joinSchemes();
 journalStatements();
+watchCombinators();
 
 native.declareWorkflows = (workflows, plain) => {
   const cx = withRuns(plain);

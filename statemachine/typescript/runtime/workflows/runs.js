@@ -6,9 +6,9 @@
 
 import { Refusal } from "../errors.js";
 import { asType, t } from "../types.js";
-import { CANCEL, Execution, START, wakeCall } from "./execution.js";
+import { CANCEL, Execution, START, TOP_LEVEL_ADVICE, wakeCall } from "./execution.js";
 import { native } from "./native.js";
-import { change, findRun, journalOf, select } from "./tables.js";
+import { change, findRun, hasMessage, journalOf, select } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
 /** @import { Run } from "./tables.js" */
@@ -35,7 +35,7 @@ export const WAKE = { run: t.string, wait: asType(t.string.optional()), isRepeat
 let workflows = new Map();
 /** @type {(execution: Execution) => object} */
 let createContext;
-/** The runs that this call has started, with their arguments. @type {[Run, string][]} */
+/** The runs that this call has started, with their arguments. @type {[Activation, string][]} */
 let newRuns = [];
 
 /** @type {(named: [string, Declaration][], context: typeof createContext) => void} */
@@ -59,6 +59,8 @@ export function start(declaration, args, { id, user, parent }) {
     throw new TypeError(`the id of a run must be a text of 1 to ${ID_BYTES_MAX} bytes`);
   }
   if (existing && existing.workflow !== workflow) throw new TypeError(`a run of ${existing.workflow} has this id`);
+  if (existing && isCancelled(existing))
+    throw new TypeError(`the run ${JSON.stringify(id)} was cancelled, and an id starts only one run: use another id`);
   if (existing) return id;
   /** @type {Run} */
   const run = {
@@ -79,15 +81,26 @@ export function start(declaration, args, { id, user, parent }) {
     parent,
     run.started_ms,
   );
-  newRuns.push([run, json]);
-  native.noteNewRuns();
+  beginSoon(new Activation(run, []), json);
   return id;
+}
+
+/** @type {(activation: Activation, args: string) => void} */
+function beginSoon(activation, args) {
+  newRuns.push([activation, args]);
+  native.noteNewRuns();
+}
+
+/** Whether a run has ended by a cancellation, or is about to. @type {(run: Run) => boolean} */
+function isCancelled({ id, status }) {
+  const cleansUp = () =>
+    select("select 1 from rsm_steps where run = ? and stretch ->> 'after' = ?", id, CANCEL).length > 0;
+  return status === "cancelled" || hasMessage(id, CANCEL_MESSAGE) || cleansUp();
 }
 
 /** Executes the first stretch of each new run, also of those that these start. */
 export function beginRuns() {
-  for (const [run, args] of newRuns) {
-    const activation = new Activation(run, []);
+  for (const [activation, args] of newRuns) {
     activation.advance(START, args);
     activation.finish();
   }
@@ -122,9 +135,7 @@ export function send(id, name, json) {
     throw new RangeError(`${MESSAGES_MAX} signals wait for this run already`);
   }
   // If a message of the same kind is pending, its timer serves this one too.
-  const isFirst = name.startsWith(CHILD)
-    ? !has("and name glob ? limit 1", `${CHILD}*`)
-    : !has("and name = ? limit 1", name);
+  const isFirst = name.startsWith(CHILD) ? !has("and name glob ? limit 1", `${CHILD}*`) : !hasMessage(id, name);
   if (name === CANCEL_MESSAGE && !isFirst) return true;
   const number = "select coalesce(max(number), 0) + 1 from rsm_messages where run = ?";
   change(`insert into rsm_messages values (?, (${number}), ?, ?)`, id, id, name, json);
@@ -138,8 +149,12 @@ export function send(id, name, json) {
  * @type {(run: Run, status: Run["status"], result: string | null) => void}
  */
 export function end(run, status, result) {
-  for (const { timer } of Object.values(run.waits)) if (timer) native.cancel(timer);
-  for (const table of ["rsm_steps", "rsm_messages"]) change(`delete from ${table} where run = ?`, run.id);
+  dropJournal(run);
+  /** @type {{name: string}[]} */
+  const unread = select("select name from rsm_messages where run = ?", run.id);
+  if (unread.length > 0) change("delete from rsm_messages where run = ?", run.id);
+  const signal = status === "done" && unread.find(({ name }) => !name.startsWith("$"));
+  if (signal) native.log(`run ${JSON.stringify(run.id)} has ended without taking the signal ${signal.name}`);
   change(
     "update rsm_runs set status = ?, result = ?, ended_ms = ?, waits = '{}' where id = ?",
     status,
@@ -149,6 +164,12 @@ export function end(run, status, result) {
   );
   if (run.parent !== null) send(run.parent, CHILD + run.id, JSON.stringify([status, result]));
   native.every(HOUR_MS, `{"${FORGET}":{}}`);
+}
+
+/** @type {(run: Run) => void} */
+function dropJournal(run) {
+  for (const { timer } of Object.values(run.waits)) if (timer) native.cancel(timer);
+  change("delete from rsm_steps where run = ?", run.id);
 }
 
 /** @type {(run: Run) => void} */
@@ -180,9 +201,9 @@ export class Activation {
       this.execution.replay(JSON.parse(stretch));
       this.#journalBytes += bytes;
     }
-    for (const [id, { label }] of this.execution.waits) {
+    this.execution.waits.forEach(({ label }, id) => {
       if (!(id in run.waits)) throw this.execution.fail(`the code waits for "${label}", which the run has given up`);
-    }
+    });
   }
 
   /** Executes and stores a new stretch. @type {(after: string, value: unknown) => void} */
@@ -195,11 +216,16 @@ export class Activation {
     // A run that is at a limit can still clean up after its cancellation.
     const room = execution.isCancelled ? 1.1 : 1;
     const { step, fetches, rows } = execution;
-    const shares = [step / STEPS_MAX, fetches / FETCHES_MAX, rows / ROWS_MAX, this.#journalBytes / JOURNAL_BYTES_MAX];
-    if (Math.max(...shares) > room) {
+    const share = Math.max(
+      step / STEPS_MAX,
+      fetches / FETCHES_MAX,
+      rows / ROWS_MAX,
+      this.#journalBytes / JOURNAL_BYTES_MAX,
+    );
+    if (share > room) {
       throw execution.fail(
-        `the journal is too long: it may have ${STEPS_MAX} steps, ${FETCHES_MAX} fetches, ${ROWS_MAX} rows and 4 MiB. ` +
-          "Move parts into children with cx.run(), or let the run return after cx.start() of a successor",
+        `the journal is too long: it may have ${STEPS_MAX} steps, ${FETCHES_MAX} fetches, ${ROWS_MAX} rows or statements, and 4 MiB. ` +
+          "Move parts into children with cx.run(), or return after cx.start(itself, args, { id: cx.runId })",
       );
     }
     change("insert into rsm_steps values (?, ?, ?)", execution.run.id, execution.step, json);
@@ -209,25 +235,37 @@ export class Activation {
   deliverMessages() {
     const { execution } = this;
     const { run, waits } = execution;
+    if (execution.isOver || select("select 1 from rsm_messages where run = ? limit 1", run.id).length === 0) return;
     while (!execution.isOver && this.#delivered < MESSAGES_AT_ONCE) {
       const signals = [];
-      for (const { interrupt, message } of waits.values()) if (interrupt && message) signals.push(message);
+      for (const { takesSignal, message } of waits.values()) if (takesSignal?.()) signals.push(message);
       /** @type {{number: number, name: string, value: string}[]} */
       const [message] = select(NEXT_MESSAGE, run.id, JSON.stringify(signals));
       if (!message) return;
       change("delete from rsm_messages where run = ? and number = ?", run.id, message.number);
       if (++this.#delivered === MESSAGES_AT_ONCE) native.after(0, wakeCall(run));
-      // The newest step gets a signal, because an older wait may have lost a `Promise.race`.
+      // The newest step gets a signal, because an older wait may be in a function that has lost a `Promise.race`.
       let receiver = "";
       waits.forEach((wait, id) => {
-        if (wait.message === message.name && (!receiver || parseInt(id) > parseInt(receiver))) receiver = id;
+        const fits = wait.message === message.name && wait.takesSignal?.() !== false;
+        if (fits && (!receiver || parseInt(id) > parseInt(receiver))) receiver = id;
       });
       if (receiver) this.advance(receiver, message.value);
       else if (message.name === CANCEL_MESSAGE) {
-        if (execution.interruptions === 0) cancelChildren(run);
+        if (!execution.isCleaningUp) cancelChildren(run);
         this.advance(CANCEL, undefined);
       }
     }
+  }
+
+  /** Empties the journal. The run keeps its id, its parent and its messages. @param {string} args */
+  #beginAnew(args) {
+    const { run, isCancelled } = this.execution;
+    if (isCancelled || hasMessage(run.id, CANCEL_MESSAGE)) return end(run, "cancelled", null);
+    dropJournal(run);
+    const next = new Activation({ ...run, waits: {} }, []);
+    next.#delivered = this.#delivered;
+    beginSoon(next, args);
   }
 
   /** Ends the run, or stores what it waits for. */
@@ -236,6 +274,7 @@ export class Activation {
     const { execution } = this;
     const { run, outcome, waits, workflow } = execution;
     if (outcome && execution.isOver) {
+      if ("value" in outcome && execution.nextArgs !== undefined) return this.#beginAnew(execution.nextArgs);
       if ("value" in outcome)
         return end(run, "done", workflow.returns === t.void ? null : workflow.returns.stringify(outcome.value));
       const { error } = outcome;
@@ -244,8 +283,12 @@ export class Activation {
         : end(run, "cancelled", null);
     }
     if (waits.size === 0)
-      throw execution.fail("the run waits for a promise that no fetch, timer, signal or child will settle");
-    for (const [id, { timer }] of Object.entries(run.waits).filter(([id]) => !waits.has(id))) {
+      throw execution.fail(
+        `the run waits for a promise that no fetch, timer, signal or child will settle. ${TOP_LEVEL_ADVICE}`,
+      );
+    for (const id of Object.keys(run.waits)) {
+      if (waits.has(id)) continue;
+      const { timer } = run.waits[id];
       if (timer) native.cancel(timer);
       delete run.waits[id];
     }

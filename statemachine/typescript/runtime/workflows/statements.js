@@ -47,12 +47,12 @@ export function journalStatements() {
     prototype[name] = function (type) {
       const execution = current;
       if (!execution) return perform.call(this, type);
-      const [text, parameters] = native.describeSql(this);
-      const [words, hash] = labelOf(text);
+      const { 0: text, 1: parameters } = native.describeSql(this);
+      const { 0: words, 1: hash } = labelOf(text);
       const label = name === "run" ? words : `${words}: ${name}${type ? "" : ` untyped #${hash}`}`;
       const result = execution.call(label, (hash ^ parameters) >>> 0, () => perform.call(this, type));
       const rows = name === "all" || name === "arrays" ? result : name === "first" && result === null ? [] : [result];
-      if (name !== "run") execution.rows += rows.length;
+      execution.rows += rows.length || 1;
       const misfit = type && execution.isReplaying && findMisfit(rows, type);
       if (misfit) throw execution.fail(`the rows that the run has read don't fit: ${misfit}`);
       return result;

@@ -58,7 +58,7 @@ export function change(text, ...parameters) {
 export function selectRuns(condition, ...parameters) {
   /** @type {Run[]} */
   const runs = select(`select * from rsm_runs where ${condition}`, ...parameters);
-  for (const run of runs) run.waits = JSON.parse(String(run.waits));
+  runs.forEach((run) => (run.waits = JSON.parse(String(run.waits))));
   return runs;
 }
 
@@ -74,3 +74,7 @@ export function findRun(id) {
  */
 export const journalOf = (id) =>
   select("select stretch, octet_length(stretch) bytes from rsm_steps where run = ? order by number", id);
+
+/** Whether a message with this name waits for a run. @type {(id: string, name: string) => boolean} */
+export const hasMessage = (id, name) =>
+  select("select 1 from rsm_messages where run = ? and name = ? limit 1", id, name).length > 0;

@@ -3,7 +3,7 @@
 import { current, currentFor } from "./execution.js";
 import { native } from "./native.js";
 
-const [PAUSE_MAX_MS, LATE_PAUSES_MAX] = [60_000, 10];
+const [PAUSE_MAX_MS, CLEAN_UP_PAUSE_MAX_MS, LATE_PAUSES_MAX] = [60_000, 3_600_000, 20];
 
 /**
  * Whether a timeout is a pause between a library's attempts, or within a clean-up. The limits tell these from deadlines
@@ -11,8 +11,11 @@ const [PAUSE_MAX_MS, LATE_PAUSES_MAX] = [60_000, 10];
  * @type {(execution: import("./execution.js").Execution, ms: number) => boolean}
  */
 function isPauseInWork(execution, ms) {
-  if (ms > PAUSE_MAX_MS || (execution.retryStep !== execution.step && execution.interruptions === 0)) return false;
-  return !(execution.outcome || execution.isCancelled) || ++execution.latePauses <= LATE_PAUSES_MAX;
+  const isPause =
+    execution.interruptions > 0
+      ? ms <= CLEAN_UP_PAUSE_MAX_MS
+      : ms <= PAUSE_MAX_MS && execution.retryStep === execution.step;
+  return isPause && execution.latePauses < LATE_PAUSES_MAX;
 }
 
 /** @type {(callback: (...args: unknown[]) => void, ms?: number, ...args: unknown[]) => number} */
@@ -20,7 +23,16 @@ export function setTimeout(callback, ms, ...args) {
   const execution = currentFor("setTimeout()", "cx.after()");
   if (typeof callback !== "function") throw new TypeError("the first argument of setTimeout() must be a function");
   const delay = Number.isFinite(Number(ms)) ? Number(ms) : 0;
-  const wait = { label: "setTimeout", end: () => callback(...args), isWork: isPauseInWork(execution, delay) };
+  const isWork = isPauseInWork(execution, delay);
+  if (!isWork && execution.interruptions > 0 && execution.outcome)
+    native.log(
+      `run ${JSON.stringify(execution.run.id)} has ended, and its clean-up loses a setTimeout() of ${delay} ms`,
+    );
+  const end = () => {
+    if (isWork && (execution.outcome || execution.isCancelled)) execution.latePauses++;
+    callback(...args);
+  };
+  const wait = { label: "setTimeout", end, isWork };
   return execution.timeouts.push(execution.wait(wait, delay, (call) => native.after(delay, call)));
 }
 

@@ -33,7 +33,7 @@ export function pack(value) {
 export function unpack(packed) {
   if (typeof packed !== "object" || packed === null) return packed;
   if (!Array.isArray(packed)) return mapValues(packed, unpack);
-  const [kind, content] = packed;
+  const { 0: kind, 1: content } = packed;
   if (kind === PLAIN) return content;
   if (kind === LIST) return content.map(unpack);
   if (kind === BYTES) return Uint8Array.fromBase64(content);

@@ -282,3 +282,14 @@ fn page_gets_javascript_for_its_typescript() {
     project.write("web/index.html", "<script src=old.js></script>");
     assert!(project.page().unwrap().warnings[0].contains("lib.ts:1:"), "TypeScript that isn't loaded stops no build");
 }
+
+#[test]
+fn calls_that_wait_are_named_unless_the_service_has_workflows() {
+    let source = "import 'a'; export const own = (fetch) => fetch();\nfetch('');\nsetTimeout(own);";
+    let project = Files::new(&[("app/app.ts", source), ("node_modules/a/index.js", "fetch(process.env.NODE_ENV)")]);
+    let warnings = project.collect().unwrap().warnings();
+    let places = Vec::from_iter(warnings.iter().map(|warning| warning.split_once(" throws").unwrap().0));
+    assert_eq!(places, ["app.ts:2: fetch()", "app.ts:3: setTimeout()"]);
+    project.write("app/app.ts", format!("export {{ workflow }} from 'replicator'; {source}"));
+    assert!(project.collect().unwrap().warnings().is_empty());
+}

@@ -10,11 +10,17 @@ export class Event {
   defaultPrevented = false;
   /** @type {EventTarget | null} */
   target = null;
+  /** @type {EventTarget | null} */
+  currentTarget = null;
+  /** The clock stands still during a step. */
+  timeStamp = 0;
 
   /** @param {string} type */
-  constructor(type, { cancelable = false } = {}) {
+  constructor(type, { bubbles = false, cancelable = false, composed = false } = {}) {
     this.type = String(type);
+    this.bubbles = bubbles;
     this.cancelable = cancelable;
+    this.composed = composed;
   }
 
   preventDefault() {
@@ -25,6 +31,17 @@ export class Event {
 
   stopImmediatePropagation() {
     Reflect.set(this, IS_STOPPED, true);
+  }
+}
+
+export class CustomEvent extends Event {
+  /**
+   * @param {string} type
+   * @param {{detail?: unknown, cancelable?: boolean}} [options]
+   */
+  constructor(type, options) {
+    super(type, options);
+    this.detail = options?.detail ?? null;
   }
 }
 
@@ -47,7 +64,7 @@ export class EventTarget {
 
   /** @param {Event} event */
   dispatchEvent(event) {
-    event.target = this;
+    event.target = event.currentTarget = this;
     for (const known of this.#listeners) {
       const { type, listener, once } = known;
       if (type !== event.type || !this.#listeners.includes(known) || IS_STOPPED in event) continue;
@@ -56,6 +73,7 @@ export class EventTarget {
       else listener.handleEvent(event);
     }
     Reflect.deleteProperty(event, IS_STOPPED);
+    event.currentTarget = null;
     return !event.defaultPrevented;
   }
 }
@@ -65,7 +83,21 @@ export class AbortSignal extends EventTarget {
   /** @type {unknown} */
   reason;
   /** @type {((event: Event) => void) | null} */
-  onabort = null;
+  #handler = null;
+
+  get onabort() {
+    return this.#handler;
+  }
+
+  set onabort(handler) {
+    this.#handler = handler;
+    this.addEventListener("abort", this.#callHandler);
+  }
+
+  /** @param {Event} event */
+  #callHandler(event) {
+    this.#handler?.(event);
+  }
 
   /** @param {unknown} [reason] */
   static abort(reason) {
@@ -99,9 +131,7 @@ export class AbortSignal extends EventTarget {
 /** @type {(signal: AbortSignal, reason?: unknown) => void} */
 function abort(signal, reason = new DOMException("This operation was aborted", "AbortError")) {
   if (signal.aborted) return;
-  const event = Object.assign(new Event("abort"), { target: Object.assign(signal, { aborted: true, reason }) });
-  signal.onabort?.(event);
-  signal.dispatchEvent(event);
+  Object.assign(signal, { aborted: true, reason }).dispatchEvent(new Event("abort"));
 }
 
 export class AbortController {

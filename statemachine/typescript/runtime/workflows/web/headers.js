@@ -15,16 +15,39 @@ function normalValue(name, value) {
   return text;
 }
 
+/**
+ * Gives empty headers the lines of an answer, which the node has checked.
+ * @type {(headers: Headers, lines: string) => void}
+ */
+export let setReceived;
+
 export class Headers {
-  /** @type {Map<string, string[]>} */
-  #values = new Map();
+  /** Each replay makes all answers again, so their lines are parsed only if they are read. */
+  #lines = "";
+  /** @type {Map<string, string[]> | undefined} */
+  #parsed;
+
+  static {
+    setReceived = (headers, lines) => void (headers.#lines = lines);
+  }
+
+  get #values() {
+    if (this.#parsed) return this.#parsed;
+    this.#parsed = new Map();
+    if (this.#lines)
+      for (const line of this.#lines.split("\n")) {
+        const colon = line.indexOf(":");
+        this.#add(line.slice(0, colon).toLowerCase(), line.slice(colon + 1).trim());
+      }
+    return this.#parsed;
+  }
 
   /** @param {unknown} [given] */
   constructor(given) {
     if (given === undefined) return;
     if (typeof given !== "object" || given === null) throw new TypeError("headers must be an object, or pairs");
     if (#values in given) {
-      this.#values = new Map(given.#values);
+      this.#parsed = new Map(given.#values);
       return;
     }
     for (const pair of Symbol.iterator in given ? /** @type {Iterable<string[]>} */ (given) : Object.entries(given)) {
@@ -35,7 +58,11 @@ export class Headers {
 
   /** @type {(name: string, value: unknown) => void} */
   append(name, value) {
-    const [key, text] = [normalName(name), normalValue(name, value)];
+    this.#add(normalName(name), normalValue(name, value));
+  }
+
+  /** @type {(key: string, text: string) => void} */
+  #add(key, text) {
     this.#values.set(key, this.#values.get(key)?.concat(text) ?? [text]);
   }
 
@@ -93,9 +120,5 @@ export class Headers {
 
   [Symbol.iterator]() {
     return this.entries();
-  }
-
-  get [Symbol.toStringTag]() {
-    return "Headers";
   }
 }

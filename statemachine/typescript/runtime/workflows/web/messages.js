@@ -38,6 +38,8 @@ export class FormData {
 
 /** Returns the body of a message without using it up. @type {(message: Message) => string | Uint8Array | null} */
 export let contentOf;
+/** Returns the signal that a request was given. @type {(request: Request) => AbortSignal | undefined} */
+export let signalOf;
 
 class Message {
   /** @type {string | Uint8Array | null} */
@@ -66,6 +68,11 @@ class Message {
       const type = body instanceof URLSearchParams ? "application/x-www-form-urlencoded" : "text/plain";
       if (!keepsHeaders && !this.headers.has("content-type")) this.headers.set("content-type", `${type};charset=UTF-8`);
     }
+  }
+
+  /** Keeps the fields out of JSON, as in browsers: the headers and the URL may have credentials. */
+  toJSON() {
+    return {};
   }
 
   get body() {
@@ -107,6 +114,13 @@ class Message {
 }
 
 export class Request extends Message {
+  /** @type {AbortSignal | undefined} */
+  #signal;
+
+  static {
+    signalOf = (request) => request.#signal;
+  }
+
   /**
    * @param {unknown} input
    * @param {RequestOptions | null} [options]
@@ -128,15 +142,18 @@ export class Request extends Message {
     this.url = url.includes("{secret:") ? url : new URL(url).toString();
     /** @type {string} */
     this.method = method.toUpperCase();
-    /** @type {AbortSignal} */
-    this.signal = signal ?? model?.signal ?? new AbortSignal();
-    const { timeoutMs, atMostOnce, secretsIn } = { ...model?.settings, ...options };
+    this.#signal = signal ?? model?.signal;
+    const { timeoutMs, atMostOnce, secretsIn } = model ? { ...model.settings, ...options } : (options ?? {});
     /** @type {Settings} */
     this.settings = { timeoutMs, atMostOnce, secretsIn };
     if (this.body && (this.method === "GET" || this.method === "HEAD"))
       throw new TypeError("GET and HEAD can't have a body");
     if (redirect !== "follow")
       throw new TypeError(`the node follows redirects, so \`redirect\` can't be "${redirect}"`);
+  }
+
+  get signal() {
+    return (this.#signal ??= new AbortSignal());
   }
 
   clone() {
@@ -150,10 +167,23 @@ export class Response extends Message {
    * @param {{status?: number, statusText?: string, headers?: unknown}} [options]
    */
   constructor(body, { status = 200, statusText = "", headers } = {}, isReceived = false) {
-    super([204, 205, 304].includes(status) ? null : body, headers, isReceived);
+    const isEmpty = status === 204 || status === 205 || status === 304;
+    if (!isReceived && !(status >= 200 && status <= 599)) throw new RangeError("a status must be from 200 to 599");
+    if (!isReceived && isEmpty && body !== undefined && body !== null)
+      throw new TypeError(`a response with status ${status} can't have a body`);
+    super(isEmpty ? null : body, headers, isReceived);
     this.status = status;
     this.statusText = statusText;
     this.ok = status >= 200 && status < 300;
+  }
+
+  get type() {
+    return this.url ? "basic" : "default";
+  }
+
+  get redirected() {
+    if (this.url) throw new TypeError("the node doesn't tell whether it has followed a redirect");
+    return false;
   }
 
   /** @type {(value: unknown, options?: object) => Response} */

@@ -135,11 +135,10 @@ test("a cancellation waits for a library's next attempt", async () => {
   expect(await ann.notes()).toEqual(["paid", "over"]);
 });
 
-test("a second cancellation reaches a newer child", async () => {
+test("a cancellation during a request stops the next child", async () => {
   const { service, ann, answer, run } = await begun("delegating");
   await ann.cancel();
   await answer();
-  await ann.cancel();
   await service.advance({ ms: 1 });
   expect(await run()).toMatchObject({ status: "cancelled" });
 });
@@ -193,4 +192,69 @@ test("a changed order of steps repeats no request", async () => {
   await answer();
   await service.swap();
   await expect(service.advance({ ms: 1 })).rejects.toThrow('would repeat "POST');
+});
+
+for (const form of ["plain", "mapped", "reused"]) {
+  test(`a wait that has lost a race leaves the signal to the next race: ${form}`, async () => {
+    const { service, ann, answer, run } = await begun("subscribed", form);
+    await service.advance({ seconds: 1 });
+    await ann.tell({ id: "it", value: 1 });
+    await service.advance({ seconds: 1 });
+    await service.swap();
+    await answer();
+    expect(await run()).toMatchObject({ status: "done" });
+  });
+}
+
+test("a wait that is awaited again gets a signal that came before its timeout", async () => {
+  const { service, ann, run } = await begun("reminding");
+  await service.advance({ seconds: 1 });
+  await ann.tell({ id: "it", value: 7 });
+  await service.advance({ seconds: 10 });
+  expect(await run()).toMatchObject({ result: 7 });
+});
+
+test("a cancellation stops the later children of a fan-out", async () => {
+  const { service, ann } = await begun("batched");
+  await service.advance({ ms: 1_500 });
+  await ann.cancel();
+  await service.advance({ minutes: 1 });
+  expect(await ann.notes()).toEqual(["0"]);
+  expect(await service.logs()).toEqual(['run "it" is cancelled, so cx.run() starts no further scripted']);
+});
+
+test("a fault in the clean-up of a branch undoes its step", async () => {
+  const { service, ann } = await begun("careless");
+  await ann.cancel();
+  await expect(service.advance({ ms: 1 })).rejects.toThrow("UNIQUE");
+  expect(await ann.notes()).toEqual([]);
+});
+
+test("a refusal lets the other branches clean up", async () => {
+  const { service, ann, run } = await begun("holding");
+  await service.advance({ hours: 1 });
+  expect([(await run()).status, await ann.notes()]).toEqual(["refused", ["released"]]);
+});
+
+test("a run that begins anew keeps its signals, and not its journal", async () => {
+  const { service, ann, run } = await begun("summing");
+  for (const value of [1, 2, 4]) await ann.tell({ id: "it", value });
+  await service.advance({ seconds: 5 });
+  expect(await service.sql`select * from rsm_steps`).toHaveLength(2);
+  await ann.tell({ id: "it", value: 0 });
+  await service.advance({ seconds: 1 });
+  expect(await run()).toMatchObject({ result: "7" });
+});
+
+test("the id of a cancelled run is refused, before, during and after its clean-up", async () => {
+  const { service, ann, answer } = await begun("compensating");
+  await answer();
+  for (const next of [() => ann.cancel(), () => service.advance({ ms: 1 }), () => service.advance({ seconds: 5 })]) {
+    await next();
+    await expect(ann.begin({ name: "napping", text: "" })).rejects.toThrow("use another id");
+  }
+});
+
+test("too many writes in one run are an error with advice", async () => {
+  await expect((await begun("importing")).service.advance({ minutes: 1 })).rejects.toThrow("cx.run()");
 });

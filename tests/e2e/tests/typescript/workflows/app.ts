@@ -119,6 +119,33 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
       await cx.sleep(1);
     }
   },
+  async subscribed(cx, form) {
+    const once = form === "reused" && cx.waitFor(number);
+    const next = () => once || (form === "mapped" ? cx.waitFor(number).then(String) : cx.waitFor(number));
+    while (!(await Promise.race([cx.sleep(1_000), next()]))) await fetch(URL, { method: "POST" });
+  },
+  async reminding(cx) {
+    const approval = cx.waitFor(number, { timeoutMs: 5_000 });
+    await Promise.race([approval, cx.sleep(1)]);
+    await cx.sleep(10_000);
+    return await approval;
+  },
+  async batched(cx) {
+    for (let batch = 0; batch < 10; batch++)
+      await Promise.allSettled([cx.run(scripted, { name: "noting", text: `${batch}` })]);
+  },
+  noting: (cx, text) => cx.sleep(1_000).then(() => note(text)),
+  careless: (cx) => Promise.all([cx.sleep(1_000), cx.sleep(1_000).finally(() => [note("half"), note("half")])]),
+  holding: (cx) =>
+    Promise.all([scripts.refusing(cx, ""), cx.sleep(1_000).finally(() => nap(600_000).then(() => note("released")))]),
+  async summing(cx, sum) {
+    await cx.sleep(sum ? 0 : 1_000);
+    const value = await cx.waitFor(number);
+    return value ? cx.start(scripted, { name: "summing", text: `${Number(sum) + value}` }, { id: cx.runId }) : sum;
+  },
+  async importing(cx) {
+    for (let row = 0; ; await cx.sleep(1)) for (let left = 2_500; left > 0; left--) note(row++);
+  },
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>

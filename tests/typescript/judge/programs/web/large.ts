@@ -40,3 +40,6 @@ export function encodeInChunks() {
 }
 
 export const cloneManyRows = () => structuredClone(numbers(10_000).map((id) => ({ id, price: 1, tags: [id] }))).at(-1);
+
+export const manyRejections = async () =>
+  (await Promise.allSettled(numbers(20_000).map((n) => Promise.reject(n)))).at(-1);
