@@ -1,7 +1,7 @@
 // Keeps `Promise.race`, `any` and `all` from losing what comes after they have settled.
 //
 // A wait for a signal that has lost a race must not take the next signal, as nobody would see it. Promises don't tell
-// who awaits them, so the promise of such a wait counts its uses, and those of the promises that `then` makes of it.
+// who awaits them, so the promise of such a wait counts its uses, and those of the promises that are made of it.
 //
 // `Promise.all` drops all errors but the first. If that one ends the run, it would hide a fault in another branch's
 // clean-up, and half of that would take effect.
@@ -11,7 +11,6 @@ import { current, isEnding } from "./execution.js";
 import { native } from "./native.js";
 
 /** @import { Execution } from "./execution.js" */
-/** @typedef {(promises: Promise<unknown>[]) => Promise<unknown>} Combinator */
 
 /** The property with a promise's uses. Each is a function that tells whether it still wants the value. */
 const USES = Symbol("uses");
@@ -53,45 +52,47 @@ export function countUses(promise) {
   return () => uses.length === 0 || uses.some((isWanted) => isWanted());
 }
 
-/** @type {(execution: Execution, promises: Promise<unknown>[], combine: Combinator) => Promise<unknown>} */
-function race(execution, promises, combine) {
+/**
+ * Counts a combination as a use of its promises, for as long as it is pending and wanted itself.
+ * @type {(promises: Promise<unknown>[], combine: () => Promise<unknown>) => Promise<unknown>}
+ */
+function combineCounted(promises, combine) {
   const counted = promises.filter((promise) => USES in promise);
-  if (counted.length > 0) {
-    const { step } = execution;
-    let isOver = false;
-    // A race that ends at once may only ask whether a signal has come so far.
-    const end = () => (isOver = execution.step > step);
-    uncounted(() => combine(promises)).then(end, end);
-    for (const promise of counted) Object(promise)[USES].push(() => !isOver);
-  }
-  return uncounted(() => combine(promises));
+  if (counted.length === 0) return combine();
+  let isOver = false;
+  const end = () => (isOver = true);
+  // A handler on the result itself would hide its unhandled rejection.
+  uncounted(combine).then(end, end);
+  const result = uncounted(combine);
+  const isWanted = countUses(result);
+  for (const promise of counted) Object(promise)[USES].push(() => !isOver && isWanted());
+  return result;
 }
 
-/** @type {typeof race} */
-function all(execution, promises, combine) {
+/** @type {(execution: Execution, promises: Promise<unknown>[]) => void} */
+function failAtLateErrors(execution, promises) {
   /** @type {boolean | undefined} */
   let isFirstAnEnding;
-  const check = (/** @type {unknown} */ error) => {
+  const check = (/** @type {Error | undefined} */ error) => {
     isFirstAnEnding ??= isEnding(error);
-    if (isFirstAnEnding && !isEnding(error)) execution.fail(native.describeError(error));
+    const isRegular = isEnding(error) || isEnding(error?.cause) || error?.name === "AbortError";
+    if (isFirstAnEnding && execution.isStopping && !isRegular)
+      execution.fail(`${native.describeError(error)}. Promise.all had failed already, so catch this in its branch`);
   };
-  for (const promise of promises) promise.catch(check);
-  return combine(promises);
+  uncounted(() => promises.forEach((promise) => promise.catch(check)));
 }
 
 export function watchCombinators() {
-  for (const [name, watched] of Object.entries({ race, any: race, all })) {
+  for (const name of ["race", "any", "all", "allSettled"]) {
     const builtIn = Reflect.get(Promise, name);
     /** @type {(this: unknown, values: Iterable<unknown>) => Promise<unknown>} */
     const combinator = function (values) {
       if (!current || this !== Promise) return builtIn.call(this, values);
       try {
         const items = [...values];
-        return watched(
-          current,
-          uncounted(() => items.map((item) => Promise.resolve(item))),
-          builtIn.bind(Promise),
-        );
+        const promises = uncounted(() => items.map((item) => Promise.resolve(item)));
+        if (name === "all") failAtLateErrors(current, promises);
+        return combineCounted(promises, () => builtIn.call(Promise, promises));
       } catch (error) {
         return Promise.reject(error);
       }

@@ -36,10 +36,11 @@ function startFromRun(execution, workflow, args, options) {
   const { id, user } = execution.run;
   if (options?.id !== id)
     return execution.call("cx.start", hashOf([args, options]), () => startAs(user, workflow, args, options));
-  if (workflow !== execution.workflow || execution.step === 1) {
-    throw new TypeError("a successor needs an id of its own, unless it has the same workflow and the run has waited");
-  }
-  execution.nextArgs = workflow.args.stringify(args ?? {});
+  if (execution.step === 1)
+    throw new TypeError(
+      "a run begins anew only after a wait: await cx.sleep(0), or give its successor an id of its own",
+    );
+  execution.nextRound = { workflow: nameOf(workflow), args: workflow.args.stringify(args ?? {}) };
   return id;
 }
 
@@ -108,10 +109,6 @@ function waitFor(execution, signal, options = {}) {
 function runChild(execution, workflow, args) {
   return new Promise((resolve, reject) => {
     const [name, { id: parent, user }] = [nameOf(workflow), execution.run];
-    if (execution.isCancelled && !execution.isCleaningUp) {
-      execution.stoppedWorkflows.add(name);
-      return void execution.interrupted.push(reject);
-    }
     // A limiter or a retry would go on with the cancelled work.
     if (execution.stoppedWorkflows.has(name)) {
       if (!execution.hasSkippedChild)

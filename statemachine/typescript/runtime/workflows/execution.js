@@ -32,6 +32,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {(error: Error) => void} [interrupt] Only for waits that a cancellation ends.
  * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
  *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
+ * @property {boolean} [isRequest] Every request counts as work in a run that is stopping, so that its branch cleans up.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
@@ -96,8 +97,8 @@ export class Execution {
   stoppedWorkflows = new Set();
   /** Whether the log says already that a child of these workflows wasn't started. */
   hasSkippedChild = false;
-  /** The arguments with which the run begins anew when the function has returned. @type {string | undefined} */
-  nextArgs;
+  /** How the run begins anew when the function has returned. @type {{workflow: string, args: string} | undefined} */
+  nextRound;
   /** The waits that will throw `Cancelled` when no work is under way. @type {((error: Error) => void)[]} */
   interrupted = [];
   /** How often waits have thrown `Cancelled`. From the first time on, the function is cleaning up. */
@@ -140,8 +141,18 @@ export class Execution {
     return new Error(this.#fault);
   }
 
+  /** Whether the run was cancelled, or its function has thrown. */
+  get isStopping() {
+    return this.isCancelled || (this.outcome !== undefined && "error" in this.outcome);
+  }
+
+  /** @param {Wait} wait */
+  #isWork({ isWork, isRequest }) {
+    return isWork || (isRequest && this.isStopping);
+  }
+
   get #isWorking() {
-    return this.waits.size > 0 && this.waits.values().some((wait) => wait.isWork);
+    return this.waits.size > 0 && this.waits.values().some((wait) => this.#isWork(wait));
   }
 
   get isCleaningUp() {
@@ -230,11 +241,12 @@ export class Execution {
    */
   #stopWaiting() {
     while (this.isCancelled || this.outcome) {
-      for (const [id, { interrupt, isWork }] of this.waits) {
+      for (const [id, wait] of this.waits) {
+        const { interrupt } = wait;
         if (interrupt) this.interrupted.push(interrupt);
-        if (interrupt || (this.outcome && !isWork)) this.waits.delete(id);
+        if (interrupt || (this.outcome && !this.#isWork(wait))) this.waits.delete(id);
       }
-      const mayThrow = !this.outcome || ((this.isCancelled || "error" in this.outcome) && this.interruptions === 0);
+      const mayThrow = !this.outcome || (this.isStopping && this.interruptions === 0);
       if (!mayThrow || this.#isWorking || this.interrupted.length === 0) return;
       if (++this.interruptions > INTERRUPTIONS_MAX)
         throw this.fail("the code keeps waiting after `Cancelled`: rethrow it");

@@ -70,7 +70,8 @@ function begin(execution, request, resolve, reject) {
   /** @type {import("./execution.js").Wait} */
   const wait = {
     label: `${method} ${url.split("?", 1)[0]}`,
-    isWork: !isRead || execution.interruptions > 0,
+    isWork: !isRead,
+    isRequest: true,
     take(isRepeated) {
       const bytes = native.answerBytes();
       // The timer of a pause has no answer.

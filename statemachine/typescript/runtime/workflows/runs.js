@@ -258,12 +258,13 @@ export class Activation {
     }
   }
 
-  /** Empties the journal. The run keeps its id, its parent and its messages. @param {string} args */
-  #beginAnew(args) {
+  /** Keeps only the run's id, parent and messages. @param {{workflow: string, args: string}} round */
+  #beginAnew({ workflow, args }) {
     const { run, isCancelled } = this.execution;
     if (isCancelled || hasMessage(run.id, CANCEL_MESSAGE)) return end(run, "cancelled", null);
     dropJournal(run);
-    const next = new Activation({ ...run, waits: {} }, []);
+    if (workflow !== run.workflow) change("update rsm_runs set workflow = ? where id = ?", workflow, run.id);
+    const next = new Activation({ ...run, workflow, waits: {} }, []);
     next.#delivered = this.#delivered;
     beginSoon(next, args);
   }
@@ -274,7 +275,8 @@ export class Activation {
     const { execution } = this;
     const { run, outcome, waits, workflow } = execution;
     if (outcome && execution.isOver) {
-      if ("value" in outcome && execution.nextArgs !== undefined) return this.#beginAnew(execution.nextArgs);
+      if ("value" in outcome && execution.nextRound) return this.#beginAnew(execution.nextRound);
+      if (execution.nextRound) native.log(`run ${JSON.stringify(run.id)} has thrown, so it doesn't begin anew`);
       if ("value" in outcome)
         return end(run, "done", workflow.returns === t.void ? null : workflow.returns.stringify(outcome.value));
       const { error } = outcome;

@@ -106,6 +106,7 @@ for (const [name, notes] of Object.entries({
   late: [],
   any: [],
   outrun: ["clean"],
+  polling: ["clean"],
   branching: ["clean"],
   paying: ["paid", "over"],
 })) {
@@ -135,10 +136,11 @@ test("a cancellation waits for a library's next attempt", async () => {
   expect(await ann.notes()).toEqual(["paid", "over"]);
 });
 
-test("a cancellation during a request stops the next child", async () => {
+test("a second cancellation reaches a newer child", async () => {
   const { service, ann, answer, run } = await begun("delegating");
   await ann.cancel();
   await answer();
+  await ann.cancel();
   await service.advance({ ms: 1 });
   expect(await run()).toMatchObject({ status: "cancelled" });
 });
@@ -194,7 +196,7 @@ test("a changed order of steps repeats no request", async () => {
   await expect(service.advance({ ms: 1 })).rejects.toThrow('would repeat "POST');
 });
 
-for (const form of ["plain", "mapped", "reused"]) {
+for (const form of ["plain", "mapped", "nested", "reused"]) {
   test(`a wait that has lost a race leaves the signal to the next race: ${form}`, async () => {
     const { service, ann, answer, run } = await begun("subscribed", form);
     await service.advance({ seconds: 1 });
@@ -257,4 +259,31 @@ test("the id of a cancelled run is refused, before, during and after its clean-u
 
 test("too many writes in one run are an error with advice", async () => {
   await expect((await begun("importing")).service.advance({ minutes: 1 })).rejects.toThrow("cx.run()");
+});
+
+test("a child cleans up after a request that was under way at the cancellation", async () => {
+  const { service, ann, answer } = await begun("releasing");
+  await ann.cancel();
+  await answer();
+  await service.advance({ seconds: 5 });
+  expect(await ann.notes()).toEqual(["released"]);
+});
+
+test("a race that is lost at once takes no signal", async () => {
+  const { service, ann, run } = await begun("overdue");
+  await ann.tell({ id: "it", value: 7 });
+  await service.advance({ seconds: 1 });
+  expect(await run()).toMatchObject({ result: 7 });
+});
+
+test("Promise.all drops later errors if the function catches the first", async () => {
+  const { service, run } = await begun("undoing");
+  await service.advance({ seconds: 10 });
+  expect(await run()).toMatchObject({ status: "done" });
+});
+
+test("a run can begin anew as another workflow", async () => {
+  const { service } = await begun("renamed");
+  await service.advance({ ms: 1 });
+  expect(await service.runs()).toMatchObject([{ id: "it", workflow: "random", status: "waiting" }]);
 });

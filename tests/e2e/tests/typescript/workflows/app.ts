@@ -121,7 +121,8 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   },
   async subscribed(cx, form) {
     const once = form === "reused" && cx.waitFor(number);
-    const next = () => once || (form === "mapped" ? cx.waitFor(number).then(String) : cx.waitFor(number));
+    const wrap = { mapped: (wait) => wait.then(String), nested: (wait) => Promise.all([Promise.any([wait])]) }[form];
+    const next = () => once || (wrap?.(cx.waitFor(number)) ?? cx.waitFor(number));
     while (!(await Promise.race([cx.sleep(1_000), next()]))) await fetch(URL, { method: "POST" });
   },
   async reminding(cx) {
@@ -146,6 +147,21 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   async importing(cx) {
     for (let row = 0; ; await cx.sleep(1)) for (let left = 2_500; left > 0; left--) note(row++);
   },
+  polling: (cx) =>
+    Promise.all([
+      cx.sleep(1_000),
+      fetch(URL)
+        .then(() => cx.sleep(1_000))
+        .finally(() => note("clean")),
+    ]),
+  releasing: (cx) =>
+    fetch(URL, { method: "POST" })
+      .finally(() => cx.run(scripted, { name: "noting", text: "released" }))
+      .then(() => null),
+  overdue: (cx) => Promise.race([cx.waitFor(number), "late"]).then(() => cx.waitFor(number)),
+  undoing: (cx) =>
+    Promise.all([scripts.refusing(cx, ""), cx.sleep(2_000).then(() => null.length)]).catch(() => cx.sleep(5_000)),
+  renamed: (cx) => cx.sleep(1).then(() => cx.start(random, { seed: 1, depth: 0 }, { id: cx.runId })),
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
