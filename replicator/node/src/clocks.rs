@@ -207,6 +207,8 @@ impl Clocks {
         }
         loop {
             let members = running.members();
+            // A chain commits without a majority of the voters.
+            let own_chain = running.strategy.chain().filter(|_| running.is_primary());
             let others = members.iter().filter(|member| member.voter && member.disk != running.envelope.from);
             let asked = others.map(|member| async {
                 let channel = addresses.member(member).ok()?;
@@ -216,9 +218,7 @@ impl Clocks {
             let votes = !running.never_votes();
             let voters = asked.len() + usize::from(votes);
             let answered = Vec::from_iter(join_all(asked).await.into_iter().flatten());
-            // A chain commits without a majority of the voters.
-            let is_whole_chain = running.is_primary()
-                && running.strategy.chain().is_some_and(|chain| answered.len() + 1 >= chain.members.len());
+            let is_whole_chain = own_chain.is_some_and(|chain| answered.len() + 1 >= chain.members.len());
             self.record_offsets(answered, voters, votes);
             self.seen().has_heard_quorum |= is_whole_chain;
             let known = self.offset_us.load(Ordering::Relaxed) != UNKNOWN;
@@ -252,7 +252,11 @@ impl Clocks {
             let by = format_duration(log.now_us.saturating_sub(self.stamp()));
             format!("the log's time is {by} ahead of the nodes' clocks: the primary sets it back once these have agreed for half a minute")
         });
-        off.into_iter().chain(log).collect::<Vec<_>>().join("; ")
+        let stands = (self.now_us().is_none() && !self.awaits_answers()).then(|| {
+            "too few clocks have agreed since this node's start, so new writes may get the time from before it"
+                .to_owned()
+        });
+        off.into_iter().chain(stands).chain(log).collect::<Vec<_>>().join("; ")
     }
 }
 

@@ -75,6 +75,7 @@ fn starting_node_awaits_a_majority_of_clocks_but_not_their_agreement() {
     assert!(node.clocks.awaits_answers());
     node.second(&[Some(TEN_YEARS_US), None]);
     assert!(!node.clocks.awaits_answers(), "one wrong clock must not stop writes");
+    assert!(node.clocks.describe_problem(None).contains("too few clocks have agreed"));
     let mut entries = [tick(0), tick(NOW_US)];
     node.clocks.date_undated(&mut entries);
     assert_eq!(entries, [tick(0), tick(NOW_US)]);

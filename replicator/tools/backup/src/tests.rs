@@ -318,17 +318,21 @@ async fn piece_of_a_stalled_writer_is_swept_later() {
     assert_eq!(backup.catalog().await.object_count(), 6);
 }
 
+async fn backup_with_undated(undated: u64) -> Backup {
+    Backup::with_entries(|index, entry| entry.time_us *= i64::from(index != undated), |_| {}).await
+}
+
 #[tokio::test]
-async fn entry_without_a_time_counts_only_from_the_next_one_on() {
-    let backup = Backup::with_entries(|index, entry| entry.time_us *= i64::from(index != 17), |_| {}).await;
-    assert_eq!(backup.restore(Goal::Time(time_of(16))).await.unwrap(), 16);
-    assert_eq!(backup.restore(Goal::Time(time_of(16) + 1)).await.unwrap(), 16);
-    assert_eq!(backup.restore(Goal::Time(time_of(LAST))).await.unwrap(), LAST);
+async fn entry_without_a_time_counts_from_the_next_one_that_is_no_tick() {
+    let backup = backup_with_undated(15).await;
+    for (time_us, index) in [(time_of(14), 14), (time_of(14) + 1, 14), (time_of(17), 17), (time_of(LAST), LAST)] {
+        assert_eq!(backup.restore(Goal::Time(time_us)).await.unwrap(), index);
+    }
+    assert_eq!(backup.restore(Goal::Time(time_of(16))).await.unwrap(), 14, "entry 16 is a tick");
 }
 
 #[tokio::test]
 async fn entry_without_a_time_does_not_extend_the_backup() {
-    let backup = Backup::with_entries(|index, entry| entry.time_us *= i64::from(index != LAST), |_| {}).await;
-    let error = backup.restore(Goal::Time(time_of(LAST + 100))).await.unwrap_err().to_string();
-    assert!(error.contains("the backup ends earlier"), "{error}");
+    let error = backup_with_undated(17).await.restore(Goal::Time(time_of(LAST + 100))).await.unwrap_err();
+    assert!(error.to_string().contains("the backup ends earlier"), "{error}");
 }
