@@ -59,13 +59,20 @@ export function countUses(promise) {
 function combineCounted(promises, combine) {
   const counted = promises.filter((promise) => USES in promise);
   if (counted.length === 0) return combine();
-  let isOver = false;
-  const end = () => (isOver = true);
+  const begunIn = current?.step;
+  /** @type {number | undefined} */
+  let endedIn;
+  const end = () => (endedIn = current?.step);
   // A handler on the result itself would hide its unhandled rejection.
   uncounted(combine).then(end, end);
   const result = uncounted(combine);
   const isWanted = countUses(result);
-  for (const promise of counted) Object(promise)[USES].push(() => !isOver && isWanted());
+  for (const promise of counted) {
+    const uses = Object(promise)[USES];
+    // A promise that is used again in a race that ends at once is being polled, so it must go on waiting.
+    const isReused = uses.length > 0;
+    uses.push(() => (endedIn === undefined || (isReused && endedIn === begunIn)) && isWanted());
+  }
   return result;
 }
 

@@ -116,6 +116,8 @@ function runChild(execution, workflow, args) {
       execution.hasSkippedChild = true;
       return execution.interruptions > 0 ? reject(new Cancelled()) : void execution.interrupted.push(reject);
     }
+    if (execution.isCancelled && !execution.isCleaningUp)
+      native.log(`run ${JSON.stringify(parent)} starts ${name} after its cancellation: check cx.isCancelled to stop`);
     const begin = () => start(workflow, args, { id: native.id(), user, parent });
     const child = execution.call(`cx.start ${name}`, native.hash(0, workflow.args.stringify(args ?? {})), begin);
     if (execution.hasChanged) throw execution.fail(`the code gives ${name} other arguments than the run did`);
@@ -128,7 +130,13 @@ function runChild(execution, workflow, args) {
       else reject(new Cancelled());
     };
     execution.wait(
-      { label: `cx.run ${child}`, message: CHILD + child, child: name, end, isWork: execution.isCleaningUp },
+      {
+        label: `cx.run ${child}`,
+        message: CHILD + child,
+        child: name,
+        end,
+        isWork: execution.isCancelled || execution.isCleaningUp,
+      },
       0,
       () => null,
     );

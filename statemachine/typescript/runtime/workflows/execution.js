@@ -32,7 +32,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {(error: Error) => void} [interrupt] Only for waits that a cancellation ends.
  * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
  *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
- * @property {boolean} [isRequest] Every request counts as work in a run that is stopping, so that its branch cleans up.
+ * @property {boolean} [isRequest] A cancellation waits for every request under way, so that its branch cleans up.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
@@ -146,13 +146,8 @@ export class Execution {
     return this.isCancelled || (this.outcome !== undefined && "error" in this.outcome);
   }
 
-  /** @param {Wait} wait */
-  #isWork({ isWork, isRequest }) {
-    return isWork || (isRequest && this.isStopping);
-  }
-
   get #isWorking() {
-    return this.waits.size > 0 && this.waits.values().some((wait) => this.#isWork(wait));
+    return this.waits.size > 0 && this.waits.values().some((wait) => wait.isWork);
   }
 
   get isCleaningUp() {
@@ -222,6 +217,7 @@ export class Execution {
     } else if (after === CANCEL) {
       this.isCancelled = true;
       for (const wait of this.waits.values()) {
+        if (wait.isRequest) wait.isWork = true;
         if (!wait.child || this.isCleaningUp) continue;
         wait.isWork = true;
         this.stoppedWorkflows.add(wait.child);
@@ -241,10 +237,9 @@ export class Execution {
    */
   #stopWaiting() {
     while (this.isCancelled || this.outcome) {
-      for (const [id, wait] of this.waits) {
-        const { interrupt } = wait;
+      for (const [id, { interrupt, isWork }] of this.waits) {
         if (interrupt) this.interrupted.push(interrupt);
-        if (interrupt || (this.outcome && !this.#isWork(wait))) this.waits.delete(id);
+        if (interrupt || (this.outcome && !isWork)) this.waits.delete(id);
       }
       const mayThrow = !this.outcome || (this.isStopping && this.interruptions === 0);
       if (!mayThrow || this.#isWorking || this.interrupted.length === 0) return;

@@ -262,11 +262,11 @@ test("too many writes in one run are an error with advice", async () => {
 });
 
 test("a child cleans up after a request that was under way at the cancellation", async () => {
-  const { service, ann, answer } = await begun("releasing");
+  const { service, ann, answer } = await begun("beside");
   await ann.cancel();
   await answer();
   await service.advance({ seconds: 5 });
-  expect(await ann.notes()).toEqual(["released"]);
+  expect(await ann.notes()).toEqual(["released", "recorded"]);
 });
 
 test("a race that is lost at once takes no signal", async () => {
@@ -286,4 +286,17 @@ test("a run can begin anew as another workflow", async () => {
   const { service } = await begun("renamed");
   await service.advance({ ms: 1 });
   expect(await service.runs()).toMatchObject([{ id: "it", workflow: "random", status: "waiting" }]);
+});
+
+test("a refusal stops a branch that waits for a GET", async () => {
+  const { service, ann, run } = await begun("expiring");
+  await service.advance({ ms: 1 });
+  expect([(await run()).status, await ann.notes()]).toEqual(["refused", []]);
+});
+
+test("a wait that is polled by races gets its signal", async () => {
+  const { service, ann, run } = await begun("peeking");
+  await ann.tell({ id: "it", value: 1 });
+  await service.advance({ seconds: 2 });
+  expect(await run()).toMatchObject({ status: "done" });
 });

@@ -162,6 +162,15 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   undoing: (cx) =>
     Promise.all([scripts.refusing(cx, ""), cx.sleep(2_000).then(() => null.length)]).catch(() => cx.sleep(5_000)),
   renamed: (cx) => cx.sleep(1).then(() => cx.start(random, { seed: 1, depth: 0 }, { id: cx.runId })),
+  async expiring(cx) {
+    await Promise.race([fetch(URL).then(() => note("charged")), cx.sleep(1)]);
+    refuse("late");
+  },
+  async peeking(cx) {
+    const stop = cx.waitFor(number);
+    while (!(await Promise.race([stop, 0]))) await cx.sleep(1_000);
+  },
+  beside: (cx) => Promise.all([cx.sleep(60_000), scripts.releasing(cx, "").then(() => note("recorded"))]),
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
