@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, future::BoxFuture, stream};
 use replicator_environment::{ConnectionSlots, SlotHolder};
-use replicator_machine::{Limits, LogOut};
+use replicator_machine::LogOut;
 use replicator_node::{
     ActivateError, ActivationResult, AdmissionError, CallerId, ClusterSettings, EraseError, FoundingError, Node,
     RunningReplica, SetLimitsError, UpgradeError,
@@ -89,32 +89,6 @@ fn find_member<'a>(name: &str, what: &str, among: impl Iterator<Item = &'a Membe
         let names: Vec<&str> = among.map(|member| member.node.as_str()).collect();
         invalid_argument(format!("no {what} is called {name:?}; the {what}s are {}", names.join(", ")))
     })
-}
-
-/// Returns the limits of a new cluster. 0 stands for the default. The default memory limit is what this host can
-/// provide, so that a module that needs more gets the same error on every replica.
-fn founding_limits(given: Option<pb::Limits>) -> Limits {
-    let default = Limits::default().within(replicator_machine::host_memory_limit().unwrap_or(u64::MAX));
-    let given = given.unwrap_or_default();
-    fn or<T: Default + PartialEq>(value: T, default: T) -> T {
-        if value == T::default() { default } else { value }
-    }
-    Limits {
-        apply_fuel: or(given.apply_fuel, default.apply_fuel),
-        query_fuel: or(given.query_fuel, default.query_fuel),
-        memory_pages: or(given.memory_pages, default.memory_pages),
-        request_bytes: or(given.request_bytes, default.request_bytes),
-        output_bytes: or(given.output_bytes, default.output_bytes),
-        sessions: or(given.sessions, default.sessions),
-        session_window: or(given.session_window, default.session_window),
-        session_ttl_us: or(given.session_ttl_ms.saturating_mul(1_000), default.session_ttl_us),
-        session_ttl_max_us: or(given.session_ttl_max_ms.saturating_mul(1_000), default.session_ttl_max_us),
-        retained_push_bytes: or(given.retained_push_bytes, default.retained_push_bytes),
-        tick_us: or(given.tick_ms.saturating_mul(1_000), default.tick_us),
-        snapshot_fuel: or(given.snapshot_fuel, default.snapshot_fuel),
-        restore_fuel: or(given.restore_fuel, default.restore_fuel),
-        chunk_bytes: or(given.chunk_bytes, default.chunk_bytes),
-    }
 }
 
 impl AdminApi {
@@ -385,7 +359,7 @@ impl AdminService for AdminApi {
             members: given.members.into_iter().map(member).collect(),
             module: modules::hash(&given.module_sha256, "module_sha256")?,
             app_config: given.app_config,
-            limits: founding_limits(given.limits),
+            limits: limits::for_founding(given.limits),
         };
         let names: Vec<&str> = founding.members.iter().map(|member| member.node.as_str()).collect();
         let change = self.change(&request, format!("create the cluster of {}", names.join(", "))).await;

@@ -1,7 +1,10 @@
 //! Converts the cluster's limits from and to messages. They are named like the flags of `replicator init`, with times
 //! in milliseconds.
 
-use replicator_machine::limits::{Limit, LimitUse};
+use replicator_machine::{
+    Limits,
+    limits::{Limit, LimitUse},
+};
 use replicator_proto::replicator::v1 as pb;
 
 /// Returns the limits in a request, with their new values.
@@ -10,6 +13,32 @@ pub(super) fn changes(given: Vec<pb::LimitValue>) -> Result<Vec<(Limit, u64)>, S
         Limit::from_operators(&name, value).ok_or_else(|| format!("no limit is called {name:?}; ListLimits names them"))
     };
     given.into_iter().map(change).collect()
+}
+
+/// Returns the limits of a new cluster. 0 stands for the default. The default memory limit is what this host can
+/// provide, so that a module that needs more gets the same error on every replica.
+pub(super) fn for_founding(given: Option<pb::Limits>) -> Limits {
+    let default = Limits::default().within(replicator_machine::host_memory_limit().unwrap_or(u64::MAX));
+    let given = given.unwrap_or_default();
+    fn or<T: Default + PartialEq>(value: T, default: T) -> T {
+        if value == T::default() { default } else { value }
+    }
+    Limits {
+        apply_fuel: or(given.apply_fuel, default.apply_fuel),
+        query_fuel: or(given.query_fuel, default.query_fuel),
+        memory_pages: or(given.memory_pages, default.memory_pages),
+        request_bytes: or(given.request_bytes, default.request_bytes),
+        output_bytes: or(given.output_bytes, default.output_bytes),
+        sessions: or(given.sessions, default.sessions),
+        session_window: or(given.session_window, default.session_window),
+        session_ttl_us: or(given.session_ttl_ms.saturating_mul(1_000), default.session_ttl_us),
+        session_ttl_max_us: or(given.session_ttl_max_ms.saturating_mul(1_000), default.session_ttl_max_us),
+        retained_push_bytes: or(given.retained_push_bytes, default.retained_push_bytes),
+        tick_us: or(given.tick_ms.saturating_mul(1_000), default.tick_us),
+        snapshot_fuel: or(given.snapshot_fuel, default.snapshot_fuel),
+        restore_fuel: or(given.restore_fuel, default.restore_fuel),
+        chunk_bytes: or(given.chunk_bytes, default.chunk_bytes),
+    }
 }
 
 pub(super) fn message(LimitUse { limit, value, used }: LimitUse) -> pb::LimitUse {
