@@ -131,7 +131,7 @@ async fn outlast_the_log(s: &Scenario, kind: Kind) -> Result<()> {
     cluster.start_all().await?;
     cluster.init(&module("counter"), &[]).await?;
     let _follow = store.follow(&cluster, &[])?;
-    wait_backed_up(&cluster).await?;
+    store.wait_for_note("the backup begins").await?;
     let before = add(&cluster).await?;
     add(&cluster).await?;
     wait_backed_up(&cluster).await?;
@@ -179,7 +179,7 @@ fn lost_piece_and_damaged_base_are_replaced() {
     scenario(async |s| {
         let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
         let _follow = store.follow(&cluster, &[])?;
-        wait_backed_up(&cluster).await?;
+        store.wait_for_note("the backup begins").await?;
         add(&cluster).await?;
         wait_backed_up(&cluster).await?;
         let history = fs::read_dir(&store.location)?.next().context("no history")??.path();
@@ -268,7 +268,7 @@ fn encrypted_store_is_exported_pruned_and_watched() {
         let key = s.file("key", format!("\u{feff}{}\r\n", "0A".repeat(32)))?.display().to_string();
         let wrong_key = s.file("wrong-key", "0b".repeat(32))?.display().to_string();
         let mut follow = store.follow(&cluster, &["--key-file", &key, "--keep", "1s"])?;
-        wait_backed_up(&cluster).await?;
+        store.wait_for_note("the backup begins").await?;
         cluster.replicator(&["call", "book", "1-1", "ann"]).await?.exits(0)?;
         let between = Timestamp::now().to_string();
         cluster.replicator(&["call", "book", "1-2", "bob"]).await?.exits(0)?;
@@ -343,7 +343,7 @@ fn s3_with_more_objects_than_one_listing_is_restored_and_pruned() {
             run_command(follow, PATIENCE).await?.exits(1)?.complains_of(&[why])?;
         }
         let mut follow = store.follow(&cluster, &[])?;
-        wait_backed_up(&cluster).await?;
+        store.wait_for_note("the backup begins").await?;
         // Each swap begins a piece.
         cluster.replicator(&["module", "activate", &s.next_version(&module("counter"))?]).await?.exits(0)?;
         let mut admin = cluster.client()?.admin(&endpoint).await?;

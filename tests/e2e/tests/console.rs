@@ -1,11 +1,14 @@
 //! Tests the console of a demo in a browser, as somebody uses it who sees the product for the first time. After each
 //! button, the page must say what `replicator status` says.
 
-use std::{collections::BTreeMap, fs, time::Duration};
+use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use replicator_tests::{Browser, CommandOutput, Scenario, Tab, module, replicator, run, scenario, wait_until_within};
+use replicator_cluster::copy_folder;
+use replicator_tests::{
+    Browser, CommandOutput, Scenario, Tab, module, replicator, run, scenario, source, wait_until_within,
+};
 use serde_json::{Value, json};
 
 use crate::commands::Demo;
@@ -28,6 +31,12 @@ struct Page {
 }
 
 impl Page {
+    /// Runs a command against the demo's nodes, which must succeed.
+    async fn replicator(&self, args: &[&str]) -> Result<CommandOutput> {
+        let environment: Vec<_> = self.environment.iter().map(|(name, value)| (&**name, &**value)).collect();
+        run(&replicator(), args, &environment).await?.exits(0)
+    }
+
     /// Evaluates an expression until it is true.
     async fn shows(&mut self, expression: &str) -> Result<()> {
         self.browser.shows(&self.tab, expression, json!(true)).await
@@ -241,20 +250,49 @@ fn page_agrees_with_status_after_each_button_of_a_chain() {
     scenario(async |s| try_demo(s, "chain", 5).await);
 }
 
+/// Starts a demo with `module`, makes one call, and opens the console.
+async fn open_after_call(s: &Scenario, module: &Path, call: &[&str]) -> Result<(Demo, Page)> {
+    let mut browser = Browser::start(s).await?;
+    let demo = Demo::start_with(s, &["--module", &module.display().to_string()]).await?;
+    s.share();
+    let tab = browser.open(&demo.console_address(s).await?).await?;
+    browser.shows(&tab, "document.querySelectorAll('.node').length", json!(3)).await?;
+    browser.evaluate(&tab, &format!("(() => {{ {HELPERS} return true; }})()")).await?;
+    let page = Page { browser, tab, environment: find_environment(s).await? };
+    page.replicator(&[&["call"], call].concat()).await?;
+    Ok((demo, page))
+}
+
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
+fn run_of_a_workflow_is_shown_with_its_steps_and_cancelled() {
+    scenario(async |s| {
+        let (project, built) = (s.dir().join("workflows"), s.dir().join("workflows.wasm"));
+        copy_folder(&source().join("tests/e2e/tests/typescript/workflows"), &project)?;
+        let build = ["module", "build", &project.display().to_string(), "--out", &built.display().to_string()];
+        run(&replicator(), build, &[]).await?.exits(0)?;
+        let (_demo, mut page) = open_after_call(s, &built, &["begin", "poisoned", "unused"]).await?;
+        page.shows("location.hash = 'operate'; press('Steps', '[aria-label=Workflows] button')").await?;
+        page.shows("textOf('[aria-label=Workflows]').includes('after start: cx.waitFor number')").await?;
+        page.shows("press('Cancel…', '[aria-label=Workflows] button')").await?;
+        page.confirm().await?;
+        wait_until_within(STATE_MAX, "the run is cancelled", async || {
+            let listed = page.replicator(&["workflows"]).await?.stdout;
+            ensure!(listed.contains("cancelled"), "{listed}");
+            Ok(())
+        })
+        .await?;
+        page.shows("press('Refresh', '[aria-label=Workflows] button')").await?;
+        page.shows(" textOf('[aria-label=Workflows] .tag') === 'cancelled'").await
+    });
+}
+
 #[test]
 #[ignore = "needs browsers and proxies: make test-all"]
 fn tables_are_shown_and_sql_changes_them_only_after_a_confirmation() {
     const COUNT: &str = "select count(*), 9007199254740993, x'00ff', null, '<b>' from orders";
     scenario(async |s| {
-        let mut browser = Browser::start(s).await?;
-        let demo = Demo::start_with(s, &["--module", &module("shop-tables").display().to_string()]).await?;
-        s.share();
-        let tab = browser.open(&demo.console_address(s).await?).await?;
-        browser.shows(&tab, "document.querySelectorAll('.node').length", json!(3)).await?;
-        browser.evaluate(&tab, &format!("(() => {{ {HELPERS} return true; }})()")).await?;
-        let mut page = Page { browser, tab, environment: find_environment(s).await? };
-        let environment: Vec<_> = page.environment.iter().map(|(name, value)| (&**name, &**value)).collect();
-        run(&replicator(), ["call", "fill", "150"], &environment).await?.exits(0)?;
+        let (_demo, mut page) = open_after_call(s, &module("shop-tables"), &["fill", "150"]).await?;
 
         page.shows("location.hash = 'data'; press('orders', '.sql button')").await?;
         page.shows("textOf('.sql pre').includes('orders_by_customer')").await?;
