@@ -544,6 +544,11 @@ impl Requests {
                 tracing::warn!("the log's time is ahead of the nodes' clocks, which agree: setting it back");
                 let _ = self.submit(Command::SetBack { from_us: time.now_us }, Instant::now() + tick).await;
             } else if wants_ticks {
+                if self.clocks.stamp() == 0 {
+                    // An entry without a time tells backups that the time of the next tick is made up.
+                    let _ =
+                        self.submit(Command::KeepAlive { session: SessionId::default() }, Instant::now() + tick).await;
+                }
                 let _ = self.submit_at(self.clocks.tick(time, tick_us), Command::Tick, Instant::now() + tick).await;
             }
         }

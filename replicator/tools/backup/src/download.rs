@@ -66,7 +66,9 @@ pub struct Download {
     next_us: Option<i64>,
     /// Whether the history ends with an upgrade of the wasm engine, after which only a later base helps.
     pub(crate) is_upgraded: bool,
-    /// Whether the last entry other than a tick has no time. That happens if the clocks disagree after a restart.
+    /// Whether the last entry for the machine has no time. That happens if the clocks disagree after a restart.
+    has_no_time: bool,
+    /// Whether the last entry has no time, or is the tick after such an entry, whose time the primary has made up.
     is_unstamped: bool,
     /// Whether entries without a time follow `end`, and may have been written before the wanted time.
     pub omits_unstamped: bool,
@@ -177,6 +179,7 @@ impl Download {
             last: end,
             next_us: None,
             is_upgraded: false,
+            has_no_time: false,
             is_unstamped: false,
             omits_unstamped: false,
         })
@@ -195,11 +198,10 @@ impl Download {
             let entry = entry.map_err(|source| OfflineError::Entry { position, source })?;
             let time_us = time_after(self.last.time_us, entry.as_ref());
             let next = Moment { log_index: position.index.0, time_us };
-            // A tick has a time even if the primary knows none.
-            self.is_unstamped = entry
-                .as_ref()
-                .filter(|entry| entry.command != Command::Tick)
-                .map_or(self.is_unstamped, |entry| entry.time_us == 0);
+            if let Some(Entry { time_us, command, .. }) = &entry {
+                self.is_unstamped = *time_us == 0 || self.has_no_time && *command == Command::Tick;
+                self.has_no_time = *time_us == 0;
+            }
             let may_be_later = self.is_unstamped && matches!(goal, Goal::Time(wanted_us) if wanted_us >= time_us);
             self.omits_unstamped |= may_be_later;
             self.is_upgraded = entry.is_some_and(|entry| matches!(entry.command, Command::Upgrade { from, to } if engine_id(&from) == engine && from != to));

@@ -323,12 +323,19 @@ async fn backup_with_undated(undated: u64) -> Backup {
 }
 
 #[tokio::test]
-async fn entry_without_a_time_counts_from_the_next_one_that_is_no_tick() {
+async fn entry_without_a_time_and_the_tick_after_it_count_from_the_next_entry_on() {
     let backup = backup_with_undated(15).await;
     for (time_us, index) in [(time_of(14), 14), (time_of(14) + 1, 14), (time_of(17), 17), (time_of(LAST), LAST)] {
         assert_eq!(backup.restore(Goal::Time(time_us)).await.unwrap(), index);
     }
     assert_eq!(backup.restore(Goal::Time(time_of(16))).await.unwrap(), 14, "entry 16 is a tick");
+    let only_ticks_follow = |index, entry: &mut Entry| match index {
+        15 => entry.time_us = 0,
+        17 => entry.command = Command::Tick,
+        _ => {}
+    };
+    let backup = Backup::with_entries(only_ticks_follow, |_| {}).await;
+    assert_eq!(backup.restore(Goal::Time(time_of(17))).await.unwrap(), 17);
 }
 
 #[tokio::test]
