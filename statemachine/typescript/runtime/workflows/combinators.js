@@ -70,8 +70,9 @@ function combineCounted(promises, combine) {
   for (const promise of counted) {
     const uses = Object(promise)[USES];
     // A promise that is used again in a race that ends at once is being polled, so it must go on waiting.
-    const isReused = uses.length > 0;
-    uses.push(() => (endedIn === undefined || (isReused && endedIn === begunIn)) && isWanted());
+    const at = uses.length;
+    const isPolled = () => at > 0 && at === uses.length - 1 && endedIn === begunIn;
+    uses.push(() => (endedIn === undefined || isPolled()) && isWanted());
   }
   return result;
 }

@@ -117,7 +117,9 @@ function runChild(execution, workflow, args) {
       return execution.interruptions > 0 ? reject(new Cancelled()) : void execution.interrupted.push(reject);
     }
     if (execution.isCancelled && !execution.isCleaningUp)
-      native.log(`run ${JSON.stringify(parent)} starts ${name} after its cancellation: check cx.isCancelled to stop`);
+      native.log(
+        `run ${JSON.stringify(parent)} starts ${name} after its cancellation, without having checked cx.isCancelled`,
+      );
     const begin = () => start(workflow, args, { id: native.id(), user, parent });
     const child = execution.call(`cx.start ${name}`, native.hash(0, workflow.args.stringify(args ?? {})), begin);
     if (execution.hasChanged) throw execution.fail(`the code gives ${name} other arguments than the run did`);
@@ -174,7 +176,10 @@ export function contextOfRun(cx) {
     user: ({ run }) => run.user,
     caller: () => null,
     runId: ({ run }) => run.id,
-    isCancelled: (execution) => (execution.knowsOfCancellation = execution.isCancelled),
+    isCancelled(execution) {
+      if (execution.isCancelled) execution.knowsOfCancellation = execution.isInWork = true;
+      return execution.isCancelled;
+    },
     start: (execution) => startFromRun.bind(null, execution),
     run: (execution) => runChild.bind(null, execution),
     sleep: (execution) => sleep.bind(null, execution),

@@ -33,6 +33,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
  *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
  * @property {boolean} [isRequest] A cancellation waits for every request under way, so that its branch cleans up.
+ * @property {boolean} [endsWork] Whether the request is work only for that reason, so that a loop of GETs ends with it.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
@@ -103,6 +104,8 @@ export class Execution {
   interrupted = [];
   /** How often waits have thrown `Cancelled`. From the first time on, the function is cleaning up. */
   interruptions = 0;
+  /** Whether the running branch continues work, or has learnt of the cancellation. Other branches do no clean-up. */
+  isInWork = false;
   /** The step that has got an answer after which libraries pause and try again. */
   retryStep = 0;
   /** How many pauses have delayed the end or the cancellation. */
@@ -217,7 +220,7 @@ export class Execution {
     } else if (after === CANCEL) {
       this.isCancelled = true;
       for (const wait of this.waits.values()) {
-        if (wait.isRequest) wait.isWork = true;
+        if (wait.isRequest && !wait.isWork) wait.isWork = wait.endsWork = true;
         if (!wait.child || this.isCleaningUp) continue;
         wait.isWork = true;
         this.stoppedWorkflows.add(wait.child);
@@ -226,6 +229,7 @@ export class Execution {
       const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
       this.waits.delete(after);
+      this.isInWork = wait.isWork === true && !wait.endsWork;
       wait.end(/** @type {never} */ (value));
     }
   }
@@ -237,14 +241,17 @@ export class Execution {
    */
   #stopWaiting() {
     while (this.isCancelled || this.outcome) {
-      for (const [id, { interrupt, isWork }] of this.waits) {
+      for (const [id, { label, interrupt, isWork }] of this.waits) {
         if (interrupt) this.interrupted.push(interrupt);
+        else if (this.outcome && !isWork && this.isStopping)
+          native.log(`run ${JSON.stringify(this.run.id)} has ended, so a branch stops at "${label}"`);
         if (interrupt || (this.outcome && !isWork)) this.waits.delete(id);
       }
       const mayThrow = !this.outcome || (this.isStopping && this.interruptions === 0);
       if (!mayThrow || this.#isWorking || this.interrupted.length === 0) return;
       if (++this.interruptions > INTERRUPTIONS_MAX)
         throw this.fail("the code keeps waiting after `Cancelled`: rethrow it");
+      this.isInWork = true;
       for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
       native.runJobs();
     }

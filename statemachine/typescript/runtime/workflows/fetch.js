@@ -70,7 +70,7 @@ function begin(execution, request, resolve, reject) {
   /** @type {import("./execution.js").Wait} */
   const wait = {
     label: `${method} ${url.split("?", 1)[0]}`,
-    isWork: !isRead || execution.isCleaningUp,
+    isWork: !isRead || (execution.isInWork && (execution.isCancelled || execution.isCleaningUp)),
     isRequest: true,
     take(isRepeated) {
       const bytes = native.answerBytes();

@@ -12,7 +12,7 @@ const [PAUSE_MAX_MS, CLEAN_UP_PAUSE_MAX_MS, LATE_PAUSES_MAX] = [60_000, 3_600_00
  */
 function isPauseInWork(execution, ms) {
   const isPause =
-    execution.interruptions > 0
+    execution.isCleaningUp && execution.isInWork
       ? ms <= CLEAN_UP_PAUSE_MAX_MS
       : ms <= PAUSE_MAX_MS && execution.retryStep === execution.step;
   return isPause && execution.latePauses < LATE_PAUSES_MAX;
@@ -24,10 +24,6 @@ export function setTimeout(callback, ms, ...args) {
   if (typeof callback !== "function") throw new TypeError("the first argument of setTimeout() must be a function");
   const delay = Number.isFinite(Number(ms)) ? Number(ms) : 0;
   const isWork = isPauseInWork(execution, delay);
-  if (!isWork && execution.interruptions > 0 && execution.outcome)
-    native.log(
-      `run ${JSON.stringify(execution.run.id)} has ended, and its clean-up loses a setTimeout() of ${delay} ms`,
-    );
   const end = () => {
     if (isWork && (execution.outcome || execution.isCancelled)) execution.latePauses++;
     callback(...args);

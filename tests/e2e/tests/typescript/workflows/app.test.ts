@@ -300,3 +300,19 @@ test("a wait that is polled by races gets its signal", async () => {
   await service.advance({ seconds: 2 });
   expect(await run()).toMatchObject({ status: "done" });
 });
+
+test("a cancellation waits for the GETs that follow a POST", async () => {
+  const { ann, answer, run } = await begun("verifying");
+  await ann.cancel();
+  for (let left = 3; left > 0; left--) await answer();
+  expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", ["paid"]]);
+});
+
+test("a loop of GETs is no part of the clean-up beside it", async () => {
+  const { service, ann, answer, run } = await begun("watching");
+  await ann.cancel();
+  for (let left = 3; left > 0; left--) await answer();
+  await service.advance({ seconds: 1 });
+  expect(await run()).toMatchObject({ status: "cancelled" });
+  expect(await service.logs()).toEqual(['run "it" has ended, so a branch stops at "GET https://a.example/"']);
+});

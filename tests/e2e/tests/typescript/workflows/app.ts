@@ -171,6 +171,20 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     while (!(await Promise.race([stop, 0]))) await cx.sleep(1_000);
   },
   beside: (cx) => Promise.all([cx.sleep(60_000), scripts.releasing(cx, "").then(() => note("recorded"))]),
+  verifying: (cx) =>
+    Promise.all([
+      cx.sleep(60_000),
+      fetch(URL, { method: "POST" })
+        .then(() => fetch(URL))
+        .then(() => fetch(URL))
+        .then(() => note("paid")),
+    ]),
+  async watching(cx) {
+    const watch = async () => {
+      for (;;) await fetch(URL);
+    };
+    await Promise.race([watch(), cx.sleep(60_000)]).finally(() => nap(1_000));
+  },
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
