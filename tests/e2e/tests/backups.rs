@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
 use replicator_client::proto::{EraseRequest, RollbackModuleRequest, UpgradeEngineRequest};
 use replicator_tests::{
-    Cluster, PATIENCE, Scenario, module, python, replicator, run, run_command, scenario, source, wait_until,
+    Cluster, Load, PATIENCE, Scenario, module, python, replicator, run, run_command, scenario, source, wait_until,
     wait_until_within,
 };
 use serde_json::Value;
@@ -111,6 +111,31 @@ fn erasure_before_the_first_report_to_a_restarted_node_leaves_no_gap() {
         wait_backed_up(&cluster).await?;
         cluster.wait_status(0, "the log is purged", |status| status.purged_log_index >= erased).await?;
         expect_restored(&store, &mut cluster, &["--until", &before], 1).await
+    });
+}
+
+#[test]
+fn crash_right_after_a_new_base_leaves_no_gap() {
+    scenario(async |s| {
+        let (store, cluster) = store_and_counter(s, Kind::Folder).await?;
+        let mut follow = store.follow(&cluster, &[])?;
+        store.wait_for_note("the backup begins").await?;
+        let _load = Load::unpaced(&cluster, 0).await?;
+        cluster.replicator(&["erase"]).await?.exits(0)?;
+        let bases = fs::read_dir(&store.location)?.next().context("no history")??.path().join("base");
+        wait_until("a second base is stored", async || {
+            ensure!(
+                fs::read_dir(&bases)?.flatten().filter(|part| part.path().to_string_lossy().ends_with("-of-1")).count()
+                    > 1,
+                "there is one"
+            );
+            Ok(())
+        })
+        .await?;
+        follow.kill().await?;
+        let spans = listed(&store).await?["restorable"].take();
+        ensure!(spans.as_array().map(Vec::len) == Some(1), "{spans}");
+        Ok(())
     });
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each second, the follower asks all [replicas] how far they are, [reads](reading) the new entries from the most
 //! advanced one, and uploads them as a piece. Bases and pruning run beside that ([`upkeep`]). The follower has no state
-//! of its own: it finds the [`Tail`] from the names in the store.
+//! of its own: it finds the *tail*, the end of the stored log, from the names in the store.
 //!
 //! While an upload fails, the follower repeats it and doesn't talk to the nodes. They then purge their logs as usual,
 //! and report the backup's growing age. If no replica has the next entry afterwards, a new base bridges the gap.
@@ -162,12 +162,14 @@ impl Follower {
         let Some(NewEntries { piece, name, has_writes, is_cut }) = read else {
             return self.resume(&offers, Some(stored)).await;
         };
-        if !piece.entries.is_empty() && (has_writes || is_cut || is_last || self.uploaded_at.elapsed() >= IDLE_PERIOD) {
+        let is_urgent = has_writes || is_cut || is_last || self.upkeep.awaits_log_after(stored);
+        if !piece.entries.is_empty() && (is_urgent || self.uploaded_at.elapsed() >= IDLE_PERIOD) {
             let (digest, content) = (piece.last_digest(), piece.encode());
             self.uploader.put(offers.history, ObjectName::Piece(name), &content).await;
             tail.advance(name, digest, content.len() as u64);
             (self.report.stored, self.uploaded_at) = (name.last, Instant::now());
         }
+        self.upkeep.record_stored(tail.end.log_index);
         if !self.upkeep.is_failing() && tail.base.engine == engine_id(&offers.best().engine) {
             self.record_progress(name.last, offers.committed().map(|committed| (asked_at, committed)));
         }

@@ -1,7 +1,8 @@
 //! Uploads new bases and prunes, in tasks beside the one that uploads the log.
 //!
 //! A new base bounds the time of a restore, and lets older objects expire. It is first copied to a temporary file and
-//! checked there, so a slow store keeps no node busy.
+//! checked there, so a slow store keeps no node busy. Its last part waits for the log to reach it: if all machines were
+//! lost in between, the backup would have a gap before the base.
 
 use std::time::Duration;
 
@@ -11,8 +12,9 @@ use replicator_environment::Environment;
 use replicator_storage::SavedSnapshot;
 use replicator_terminal::bytes;
 use tokio::{
+    sync::watch,
     task::{JoinSet, spawn_blocking},
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{Offers, PERIOD, Tail, Uploader};
@@ -36,12 +38,19 @@ const BACKOFF_MAX: Duration = Duration::from_mins(10);
 /// How often the objects since the newest base are listed, to notice one that was lost.
 const AUDIT_PERIOD: Duration = Duration::from_mins(10);
 
+/// How long a base waits for the log. If the log lags further, the newer state is worth more than the times before it.
+const LOG_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The index up to which a base waits for the log to be stored.
+type AwaitedLog = watch::Sender<Option<u64>>;
+
 pub(super) struct Upkeep {
     /// Uploads only bases, so its failures are theirs.
     pub(super) uploader: Uploader,
     keep: Option<Duration>,
     /// At most one task, which returns a new base and its size.
     uploading: JoinSet<anyhow::Result<(BaseName, u64)>>,
+    awaited_log: AwaitedLog,
     /// At most one task.
     pruning: JoinSet<()>,
     /// At most one task, which returns a fault that makes the newest state unreachable.
@@ -61,6 +70,7 @@ impl Upkeep {
             keep,
             uploading,
             pruning,
+            awaited_log: AwaitedLog::default(),
             auditing: JoinSet::new(),
             audited_at: now,
             began_at: now,
@@ -72,7 +82,18 @@ impl Upkeep {
     /// Abandons all tasks, because the tail is looked for again.
     pub(super) fn restart(&mut self, offers: &Offers) {
         (self.uploading, self.auditing) = (JoinSet::new(), JoinSet::new());
+        self.awaited_log = AwaitedLog::default();
         self.keep_pruning(offers);
+    }
+
+    /// Whether a base waits for entries after `stored`.
+    pub(super) fn awaits_log_after(&self, stored: u64) -> bool {
+        *self.awaited_log.borrow() > Some(stored)
+    }
+
+    /// Lets a base finish if the store has the log up to it.
+    pub(super) fn record_stored(&self, stored: u64) {
+        self.awaited_log.send_if_modified(|awaited| awaited.take_if(|index| *index <= stored).is_some());
     }
 
     /// Whether a due base has failed, or doesn't end. The backup then doesn't count as complete, so that operators notice.
@@ -105,7 +126,12 @@ impl Upkeep {
             && let Some(index_min) = self.due_base(tail, offers.best())
         {
             self.began_at = Instant::now();
-            self.uploading.spawn(ensure_base(self.uploader.clone(), offers.clone(), index_min));
+            self.uploading.spawn(ensure_base(
+                self.uploader.clone(),
+                offers.clone(),
+                index_min,
+                Some(self.awaited_log.clone()),
+            ));
         }
     }
 
@@ -146,7 +172,7 @@ impl Upkeep {
     /// Uploads a base now, for a log that can't go on without it.
     pub(super) async fn upload_base(&mut self, offers: &Offers, index_min: u64) -> anyhow::Result<()> {
         sleep_until(self.upload_not_before).await;
-        let uploaded = ensure_base(self.uploader.clone(), offers.clone(), index_min).await;
+        let uploaded = ensure_base(self.uploader.clone(), offers.clone(), index_min, None).await;
         self.back_off(uploaded).map(drop)
     }
 
@@ -158,7 +184,12 @@ impl Upkeep {
 }
 
 /// Returns an intact base with at least the entry `index_min`, and its size. Uploads one if the store has none.
-async fn ensure_base(uploader: Uploader, offers: Offers, index_min: u64) -> anyhow::Result<(BaseName, u64)> {
+async fn ensure_base(
+    uploader: Uploader,
+    offers: Offers,
+    index_min: u64,
+    awaited_log: Option<AwaitedLog>,
+) -> anyhow::Result<(BaseName, u64)> {
     let catalog = Catalog::without_log(&uploader.store, offers.history).await?;
     let (mut bases, engine) = (catalog.complete_bases(), engine_id(&offers.best().engine));
     let is_upgraded = bases.last().is_some_and(|base| base.engine != engine);
@@ -184,6 +215,10 @@ async fn ensure_base(uploader: Uploader, offers: Offers, index_min: u64) -> anyh
             Ok(saved) => {
                 let base = BaseName::of(&saved)?;
                 for part in 1..=base.parts {
+                    if let Some(awaited) = awaited_log.as_ref().filter(|_| part == base.parts) {
+                        awaited.send_replace(Some(base.index));
+                        drop(timeout(LOG_WAIT_MAX, awaited.subscribe().wait_for(Option::is_none)).await);
+                    }
                     uploader.put(offers.history, ObjectName::Part(base, part), &read_part(&saved, part)?).await;
                 }
                 uploader.note(&format!("stored a base of {} at {}", bytes(saved.bytes()), base.moment()));
