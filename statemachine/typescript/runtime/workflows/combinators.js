@@ -54,9 +54,9 @@ export function countUses(promise) {
 
 /**
  * Counts a combination as a use of its promises, for as long as it is pending and wanted itself.
- * @type {(promises: Promise<unknown>[], combine: () => Promise<unknown>) => Promise<unknown>}
+ * @type {(promises: Promise<unknown>[], hasPlainValue: boolean, combine: () => Promise<unknown>) => Promise<unknown>}
  */
-function combineCounted(promises, combine) {
+function combineCounted(promises, hasPlainValue, combine) {
   const counted = promises.filter((promise) => USES in promise);
   if (counted.length === 0) return combine();
   const begunIn = current?.step;
@@ -69,9 +69,10 @@ function combineCounted(promises, combine) {
   const isWanted = countUses(result);
   for (const promise of counted) {
     const uses = Object(promise)[USES];
-    // A promise that is used again in a race that ends at once is being polled, so it must go on waiting.
+    // A promise that is used again in a race that ends at once is being polled, so it goes on waiting.
+    // Without a plain value that may be chance, and counts only until the next use.
     const at = uses.length;
-    const isPolled = () => at > 0 && at === uses.length - 1 && endedIn === begunIn;
+    const isPolled = () => at > 0 && (hasPlainValue || at === uses.length - 1) && endedIn === begunIn;
     uses.push(() => (endedIn === undefined || isPolled()) && isWanted());
   }
   return result;
@@ -100,7 +101,8 @@ export function watchCombinators() {
         const items = [...values];
         const promises = uncounted(() => items.map((item) => Promise.resolve(item)));
         if (name === "all") failAtLateErrors(current, promises);
-        return combineCounted(promises, () => builtIn.call(Promise, promises));
+        const hasPlainValue = items.some((item) => !Object(item).then);
+        return combineCounted(promises, hasPlainValue, () => builtIn.call(Promise, promises));
       } catch (error) {
         return Promise.reject(error);
       }

@@ -33,7 +33,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
  *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
  * @property {boolean} [isRequest] A cancellation waits for every request under way, so that its branch cleans up.
- * @property {boolean} [endsWork] Whether the request is work only for that reason, so that a loop of GETs ends with it.
+ * @property {number} [lateReads] How many GETs in a row the branch has begun since the cancellation.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
@@ -106,6 +106,8 @@ export class Execution {
   interruptions = 0;
   /** Whether the running branch continues work, or has learnt of the cancellation. Other branches do no clean-up. */
   isInWork = false;
+  /** The `lateReads` of the wait that has woken the running branch. */
+  lateReads = 0;
   /** The step that has got an answer after which libraries pause and try again. */
   retryStep = 0;
   /** How many pauses have delayed the end or the cancellation. */
@@ -220,7 +222,7 @@ export class Execution {
     } else if (after === CANCEL) {
       this.isCancelled = true;
       for (const wait of this.waits.values()) {
-        if (wait.isRequest && !wait.isWork) wait.isWork = wait.endsWork = true;
+        if (wait.isRequest) wait.isWork = true;
         if (!wait.child || this.isCleaningUp) continue;
         wait.isWork = true;
         this.stoppedWorkflows.add(wait.child);
@@ -229,7 +231,8 @@ export class Execution {
       const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
       this.waits.delete(after);
-      this.isInWork = wait.isWork === true && !wait.endsWork;
+      this.isInWork = wait.isWork === true;
+      this.lateReads = wait.lateReads ?? 0;
       wait.end(/** @type {never} */ (value));
     }
   }
@@ -243,11 +246,12 @@ export class Execution {
     while (this.isCancelled || this.outcome) {
       for (const [id, { label, interrupt, isWork }] of this.waits) {
         if (interrupt) this.interrupted.push(interrupt);
-        else if (this.outcome && !isWork && this.isStopping)
-          native.log(`run ${JSON.stringify(this.run.id)} has ended, so a branch stops at "${label}"`);
+        else if (this.outcome && !isWork) this.#logDropped(label);
         if (interrupt || (this.outcome && !isWork)) this.waits.delete(id);
       }
       const mayThrow = !this.outcome || (this.isStopping && this.interruptions === 0);
+      if (!mayThrow && this.isStopping && this.interrupted.splice(0).length > 0)
+        this.#logDropped("a sleep or a signal");
       if (!mayThrow || this.#isWorking || this.interrupted.length === 0) return;
       if (++this.interruptions > INTERRUPTIONS_MAX)
         throw this.fail("the code keeps waiting after `Cancelled`: rethrow it");
@@ -255,6 +259,11 @@ export class Execution {
       for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
       native.runJobs();
     }
+  }
+
+  /** @param {string} wait */
+  #logDropped(wait) {
+    if (this.isStopping) native.log(`run ${JSON.stringify(this.run.id)} has ended, and no longer waits for ${wait}`);
   }
 
   get isReplaying() {

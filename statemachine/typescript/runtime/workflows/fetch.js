@@ -25,6 +25,8 @@ const KEY = "idempotency-key";
 const DOUBT_MAX_MS = 23 * 3_600_000;
 const TOO_LATE = "the result is unknown after 23 hours, and the server may have forgotten the idempotency key";
 const PAUSE_MS = 60_000;
+/** How many GETs in a row a cancellation waits for. A few belong to a payment or its refund, and more to a poll. */
+const LATE_READS_MAX = 5;
 
 /** @type {(input: unknown, options?: import("./web/messages.js").RequestOptions) => Promise<Response>} */
 export function fetch(input, options) {
@@ -61,6 +63,7 @@ function begin(execution, request, resolve, reject) {
     return native.fetch(completeRequest({ ...settings, url, method, headers: sent, body }), call);
   };
   const isRead = method === "GET" || method === "HEAD";
+  const lateReads = isRead && execution.isCancelled ? execution.lateReads + 1 : 0;
   const mayRepeat = key && !settings.atMostOnce && settings.timeoutMs === undefined;
   // A library's own attempts share the time of the first.
   const firstSent = (key && execution.doubts.get(key)) || Date.now();
@@ -70,7 +73,9 @@ function begin(execution, request, resolve, reject) {
   /** @type {import("./execution.js").Wait} */
   const wait = {
     label: `${method} ${url.split("?", 1)[0]}`,
-    isWork: !isRead || (execution.isInWork && (execution.isCancelled || execution.isCleaningUp)),
+    isWork:
+      !isRead || (execution.isInWork && (execution.isCleaningUp || (lateReads > 0 && lateReads <= LATE_READS_MAX))),
+    lateReads,
     isRequest: true,
     take(isRepeated) {
       const bytes = native.answerBytes();

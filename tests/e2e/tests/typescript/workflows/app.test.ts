@@ -301,18 +301,19 @@ test("a wait that is polled by races gets its signal", async () => {
   expect(await run()).toMatchObject({ status: "done" });
 });
 
-test("a cancellation waits for the GETs that follow a POST", async () => {
-  const { ann, answer, run } = await begun("verifying");
-  await ann.cancel();
-  for (let left = 3; left > 0; left--) await answer();
-  expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", ["paid"]]);
-});
+for (const method of ["POST", "GET"])
+  test(`a cancellation waits for the GETs that follow a ${method}`, async () => {
+    const { ann, answer, run } = await begun("verifying", method);
+    await ann.cancel();
+    for (let left = 3; left > 0; left--) await answer();
+    expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", ["paid"]]);
+  });
 
 test("a loop of GETs is no part of the clean-up beside it", async () => {
   const { service, ann, answer, run } = await begun("watching");
   await ann.cancel();
-  for (let left = 3; left > 0; left--) await answer();
+  for (let left = 8; left > 0; left--) await answer();
   await service.advance({ seconds: 1 });
   expect(await run()).toMatchObject({ status: "cancelled" });
-  expect(await service.logs()).toEqual(['run "it" has ended, so a branch stops at "GET https://a.example/"']);
+  expect(await service.logs()).toEqual(['run "it" has ended, and no longer waits for GET https://a.example/']);
 });

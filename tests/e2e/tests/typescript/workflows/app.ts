@@ -171,10 +171,10 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     while (!(await Promise.race([stop, 0]))) await cx.sleep(1_000);
   },
   beside: (cx) => Promise.all([cx.sleep(60_000), scripts.releasing(cx, "").then(() => note("recorded"))]),
-  verifying: (cx) =>
+  verifying: (cx, method) =>
     Promise.all([
       cx.sleep(60_000),
-      fetch(URL, { method: "POST" })
+      fetch(URL, { method })
         .then(() => fetch(URL))
         .then(() => fetch(URL))
         .then(() => note("paid")),
