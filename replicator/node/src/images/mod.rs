@@ -174,6 +174,8 @@ pub struct NodeImages {
     wanted: watch::Sender<Position>,
     /// When this node last gave its state for a backup, in microseconds since 1970.
     last_backup_us: RwLock<Option<i64>>,
+    /// Locked while `last_backup_us` is written to the disk, as two backups may end together.
+    last_backup_note: std::sync::Mutex<()>,
     backup: ContinuousBackup,
     /// The last image transfer since this node's start that the node needed to catch up.
     catch_up: watch::Sender<Option<ImageTransfer>>,
@@ -195,6 +197,7 @@ impl NodeImages {
         Ok(Arc::new(Self {
             store: folder.dir.snapshots(IMAGES, ImageStoreOptions::default())?,
             last_backup_us: RwLock::new(folder.dir.last_backup_us()),
+            last_backup_note: std::sync::Mutex::default(),
             backup: ContinuousBackup::open(&folder.dir),
             folder,
             log,

@@ -98,11 +98,12 @@ impl NodeImages {
     }
 
     /// Records that an operator has received a whole snapshot, which was begun at `saved_us`.
-    fn record_backup(&self, saved_us: i64) {
+    fn record_backup(self: &Arc<Self>, saved_us: i64) {
         *self.last_backup_us.write().unwrap_or_else(PoisonError::into_inner) = Some(saved_us);
-        let dir = self.folder.dir.clone();
+        let images = self.clone();
         self.runtime.spawn_blocking(move || {
-            if let Err(error) = dir.set_last_backup_us(saved_us) {
+            let _writing = images.last_backup_note.lock();
+            if let Err(error) = images.folder.dir.set_last_backup_us(saved_us) {
                 tracing::warn!(%error, "can't note the time of this backup, so it is forgotten at the next restart");
             }
         });
