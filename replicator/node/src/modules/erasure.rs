@@ -19,6 +19,8 @@ use crate::error::NodeError;
 /// How often the primary checks whether an erasure is due. A periodic erasure also spares the replies and pushes of this
 /// last span of time, because clients may still be waiting for them.
 const PERIOD: Duration = Duration::from_secs(60);
+/// How long an operator's erasure lets clients repeat the requests whose answers they have just lost, as in a failover.
+const GRACE: Duration = Duration::from_secs(1);
 /// How long a periodic erasure may take, and the longest pause after one that has failed.
 const ATTEMPT_MAX: Duration = Duration::from_secs(600);
 
@@ -45,6 +47,9 @@ impl Modules {
     /// After [`NodeError::OutcomeUnknown`] the call can be repeated. After any other error nothing has changed.
     pub async fn erase(&self, deadline: Instant) -> Result<LogIndex, EraseError> {
         let before = LogIndex::after(self.caught_up(deadline).await?.position);
+        if self.applier.state.borrow().sessions > 0 {
+            tokio::time::sleep(GRACE.min(deadline.saturating_duration_since(Instant::now()) / 4)).await;
+        }
         self.erase_before(before, deadline).await
     }
 
