@@ -54,9 +54,9 @@ export function countUses(promise) {
 
 /**
  * Counts a combination as a use of its promises, for as long as it is pending and wanted itself.
- * @type {(promises: Promise<unknown>[], hasPlainValue: boolean, combine: () => Promise<unknown>) => Promise<unknown>}
+ * @type {(promises: Promise<unknown>[], combine: () => Promise<unknown>) => Promise<unknown>}
  */
-function combineCounted(promises, hasPlainValue, combine) {
+function combineCounted(promises, combine) {
   const counted = promises.filter((promise) => USES in promise);
   if (counted.length === 0) return combine();
   const begunIn = current?.step;
@@ -69,10 +69,9 @@ function combineCounted(promises, hasPlainValue, combine) {
   const isWanted = countUses(result);
   for (const promise of counted) {
     const uses = Object(promise)[USES];
-    // A promise that is used again in a race that ends at once is being polled, so it goes on waiting.
-    // Without a plain value that may be chance, and counts only until the next use.
+    // A promise that is used again in a race that ends at once is being polled, so it must go on waiting.
     const at = uses.length;
-    const isPolled = () => at > 0 && (hasPlainValue || at === uses.length - 1) && endedIn === begunIn;
+    const isPolled = () => at > 0 && at === uses.length - 1 && endedIn === begunIn;
     uses.push(() => (endedIn === undefined || isPolled()) && isWanted());
   }
   return result;
@@ -101,8 +100,7 @@ export function watchCombinators() {
         const items = [...values];
         const promises = uncounted(() => items.map((item) => Promise.resolve(item)));
         if (name === "all") failAtLateErrors(current, promises);
-        const hasPlainValue = items.some((item) => !Object(item).then);
-        return combineCounted(promises, hasPlainValue, () => builtIn.call(Promise, promises));
+        return combineCounted(promises, () => builtIn.call(Promise, promises));
       } catch (error) {
         return Promise.reject(error);
       }

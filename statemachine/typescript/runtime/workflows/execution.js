@@ -33,7 +33,6 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
  *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
  * @property {boolean} [isRequest] A cancellation waits for every request under way, so that its branch cleans up.
- * @property {number} [lateReads] How many GETs in a row the branch has begun since the cancellation.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
@@ -106,8 +105,8 @@ export class Execution {
   interruptions = 0;
   /** Whether the running branch continues work, or has learnt of the cancellation. Other branches do no clean-up. */
   isInWork = false;
-  /** The `lateReads` of the wait that has woken the running branch. */
-  lateReads = 0;
+  /** How often each GET from before the clean-up was sent since the cancellation. @type {Record<number, number>} */
+  lateReads = {};
   /** The step that has got an answer after which libraries pause and try again. */
   retryStep = 0;
   /** How many pauses have delayed the end or the cancellation. */
@@ -232,7 +231,6 @@ export class Execution {
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
       this.waits.delete(after);
       this.isInWork = wait.isWork === true;
-      this.lateReads = wait.lateReads ?? 0;
       wait.end(/** @type {never} */ (value));
     }
   }
@@ -256,6 +254,7 @@ export class Execution {
       if (++this.interruptions > INTERRUPTIONS_MAX)
         throw this.fail("the code keeps waiting after `Cancelled`: rethrow it");
       this.isInWork = true;
+      this.lateReads = {};
       for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
       native.runJobs();
     }

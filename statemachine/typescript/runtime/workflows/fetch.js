@@ -25,8 +25,8 @@ const KEY = "idempotency-key";
 const DOUBT_MAX_MS = 23 * 3_600_000;
 const TOO_LATE = "the result is unknown after 23 hours, and the server may have forgotten the idempotency key";
 const PAUSE_MS = 60_000;
-/** How many GETs in a row a cancellation waits for. A few belong to a payment or its refund, and more to a poll. */
-const LATE_READS_MAX = 5;
+/** A cancellation doesn't wait for a poll: for more GETs of one URL, or for any that leave no room to clean up. */
+const [LATE_REPEATS_MAX, FETCHES_BEFORE_CLEAN_UP_MAX] = [2, 150];
 
 /** @type {(input: unknown, options?: import("./web/messages.js").RequestOptions) => Promise<Response>} */
 export function fetch(input, options) {
@@ -63,7 +63,6 @@ function begin(execution, request, resolve, reject) {
     return native.fetch(completeRequest({ ...settings, url, method, headers: sent, body }), call);
   };
   const isRead = method === "GET" || method === "HEAD";
-  const lateReads = isRead && execution.isCancelled ? execution.lateReads + 1 : 0;
   const mayRepeat = key && !settings.atMostOnce && settings.timeoutMs === undefined;
   // A library's own attempts share the time of the first.
   const firstSent = (key && execution.doubts.get(key)) || Date.now();
@@ -73,9 +72,7 @@ function begin(execution, request, resolve, reject) {
   /** @type {import("./execution.js").Wait} */
   const wait = {
     label: `${method} ${url.split("?", 1)[0]}`,
-    isWork:
-      !isRead || (execution.isInWork && (execution.isCleaningUp || (lateReads > 0 && lateReads <= LATE_READS_MAX))),
-    lateReads,
+    isWork: !isRead || (countRead(execution, hash) && execution.isInWork),
     isRequest: true,
     take(isRepeated) {
       const bytes = native.answerBytes();
@@ -115,6 +112,16 @@ function begin(execution, request, resolve, reject) {
   if (isRead) {
     signal?.addEventListener("abort", () => execution.abandon(id, "abort") && reject(signal.reason));
   }
+}
+
+/**
+ * Counts a GET, and returns whether it may belong to a clean-up, or to the work that a cancellation waits for.
+ * @type {(execution: Execution, hash: number) => boolean}
+ */
+function countRead({ lateReads, isCancelled, isCleaningUp, fetches }, hash) {
+  if (isCleaningUp && !(hash in lateReads)) return true;
+  lateReads[hash] = (lateReads[hash] ?? 0) + Number(isCancelled);
+  return isCancelled && lateReads[hash] <= LATE_REPEATS_MAX && fetches < FETCHES_BEFORE_CLEAN_UP_MAX;
 }
 
 /**

@@ -312,8 +312,15 @@ for (const method of ["POST", "GET"])
 test("a loop of GETs is no part of the clean-up beside it", async () => {
   const { service, ann, answer, run } = await begun("watching");
   await ann.cancel();
-  for (let left = 8; left > 0; left--) await answer();
+  for (let left = 5; left > 0; left--) await answer();
   await service.advance({ seconds: 1 });
   expect(await run()).toMatchObject({ status: "cancelled" });
   expect(await service.logs()).toEqual(['run "it" has ended, and no longer waits for GET https://a.example/']);
+});
+
+test("a cancellation waits for GETs of different pages", async () => {
+  const { ann, answer, run } = await begun("locking");
+  await ann.cancel();
+  for (let left = 8; left > 0; left--) await answer();
+  expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", ["unlocked"]]);
 });

@@ -185,6 +185,12 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     };
     await Promise.race([watch(), cx.sleep(60_000)]).finally(() => nap(1_000));
   },
+  async locking(cx) {
+    const read = async () => {
+      for (let page = 0; page < 8; page++) await fetch(`${URL}?${page}`);
+    };
+    await Promise.all([cx.sleep(60_000), read().finally(() => note("unlocked"))]);
+  },
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
