@@ -177,7 +177,7 @@ export function contextOfRun(cx) {
     caller: () => null,
     runId: ({ run }) => run.id,
     isCancelled(execution) {
-      if (execution.isCancelled) execution.knowsOfCancellation = execution.isInWork = true;
+      if (execution.isCancelled) execution.knowsOfCancellation = execution.isInCleanUp = true;
       return execution.isCancelled;
     },
     start: (execution) => startFromRun.bind(null, execution),

@@ -33,6 +33,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
  *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
  * @property {boolean} [isRequest] A cancellation waits for every request under way, so that its branch cleans up.
+ * @property {boolean} [isInCleanUp] Whether its branch was cleaning up.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
@@ -103,10 +104,10 @@ export class Execution {
   interrupted = [];
   /** How often waits have thrown `Cancelled`. From the first time on, the function is cleaning up. */
   interruptions = 0;
-  /** Whether the running branch continues work, or has learnt of the cancellation. Other branches do no clean-up. */
-  isInWork = false;
-  /** How often each GET from before the clean-up was sent since the cancellation. @type {Record<number, number>} */
-  lateReads = {};
+  /** Whether the running branch has learnt that the run stops. Its waits pass this on to its next step. */
+  isInCleanUp = false;
+  /** Whether a cancellation no longer waits for new GETs, which may be an endless poll. */
+  isUrgent = false;
   /** The step that has got an answer after which libraries pause and try again. */
   retryStep = 0;
   /** How many pauses have delayed the end or the cancellation. */
@@ -156,6 +157,11 @@ export class Execution {
 
   get isCleaningUp() {
     return this.knowsOfCancellation || this.interruptions > 0;
+  }
+
+  /** Whether a new GET is work. */
+  get awaitsReads() {
+    return this.isInCleanUp || (this.isCancelled && this.interruptions === 0 && !this.isUrgent);
   }
 
   get isOver() {
@@ -219,6 +225,7 @@ export class Execution {
         (error) => (isEnding(error) ? (this.outcome = { error }) : this.fail(native.describeError(error))),
       );
     } else if (after === CANCEL) {
+      this.isUrgent ||= this.isCancelled;
       this.isCancelled = true;
       for (const wait of this.waits.values()) {
         if (wait.isRequest) wait.isWork = true;
@@ -230,7 +237,7 @@ export class Execution {
       const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
       this.waits.delete(after);
-      this.isInWork = wait.isWork === true;
+      this.isInCleanUp = wait.isInCleanUp === true;
       wait.end(/** @type {never} */ (value));
     }
   }
@@ -253,8 +260,7 @@ export class Execution {
       if (!mayThrow || this.#isWorking || this.interrupted.length === 0) return;
       if (++this.interruptions > INTERRUPTIONS_MAX)
         throw this.fail("the code keeps waiting after `Cancelled`: rethrow it");
-      this.isInWork = true;
-      this.lateReads = {};
+      this.isInCleanUp = true;
       for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
       native.runJobs();
     }
@@ -349,6 +355,7 @@ export class Execution {
       return null;
     });
     const id = this.#lastId;
+    if (this.isInCleanUp) wait.isInCleanUp = true;
     this.waits.set(id, wait);
     return id;
   }

@@ -25,8 +25,6 @@ const KEY = "idempotency-key";
 const DOUBT_MAX_MS = 23 * 3_600_000;
 const TOO_LATE = "the result is unknown after 23 hours, and the server may have forgotten the idempotency key";
 const PAUSE_MS = 60_000;
-/** A cancellation doesn't wait for a poll: for more GETs of one URL, or for any that leave no room to clean up. */
-const [LATE_REPEATS_MAX, FETCHES_BEFORE_CLEAN_UP_MAX] = [2, 150];
 
 /** @type {(input: unknown, options?: import("./web/messages.js").RequestOptions) => Promise<Response>} */
 export function fetch(input, options) {
@@ -72,7 +70,7 @@ function begin(execution, request, resolve, reject) {
   /** @type {import("./execution.js").Wait} */
   const wait = {
     label: `${method} ${url.split("?", 1)[0]}`,
-    isWork: !isRead || (countRead(execution, hash) && execution.isInWork),
+    isWork: !isRead || execution.awaitsReads,
     isRequest: true,
     take(isRepeated) {
       const bytes = native.answerBytes();
@@ -112,16 +110,6 @@ function begin(execution, request, resolve, reject) {
   if (isRead) {
     signal?.addEventListener("abort", () => execution.abandon(id, "abort") && reject(signal.reason));
   }
-}
-
-/**
- * Counts a GET, and returns whether it may belong to a clean-up, or to the work that a cancellation waits for.
- * @type {(execution: Execution, hash: number) => boolean}
- */
-function countRead({ lateReads, isCancelled, isCleaningUp, fetches }, hash) {
-  if (isCleaningUp && !(hash in lateReads)) return true;
-  lateReads[hash] = (lateReads[hash] ?? 0) + Number(isCancelled);
-  return isCancelled && lateReads[hash] <= LATE_REPEATS_MAX && fetches < FETCHES_BEFORE_CLEAN_UP_MAX;
 }
 
 /**

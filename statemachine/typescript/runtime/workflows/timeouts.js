@@ -11,10 +11,9 @@ const [PAUSE_MAX_MS, CLEAN_UP_PAUSE_MAX_MS, LATE_PAUSES_MAX] = [60_000, 3_600_00
  * @type {(execution: import("./execution.js").Execution, ms: number) => boolean}
  */
 function isPauseInWork(execution, ms) {
-  const isPause =
-    execution.isCleaningUp && execution.isInWork
-      ? ms <= CLEAN_UP_PAUSE_MAX_MS
-      : ms <= PAUSE_MAX_MS && execution.retryStep === execution.step;
+  const isPause = execution.isInCleanUp
+    ? ms <= CLEAN_UP_PAUSE_MAX_MS
+    : ms <= PAUSE_MAX_MS && execution.retryStep === execution.step;
   return isPause && execution.latePauses < LATE_PAUSES_MAX;
 }
 

@@ -309,18 +309,28 @@ for (const method of ["POST", "GET"])
     expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", ["paid"]]);
   });
 
-test("a loop of GETs is no part of the clean-up beside it", async () => {
+test("a second cancellation stops a loop of GETs, which is no part of the clean-up", async () => {
   const { service, ann, answer, run } = await begun("watching");
   await ann.cancel();
-  for (let left = 5; left > 0; left--) await answer();
+  await answer();
+  await ann.cancel();
+  for (let left = 3; left > 0; left--) await answer();
   await service.advance({ seconds: 1 });
   expect(await run()).toMatchObject({ status: "cancelled" });
   expect(await service.logs()).toEqual(['run "it" has ended, and no longer waits for GET https://a.example/']);
 });
 
-test("a cancellation waits for GETs of different pages", async () => {
+test("a cancellation waits for a series of GETs", async () => {
   const { ann, answer, run } = await begun("locking");
   await ann.cancel();
   for (let left = 8; left > 0; left--) await answer();
   expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", ["unlocked"]]);
+});
+
+test("a cancellation stops a loop of GETs before the journal is full", async () => {
+  const { service, ann, run } = await begun("watching");
+  await ann.cancel();
+  for (let left = 8; left > 0; left--) await (await service.fetches())[0].answer({ body: "a".repeat(400_000) });
+  await service.advance({ seconds: 1 });
+  expect(await run()).toMatchObject({ status: "cancelled" });
 });

@@ -187,7 +187,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   },
   async locking(cx) {
     const read = async () => {
-      for (let page = 0; page < 8; page++) await fetch(`${URL}?${page}`);
+      for (let page = 0; page < 8; page++) await fetch(URL);
     };
     await Promise.all([cx.sleep(60_000), read().finally(() => note("unlocked"))]);
   },
