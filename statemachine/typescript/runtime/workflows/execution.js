@@ -44,6 +44,8 @@ import { pack, packError, unpack, unpackError } from "./values.js";
 export const [START, CANCEL] = ["start", "cancel"];
 
 const INTERRUPTIONS_MAX = 3;
+/** From this share of the journal's limits on, a cancellation keeps the rest for the clean-up. */
+const URGENT_SHARE = 0.6;
 export const TOP_LEVEL_ADVICE =
   "A run must not depend on a top-level variable that changes, such as a cache or a limiter";
 
@@ -106,8 +108,9 @@ export class Execution {
   interruptions = 0;
   /** Whether the running branch has learnt that the run stops. Its waits pass this on to its next step. */
   isInCleanUp = false;
-  /** Whether a cancellation no longer waits for new GETs, which may be an endless poll. */
-  isUrgent = false;
+  isCancelledTwice = false;
+  /** The share of its limits that the journal takes. */
+  journalShare = 0;
   /** The step that has got an answer after which libraries pause and try again. */
   retryStep = 0;
   /** How many pauses have delayed the end or the cancellation. */
@@ -159,9 +162,11 @@ export class Execution {
     return this.knowsOfCancellation || this.interruptions > 0;
   }
 
-  /** Whether a new GET is work. */
+  /** Whether a new GET is work. It may be a part of a refund, but also of an endless poll. */
   get awaitsReads() {
-    return this.isInCleanUp || (this.isCancelled && this.interruptions === 0 && !this.isUrgent);
+    if (this.isInCleanUp) return !this.outcome || this.journalShare < 1;
+    const isUrgent = this.isCancelledTwice || this.journalShare > URGENT_SHARE;
+    return this.isCancelled && this.interruptions === 0 && !this.outcome && !isUrgent;
   }
 
   get isOver() {
@@ -225,7 +230,7 @@ export class Execution {
         (error) => (isEnding(error) ? (this.outcome = { error }) : this.fail(native.describeError(error))),
       );
     } else if (after === CANCEL) {
-      this.isUrgent ||= this.isCancelled;
+      this.isCancelledTwice = this.isCancelled;
       this.isCancelled = true;
       for (const wait of this.waits.values()) {
         if (wait.isRequest) wait.isWork = true;
@@ -237,7 +242,9 @@ export class Execution {
       const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
       this.waits.delete(after);
-      this.isInCleanUp = wait.isInCleanUp === true;
+      // A clean-up may await a payment that began before it.
+      const mayBeJoined = this.knowsOfCancellation && wait.isWork === true && !HARMLESS.test(wait.label);
+      this.isInCleanUp = wait.isInCleanUp || mayBeJoined;
       wait.end(/** @type {never} */ (value));
     }
   }

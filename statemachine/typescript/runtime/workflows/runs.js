@@ -15,8 +15,6 @@ import { change, findRun, hasMessage, journalOf, select } from "./tables.js";
 
 /** Each wake-up replays the whole journal, within the fuel of one call. A library's request takes the most. */
 const [STEPS_MAX, FETCHES_MAX, ROWS_MAX, JOURNAL_BYTES_MAX] = [1_000, 200, 10_000, 4 << 20];
-/** The share of these limits from which a cancellation is urgent, so that room for the clean-up is left. */
-const URGENT_SHARE = 0.6;
 const MESSAGES_AT_ONCE = 50;
 const MESSAGES_MAX = 1_000;
 const ID_BYTES_MAX = 200;
@@ -208,18 +206,16 @@ export class Activation {
     });
   }
 
-  /** Returns the share of its limits that the journal takes with a further stretch. @param {number} bytes */
+  /** Counts a further stretch towards the journal's limits. @param {number} bytes */
   #countStretch(bytes) {
     this.#journalBytes += bytes;
     const { step, fetches, rows } = this.execution;
-    const share = Math.max(
+    this.execution.journalShare = Math.max(
       step / STEPS_MAX,
       fetches / FETCHES_MAX,
       rows / ROWS_MAX,
       this.#journalBytes / JOURNAL_BYTES_MAX,
     );
-    this.execution.isUrgent ||= share > URGENT_SHARE;
-    return share;
   }
 
   /** Executes and stores a new stretch. @type {(after: string, value: unknown) => void} */
@@ -228,10 +224,10 @@ export class Activation {
     const stretch = execution.advance(after, value);
     if (execution.isOver) return;
     const json = JSON.stringify(stretch);
-    const share = this.#countStretch(native.encodeUtf8(json).length);
+    this.#countStretch(native.encodeUtf8(json).length);
     // A run that is at a limit can still clean up after its cancellation.
     const room = execution.isCancelled ? 1.1 : 1;
-    if (share > room) {
+    if (execution.journalShare > room) {
       throw execution.fail(
         `the journal is too long: it may have ${STEPS_MAX} steps, ${FETCHES_MAX} fetches, ${ROWS_MAX} rows or statements, and 4 MiB. ` +
           "Move parts into children with cx.run(), or return after cx.start(itself, args, { id: cx.runId })",

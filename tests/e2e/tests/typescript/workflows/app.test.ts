@@ -334,3 +334,20 @@ test("a cancellation stops a loop of GETs before the journal is full", async () 
   await service.advance({ seconds: 1 });
   expect(await run()).toMatchObject({ status: "cancelled" });
 });
+
+test("a cancellation awaits no new GET after the function's end", async () => {
+  const { service, ann, answer, run } = await begun("abandoning");
+  await ann.cancel();
+  await service.advance({ seconds: 2 });
+  await answer();
+  expect(await run()).toMatchObject({ status: "refused" });
+});
+
+test("a clean-up can await a request that began before it", async () => {
+  const { service, ann, answer } = await begun("joining");
+  await ann.cancel();
+  await answer();
+  await answer();
+  await service.advance({ seconds: 2 });
+  expect(await ann.notes()).toEqual(["refunded"]);
+});

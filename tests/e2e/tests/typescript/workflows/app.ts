@@ -191,6 +191,15 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     };
     await Promise.all([cx.sleep(60_000), read().finally(() => note("unlocked"))]);
   },
+  async abandoning() {
+    await Promise.race([fetch(URL).then(() => fetch(URL)), nap(1_000)]);
+    refuse("late");
+  },
+  async joining(cx) {
+    const [stock, payment] = ["stock", "pay"].map((path) => fetch(URL + path, { method: "POST" }));
+    const undo = () => payment.then(() => nap(1_000)).then(() => note("refunded"));
+    await Promise.race([cx.sleep(60_000), stock.then(() => cx.isCancelled && undo())]);
+  },
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
