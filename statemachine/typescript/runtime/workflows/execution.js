@@ -242,9 +242,7 @@ export class Execution {
       const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
       this.waits.delete(after);
-      // A clean-up may await a payment that began before it.
-      const mayBeJoined = this.knowsOfCancellation && wait.isWork === true && !HARMLESS.test(wait.label);
-      this.isInCleanUp = wait.isInCleanUp || mayBeJoined;
+      this.isInCleanUp = wait.isInCleanUp === true;
       wait.end(/** @type {never} */ (value));
     }
   }

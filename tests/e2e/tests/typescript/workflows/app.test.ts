@@ -343,11 +343,13 @@ test("a cancellation awaits no new GET after the function's end", async () => {
   expect(await run()).toMatchObject({ status: "refused" });
 });
 
-test("a clean-up can await a request that began before it", async () => {
-  const { service, ann, answer } = await begun("joining");
-  await ann.cancel();
-  await answer();
-  await answer();
-  await service.advance({ seconds: 2 });
-  expect(await ann.notes()).toEqual(["refunded"]);
-});
+for (const [name, notes] of Object.entries({ joining: ["refunded"], overtaken: [] })) {
+  test(`after a request from before the cancellation, only a branch that checks it cleans up: ${name}`, async () => {
+    const { service, ann, answer } = await begun(name);
+    await ann.cancel();
+    await answer();
+    await answer();
+    await service.advance({ seconds: 2 });
+    expect(await ann.notes()).toEqual(notes);
+  });
+}

@@ -197,9 +197,16 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   },
   async joining(cx) {
     const [stock, payment] = ["stock", "pay"].map((path) => fetch(URL + path, { method: "POST" }));
-    const undo = () => payment.then(() => nap(1_000)).then(() => note("refunded"));
+    const undo = () => payment.then(() => cx.isCancelled && nap(1_000)).then(() => note("refunded"));
     await Promise.race([cx.sleep(60_000), stock.then(() => cx.isCancelled && undo())]);
   },
+  overtaken: (cx) =>
+    Promise.all([
+      fetch(URL, { method: "POST" }).then(() => cx.isCancelled && Promise.reject(new Cancelled())),
+      fetch(URL, { method: "PUT" })
+        .then(() => nap(1_000))
+        .then(() => note("charged")),
+    ]),
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
