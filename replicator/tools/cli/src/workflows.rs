@@ -21,8 +21,8 @@ use crate::{
     timers,
 };
 
-const FUEL_ADVICE: &str = "A step shares its fuel with the replay of all earlier ones, and with the first steps of its children. Move parts into \
-    children with cx.run(), start fewer at once, or raise apply_fuel with `replicator limits`";
+const FUEL_ADVICE: &str = "A step shares its fuel with the replay of all earlier ones, and with the first steps of its \
+    children. Move parts into children with cx.run(), start fewer at once, or raise apply_fuel with `replicator limits`";
 
 #[derive(Debug, Args)]
 #[command(

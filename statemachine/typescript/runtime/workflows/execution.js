@@ -264,7 +264,9 @@ export class Execution {
         this.#logDropped("a sleep or a signal");
       if (!mayThrow || this.#isWorking || this.interrupted.length === 0) return;
       if (++this.interruptions > INTERRUPTIONS_MAX)
-        throw this.fail("the code keeps waiting after `Cancelled`: rethrow it");
+        throw this.fail(
+          "the code keeps waiting after `Cancelled`: rethrow it, and check cx.isCancelled in queued tasks",
+        );
       this.isInCleanUp = true;
       for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
       native.runJobs();

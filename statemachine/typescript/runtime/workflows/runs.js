@@ -229,7 +229,8 @@ export class Activation {
     const room = execution.isCancelled ? 1.1 : 1;
     if (execution.journalShare > room) {
       throw execution.fail(
-        `the journal is too long: it may have ${STEPS_MAX} steps, ${FETCHES_MAX} fetches, ${ROWS_MAX} rows or statements, and 4 MiB. ` +
+        `the journal is too long: it may have ${STEPS_MAX} steps, ${FETCHES_MAX} fetches, ` +
+          `${ROWS_MAX} rows or statements, and 4 MiB. ` +
           "Move parts into children with cx.run(), or return after cx.start(itself, args, { id: cx.runId })",
       );
     }
