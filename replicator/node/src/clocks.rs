@@ -207,7 +207,7 @@ impl Clocks {
         }
         loop {
             let members = running.members();
-            // A chain commits without a majority of the voters.
+            // A chain's members can commit while most voters are down, so their clocks count as a quorum too.
             let own_chain = running.strategy.chain().filter(|_| running.is_primary());
             let others = members.iter().filter(|member| member.voter && member.disk != running.envelope.from);
             let asked = others.map(|member| async {

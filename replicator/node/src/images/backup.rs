@@ -18,7 +18,7 @@ use super::NodeImages;
 /// How far the note on disk may lag behind the reports.
 const NOTE_PERIOD_US: u64 = 60_000_000;
 
-/// Stands for the command from the node's start until its first report.
+/// Id of the reservation that keeps the whole log after a restart, until `backup follow` reports how much it needs.
 const EXPECTED_READER: DiskId = DiskId(0);
 
 pub(super) struct ContinuousBackup {

@@ -66,9 +66,10 @@ pub struct Download {
     next_us: Option<i64>,
     /// Whether the history ends with an upgrade of the wasm engine, after which only a later base helps.
     pub(crate) is_upgraded: bool,
-    /// Whether the last entry for the machine has no time. That happens if the clocks disagree after a restart.
+    /// Whether the last appended entry has the timestamp 0, as when the nodes' clocks disagree after a restart.
     has_no_time: bool,
-    /// Whether the last entry has no time, or is the tick after such an entry, whose time the primary has made up.
+    /// Whether the real time of the last appended entry is unknown: its timestamp is 0, or it is a tick right after such
+    /// an entry.
     is_unstamped: bool,
     /// Whether entries without a time follow `end`, and may have been written before the wanted time.
     pub omits_unstamped: bool,

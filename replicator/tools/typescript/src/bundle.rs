@@ -81,7 +81,8 @@ impl Bundle {
         self.imported.contains_key(&("workflow".to_owned(), BUILT_IN[0].1.to_owned()))
     }
 
-    /// Names the calls that will throw, although their types exist. A `catch` would take that for an error of the network.
+    /// Warns of each `fetch` and `setTimeout` in a service without workflows. These calls pass the type check but throw,
+    /// and the author's `catch` would hide that.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let calls = self.waiting_calls.iter().filter(|_| !self.has_workflows());
         calls
