@@ -17,8 +17,8 @@ use replicator_machine::{ActivationRefusal, AppliedEntry, Command, Entry, Machin
 use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{
-    DearestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences, Tally,
-    client_response, history::first_entry, rehearsal::take_over, replay::READ_BYTES_MAX, spool::Spool,
+    DearestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences, StrandedRuns,
+    Tally, client_response, history::first_entry, rehearsal::take_over, replay::READ_BYTES_MAX, spool::Spool,
 };
 
 /// From this size of the state on, the new module takes it over a second time only if that can show something new.
@@ -162,6 +162,8 @@ pub struct ModuleComparison {
     pub state_differences: Option<StateDifferences>,
     /// What an activation at the end would lose.
     pub losses: Losses,
+    /// The waiting runs that the new module couldn't continue after an activation at the end.
+    pub stranded: StrandedRuns,
     /// The request for which the new module has used the most fuel.
     pub dearest_call: Option<DearestCall>,
     /// How long the new module took to take over the state at the end. An activation would stop the state machine for
@@ -314,6 +316,7 @@ impl NewMachine {
             states: StateComparison::Equal { bytes: 0 },
             state_differences: None,
             losses: Losses::default(),
+            stranded: StrandedRuns::default(),
             dearest_call: self.dearest_call,
             takeover: self.takeover,
             notes,
@@ -338,11 +341,13 @@ impl ModuleComparison {
     ) -> Result<StateComparison, OfflineError> {
         let written = ModuleState::of(&mut old, modules, &mut |_| {})?;
         let was_nearly_all = self.state_bytes >= LARGE_STATE_BYTES.max(written.bytes() - written.bytes() / 20);
-        if was_nearly_all && written.first_difference(reached).is_none() {
+        let waiting = StrandedRuns::all_waiting(&mut old)?;
+        if was_nearly_all && waiting.count == 0 && written.first_difference(reached).is_none() {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         }
         let kept;
-        (kept, self.takeover) = take_over(&mut { old }, self.new.0, modules)?;
+        (kept, self.takeover) = take_over(&mut old, self.new.0, modules)?;
+        self.stranded = StrandedRuns::find(&mut { old })?.unwrap_or(waiting);
         self.losses = Losses::between(&{ written }, &kept)?;
         let Some(at) = kept.first_difference(reached) else {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });

@@ -8,14 +8,14 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
-use replicator_offline::{OfflineError, StrandedRuns, has_workflows};
+use replicator_offline::{OfflineError, has_workflows};
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::LogIndex;
 use serde_json::Value;
 use tonic::Status;
 
 use super::{
-    losses::{LossCheck, announce_pause, confirm, losses_json, losses_text},
+    losses::{LossCheck, announce_pause, confirm, losses_json, losses_text, stranded_text},
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
     quoted, store, upload,
 };
@@ -146,9 +146,7 @@ impl SwitchArgs {
 
     /// Fails if the module can't continue all waiting runs, unless the operator accepts that.
     fn check_runs(&self, LossCheck { rehearsal, .. }: &LossCheck) -> anyhow::Result<()> {
-        let StrandedRuns { count: count @ 1.., examples } = &rehearsal.stranded else { return Ok(()) };
-        let text =
-            format!("the module can't continue {}:\n  {}", output::count(*count, "waiting run"), examples.join("\n  "));
+        let Some(text) = stranded_text(&rehearsal.stranded) else { return Ok(()) };
         let advice = "Keep the old function under its name until its runs have ended, and give the new one another name. --strand-runs goes on anyway";
         anyhow::ensure!(self.strand_runs, "{text}\n{advice}");
         output::print_remark(self.cluster.format(), &text);

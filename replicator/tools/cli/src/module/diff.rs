@@ -17,7 +17,7 @@ use replicator_types::LogIndex;
 use serde_json::{Value, json};
 
 use super::{
-    losses::{losses_json, losses_text},
+    losses::{losses_json, losses_text, stranded_text},
     online::{Reach, Replica},
 };
 use crate::{
@@ -38,8 +38,8 @@ use crate::{
     )),
     after_help = "The new module takes over the logical state as in an activation, and gets the same entries as the active one. Prints the
 requests with different results: another response, a trap, or other pushes. Requests that only the new version supports are
-among them, and are no errors. Also names the data that an activation would lose. Exit code 0 even if there are differences or
-losses, and 1 if the module would be refused.
+among them, and are no errors. Also names the data that an activation would lose, and the waiting runs that it would strand.
+Exit code 0 even if there are differences or losses, and 1 if the module would be refused.
 
 In a running cluster only one replica is read, preferably not the primary. This uses at most a tenth of one of its cores.
 
@@ -153,13 +153,14 @@ pub(super) fn text(compared: &ModuleComparison, took: Duration) -> String {
         (_, true) => "data:    an activation would keep all of it\n".to_owned(),
         (_, false) => format!("data:    an activation would lose:\n{}", losses_text(&compared.losses)),
     };
+    let runs = stranded_text(&compared.stranded).map(|runs| format!("runs:    {runs}\n")).unwrap_or_default();
     let mut text = format!(
         "active:  {} ({})
 new:     {} ({})
 over:    the state after entry {}, of which the new one took over {}, and the entries up to {}: {}
 traps:   {} in the active one, {} in the new one
 speed:   {:.0} requests/s
-{fuel}results: {results}
+{fuel}{runs}results: {results}
 state:   {state}
 {values}{losses}{swap}",
         old.1,
@@ -220,6 +221,7 @@ fn compared_json(compared: &ModuleComparison, took: Duration) -> Value {
         },
         "state_differences": compared.state_differences.as_ref().map(replay::changes::state_json),
         "losses": losses_json(&compared.losses),
+        "stranded_runs": compared.stranded,
         "migrates": compared.losses.migrates,
         "dearest_call": compared.dearest_call.as_ref().map(dearest_json),
         "swap_us": (!matches!(states, StateComparison::Refused(_))).then_some(takeover.as_micros() as u64),

@@ -10,7 +10,9 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use replicator_machine::keep_memory_once;
-use replicator_offline::{DownloadedHistory, History as _, Loss, LossKind, Losses, OfflineError, Rehearsal, rehearse};
+use replicator_offline::{
+    DownloadedHistory, History as _, Loss, LossKind, Losses, OfflineError, Rehearsal, StrandedRuns, rehearse,
+};
 use replicator_types::{LogIndex, ModuleHash};
 use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
 use serde_json::{Value, json};
@@ -132,6 +134,12 @@ pub(super) fn losses_text(losses: &Losses) -> String {
     let doubt = "  The schemas differ, so a conversion may have moved some of this to another place.\n";
     let may_have_moved = |loss: &Loss| !matches!(loss.kind, LossKind::Table | LossKind::Column | LossKind::Rows);
     if losses.migrates && losses.list.iter().any(may_have_moved) { lines + doubt } else { lines }
+}
+
+/// Names the runs that a module can't continue. None if there are none.
+pub(super) fn stranded_text(StrandedRuns { count, examples }: &StrandedRuns) -> Option<String> {
+    let runs = output::count(*count, "waiting run");
+    (*count > 0).then(|| format!("the module can't continue {runs}:\n  {}", examples.join("\n  ")))
 }
 
 pub(super) fn losses_json(losses: &Losses) -> Value {

@@ -134,6 +134,7 @@ fn select_lines(text: &str) -> (Vec<&str>, bool) {
     let from = |label: &'static str| text.lines().skip_while(move |line| !line.starts_with(label));
     let loses_data = from("data:").next().is_some_and(|line| line.ends_with("lose:"));
     let mut lines: Vec<&str> = from("fuel:").take(1).collect();
+    lines.extend(from("runs:").take_while(|line| !line.starts_with("results:")));
     if from("results:").next().is_some_and(|line| !line.ends_with("is the same")) {
         lines.extend(from("results:"));
     } else if loses_data {
@@ -196,5 +197,11 @@ mod tests {
         assert_eq!(select_lines(&text("all is kept")), (vec!["fuel: 7"], false));
         let expected = vec!["fuel: 7", "data: it would lose:", "  note: 1"];
         assert_eq!(select_lines(&text("it would lose:\n  note: 1")), (expected, true));
+    }
+
+    #[test]
+    fn stranded_runs_are_shown_although_all_answers_are_the_same() {
+        let text = "new: b\nruns: 1 doesn't fit:\n  run a\nresults: all is the same\nstate: equal\n";
+        assert_eq!(select_lines(text), (vec!["runs: 1 doesn't fit:", "  run a"], false));
     }
 }
