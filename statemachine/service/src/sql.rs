@@ -101,6 +101,7 @@ pub use self::{
     columns::{RowUse, find_column, is_similar, json_text},
     dependencies::follow_tables,
     functions::{changes, last_insert_rowid},
+    rules::lock_workflow_tables,
     statements::with_statement,
     tables::plan_setup,
     trap_site::TrapSite,

@@ -1,5 +1,5 @@
 // QuickJS, and the few functions that need its private types. build.sh compiles this file with the source from the
-// crate rquickjs-sys, after applying corrections.patch to it.
+// crate rquickjs-sys, after applying corrections.patch and marks.patch to it.
 
 #include "quickjs.h"
 
@@ -156,6 +156,11 @@ bool engine_is_template(JSValue value) {
     if (!JS_IsArray(value)) return false;
     JSObject *object = JS_VALUE_GET_OBJ(value);
     return !object->extensible && find_own_property1(object, JS_ATOM_raw);
+}
+
+// Returns the flag that says whether the running code is marked. marks.patch
+bool *engine_mark(JSRuntime *rt) {
+    return &rt->is_marked;
 }
 
 // Makes later allocations come from one new arena for each size, which is never freed. Otherwise they would fill the

@@ -12,13 +12,16 @@ use statemachine::abi;
 use crate::{
     js::{self, Kind, Value},
     quickjs::{JS_IsError, JS_NewError, RunningFrame, engine_find_frame},
-    runtime,
+    runtime, workflows,
 };
 
 /// The beginning of the names of the files in `runtime/`.
 pub(crate) const RUNTIME: &str = "replicator:";
 /// Maximum number of calls that a description lists.
 const FRAMES_MAX: usize = 8;
+/// Completes "out of fuel …" in a call that has worked on a run.
+const IN_WORKFLOW: &str = "in a workflow. One call repeats the code of a run's past steps, and executes the first steps \
+    of new runs: move parts into children with cx.run(), and start fewer at once";
 
 /// A line of a stack trace.
 struct Frame<'a> {
@@ -70,7 +73,12 @@ pub(crate) fn trap_site() -> TrapSite {
     let mut frame = RunningFrame { function: [0; _], file: [0; _], line: 0 };
     // SAFETY: the context is valid, and a trap leaves the stack with the interpreter's frames as it is.
     let is_found = !js::context().is_null() && unsafe { engine_find_frame(js::context(), is_wanted, &mut frame) };
-    TrapSite::current(is_found.then_some(&frame))
+    let mut site = TrapSite::current(is_found.then_some(&frame));
+    if workflows::take_stretches() {
+        let comma = if site.text().is_empty() { "" } else { ", " };
+        let _ = write!(site, "{comma}{IN_WORKFLOW}");
+    }
+    site
 }
 
 impl Display for RunningFrame {

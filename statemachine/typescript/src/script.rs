@@ -69,6 +69,7 @@ impl Script {
             }
             Ok(result)
         });
+        workflows::take_stretches();
         result.map_err(|thrown: Thrown| {
             let exception = thrown.take();
             let error = exception.is_instance_of(&definition.refusal).then(|| exception.get("error").ok()).flatten();

@@ -10,7 +10,9 @@ use crate::{
     call::with_context,
     faults,
     js::{Result, Thrown, Value},
-    literals, runtime,
+    literals,
+    quickjs::engine_mark,
+    runtime,
 };
 
 struct Stretch {
@@ -24,6 +26,8 @@ thread_local! {
     static STRETCH: RefCell<Option<Stretch>> = const { RefCell::new(None) };
     /// Whether the current call has started runs, which begin when its own function has ended.
     static HAS_NEW_RUNS: Cell<bool> = const { Cell::new(false) };
+    /// Whether the current call has executed or replayed a stretch.
+    static HAS_STRETCHES: Cell<bool> = const { Cell::new(false) };
 }
 
 pub(crate) fn install(native: &Value) {
@@ -31,7 +35,16 @@ pub(crate) fn install(native: &Value) {
         native,
         &[
             (c"enterStretch", enter_stretch),
-            (c"leaveStretch", |_| Ok(STRETCH.take().map(|stretch| stretch.drawn_bytes as f64).into())),
+            (c"leaveStretch", |_| {
+                mark().set(false);
+                Ok(STRETCH.take().map(|stretch| stretch.drawn_bytes as f64).into())
+            }),
+            (c"mark", |_| Ok(mark().replace(true).into())),
+            (c"isMarked", |_| Ok(mark().get().into())),
+            (c"lockTables", |arguments| {
+                service::sql::lock_workflow_tables(arguments.get(0).is_true());
+                Ok(Value::UNDEFINED)
+            }),
             (c"runJobs", |_| runtime::run_jobs().map(|()| Value::UNDEFINED).map_err(Thrown::new)),
             (c"takeUnhandled", |_| Ok(Value::array(runtime::take_unhandled()))),
             (c"noteNewRuns", |_| Ok(HAS_NEW_RUNS.replace(true).into())),
@@ -53,8 +66,15 @@ pub(crate) fn install(native: &Value) {
 fn enter_stretch(arguments: &Arguments<'_>) -> Result<Value> {
     let (time_us, text) = (arguments.number(0)? as i64 * 1_000, arguments.text(1)?);
     let random = ChaCha12Rng::from_seed(std::array::from_fn(|at| text.as_bytes().get(at).copied().unwrap_or(0)));
+    HAS_STRETCHES.set(true);
     STRETCH.set(Some(Stretch { time_us, random, drawn_bytes: 0, is_replay: arguments.get(2).is_true() }));
     Ok(Value::UNDEFINED)
+}
+
+/// Returns the flag that says whether the running branch is marked (quickjs/marks.patch).
+fn mark() -> &'static Cell<bool> {
+    // SAFETY: the runtime is never freed, there is one thread, and a `Cell` has the layout of its content.
+    unsafe { &*engine_mark(runtime::runtime()).cast() }
 }
 
 pub(crate) fn time_us() -> Option<i64> {
@@ -77,6 +97,11 @@ pub(crate) fn draw(bytes: &mut [u8]) -> bool {
 
 pub(crate) fn take_new_runs() -> bool {
     HAS_NEW_RUNS.get() && HAS_NEW_RUNS.take()
+}
+
+/// Returns whether the current call has worked on a run, and forgets that.
+pub(crate) fn take_stretches() -> bool {
+    HAS_STRETCHES.get() && HAS_STRETCHES.take()
 }
 
 /// Adds `bytes` to the hash `before`, like FNV-1a. Journals store the result, so this function must never change.

@@ -1,7 +1,7 @@
 //! SQLite's authorizer. It denies statements that would take the transaction from the framework, or leave something in
 //! the connection that a swap loses. It also notes what statements do.
 
-use std::collections::BTreeSet;
+use std::{cell::Cell, collections::BTreeSet};
 
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 
@@ -133,6 +133,16 @@ const IGNORED_PRAGMAS: [&str; 16] = [
     "wal_checkpoint",
 ];
 
+thread_local! {
+    static ARE_WORKFLOW_TABLES_LOCKED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes the tables of workflows read-only, or writable again. A module without workflows never locks them, so that an
+/// operator can delete what an earlier version has left there.
+pub fn lock_workflow_tables(is_locked: bool) {
+    ARE_WORKFLOW_TABLES_LOCKED.set(is_locked);
+}
+
 pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
     CALL.with(|call| {
         let (action, author) = (context.action, call.author.get());
@@ -178,11 +188,13 @@ fn verdict(context: AuthContext<'_>, author: Author) -> Result<Authorization, &'
         | AuthAction::Delete { table_name }
         | AuthAction::AlterTable { table_name, .. }
         | AuthAction::CreateIndex { table_name, .. }
-        | AuthAction::CreateTrigger { table_name, .. }
-            if table_name == "rsm_migrations" =>
-        {
-            Err("the table rsm_migrations can only be read")
-        }
+        | AuthAction::CreateTrigger { table_name, .. } => match table_name {
+            "rsm_migrations" => Err("the table rsm_migrations can only be read"),
+            "rsm_runs" | "rsm_steps" | "rsm_messages" if ARE_WORKFLOW_TABLES_LOCKED.get() => {
+                Err("the tables of workflows can only be read: `replicator workflows --end` ends or deletes a run")
+            }
+            _ => Ok(Authorization::Allow),
+        },
         AuthAction::Pragma { pragma_name, pragma_value } => {
             pragma_verdict(&pragma_name.to_ascii_lowercase(), pragma_value.is_some(), author)
         }

@@ -16,6 +16,9 @@ import { native } from "./native.js";
 const USES = Symbol("uses");
 let isCounting = true;
 
+/** @type {(promise: Promise<unknown>) => (() => boolean)[]} */
+const usesOf = (promise) => Object(promise)[USES];
+
 /** @type {<T>(action: () => T) => T} */
 function uncounted(action) {
   const wasCounting = isCounting;
@@ -68,7 +71,7 @@ function combineCounted(promises, combine) {
   const result = uncounted(combine);
   const isWanted = countUses(result);
   for (const promise of counted) {
-    const uses = Object(promise)[USES];
+    const uses = usesOf(promise);
     // A promise that is used again in a race that ends at once is being polled, so it must go on waiting.
     const at = uses.length;
     const isPolled = () => at > 0 && at === uses.length - 1 && endedIn === begunIn;
@@ -84,10 +87,34 @@ function failAtLateErrors(execution, promises) {
   const check = (/** @type {Error | undefined} */ error) => {
     isFirstAnEnding ??= isEnding(error);
     const isRegular = isEnding(error) || isEnding(error?.cause) || error?.name === "AbortError";
-    if (isFirstAnEnding && execution.isStopping && !isRegular)
+    if (isFirstAnEnding && execution.stopping.isAborting && !isRegular)
       execution.fail(`${native.describeError(error)}. Promise.all had failed already, so catch this in its branch`);
   };
   uncounted(() => promises.forEach((promise) => promise.catch(check)));
+}
+
+/**
+ * Warns if a signal ends an `async` function that has lost a race, and that nobody awaits. As in Node.js, such a function
+ * goes on.
+ * @type {(execution: Execution, promises: Promise<unknown>[], combine: () => Promise<unknown>) => void}
+ */
+function watchLosers(execution, promises, combine) {
+  /** @type {(loser: Promise<unknown>, lostIn: number) => void} */
+  const check = (loser, lostIn) => {
+    const { takesSignal, message } = execution.lastWait ?? {};
+    if (takesSignal && execution.step > lostIn && !usesOf(loser).some((isWanted) => isWanted()))
+      execution.warn(`has given the signal ${message} to a function that has lost a race: race cx.waitFor() itself`);
+  };
+  const watch = () => {
+    if (!execution.waits.values().some((wait) => wait.takesSignal)) return;
+    for (const loser of promises) {
+      if (USES in loser) continue;
+      const end = check.bind(null, loser, execution.step);
+      loser.then(end, end);
+      countUses(loser);
+    }
+  };
+  uncounted(combine).then(watch, watch);
 }
 
 export function watchCombinators() {
@@ -99,8 +126,10 @@ export function watchCombinators() {
       try {
         const items = [...values];
         const promises = uncounted(() => items.map((item) => Promise.resolve(item)));
+        const combine = () => builtIn.call(Promise, promises);
         if (name === "all") failAtLateErrors(current, promises);
-        return combineCounted(promises, () => builtIn.call(Promise, promises));
+        if (name === "race" || name === "any") watchLosers(current, promises, combine);
+        return combineCounted(promises, combine);
       } catch (error) {
         return Promise.reject(error);
       }

@@ -109,17 +109,8 @@ function waitFor(execution, signal, options = {}) {
 function runChild(execution, workflow, args) {
   return new Promise((resolve, reject) => {
     const [name, { id: parent, user }] = [nameOf(workflow), execution.run];
-    // A limiter or a retry would go on with the cancelled work.
-    if (execution.stoppedWorkflows.has(name)) {
-      if (!execution.hasSkippedChild)
-        native.log(`run ${JSON.stringify(parent)} is cancelled, so cx.run() starts no further ${name}`);
-      execution.hasSkippedChild = true;
-      return execution.interruptions > 0 ? reject(new Cancelled()) : void execution.interrupted.push(reject);
-    }
-    if (execution.isCancelled && !execution.isCleaningUp)
-      native.log(
-        `run ${JSON.stringify(parent)} starts ${name} after its cancellation, without having checked cx.isCancelled`,
-      );
+    const { stopping } = execution;
+    if (!stopping.admitChild(name, reject)) return;
     const begin = () => start(workflow, args, { id: native.id(), user, parent });
     const child = execution.call(`cx.start ${name}`, native.hash(0, workflow.args.stringify(args ?? {})), begin);
     if (execution.hasChanged) throw execution.fail(`the code gives ${name} other arguments than the run did`);
@@ -128,20 +119,11 @@ function runChild(execution, workflow, args) {
       const [status, result] = JSON.parse(json);
       if (status === "done") resolve(resultOf(workflow, result));
       else if (status === "refused") reject(new Refusal(t.json.parse(result)));
-      else if (execution.isCancelled) execution.interrupted.push(reject);
+      else if (stopping.isCancelled) stopping.interruptAfterWork(reject);
       else reject(new Cancelled());
     };
-    execution.wait(
-      {
-        label: `cx.run ${child}`,
-        message: CHILD + child,
-        child: name,
-        end,
-        isWork: execution.isCancelled || execution.isCleaningUp,
-      },
-      0,
-      () => null,
-    );
+    const isWork = stopping.isCancelled || stopping.hasCleanUpBegun;
+    execution.wait({ label: `cx.run ${child}`, message: CHILD + child, child: name, end, isWork }, 0, () => null);
   });
 }
 
@@ -176,9 +158,9 @@ export function contextOfRun(cx) {
     user: ({ run }) => run.user,
     caller: () => null,
     runId: ({ run }) => run.id,
-    isCancelled(execution) {
-      if (execution.isCancelled) execution.knowsOfCancellation = execution.isInCleanUp = true;
-      return execution.isCancelled;
+    isCancelled({ stopping }) {
+      if (stopping.isCancelled) stopping.enterCleanUp();
+      return stopping.isCancelled;
     },
     start: (execution) => startFromRun.bind(null, execution),
     run: (execution) => runChild.bind(null, execution),

@@ -8,6 +8,7 @@
 
 import { Cancelled, Refusal } from "../errors.js";
 import { native } from "./native.js";
+import { Stopping } from "./stopping.js";
 import { pack, packError, unpack, unpackError } from "./values.js";
 
 /**
@@ -33,6 +34,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
  *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
  * @property {boolean} [isRequest] A cancellation waits for every request under way, so that its branch cleans up.
+ * @property {boolean} [invitesRetry] Whether work has ended with an answer after which libraries pause and try again.
  * @property {boolean} [isInCleanUp] Whether its branch was cleaning up.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
@@ -43,9 +45,6 @@ import { pack, packError, unpack, unpackError } from "./values.js";
 
 export const [START, CANCEL] = ["start", "cancel"];
 
-const INTERRUPTIONS_MAX = 3;
-/** From this share of the journal's limits on, a cancellation keeps the rest for the clean-up. */
-const URGENT_SHARE = 0.6;
 export const TOP_LEVEL_ADVICE =
   "A run must not depend on a top-level variable that changes, such as a cache or a limiter";
 
@@ -93,33 +92,20 @@ export class Execution {
   doubts = new Map();
   /** The ids of the waits of `setTimeout`. @type {string[]} */
   timeouts = [];
-  isCancelled = false;
-  /** Whether the function has seen its cancellation in `cx.isCancelled`. */
-  knowsOfCancellation = false;
-  /** The workflows of the children that the cancellation has stopped. @type {Set<string>} */
-  stoppedWorkflows = new Set();
-  /** Whether the log says already that a child of these workflows wasn't started. */
-  hasSkippedChild = false;
+  stopping = new Stopping(this);
+  /** The wait whose end has begun the current stretch. @type {Wait | undefined} */
+  lastWait;
   /** How the run begins anew when the function has returned. @type {{workflow: string, args: string} | undefined} */
   nextRound;
-  /** The waits that will throw `Cancelled` when no work is under way. @type {((error: Error) => void)[]} */
-  interrupted = [];
-  /** How often waits have thrown `Cancelled`. From the first time on, the function is cleaning up. */
-  interruptions = 0;
-  /** Whether the running branch has learnt that the run stops. Its waits pass this on to its next step. */
-  isInCleanUp = false;
-  isCancelledTwice = false;
   /** The share of its limits that the journal takes. */
   journalShare = 0;
-  /** The step that has got an answer after which libraries pause and try again. */
-  retryStep = 0;
-  /** How many pauses have delayed the end or the cancellation. */
-  latePauses = 0;
   /** Whether the last call had other arguments when it was recorded. */
   hasChanged = false;
   /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */
   #replaced = new Set();
 
+  /** What the log says about this run already. @type {Set<string> | undefined} */
+  #warnings;
   /** The first difference from the journal. @type {string | undefined} */
   #fault;
   /** The calls of the current stretch. @type {Call[]} */
@@ -149,28 +135,15 @@ export class Execution {
     return new Error(this.#fault);
   }
 
-  /** Whether the run was cancelled, or its function has thrown. */
-  get isStopping() {
-    return this.isCancelled || (this.outcome !== undefined && "error" in this.outcome);
-  }
-
-  get #isWorking() {
-    return this.waits.size > 0 && this.waits.values().some((wait) => wait.isWork);
-  }
-
-  get isCleaningUp() {
-    return this.knowsOfCancellation || this.interruptions > 0;
-  }
-
-  /** Whether a new GET is work. It may be a part of a refund, but also of an endless poll. */
-  get awaitsReads() {
-    if (this.isInCleanUp) return !this.outcome || this.journalShare < 1;
-    const isUrgent = this.isCancelledTwice || this.journalShare > URGENT_SHARE;
-    return this.isCancelled && this.interruptions === 0 && !this.outcome && !isUrgent;
+  /** Writes a line about the run to the node's log, once. @param {string} text */
+  warn(text) {
+    this.#warnings ??= new Set();
+    if (!this.#warnings.has(text)) native.log(`run ${JSON.stringify(this.run.id)} ${text}`);
+    this.#warnings.add(text);
   }
 
   get isOver() {
-    return this.outcome !== undefined && !this.#isWorking;
+    return this.outcome !== undefined && !this.stopping.isWorking;
   }
 
   /** @param {Stretch} stretch */
@@ -201,7 +174,7 @@ export class Execution {
     setCurrent(this);
     this.#attempt(() => this.#deliver(after, value));
     this.#attempt(native.runJobs);
-    if (this.waits.size > 0 || this.interrupted.length > 0) this.#attempt(this.#stopWaiting);
+    if (this.outcome || this.stopping.isCancelled) this.#attempt(() => this.stopping.stopWaiting());
     setCurrent(null);
     const drawn = native.leaveStretch();
     // As in Node.js, an error must have its handler when the jobs end. Otherwise half of a branch would take effect.
@@ -214,7 +187,7 @@ export class Execution {
   /** @param {() => void} part */
   #attempt(part) {
     try {
-      part.call(this);
+      part();
     } catch (error) {
       this.fail(native.describeError(error));
     }
@@ -222,6 +195,7 @@ export class Execution {
 
   /** @type {(after: string, value: unknown) => void} */
   #deliver(after, value) {
+    const wait = (this.lastWait = this.waits.get(after));
     if (after === START) {
       const { run } = this.workflow;
       const args = this.workflow.args.parse(String(value), "arguments");
@@ -230,52 +204,13 @@ export class Execution {
         (error) => (isEnding(error) ? (this.outcome = { error }) : this.fail(native.describeError(error))),
       );
     } else if (after === CANCEL) {
-      this.isCancelledTwice = this.isCancelled;
-      this.isCancelled = true;
-      for (const wait of this.waits.values()) {
-        if (wait.isRequest) wait.isWork = true;
-        if (!wait.child || this.isCleaningUp) continue;
-        wait.isWork = true;
-        this.stoppedWorkflows.add(wait.child);
-      }
+      this.stopping.cancel();
     } else {
-      const wait = this.waits.get(after);
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
       this.waits.delete(after);
-      this.isInCleanUp = wait.isInCleanUp === true;
+      if (wait.isInCleanUp) this.stopping.enterCleanUp();
       wait.end(/** @type {never} */ (value));
     }
-  }
-
-  /**
-   * Keeps time and signals from continuing a function that has ended or was cancelled. A cancelled one learns of that
-   * once it knows what its requests and children have done, so that it can undo this. So do the other branches of a
-   * function that has thrown.
-   */
-  #stopWaiting() {
-    while (this.isCancelled || this.outcome) {
-      for (const [id, { label, interrupt, isWork }] of this.waits) {
-        if (interrupt) this.interrupted.push(interrupt);
-        else if (this.outcome && !isWork) this.#logDropped(label);
-        if (interrupt || (this.outcome && !isWork)) this.waits.delete(id);
-      }
-      const mayThrow = !this.outcome || (this.isStopping && this.interruptions === 0);
-      if (!mayThrow && this.isStopping && this.interrupted.splice(0).length > 0)
-        this.#logDropped("a sleep or a signal");
-      if (!mayThrow || this.#isWorking || this.interrupted.length === 0) return;
-      if (++this.interruptions > INTERRUPTIONS_MAX)
-        throw this.fail(
-          "the code keeps waiting after `Cancelled`: rethrow it, and check cx.isCancelled in queued tasks",
-        );
-      this.isInCleanUp = true;
-      for (const interrupt of this.interrupted.splice(0)) interrupt(new Cancelled());
-      native.runJobs();
-    }
-  }
-
-  /** @param {string} wait */
-  #logDropped(wait) {
-    if (this.isStopping) native.log(`run ${JSON.stringify(this.run.id)} has ended, and no longer waits for ${wait}`);
   }
 
   get isReplaying() {
@@ -362,7 +297,7 @@ export class Execution {
       return null;
     });
     const id = this.#lastId;
-    if (this.isInCleanUp) wait.isInCleanUp = true;
+    if (this.stopping.isInCleanUp) wait.isInCleanUp = true;
     this.waits.set(id, wait);
     return id;
   }

@@ -70,7 +70,7 @@ function begin(execution, request, resolve, reject) {
   /** @type {import("./execution.js").Wait} */
   const wait = {
     label: `${method} ${url.split("?", 1)[0]}`,
-    isWork: !isRead || execution.awaitsReads,
+    isWork: !isRead || execution.stopping.isReadWork,
     isRequest: true,
     take(isRepeated) {
       const bytes = native.answerBytes();
@@ -91,8 +91,7 @@ function begin(execution, request, resolve, reject) {
     end(answer) {
       const { status, error, mayHaveArrived, headers, body } = answer;
       if (key && leavesDoubt(answer, true)) execution.doubts.set(key, firstSent);
-      if (wait.isWork && (!status || status >= 500 || [408, 409, 429].includes(status)))
-        execution.retryStep = execution.step;
+      wait.invitesRetry = wait.isWork && (!status || status >= 500 || [408, 409, 429].includes(status));
       if (status) {
         const response = new Response(unpack(body), { status }, true);
         response.url = url;

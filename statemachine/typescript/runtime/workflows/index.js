@@ -33,6 +33,7 @@ journalStatements();
 watchCombinators();
 
 native.declareWorkflows = (workflows, plain) => {
+  native.lockTables(true);
   const cx = withRuns(plain);
   register(workflows, contextOfRun(cx));
   const functions = [...operatorFunctions];

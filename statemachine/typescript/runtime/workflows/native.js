@@ -4,6 +4,9 @@
  * @typedef {object} Native
  * @property {(timeMs: number, seed: string, isReplay: boolean) => void} enterStretch A replay writes no log lines.
  * @property {() => number} leaveStretch Returns how many random bytes were drawn.
+ * @property {() => void} mark Marks the running branch. quickjs/marks.patch
+ * @property {() => boolean} isMarked
+ * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.
  * @property {() => void} runJobs Runs the callbacks of promises until none is left.
  * @property {() => unknown[]} takeUnhandled The errors of promises that have no handler so far.
  * @property {() => void} noteNewRuns Makes the engine call the hook `beginRuns` at the end of this call.

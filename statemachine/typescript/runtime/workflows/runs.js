@@ -59,7 +59,7 @@ export function start(declaration, args, { id, user, parent }) {
     throw new TypeError(`the id of a run must be a text of 1 to ${ID_BYTES_MAX} bytes`);
   }
   if (existing && existing.workflow !== workflow) throw new TypeError(`a run of ${existing.workflow} has this id`);
-  if (existing && isCancelled(existing))
+  if (existing?.status === "cancelled" || (existing?.status === "waiting" && existing.is_cancelled))
     throw new TypeError(`the run ${JSON.stringify(id)} was cancelled, and an id starts only one run: use another id`);
   if (existing) return id;
   /** @type {Run} */
@@ -72,9 +72,10 @@ export function start(declaration, args, { id, user, parent }) {
     started_ms: Date.now(),
     result: null,
     waits: {},
+    is_cancelled: 0,
   };
   change(
-    "insert into rsm_runs values (?, ?, 'waiting', ?, ?, ?, null, null, '{}')",
+    "insert into rsm_runs values (?, ?, 'waiting', ?, ?, ?, null, null, '{}', 0)",
     id,
     workflow,
     user,
@@ -89,13 +90,6 @@ export function start(declaration, args, { id, user, parent }) {
 function beginSoon(activation, args) {
   newRuns.push([activation, args]);
   native.noteNewRuns();
-}
-
-/** Whether a run has ended by a cancellation, or is about to. @type {(run: Run) => boolean} */
-function isCancelled({ id, status }) {
-  const cleansUp = () =>
-    select("select 1 from rsm_steps where run = ? and stretch ->> 'after' = ?", id, CANCEL).length > 0;
-  return status === "cancelled" || hasMessage(id, CANCEL_MESSAGE) || cleansUp();
 }
 
 /** Executes the first stretch of each new run, also of those that these start. */
@@ -136,7 +130,10 @@ export function send(id, name, json) {
   }
   // If a message of the same kind is pending, its timer serves this one too.
   const isFirst = name.startsWith(CHILD) ? !has("and name glob ? limit 1", `${CHILD}*`) : !hasMessage(id, name);
-  if (name === CANCEL_MESSAGE && !isFirst) return true;
+  if (name === CANCEL_MESSAGE) {
+    if (!isFirst) return true;
+    change("update rsm_runs set is_cancelled = 1 where id = ?", id);
+  }
   const number = "select coalesce(max(number), 0) + 1 from rsm_messages where run = ?";
   change(`insert into rsm_messages values (?, (${number}), ?, ?)`, id, id, name, json);
   const isAwaited = () => Object.values(findRun(id)?.waits ?? {}).some((wait) => wait.message === name);
@@ -226,7 +223,7 @@ export class Activation {
     const json = JSON.stringify(stretch);
     this.#countStretch(native.encodeUtf8(json).length);
     // A run that is at a limit can still clean up after its cancellation.
-    const room = execution.isCancelled ? 1.1 : 1;
+    const room = execution.stopping.isCancelled ? 1.1 : 1;
     if (execution.journalShare > room) {
       throw execution.fail(
         `the journal is too long: it may have ${STEPS_MAX} steps, ${FETCHES_MAX} fetches, ` +
@@ -258,7 +255,7 @@ export class Activation {
       });
       if (receiver) this.advance(receiver, message.value);
       else if (message.name === CANCEL_MESSAGE) {
-        if (!execution.isCleaningUp) cancelChildren(run);
+        if (!execution.stopping.hasCleanUpBegun) cancelChildren(run);
         this.advance(CANCEL, undefined);
       }
     }
@@ -266,8 +263,9 @@ export class Activation {
 
   /** Keeps only the run's id, parent and messages. @param {{workflow: string, args: string}} round */
   #beginAnew({ workflow, args }) {
-    const { run, isCancelled } = this.execution;
-    if (isCancelled || hasMessage(run.id, CANCEL_MESSAGE)) return end(run, "cancelled", null);
+    const { run } = this.execution;
+    // The run may have cancelled itself in this call.
+    if (findRun(run.id)?.is_cancelled) return end(run, "cancelled", null);
     dropJournal(run);
     if (workflow !== run.workflow) change("update rsm_runs set workflow = ? where id = ?", workflow, run.id);
     const next = new Activation({ ...run, workflow, waits: {} }, []);
@@ -282,7 +280,7 @@ export class Activation {
     const { run, outcome, waits, workflow } = execution;
     if (outcome && execution.isOver) {
       if ("value" in outcome && execution.nextRound) return this.#beginAnew(execution.nextRound);
-      if (execution.nextRound) native.log(`run ${JSON.stringify(run.id)} has thrown, so it doesn't begin anew`);
+      if (execution.nextRound) execution.warn("has thrown, so it doesn't begin anew");
       if ("value" in outcome)
         return end(run, "done", workflow.returns === t.void ? null : workflow.returns.stringify(outcome.value));
       const { error } = outcome;

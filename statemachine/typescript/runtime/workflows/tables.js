@@ -1,7 +1,7 @@
 // The tables of runs, of their journals, and of the messages that wait for them (docs/reference/guest-abi.md).
 //
-// The first run creates them. Those that are written in the middle of a stretch have no rowid, so that the author's
-// `last_insert_rowid()` stays what it was.
+// The first run creates them, and only `change` can write them. Those that are written in the middle of a stretch have
+// no rowid, so that the author's `last_insert_rowid()` stays what it was.
 
 import { SqlError } from "../errors.js";
 import { native } from "./native.js";
@@ -16,11 +16,13 @@ import { native } from "./native.js";
  * @property {number} started_ms
  * @property {string | null} result The result or the refusal, as JSON.
  * @property {Record<string, {label: string, timer: string | null, message?: string}>} waits By the ids of the waits.
+ * @property {0 | 1} is_cancelled Whether a cancellation was sent to the run.
  */
 
 const SCHEMA = [
   `create table rsm_runs (id text primary key, workflow text not null, status text not null, user text, parent text,
-     started_ms integer not null, ended_ms integer, result text, waits text not null) strict, without rowid`,
+     started_ms integer not null, ended_ms integer, result text, waits text not null, is_cancelled integer not null)
+     strict, without rowid`,
   "create index rsm_runs_by_time on rsm_runs (ended_ms, started_ms)",
   "create table rsm_steps (run text not null, number integer not null, stretch text not null, primary key (run, number)) strict",
   `create table rsm_messages (run text, number integer, name text not null, value text not null,
@@ -45,12 +47,15 @@ export function select(text, ...parameters) {
 
 /** Returns the number of changed rows. @type {(text: string, ...parameters: unknown[]) => number} */
 export function change(text, ...parameters) {
+  native.lockTables(false);
   try {
     return run.call(native.sqlUnsafe(text, parameters));
   } catch (error) {
     if (!lacksTables(error)) throw error;
     for (const statement of SCHEMA) run.call(native.sqlUnsafe(statement));
     return run.call(native.sqlUnsafe(text, parameters));
+  } finally {
+    native.lockTables(true);
   }
 }
 

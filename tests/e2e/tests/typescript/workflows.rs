@@ -74,6 +74,8 @@ fn no_version_strands_a_run_unasked() {
         command(&cluster, &format!("import --replace {file}")).await?.exits(1)?.complains_of(&["waiting runs"])?;
         let place = r#"run "a" of job, step 1: app.ts:3: "#;
         command(&cluster, &format!("module activate --yes {unfit}")).await?.exits(1)?.complains_of(&[place])?;
+        let compared = command(&cluster, &format!("module diff {unfit}")).await?.exits(0)?.stdout;
+        ensure!(compared.contains("3 waiting runs") && compared.contains(place), "{compared}");
 
         let shows = async |id: &str, field: &str, words: &str| {
             wait_until(&format!("the {field} of {id} has {words:?}"), async || {
@@ -98,7 +100,10 @@ fn no_version_strands_a_run_unasked() {
         shows("a", "result", "42").await?;
         command(&cluster, "workflows --cancel b").await?.exits(0)?;
         shows("b", "status", "cancelled").await?;
-        command(&cluster, &format!("module activate --yes {plain}")).await?.exits(0).map(drop)
+        let delete = ["sql", "--write", "delete from rsm_runs"];
+        cluster.replicator(&delete).await?.exits(1)?.complains_of(&["can only be read"])?;
+        command(&cluster, &format!("module activate --yes {plain}")).await?.exits(0)?;
+        cluster.replicator(&delete).await?.exits(0).map(drop)
     });
 }
 

@@ -76,6 +76,7 @@ test("what can't work says so", async () => {
   await expect((await begun("endless")).service.advance({ days: 1 })).rejects.toThrow("cx.run()");
   await expect((await begun("paging")).service.advance({ minutes: 1 })).rejects.toThrow("cx.run()");
   await expect(begun("again")).rejects.toThrow("an id of its own");
+  await expect(begun("meddling")).rejects.toThrow("can only be read");
   await expect(begun("stuck")).rejects.toThrow("no fetch, timer, signal or child will settle");
   await expect((await begun("streaming")).answer()).rejects.toThrow("no streams");
 });
@@ -343,7 +344,12 @@ test("a cancellation awaits no new GET after the function's end", async () => {
   expect(await run()).toMatchObject({ status: "refused" });
 });
 
-for (const [name, notes] of Object.entries({ joining: ["refunded"], overtaken: [] })) {
+for (const [name, notes] of Object.entries({
+  joining: ["refunded"],
+  overtaken: [],
+  sharing: ["refunded"],
+  gathering: ["refunded"],
+})) {
   test(`after a request from before the cancellation, only a branch that checks it cleans up: ${name}`, async () => {
     const { service, ann, answer } = await begun(name);
     await ann.cancel();
@@ -353,3 +359,28 @@ for (const [name, notes] of Object.entries({ joining: ["refunded"], overtaken: [
     expect(await ann.notes()).toEqual(notes);
   });
 }
+
+test("the log says that a sleep has cut a clean-up short", async () => {
+  const { service, ann } = await begun("drowsy");
+  await ann.cancel();
+  await service.advance({ ms: 1 });
+  expect(await service.logs()).toEqual([
+    `run "it" is stopping, so cx.sleep doesn't wait. A clean-up can pause with setTimeout`,
+  ]);
+});
+
+test("the log names a signal that only the loser of a race has seen", async () => {
+  for (const isAwaitedAgain of ["", "yes"]) {
+    const { service, ann } = await begun("wrapping", isAwaitedAgain);
+    await service.advance({ ms: 1 });
+    await ann.tell({ id: "it", value: 1 });
+    await service.advance({ seconds: 1 });
+    expect(`${await service.logs()}`.includes("signal number to a function that has lost")).toBe(!isAwaitedAgain);
+  }
+});
+
+test("a replay that runs out of fuel is logged with advice", async () => {
+  const { service } = await begun("brooding");
+  await expect(service.advance({ days: 1 })).rejects.toThrow("out of fuel");
+  expect(`${await service.logs()}`).toContain("move parts into children with cx.run()");
+});

@@ -197,7 +197,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   },
   async joining(cx) {
     const [stock, payment] = ["stock", "pay"].map((path) => fetch(URL + path, { method: "POST" }));
-    const undo = () => payment.then(() => cx.isCancelled && nap(1_000)).then(() => note("refunded"));
+    const undo = () => payment.then(() => nap(1_000)).then(() => note("refunded"));
     await Promise.race([cx.sleep(60_000), stock.then(() => cx.isCancelled && undo())]);
   },
   overtaken: (cx) =>
@@ -207,6 +207,30 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
         .then(() => nap(1_000))
         .then(() => note("charged")),
     ]),
+  async sharing(cx) {
+    const [stock, payment] = ["stock", "pay"].map((path) => fetch(URL + path, { method: "POST" }));
+    const later = (text) => nap(1_000).then(() => note(text));
+    const undo = payment.then(() => cx.isCancelled && later("refunded"));
+    await Promise.race([cx.sleep(60_000), undo, stock.then(() => payment).then(() => later("shipped"))]);
+  },
+  async gathering(cx) {
+    const undo = async () => {
+      const [stock, payment] = ["stock", "pay"].map((path) => fetch(URL + path, { method: "POST" }));
+      const [isCancelled] = await Promise.all([stock.then(() => cx.isCancelled), payment]);
+      if (isCancelled) await nap(1_000).then(() => note("refunded"));
+    };
+    await Promise.race([cx.sleep(60_000), undo()]);
+  },
+  drowsy: (cx) => cx.sleep(1_000).finally(() => cx.sleep(1)),
+  meddling: async () => sql.unsafe("delete from rsm_runs").run(),
+  async wrapping(cx, isAwaitedAgain) {
+    const approval = (async () => await cx.waitFor(number))();
+    await Promise.race([approval, cx.sleep(1)]);
+    await Promise.all([isAwaitedAgain && approval, cx.sleep(60_000)]);
+  },
+  async brooding(cx) {
+    for (;;) await cx.sleep(Array.from({ length: 200_000 }, (_, at) => at).length);
+  },
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
