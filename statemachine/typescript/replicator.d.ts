@@ -304,7 +304,7 @@ declare module "replicator" {
   /** What a workflow can do. `user` is the one who has started the run. */
   export interface WorkflowContext extends Context {
     readonly runId: string;
-    /** Whether somebody has cancelled the run. */
+    /** Whether somebody has cancelled the run, or its function has thrown while this branch was waiting. */
     readonly isCancelled: boolean;
     sleep(ms: number): Promise<void>;
     /** Returns the next value of a signal, or undefined after the timeout. */

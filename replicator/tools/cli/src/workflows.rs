@@ -85,8 +85,9 @@ pub(super) async fn run(WorkflowsArgs { show, cancel, end, limit, cluster }: Wor
             None => cluster.print(json!(RunList::default()), || "the module has no workflows".to_owned()),
         };
     }
-    if let Some((method, id, done)) =
-        cancel.map(|id| ("$cancel_run", id, "is being cancelled")).or(end.map(|id| ("$end_run", id, "has ended")))
+    if let Some((method, id, done)) = cancel
+        .map(|id| ("$cancel_run", id, "is being cancelled"))
+        .or(end.map(|id| ("$end_run", id, "has ended, or is deleted if it had ended before")))
     {
         let request = pb::ExecuteAsRequest {
             user: WORKFLOWS_USER.into(),

@@ -44,7 +44,10 @@ impl StrandedRuns {
         let list: Value = ask(machine, &json!({ "$runs": { "limit": EXAMPLES_MAX } }))?;
         let count = list["waiting"].as_u64().unwrap_or(0) as usize;
         let runs = list["runs"].as_array().into_iter().flatten().take(count);
-        let examples = runs.map(|run| format!("run {} of {}: the module has no workflows", run["id"], run["workflow"]));
+        let examples = runs.map(|run| {
+            let workflow = run["workflow"].as_str().unwrap_or_default();
+            format!("run {} of {workflow}: the module has no workflows", run["id"])
+        });
         Ok(Self { count, examples: examples.collect() })
     }
 

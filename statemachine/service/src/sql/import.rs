@@ -17,6 +17,7 @@ use super::{
     operator::ok,
     pages::Pages,
     row_import::ImportProgress,
+    rules,
     schema::{self, quoted},
     statistics, stream,
     tables::Store,
@@ -127,6 +128,7 @@ pub(super) fn once(
 pub(super) fn file(store: &mut Store, FileImport { id, bytes, applied, replace }: FileImport) -> Result<String> {
     once(store, &id, bytes, |store, file| {
         stream::check_format(&file)?;
+        check_no_run_waits(store)?;
         if !replace {
             check_unused(store)?;
         }
@@ -159,6 +161,21 @@ fn fresh_database(store: &Store) -> Result<Rc<Database>> {
     migrations::migrate(&fresh, store.definition.written_migrations(), 0)?;
     call::select(Some(store.database().clone()));
     Ok(fresh)
+}
+
+/// Checks that no run of a workflow is waiting. It would vanish with its tables, perhaps in the middle of a payment.
+fn check_no_run_waits(store: &Store) -> Result<()> {
+    let (connection, waiting) = (&store.database().connection, "select 1 from rsm_runs where ended_ms is null");
+    if rules::are_workflow_tables_locked()
+        && schema::names(connection)?.contains("rsm_runs")
+        && connection.prepare(waiting)?.exists([])?
+    {
+        return Err(Error::new(
+            "the cluster has waiting runs of workflows, which would be lost: let them end, cancel them with \
+             `replicator workflows`, or import into a new cluster",
+        ));
+    }
+    Ok(())
 }
 
 /// Checks that no table has more rows than after the migrations.

@@ -143,6 +143,10 @@ pub fn lock_workflow_tables(is_locked: bool) {
     ARE_WORKFLOW_TABLES_LOCKED.set(is_locked);
 }
 
+pub(super) fn are_workflow_tables_locked() -> bool {
+    ARE_WORKFLOW_TABLES_LOCKED.get()
+}
+
 pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
     CALL.with(|call| {
         let (action, author) = (context.action, call.author.get());
@@ -188,9 +192,10 @@ fn verdict(context: AuthContext<'_>, author: Author) -> Result<Authorization, &'
         | AuthAction::Delete { table_name }
         | AuthAction::AlterTable { table_name, .. }
         | AuthAction::CreateIndex { table_name, .. }
+        | AuthAction::DropIndex { table_name, .. }
         | AuthAction::CreateTrigger { table_name, .. } => match table_name {
             "rsm_migrations" => Err("the table rsm_migrations can only be read"),
-            "rsm_runs" | "rsm_steps" | "rsm_messages" if ARE_WORKFLOW_TABLES_LOCKED.get() => {
+            "rsm_runs" | "rsm_steps" | "rsm_messages" if are_workflow_tables_locked() => {
                 Err("the tables of workflows can only be read: `replicator workflows --end` ends or deletes a run")
             }
             _ => Ok(Authorization::Allow),

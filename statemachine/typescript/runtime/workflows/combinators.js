@@ -99,10 +99,10 @@ function failAtLateErrors(execution, promises) {
  * @type {(execution: Execution, promises: Promise<unknown>[], combine: () => Promise<unknown>) => void}
  */
 function watchLosers(execution, promises, combine) {
-  /** @type {(loser: Promise<unknown>, lostIn: number) => void} */
-  const check = (loser, lostIn) => {
+  /** @type {(loser: Promise<unknown>, watchedFrom: number) => void} */
+  const check = (loser, watchedFrom) => {
     const { takesSignal, message } = execution.lastWait ?? {};
-    if (takesSignal && execution.step > lostIn && !usesOf(loser).some((isWanted) => isWanted()))
+    if (takesSignal && execution.step > watchedFrom && !usesOf(loser).some((isWanted) => isWanted()))
       execution.warn(`has given the signal ${message} to a function that has lost a race: race cx.waitFor() itself`);
   };
   const watch = () => {
@@ -114,6 +114,8 @@ function watchLosers(execution, promises, combine) {
       countUses(loser);
     }
   };
+  // A function may begin to wait for its signal at once, or during the race.
+  watch();
   uncounted(combine).then(watch, watch);
 }
 

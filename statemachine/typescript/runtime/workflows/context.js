@@ -159,8 +159,8 @@ export function contextOfRun(cx) {
     caller: () => null,
     runId: ({ run }) => run.id,
     isCancelled({ stopping }) {
-      if (stopping.isCancelled) stopping.enterCleanUp();
-      return stopping.isCancelled;
+      if (stopping.isAborting) stopping.enterCleanUp();
+      return stopping.isAborting;
     },
     start: (execution) => startFromRun.bind(null, execution),
     run: (execution) => runChild.bind(null, execution),

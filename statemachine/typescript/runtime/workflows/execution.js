@@ -34,6 +34,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
  *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
  * @property {boolean} [isRequest] A cancellation waits for every request under way, so that its branch cleans up.
+ * @property {boolean} [isKept] Whether the wait goes on after the function's end, although it is no work.
  * @property {boolean} [invitesRetry] Whether work has ended with an answer after which libraries pause and try again.
  * @property {boolean} [isInCleanUp] Whether its branch was cleaning up.
  * @property {string} [message] The name of the message that ends the wait.
@@ -71,11 +72,12 @@ export function currentFor(name, advice) {
 }
 
 /**
- * Returns the call of the timer that wakes a run.
- * @type {(run: {id: string, workflow: string}, wait?: string, isRepeated?: true) => string}
+ * Returns the call of the timer that wakes a run. `since` tells the run from a later one with its id, because a deleted
+ * row leaves its timers.
+ * @type {(run: {id: string, workflow: string, started_ms: number}, wait?: string, isRepeated?: true) => string}
  */
 export const wakeCall = (run, wait, isRepeated) =>
-  JSON.stringify({ [`$run:${run.workflow}`]: { run: run.id, wait, isRepeated } });
+  JSON.stringify({ [`$run:${run.workflow}`]: { run: run.id, since: run.started_ms, wait, isRepeated } });
 
 export class Execution {
   /** The waits that haven't ended, by their ids, oldest first. @type {Map<string, Wait>} */
@@ -92,6 +94,8 @@ export class Execution {
   doubts = new Map();
   /** The ids of the waits of `setTimeout`. @type {string[]} */
   timeouts = [];
+  /** Caches `findFormer` of statements.js. @type {Map<string, [string, number]> | undefined} */
+  formerStatements;
   stopping = new Stopping(this);
   /** The wait whose end has begun the current stretch. @type {Wait | undefined} */
   lastWait;
@@ -213,6 +217,17 @@ export class Execution {
     }
   }
 
+  /** Whether a replay expects exactly this call next. @type {(label: string, hash: number) => boolean} */
+  expects(label, hash) {
+    const next = this.#unmatched?.[this.#firstUnmatched];
+    return next?.[0] === label && next[1] === hash;
+  }
+
+  /** The recorded calls of the current stretch that a replay hasn't made yet. */
+  get unmatchedCalls() {
+    return this.#unmatched?.filter((call) => call !== null) ?? [];
+  }
+
   get isReplaying() {
     return this.#unmatched !== null;
   }
@@ -223,12 +238,13 @@ export class Execution {
    * @param {string} label
    * @param {number} hash
    * @param {() => T} perform
+   * @param {number} formerHash The hash to look for in the journal.
    * @returns {T}
    */
-  call(label, hash, perform) {
+  call(label, hash, perform, formerHash = hash) {
     if (current !== this)
       throw (current ?? this).fail("a variable has passed `cx` or a promise from one run to another call");
-    const recorded = this.#unmatched && this.#calls[this.#match(this.#unmatched, label, hash)];
+    const recorded = this.#unmatched && this.#calls[this.#match(this.#unmatched, label, formerHash)];
     this.hasChanged = recorded !== null && recorded[1] !== hash;
     if (recorded) {
       const { 1: oldHash, 2: result, 3: error } = recorded;

@@ -29,7 +29,12 @@ const NEXT_MESSAGE = `select number, name, value from rsm_messages
   order by name != '${CANCEL_MESSAGE}', number limit 1`;
 export const FORGET = "$forget_runs";
 /** The arguments of the timer that wakes a run. Without `wait`, the run only looks for messages. */
-export const WAKE = { run: t.string, wait: asType(t.string.optional()), isRepeated: asType(t.boolean.optional()) };
+export const WAKE = {
+  run: t.string,
+  since: t.int,
+  wait: asType(t.string.optional()),
+  isRepeated: asType(t.boolean.optional()),
+};
 
 /** @type {Map<string, Declaration>} */
 let workflows = new Map();
@@ -101,10 +106,10 @@ export function beginRuns() {
   newRuns = [];
 }
 
-/** @type {(cx: object, args: {run: string, wait?: string, isRepeated?: boolean}) => void} */
-export function wake(_, { run: id, wait = "", isRepeated = false }) {
+/** @type {(cx: object, args: {run: string, since: number, wait?: string, isRepeated?: boolean}) => void} */
+export function wake(_, { run: id, since, wait = "", isRepeated = false }) {
   const run = findRun(id);
-  if (run?.status !== "waiting") return;
+  if (run?.status !== "waiting" || run.started_ms !== since) return;
   const activation = new Activation(run, journalOf(id));
   activation.deliverMessages();
   const due = activation.execution.isOver ? undefined : activation.execution.waits.get(wait);
@@ -119,8 +124,8 @@ export function wake(_, { run: id, wait = "", isRepeated = false }) {
  */
 export function send(id, name, json) {
   if (typeof id !== "string") throw new TypeError("the id of a run must be a string");
-  /** @type {{id: string, workflow: string}[]} */
-  const [run] = select("select id, workflow from rsm_runs where id = ? and status = 'waiting'", id);
+  /** @type {{id: string, workflow: string, started_ms: number}[]} */
+  const [run] = select("select id, workflow, started_ms from rsm_runs where id = ? and status = 'waiting'", id);
   if (!run) return false;
   const isSignal = !name.startsWith("$");
   const has = (/** @type {string} */ condition, /** @type {unknown} */ value) =>

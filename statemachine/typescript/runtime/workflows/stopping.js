@@ -5,7 +5,7 @@
 //
 // A branch *cleans up* from the moment that it gets `Cancelled`, or reads a true `cx.isCancelled`. The engine marks that
 // branch, and promises pass the mark on to all code that follows from it (quickjs/marks.patch). The requests, pauses and
-// children of a marked branch are work, so a refund outlasts the function, and a sibling's next payment doesn't.
+// children that a marked branch begins are work, so a refund outlasts the function, and a sibling's pause doesn't.
 
 import { Cancelled } from "../errors.js";
 import { native } from "./native.js";
@@ -121,12 +121,13 @@ export class Stopping {
     const execution = this.#execution;
     while (this.isCancelled || execution.outcome) {
       const { outcome, waits } = execution;
-      for (const [id, { label, interrupt, isWork, isInCleanUp }] of waits) {
+      for (const [id, { label, interrupt, isWork, isKept, isInCleanUp }] of waits) {
+        const isDropped = outcome && !isWork && !isKept;
         if (interrupt && isInCleanUp)
           execution.warn(`is stopping, so ${label} doesn't wait. A clean-up can pause with setTimeout`);
         if (interrupt) this.interruptAfterWork(interrupt);
-        else if (outcome && !isWork) this.#logDropped(label);
-        if (interrupt || (outcome && !isWork)) waits.delete(id);
+        else if (isDropped) this.#logDropped(label);
+        if (interrupt || isDropped) waits.delete(id);
       }
       const mayThrow = !outcome || (this.isAborting && this.#interruptions === 0);
       if (!mayThrow && this.isAborting && this.#interrupted.splice(0).length > 0)

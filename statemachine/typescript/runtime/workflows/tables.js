@@ -20,20 +20,21 @@ import { native } from "./native.js";
  */
 
 const SCHEMA = [
-  `create table rsm_runs (id text primary key, workflow text not null, status text not null, user text, parent text,
-     started_ms integer not null, ended_ms integer, result text, waits text not null, is_cancelled integer not null)
-     strict, without rowid`,
-  "create index rsm_runs_by_time on rsm_runs (ended_ms, started_ms)",
-  "create table rsm_steps (run text not null, number integer not null, stretch text not null, primary key (run, number)) strict",
-  `create table rsm_messages (run text, number integer, name text not null, value text not null,
-     primary key (run, number)) strict, without rowid`,
+  `create table if not exists rsm_runs (id text primary key, workflow text not null, status text not null, user text,
+     parent text, started_ms integer not null, ended_ms integer, result text, waits text not null,
+     is_cancelled integer not null) strict, without rowid`,
+  "create index if not exists rsm_runs_by_time on rsm_runs (ended_ms, started_ms)",
+  `create table if not exists rsm_steps (run text not null references rsm_runs on delete cascade,
+     number integer not null, stretch text not null, primary key (run, number)) strict`,
+  `create table if not exists rsm_messages (run text references rsm_runs on delete cascade, number integer,
+     name text not null, value text not null, primary key (run, number)) strict, without rowid`,
 ];
 
 /** The methods of statements before statements.js makes them use the journal. */
 const { all, run } = Object.getPrototypeOf(native.sqlUnsafe(""));
 
 /** @type {(error: unknown) => boolean} */
-const lacksTables = (error) => error instanceof SqlError && error.message.includes("no such table: rsm_");
+const lacksTables = (error) => error instanceof SqlError && /no such table: (main\.)?rsm_/.test(error.message);
 
 /** @type {<T>(text: string, ...parameters: unknown[]) => T[]} */
 export function select(text, ...parameters) {

@@ -3,18 +3,34 @@
 import { current, currentFor } from "./execution.js";
 import { native } from "./native.js";
 
+/** @import { Execution, Wait } from "./execution.js" */
+
+/** @type {(ms: unknown) => number} */
+const asDelay = (ms) => (Number.isFinite(Number(ms)) ? Number(ms) : 0);
+
+/** @type {(execution: Execution, wait: Wait, delay: number) => string} */
+const beginWait = (execution, wait, delay) => execution.wait(wait, delay, (call) => native.after(delay, call));
+
 /** @type {(callback: (...args: unknown[]) => void, ms?: number, ...args: unknown[]) => number} */
 export function setTimeout(callback, ms, ...args) {
   const execution = currentFor("setTimeout()", "cx.after()");
   if (typeof callback !== "function") throw new TypeError("the first argument of setTimeout() must be a function");
-  const delay = Number.isFinite(Number(ms)) ? Number(ms) : 0;
+  const delay = asDelay(ms);
   const isWork = execution.stopping.isPauseWork(delay);
   const end = () => {
     if (isWork) execution.stopping.countPause();
     callback(...args);
   };
-  const wait = { label: "setTimeout", end, isWork };
-  return execution.timeouts.push(execution.wait(wait, delay, (call) => native.after(delay, call)));
+  return execution.timeouts.push(beginWait(execution, { label: "setTimeout", end, isWork }, delay));
+}
+
+/**
+ * Sets the timer of `AbortSignal.timeout`. As in Node.js, nothing waits for it.
+ * @type {(abort: () => void, ms: number) => void}
+ */
+export function setDeadline(abort, ms) {
+  const execution = currentFor("AbortSignal.timeout()", "the timeoutMs of cx.fetch()");
+  beginWait(execution, { label: "setTimeout", end: abort, isKept: execution.stopping.isInCleanUp }, asDelay(ms));
 }
 
 /** @type {(timeout: number) => void} */

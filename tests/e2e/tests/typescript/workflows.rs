@@ -62,6 +62,8 @@ fn no_version_strands_a_run_unasked() {
         let fit = build(&app, "fit", &code.replace("/* future */", "+ sql`select 41`.one(t.int)")).await?;
         let cluster = s.cluster(1, Path::new(&plain)).await?;
         command(&cluster, &format!("module activate --yes {first}")).await?.exits(0)?;
+        let empty = s.dir().join("empty.sqlite").display().to_string();
+        command(&cluster, &format!("export --file {empty}")).await?.exits(0)?;
         for id in ["a", "b", "c"] {
             command(&cluster, &format!("call begin {id}")).await?.exits(0)?;
         }
@@ -71,7 +73,9 @@ fn no_version_strands_a_run_unasked() {
             .complains_of(&["3 waiting runs", "no workflows"])?;
         let file = s.dir().join("tables.sqlite").display().to_string();
         command(&cluster, &format!("export --file {file}")).await?.exits(0)?;
-        command(&cluster, &format!("import --replace {file}")).await?.exits(1)?.complains_of(&["waiting runs"])?;
+        for file in [file, empty] {
+            command(&cluster, &format!("import --replace {file}")).await?.exits(1)?.complains_of(&["waiting runs"])?;
+        }
         let place = r#"run "a" of job, step 1: app.ts:3: "#;
         command(&cluster, &format!("module activate --yes {unfit}")).await?.exits(1)?.complains_of(&[place])?;
         let compared = command(&cluster, &format!("module diff {unfit}")).await?.exits(0)?.stdout;

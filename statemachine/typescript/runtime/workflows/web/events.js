@@ -1,6 +1,6 @@
 // Events and aborts of the DOM standard, for targets that have no parent.
 
-import { setTimeout } from "../timeouts.js";
+import { setDeadline } from "../timeouts.js";
 
 /** @typedef {((event: Event) => unknown) | {handleEvent(event: Event): unknown}} Listener */
 
@@ -109,7 +109,7 @@ export class AbortSignal extends EventTarget {
   /** @param {number} ms */
   static timeout(ms) {
     const signal = new AbortSignal();
-    setTimeout(() => abort(signal, new DOMException("The operation was aborted due to timeout", "TimeoutError")), ms);
+    setDeadline(() => abort(signal, new DOMException("The operation was aborted due to timeout", "TimeoutError")), ms);
     return signal;
   }
 

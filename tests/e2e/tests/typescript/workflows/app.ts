@@ -6,7 +6,7 @@ const number = signal("number", t.int);
 const note = (text: unknown) => void sql`insert into notes values (${String(text)})`.run();
 const nap = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const URL = "https://a.example/";
-let [cached, isListSorted] = [false, false];
+let [cached, isFirstVersion] = [false, false];
 
 const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, depth }) => {
   const count = () => sql`select count(*) from notes`.one(t.int);
@@ -114,7 +114,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   },
   async listing(cx) {
     // A swap resets the variable, and so reverses the list as a new version might.
-    for (const name of isListSorted ? ["ann", "bob"] : ["bob", "ann"]) {
+    for (const name of isFirstVersion ? ["ann", "bob"] : ["bob", "ann"]) {
       await fetch(URL, { method: "POST", body: name });
       await cx.sleep(1);
     }
@@ -231,6 +231,20 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   async brooding(cx) {
     for (;;) await cx.sleep(Array.from({ length: 200_000 }, (_, at) => at).length);
   },
+  async migrating(cx) {
+    // A swap resets the variable, and so changes the statements as a new version might.
+    const [table, column] = isFirstVersion ? ["before", "old"] : ["later", "new"];
+    const read = (id) => sql.unsafe(`select ${column} from ${table} where id = ?`, [id]).one(t.int);
+    const ids = Array.from({ length: 1_000 }, (_, id) => id);
+    for (const id of ids) sql.unsafe(`insert into ${table} values (?, ?)`, [id, 2 * id]).run();
+    const values = isFirstVersion ? ids.map(read) : ids.slice(1).concat(0).map(read);
+    await cx.sleep(1);
+    return values.slice(0, 2);
+  },
+  queueing: (cx) =>
+    Promise.all([scripts.refusing(cx, ""), cx.sleep(1_000).catch(() => cx.isCancelled || note("charged"))]),
+  impatient: (cx) =>
+    Promise.all([cx.sleep(1_000), cx.sleep(1_000).catch(() => scripts.aborting(cx, "GET").then(note))]),
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
@@ -247,7 +261,7 @@ export default service({
   methods: {
     begin_random: request({ seed: t.int }, (cx, { seed }) => void cx.start(random, { seed, depth: 4 }, { id: "root" })),
     begin: request(Script, (cx, script) => {
-      isListSorted = true;
+      isFirstVersion = true;
       cx.start(scripted, script, { id: "it" });
       if (script.text === "refuse") refuse("no");
     }),
