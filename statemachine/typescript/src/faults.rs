@@ -107,6 +107,8 @@ pub(crate) fn describe_at(error: &Value, default_place: Option<&str>) -> String 
     let stack = if is_error { text_of(error.get("stack")).unwrap_or_default() } else { String::new() };
     let mut frames: Vec<_> = stack.lines().filter_map(Frame::parse).collect();
     frames.dedup_by_key(|frame| frame.place);
+    // The fault of a run names its place itself.
+    let default_place = default_place.filter(|_| !is_error || text_of(error.get("$hasPlace")).is_none());
     let place = frames.iter().find(|frame| frame.is_authors()).map(|frame| frame.place).or(default_place);
     let mut text = place.map(|place| format!("{place}: ")).unwrap_or_default();
     text += &match is_error {

@@ -6,7 +6,7 @@ use replicator_types::User;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::OfflineError;
+use crate::{FuelUse, OfflineError};
 
 /// The user to whom a module shows its runs.
 pub const WORKFLOWS_USER: &str = "operator:workflows";
@@ -60,7 +60,7 @@ impl StrandedRuns {
         loop {
             let query =
                 |replays: bool| json!({ "$check_runs": { "after": after, "limit": limit, "replays": replays } });
-            let Batch { last, faults } = match ask(machine, &query(true)) {
+            let Batch { last, faults } = match replay(machine, &query(true)) {
                 // A trap, as for lack of fuel, ends the whole query. Smaller batches show whether one run is the cause.
                 Err(OfflineError::Runs(_)) if limit > 1 => {
                     limit = limit.div_ceil(4);
@@ -79,6 +79,16 @@ impl StrandedRuns {
             (after, limit) = (last, BATCH_RUNS.min(limit + 1));
         }
     }
+}
+
+/// Fails if the replays take more fuel than a wake-up has. An operator's query gets much more.
+fn replay(machine: &mut Machine, query: &Value) -> Result<Batch, OfflineError> {
+    let batch = ask(machine, query)?;
+    let fuel = FuelUse::of(machine.last_call_fuel(), machine);
+    if fuel.used > fuel.limit {
+        return Err(OfflineError::Runs(format!("its replay takes {:.0} % of the fuel of a call", fuel.percent())));
+    }
+    Ok(batch)
 }
 
 fn ask<T: DeserializeOwned>(machine: &mut Machine, query: &Value) -> Result<T, OfflineError> {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{NEVER_US, TimerId, TimerMethods, Timers, is_step, method_of};
+use super::{NEVER_US, TimerId, TimerMethods, Timers, arguments_of, is_step, method_of};
 use crate::context::{One, json};
 
 /// The user whose requests and queries go to the timers, and not to the service. No source of users gives this name, so
@@ -68,10 +68,10 @@ impl Timers {
 
     /// Answers `{"$end_timer": {"id": …}}`, with whether the timer existed.
     pub(crate) fn end(&mut self, request: &[u8], methods: Option<TimerMethods>) -> String {
-        let has_workflows = methods.unwrap_or_default().iter().any(|(name, _)| name.starts_with('$'));
+        let is_known_step = |call: &str| is_step(call) && arguments_of(call, methods.unwrap_or_default()).is_some();
         let Some(number) = parse(request)["$end_timer"]["id"].as_u64() else { return invalid() };
         let timer: Option<TimerId> = self.calls.keys().copied().find(|timer| timer.number == number);
-        if timer.is_some_and(|timer| is_step(&self.calls[&timer])) && has_workflows {
+        if timer.is_some_and(|timer| is_known_step(&self.calls[&timer])) {
             return json(&One(
                 "error",
                 "this timer belongs to a run; use `replicator workflows` with --cancel or --end",

@@ -7,7 +7,9 @@
 // Iterators are slow in QuickJS, so the code for each call avoids `for … of` and the destructuring of arrays.
 
 import { Cancelled, Refusal } from "../errors.js";
+import { textOf } from "./migrated.js";
 import { native } from "./native.js";
+import { Replay } from "./replay.js";
 import { Stopping } from "./stopping.js";
 import { pack, packError, unpack, unpackError } from "./values.js";
 
@@ -94,8 +96,8 @@ export class Execution {
   doubts = new Map();
   /** The ids of the waits of `setTimeout`. @type {string[]} */
   timeouts = [];
-  /** Caches `findFormer` of statements.js. @type {Map<string, [string, number]> | undefined} */
-  formerStatements;
+  /** Null while the current stretch is a new one. @type {Replay | null} */
+  replaying = null;
   stopping = new Stopping(this);
   /** The wait whose end has begun the current stretch. @type {Wait | undefined} */
   lastWait;
@@ -114,10 +116,6 @@ export class Execution {
   #fault;
   /** The calls of the current stretch. @type {Call[]} */
   #calls = [];
-  /** In a replay, the calls that the function hasn't made yet, with null for the others. @type {(Call | null)[] | null} */
-  #unmatched = null;
-  /** The position of the first call in `#unmatched`. */
-  #firstUnmatched = 0;
   /** The position of the last call in its stretch. */
   #position = 0;
 
@@ -136,7 +134,7 @@ export class Execution {
   fail(why) {
     const place = /^\S+:\d+: /.test(why) ? "" : `${native.location() ?? this.workflow.place}: `;
     this.#fault ??= `run ${JSON.stringify(this.run.id)} of ${this.run.workflow}, step ${this.step}: ${place}${why}`;
-    return new Error(this.#fault);
+    return Object.assign(new Error(this.#fault), { $hasPlace: true });
   }
 
   /** Writes a line about the run to the node's log, once. @param {string} text */
@@ -152,10 +150,9 @@ export class Execution {
 
   /** @param {Stretch} stretch */
   replay(stretch) {
-    this.#unmatched = stretch.calls.slice();
-    this.#firstUnmatched = 0;
+    this.replaying = new Replay(stretch.calls);
     const drawn = this.#execute(stretch, stretch.seed ?? "");
-    const omitted = stretch.calls[this.#firstUnmatched];
+    const omitted = this.replaying.next;
     if (omitted) throw this.fail(`the code no longer does "${omitted[0]}". ${TOP_LEVEL_ADVICE}`);
     if (this.isOver) throw this.fail("the code ends where the run has waited");
     if (drawn !== (stretch.drawn ?? 0)) throw this.fail("the code draws other random numbers than the run did");
@@ -163,7 +160,7 @@ export class Execution {
 
   /** Executes a new stretch, and returns its record. @type {(after: string, value: unknown) => Stretch} */
   advance(after, value) {
-    this.#unmatched = null;
+    this.replaying = null;
     const stretch = { time: Date.now(), after, value, calls: [] };
     const seed = native.id();
     const drawn = this.#execute(stretch, seed);
@@ -174,7 +171,7 @@ export class Execution {
   #execute({ time, after, value, calls }, seed) {
     this.step++;
     this.#calls = calls;
-    native.enterStretch(time, seed, this.#unmatched !== null);
+    native.enterStretch(time, seed, this.replaying !== null);
     setCurrent(this);
     this.#attempt(() => this.#deliver(after, value));
     this.#attempt(native.runJobs);
@@ -217,45 +214,37 @@ export class Execution {
     }
   }
 
-  /** Whether a replay expects exactly this call next. @type {(label: string, hash: number) => boolean} */
-  expects(label, hash) {
-    const next = this.#unmatched?.[this.#firstUnmatched];
-    return next?.[0] === label && next[1] === hash;
-  }
-
-  /** The recorded calls of the current stretch that a replay hasn't made yet. */
-  get unmatchedCalls() {
-    return this.#unmatched?.filter((call) => call !== null) ?? [];
-  }
-
-  get isReplaying() {
-    return this.#unmatched !== null;
-  }
-
   /**
    * Performs a call and records its result, or returns the recorded result.
    * @template T
    * @param {string} label
    * @param {number} hash
    * @param {() => T} perform
-   * @param {number} formerHash The hash to look for in the journal.
+   * @param {string} formerLabel The label to look for in the journal, if a migration has changed a statement.
+   * @param {number} formerHash
    * @returns {T}
    */
-  call(label, hash, perform, formerHash = hash) {
+  call(label, hash, perform, formerLabel = label, formerHash = hash) {
     if (current !== this)
       throw (current ?? this).fail("a variable has passed `cx` or a promise from one run to another call");
-    const recorded = this.#unmatched && this.#calls[this.#match(this.#unmatched, label, formerHash)];
+    const position = this.replaying ? this.replaying.match(formerLabel, formerHash) : this.#calls.length;
+    if (typeof position === "string") throw this.fail(position);
+    this.#position = position;
+    const recorded = this.replaying && this.#calls[position];
     this.hasChanged = recorded !== null && recorded[1] !== hash;
     if (recorded) {
       const { 1: oldHash, 2: result, 3: error } = recorded;
-      if (this.hasChanged && !HARMLESS.test(label)) this.#replaced.add(`${oldHash} ${label}`);
+      if (this.hasChanged && !HARMLESS.test(label)) {
+        // A repetition may have the old text of a statement, or the new text with the old parameters.
+        for (const old of [oldHash, textOf(hash) + (oldHash >>> 0)])
+          if (old !== hash) this.#replaced.add(`${old} ${label}`);
+      }
       if (error) throw unpackError(error);
       return /** @type {T} */ (unpack(result));
     }
     if (this.#replaced.size > 0 && this.#replaced.has(`${hash} ${label}`)) {
       throw this.fail(`the code would repeat "${label}", which the run did in an earlier step of another version`);
     }
-    this.#position = this.#calls.length;
     setCurrent(null);
     try {
       const result = perform();
@@ -267,37 +256,6 @@ export class Execution {
     } finally {
       setCurrent(this);
     }
-  }
-
-  /** @type {(unmatched: (Call | null)[], label: string, hash: number) => number} */
-  #match(unmatched, label, hash) {
-    let found = this.#firstUnmatched;
-    while (found < unmatched.length && (unmatched[found]?.[0] !== label || unmatched[found]?.[1] !== hash)) found++;
-    if (found === unmatched.length) found = this.#findChanged(unmatched, label);
-    unmatched[found] = null;
-    while (unmatched[this.#firstUnmatched] === null) this.#firstUnmatched++;
-    return (this.#position = found);
-  }
-
-  /**
-   * Returns the position of a call that had other arguments.
-   * @type {(unmatched: (Call | null)[], label: string) => number}
-   */
-  #findChanged(unmatched, label) {
-    const candidates = [];
-    for (let at = this.#firstUnmatched; at < unmatched.length; at++)
-      if (unmatched[at]?.[0] === label) candidates.push(at);
-    if (candidates.length > 1) {
-      // Statements that have changed equally many rows can stand for each other.
-      const results = candidates.map((position) => this.#calls[position][2]);
-      if (results.some((result) => typeof result !== "number" || result !== results[0])) {
-        throw this.fail(`"${label}" has changed, and the run did that ${candidates.length} times in this step`);
-      }
-    } else if (candidates.length === 0) {
-      const next = unmatched[this.#firstUnmatched];
-      throw this.fail(`the code does "${label}", where the run did ${next ? `"${next[0]}"` : "nothing"}`);
-    }
-    return candidates[0];
   }
 
   /**

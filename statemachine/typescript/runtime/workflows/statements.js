@@ -4,8 +4,8 @@
 // must then fit the declared type. Rows without a type can't be checked, so their statement must stay as it is.
 
 import { current } from "./execution.js";
+import { findFormer, findMisfit, textOf } from "./migrated.js";
 import { native } from "./native.js";
-import { select } from "./tables.js";
 
 /** @import { Execution } from "./execution.js" */
 /** @typedef {import("../types.js").Type} Type */
@@ -19,60 +19,34 @@ const [PARAMETER_HASHES, TEXT_HASHES] = [2 ** 32, 2 ** 20];
  */
 const labels = new Map();
 
-/** Returns the verb and the first table, and a hash of the text. @type {(text: string) => [string, number]} */
+/** Returns the verb and the first table, and a hash of the other text. @type {(text: string) => [string, number]} */
 function labelOf(text) {
   let label = labels.get(text);
   if (!label) {
     const words = text.replace(/'[^']*'|--.*|\/\*[^]*?\*\//g, " ").toLowerCase();
     const table = /\b(?:from|into|update(?:\s+or\s+\w+)?)\s+["`[]?([^\s"`\](),;]+)/.exec(words)?.[1] ?? "";
-    label = [`${/\w+/.exec(words)} ${table}`.trim(), native.hash(0, text.replace(/\s+/g, ""))];
+    const rest = text.replace(/\w+/g, (word) => (word.toLowerCase() === table ? "?" : word)).replace(/\s+/g, "");
+    label = [`${/\w+/.exec(words)} ${table}`.trim(), native.hash(0, rest)];
     if (labels.size >= LABELS_MAX) labels.clear();
     labels.set(text, label);
   }
   return label;
 }
 
-/** Returns why rows don't have a type. @type {(rows: unknown[], type: Type) => string | undefined} */
-function findMisfit(rows, type) {
-  try {
-    for (const row of rows) type.stringify(row);
-  } catch (error) {
-    // SQLite has infinite numbers, which JSON lacks.
-    if (!`${error}`.includes("Infinity")) return Object(error).message;
-  }
-  return undefined;
-}
-
-/**
- * Whether two labels differ only in their tables, of which the `old` one no longer exists.
- * @type {(old: string, label: string) => boolean}
- */
-function isRenamed(old, label) {
-  const [before, now] = [old, label].map((text) => /^(\w+) (?:main\.)?([^:]+)(.*)/.exec(text));
-  if (!before || before[1] !== now?.[1] || before[3] !== now[3]) return false;
-  return select("select 1 from pragma_table_info(?)", before[2]).length === 0;
-}
-
-/**
- * Returns the label, and the hash of the text, that a statement had when the current stretch was recorded. So the
- * parameters still tell its calls apart after a migration.
- * @type {(execution: Execution, label: string, text: number) => [string, number]}
- */
-function findFormer(execution, label, text) {
-  const calls = Map.groupBy(execution.unmatchedCalls, (call) => call[0]);
-  const former = calls.has(label) ? label : (calls.keys().find((old) => isRenamed(old, label)) ?? label);
-  const [only = text, ...others] = new Set(calls.get(former)?.map((call) => call[1] - (call[1] % PARAMETER_HASHES)));
-  return [former, others.length > 0 ? text : only];
-}
-
-/** @type {<T>(execution: Execution, label: string, text: number, parameters: number, perform: () => T) => T} */
-function callStatement(execution, label, text, parameters, perform) {
-  const hash = text + parameters;
-  if (!execution.isReplaying || execution.expects(label, hash)) return execution.call(label, hash, perform);
-  const [known, key] = [(execution.formerStatements ??= new Map()), `${execution.step} ${text} ${label}`];
-  if (!known.has(key)) known.set(key, findFormer(execution, label, text));
-  const { 0: formerLabel, 1: formerText } = known.get(key);
-  return execution.call(formerLabel, hash, perform, formerText + parameters);
+/** @type {<T>(execution: Execution, label: string, hash: number, perform: () => T) => T} */
+function callStatement(execution, label, hash, perform) {
+  const { replaying } = execution;
+  const next = replaying?.next;
+  if (!next || (next[0] === label && next[1] === hash)) return execution.call(label, hash, perform);
+  const [known, key] = [(replaying.formerStatements ??= new Map()), `${textOf(hash)} ${label}`];
+  if (!known.has(key)) known.set(key, findFormer(replaying.unmatched, label, hash));
+  const former = known.get(key);
+  if (!former) return execution.call(label, hash, perform);
+  const equal = former.text + (hash >>> 0);
+  // Searching all calls for each one with other parameters would take quadratic time.
+  const isNext =
+    !former.hashes.has(equal) && former.isUniform && next[0] === former.label && former.hashes.has(next[1]);
+  return execution.call(label, hash, perform, former.label, isNext ? next[1] : equal);
 }
 
 export function journalStatements() {
@@ -86,12 +60,12 @@ export function journalStatements() {
       const { 0: text, 1: parameters } = native.describeSql(this);
       const { 0: words, 1: hash } = labelOf(text);
       const label = name === "run" ? words : `${words}: ${name}${type ? "" : ` untyped #${hash}`}`;
-      const result = callStatement(execution, label, (hash % TEXT_HASHES) * PARAMETER_HASHES, parameters, () =>
+      const result = callStatement(execution, label, (hash % TEXT_HASHES) * PARAMETER_HASHES + parameters, () =>
         perform.call(this, type),
       );
       const rows = name === "all" || name === "arrays" ? result : name === "first" && result === null ? [] : [result];
       execution.rows += rows.length || 1;
-      const misfit = type && execution.isReplaying && findMisfit(rows, type);
+      const misfit = type && execution.replaying && findMisfit(rows, type, execution.hasChanged);
       if (misfit) throw execution.fail(`the rows that the run has read don't fit: ${misfit}`);
       return result;
     };

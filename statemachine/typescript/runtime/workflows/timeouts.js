@@ -30,7 +30,7 @@ export function setTimeout(callback, ms, ...args) {
  */
 export function setDeadline(abort, ms) {
   const execution = currentFor("AbortSignal.timeout()", "the timeoutMs of cx.fetch()");
-  beginWait(execution, { label: "setTimeout", end: abort, isKept: execution.stopping.isInCleanUp }, asDelay(ms));
+  beginWait(execution, { label: "setTimeout", end: abort, isKept: true }, asDelay(ms));
 }
 
 /** @type {(timeout: number) => void} */

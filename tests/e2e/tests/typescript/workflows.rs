@@ -60,6 +60,7 @@ fn no_version_strands_a_run_unasked() {
         let first = build(&app, "first", code).await?;
         let unfit = build(&app, "unfit", &code.replace("/* past */", "await cx.sleep(1);")).await?;
         let fit = build(&app, "fit", &code.replace("/* future */", "+ sql`select 41`.one(t.int)")).await?;
+        let slow = build(&app, "slow", &code.replace("/* past */", "for (let i = 0; i < 2e7; i++);")).await?;
         let cluster = s.cluster(1, Path::new(&plain)).await?;
         command(&cluster, &format!("module activate --yes {first}")).await?.exits(0)?;
         let empty = s.dir().join("empty.sqlite").display().to_string();
@@ -102,6 +103,7 @@ fn no_version_strands_a_run_unasked() {
         command(&cluster, "workflows --end c").await?.exits(0)?;
         command(&cluster, &format!("module activate {fit}")).await?.exits(0)?;
         shows("a", "result", "42").await?;
+        command(&cluster, &format!("module activate {slow}")).await?.exits(1)?.complains_of(&[r#"run "b""#, "fuel"])?;
         command(&cluster, "workflows --cancel b").await?.exits(0)?;
         shows("b", "status", "cancelled").await?;
         let delete = ["sql", "--write", "delete from rsm_runs"];

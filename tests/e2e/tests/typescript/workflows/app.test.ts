@@ -385,18 +385,6 @@ test("a replay that runs out of fuel is logged with advice", async () => {
   expect(`${await service.logs()}`).toContain("move parts into children with cx.run()");
 });
 
-test("a run outlasts new names of a table and a column, but not a change to another table", async () => {
-  const service = start(app);
-  await service.sql`create table before (id integer primary key, old)`;
-  await service.anonymous.begin({ name: "migrating", text: "" });
-  await service.swap();
-  await expect(service.advance({ ms: 1 })).rejects.toThrow('does "insert later", where the run did "insert before"');
-  await service.sql`alter table before rename to later`;
-  await service.sql`alter table later rename old to new`;
-  await service.advance({ hours: 1 });
-  expect(await service.runs()).toMatchObject([{ result: "[2,4]" }]);
-});
-
 test("other branches count as cancelled when the function has thrown", async () => {
   const { service, ann, run } = await begun("queueing");
   await service.advance({ ms: 1 });

@@ -1,6 +1,7 @@
 import { Cancelled, type WorkflowContext, query, refuse, request, service, signal, sql, t, workflow } from "replicator";
 
 import { program } from "./program.mjs";
+import { versions } from "./versions";
 
 const number = signal("number", t.int);
 const note = (text: unknown) => void sql`insert into notes values (${String(text)})`.run();
@@ -231,15 +232,10 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   async brooding(cx) {
     for (;;) await cx.sleep(Array.from({ length: 200_000 }, (_, at) => at).length);
   },
-  async migrating(cx) {
-    // A swap resets the variable, and so changes the statements as a new version might.
-    const [table, column] = isFirstVersion ? ["before", "old"] : ["later", "new"];
-    const read = (id) => sql.unsafe(`select ${column} from ${table} where id = ?`, [id]).one(t.int);
-    const ids = Array.from({ length: 1_000 }, (_, id) => id);
-    for (const id of ids) sql.unsafe(`insert into ${table} values (?, ?)`, [id, 2 * id]).run();
-    const values = isFirstVersion ? ids.map(read) : ids.slice(1).concat(0).map(read);
+  async migrating(cx, name) {
+    const result = await versions[name](!isFirstVersion, cx);
     await cx.sleep(1);
-    return values.slice(0, 2);
+    return result;
   },
   queueing: (cx) =>
     Promise.all([scripts.refusing(cx, ""), cx.sleep(1_000).catch(() => cx.isCancelled || note("charged"))]),
