@@ -163,6 +163,15 @@ bool *engine_mark(JSRuntime *rt) {
     return &rt->is_marked;
 }
 
+// Calls a function as if no other were running, so that the stacks of its errors end with it.
+JSValue engine_call_alone(JSContext *ctx, JSValue function) {
+    JSStackFrame *callers = ctx->rt->current_stack_frame;
+    ctx->rt->current_stack_frame = NULL;
+    JSValue result = JS_Call(ctx, function, JS_UNDEFINED, 0, NULL);
+    ctx->rt->current_stack_frame = callers;
+    return result;
+}
+
 // Makes later allocations come from one new arena for each size, which is never freed. Otherwise they would fill the
 // gaps all over the script's heap, and each page that a query writes to must be copied.
 void engine_renew_arenas(JSRuntime *rt) {

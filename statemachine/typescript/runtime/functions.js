@@ -30,6 +30,7 @@ export class Declaration {
     this.refusal = role === "request" || role === "query" ? t.string : t.json;
     this.run = /** @type {Run} */ (run);
     this.text = "";
+    this.name = "";
   }
 
   /** @param {string} text */

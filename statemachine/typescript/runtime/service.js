@@ -83,6 +83,8 @@ function namedFunctions(option, given, kinds) {
       const makers = kinds.map((kind) => (kind === "answer" ? "onAnswer()" : `${kind}()`));
       throw new TypeError(`${option}.${name} must be made by ${makers.join(" or ")}`);
     }
+    // Unlike an assignment, this accepts a frozen declaration.
+    Reflect.set(declaration, "name", name);
     return [name, declaration];
   });
 }

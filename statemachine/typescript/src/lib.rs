@@ -21,6 +21,7 @@ mod literals;
 mod loader;
 mod natives;
 mod quickjs;
+mod recorded_rows;
 mod request;
 mod rows;
 mod runtime;

@@ -31,6 +31,7 @@ unsafe extern "C" {
     pub fn engine_is_template(value: JSValue) -> bool;
     pub fn engine_watch_calls(ctx: *mut JSContext, is_wanted: bool);
     pub fn engine_were_calls_harmless(listed: JSValue) -> bool;
+    pub fn engine_call_alone(ctx: *mut JSContext, function: JSValue) -> JSValue;
     pub fn engine_mark(rt: *mut JSRuntime) -> *mut bool;
     pub fn engine_renew_arenas(rt: *mut JSRuntime);
     pub fn engine_collect(rt: *mut JSRuntime);

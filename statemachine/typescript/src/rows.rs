@@ -3,10 +3,7 @@
 use std::rc::Rc;
 
 use serde::de::{Visitor as _, value::Error};
-use service::sql::{
-    self, RowUse,
-    rusqlite::{Row, Statement, types::ValueRef},
-};
+use service::sql::{self, RowUse, rusqlite::types::ValueRef};
 
 use crate::{
     decode::Decoder,
@@ -18,8 +15,6 @@ use crate::{
 pub(crate) enum RowReader {
     /// Makes an object with a property for each column.
     Untyped(Vec<Key>),
-    /// Makes an array of the columns, whose names may be equal.
-    Array,
     /// Makes an object of this type. The list has the column of each field.
     Fields(Rc<Type>, Vec<Option<usize>>),
     /// Reads the only column.
@@ -29,22 +24,24 @@ pub(crate) enum RowReader {
 }
 
 impl RowReader {
-    pub(crate) fn new(kind: Option<&Rc<Type>>, statement: &Statement<'_>) -> Self {
-        Self::fitting(kind, statement).unwrap_or_else(|why| Self::Unfit(why.into()))
+    /// Returns the reader for `count` columns. It asks for their `names` only if it needs them.
+    pub(crate) fn new<'a>(kind: Option<&Rc<Type>>, count: usize, names: impl FnOnce() -> Vec<&'a str>) -> Self {
+        Self::fitting(kind, count, names).unwrap_or_else(|why| Self::Unfit(why.into()))
     }
 
-    fn fitting(kind: Option<&Rc<Type>>, statement: &Statement<'_>) -> sql::Result<Self> {
+    fn fitting<'a>(kind: Option<&Rc<Type>>, count: usize, names: impl FnOnce() -> Vec<&'a str>) -> sql::Result<Self> {
         let Some(kind) = kind else {
-            RowUse::AllColumns.check(&Vec::from_iter(statement.column_names()))?;
-            return Ok(Self::Untyped(statement.column_names().map(Key::new).collect()));
+            let names = names();
+            RowUse::AllColumns.check(&names)?;
+            return Ok(Self::Untyped(names.into_iter().map(Key::new).collect()));
         };
         let Type::Object(object) = &**kind else {
-            return match statement.column_count() {
+            return match count {
                 1 => Ok(Self::Column(kind.clone())),
                 count => Err(sql::Error::new(format!("the row has {count} columns, so its type must be an object"))),
             };
         };
-        let names: Vec<&str> = statement.column_names().collect();
+        let names = names();
         let mut columns = Vec::with_capacity(object.fields.len());
         for field in &object.fields {
             columns.push(sql::find_column(&names, &field.name, !matches!(*field.kind, Type::Optional(_)))?);
@@ -52,35 +49,44 @@ impl RowReader {
         Ok(Self::Fields(kind.clone(), columns))
     }
 
-    pub(crate) fn read(&self, row: &Row<'_>) -> Result<Value, String> {
+    pub(crate) fn reads_column(&self, at: usize) -> bool {
+        !matches!(self, Self::Fields(_, columns) if !columns.contains(&Some(at)))
+    }
+
+    /// Returns the name of an optional field that has no column.
+    pub(crate) fn field_without_column(&self) -> Option<&str> {
+        let Self::Fields(kind, columns) = self else { return None };
+        let Type::Object(object) = &**kind else { return None };
+        Some(&object.fields[columns.iter().position(Option::is_none)?].name)
+    }
+
+    /// Reads a `row`, which returns the value at a column's position.
+    pub(crate) fn read<'a>(&self, row: impl Fn(usize) -> ValueRef<'a>) -> Result<Value, String> {
         let root = Path::Root("row");
         match self {
             Self::Untyped(keys) => {
                 let object = Value::object();
-                keys.iter().enumerate().for_each(|(at, key)| object.set_key(key, untyped(row.get_ref_unwrap(at))));
+                keys.iter().enumerate().for_each(|(at, key)| object.set_key(key, untyped(row(at))));
                 Ok(object)
-            }
-            Self::Array => {
-                Ok(Value::array((0..row.as_ref().column_count()).map(|at| untyped(row.get_ref_unwrap(at))).collect()))
             }
             Self::Fields(kind, columns) => {
                 let Type::Object(object) = &**kind else { unreachable!("`new` has checked the type") };
                 let mut values = Vec::with_capacity(columns.len());
                 for (field, column) in object.fields.iter().zip(columns) {
                     values.push(match column {
-                        Some(at) => typed(&field.kind, row.get_ref_unwrap(*at), Path::Field(&root, &field.name))?,
+                        Some(at) => typed(&field.kind, row(*at), Path::Field(&root, &field.name))?,
                         None => Value::UNDEFINED,
                     });
                 }
                 Ok(object.make(values))
             }
-            Self::Column(kind) => typed(kind, row.get_ref_unwrap(0), Path::Root("the column")),
+            Self::Column(kind) => typed(kind, row(0), Path::Root("the column")),
             Self::Unfit(why) => Err(why.clone()),
         }
     }
 }
 
-fn untyped(column: ValueRef<'_>) -> Value {
+pub(crate) fn untyped(column: ValueRef<'_>) -> Value {
     match column {
         ValueRef::Null => Value::NULL,
         ValueRef::Integer(integer) => Value::integer(integer.into()),

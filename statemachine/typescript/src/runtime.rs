@@ -12,7 +12,7 @@ use crate::{
     js::{CONTEXT, Result, Thrown, Value, context},
     loader, natives,
     quickjs::*,
-    statement, types, variables, web, workflows,
+    recorded_rows, statement, types, variables, web, workflows,
 };
 
 /// How much of the stack of 1 MiB scripts may use before they get a `RangeError`: about 1,900 calls, which the host
@@ -54,6 +54,7 @@ pub(crate) fn start() {
         web::install,
         variables::install,
         workflows::install,
+        recorded_rows::install,
     ] {
         install(&native);
     }

@@ -2,7 +2,10 @@
 
 use std::cell::Cell;
 
-use service::sql::{self, rusqlite::types::Value as SqlValue};
+use service::sql::{
+    self,
+    rusqlite::{Row, types::Value as SqlValue},
+};
 
 use crate::{
     binding::{Arguments, Class, add_functions},
@@ -10,7 +13,7 @@ use crate::{
     encode, faults,
     js::{Kind, Result, Thrown, Value, safe_integer},
     quickjs::engine_is_template,
-    rows::RowReader,
+    rows::{RowReader, untyped},
     runtime,
     types::Type,
     workflows::hash,
@@ -109,7 +112,7 @@ impl Statement {
     }
 }
 
-fn parameter(value: &Value) -> Result<SqlValue> {
+pub(crate) fn parameter(value: &Value) -> Result<SqlValue> {
     let converted = match value.kind() {
         Kind::Undefined | Kind::Null => Some(SqlValue::Null),
         Kind::Boolean(value) => Some(SqlValue::Integer(value.into())),
@@ -198,15 +201,29 @@ fn json(arguments: &Arguments<'_>) -> Result<Value> {
     Statement { text: "?".to_owned(), parameters, ..Statement::default() }.into_value()
 }
 
-/// Executes the statement `this`, and returns its first `limit` rows, by `reader` or else by the given type.
-fn execute(arguments: &Arguments<'_>, limit: usize, mut reader: Option<RowReader>) -> Result<Vec<Value>> {
-    let statement = CLASS.with(|class| class.content(arguments.this));
+/// Executes the statement `this`, and returns its first `limit` rows in the given type, if any.
+fn read_rows(arguments: &Arguments<'_>, limit: usize) -> Result<Vec<Value>> {
+    let kind = if arguments.get(0).is_nullish() { None } else { Some(Type::of(arguments.get(0))?) };
+    let mut reader = None;
+    execute(arguments.this, limit, |row| {
+        let create =
+            || RowReader::new(kind.as_ref(), row.as_ref().column_count(), || row.as_ref().column_names().collect());
+        reader.get_or_insert_with(create).read(|at| row.get_ref_unwrap(at))
+    })
+}
+
+/// Executes a statement, and returns what `read` makes of its first `limit` rows.
+pub(crate) fn execute(
+    statement: &Value,
+    limit: usize,
+    mut read: impl FnMut(&Row<'_>) -> std::result::Result<Value, String>,
+) -> Result<Vec<Value>> {
+    let statement = CLASS.with(|class| class.content(statement));
     let statement = statement.ok_or_else(|| Thrown::type_error("this isn't a statement of sql`…`"))?;
     if !call::has_tables() {
         return Err(Thrown::type_error("only methods, timers and `init` can run SQL; tables are made by migrations"));
     }
     statement.mark_used();
-    let kind = if arguments.get(0).is_nullish() { None } else { Some(Type::of(arguments.get(0))?) };
     let executed = sql::with_statement(&statement.text, |prepared| {
         // The database can't tell a query that is sent as a request.
         if call::phase() == Phase::Query && !prepared.readonly() {
@@ -221,7 +238,7 @@ fn execute(arguments: &Arguments<'_>, limit: usize, mut reader: Option<RowReader
         let (mut rows, mut values) = (prepared.raw_query(), Vec::new());
         while let Some(row) = rows.next()? {
             if values.len() < limit {
-                match reader.get_or_insert_with(|| RowReader::new(kind.as_ref(), row.as_ref())).read(row) {
+                match read(row) {
                     Ok(value) => values.push(value),
                     Err(why) => return Ok(Err(why)),
                 }
@@ -263,23 +280,26 @@ fn sql_error(message: &str, is_constraint: bool) -> Thrown {
 }
 
 fn run(arguments: &Arguments<'_>) -> Result<Value> {
-    execute(arguments, 0, None).map(|_| (sql::changes() as f64).into())
+    read_rows(arguments, 0).map(|_| (sql::changes() as f64).into())
 }
 
 fn all(arguments: &Arguments<'_>) -> Result<Value> {
-    execute(arguments, usize::MAX, None).map(Value::array)
+    read_rows(arguments, usize::MAX).map(Value::array)
 }
 
 fn arrays(arguments: &Arguments<'_>) -> Result<Value> {
-    execute(arguments, usize::MAX, Some(RowReader::Array)).map(Value::array)
+    let columns = |row: &Row<'_>| (0..row.as_ref().column_count()).map(|at| untyped(row.get_ref_unwrap(at))).collect();
+    execute(arguments.this, usize::MAX, |row| Ok(Value::array(columns(row)))).map(Value::array)
 }
 
 fn one(arguments: &Arguments<'_>) -> Result<Value> {
-    execute(arguments, 1, None)?
-        .pop()
-        .ok_or_else(|| sql_error("the statement returned no row; first() allows that", false))
+    read_rows(arguments, 1)?.pop().ok_or_else(no_row)
+}
+
+pub(crate) fn no_row() -> Thrown {
+    sql_error("the statement returned no row; first() allows that", false)
 }
 
 fn first(arguments: &Arguments<'_>) -> Result<Value> {
-    Ok(execute(arguments, 1, None)?.pop().into())
+    Ok(read_rows(arguments, 1)?.pop().into())
 }

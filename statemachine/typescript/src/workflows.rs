@@ -9,9 +9,9 @@ use crate::{
     binding::{Arguments, add_functions},
     call::with_context,
     faults,
-    js::{Result, Thrown, Value},
+    js::{Result, Thrown, Value, context},
     literals,
-    quickjs::engine_mark,
+    quickjs::{engine_call_alone, engine_mark},
     runtime,
 };
 
@@ -45,6 +45,8 @@ pub(crate) fn install(native: &Value) {
                 service::sql::lock_workflow_tables(arguments.get(0).is_true());
                 Ok(Value::UNDEFINED)
             }),
+            // SAFETY: the context is valid, and the call only borrows the function.
+            (c"callAlone", |arguments| unsafe { Value::checked(engine_call_alone(context(), arguments.get(0).raw())) }),
             (c"runJobs", |_| runtime::run_jobs().map(|()| Value::UNDEFINED).map_err(Thrown::new)),
             (c"takeUnhandled", |_| Ok(Value::array(runtime::take_unhandled()))),
             (c"noteNewRuns", |_| Ok(HAS_NEW_RUNS.replace(true).into())),

@@ -76,7 +76,9 @@ impl StrandedRuns {
             stranded.examples.extend(faults);
             stranded.examples.truncate(EXAMPLES_MAX);
             let Some(last) = last else { return Ok(Some(stranded)) };
-            (after, limit) = (last, BATCH_RUNS.min(limit + 1));
+            let FuelUse { used, limit: fuel } = FuelUse::of(machine.last_call_fuel(), machine);
+            let has_room = used + used / limit as u64 <= fuel;
+            (after, limit) = (last, BATCH_RUNS.min(limit + usize::from(has_room)));
         }
     }
 }
@@ -86,7 +88,10 @@ fn replay(machine: &mut Machine, query: &Value) -> Result<Batch, OfflineError> {
     let batch = ask(machine, query)?;
     let fuel = FuelUse::of(machine.last_call_fuel(), machine);
     if fuel.used > fuel.limit {
-        return Err(OfflineError::Runs(format!("its replay takes {:.0} % of the fuel of a call", fuel.percent())));
+        return Err(OfflineError::Runs(format!(
+            "its replay takes {:.0} % of the fuel of a call, which `replicator limits --apply-fuel` raises",
+            fuel.percent()
+        )));
     }
     Ok(batch)
 }

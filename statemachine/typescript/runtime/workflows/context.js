@@ -4,6 +4,7 @@ import { Cancelled, Refusal, checkOptions } from "../errors.js";
 import { t } from "../types.js";
 import { countUses } from "./combinators.js";
 import { wakeCall } from "./execution.js";
+import { hashOf } from "./hashes.js";
 import { native } from "./native.js";
 import { CANCEL_MESSAGE, CHILD, nameOf, send, start } from "./runs.js";
 import { findRun, hasMessage } from "./tables.js";
@@ -35,13 +36,36 @@ function startAs(user, workflow, args, options = {}) {
 function startFromRun(execution, workflow, args, options) {
   const { id, user } = execution.run;
   if (options?.id !== id)
-    return execution.call("cx.start", hashOf([args, options]), () => startAs(user, workflow, args, options));
+    return execution.call("cx.start", hashOf([workflow, args, options]), () => startAs(user, workflow, args, options));
   if (execution.step === 1)
     throw new TypeError(
       "a run begins anew only after a wait: await cx.sleep(0), or give its successor an id of its own",
     );
   execution.nextRound = { workflow: nameOf(workflow), args: workflow.args.stringify(args ?? {}) };
   return id;
+}
+
+/** @typedef {Pick<import("./tables.js").Run, "status" | "user" | "result">} RunState */
+
+/** @type {(workflow: Declaration, id: string) => RunState | null} */
+function readRun(workflow, id) {
+  const run = findRun(id);
+  return run?.workflow === nameOf(workflow) ? { status: run.status, user: run.user, result: run.result } : null;
+}
+
+/** Returns the result of `cx.findRun`. @type {(workflow: Declaration, run: RunState | null) => object | null} */
+function describeRun(workflow, run) {
+  if (!run) return null;
+  const { status, user, result } = run;
+  if (status === "done") return { status, user, result: resultOf(workflow, result) };
+  return status === "refused" ? { status, user, error: t.json.parse(`${result}`) } : { status, user };
+}
+
+/** Journals the result as JSON, because a new version may give it another type.
+ * @type {(execution: Execution, workflow: Declaration, id: string) => object | null} */
+function findFromRun(execution, workflow, id) {
+  const run = execution.call("cx.findRun", hashOf([id, workflow]), () => readRun(workflow, id));
+  return describeRun(workflow, run);
 }
 
 /** @type {(plain: object) => object} */
@@ -54,13 +78,7 @@ export function withRuns(plain) {
     /** @type {(id: string) => boolean} */
     cancelRun: (id) => send(id, CANCEL_MESSAGE, ""),
     /** @type {(workflow: Declaration, id: string) => object | null} */
-    findRun(workflow, id) {
-      const run = findRun(id);
-      if (run?.workflow !== nameOf(workflow)) return null;
-      const { status, user, result } = run;
-      if (status === "done") return { status, user, result: resultOf(workflow, result) };
-      return status === "refused" ? { status, user, error: t.json.parse(`${result}`) } : { status, user };
-    },
+    findRun: (workflow, id) => describeRun(workflow, readRun(workflow, id)),
   };
   return Object.freeze(Object.defineProperties(more, Object.getOwnPropertyDescriptors(plain)));
 }
@@ -112,7 +130,7 @@ function runChild(execution, workflow, args) {
     const { stopping } = execution;
     if (!stopping.admitChild(name, reject)) return;
     const begin = () => start(workflow, args, { id: native.id(), user, parent });
-    const child = execution.call(`cx.start ${name}`, native.hash(0, workflow.args.stringify(args ?? {})), begin);
+    const child = execution.call(`cx.start ${name}`, hashOf([workflow, args]), begin);
     if (execution.hasChanged) throw execution.fail(`the code gives ${name} other arguments than the run did`);
     /** @type {Wait["end"]} */
     const end = (json) => {
@@ -125,20 +143,6 @@ function runChild(execution, workflow, args) {
     const isWork = stopping.isCancelled || stopping.hasCleanUpBegun;
     execution.wait({ label: `cx.run ${child}`, message: CHILD + child, child: name, end, isWork }, 0, () => null);
   });
-}
-
-/** Tells calls of one function of `cx` apart. @type {(args: unknown[]) => number} */
-function hashOf(args) {
-  const plain = (/** @type {string} */ _, /** @type {unknown} */ value) =>
-    typeof value === "bigint" ? `${value}` : value;
-  const values = args.filter((value) => typeof value !== "object" || value?.constructor === Object);
-  return native.hash(
-    0,
-    JSON.stringify(
-      values.map((value) => (Object(value).type?.parse ? Object(value).name : value)),
-      plain,
-    ),
-  );
 }
 
 /**
@@ -163,6 +167,7 @@ export function contextOfRun(cx) {
       return stopping.isAborting;
     },
     start: (execution) => startFromRun.bind(null, execution),
+    findRun: (execution) => findFromRun.bind(null, execution),
     run: (execution) => runChild.bind(null, execution),
     sleep: (execution) => sleep.bind(null, execution),
     waitFor: (execution) => waitFor.bind(null, execution),
@@ -175,13 +180,16 @@ export function contextOfRun(cx) {
   };
   for (const name of Object.keys(cx))
     members[name] ??= (execution) => journalled(execution, `cx.${name}`, Reflect.get(cx, name));
-  const [prototype, EXECUTION] = [{}, Symbol("execution")];
+  const EXECUTION = Symbol("execution");
+  /** The members are own properties, so that `{ ...cx }` has them. @type {PropertyDescriptorMap} */
+  const properties = {};
   for (const [name, read] of Object.entries(members)) {
-    Object.defineProperty(prototype, name, {
+    properties[name] = {
+      enumerable: true,
       get() {
-        return read(this[EXECUTION]);
+        return read(Reflect.get(this, EXECUTION));
       },
-    });
+    };
   }
-  return (execution) => Object.create(prototype, { [EXECUTION]: { value: execution } });
+  return (execution) => Object.defineProperty(Object.defineProperties({}, properties), EXECUTION, { value: execution });
 }

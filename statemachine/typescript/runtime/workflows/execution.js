@@ -49,7 +49,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
 export const [START, CANCEL] = ["start", "cancel"];
 
 export const TOP_LEVEL_ADVICE =
-  "A run must not depend on a top-level variable that changes, such as a cache or a limiter";
+  "A run must not depend on a top-level variable that changes, such as a cache, a limiter or the counter of a package";
 
 /** Matches the labels of calls that do no harm if they are made twice. */
 const HARMLESS = /^(cx\.(sleep|waitFor|findRun)|setTimeout|GET|HEAD|select|idempotency-key)\b/;
@@ -59,6 +59,13 @@ export const isEnding = (error) =>
   error instanceof Cancelled ||
   error instanceof Refusal ||
   (error instanceof AggregateError && error.errors.some((one) => one instanceof Cancelled));
+
+/**
+ * The time of the first stretch since the last swap, with the runs and steps that were recorded at that time. These and
+ * all later ones come from the present code. Journals don't say that, so that they are equal with and without a swap.
+ * @type {{time: number, steps: Set<string>} | undefined}
+ */
+let firstRecords;
 
 /** The execution whose function is running. Null while one of its calls takes effect. @type {Execution | null} */
 export let current = null;
@@ -161,8 +168,10 @@ export class Execution {
   /** Executes a new stretch, and returns its record. @type {(after: string, value: unknown) => Stretch} */
   advance(after, value) {
     this.replaying = null;
-    const stretch = { time: Date.now(), after, value, calls: [] };
     const seed = native.id();
+    const stretch = { time: Date.now(), after, value, calls: [] };
+    firstRecords ??= { time: stretch.time, steps: new Set() };
+    if (stretch.time === firstRecords.time) firstRecords.steps.add(`${this.step + 1} ${this.run.id}`);
     const drawn = this.#execute(stretch, seed);
     return drawn ? { ...stretch, seed, drawn } : stretch;
   }
@@ -188,7 +197,8 @@ export class Execution {
   /** @param {() => void} part */
   #attempt(part) {
     try {
-      part();
+      // The function may store the stack of an error, so a replay must give the same one.
+      native.callAlone(part);
     } catch (error) {
       this.fail(native.describeError(error));
     }
@@ -235,6 +245,7 @@ export class Execution {
     if (recorded) {
       const { 1: oldHash, 2: result, 3: error } = recorded;
       if (this.hasChanged && !HARMLESS.test(label)) {
+        if (this.#isSameCode) throw this.fail(`"${label}" gets other values than before. ${TOP_LEVEL_ADVICE}`);
         // A repetition may have the old text of a statement, or the new text with the old parameters.
         for (const old of [oldHash, textOf(hash) + (oldHash >>> 0)])
           if (old !== hash) this.#replaced.add(`${old} ${label}`);
@@ -274,6 +285,12 @@ export class Execution {
     if (this.stopping.isInCleanUp) wait.isInCleanUp = true;
     this.waits.set(id, wait);
     return id;
+  }
+
+  /** Whether the replayed stretch is known to come from this version of the code. */
+  get #isSameCode() {
+    if (!firstRecords) return false;
+    return Date.now() > firstRecords.time || firstRecords.steps.has(`${this.step} ${this.run.id}`);
   }
 
   get #lastId() {

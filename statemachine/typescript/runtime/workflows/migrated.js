@@ -1,21 +1,19 @@
-// Finds the recorded call of a statement whose text has changed, and checks that its rows still fit.
+// Finds the recorded call of a statement whose text has changed.
 //
 // A migration forces such changes, because a statement with an old name no longer builds. If it isn't clear which call
 // is meant, nothing is found, and the replay fails: the rows of another statement would be a wrong result.
 
-import { asType, t } from "../types.js";
 import { select } from "./tables.js";
 
 /** @import { Call } from "./execution.js" */
-/** @import { Type } from "../types.js" */
 
 /**
  * How a statement was recorded in one stretch.
  * @typedef {object} Former
  * @property {string} label
  * @property {number} text The text's part of the hashes.
- * @property {boolean} isUniform Whether all its calls have changed equally many rows, and so can stand for each other.
- * @property {Set<number>} hashes
+ * @property {number[]} spares The hashes of its calls, last first, if all have changed equally many rows and so can stand
+ *   for each other.
  */
 
 /** Returns the part of a statement's hash that stands for its text. The lower 32 bits stand for the parameters. */
@@ -52,50 +50,6 @@ export function findFormer(unmatched, label, hash) {
   const hasSameCount = (/** @type {Call} */ call) => isWrite && call[2] !== null && call[2] === first[2];
   if (!best.every(isSame) && !candidates.every(hasSameCount)) return undefined;
   const calls = candidates.filter(isSame);
-  const hashes = new Set(calls.map((call) => call[1]));
-  return { label: first[0], text: textOf(first[1]), isUniform: calls.every(hasSameCount), hashes };
-}
-
-/**
- * Returns why a read with this type wouldn't have given a value that `stringify` accepts. An optional field may be new,
- * but not in the place of another one.
- * @type {(value: unknown, type: Type, path: string) => string | undefined}
- */
-function findGap(value, type, path) {
-  const { kind, inner, fields } = type.description;
-  if (value === undefined && kind === "optional") return undefined;
-  if (value === undefined || value === null) return type.parse("null") === value ? undefined : `${path} is ${value}`;
-  if (inner && (kind === "optional" || kind === "nullable")) return findGap(value, inner, path);
-  if (inner)
-    return Object.values(value)
-      .values()
-      .map((item) => findGap(item, inner, `${path}[]`))
-      .find(Boolean);
-  if (kind === "bigint" && typeof value !== "bigint") return `${path} is no bigint`;
-  for (const name in fields) {
-    const field = Object(value)[name];
-    const former = field === undefined && Object.keys(value).find((key) => !(key in fields));
-    const gap = former ? `${path} has ${former}, and no ${name}` : findGap(field, fields[name], `${path}.${name}`);
-    if (gap) return gap;
-  }
-  return undefined;
-}
-
-/**
- * Returns why recorded rows don't have a type. Unless their statement `hasChanged`, the first row shows their fields.
- * @type {(rows: unknown[], declared: Type | Record<string, Type>, hasChanged: boolean) => string | undefined}
- */
-export function findMisfit(rows, declared, hasChanged) {
-  const type = typeof declared.stringify === "function" ? asType(declared) : t.object(Object(declared));
-  try {
-    for (let at = 0; at < rows.length; at++) {
-      type.stringify(rows[at]);
-      const gap = (at === 0 || hasChanged) && findGap(rows[at], type, "row");
-      if (gap) return gap;
-    }
-  } catch (error) {
-    // SQLite has infinite numbers, which JSON lacks.
-    if (!`${error}`.includes("Infinity")) return Object(error).message;
-  }
-  return undefined;
+  const spares = calls.every(hasSameCount) ? calls.map((call) => call[1]).reverse() : [];
+  return { label: first[0], text: textOf(first[1]), spares };
 }

@@ -7,6 +7,7 @@
  * @property {() => void} mark Marks the running branch. quickjs/marks.patch
  * @property {() => boolean} isMarked
  * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.
+ * @property {(part: () => void) => void} callAlone Keeps the callers out of the stacks of errors.
  * @property {() => void} runJobs Runs the callbacks of promises until none is left.
  * @property {() => unknown[]} takeUnhandled The errors of promises that have no handler so far.
  * @property {() => void} noteNewRuns Makes the engine call the hook `beginRuns` at the end of this call.
@@ -14,6 +15,8 @@
  * @property {() => Uint8Array} answerBytes The answer of the running timer, as in docs/reference/guest-abi.md.
  * @property {(error: unknown) => string} describeError With file and line.
  * @property {(statement: unknown) => [text: string, parameters: number]} describeSql src/statement.rs
+ * @property {(statement: unknown, type: unknown, method: string) => unknown[][]} recordRows src/recorded_rows.rs
+ * @property {(record: unknown[][], type: unknown) => unknown[]} readRows
  * @property {(before: number, text: string) => number} hash
  * @property {() => void} collect Frees cycles, such as those of a function that waits for ever.
  */

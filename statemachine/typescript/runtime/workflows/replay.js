@@ -32,20 +32,20 @@ export class Replay {
   match(label, hash) {
     const { next } = this;
     const isNext = next?.[0] === label && next[1] === hash;
-    const found = isNext ? this.#first : (this.#findEqual(label, hash) ?? this.#findChanged(label));
+    const found = isNext ? this.#first : (this.findEqual(label, hash) ?? this.#findChanged(label));
     if (typeof found === "string") return found;
     this.#calls[found] = null;
     while (this.#calls[this.#first] === null) this.#first++;
     return found;
   }
 
-  /** @type {(label: string, hash: number) => number | undefined} */
-  #findEqual(label, hash) {
+  /** Returns the position of the first such call that is left. @type {(label: string, hash: number) => number | undefined} */
+  findEqual(label, hash) {
     const calls = this.#calls;
     this.#positions ??= Map.groupBy([...calls.keys()].reverse(), (at) => `${calls[at]?.[1]} ${calls[at]?.[0]}`);
     const positions = this.#positions.get(`${hash} ${label}`) ?? [];
     while (calls[positions[positions.length - 1]] === null) positions.pop();
-    return positions.pop();
+    return positions.at(-1);
   }
 
   /** Finds a call that had other arguments. @type {(label: string) => number | string} */

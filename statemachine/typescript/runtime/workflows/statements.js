@@ -1,10 +1,10 @@
 // Puts the SQL statements of a run into its journal. A replay returns the recorded rows or error, and executes nothing.
 //
 // A statement is known by its verb and its first table, as a migration may force its text to change. The recorded rows
-// must then fit the declared type. Rows without a type can't be checked, so their statement must stay as it is.
+// are read with the declared type. Rows without a type can't be checked, so their statement must stay as it is.
 
 import { current } from "./execution.js";
-import { findFormer, findMisfit, textOf } from "./migrated.js";
+import { findFormer, textOf } from "./migrated.js";
 import { native } from "./native.js";
 
 /** @import { Execution } from "./execution.js" */
@@ -42,31 +42,41 @@ function callStatement(execution, label, hash, perform) {
   if (!known.has(key)) known.set(key, findFormer(replaying.unmatched, label, hash));
   const former = known.get(key);
   if (!former) return execution.call(label, hash, perform);
-  const equal = former.text + (hash >>> 0);
-  // Searching all calls for each one with other parameters would take quadratic time.
-  const isNext =
-    !former.hashes.has(equal) && former.isUniform && next[0] === former.label && former.hashes.has(next[1]);
-  return execution.call(label, hash, perform, former.label, isNext ? next[1] : equal);
+  const { spares } = former;
+  let formerHash = former.text + (hash >>> 0);
+  while (spares.length > 0 && replaying.findEqual(former.label, formerHash) === undefined) formerHash = spares.pop();
+  return execution.call(label, hash, perform, former.label, formerHash);
+}
+
+/** @type {(execution: Execution, record: unknown[][], type: Type) => unknown[]} */
+function readRows(execution, record, type) {
+  try {
+    return native.readRows(record, type);
+  } catch (error) {
+    throw execution.fail(`the rows that the run has read don't fit: ${Object(error).message}`);
+  }
 }
 
 export function journalStatements() {
   const prototype = Object.getPrototypeOf(native.sqlUnsafe(""));
   for (const name of ["run", "all", "one", "first", "arrays"]) {
     const perform = prototype[name];
+    const [takesType, isList] = [name !== "run" && name !== "arrays", name === "all" || name === "arrays"];
     /** @type {(this: object, type?: Type) => unknown} */
     prototype[name] = function (type) {
       const execution = current;
       if (!execution) return perform.call(this, type);
       const { 0: text, 1: parameters } = native.describeSql(this);
       const { 0: words, 1: hash } = labelOf(text);
-      const label = name === "run" ? words : `${words}: ${name}${type ? "" : ` untyped #${hash}`}`;
-      const result = callStatement(execution, label, (hash % TEXT_HASHES) * PARAMETER_HASHES + parameters, () =>
-        perform.call(this, type),
-      );
-      const rows = name === "all" || name === "arrays" ? result : name === "first" && result === null ? [] : [result];
-      execution.rows += rows.length || 1;
-      const misfit = type && execution.replaying && findMisfit(rows, type, execution.hasChanged);
-      if (misfit) throw execution.fail(`the rows that the run has read don't fit: ${misfit}`);
+      const isTyped = takesType && type;
+      const label = name === "run" ? words : `${words}: ${name}${isTyped ? "" : ` untyped #${hash}`}`;
+      const execute = () => (isTyped ? native.recordRows(this, type, name) : perform.call(this, type));
+      let result = callStatement(execution, label, (hash % TEXT_HASHES) * PARAMETER_HASHES + parameters, execute);
+      if (isTyped) {
+        const rows = readRows(execution, result, type);
+        result = isList ? rows : rows.length > 0 ? rows[0] : null;
+      }
+      execution.rows += (isList && result.length) || 1;
       return result;
     };
   }

@@ -40,16 +40,20 @@ export function unpack(packed) {
   return kind === BIGINT ? BigInt(content) : kind === NUMBER ? Number(content) : undefined;
 }
 
-/** @typedef {[name: string, message: string, detail: unknown]} PackedError */
+/** @typedef {[name: string, message: string, detail: unknown, stack: string]} PackedError */
 
 /** @type {(error: unknown) => PackedError} */
 export function packError(error) {
-  const { name = "Error", message = `${error}`, isConstraint, error: refusal } = Object(error);
-  return [name, message, pack(isConstraint ?? refusal)];
+  const { name = "Error", message = `${error}`, isConstraint, error: refusal, stack } = Object(error);
+  return [name, message, pack(isConstraint ?? refusal), stack];
 }
 
 /** @type {(packed: PackedError) => Error} */
-export function unpackError([name, message, detail]) {
+export const unpackError = (packed) =>
+  Object.defineProperty(createError(packed), "stack", { value: packed[3], writable: true, configurable: true });
+
+/** @type {(packed: PackedError) => Error} */
+function createError([name, message, detail]) {
   if (name === "Refusal") return new Refusal(unpack(detail));
   if (name === "SqlError") return new SqlError(message, detail === true);
   return new ([TypeError, RangeError, SyntaxError].find((type) => type.name === name) ?? Error)(message);

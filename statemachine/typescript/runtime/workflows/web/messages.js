@@ -29,6 +29,9 @@ const STREAM = Object.freeze({
   [Symbol.asyncIterator]: () => ({ next: refuseStream, return: async () => ({ done: true }) }),
 });
 
+/** The property with the content of a `body`, so that another message can be made of it. */
+const CONTENT = Symbol("content");
+
 /** Exists because libraries ask whether a body is one. */
 export class FormData {
   constructor() {
@@ -62,6 +65,7 @@ class Message {
     if (body instanceof ArrayBuffer) this.#content = new Uint8Array(body).slice();
     else if (ArrayBuffer.isView(body))
       this.#content = new Uint8Array(body.buffer, body.byteOffset, body.byteLength).slice();
+    else if (CONTENT in Object(body)) this.#content = Object(body)[CONTENT];
     else if (Symbol.asyncIterator in Object(body)) refuseStream();
     else {
       this.#content = String(body);
@@ -76,7 +80,7 @@ class Message {
   }
 
   get body() {
-    return this.#content === null ? null : STREAM;
+    return this.#content === null ? null : Object.create(STREAM, { [CONTENT]: { value: this.#content } });
   }
 
   #use() {
@@ -146,7 +150,7 @@ export class Request extends Message {
     const { timeoutMs, atMostOnce, secretsIn } = model ? { ...model.settings, ...options } : (options ?? {});
     /** @type {Settings} */
     this.settings = { timeoutMs, atMostOnce, secretsIn };
-    if (this.body && (this.method === "GET" || this.method === "HEAD"))
+    if (contentOf(this) !== null && (this.method === "GET" || this.method === "HEAD"))
       throw new TypeError("GET and HEAD can't have a body");
     if (redirect !== "follow")
       throw new TypeError(`the node follows redirects, so \`redirect\` can't be "${redirect}"`);

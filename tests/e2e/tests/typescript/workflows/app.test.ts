@@ -75,6 +75,7 @@ test("what can't work says so", async () => {
   await expect(caching.service.advance({ seconds: 1 })).rejects.toThrow('does "cx.sleep", where the run did "GET');
   await expect((await begun("endless")).service.advance({ days: 1 })).rejects.toThrow("cx.run()");
   await expect((await begun("paging")).service.advance({ minutes: 1 })).rejects.toThrow("cx.run()");
+  await expect((await begun("counting")).service.advance({ ms: 1 })).rejects.toThrow("other values than before");
   await expect(begun("again")).rejects.toThrow("an id of its own");
   await expect(begun("meddling")).rejects.toThrow("can only be read");
   await expect(begun("stuck")).rejects.toThrow("no fetch, timer, signal or child will settle");
@@ -399,4 +400,23 @@ test("the timeout of a request works in a clean-up, and doesn't outlast the requ
     await (outcome === "200" ? answer() : service.advance({ seconds: 1 }));
     expect(`${(await run()).status} ${await ann.notes()}`).toContain(`cancelled ${outcome}`);
   }
+});
+
+test("copies of cx and of a body work, and so do many bytes", async () => {
+  const { service, run } = await begun("copying");
+  await service.advance({ ms: 1 });
+  expect((await run()).result).toEqual(["certificate:test#ann", "text"]);
+});
+
+test("reordered runs and timers keep their ids", async () => {
+  const { service, run } = await begun("reordering");
+  await service.swap();
+  await service.advance({ ms: 1 });
+  expect([(await run()).result]).toEqual(await service.logs());
+});
+
+test("a replay gives errors the same stacks", async () => {
+  const { service, run } = await begun("reporting");
+  await service.advance({ seconds: 3 });
+  expect(await run()).toMatchObject({ status: "done" });
 });

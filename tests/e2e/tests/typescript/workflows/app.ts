@@ -1,4 +1,17 @@
-import { Cancelled, type WorkflowContext, query, refuse, request, service, signal, sql, t, workflow } from "replicator";
+import {
+  Cancelled,
+  type WorkflowContext,
+  onAnswer,
+  query,
+  refuse,
+  request,
+  service,
+  signal,
+  sql,
+  t,
+  timer,
+  workflow,
+} from "replicator";
 
 import { program } from "./program.mjs";
 import { versions } from "./versions";
@@ -7,7 +20,7 @@ const number = signal("number", t.int);
 const note = (text: unknown) => void sql`insert into notes values (${String(text)})`.run();
 const nap = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const URL = "https://a.example/";
-let [cached, isFirstVersion] = [false, false];
+let [cached, isFirstVersion, counter] = [false, false, 0];
 
 const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, depth }) => {
   const count = () => sql`select count(*) from notes`.one(t.int);
@@ -15,6 +28,10 @@ const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, de
   const run = (seed, depth) => cx.run(random, { seed, depth });
   return program({ now: Date.now, count, note, sleep: cx.sleep, setTimeout, fetch, waitFor, run }, seed, depth);
 });
+
+const [mail, ship] = [1, 2].map(() => workflow({}, async () => {}));
+const answered = onAnswer({}, () => {});
+const timers = { mail: timer({}, () => {}), ship: timer({}, () => {}), answered };
 
 const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unknown>> = {
   async stable(cx) {
@@ -241,6 +258,34 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     Promise.all([scripts.refusing(cx, ""), cx.sleep(1_000).catch(() => cx.isCancelled || note("charged"))]),
   impatient: (cx) =>
     Promise.all([cx.sleep(1_000), cx.sleep(1_000).catch(() => scripts.aborting(cx, "GET").then(note))]),
+  async counting(cx) {
+    note(counter++);
+    await cx.sleep(1);
+  },
+  async copying(cx) {
+    const { user, sleep, fetch: send } = { ...cx };
+    send({ url: URL, method: "POST", body: new Uint8Array(200_000) }, answered, {});
+    await sleep(1);
+    return [user, await new Response(new Response("text").body).text()];
+  },
+  async reordering(cx) {
+    const ids = {};
+    for (const name of isFirstVersion ? ["mail", "ship"] : ["ship", "mail"])
+      ids[name] = [cx.start({ mail, ship }[name], {}), cx.after(1, timers[name], {})];
+    console.log(`${ids.mail}`);
+    await cx.sleep(1);
+    return `${ids.mail}`;
+  },
+  async reporting(cx) {
+    for (const act of [() => null.length, () => sql`select 1 where 0`.one(t.int), () => JSON.parse("")]) {
+      try {
+        act();
+      } catch (error) {
+        note(error.stack);
+      }
+      await cx.sleep(1);
+    }
+  },
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
@@ -253,7 +298,8 @@ const scripted = workflow(Script, t.json, async (cx, { name, text }) => (await s
 
 export default service({
   app: "workflows",
-  workflows: { random, scripted },
+  workflows: { random, scripted, mail, ship },
+  timers,
   methods: {
     begin_random: request({ seed: t.int }, (cx, { seed }) => void cx.start(random, { seed, depth: 4 }, { id: "root" })),
     begin: request(Script, (cx, script) => {

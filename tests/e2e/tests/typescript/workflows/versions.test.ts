@@ -23,14 +23,16 @@ for (const [step, result] of Object.entries({
   untyped: { tax: 7 },
   allTypes: [{ g: null }],
   addedOptional: { a: 1 },
+  retyped: ["undefined object false", "bigint object false"],
+  swappedWrites: "written",
 })) {
   test(`a run goes on after a migration: ${step}`, async () => expect(await migrate(step)).toEqual(result));
 }
 
 for (const [step, fault] of Object.entries({
-  addedNullable: "row.b is undefined",
-  renamedOptional: "row has a, and no b",
-  widened: "row is no bigint",
+  addedNullable: "no column b, but a",
+  renamedOptional: "no column b, but a",
+
   otherTable: 'where the run did "select notes',
   swappedTables: 'where the run did "select prices',
   swappedSteps: 'would repeat "insert new_prices"',

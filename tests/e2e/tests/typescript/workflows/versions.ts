@@ -37,7 +37,16 @@ export const versions: Record<string, (isNew: boolean, cx: WorkflowContext) => u
   addedOptional: (isNew) => sql`select 1 a, 2 b`.one({ a: t.int, ...(isNew && { b: t.int.optional() }) }),
   addedNullable: (isNew) => sql`select 1 a, 2 b`.one({ a: t.int, ...(isNew && { b: t.int.nullable() }) }),
   renamedOptional: (isNew) => sql`select 1 a, 2 b`.one({ [isNew ? "b" : "a"]: t.int.optional() }),
-  widened: (isNew) => sql`select 1`.one(isNew ? t.bigint : t.int),
+  retyped: (isNew) =>
+    sql`select null a, '{}' b, 1 c union all select 1, '[]', 2`
+      .all(isNew ? { a: t.bigint.optional(), b: t.json } : { a: t.int.nullable(), b: t.string, c: t.int })
+      .map((row) => `${typeof row.a} ${typeof row.b} ${"c" in row}`),
+  swappedWrites(isNew) {
+    for (const id of ids)
+      for (const table of isNew ? ["fees", "prices"] : ["prices", "fees"])
+        named(isNew, `update ${table} set tax = ?`, isNew ? -id : id).run();
+    return "written";
+  },
   otherTable: (isNew) => sql.unsafe(`select count(*) from ${isNew ? "new_fees" : "notes"}`).one(t.int),
   swappedTables: (isNew) =>
     (isNew ? ["fees", "prices"] : ["prices", "fees"]).map((table) =>

@@ -1,0 +1,67 @@
+//! The rows of typed reads in the journal of a workflow.
+//!
+//! A record is a list of column names, followed by a list of SQL values for each row. Each replay reads these with the
+//! type that the code has then. So a new version gets what it would have read itself, or an error.
+
+use service::sql::rusqlite::types::{Value as SqlValue, ValueRef};
+
+use crate::{
+    binding::{Arguments, add_functions},
+    js::{Kind, Result, Thrown, Value},
+    rows::{RowReader, untyped},
+    statement::{execute, no_row, parameter},
+    types::Type,
+};
+
+pub(crate) fn install(native: &Value) {
+    add_functions(native, &[(c"recordRows", record), (c"readRows", read)]);
+}
+
+/// Takes a statement, a type, and the name of the statement's method. Executes it, and fails as that method would.
+/// Records only the columns that the type reads.
+fn record(arguments: &Arguments<'_>) -> Result<Value> {
+    let (kind, method) = (Type::of(arguments.get(1))?, arguments.text(2)?);
+    let (mut names, mut plan) = (Vec::new(), None);
+    let mut rows = execute(arguments.get(0), if method == "all" { usize::MAX } else { 1 }, |row| {
+        let (reader, columns) = plan.get_or_insert_with(|| {
+            let all_names = Vec::from_iter(row.as_ref().column_names());
+            let reader = RowReader::new(Some(&kind), all_names.len(), || all_names.clone());
+            let columns = Vec::from_iter((0..all_names.len()).filter(|at| reader.reads_column(*at)));
+            names.extend(columns.iter().map(|at| Value::from(all_names[*at])));
+            (reader, columns)
+        });
+        reader.read(|at| row.get_ref_unwrap(at))?;
+        Ok(Value::array(columns.iter().map(|at| untyped(row.get_ref_unwrap(*at))).collect()))
+    })?;
+    if method == "one" && rows.is_empty() {
+        return Err(no_row());
+    }
+    rows.insert(0, Value::array(names));
+    Ok(Value::array(rows))
+}
+
+/// Takes a record and a type, and returns the rows. An optional field may be new, but not in the place of another one.
+fn read(arguments: &Arguments<'_>) -> Result<Value> {
+    let (record, kind) = (arguments.get(0).elements()?, Type::of(arguments.get(1))?);
+    let names = record[0].elements()?;
+    let names = names.iter().map(Value::to_text).collect::<Result<Vec<_>>>()?;
+    let reader = RowReader::new(Some(&kind), names.len(), || names.iter().map(AsRef::as_ref).collect());
+    if let Some(field) = reader.field_without_column()
+        && let Some(unread) = (0..names.len()).find(|at| !reader.reads_column(*at))
+    {
+        return Err(Thrown::type_error(format!("the row has no column {field}, but {}", names[unread])));
+    }
+    let read_row = |row: &Value| {
+        let values = row.elements()?.iter().map(column).collect::<Result<Vec<_>>>()?;
+        reader.read(|at| ValueRef::from(&values[at])).map_err(Thrown::type_error)
+    };
+    record[1..].iter().map(read_row).collect::<Result<_>>().map(Value::array)
+}
+
+/// Converts a recorded value back. A parameter would lose the sign of -0.
+fn column(value: &Value) -> Result<SqlValue> {
+    match value.kind() {
+        Kind::Number(number) if number == 0.0 && number.is_sign_negative() => Ok(SqlValue::Real(number)),
+        _ => parameter(value),
+    }
+}
