@@ -3,11 +3,12 @@
 //! A record is a list of column names, followed by a list of SQL values for each row. Each replay reads these with the
 //! type that the code has then. So a new version gets what it would have read itself, or an error.
 
+use base64ct::{Base64, Encoding as _};
 use service::sql::rusqlite::types::{Value as SqlValue, ValueRef};
 
 use crate::{
     binding::{Arguments, add_functions},
-    js::{Kind, Result, Thrown, Value},
+    js::{Result, Thrown, Value, safe_integer},
     rows::{RowReader, untyped},
     statement::{execute, no_row, parameter},
     types::Type,
@@ -31,7 +32,7 @@ fn record(arguments: &Arguments<'_>) -> Result<Value> {
             (reader, columns)
         });
         reader.read(|at| row.get_ref_unwrap(at))?;
-        Ok(Value::array(columns.iter().map(|at| untyped(row.get_ref_unwrap(*at))).collect()))
+        Ok(Value::array(columns.iter().map(|at| encode(row.get_ref_unwrap(*at))).collect()))
     })?;
     if method == "one" && rows.is_empty() {
         return Err(no_row());
@@ -52,16 +53,33 @@ fn read(arguments: &Arguments<'_>) -> Result<Value> {
         return Err(Thrown::type_error(format!("the row has no column {field}, but {}", names[unread])));
     }
     let read_row = |row: &Value| {
-        let values = row.elements()?.iter().map(column).collect::<Result<Vec<_>>>()?;
+        let values = row.elements()?.iter().map(decode).collect::<Result<Vec<_>>>()?;
         reader.read(|at| ValueRef::from(&values[at])).map_err(Thrown::type_error)
     };
     record[1..].iter().map(read_row).collect::<Result<_>>().map(Value::array)
 }
 
-/// Converts a recorded value back. A parameter would lose the sign of -0.
-fn column(value: &Value) -> Result<SqlValue> {
-    match value.kind() {
-        Kind::Number(number) if number == 0.0 && number.is_sign_negative() => Ok(SqlValue::Real(number)),
-        _ => parameter(value),
+/// Returns a value that JSON keeps as it is. If a number or string won't do, that is a list of a tag and a text.
+fn encode(column: ValueRef<'_>) -> Value {
+    let (tag, text) = match column {
+        ValueRef::Integer(integer) if safe_integer(integer as f64).is_none() => ("integer", integer.to_string()),
+        ValueRef::Real(number) if number.trunc() == number => ("real", format!("{number:?}")),
+        ValueRef::Blob(bytes) => ("blob", Base64::encode_string(bytes)),
+        _ => return untyped(column),
+    };
+    Value::array(vec![tag.into(), text.as_str().into()])
+}
+
+fn decode(value: &Value) -> Result<SqlValue> {
+    if !value.is_array() {
+        return parameter(value);
     }
+    let parts = value.elements()?;
+    let text = parts[1].to_text()?;
+    let column = match &*parts[0].to_text()? {
+        "integer" => text.parse().ok().map(SqlValue::Integer),
+        "real" => text.parse().ok().map(SqlValue::Real),
+        _ => Base64::decode_vec(&text).ok().map(SqlValue::Blob),
+    };
+    column.ok_or_else(|| Thrown::type_error("the journal is damaged"))
 }

@@ -262,8 +262,10 @@ export class Execution {
       this.#calls.push([label, hash, pack(result)]);
       return result;
     } catch (error) {
-      this.#calls.push([label, hash, null, packError(error)]);
-      throw error;
+      const packed = packError(error);
+      this.#calls.push([label, hash, null, packed]);
+      // The function gets the error that each replay will give it.
+      throw unpackError(packed);
     } finally {
       setCurrent(this);
     }

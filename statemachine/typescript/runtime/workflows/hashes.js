@@ -3,13 +3,17 @@
 // A value follows its timer, workflow, signal or type, and counts only with what that declares.
 
 import { Declaration } from "../functions.js";
+import { URLSearchParams } from "../globals/url.js";
 import { native } from "./native.js";
+import { Headers } from "./web/headers.js";
 
 /** @import { Type } from "../types.js" */
 
-/** @type {(key: string, value: unknown) => unknown} */
-const bytesAsText = (_, value) =>
-  value instanceof Uint8Array ? value.toBase64() : typeof value === "bigint" ? `${value}` : value;
+/** Converts the parts of a request that JSON would lose, or write slowly. @type {(key: string, value: unknown) => unknown} */
+function replace(_, value) {
+  if (value instanceof Map || value instanceof URLSearchParams || value instanceof Headers) return [...value];
+  return value instanceof Uint8Array ? value.toBase64() : typeof value === "bigint" ? `${value}` : value;
+}
 
 /** Leaves out what a new version may change: the order of the arguments, and those without a value.
  * @type {(declaration: Declaration, args: Record<string, unknown>) => string} */
@@ -26,10 +30,10 @@ function argumentsText(declaration, args) {
 const typeOf = (value) => [Object(value), Object(value).type].find((type) => typeof type?.stringify === "function");
 
 /** @type {(value: unknown, before: unknown) => string} */
-function textOf(value, before) {
+function describe(value, before) {
   if (value instanceof Declaration || typeOf(value)) return `${Object(value).name}`;
   if (before instanceof Declaration) return argumentsText(before, Object(value));
-  return typeOf(before)?.stringify(value) ?? JSON.stringify(value, bytesAsText);
+  return typeOf(before)?.stringify(value) ?? JSON.stringify(value, replace);
 }
 
 /** @type {(args: unknown[]) => number} */
@@ -38,7 +42,7 @@ export function hashOf(args) {
     return native.hash(
       0,
       args
-        .map((value, at) => textOf(value, args[at - 1]))
+        .map((value, at) => describe(value, args[at - 1]))
         .join("\n")
         .trimEnd(),
     );

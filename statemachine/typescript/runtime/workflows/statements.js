@@ -6,6 +6,7 @@
 import { current } from "./execution.js";
 import { findFormer, textOf } from "./migrated.js";
 import { native } from "./native.js";
+import { asPlain } from "./values.js";
 
 /** @import { Execution } from "./execution.js" */
 /** @typedef {import("../types.js").Type} Type */
@@ -70,7 +71,7 @@ export function journalStatements() {
       const { 0: words, 1: hash } = labelOf(text);
       const isTyped = takesType && type;
       const label = name === "run" ? words : `${words}: ${name}${isTyped ? "" : ` untyped #${hash}`}`;
-      const execute = () => (isTyped ? native.recordRows(this, type, name) : perform.call(this, type));
+      const execute = () => (isTyped ? asPlain(native.recordRows(this, type, name)) : perform.call(this, type));
       let result = callStatement(execution, label, (hash % TEXT_HASHES) * PARAMETER_HASHES + parameters, execute);
       if (isTyped) {
         const rows = readRows(execution, result, type);

@@ -5,6 +5,11 @@ import { Refusal, SqlError } from "../errors.js";
 /** The first element of an array in the journal says what the array stands for. */
 const [LIST, BIGINT, BYTES, UNDEFINED, NUMBER, PLAIN] = [0, 1, 2, 3, 4, 5];
 
+const IS_PLAIN = Symbol("isPlain");
+
+/** Spares `pack` the check and the copy of a list that JSON keeps, and that nobody changes. @param {unknown[]} list */
+export const asPlain = (list) => Object.assign(list, { [IS_PLAIN]: true });
+
 /** Whether JSON keeps a value as it is. @type {(value: unknown) => boolean} */
 function isPlain(value) {
   if (typeof value === "number") return Number.isFinite(value) && !Object.is(value, -0);
@@ -24,6 +29,7 @@ export function pack(value) {
   if (typeof value === "number") return Number.isFinite(value) ? value : [NUMBER, `${value}`];
   if (typeof value !== "object" || value === null) return value;
   if (value instanceof Uint8Array) return [BYTES, value.toBase64()];
+  if (IS_PLAIN in value) return [PLAIN, value];
   // Plain values cost a replay nothing. They are copied, as the function may change them.
   if (isPlain(value)) return [PLAIN, JSON.parse(JSON.stringify(value))];
   return Array.isArray(value) ? [LIST, value.map(pack)] : mapValues(value, pack);

@@ -271,17 +271,21 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   async reordering(cx) {
     const ids = {};
     for (const name of isFirstVersion ? ["mail", "ship"] : ["ship", "mail"])
-      ids[name] = [cx.start({ mail, ship }[name], {}), cx.after(1, timers[name], {})];
+      ids[name] = [
+        cx.start({ mail, ship }[name], {}),
+        cx.after(1, timers[name], {}),
+        cx.fetch({ url: URL, query: new URLSearchParams({ name }) }, answered, {}),
+      ];
     console.log(`${ids.mail}`);
     await cx.sleep(1);
     return `${ids.mail}`;
   },
   async reporting(cx) {
-    for (const act of [() => null.length, () => sql`select 1 where 0`.one(t.int), () => JSON.parse("")]) {
+    for (const act of [() => null.length, () => sql`select 1`.one(t.string), () => JSON.parse("")]) {
       try {
         act();
       } catch (error) {
-        note(error.stack);
+        note(error.stack + JSON.stringify(error));
       }
       await cx.sleep(1);
     }

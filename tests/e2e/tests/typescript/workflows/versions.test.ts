@@ -22,6 +22,7 @@ for (const [step, result] of Object.entries({
   twoReads: [7, 1],
   untyped: { tax: 7 },
   allTypes: [{ g: null }],
+  edgeValues: "number,-Infinity,9007199254740993,0,255,0.1",
   addedOptional: { a: 1 },
   retyped: ["undefined object false", "bigint object false"],
   swappedWrites: "written",
@@ -32,7 +33,6 @@ for (const [step, result] of Object.entries({
 for (const [step, fault] of Object.entries({
   addedNullable: "no column b, but a",
   renamedOptional: "no column b, but a",
-
   otherTable: 'where the run did "select notes',
   swappedTables: 'where the run did "select prices',
   swappedSteps: 'would repeat "insert new_prices"',

@@ -34,6 +34,16 @@ export const versions: Record<string, (isNew: boolean, cx: WorkflowContext) => u
       e: t.bigint,
       description: t.list(t.object({ f: t.int.optional(), g: t.int.nullable() })),
     }).description,
+  edgeValues() {
+    const { a, b, c, d, e } = sql`select 1.0 a, -0.0 b, 9007199254740993 c, x'00ff' d, 0.1 e`.one({
+      a: t.union(t.boolean, t.number),
+      b: t.number,
+      c: t.bigint,
+      d: t.bytes,
+      e: t.number,
+    });
+    return `${[typeof a, 1 / b, c, d, e]}`;
+  },
   addedOptional: (isNew) => sql`select 1 a, 2 b`.one({ a: t.int, ...(isNew && { b: t.int.optional() }) }),
   addedNullable: (isNew) => sql`select 1 a, 2 b`.one({ a: t.int, ...(isNew && { b: t.int.nullable() }) }),
   renamedOptional: (isNew) => sql`select 1 a, 2 b`.one({ [isNew ? "b" : "a"]: t.int.optional() }),
