@@ -321,3 +321,13 @@ export async function fromAsyncClosesLikeForAwait() {
   seen.push(await fromAsync(counted, Object.assign((row: number) => row, { call: () => "wrong" })));
   return seen;
 }
+
+/** QuickJS keeps a long concatenation in its parts. */
+export function longConcatenations() {
+  const joined = (): never => ("1" + "0".repeat(600)) as never;
+  const [flat, number] = ["1".padEnd(601, "0"), 10n ** 600n];
+  return [
+    [joined() == flat, flat != joined(), joined() == Object(flat), joined() == number],
+    [joined() <= number, number + 1n > joined()],
+  ];
+}
