@@ -19,7 +19,7 @@ use crate::{
 pub(crate) const RUNTIME: &str = "replicator:";
 /// Maximum number of calls that a description lists.
 const FRAMES_MAX: usize = 8;
-/// Completes "out of fuel …" in a call that has worked on a run.
+/// Advice that ends the "out of fuel" message if the call has executed a workflow's code.
 const IN_WORKFLOW: &str = "in a workflow. One call repeats the code of a run's past steps, and executes the first steps \
     of new runs: move parts into children with cx.run(), and start fewer at once";
 

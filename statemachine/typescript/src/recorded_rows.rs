@@ -18,8 +18,8 @@ pub(crate) fn install(native: &Value) {
     add_functions(native, &[(c"recordRows", record), (c"readRows", read)]);
 }
 
-/// Takes a statement, a type, and the name of the statement's method. Executes it, and fails as that method would.
-/// Records only the columns that the type reads.
+/// Implements `recordRows(statement, rowType, method)`: executes the statement like `all`, `one` or `first`, and returns
+/// its record for the journal. The record leaves out the columns for which the row type has no field.
 fn record(arguments: &Arguments<'_>) -> Result<Value> {
     let (kind, method) = (Type::of(arguments.get(1))?, arguments.text(2)?);
     let (mut names, mut plan) = (Vec::new(), None);
@@ -41,7 +41,7 @@ fn record(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Value::array(rows))
 }
 
-/// Takes a record and a type, and returns the rows. An optional field may be new, but not in the place of another one.
+/// Implements `readRows(record, rowType)`. Fails if an optional field lacks a column while a recorded column is unused.
 fn read(arguments: &Arguments<'_>) -> Result<Value> {
     let (record, kind) = (arguments.get(0).elements()?, Type::of(arguments.get(1))?);
     let names = record[0].elements()?;
@@ -59,7 +59,7 @@ fn read(arguments: &Arguments<'_>) -> Result<Value> {
     record[1..].iter().map(read_row).collect::<Result<_>>().map(Value::array)
 }
 
-/// Returns a value that JSON keeps as it is. If a number or string won't do, that is a list of a tag and a text.
+/// Converts an SQL value for the journal. Values that JSON would change become `[tag, text]`.
 fn encode(column: ValueRef<'_>) -> Value {
     let (tag, text) = match column {
         ValueRef::Integer(integer) if safe_integer(integer as f64).is_none() => ("integer", integer.to_string()),

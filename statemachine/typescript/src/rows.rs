@@ -53,14 +53,14 @@ impl RowReader {
         !matches!(self, Self::Fields(_, columns) if !columns.contains(&Some(at)))
     }
 
-    /// Returns the name of an optional field that has no column.
+    /// Returns the name of an optional field of the row type for which the result has no column.
     pub(crate) fn field_without_column(&self) -> Option<&str> {
         let Self::Fields(kind, columns) = self else { return None };
         let Type::Object(object) = &**kind else { return None };
         Some(&object.fields[columns.iter().position(Option::is_none)?].name)
     }
 
-    /// Reads a `row`, which returns the value at a column's position.
+    /// Converts one row to a JavaScript value. `row(i)` returns the SQL value of column `i`.
     pub(crate) fn read<'a>(&self, row: impl Fn(usize) -> ValueRef<'a>) -> Result<Value, String> {
         let root = Path::Root("row");
         match self {

@@ -201,7 +201,7 @@ fn json(arguments: &Arguments<'_>) -> Result<Value> {
     Statement { text: "?".to_owned(), parameters, ..Statement::default() }.into_value()
 }
 
-/// Executes the statement `this`, and returns its first `limit` rows in the given type, if any.
+/// Executes the statement `this`, and returns its first `limit` rows. The optional first argument is the row type.
 fn read_rows(arguments: &Arguments<'_>, limit: usize) -> Result<Vec<Value>> {
     let kind = if arguments.get(0).is_nullish() { None } else { Some(Type::of(arguments.get(0))?) };
     let mut reader = None;

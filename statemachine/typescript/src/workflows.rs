@@ -26,7 +26,7 @@ thread_local! {
     static STRETCH: RefCell<Option<Stretch>> = const { RefCell::new(None) };
     /// Whether the current call has started runs, which begin when its own function has ended.
     static HAS_NEW_RUNS: Cell<bool> = const { Cell::new(false) };
-    /// Whether the current call has executed or replayed a stretch.
+    /// Whether the current call has executed or replayed any code of a workflow.
     static HAS_STRETCHES: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -73,7 +73,7 @@ fn enter_stretch(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Value::UNDEFINED)
 }
 
-/// Returns the flag that says whether the running branch is marked (quickjs/marks.patch).
+/// Returns QuickJS's flag that is set while a workflow's clean-up code runs (quickjs/marks.patch).
 fn mark() -> &'static Cell<bool> {
     // SAFETY: the runtime is never freed, there is one thread, and a `Cell` has the layout of its content.
     unsafe { &*engine_mark(runtime::runtime()).cast() }
@@ -101,7 +101,7 @@ pub(crate) fn take_new_runs() -> bool {
     HAS_NEW_RUNS.get() && HAS_NEW_RUNS.take()
 }
 
-/// Returns whether the current call has worked on a run, and forgets that.
+/// Returns whether the current call has executed a workflow's code, and resets the flag.
 pub(crate) fn take_stretches() -> bool {
     HAS_STRETCHES.get() && HAS_STRETCHES.take()
 }

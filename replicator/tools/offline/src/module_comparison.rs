@@ -162,7 +162,7 @@ pub struct ModuleComparison {
     pub state_differences: Option<StateDifferences>,
     /// What an activation at the end would lose.
     pub losses: Losses,
-    /// The waiting runs that the new module couldn't continue after an activation at the end.
+    /// The waiting workflow runs that the new module couldn't continue if it were activated after the last entry.
     pub stranded: StrandedRuns,
     /// The request for which the new module has used the most fuel.
     pub dearest_call: Option<DearestCall>,

@@ -83,7 +83,7 @@ impl StrandedRuns {
     }
 }
 
-/// Fails if the replays take more fuel than a wake-up has. An operator's query gets much more.
+/// Replays a batch of runs. Fails if that exceeds `apply_fuel`, a real step's limit, as operators' queries get more.
 fn replay(machine: &mut Machine, query: &Value) -> Result<Batch, OfflineError> {
     let batch = ask(machine, query)?;
     let fuel = FuelUse::of(machine.last_call_fuel(), machine);
