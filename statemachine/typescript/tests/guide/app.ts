@@ -1,5 +1,5 @@
 // The service that the guide's pages on timers, fetches, webhooks, users and live queries quote.
-// `statemachine/service/tests/guide.rs` has it in Rust.
+// `statemachine/service/tests/service/guide.rs` has it in Rust.
 
 import { onAnswer, query, refuse, request, service, sql, t, timer, webhook } from "replicator";
 

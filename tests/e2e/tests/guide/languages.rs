@@ -12,7 +12,7 @@ fn pages_show_both_languages_from_tested_services() {
     let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
     let words = |code: &str| Vec::from_iter(code.split_whitespace()).join(" ");
     for (language, files) in [
-        ("rust", &["service/tests/guide.rs", "examples/auction/src/lib.rs", "examples/tally/src/lib.rs"][..]),
+        ("rust", &["service/tests/service/guide.rs", "examples/auction/src/lib.rs", "examples/tally/src/lib.rs"][..]),
         ("ts", &["typescript/tests/guide/app.ts"]),
     ] {
         let tested: String = files.iter().map(|file| words(&read(&format!("statemachine/{file}")))).collect();

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use service::{Hosted, SessionId, sql::rusqlite::Connection};
 use statemachine::StateMachine as _;
 
-use crate::{Library, Machine};
+use crate::tables::{Library, Machine};
 
 fn request(library: &mut Machine<Library>, call: Value) -> Result<Value, String> {
     library.operate(true, call.to_string().as_bytes())
@@ -44,7 +44,10 @@ fn tables_are_listed_with_the_statements_that_do_not_fit() {
     assert_eq!(answer["migrations"], json!(["001_books.sql", "002_authors.sql"]));
     let [count, column] = &answer["faults"].as_array().unwrap()[..] else { panic!("{}", answer["faults"]) };
     assert!(count["error"].as_str().unwrap().contains("has 2, but gets 1"));
-    assert!(column["error"].as_str().unwrap().contains("titel") && column["at"].as_str().unwrap().contains("main.rs:"));
+    assert!(
+        column["error"].as_str().unwrap().contains("titel")
+            && column["at"].as_str().unwrap().contains("tables/mod.rs:")
+    );
     assert!(Hosted::<Library>::interface().contains(r#""tables":{"migrations":["001_books.sql","002_authors.sql"]}"#));
 }
 
@@ -93,7 +96,7 @@ fn file_replaces_rows_only_if_asked_to() {
 
 #[test]
 fn rows_that_other_tables_would_lose_are_named_first() {
-    let mut machine = crate::migrations::first();
+    let mut machine = crate::tables::migrations::first();
     machine
         .write("create table tag (parent references parent on delete set null); insert into tag values (1)")
         .unwrap();
@@ -114,8 +117,10 @@ fn rows_that_other_tables_would_lose_are_named_first() {
 
 #[test]
 fn vacuum_shrinks_the_file_and_keeps_the_rowids() {
-    let mut machine = crate::migrations::first();
-    machine.write(&format!("create table t as {} select i, zeroblob(300) from n", crate::numbers(2_000))).unwrap();
+    let mut machine = crate::tables::migrations::first();
+    machine
+        .write(&format!("create table t as {} select i, zeroblob(300) from n", crate::tables::numbers(2_000)))
+        .unwrap();
     let before = machine.file().len();
     machine.write("delete from t where i % 10; vacuum").unwrap();
     assert!(machine.file().len() < before / 5);
@@ -159,7 +164,7 @@ fn script_has_the_foreign_keys_and_the_transactions_of_plain_sqlite() {
         format!("begin; savepoint s; {one} release s"),
         format!("savepoint s; savepoint t; {one} release t"),
     ]) {
-        let (mut machine, plain) = (crate::migrations::first(), Connection::open_in_memory().unwrap());
+        let (mut machine, plain) = (crate::tables::migrations::first(), Connection::open_in_memory().unwrap());
         machine.write(schema).unwrap();
         plain.execute_batch(&format!("pragma foreign_keys = on; {schema}; {script}")).unwrap();
         assert_eq!(machine.write(&script).is_ok(), plain.is_autocommit(), "{script}");

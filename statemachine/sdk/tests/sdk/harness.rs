@@ -1,5 +1,4 @@
 //! Tests that the harness makes the same calls to a machine as a host.
-#![forbid(unsafe_code)]
 
 use statemachine::{
     Context, Kind, Output, SessionId, StateMachine,

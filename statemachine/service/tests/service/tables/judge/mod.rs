@@ -11,7 +11,7 @@ use service::{
 use statemachine::testing::Harness;
 
 use self::random_sql::{RandomSql, WORDS};
-use crate::{
+use crate::tables::{
     Machine,
     migrations::{MIGRATIONS, Versioned},
 };

@@ -13,7 +13,7 @@ use service::{
     testing::Harness,
 };
 
-use crate::Machine;
+use crate::tables::Machine;
 
 /// Stands for a migration that a version lacks.
 const ABSENT: &str = "absent";
@@ -84,7 +84,7 @@ pub(crate) fn first() -> Machine<Versioned> {
 }
 
 fn swap(machine: Machine<Versioned>, migrations: &[&str]) -> Result<Machine<Versioned>, String> {
-    MIGRATIONS.set(crate::texts(migrations));
+    MIGRATIONS.set(crate::tables::texts(migrations));
     machine.swap()
 }
 
@@ -198,7 +198,7 @@ fn collections_move_into_tables() {
 fn migrations_run_at_the_time_of_their_swap_with_new_random_numbers() {
     const CREATE: &str = "create table token (value unique default (randomblob(16)), made default (unixepoch()));";
     const DRAW: &str = "insert into token default values";
-    MIGRATIONS.set(crate::texts(&[CREATE, DRAW, DRAW]));
+    MIGRATIONS.set(crate::tables::texts(&[CREATE, DRAW, DRAW]));
     let mut machine = Machine::<Versioned>::new();
     machine.0.advance(60_000_000);
     let machine = swap(machine, &[CREATE, DRAW, DRAW, DRAW]).unwrap();
@@ -209,7 +209,10 @@ fn migrations_run_at_the_time_of_their_swap_with_new_random_numbers() {
 #[test]
 fn migration_drops_imported_table_whose_module_is_missing() {
     let mut machine = first();
-    crate::erasure::import_after(&mut machine, "create virtual table old using fts4; insert into old values ('a')");
+    crate::tables::erasure::import_after(
+        &mut machine,
+        "create virtual table old using fts4; insert into old values ('a')",
+    );
     // Every migration must also work in a new cluster, which has imported nothing.
     let copy = "create table if not exists old_content (c0content);
                 create table new as select c0content from old_content; drop table if exists old";
@@ -234,7 +237,10 @@ fn only_the_up_part_runs() {
             machine.operate(false, br#"{"$migrations": {}}"#).unwrap()["warnings"].to_string()
         };
         assert_eq!(warnings(&mut machine), "[]");
-        crate::erasure::import_after(&mut machine, "update rsm_migrations set checksum = replace(checksum, ' up', '')");
+        crate::tables::erasure::import_after(
+            &mut machine,
+            "update rsm_migrations set checksum = replace(checksum, ' up', '')",
+        );
         assert!(warnings(&mut swap(machine, &[FIRST, &file]).unwrap()).contains("has run the Down part of 2.sql"));
     }
 }
@@ -243,7 +249,7 @@ fn only_the_up_part_runs() {
 fn only_new_orphans_refuse_a_migration() {
     let with_orphan = || {
         let mut machine = first();
-        crate::erasure::import_after(&mut machine, "pragma foreign_keys = off; insert into child values (7)");
+        crate::tables::erasure::import_after(&mut machine, "pragma foreign_keys = off; insert into child values (7)");
         machine
     };
     swap(with_orphan(), &[FIRST, "update parent set name = 'b'; alter table child rename to kid"]).unwrap();
@@ -273,7 +279,7 @@ fn change_that_breaks_a_statement_is_refused() {
 fn backfill_outlasts_swaps_and_ends_before_the_next_migration() {
     let backfill = "alter table parent add n default 0;\n-- replicator: in steps\nupdate parent set n = n + 1;";
     let mut machine = first();
-    machine.write(&format!("{} insert into parent select i + 2, 'x' from n", crate::numbers(4_498))).unwrap();
+    machine.write(&format!("{} insert into parent select i + 2, 'x' from n", crate::tables::numbers(4_498))).unwrap();
     machine = swap(swap(machine, &[FIRST, backfill]).unwrap(), &[FIRST]).unwrap();
     assert_eq!(machine.operate(true, br#"{"$step": {"id": "withdrawn", "rows": 9}}"#).unwrap()["changes"], 0);
     assert!(machine.write("drop table parent").unwrap_err().contains("2.sql:3 is still changing parent"));
@@ -324,7 +330,7 @@ fn applied_file_can_be_edited_with_the_line_that_its_refusal_names() {
 #[test]
 fn unfinished_backfill_can_not_be_edited() {
     let (mut machine, sql) = (first(), "update child set parent = 2");
-    machine.write(&format!("{} insert into child select 1 from n", crate::numbers(4_000))).unwrap();
+    machine.write(&format!("{} insert into child select 1 from n", crate::tables::numbers(4_000))).unwrap();
     let backfill = format!("-- replicator: in steps\n{sql}");
     machine = swap(machine, &[FIRST, &backfill]).unwrap();
     assert!(refusal(machine, &[FIRST, &backfill.replace('2', "1")]).contains("is unfinished, and was edited"));
@@ -400,7 +406,7 @@ fn waiting_backfill_keeps_its_sources_and_spares_later_rows() {
         "create table k (x); create table u (n); create table s (n); insert into u values (1); insert into s values (1);
          create table log (n); create trigger g after update on k begin update u set n = 1; delete from log; end;
          {} insert into k select 0 from n",
-        crate::numbers(4_001)
+        crate::tables::numbers(4_001)
     );
     let backfill =
         format!("{IN_STEPS}update k set x = 1; delete from u where exists (select 1 from s natural join s as t)");
@@ -436,7 +442,7 @@ fn migration_neither_rebuilds_nor_changes_the_table_of_a_resting_backfill() {
         ("create table copy as select * from child", "uses child too"),
     ] {
         let mut machine = first();
-        machine.write(&format!("{} insert into child select 1 from n", crate::numbers(4_000))).unwrap();
+        machine.write(&format!("{} insert into child select 1 from n", crate::tables::numbers(4_000))).unwrap();
         let backfill = format!("alter table child add x;\n{IN_STEPS}update child set x = 1");
         machine = swap(machine, &[FIRST, &backfill]).unwrap();
         assert!(refusal(machine, &[FIRST, ABSENT, hotfix]).contains(why), "{hotfix}");

@@ -3,7 +3,7 @@
 use serde_json::json;
 use service::{SessionId, sql, sql::rusqlite::StatementStatus, testing::Harness};
 
-use crate::{
+use crate::tables::{
     Library, LibraryCalls as _,
     migrations::{STATEMENT, first},
     numbers,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use service::{SessionId, sql, testing::Harness};
 
-use crate::{Library, LibraryCalls as _, numbers, texts};
+use crate::tables::{Library, LibraryCalls as _, numbers, texts};
 
 const ADD: &str = "insert into book (author, title) values (1, 'Odes')";
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use service::{sql, testing::Harness};
 
-use crate::Library;
+use crate::tables::Library;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum State {

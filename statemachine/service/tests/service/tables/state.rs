@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{Library, Machine, numbers};
+use crate::tables::{Library, Machine, numbers};
 
 #[test]
 fn swap_changes_no_later_state() {

@@ -5,7 +5,7 @@ use std::{env, fs, process, thread};
 use serde_json::json;
 use service::{Service, SessionId, sql::rusqlite::Connection};
 
-use crate::{Library, Machine, numbers};
+use crate::tables::{Library, Machine, numbers};
 
 fn has(library: &mut Machine<Library>, bytes: &[u8]) -> bool {
     library.file().windows(bytes.len()).any(|window| window[0] == bytes[0] && window == bytes)

@@ -1,5 +1,4 @@
 //! The SDK's topic ids must equal those that clients compute.
-#![forbid(unsafe_code)]
 
 use sha2::{Digest, Sha256};
 use statemachine::TopicId;

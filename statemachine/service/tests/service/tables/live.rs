@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use service::{SessionId, depends_on, service, sql, testing::Harness};
 
-use crate::{Library, LibraryCalls as _, Machine, texts};
+use crate::tables::{Library, LibraryCalls as _, Machine, texts};
 
 #[test]
 fn watchers_miss_no_change() {

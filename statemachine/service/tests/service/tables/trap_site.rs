@@ -5,7 +5,7 @@ use service::{
     testing::Harness,
 };
 
-use crate::{Library, LibraryCalls as _};
+use crate::tables::{Library, LibraryCalls as _};
 
 fn site() -> String {
     TrapSite::current(None).text().to_owned()

@@ -1,0 +1,5 @@
+//! The tests of the SDK.
+#![forbid(unsafe_code)]
+
+mod harness;
+mod topics;

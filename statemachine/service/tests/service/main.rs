@@ -1,0 +1,11 @@
+//! The tests of `service`. All files are modules of one program, because linking takes most of the time.
+
+mod accounts;
+mod calls;
+mod dependencies;
+mod guide;
+mod init;
+mod methods;
+mod tables;
+mod timers;
+mod webhooks;
