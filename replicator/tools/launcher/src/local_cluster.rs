@@ -96,7 +96,7 @@ pub async fn found_with(
 
 /// Like [`found_with`], for nodes that are already running.
 pub async fn found_running(cluster: &Cluster, module: &Bytes, config: Bytes, limits: pb::Limits) -> anyhow::Result<()> {
-    let first = cluster.status(0).await?;
+    let first = cluster.wait_answers(0).await?;
     if first.cluster_id.is_empty() && first.state() != NodeState::Checking {
         let client = cluster.builder().endpoints(cluster.endpoints()).build()?;
         let mut tries = 1;

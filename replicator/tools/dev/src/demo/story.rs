@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use replicator_cli::status::{self, ReplicaComparison};
-use replicator_cluster::Cluster;
+use replicator_cluster::{Cluster, PATIENCE, wait_until};
 use replicator_launcher::local_cluster::{found_cluster, survey};
 
 use super::{
@@ -94,10 +94,8 @@ pub(super) async fn conclude(
     for index in 0..cluster.len() {
         cluster.wait_healthy(index).await?;
     }
-    match status::verify(cluster.observer(), &survey(cluster).await).await {
-        ReplicaComparison::Equal { replicas, log_index, digest, state_hash }
-            if replicas == cluster.replica_endpoints().len() =>
-        {
+    match compare_replicas(cluster).await? {
+        ReplicaComparison::Equal { replicas, log_index, digest, state_hash } => {
             step(&format!(
                 "all {replicas} replicas are equal at log index {log_index}: digest {digest:016x}, whole state {state_hash:016x}"
             ));
@@ -107,6 +105,22 @@ pub(super) async fn conclude(
     status::print(&survey(cluster).await)?;
     print_line(format_args!("Every step held, in {:.1} s.", began.elapsed().as_secs_f64()));
     Ok(())
+}
+
+/// Compares all replicas. On a busy machine some may answer too late for one attempt.
+async fn compare_replicas(cluster: &Cluster) -> anyhow::Result<ReplicaComparison> {
+    let client = cluster.observer().with_deadline(PATIENCE);
+    wait_until("all replicas are compared", async || {
+        let comparison = status::verify(&client, &survey(cluster).await).await;
+        let is_complete = match comparison {
+            ReplicaComparison::Equal { replicas, .. } => replicas == cluster.replicas().count(),
+            ReplicaComparison::Differ(_) => true,
+            ReplicaComparison::Unknown(_) => false,
+        };
+        ensure!(is_complete, "{comparison}");
+        Ok(comparison)
+    })
+    .await
 }
 
 fn answer(line: usize) -> String {

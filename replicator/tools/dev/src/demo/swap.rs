@@ -9,6 +9,7 @@ use replicator_cli::module::{
     nodes::{self, Nodes},
     upload,
 };
+use replicator_client::{Client, proto as pb};
 use replicator_cluster::{Cluster, PATIENCE};
 
 use super::{
@@ -25,15 +26,16 @@ pub(super) async fn run(cluster: &Cluster, chat: &Chat, talk: &mut Conversation,
     ensure!(refused.contains("nothing that the running version"), "it was refused otherwise: {refused}");
     step("bob can't react to a message: the version that runs knows no reactions");
 
-    let replicas = Nodes::new(cluster.builder().endpoints(cluster.replica_endpoints()).build()?, PATIENCE);
+    let client = cluster.builder().endpoints(cluster.replica_endpoints()).build()?;
     let began = Instant::now();
-    let (uploaded, waited) = talk.send_during(upload::upload_to_all(&replicas, second.clone(), PATIENCE)).await?;
+    let (uploaded, waited) = talk.send_during(upload_and_compile(&client, second)).await?;
     upload::judge(&uploaded)?;
     step(&format!(
         "the second version is at every replica, checked and compiled, after {} ms; alice talks on, and waited at most {} ms",
         began.elapsed().as_millis(),
         waited.as_millis()
     ));
+    let replicas = Nodes::new(client, PATIENCE);
     let expected = replicas.active().await?;
     let (done, waited) = talk.send_during(activate::activate_module(&replicas, &uploaded.sha256, &expected)).await?;
     ensure!(!done.already, "it was active already");
@@ -56,4 +58,15 @@ pub(super) async fn run(cluster: &Cluster, chat: &Chat, talk: &mut Conversation,
     talk.record_edit(line, changed);
     step(&format!("bob has reacted to message {id}, which the first version took, and alice has edited it"));
     Ok(())
+}
+
+/// Uploads a module, and waits as long as a replica is checking it. Replicas compile at a low priority, which can take
+/// minutes on a busy machine.
+async fn upload_and_compile(client: &Client, module: &Bytes) -> anyhow::Result<pb::Module> {
+    loop {
+        let uploaded = upload::upload_to_all(&Nodes::new(client.clone(), PATIENCE), module.clone(), PATIENCE).await?;
+        if uploaded.nodes.iter().all(|node| node.state() != pb::ModuleState::Checking) {
+            return Ok(uploaded);
+        }
+    }
 }

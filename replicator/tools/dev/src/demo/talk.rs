@@ -102,6 +102,7 @@ impl Chat {
 
 /// A running chat command that prints a line of JSON for each message.
 struct ChatProcess {
+    command: Command,
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     what: &'static str,
@@ -111,12 +112,33 @@ impl ChatProcess {
     fn start(mut command: Command, what: &'static str) -> anyhow::Result<Self> {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let stdout = child.stdout.take().context("no standard output")?;
-        Ok(Self { child, lines: BufReader::new(stdout).lines(), what })
+        Ok(Self { command, child, lines: BufReader::new(stdout).lines(), what })
+    }
+
+    /// Returns the next line, or None at the end of the output.
+    async fn next_line(&mut self) -> anyhow::Result<Option<String>> {
+        let line = tokio::time::timeout(PATIENCE, self.lines.next_line()).await;
+        Ok(line.map_err(|_| anyhow!("{} printed nothing for {} s", self.what, PATIENCE.as_secs()))??)
     }
 
     async fn next(&mut self) -> anyhow::Result<Value> {
-        let line = tokio::time::timeout(PATIENCE, self.lines.next_line()).await;
-        let line = line.map_err(|_| anyhow!("{} printed nothing for {} s", self.what, PATIENCE.as_secs()))??;
+        let line = self.next_line().await?;
+        self.parse(line).await
+    }
+
+    /// Like [`ChatProcess::next`], but starts `chat listen` again if its `--timeout` has passed. The command then continues
+    /// after the last message that it has shown.
+    async fn next_or_restart(&mut self) -> anyhow::Result<Value> {
+        let mut line = self.next_line().await?;
+        if line.is_none() && self.child.wait().await?.success() {
+            self.child = self.command.spawn()?;
+            self.lines = BufReader::new(self.child.stdout.take().context("no standard output")?).lines();
+            line = self.next_line().await?;
+        }
+        self.parse(line).await
+    }
+
+    async fn parse(&mut self, line: Option<String>) -> anyhow::Result<Value> {
         match line {
             Some(line) => serde_json::from_str(&line).with_context(|| format!("{} printed {line:?}", self.what)),
             None => {
@@ -150,6 +172,7 @@ pub(super) struct Conversation {
 
 impl Conversation {
     pub(super) fn start(chat: &Chat) -> anyhow::Result<Self> {
+        // The timeout ends the listener even if the demo is killed.
         let listener = ChatProcess::start(chat.command("bob", &["listen", "--timeout", "300"]), "bob's listener")?;
         let mut sender = ChatProcess::start(chat.command("alice", &["send", "bob", "--stdin"]), "alice's sender")?;
         let typed = sender.child.stdin.take().context("no standard input")?;
@@ -225,7 +248,7 @@ impl Conversation {
         step(&format!("all {sent} of alice's messages are acknowledged"));
         let (mut heard, mut messages) = (BTreeMap::new(), 0);
         while messages < sent {
-            let told = listener.next().await?;
+            let told = listener.next_or_restart().await?;
             // Edits have an event type, new messages don't.
             if told["event"].is_null() {
                 messages += 1;
