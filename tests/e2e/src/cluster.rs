@@ -1,6 +1,7 @@
 //! A cluster under test.
 
 use std::{
+    fs,
     ops::{Deref, DerefMut},
     path::Path,
     time::Duration,
@@ -12,12 +13,12 @@ use replicator_client::{
     Client, ErrorReason,
     proto::{Consistency, QueryRequest, StatusResponse, replicator_service_client::ReplicatorServiceClient},
 };
-use replicator_cluster::{PATIENCE, wait_until};
+use replicator_cluster::PATIENCE;
 use replicator_types::FEATURE_LEVEL;
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use crate::{CommandOutput, Links, programs, reason, run};
+use crate::{CommandOutput, Links, programs, reason, run, wait_until};
 
 /// The node processes, with helpers for tests.
 #[derive(Debug)]
@@ -105,6 +106,15 @@ impl Cluster {
         Ok(self.builder_of(index).deadline(Duration::from_secs(10)).build()?)
     }
 
+    /// A node's status. Waits for the answer of a node that is merely slow, but not for that of a paused one.
+    pub async fn status(&self, index: usize) -> Result<StatusResponse> {
+        let stat = self[index].pid().and_then(|pid| fs::read_to_string(format!("/proc/{pid}/stat")).ok());
+        if stat.is_none_or(|stat| stat.contains(") T ")) {
+            return self.processes.status(index).await;
+        }
+        Ok(self.observer().with_deadline(PATIENCE).status(&self[index].client_address, false).await?)
+    }
+
     /// A gRPC client of one node.
     pub async fn node(&self, index: usize) -> Result<ReplicatorServiceClient<Channel>> {
         Ok(self.observer().node(&self[index].client_address).await?)
@@ -156,7 +166,14 @@ impl Cluster {
 
     /// [`Cluster::verify`] when only this number of replicas runs.
     pub async fn verify_some(&self, replicas: usize) -> Result<Value> {
-        let told = self.replicator(&["status", "--verify", "-o", "json"]).await?.exits(0)?.json()?;
+        // The command leaves out replicas that answer late, and gives up on those that lag. A difference is final.
+        let compared = wait_until("all running replicas are compared", async || {
+            let ran = self.replicator(&["status", "--verify", "-o", "json"]).await?;
+            let lacks_some = |told: Value| told["verified"]["replicas"].as_u64() < Some(replicas as u64);
+            ensure!(ran.code != Some(1) && !(ran.code == Some(0) && ran.json().is_ok_and(lacks_some)), "{ran:?}");
+            Ok(ran)
+        });
+        let told = compared.await?.exits(0)?.json()?;
         for node in told["nodes"].as_array().context("no nodes")? {
             ensure!(node["state"] != "quarantined", "a replica is quarantined: {node}");
         }

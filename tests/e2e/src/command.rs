@@ -1,18 +1,21 @@
 //! Runs programs until they end.
 
 use std::{
-    io::{Seek as _, Write as _},
+    io::{self, Seek as _, Write as _},
     path::Path,
-    process::{Command, Output, Stdio},
+    process::{Command, Stdio},
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use replicator_cluster::clear_environment;
 use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// How long a command may take.
-const COMMAND_MAX: Duration = Duration::from_secs(60);
+use crate::progress::record_progress;
+
+/// How long a command may run without printing anything.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The result of a command.
 #[derive(Debug, Clone)]
@@ -94,15 +97,59 @@ async fn run_from<S: AsRef<std::ffi::OsStr>>(
 ) -> Result<CommandOutput> {
     let mut command = command_with(program, args, environment);
     command.stdin(input);
-    run_command(command.into(), COMMAND_MAX).await
+    run_command(command.into(), SILENCE_MAX).await
 }
 
-/// Runs a command until it ends, for at most `max`.
-pub async fn run_command(mut command: tokio::process::Command, max: Duration) -> Result<CommandOutput> {
+/// Runs a command until it ends. Fails if it prints nothing for `silence_max`.
+pub async fn run_command(mut command: tokio::process::Command, silence_max: Duration) -> Result<CommandOutput> {
     let what = format!("{:?}", command.as_std());
-    let output = tokio::time::timeout(max, command.kill_on_drop(true).output()).await;
-    let output = output.with_context(|| format!("`{what}` does not end"))?;
-    let Output { status, stdout, stderr } = output.with_context(|| format!("can't start `{what}`"))?;
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    Ok(CommandOutput { what, code: status.code(), stdout: text(stdout), stderr: text(stderr) })
+    let child = command.kill_on_drop(true).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let mut child = child.with_context(|| format!("can't start `{what}`"))?;
+    let mut stdout = Pipe::new(child.stdout.take());
+    let mut stderr = Pipe::new(child.stderr.take());
+    let status = loop {
+        let is_open = stdout.is_open() || stderr.is_open();
+        tokio::select! {
+            read = stdout.read(), if stdout.is_open() => read?,
+            read = stderr.read(), if stderr.is_open() => read?,
+            status = child.wait(), if !is_open => break status?,
+            () = tokio::time::sleep(silence_max) => {
+                let (seconds, stdout, stderr) = (silence_max.as_secs(), stdout.text(), stderr.text());
+                bail!("`{what}` does not end, and has printed nothing for {seconds} s\nstdout: {stdout}\nstderr: {stderr}");
+            }
+        }
+        record_progress();
+    };
+    Ok(CommandOutput { what, code: status.code(), stdout: stdout.text(), stderr: stderr.text() })
+}
+
+/// An output of a running command.
+struct Pipe<R> {
+    /// None after the command has closed the output.
+    reader: Option<R>,
+    bytes: Vec<u8>,
+}
+
+impl<R: AsyncRead + Unpin> Pipe<R> {
+    const fn new(reader: Option<R>) -> Self {
+        Self { reader, bytes: Vec::new() }
+    }
+
+    const fn is_open(&self) -> bool {
+        self.reader.is_some()
+    }
+
+    /// Waits for more bytes, or for the end of the output. Loses nothing if it is cancelled.
+    async fn read(&mut self) -> io::Result<()> {
+        if let Some(reader) = &mut self.reader
+            && reader.read_buf(&mut self.bytes).await? == 0
+        {
+            self.reader = None;
+        }
+        Ok(())
+    }
+
+    fn text(&self) -> String {
+        String::from_utf8_lossy(&self.bytes).into_owned()
+    }
 }

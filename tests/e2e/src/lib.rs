@@ -6,7 +6,8 @@
 //! free ports of 127.0.0.1, and always end with the test. At most one cluster per core runs at a time, also across test
 //! processes, because more of them would delay each other's elections.
 //!
-//! Tests wait for conditions ([`wait_until`]) and never for a certain time.
+//! Tests wait for conditions ([`wait_until`]) and never for a certain time. Time limits are for one step, and not for
+//! a whole command or test.
 
 mod attempts;
 mod browser;
@@ -17,6 +18,7 @@ mod links;
 mod load;
 mod old;
 mod programs;
+mod progress;
 mod residents;
 mod sandbox;
 mod scenario;
@@ -33,7 +35,8 @@ pub use links::Links;
 pub use load::{Load, advance, settle};
 pub use old::OldHistory;
 pub use programs::{cache_dir, chat, find_program, module, python, replicator, source, wrong_replicator};
-pub use replicator_cluster::{NodeProcess, PATIENCE, Proxy, SmallDisk, free_ports, wait_until, wait_until_within};
+pub use progress::{wait_until, wait_until_within, wait_while_growing};
+pub use replicator_cluster::{NodeProcess, PATIENCE, Proxy, SmallDisk, free_ports};
 pub use residents::Residents;
 pub use sandbox::without_userfaultfd;
 pub use scenario::{MODES, Scenario, scenario};

@@ -18,14 +18,16 @@ use tempfile::TempDir;
 
 use crate::{
     Cluster, number, programs,
+    progress::{record_progress, time_without_progress},
     street::{self, Between},
 };
 
 /// The replication modes.
 pub const MODES: [&str; 2] = ["majority", "chain"];
-/// How long a test may take before it fails as hung. Most need a few seconds, but other tests run beside them, and each
-/// node compiles its module.
-const TEST_MAX: Duration = Duration::from_secs(240);
+/// How long a test with a cluster may make no progress before it fails as hung.
+const STALL_MAX: Duration = Duration::from_secs(240);
+/// When a test is taken for an endless loop, although it makes progress. Most tests need a few seconds.
+const ENDLESS_AFTER: Duration = Duration::from_secs(1_800);
 
 /// How often a test looks for a free place while others run their clusters.
 const PLACE_PERIOD: Duration = Duration::from_millis(20);
@@ -39,7 +41,7 @@ pub struct Scenario {
     clusters: Cell<usize>,
     /// When the test got its place, or when it started.
     began: Cell<Instant>,
-    /// The time limit of this test, in multiples of [`TEST_MAX`].
+    /// The factor for [`STALL_MAX`] and [`ENDLESS_AFTER`] in this test.
     times: Cell<u32>,
     again: RefCell<Option<String>>,
     /// The next value of [`Scenario::next_choice`].
@@ -68,7 +70,7 @@ where
         runtime.block_on(async {
             tokio::select! {
                 done = body(&scenario) => done,
-                () = scenario.hung() => Err(anyhow!("the test did not end within {} s", scenario.time_max().as_secs())),
+                error = scenario.hung() => Err(error),
             }
         })
     }));
@@ -99,18 +101,22 @@ fn command_of(test: &str) -> String {
 }
 
 impl Scenario {
-    /// Returns when the test has taken too long, not counting the wait for its turn.
-    async fn hung(&self) {
-        while self.began.get().elapsed() < self.time_max() || self.clusters.get() == 0 {
+    /// Returns when the test has stalled or never ends, not counting the wait for its turn.
+    async fn hung(&self) -> anyhow::Error {
+        record_progress();
+        loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
+            let (stalled, took) = (time_without_progress(), self.began.get().elapsed());
+            if self.clusters.get() > 0 && stalled > STALL_MAX * self.times.get() {
+                return anyhow!("the test has made no progress for {} s", stalled.as_secs());
+            }
+            if took > ENDLESS_AFTER * self.times.get() {
+                return anyhow!("the test did not end within {} s", took.as_secs());
+            }
         }
     }
 
-    fn time_max(&self) -> Duration {
-        TEST_MAX * self.times.get()
-    }
-
-    /// Multiplies the time limit of this test.
+    /// Multiplies the time limits of this test.
     pub fn may_take(&self, times: u32) {
         self.times.set(times);
     }
@@ -201,6 +207,7 @@ impl Scenario {
         }
         self.places.replace(taken);
         self.began.set(Instant::now());
+        record_progress();
         Ok(())
     }
 

@@ -54,11 +54,10 @@ impl Talk {
         writeln!(self.input.as_mut().unwrap(), "{line}").unwrap();
     }
 
-    /// Waits for an output line that `wanted` accepts.
+    /// Waits for an output line that `wanted` accepts, as long as other lines arrive.
     fn hear(&mut self, what: &str, wanted: impl Fn(&str) -> bool) -> String {
-        let end = Instant::now() + PATIENCE;
         loop {
-            match self.output.recv_timeout(end.saturating_duration_since(Instant::now())) {
+            match self.output.recv_timeout(PATIENCE) {
                 Ok(line) => {
                     self.heard.push(line.clone());
                     if wanted(&line) {

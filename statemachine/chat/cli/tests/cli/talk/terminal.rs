@@ -131,8 +131,12 @@ impl Terminal {
     }
 
     fn wait(&mut self, what: &str, reached: impl Fn(&str) -> bool) {
-        let end = Instant::now() + PATIENCE;
+        let (mut shown, mut end) = (self.screen.text(), Instant::now() + PATIENCE);
         while !reached(&self.screen.text()) {
+            // The time limit begins again whenever the screen changes.
+            if self.screen.text() != shown {
+                (shown, end) = (self.screen.text(), Instant::now() + PATIENCE);
+            }
             match self.output.recv_timeout(end.saturating_duration_since(Instant::now())) {
                 Ok(bytes) => self.screen.write(&bytes),
                 Err(error) => panic!("{what:?} didn't come ({error}), only\n{}", self.screen.text()),
