@@ -1,7 +1,6 @@
 //! The key pair of an account, derived from its password. The password never leaves this process.
 //!
-//! The secret key is Argon2id (19 MiB, 2 passes, 1 lane, version 0x13) of the password, salted with the first 16 bytes
-//! of SHA-256("chat.v1 account\0" ‖ account). This is part of the protocol: with another derivation, nobody could log
+//! The derivation is part of the protocol, and `proto/chat/v1/chat.proto` states it. With another one, nobody could log
 //! in any more.
 
 use std::sync::Arc;
@@ -115,8 +114,43 @@ pub(crate) fn new_recovery_code() -> Result<String> {
 mod tests {
     use super::*;
 
+    const PROTO: &str = include_str!("../../../../proto/chat/v1/chat.proto");
+
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    fn text_of_hex(digits: &str) -> String {
+        let bytes = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap());
+        String::from_utf8(bytes.collect()).unwrap()
+    }
+
+    /// The value after `label` in the test vector of chat.proto, with the lines that continue it.
+    fn stated(label: &str) -> String {
+        let (_, rest) = PROTO.split_once(&format!("//     {label}: ")).expect(label);
+        let lines = rest.lines().take_while(|line| !line.contains(':') && !line.starts_with("syntax"));
+        lines.map(|line| line.trim_start_matches(['/', ' '])).collect()
+    }
+
+    /// The test vector comes from an independent implementation (Python's cryptography, on OpenSSL).
+    #[test]
+    fn keys_and_signature_are_those_that_the_proto_states() {
+        assert!(PROTO.contains(&format!("version 0x13, {MEMORY_KIB} KiB of memory, {PASSES} passes")));
+        let name = forms::name(&text_of_hex(&stated("typed name")));
+        let password = forms::password(&text_of_hex(&stated("typed password")));
+        assert_eq!(hex(name.as_bytes()), stated("name"));
+        assert_eq!(hex(password.as_bytes()), stated("password"));
+        assert_eq!(hex(&Sha256::digest(format!("chat.v1 account\0{name}"))[..16]), stated("salt"));
+
+        let key = AccountKey::derive(&name, &password).unwrap();
+        assert_eq!(hex(key.key.as_bytes()), stated("secret key"));
+        assert_eq!(hex(&key.public_key()), stated("public key"));
+        let session = SessionId(std::array::from_fn(|i| i as u8));
+        assert_eq!(hex(&session.0), stated("session id"));
+        assert_eq!(hex(&key.sign_login(session)), stated("login signature"));
+
+        let recovery_key = AccountKey::of_recovery_code(&name, &stated("recovery code")).unwrap();
+        assert_eq!(hex(&recovery_key.public_key()), stated("recovery public key"));
     }
 
     /// The expected values come from an independent implementation (Python's cryptography 48, on OpenSSL).
