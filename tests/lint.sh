@@ -38,7 +38,12 @@ in_engine='^statemachine/(typescript/(runtime|tests)|examples/auction-ts)/'
 check shellcheck < <(new '\.sh$')
 check actionlint < <(new '^\.github/workflows/.*\.ya?ml$')
 check ruff check --quiet --no-cache --config tests/tools/ruff.toml < <(new '\.py$')
-check mypy --strict --no-error-summary --cache-dir=/dev/null < <(new '\.py$' | without_tests)
+# The chat's example imports code that its user generates from the protos. mypy gets the types of that code.
+stubs=$(mktemp -d)
+trap 'rm -r "$stubs"' EXIT
+check python-grpc-tools-protoc -I proto --mypy_out="quiet:$stubs" --mypy_grpc_out="quiet:$stubs" \
+  < <(printf '%s\n' chat/v1/chat.proto replicator/v1/client.proto)
+MYPYPATH=$stubs check mypy --strict --no-error-summary --cache-dir=/dev/null < <(new '\.py$' | without_tests)
 check eslint --config tests/tools/eslint.config.mjs < <(new "$scripts")
 check tsc --noEmit --strict --allowJs --checkJs --target esnext --lib esnext --module preserve --typeRoots none \
   statemachine/typescript/{replicator,runtime/globals/globals}.d.ts < <(new "$scripts" | grep -E "$in_engine")

@@ -7,6 +7,7 @@ mod backups;
 mod calls;
 mod chain;
 mod chat;
+mod chat_in_python;
 mod chat_page;
 mod clients;
 mod commands;
