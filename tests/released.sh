@@ -38,6 +38,7 @@ else
   check $here/upgrade.sh majority "$folder/dc0fdca"
   check $here/upgrade.sh chain "$folder/3ba8a200"
   check $here/upgrade.sh majority "$folder/8d513a82"
+  check $here/upgrade.sh chain "$folder/14767d05"
   check $here/interface.sh $here/last "$folder"/*/
 fi
 for mode in chain majority; do check $here/upgrade.sh $mode ${folder:+"$folder/$last"}; done

@@ -7,14 +7,14 @@ name=$(basename "$archive" .tar.xz)
 kind=${name##*-}
 . tests/released/cluster.sh "$name"
 . tests/released/applications.sh
+. tests/released/backup.sh
 tar -xf "$archive" --no-same-owner -C "$dir"
 
-if [ "$kind" = tables ]; then # This also compiles the large module, before any deadline runs.
-  rows=$("$replicator" sql --from "$dir/saved.snapshot" --format jsonl 'select id from note' | wc -l)
-  [ "$rows" = "$(<"$dir/image.answer")" ] || fail "the saved snapshot has $rows rows"
+if has_tables; then # This also compiles the large module, before any deadline runs.
+  has_notes "$(<"$dir/image.answer")" "$dir/saved.snapshot" || fail "the saved snapshot has other rows"
 fi
 
-configure "${kind/tables/majority}"
+if [ "$kind" = chain ]; then configure chain; else configure majority; fi
 # A running node would repair what it can't read, from its log or its peers.
 for node in "${nodes[@]}"; do
   report=$("$replicator" log verify --data-dir "$dir/nodes/$node" 2>&1) || fail "$node's folder is unreadable: $report"
@@ -26,6 +26,16 @@ for session in "$dir"/*.session; do
   add --session "$session" | diff "${session%.*}.answer" - || fail "a repeated request gets another answer"
 done
 [ "$(add --session "$dir/log.session")" = $(($(<"$dir/log.answer") + 1)) ] || fail "the session doesn't continue"
+[[ $("$replicator" fetches -o json) =~ \"held\":\ *false ]] || fail "fetches are held, though the log releases them"
+if [ "$kind" = workflows ]; then
+  # Reviews 1 and 2 are in the image, and 3 and 4 only in the log.
+  end_reviews 1 3
+  (cd "$dir/notes" && "$replicator" module build) &>"$dir/build.log" ||
+    fail "the stored source doesn't build: $(<"$dir/build.log")"
+  XDG_STATE_HOME=$dir "$replicator" module activate "$dir"/notes/target/*.wasm &>"$dir/activate.log" </dev/null ||
+    fail "a new build of the stored source is refused: $(<"$dir/activate.log")"
+  end_reviews 4 2
+fi
 "$replicator" status --verify >/dev/null || fail "the replicas differ"
 stop KILL "${nodes[@]}"
 
@@ -37,3 +47,16 @@ wait_until_ready restored
 state | diff "$dir/saved.state" - || fail "the saved snapshot has another state"
 [ "$(add)" = $(($(<"$dir/image.answer") + 1)) ] || fail "the restored cluster doesn't continue"
 echo "$name: folders, sessions and the saved snapshot are whole"
+[ "$kind" = workflows ] || exit 0
+stop KILL restored
+
+toggle_encryption
+report=$("$replicator" backup verify "$dir/store" 2>&1) || fail "the backup is called damaged: $report"
+configure majority from-backup
+"$replicator" backup restore "$dir/store" --config "$dir/from-backup.toml" >/dev/null </dev/null ||
+  fail "the backup is refused"
+start "$replicator" from-backup
+wait_until_ready from-backup
+state | diff "$dir/nodes.state" - || fail "the backup has another state"
+end_reviews 1 3
+echo "$name: waiting runs go on under the stored module, under a new build, and after a restore of the backup"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Records a release with the programs and modules that `make` has built from its commit: record.sh COMMIT [KIND…].
-# The kinds are interface, majority and chain, which are the default, and tables. README.md describes them.
+# The kinds are interface, majority and chain, which are the default, and tables and workflows. See README.md.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 commit=${1:?usage: record.sh COMMIT [KIND…]}
@@ -12,6 +12,7 @@ fi
 kind=$2
 . tests/released/cluster.sh "recording $commit-$kind"
 . tests/released/applications.sh
+. tests/released/backup.sh
 [[ $commit =~ ^[0-9a-f]{7,8}$ ]] || fail "name the commit by the first eight digits of its hash"
 # Early releases don't name their commit.
 version=$("$replicator" --version)
@@ -20,6 +21,19 @@ level=$(source_level "$commit")
 archive=tests/released/stored/$commit-$kind.tar.xz
 [ ! -e "$archive" ] || fail "$archive exists already"
 
+restore_with_held_fetches() { # Replaces the cluster by a restored one. Only a restore can hold fetches.
+  eventually has_level "$level" || fail "the cluster doesn't reach feature level $level"
+  "$replicator" snapshot save "$dir/first.snapshot" >/dev/null
+  stop KILL "${nodes[@]}"
+  rm -r "$dir/nodes"
+  "$replicator" snapshot restore "$dir/first.snapshot" --config "$dir/n1.toml" --hold-fetches >/dev/null
+  start "$replicator" "${nodes[@]}"
+  wait_until_ready "${nodes[@]}"
+  eventually has_no_learner || fail "the other nodes don't join the restored one"
+}
+has_no_learner() { [ "$("$replicator" member list | grep -cw replica)" = ${#nodes[@]} ]; }
+
+files=(nodes saved.snapshot)
 case $kind in
   interface)
     last=tests/released/last
@@ -34,9 +48,10 @@ case $kind in
     # Otherwise nodes delete the log and the image before an erasure.
     [ "$level" -lt 6 ] || printf '[images]\nhistory = "1d"\n' | tee -a "$dir"/n?.toml >/dev/null
     create "$replicator" "$target/modules/counter.wasm"
+    [[ $level -lt 6 || $kind = chain ]] || restore_with_held_fetches
     for n in {1..200}; do echo "add counter$((n % 37)) $n"; done | "$replicator" call --stdin >/dev/null ;;
-  tables)
-    cp -r tests/released/notes "$dir"
+  tables | workflows)
+    cp -R tests/released/notes "$dir"
     (cd "$dir/notes" && "$replicator" module build >/dev/null)
     configure majority
     create "$replicator" "$dir"/notes/target/*.wasm
@@ -51,20 +66,36 @@ record_session() { # record_session NAME: keeps a session file as it was before 
   add --session "$dir/$1.used" >"$dir/$1.answer"
 }
 
+if [ "$kind" = workflows ]; then
+  openssl rand -hex 32 >"$REPLICATOR_BACKUP_KEY_FILE"
+  mkdir "$dir/store"
+  "$replicator" backup follow "$dir/store" &>"$dir/backup.log" &
+  pid["backup"]=$!
+  eventually has_notes 20 "$dir/store" 2>/dev/null || fail "the backup doesn't begin: $(tail -n 3 "$dir/backup.log")"
+  start_reviews 1 2
+fi
 record_session image
 state >"$dir/saved.state"
 "$replicator" status --verify >/dev/null
 for node in "${nodes[@]}"; do [[ $node = w* ]] || "$replicator" snapshot take "$node" >/dev/null; done
 "$replicator" snapshot save --newest --node n1 "$dir/saved.snapshot" >/dev/null
 
-# After the image, the log gets an entry of each version: 3, 4, 5 and 2.
+# After the image, the log gets an entry of each version: 3, 4, 5, 6 and 2.
 [ "$level" -lt 2 ] || "$replicator" limits --sessions 70000 >/dev/null
 [ "$level" -lt 3 ] || "$replicator" logout openid:https://id.example#7 >/dev/null
 if [[ $level -ge 5 && $kind = chain ]]; then # Only in one kind, as an erasure drops the image's stored answers.
   "$replicator" erase >/dev/null
   rm "$dir/image.session"
 fi
+[[ $level -lt 6 || $kind != majority ]] || "$replicator" fetches --release >/dev/null
+[ "$kind" != workflows ] || start_reviews 3 4
 record_session log
+if [ "$kind" = workflows ]; then
+  eventually has_notes "$(<"$dir/log.answer")" "$dir/store" || fail "the backup lags: $(tail -n 3 "$dir/backup.log")"
+  stop TERM backup
+  toggle_encryption
+  files+=(store backup.key notes/app.ts notes/migrations)
+fi
 state >"$dir/nodes.state"
 "$replicator" status --verify >/dev/null
 stop KILL "${nodes[@]}"
@@ -73,7 +104,7 @@ find "$dir/nodes" -path '*/snapshots/*' -newer "$dir/saved.snapshot" -delete
 
 # `spare` is only filler, which can't be compressed.
 (cd "$dir" && tar -c --sort=name --owner=0 --group=0 --numeric-owner --exclude=spare \
-  nodes saved.snapshot -- *.state *.session *.answer) >"$dir/all.tar"
+  "${files[@]}" -- *.state *.session *.answer) >"$dir/all.tar"
 ! grep -qF -e "$dir" -e "$PWD/" -e "$HOME/" "$dir/all.tar" || fail "the files contain paths of this machine"
 xz -9e <"$dir/all.tar" >"$dir/${archive##*/}"
 tests/released/open.sh "$dir/${archive##*/}"
