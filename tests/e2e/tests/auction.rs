@@ -259,6 +259,7 @@ fn in_typescript_unit_tests_pass_and_all_clients_get_types() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn committed_client_is_what_the_program_generates() {
     scenario(async |s| {
         let committed = source().join("statemachine/examples/auction/web/generated");
@@ -281,6 +282,7 @@ fn committed_client_is_what_the_program_generates() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn web_page_takes_no_memory_of_the_module() {
     let module = fs::read(module("auction")).unwrap();
     let pages = module.windows(10).filter(|bytes| bytes == b"index.html").count();

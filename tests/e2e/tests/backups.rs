@@ -65,6 +65,7 @@ async fn expect_restored(store: &TestStore, cluster: &mut Cluster, flags: &[&str
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn first_write_after_an_outage_is_restored_by_its_own_time() {
     scenario(async |s| {
         let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(3, &module("counter")).await?);
@@ -89,6 +90,7 @@ fn first_write_after_an_outage_is_restored_by_its_own_time() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn erasure_before_the_first_report_to_a_restarted_node_leaves_no_gap() {
     scenario(async |s| {
         let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
@@ -115,6 +117,7 @@ fn erasure_before_the_first_report_to_a_restarted_node_leaves_no_gap() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn crash_right_after_a_new_base_leaves_no_gap() {
     scenario(async |s| {
         let (store, cluster) = store_and_counter(s, Kind::Folder).await?;
@@ -140,6 +143,7 @@ fn crash_right_after_a_new_base_leaves_no_gap() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn folder_that_was_away_for_long_has_a_gap() {
     scenario(async |s| outlast_the_log(s, Kind::Folder).await);
 }
@@ -200,6 +204,7 @@ async fn outlast_the_log(s: &Scenario, kind: Kind) -> Result<()> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn lost_piece_and_damaged_base_are_replaced() {
     scenario(async |s| {
         let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
@@ -226,11 +231,13 @@ fn lost_piece_and_damaged_base_are_replaced() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn cluster_that_was_set_back_does_not_continue_the_stored_log() {
     scenario(async |s| set_cluster_back(s, true).await);
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn cluster_that_was_set_back_does_not_continue_the_stored_base() {
     scenario(async |s| set_cluster_back(s, false).await);
 }
@@ -263,6 +270,7 @@ async fn set_cluster_back(s: &Scenario, has_pieces: bool) -> Result<()> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn upgrade_of_the_engine_gets_a_base_at_its_barrier() {
     scenario(async |s| {
         let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
@@ -287,6 +295,7 @@ fn upgrade_of_the_engine_gets_a_base_at_its_barrier() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn encrypted_store_is_exported_pruned_and_watched() {
     scenario(async |s| {
         let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(1, &module("hall")).await?);

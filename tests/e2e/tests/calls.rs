@@ -33,6 +33,7 @@ fn error(ran: &CommandOutput) -> Result<Value> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn requests_and_responses_support_text_files_and_hexadecimal() {
     scenario(async |s| {
         let cluster = s.cluster_with(1, &module("echo"), &NO_TICKS).await?;
@@ -108,6 +109,7 @@ fn lines_are_executed_and_answered_in_order() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn query_sees_its_minimum_log_index_or_session() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
@@ -147,6 +149,7 @@ fn query_sees_its_minimum_log_index_or_session() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn trap_is_reported_with_its_log_index() {
     scenario(async |s| {
         // This module echoes the text after an `e`, and panics at a `p`.
@@ -249,6 +252,7 @@ fn killed_call_is_completed_by_repeating_it_and_executed_once() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn killed_call_resumes_after_the_last_answered_line() {
     scenario(async |s| {
         let cluster = s.cluster_with(3, &module("counter"), &NO_TICKS).await?;
@@ -270,6 +274,7 @@ fn killed_call_resumes_after_the_last_answered_line() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn call_with_an_unknown_outcome_is_completed_later() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
@@ -318,6 +323,7 @@ fn call_with_an_unknown_outcome_is_completed_later() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn refused_line_leaves_no_sequence_gap_for_the_next_call() {
     scenario(async |s| {
         let cluster = s.cluster_with(3, &module("counter"), &["--request-bytes", "5000"]).await?;
@@ -348,6 +354,7 @@ fn refused_line_leaves_no_sequence_gap_for_the_next_call() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn expired_or_damaged_session_file_is_reported_with_a_remedy() {
     scenario(async |s| {
         let cluster = s.cluster_with(1, &module("counter"), &["--tick-ms", "300", "--session-ttl-ms", "1000"]).await?;
@@ -382,6 +389,7 @@ fn expired_or_damaged_session_file_is_reported_with_a_remedy() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn request_that_is_too_large_uses_no_sequence_number() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("counter")).await?;
@@ -396,6 +404,7 @@ fn request_that_is_too_large_uses_no_sequence_number() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn old_copy_of_a_session_file_executes_nothing_twice() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("counter")).await?;
@@ -435,6 +444,7 @@ fn old_copy_of_a_session_file_executes_nothing_twice() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn lines_that_a_service_cannot_read_are_named_and_fail_the_command() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("hall")).await?;

@@ -58,6 +58,7 @@ fn query(request: impl Into<bytes::Bytes>) -> QueryRequest {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn chain_starts_at_the_lowest_port_and_status_shows_it() {
     scenario(async |s| {
         // A node that stands still ends the first epoch, and only a new cluster has that again.
@@ -164,6 +165,7 @@ fn wiped_member_rejoins_with_a_new_disk_as_tail() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn witness_forwards_init_to_a_replica_and_keeps_its_role() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(2, 1, "mode = \"chain\"\n").await?;
@@ -182,6 +184,7 @@ fn witness_forwards_init_to_a_replica_and_keeps_its_role() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn chain_without_witnesses_stops_writes_after_two_of_three_fail() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 0, "backups-first", &module("counter")).await?;
@@ -294,6 +297,7 @@ fn primary_transfer_under_load_fails_no_request() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn member_removal_under_load_fails_no_request_and_is_permanent() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
@@ -400,6 +404,7 @@ fn every_chain_replica_answers_votes_and_all_kinds_of_reads() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn witness_reports_its_role_and_redirects_clients() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;

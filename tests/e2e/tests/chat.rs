@@ -108,6 +108,7 @@ fn reactions_and_edits_notify_sender_and_recipient() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn version_1_reports_reactions_as_unsupported_and_keeps_working() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("chat-v1")).await?;
@@ -339,6 +340,7 @@ fn deleting_an_account_removes_its_mailbox_but_not_sent_messages() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn logins_and_messages_survive_killing_the_primary_and_all_nodes() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("chat")).await?;
@@ -368,8 +370,7 @@ fn listener_shows_each_message_once_when_its_node_is_killed() {
         let (alice, bob) = (User::new(s, &cluster, "alice"), User::new(s, &cluster, "bob"));
         alice.enter().await?;
         bob.enter().await?;
-        let listening =
-            async { bob.run(&["-o", "json", "listen", "--count", "20", "--timeout", "50"]).await?.exits(0) };
+        let listening = async { bob.run(&["-o", "json", "listen", "--count", "20"]).await?.exits(0) };
         let sending = async {
             for number in 0..20 {
                 if number % 7 == 3 {
@@ -394,6 +395,7 @@ fn listener_shows_each_message_once_when_its_node_is_killed() {
 
 /// Refused requests use a sequence number too. When that wasn't saved, the same command got the old refusal for ever.
 #[test]
+#[ignore = "a further case: make test-all"]
 fn refused_command_succeeds_after_its_cause_is_removed() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("chat")).await?;
@@ -549,6 +551,7 @@ fn typing_and_presence_notices_reach_users_at_other_nodes() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn vote_asks_every_replica_and_reports_a_silent_one() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("chat")).await?;

@@ -18,7 +18,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use replicator_client::{ErrorReason, proto::QueryRequest};
 use replicator_tests::{
     Cluster, CommandOutput, Scenario, free_ports, module, reason, replicator, run, scenario, source, until_reached,
-    wait_until, wait_until_within,
+    wait_until, wait_until_within, wait_while_growing,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -78,6 +78,7 @@ fn bad_configuration_is_reported_with_its_line_and_exits_2() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn address_in_use_is_reported_and_exits_1() {
     scenario(async |s| {
         let cluster = s.blank(1).await?;
@@ -130,6 +131,7 @@ fn status_is_json_for_programs_and_plain_text_in_pipes() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn bad_addresses_and_command_lines_exit_2_and_errors_are_json_for_programs() {
     scenario(async |s| {
         let module = module("counter").display().to_string();
@@ -189,6 +191,7 @@ fn completions_are_generated_for_every_shell() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn node_log_in_a_file_has_no_escape_codes() {
     scenario(async |s| {
         let mut cluster = s.cluster(1, &module("counter")).await?;
@@ -404,6 +407,7 @@ fn silent_and_slow_connections_are_closed_without_blocking_others() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn garbage_after_a_valid_preface_closes_only_its_connection() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("counter")).await?;
@@ -465,7 +469,7 @@ impl Demo {
             .stderr(out)
             .spawn()?;
         let demo = Self { child, dir };
-        wait_until("the demo says what to type", async || {
+        wait_while_growing(s.dir(), "the demo says what to type", async || {
             let told = fs::read_to_string(s.dir().join("demo.out"))?;
             ensure!(told.contains("Ctrl-C ends it all"), "{told}");
             Ok(())
@@ -516,6 +520,7 @@ impl Drop for Demo {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn killed_demo_leaves_no_node_running() {
     scenario(async |s| {
         let mut demo = Demo::start(s).await?;

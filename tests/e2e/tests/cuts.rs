@@ -384,6 +384,7 @@ fn link(from: usize, to: usize) -> [Cut; 3] {
 }
 
 #[test]
+#[ignore = "checks the other tests of cuts: make faults"]
 fn checker_detects_stale_reads() {
     scenario(async |s| {
         let cluster = s.chain(3, 0, "parallel", &module("counter")).await?;

@@ -120,6 +120,7 @@ fn flipped_byte_in_the_log_is_repaired_from_a_peer() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn truncated_and_missing_log_files_are_repaired_from_a_peer() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -149,6 +150,7 @@ fn truncated_and_missing_log_files_are_repaired_from_a_peer() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn flipped_byte_in_the_configuration_log_is_repaired_from_a_peer() {
     scenario(async |s| {
         let (mut cluster, node) = one_stopped(s, "chain").await?;
@@ -166,6 +168,7 @@ fn flipped_byte_in_the_configuration_log_is_repaired_from_a_peer() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn damaged_node_waits_for_peers_with_its_lost_entries() {
     scenario(async |s| {
         let (mut cluster, node) = one_stopped(s, "majority").await?;
@@ -199,6 +202,7 @@ fn damaged_node_waits_for_peers_with_its_lost_entries() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn nodes_damaged_at_the_same_time_repair_each_other() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -222,6 +226,7 @@ fn nodes_damaged_at_the_same_time_repair_each_other() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn damaged_log_without_another_copy_is_refused() {
     scenario(async |s| {
         let mut cluster = s.cluster(1, &module("counter")).await?;
@@ -241,6 +246,7 @@ fn damaged_log_without_another_copy_is_refused() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn damaged_meta_file_is_repaired_unless_both_copies_are_damaged() {
     scenario(async |s| {
         let (mut cluster, node) = one_stopped(s, "majority").await?;
@@ -266,6 +272,7 @@ fn damaged_meta_file_is_repaired_unless_both_copies_are_damaged() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn bytes_after_the_durable_log_are_dropped_as_a_torn_tail() {
     scenario(async |s| {
         let (mut cluster, node) = one_stopped(s, "majority").await?;
@@ -281,6 +288,7 @@ fn bytes_after_the_durable_log_are_dropped_as_a_torn_tail() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn damaged_or_missing_module_is_fetched_from_a_peer() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {

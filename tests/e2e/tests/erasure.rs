@@ -66,6 +66,7 @@ fn erased_customer_is_in_no_new_image_or_backup() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn erasure_after_a_large_deletion_shrinks_the_backup_of_a_replica_that_was_down() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("shop")).await?;
@@ -96,6 +97,7 @@ fn erasure_after_a_large_deletion_shrinks_the_backup_of_a_replica_that_was_down(
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn erased_customer_leaves_the_folder_of_a_quiet_node() {
     scenario(async |s| {
         let cluster = shop_without_its_customer(s, "majority", "[images]\nerase_every = 1\n").await?;
@@ -107,6 +109,7 @@ fn erased_customer_leaves_the_folder_of_a_quiet_node() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn periodic_erasure_cleans_backups() {
     scenario(async |s| {
         let cluster = shop_without_its_customer(s, "majority", "[images]\nerase_every = 2\n").await?;
@@ -119,6 +122,7 @@ fn periodic_erasure_cleans_backups() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn history_keeps_the_requests_before_the_images_as_far_as_its_budget_allows() {
     scenario(async |s| {
         for (budget, is_kept) in [(100_000_000, true), (1_000, false)] {

@@ -164,6 +164,7 @@ fn request_retried_at_another_node_after_a_crash_is_executed_once() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn sequence_errors_are_equal_at_every_node_and_have_no_effect() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -203,6 +204,7 @@ fn sequence_errors_are_equal_at_every_node_and_have_no_effect() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn retry_after_session_expiry_is_never_executed() {
     scenario(async |s| {
         let mut cluster =
@@ -255,6 +257,7 @@ fn retry_after_session_expiry_is_never_executed() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn concurrent_copies_of_a_request_through_all_interfaces_execute_once() {
     scenario(async |s| {
         const REQUESTS: u64 = 100;

@@ -221,6 +221,7 @@ fn primary_transfer_under_load_fails_no_request() {
 
 /// Regression test: two nodes whose disks took 100 ms longer for each flush elected nobody.
 #[test]
+#[ignore = "a further case: make test-all"]
 fn slow_disks_only_delay_the_next_primary() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
@@ -259,6 +260,7 @@ fn slow_disks_only_delay_the_next_primary() {
 /// Regression test: connections that failed early were retried at once, 50,000 times a second, and openraft logged each
 /// attempt.
 #[test]
+#[ignore = "a further case: make test-all"]
 fn dead_follower_is_retried_at_a_limited_rate() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;

@@ -134,6 +134,7 @@ async fn call_counts(cluster: &Cluster) -> Result<Vec<Bytes>> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn replaying_a_trap_gives_the_same_digest() {
     scenario(async |s| {
         let mut cluster = hostile_cluster(s).await?;
@@ -158,6 +159,7 @@ fn replaying_a_trap_gives_the_same_digest() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn node_in_a_container_stays_equal_to_the_others() {
     scenario(async |s| {
         let mut cluster = hostile_cluster(s).await?;
@@ -190,6 +192,7 @@ fn node_in_a_container_stays_equal_to_the_others() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn query_that_traps_or_writes_has_no_effect() {
     scenario(async |s| {
         let cluster = hostile_cluster(s).await?;
@@ -231,6 +234,7 @@ fn query_that_traps_or_writes_has_no_effect() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn requests_and_queries_are_answered_while_endless_queries_run() {
     scenario(async |s| {
         let module = s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?;
@@ -259,6 +263,7 @@ fn requests_and_queries_are_answered_while_endless_queries_run() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn endless_queries_let_a_page_pass_are_shown_across_a_swap_and_end_with_their_client() {
     scenario(async |s| {
         // Each query first uses 4 million fuel, so it is long.
@@ -358,6 +363,7 @@ fn long_queries_do_not_block_writes() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn init_refuses_a_malformed_module_description() {
     scenario(async |s| {
         let cluster = s.blank(3).await?;
@@ -417,6 +423,7 @@ fn init_refuses_invalid_modules_and_then_accepts_a_valid_one() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn module_gets_the_fuel_that_it_has_planned_for_its_setup() {
     scenario(async |s| {
         // The setup takes the fuel of two requests and a half.

@@ -104,6 +104,7 @@ fn wiped_node_joins_with_a_new_disk_that_replaces_the_old_one() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn second_node_of_a_name_joins_only_after_the_first_has_stopped() {
     scenario(async |s| {
         let mut cluster = used_cluster(s).await?;
@@ -139,6 +140,7 @@ fn second_node_of_a_name_joins_only_after_the_first_has_stopped() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn only_node_is_neither_replaced_nor_set_aside() {
     scenario(async |s| {
         for mode in MODES {
@@ -227,6 +229,7 @@ async fn wait_recorded(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn moved_nodes_are_found_at_their_new_addresses() {
     scenario(async |s| {
         for mode in MODES {
@@ -277,6 +280,7 @@ fn moved_nodes_are_found_at_their_new_addresses() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn two_processes_cannot_share_a_folder() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("counter")).await?;
@@ -293,6 +297,7 @@ fn two_processes_cannot_share_a_folder() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn folder_of_another_node_is_refused() {
     scenario(async |s| {
         let mut cluster = s.cluster(1, &module("counter")).await?;
@@ -306,6 +311,7 @@ fn folder_of_another_node_is_refused() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn init_of_an_existing_cluster_is_refused() {
     scenario(async |s| {
         let cluster = used_cluster(s).await?;
@@ -327,6 +333,7 @@ fn init_of_an_existing_cluster_is_refused() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn node_with_peers_of_another_cluster_does_not_join_and_says_why() {
     scenario(async |s| {
         let mut ours = s.cluster(3, &module("counter")).await?;
@@ -371,6 +378,7 @@ fn node_with_peers_of_another_cluster_does_not_join_and_says_why() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn new_node_without_peers_waits_and_refuses_calls() {
     scenario(async |s| {
         let mut cluster = s.prepare(3).await?;
@@ -415,6 +423,7 @@ fn new_node_without_peers_waits_and_refuses_calls() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn init_succeeds_although_one_hello_gets_no_answer() {
     scenario(async |s| {
         let mut cluster = s.blank_by("majority", "").await?;

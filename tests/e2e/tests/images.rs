@@ -51,6 +51,7 @@ fn flip_a_byte(file: &PathBuf) -> Result<()> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn short_request_that_computes_for_long_makes_an_image_due() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(1, 0, OFTEN).await?;
@@ -163,6 +164,7 @@ fn killed_cluster_restarts_from_images_and_later_log_entries() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn damaged_image_is_replaced_by_an_older_one_or_a_peers() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {

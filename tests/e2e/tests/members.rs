@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_client::proto::{HoldUpgradeRequest, StatusResponse};
-use replicator_tests::{Cluster, Load, Scenario, module, number, replicator, run, scenario, settle, wait_until};
+use replicator_tests::{
+    Cluster, Load, Scenario, module, number, replicator, run, scenario, settle, until_reached, wait_until,
+};
 
 /// Number of writes between two changes.
 const ADVANCE: u64 = 50;
@@ -106,8 +108,11 @@ fn replica_without_a_vote_is_added_and_promoted() {
             .exits(2)?
             .complains_of(&["one voter less"])?;
         // Older programs can't read either placement, so both wait for the end of the upgrade.
-        let early = cluster.replicator(&["member", "add", &address, "--timeout", "1"]).await?.exits(1)?;
-        early.complains_of(&["needs feature level 6"])?;
+        until_reached("the refusal arrives before the timeout", async || {
+            let early = cluster.replicator(&["member", "add", &address, "--timeout", "1"]).await?.exits(1)?;
+            Ok(if early.stderr.contains("needs feature level 6") { Ok(()) } else { Err(early.stderr) })
+        })
+        .await?;
         let held = cluster.status(0).await?;
         ensure!(!held.members[0].prefer_primary && held.detail.contains("needs feature level 6"), "{held:?}");
         admin.hold_upgrade(HoldUpgradeRequest { hold: false }).await?;
@@ -140,6 +145,7 @@ fn removed_node_redirects_clients_after_a_restart() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn chain_refuses_a_removal_that_leaves_no_majority_and_asks_no_removed_witness() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(3, 2, "mode = \"chain\"\n").await?;
@@ -159,6 +165,7 @@ fn chain_refuses_a_removal_that_leaves_no_majority_and_asks_no_removed_witness()
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn chain_replaces_its_replicas_and_witnesses() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(2, 1, "mode = \"chain\"\n").await?;

@@ -31,6 +31,7 @@ type Held = Box<dyn Any + Send>;
 type Client = ReplicatorServiceClient<Channel>;
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn clients_cannot_make_a_node_exceed_its_limits() {
     scenario(async |s| {
         let module = s.file("memory.wasm", wat::parse_str(include_str!("memory.wat"))?)?;

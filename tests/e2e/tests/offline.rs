@@ -177,11 +177,13 @@ fn stopped_majority_is_replayed_and_compared_without_changes() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn stopped_chain_is_replayed_and_compared_without_changes() {
     scenario(async |s| offline(s, "chain").await);
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn purged_log_is_replayed_and_exported_from_its_image() {
     scenario(async |s| {
         let settings = "[images]\nlog_bytes = 65536\n";
@@ -205,6 +207,7 @@ fn purged_log_is_replayed_and_exported_from_its_image() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn state_hashed_during_writes_equals_the_replayed_state_at_its_index() {
     scenario(async |s| {
         let mut cluster = s.cluster(1, &module("counter")).await?;
@@ -227,6 +230,7 @@ fn state_hashed_during_writes_equals_the_replayed_state_at_its_index() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn running_node_and_damaged_log_are_refused() {
     scenario(async |s| {
         let mut cluster = s.cluster(1, &module("counter")).await?;
@@ -285,6 +289,7 @@ async fn compare_online(s: &Scenario, mode: &str, settings: &str, writes: usize)
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn running_majority_is_compared_from_genesis_under_load() {
     scenario(async |s| {
         let told = compare_online(s, "majority", "", 400).await?;

@@ -175,6 +175,7 @@ fn diverging_replica_is_quarantined_reported_and_rebuilt() {
 
 /// Both requests have the same answer, but change the state differently.
 #[test]
+#[ignore = "a further case: make test-all"]
 fn diverging_state_with_equal_answers_is_detected() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -227,6 +228,7 @@ fn diverging_primary_hands_over_its_role() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn two_diverging_replicas_refuse_calls_until_a_third_decides() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -255,6 +257,7 @@ fn two_diverging_replicas_refuse_calls_until_a_third_decides() {
 
 /// A chain of two replicas, without a third one that could decide.
 #[test]
+#[ignore = "a further case: make test-all"]
 fn operator_decides_between_two_diverging_replicas() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(2, 1, "mode = \"chain\"\n").await?;
@@ -278,11 +281,13 @@ fn operator_decides_between_two_diverging_replicas() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn quarantine_survives_restarts_in_majority_mode() {
     scenario(async |s| check_survives_restarts(s, "majority").await);
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn quarantine_survives_restarts_in_a_chain() {
     scenario(async |s| check_survives_restarts(s, "chain").await);
 }
@@ -329,6 +334,7 @@ async fn check_survives_restarts(s: &Scenario, mode: &str) -> Result<()> {
 /// A fault of the program, not of the module. The cause may be gone after a restart, so the node ends first, and halts
 /// only if the same entry causes another panic.
 #[test]
+#[ignore = "a further case: make test-all"]
 fn node_halts_at_an_entry_that_panics_twice_and_continues_with_another_program() {
     scenario(async |s| {
         let mut cluster = s.blank_by("majority", "").await?;
@@ -354,6 +360,7 @@ fn node_halts_at_an_entry_that_panics_twice_and_continues_with_another_program()
 
 /// If the log is purged, the replica takes an image from a peer, and none with the wrong state.
 #[test]
+#[ignore = "a further case: make test-all"]
 fn images_of_a_diverging_state_are_discarded() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {

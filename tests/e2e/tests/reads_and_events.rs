@@ -63,6 +63,7 @@ async fn next_result(results: &mut Streaming<WatchResponse>) -> Result<(u64, Vec
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn live_query_never_goes_back_in_time_when_its_watcher_moves() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -130,6 +131,7 @@ fn live_query_with_parts_follows_its_part_its_session_and_the_limits() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn session_read_waits_for_its_index_and_local_read_does_not() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
@@ -177,6 +179,7 @@ fn session_read_waits_for_its_index_and_local_read_does_not() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn queries_of_one_stream_are_answered_independently() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -246,6 +249,7 @@ fn queries_of_one_stream_are_answered_independently() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn concurrent_queries_are_answered_independently() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("echo")).await?;
@@ -276,6 +280,7 @@ fn concurrent_queries_are_answered_independently() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn index_cursor_or_session_of_another_lineage_is_refused() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -309,6 +314,7 @@ fn counters(after: Option<WireCursor>) -> SubscribeRequest {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn every_replica_sends_the_same_events_in_order_and_progress() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -409,6 +415,7 @@ fn subscription_survives_killed_nodes_without_gaps_or_duplicates() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn cursor_before_the_retained_events_is_expired_at_every_node() {
     scenario(async |s| {
         let cluster = s.cluster_with(3, &module("counter"), &["--retained-push-bytes", "1000"]).await?;
@@ -449,6 +456,21 @@ fn cursor_before_the_retained_events_is_expired_at_every_node() {
 }
 
 #[test]
+fn listen_prints_the_events_after_a_cursor() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("counter")).await?;
+        let session = cluster.client()?.open_session(None).await?;
+        let first = session.execute("add x 1").await?.log_index;
+        session.execute("add x 2").await?;
+        let after = format!("{}/{}/0", cluster.status(0).await?.lineage, first.0);
+        let printed = cluster.replicator(&["listen", "counters", "--after", &after, "--count", "1"]).await?.exits(0)?;
+        ensure!(printed.stdout.trim_end().ends_with("x 3") && printed.stdout.lines().count() == 1, "{printed:?}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "a further case: make test-all"]
 fn subscription_needs_a_known_session_or_topic() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -479,6 +501,7 @@ fn chat_answer(response: &[u8]) -> Result<chat::chat_response::Result> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn chat_state_survives_a_restart() {
     use chat::{chat_request::Action, chat_response::Result as Answer};
     scenario(async |s| {
@@ -512,6 +535,7 @@ fn chat_state_survives_a_restart() {
 /// Regression test: a primary that resumed its term after a restart would answer reads at the term's first index,
 /// before it had applied the later entries.
 #[test]
+#[ignore = "a further case: make test-all"]
 fn linearizable_read_after_a_restart_sees_all_acknowledged_writes() {
     scenario(async |s| {
         for nodes in [1, 3] {

@@ -128,6 +128,7 @@ fn cluster_recovers_from_one_disk_after_losing_its_majority() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn chain_recovers_from_a_member_without_its_configuration_group() {
     scenario(async |s| {
         let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
@@ -246,6 +247,7 @@ fn chain_recovers_from_a_member_of_an_earlier_epoch() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn recovered_folder_can_be_recovered_again() {
     scenario(async |s| {
         for chain in [false, true] {

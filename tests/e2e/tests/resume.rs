@@ -76,6 +76,7 @@ async fn wipe(cluster: &mut Cluster, replica: usize, index: u64) -> Result<()> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn subscriber_resumes_at_a_node_restored_from_an_image() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -155,6 +156,7 @@ fn node_restored_from_an_image_retains_the_same_events() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn new_subscriber_at_a_lagging_node_gets_no_earlier_events() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {

@@ -143,6 +143,7 @@ fn calls_over_http_are_executed_once() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn query_is_live_for_whoever_wants_events() {
     scenario(async |s| {
         let mut cluster = hall(s, "").await?;
@@ -166,6 +167,7 @@ fn query_is_live_for_whoever_wants_events() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn timer_releases_an_unpaid_seat_once_despite_failover() {
     scenario(async |s| {
         // In UTF-16, as PowerShell writes it.
@@ -222,6 +224,7 @@ fn committed_asynchronous_client_is_what_the_program_generates() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn answered_http_calls_make_room_for_a_long_reply_and_delay_no_later_call() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("workload")).await?;

@@ -68,6 +68,7 @@ fn unknown(session: &Bytes) -> Bytes {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn repeated_request_returns_the_stored_outcome_at_every_node() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;
@@ -97,6 +98,7 @@ fn repeated_request_returns_the_stored_outcome_at_every_node() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn sequence_gap_has_no_effect_and_resending_in_order_succeeds() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -122,6 +124,7 @@ fn sequence_gap_has_no_effect_and_resending_in_order_succeeds() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn stale_and_reused_sequence_numbers_are_refused_without_effect() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -147,6 +150,7 @@ fn stale_and_reused_sequence_numbers_are_refused_without_effect() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn unknown_or_closed_session_is_expired_and_not_created() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -178,6 +182,7 @@ fn unknown_or_closed_session_is_expired_and_not_created() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn full_window_refuses_until_outcomes_are_acknowledged() {
     scenario(async |s| {
         let cluster = s.cluster_with(3, &module("counter"), &["--session-window", "4"]).await?;
@@ -199,6 +204,7 @@ fn full_window_refuses_until_outcomes_are_acknowledged() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn sessions_beyond_the_limit_are_refused_until_one_is_closed() {
     scenario(async |s| {
         let cluster = s.cluster_with(3, &module("counter"), &["--sessions", "2"]).await?;
@@ -215,6 +221,7 @@ fn sessions_beyond_the_limit_are_refused_until_one_is_closed() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn concurrent_copies_of_a_request_execute_once_with_equal_answers() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -244,6 +251,7 @@ fn concurrent_copies_of_a_request_execute_once_with_equal_answers() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn malformed_requests_are_refused_at_every_node() {
     scenario(async |s| {
         let cluster = s.cluster_with(3, &module("counter"), &["--request-bytes", "1000"]).await?;
@@ -353,6 +361,7 @@ fn stream_of_thousands_of_requests_executes_in_order_at_any_node() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn refusals_in_a_stream_do_not_affect_other_results() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;
@@ -386,6 +395,7 @@ fn refusals_in_a_stream_do_not_affect_other_results() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn broken_stream_resumes_at_another_node_without_duplicates() {
     scenario(async |s| {
         const FIRST: u64 = 1_500;

@@ -189,6 +189,7 @@ fn append(number: u64) -> String {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn journal_restored_as_it_was_before_a_mistake_is_complete_and_continues() {
     scenario(async |s| {
         for mode in s.one_of(MODES) {
@@ -290,6 +291,7 @@ fn restored_chat_keeps_messages_and_requires_a_new_login() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn original_and_restored_clusters_refuse_each_other() {
     scenario(async |s| {
         let mut old = cluster(s, "majority", "counter").await?;
@@ -413,6 +415,7 @@ fn flip(file: &Path, at: u64) -> Result<()> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn invalid_restore_arguments_are_refused_without_changes() {
     scenario(async |s| {
         let mut old = cluster(s, "chain", "counter").await?;
@@ -514,6 +517,7 @@ fn invalid_restore_arguments_are_refused_without_changes() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn client_of_the_original_cluster_gets_a_lineage_error_and_restarts() {
     scenario(async |s| {
         let old = cluster(s, "majority", "counter").await?;
@@ -549,6 +553,7 @@ fn client_of_the_original_cluster_gets_a_lineage_error_and_restarts() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn interrupted_save_leaves_no_file() {
     scenario(async |s| {
         let settings = "mode = \"majority\"\n[images]\ntransfer_bytes_per_sec = 10000\n";

@@ -5,7 +5,9 @@ mod access;
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, CommandOutput, Scenario, find_program, module, replicator, run, run_with, scenario};
+use replicator_tests::{
+    Cluster, CommandOutput, Scenario, find_program, module, replicator, run, run_with, scenario, source,
+};
 use serde_json::{Value, json};
 
 const PEOPLE: &str =
@@ -28,6 +30,7 @@ async fn sqlite3(file: &str, statements: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn module_without_tables_gets_no_sql() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("counter")).await?;
@@ -42,6 +45,29 @@ fn module_without_tables_gets_no_sql() {
         for command in commands {
             cluster.replicator(command).await?.exits(2)?.complains_of(&["has no tables"])?;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn csv_is_imported_completely_or_not_at_all_and_exported_again() {
+    scenario(async |s| {
+        // A service in TypeScript has tables, and shares its compiled code with the other tests of `make test`.
+        let cluster = s.cluster(1, &source().join("statemachine/typescript/tests/app.ts")).await?;
+        sql(&cluster, &["--write", PEOPLE]).await?.exits(0)?;
+        let import = async |content: &str| {
+            cluster.replicator(&["import", &s.file("people.csv", content)?.display().to_string()]).await
+        };
+        let good = "name,zip,debt\nZoë,007,1.5\nAnn,8001,0\n";
+        let refused = import(&format!("{good}Ann,1,1\n")).await?;
+        refused.exits(1)?.complains_of(&["nothing was imported", "line 4: UNIQUE"])?;
+        ensure!(rows(&cluster, &["select count(*) from people"]).await? == json!([[0]]), "a part was imported");
+
+        import(good).await?.exits(0)?;
+        let found = rows(&cluster, &["select name, zip, owes from people order by id"]).await?;
+        ensure!(found == json!([["Zoë", "007", 1], ["Ann", "8001", 0]]), "{found}");
+        let exported = cluster.replicator(&["export", "people"]).await?.exits(0)?.stdout;
+        ensure!(exported.lines().count() == 2 && exported.contains("\"007\""), "{exported}");
         Ok(())
     });
 }

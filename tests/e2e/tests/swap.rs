@@ -214,6 +214,7 @@ fn module_is_replaced_and_rolled_back_under_load() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn failed_activation_keeps_the_active_module_and_says_why() {
     scenario(async |s| {
         s.may_take(2);
@@ -254,6 +255,7 @@ fn failed_activation_keeps_the_active_module_and_says_why() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn shop_that_fills_most_of_its_memory_is_swapped_and_a_refusal_is_not_logged() {
     scenario(async |s| {
         let limits = ["--memory-pages", "160", "--snapshot-fuel", "10000", "--restore-fuel", "10000"];
@@ -288,6 +290,7 @@ fn shop_that_fills_most_of_its_memory_is_swapped_and_a_refusal_is_not_logged() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn invalid_or_damaged_modules_are_not_stored() {
     scenario(async |s| {
         let cluster = cluster(s, "majority", "").await?;

@@ -73,6 +73,7 @@ fn certificate_role_limits_the_callable_methods() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn token_has_the_rights_of_its_certificate() {
     scenario(async |s| {
         let cluster = certified(s, "majority").await?;
@@ -107,6 +108,7 @@ fn token_has_the_rights_of_its_certificate() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn chat_login_remembers_its_certificate() {
     scenario(async |s| {
         let mut cluster = s.prepare(1).await?;
@@ -128,6 +130,7 @@ fn chat_login_remembers_its_certificate() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn nodes_accept_only_nodes_of_their_cluster() {
     scenario(async |s| {
         for mode in MODES {

@@ -404,6 +404,7 @@ fn bench_replay_applies_the_whole_log_and_soak_limits_disk_usage() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn impossible_arguments_are_refused_with_a_reason() {
     scenario(async |s| {
         let settings = s.file("more.toml", b"\xff\xfex\0=\x001\0")?.display().to_string();

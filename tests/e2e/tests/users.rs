@@ -237,6 +237,7 @@ fn each_browser_and_each_login_is_a_user() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn the_public_calls_methods_and_nothing_else() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(1, 0, "public = true\npublic_calls_per_sec = 3\n").await?;
@@ -275,6 +276,7 @@ fn the_public_calls_methods_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn a_proxy_gives_the_public_no_access_to_the_log() {
     scenario(async |s| {
         let settings = "public = true\ntrusted_proxies = [\"127.0.0.2\"]\n";
@@ -329,6 +331,7 @@ fn a_proxy_gives_the_public_no_access_to_the_log() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn logins_end_when_their_provider_is_removed_or_gets_stricter_rules() {
     scenario(async |s| {
         let (kept, removed, stricter) = (Provider::start().await?, Provider::start().await?, Provider::start().await?);

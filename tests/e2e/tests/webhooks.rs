@@ -134,6 +134,7 @@ fn signature_admits_a_webhook_to_a_private_application_and_stays_out_of_the_log(
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn public_application_takes_unsigned_webhooks_only_where_it_says_so() {
     scenario(async |s| {
         let cluster =

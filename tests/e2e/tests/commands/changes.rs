@@ -11,6 +11,7 @@ async fn changes(cluster: &Cluster) -> Result<Vec<Value>> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn changes_by_operators_and_elections_are_listed_with_names() {
     scenario(async |s| {
         let mut cluster = s.prepare(3).await?;

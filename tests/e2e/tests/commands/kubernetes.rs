@@ -96,6 +96,7 @@ impl<'a> StatefulSet<'a> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn scaling_a_stateful_set_adds_and_removes_members() {
     scenario(async |s| {
         let set = StatefulSet::new(s)?;

@@ -26,6 +26,7 @@ async fn check_writes(cluster: &Cluster, deadline_s: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn status_fails_while_a_chain_is_too_short() {
     scenario(async |s| {
         let mut cluster = s.prepare_with(2, 1, "mode = \"chain\"\n[chain]\nleast_length = 2\n").await?;
@@ -42,6 +43,7 @@ fn status_fails_while_a_chain_is_too_short() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn status_fails_while_sessions_or_memory_are_used_up() {
     scenario(async |s| {
         let cluster = s.cluster_with(1, &module("blocks"), &["--sessions", "2", "--memory-pages", "64"]).await?;

@@ -5,6 +5,7 @@ use replicator_tests::{module, scenario};
 use serde_json::json;
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn text_of_users_is_escaped_in_answers_errors_and_lists() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("hall")).await?;
@@ -26,6 +27,7 @@ fn text_of_users_is_escaped_in_answers_errors_and_lists() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn requests_are_listed_under_the_account_that_the_service_has_seen() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("auction")).await?;

@@ -54,6 +54,7 @@ impl Drop for Watch {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn status_watch_shows_rates_and_dead_nodes_and_exits_on_interrupt() {
     scenario(async |s| {
         let mut cluster = s.cluster(3, &module("counter")).await?;

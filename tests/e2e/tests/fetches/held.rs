@@ -11,6 +11,7 @@ use crate::backups::{
 };
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn held_requests_outlast_an_image_and_a_failover() {
     scenario(async |s| {
         let (server, store) = (TicketServer::start().await?, TestStore::new(s, Kind::Folder).await?);

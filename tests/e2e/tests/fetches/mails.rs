@@ -73,6 +73,7 @@ async fn serve(mut stream: TcpStream, inbox: watch::Sender<Inbox>) -> Result<()>
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn mails_to_a_limited_host_survive_two_failovers() {
     scenario(async |s| {
         let count: usize = env::var(MAILS).map_or(Ok(120), |count| count.parse())?;

@@ -34,6 +34,41 @@ async fn json_of(cluster: &Cluster, line: &str) -> Result<Value> {
 }
 
 #[test]
+fn waiting_run_outlasts_a_crash_and_executes_each_step_once() {
+    scenario(async |s| {
+        let app = Folder::new(s, "steps").await?;
+        let code = r#"import { request, service, signal, sql, t, workflow } from "replicator";
+            const go = signal("go", t.int);
+            const add = (amount: number) => sql`update counter set value = value + ${amount} returning value`.one(t.int);
+            const job = workflow({}, t.int, async (cx) => {
+              add(100);
+              await cx.sleep(1);
+              add(20);
+              return add(await cx.waitFor(go));
+            });
+            const begin = request({ id: t.string }, (cx, { id }) => void cx.start(job, {}, { id }));
+            const tell = request({ id: t.string }, (cx, { id }) => void cx.signal(id, go, 3));
+            export default service({ app: "steps", methods: { begin, tell }, workflows: { job } });"#;
+        let mut cluster = s.cluster(1, Path::new(&build(&app, "steps", code).await?)).await?;
+        command(&cluster, "call begin a").await?.exits(0)?;
+        let runs = json_of(&cluster, "workflows").await?;
+        ensure!(runs["waiting"] == 1 && runs["runs"][0]["id"] == "a", "{runs}");
+
+        cluster[0].kill()?;
+        cluster.restart(0).await?;
+        command(&cluster, "call tell a").await?.exits(0)?;
+        let run = wait_until("the run has a result", async || {
+            let run = json_of(&cluster, "workflows --show a").await?;
+            ensure!(run["result"].is_string(), "{run}");
+            Ok(run)
+        })
+        .await?;
+        ensure!(run["result"] == "123", "a step was lost or repeated: {run}");
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
 fn runs_behave_as_in_node_js() {
     scenario(async |s| {
