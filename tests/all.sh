@@ -29,22 +29,28 @@ step_components() { # All other ignored tests without a cluster. They need root,
   "${test[@]}" "${searches[@]}" --test seeds -- --ignored --list | sed -n 's/\(.*\): test$/--skip \1/p' |
     xargs "${test[@]}" --exclude replicator-tests --tests -- --ignored --skip ::child_
 }
-step_clusters() { # End-to-end tests that need browsers, proxies or other languages, or take long.
-  tests/precompile.sh "$target"/modules/{shop-tables,bank}.wasm statemachine/typescript/tests/app.ts || return
-  RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored --skip={cuts,power,disks,transfer,street}::
+# Prints the long tests of `torture` and `bench` that other values of CHOICE run: two thirds of them. Each of them keeps
+# all other clusters waiting.
+tests_of_other_turns() {
+  "${test[@]}" --test end_to_end -- --ignored --list torture::torture_ torture::bench_ |
+    awk -v turn=$((CHOICE % 3)) 'sub(/: test$/, "") && count++ % 3 != turn'
+}
+step_clusters() { # All other end-to-end tests: further cases, and those that need browsers, proxies or other languages.
+  local others
+  tests/precompile.sh "$target"/modules/{chat,chat-v1,auction,hall,mailer,shop,tally,shop-tables,bank}.wasm \
+    statemachine/typescript/tests/app.ts || return
+  others=$(tests_of_other_turns) && [ -n "$others" ] || return
+  printf 'Left to other values of CHOICE: %s\n' $others
+  RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored \
+    --skip={cuts,power,disks,transfer,street}:: $(printf -- '--skip=%s ' $others)
 }
 step_judge() { # TypeScript gives the same results in a module as with tsc and Node.js. Shares the cache of the clusters.
   CACHE_DIRECTORY=${CACHE_DIRECTORY:-$PWD/target/tmp/cache} node tests/typescript/judge/judge.mjs
 }
 step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
-step_torture() {
-  local modes=(majority chain) status
-  # Far nodes and full disks make a run wait, so two run side by side.
-  "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[1 - CHOICE % 2]}" --wipe --full-disk &
-  "$release/replicator" torture --seed "$CHOICE" --rounds 10 --mode "${modes[CHOICE % 2]}" --swap --limits &&
-    "$release/replicator" torture --seed "$CHOICE" --rounds 5 --mode "${modes[CHOICE % 2]}" --tables --swap
-  status=$?
-  wait $! && return "$status"
+step_torture() { # One of three long runs, in one of both modes.
+  local modes=(majority chain) runs=("--rounds 10 --wipe --full-disk" "--rounds 10 --swap --limits" "--rounds 5 --tables --swap")
+  "$release/replicator" torture --seed "$CHOICE" --mode "${modes[CHOICE % 2]}" ${runs[CHOICE % 3]}
 }
 step_fuzz() { FUZZ_TARGET=loader FUZZ_CASES=300 "${test[@]}" --test fuzz; }
 step_simulation() {

@@ -38,11 +38,12 @@ missing() {
   esac
 }
 
-run() { # run PROGRAM MODULE: runs the program's ignored tests in this module that match TEST. An empty MODULE means all
+# run PROGRAM MODULE [THREADS]: runs the program's ignored tests in this module that match TEST. An empty MODULE means all.
+run() {
   # Build with --workspace, like `make test`. With --package, dependencies would be compiled again with other features.
   local names test=("${CARGO:-cargo}" test --locked --workspace --test "$1" -- --ignored)
   names=$("${test[@]}" --list | sed -nE "/^$2.*${TEST:-}/s/: test$//p") || return
-  [ -z "$names" ] || "${test[@]}" --nocapture --test-threads 1 --exact $names
+  [ -z "$names" ] || "${test[@]}" --show-output --test-threads "${3:-1}" --exact $names
 }
 
 failed=()
@@ -55,14 +56,16 @@ for kind in "$@"; do
   fi
   began=$SECONDS
   case $kind in
-    cuts) run end_to_end cuts:: ;;
+    # Tests of cuts mostly wait, and each has its own table in the packet filter. Tests with mounted disks run one at a
+    # time: a process that one test starts could briefly hold a file of another test's disk, which then can't be unmounted.
+    cuts) run end_to_end cuts:: "$(nproc)" ;;
     power) run mounted "" && run end_to_end power:: ;;
     disks) run end_to_end disks:: ;;
     transfers)
       # Cuts transfers at every byte, and flips every bit of a log. `make test` uses only some of these places.
       CUT_EVERY=${CUT_EVERY:-1} ${CARGO:-cargo} test --locked --workspace --lib --test storage -- --nocapture \
         transfer_cut transfer_interrupted flipped_bit && run end_to_end transfer:: ;;
-    # `make test` runs most of these tests in one replication mode or order.
+    # Otherwise most of these tests run in one replication mode or order.
     modes) MODES=all ${CARGO:-cargo} test --locked --workspace --test end_to_end -- --include-ignored \
       chain:: damage:: images:: quarantine:: resume:: snapshots:: swap:: ;;
   esac || failed+=("$kind")

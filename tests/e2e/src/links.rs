@@ -118,7 +118,8 @@ fn remove_stale_tables() -> Result<()> {
     for name in names {
         let owner = name.strip_prefix(TABLES).and_then(|rest| rest.split('_').next()?.parse::<u32>().ok());
         if owner.is_some_and(|pid| !fs::exists(format!("/proc/{pid}")).unwrap_or(true)) {
-            nft(&format!("delete table inet {name}\n"))?;
+            // Another test may have deleted the table meanwhile, and only one that exists can be deleted.
+            nft(&format!("add table inet {name}\ndelete table inet {name}\n"))?;
         }
     }
     Ok(())
