@@ -52,7 +52,7 @@ pub use recording::Recording;
 pub use rehearsal::{Rehearsal, rehearse};
 pub use replay::{Progress, Replay};
 pub use service_call::ServiceCall;
-pub use shown::ShownCall;
+pub use shown::{ShownCall, ShownEntry};
 pub use state::{
     Collection, IS_CONTENTLESS, Loss, LossKind, Losses, ModuleState, Packed, ReadableState, StateDifference,
     StateDifferences, Table, quoted,

@@ -13,12 +13,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use replicator_machine::{ActivationRefusal, AppliedEntry, Command, Entry, Machine, Outcome};
+use replicator_machine::{ActivationRefusal, AppliedEntry, Command, Entry, Machine, Outcome, Presenter};
 use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{
-    DearestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences, StrandedRuns,
-    Tally, client_response, history::first_entry, rehearsal::take_over, replay::READ_BYTES_MAX, spool::Spool,
+    DearestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, ShownEntry, StateDifferences,
+    StrandedRuns, Tally, client_response, history::first_entry, rehearsal::take_over, replay::READ_BYTES_MAX,
+    spool::Spool, state::active_module,
 };
 
 /// From this size of the state on, the new module takes it over a second time only if that can show something new.
@@ -156,6 +157,8 @@ pub struct ModuleComparison {
     /// How many calls trapped, with the old and the new module.
     pub traps: (u64, u64),
     pub differences: Differences,
+    /// Each of the [examples](Differences::examples), as the old and the new module show it.
+    pub shown_examples: Vec<[ShownEntry; 2]>,
     pub states: StateComparison,
     /// The differences between the two states at the end, from the one that the new module has taken over. None if they
     /// are equal, or not [readable](ModuleState::readable).
@@ -304,6 +307,13 @@ impl NewMachine {
         notes: Vec<String>,
     ) -> Result<ModuleComparison, OfflineError> {
         let (old_stats, new_stats) = (old.stats(), self.machine.stats());
+        let mut old_presenter = Presenter::new(active_module(&old, modules)?);
+        let mut new_presenter = Presenter::new(active_module(&self.machine, modules)?);
+        let shown_examples = self.differences.examples().iter().map(|DifferingEntry { entry, old, new, .. }| {
+            Ok([ShownEntry::new(&mut old_presenter, entry, old)?, ShownEntry::new(&mut new_presenter, entry, new)?])
+        });
+        let shown_examples = shown_examples.collect::<Result<_, OfflineError>>()?;
+        drop((old_presenter, new_presenter));
         let mut compared = ModuleComparison {
             from: self.from,
             to: old.applied().unwrap_or_default(),
@@ -313,6 +323,7 @@ impl NewMachine {
             tally: self.tally,
             traps: (old_stats.traps - self.traps, new_stats.traps),
             differences: self.differences,
+            shown_examples,
             states: StateComparison::Equal { bytes: 0 },
             state_differences: None,
             losses: Losses::default(),

@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use replicator_machine::{Machine, ModuleSource, Presenter, RequestResult, Shown};
+use replicator_machine::{
+    AppliedEntry, Command, Entry, Machine, ModuleSource, Outcome, Presenter, RequestResult, Shown,
+};
 use replicator_types::SessionId;
 use serde_json::{Value, json};
 
@@ -16,6 +18,43 @@ pub struct ShownCall {
     /// None if the call has no answer, or the module doesn't show it.
     pub answer: Option<Bytes>,
     pub events: Vec<Bytes>,
+}
+
+/// A log entry and its result, for people. The request, the answer and the pushes are JSON wherever the module can show
+/// its bytes, and unchanged elsewhere.
+#[derive(Debug, Clone)]
+pub struct ShownEntry {
+    pub entry: Entry,
+    pub applied: AppliedEntry,
+}
+
+impl ShownEntry {
+    /// Asks `presenter`, which has the module that has given the result `applied`.
+    pub(crate) fn new(presenter: &mut Presenter, entry: &Entry, applied: &AppliedEntry) -> Result<Self, OfflineError> {
+        let mut shown = Self { entry: entry.clone(), applied: applied.clone() };
+        if let Command::Request { request, .. } | Command::UserRequest { request, .. } = &mut shown.entry.command {
+            if let Outcome::Executed { result, .. } = &mut shown.applied.outcome
+                && let Ok(answer) = client_response(result)
+                && let Some(json) = show(presenter, Shown::Answer { request, answer })?
+            {
+                *result = RequestResult::Reply(json);
+            }
+            if let Some(json) = show(presenter, Shown::Request(request))? {
+                *request = json;
+            }
+        }
+        for push in &mut shown.applied.pushes {
+            if let Some(json) = show(presenter, Shown::Event(&push.payload))? {
+                push.payload = json;
+            }
+        }
+        Ok(shown)
+    }
+}
+
+/// Returns the module's JSON for `bytes`, or None if the module can't show them.
+fn show(presenter: &mut Presenter, bytes: Shown<'_>) -> Result<Option<Bytes>, OfflineError> {
+    Ok(presenter.show(bytes).map_err(OfflineError::Query)?.map(Bytes::from))
 }
 
 /// Asks the active module to show its calls, and remembers to whom its sessions belong.
@@ -39,8 +78,7 @@ impl CallPresenter {
             Some(presenter) => presenter,
             none => none.insert(Presenter::new(active_module(machine, modules)?)),
         };
-        let mut show =
-            |shown| Ok::<_, OfflineError>(presenter.show(shown).map_err(OfflineError::Query)?.map(Bytes::from));
+        let mut show = |bytes| show(presenter, bytes);
         let Some(request) = show(Shown::Request(&call.request))? else { return Ok(()) };
         let answer = call.result.as_ref().ok().and_then(|result| client_response(result).ok());
         let answer = answer.map(|answer| show(Shown::Answer { request: &call.request, answer })).transpose()?.flatten();

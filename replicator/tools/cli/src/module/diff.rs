@@ -10,7 +10,7 @@ use std::{
 use clap::Args;
 use replicator_machine::keep_memory_once;
 use replicator_offline::{
-    DearestCall, History,
+    DearestCall, History, ShownEntry,
     module_comparison::{DifferenceKind, DifferingEntry, ModuleComparison, StateComparison, compare_modules},
 };
 use replicator_types::LogIndex;
@@ -25,7 +25,7 @@ use crate::{
     output::{self, Format},
     replay::{
         self,
-        examples::{entry_text, outcome_json, outcome_text, preview},
+        examples::{comparison_text, entry_text, outcome_json, preview},
         source::{Source, on_machine_thread},
         state::{counts, rate, tally_json},
     },
@@ -175,11 +175,18 @@ state:   {state}
         traps.1,
         rate(tally.requests(), took)
     );
-    for DifferingEntry { kind, position, entry, old, new } in differences.examples() {
-        text += &format!("\n{} at entry {position}: {}\n", kind.name(), entry_text(entry));
-        text += &format!("  active: {}\n  new:    {}\n", outcome_text(old), outcome_text(new));
+    for (example, shown) in differences.examples().iter().zip(&compared.shown_examples) {
+        let (kind, position) = (example.kind.name(), example.position);
+        text += &format!("\n{kind} at entry {position}: {}\n", example_entry_text(example, shown));
+        text += &comparison_text([&example.old, &example.new], shown.each_ref().map(|shown| &shown.applied));
     }
     text
+}
+
+/// Describes the entry of an example as the active module shows it. If that module doesn't know the request, the new
+/// one may.
+fn example_entry_text(example: &DifferingEntry, [active, new]: &[ShownEntry; 2]) -> String {
+    entry_text(if active.entry == example.entry { &new.entry } else { &active.entry })
 }
 
 pub(super) fn dearest_json(dearest: &DearestCall) -> Value {
@@ -192,14 +199,14 @@ fn compared_json(compared: &ModuleComparison, took: Duration) -> Value {
         compared;
     let counts: serde_json::Map<String, Value> =
         DifferenceKind::ALL.into_iter().map(|kind| (kind.name().to_owned(), differences.count(kind).into())).collect();
-    let example = |example: &DifferingEntry| {
+    let example = |(example, shown): (&DifferingEntry, &[ShownEntry; 2])| {
         json!({
             "kind": example.kind.name(),
             "log_index": example.position.index.0,
             "epoch": example.position.epoch.0,
-            "entry": entry_text(&example.entry),
-            "active": outcome_json(&example.old),
-            "new": outcome_json(&example.new),
+            "entry": example_entry_text(example, shown),
+            "active": outcome_json(&example.old, &shown[0].applied),
+            "new": outcome_json(&example.new, &shown[1].applied),
         })
     };
     json!({
@@ -211,7 +218,7 @@ fn compared_json(compared: &ModuleComparison, took: Duration) -> Value {
         "applied": tally_json(tally),
         "differing": differences.total(),
         "differences": counts,
-        "examples": differences.examples().iter().map(example).collect::<Vec<_>>(),
+        "examples": differences.examples().iter().zip(&compared.shown_examples).map(example).collect::<Vec<_>>(),
         "state": match states {
             StateComparison::Equal { bytes } => json!({ "equal": true, "bytes": bytes }),
             StateComparison::Differ { old_bytes, new_bytes, at } => {

@@ -1,5 +1,7 @@
 //! Formats entries, outcomes and pushes briefly, for comparisons.
 
+use std::iter;
+
 use replicator_machine::{AppliedEntry, Command, Entry, Outcome};
 use replicator_offline::client_response;
 use serde_json::{Value, json};
@@ -12,6 +14,10 @@ use crate::{
 
 /// How many bytes of a request, response or push are shown.
 const SHOWN_BYTES: usize = 96;
+/// How many pushes of an entry are shown as text.
+const SHOWN_PUSHES: usize = 4;
+/// How many equal bytes are shown before the first difference of two long values.
+const CONTEXT_BYTES: usize = 32;
 
 /// Formats bytes as text if that is readable, or else as hexadecimal digits. Long values are cut.
 pub(crate) fn preview(bytes: &[u8]) -> String {
@@ -26,10 +32,11 @@ pub(crate) fn preview(bytes: &[u8]) -> String {
     }
 }
 
-/// Describes a log entry on one line: when it was written, and who has asked for what. Long requests are cut.
+/// Describes a log entry on one line: when it was written, the user if the node knows one, and the request. Long
+/// requests are cut.
 pub(crate) fn entry_text(entry: &Entry) -> String {
     let told = match &entry.command {
-        Command::Request { request, .. } => format!("an anonymous caller: {}", request_text(request)),
+        Command::Request { request, .. } => request_text(request),
         Command::UserRequest { user, request, .. } => {
             format!("{}: {}", output::escape(user.as_str()), request_text(request))
         }
@@ -51,27 +58,73 @@ pub(crate) fn outcome_text(applied: &AppliedEntry) -> String {
     let pushes = applied
         .pushes
         .iter()
-        .take(4)
-        .map(|push| format!("; push to {}: {}", output::hex(&push.to), preview(&push.payload)));
+        .take(SHOWN_PUSHES)
+        .map(|push| format!("; push to {}: {}", output::hex(&push.to[..4]), preview(&push.payload)));
     let more = match applied.pushes.len() {
-        0..=4 => String::new(),
-        many => format!("; {} more pushes", many - 4),
+        0..=SHOWN_PUSHES => String::new(),
+        many => format!("; {} more pushes", many - SHOWN_PUSHES),
     };
     outcome + &pushes.collect::<String>() + &more
 }
 
-pub(crate) fn outcome_json(applied: &AppliedEntry) -> Value {
-    let pushes = applied.pushes.iter().map(|push| {
-        json!({ "to": output::hex(&push.to), "text": preview(&push.payload), "hex": output::hex(cut(&push.payload)) })
+/// Describes two differing results of an entry, each on a line. `shown` has the `results` as their modules show them.
+/// If these lines leave out the first difference, more lines show it.
+pub(crate) fn comparison_text(results: [&AppliedEntry; 2], shown: [&AppliedEntry; 2]) -> String {
+    let lines = |[active, new]: [String; 2]| format!("  active: {active}\n  new:    {new}\n");
+    let texts = shown.map(outcome_text);
+    let hidden = match first_differing_part(shown) {
+        Some((part, [active, new])) if part <= SHOWN_PUSHES && cut(active) != cut(new) => None,
+        Some((part, values)) => Some((format!("they first differ in {}", part_name(part)), values)),
+        None if texts[0] != texts[1] => None,
+        None => first_differing_part(results).map(|(part, values)| {
+            (format!("they differ in bytes of {} that the modules don't show", part_name(part)), values)
+        }),
+    };
+    let hidden = hidden.map(|(place, values)| format!("  {place}:\n{}", lines(excerpts(values))));
+    lines(texts) + &hidden.unwrap_or_default()
+}
+
+/// Finds the first part that both results have, but with different bytes. Part 0 is the response, and the pushes
+/// follow it.
+fn first_differing_part(results: [&AppliedEntry; 2]) -> Option<(usize, [&[u8]; 2])> {
+    let [active, new] = results
+        .map(|applied| iter::once(response(applied)).chain(applied.pushes.iter().map(|push| Some(&push.payload[..]))));
+    active.zip(new).enumerate().find_map(|(part, (active, new))| (active != new).then_some((part, [active?, new?])))
+}
+
+fn part_name(part: usize) -> String {
+    if part == 0 { "the response".to_owned() } else { format!("push {part}") }
+}
+
+/// Formats two values from shortly before their first difference on.
+fn excerpts(values: [&[u8]; 2]) -> [String; 2] {
+    let equal = values[0].iter().zip(values[1]).take_while(|(active, new)| active == new).count();
+    let start = equal.saturating_sub(CONTEXT_BYTES);
+    let start = std::str::from_utf8(values[0]).map_or(start, |text| text.floor_char_boundary(start));
+    values.map(|value| format!("{}{}", if start > 0 { "…" } else { "" }, preview(&value[start..])))
+}
+
+/// The response that the client gets. None after a trap or a refusal, and for entries that aren't requests.
+fn response(applied: &AppliedEntry) -> Option<&[u8]> {
+    match &applied.outcome {
+        Outcome::Executed { result, .. } => client_response(result).ok(),
+        _ => None,
+    }
+}
+
+/// Describes the result `applied` for programs. The texts are from `shown`, the same result as the module shows it.
+pub(crate) fn outcome_json(applied: &AppliedEntry, shown: &AppliedEntry) -> Value {
+    let pushes = applied.pushes.iter().zip(&shown.pushes).map(|(push, shown)| {
+        json!({ "to": output::hex(&push.to), "text": preview(&shown.payload), "hex": output::hex(cut(&push.payload)) })
     });
     let pushes: Vec<Value> = pushes.take(16).collect();
     let mut json = match &applied.outcome {
         Outcome::Executed { result, .. } => match client_response(result) {
-            Ok(response) => json!({
+            Ok(bytes) => json!({
                 "kind": "response",
-                "text": preview(response),
-                "hex": output::hex(cut(response)),
-                "bytes": response.len(),
+                "text": preview(response(shown).unwrap_or(bytes)),
+                "hex": output::hex(cut(bytes)),
+                "bytes": bytes.len(),
             }),
             Err(trap) => json!({ "kind": "trap", "text": trap.to_string() }),
         },
@@ -85,4 +138,55 @@ pub(crate) fn outcome_json(applied: &AppliedEntry) -> Value {
 
 fn cut(bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.len().min(SHOWN_BYTES)]
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator_machine::{Push, RequestResult};
+    use replicator_types::{Digest, Position};
+
+    use super::*;
+
+    fn result(response: impl AsRef<[u8]>, pushes: &[&str]) -> AppliedEntry {
+        let result = RequestResult::Reply(response.as_ref().to_vec().into());
+        let pushes = pushes.iter().map(|text| Push { to: [1; 16], payload: text.as_bytes().to_vec().into() });
+        let outcome = Outcome::Executed { result, position: Position::default(), digest: Digest::default() };
+        AppliedEntry { pushes: pushes.collect(), ..outcome.into() }
+    }
+
+    /// The lines after the first two.
+    fn added_lines(results: [&AppliedEntry; 2], shown: [&AppliedEntry; 2]) -> Vec<String> {
+        comparison_text(results, shown).lines().skip(2).map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn visible_difference_takes_two_lines() {
+        let shown = [&result(r#"{"ok":1}"#, &["hi"]), &result(r#"{"error":"no"}"#, &[])];
+        let text = comparison_text([&result(b"\x08\x01", &["?"]), &result(b"\x08\x02", &[])], shown);
+        assert_eq!(text, "  active: 1; push to 01010101: hi\n  new:    refused: no\n");
+    }
+
+    #[test]
+    fn difference_after_the_cut_is_shown_from_a_whole_character_on() {
+        let long = |end: &str| result(format!("{}.{end}", "é".repeat(100)), &[]);
+        let results = [&long("old"), &long("new")];
+        let context = "é".repeat(16);
+        let (active, new) = (format!("  active: …{context}.old"), format!("  new:    …{context}.new"));
+        assert_eq!(added_lines(results, results), ["  they first differ in the response:", &active, &new]);
+    }
+
+    #[test]
+    fn difference_in_a_push_that_is_left_out_is_shown() {
+        let results = [&result("", &["a", "b", "c", "d", "old"]), &result("", &["a", "b", "c", "d", "new"])];
+        assert_eq!(added_lines(results, results), ["  they first differ in push 5:", "  active: old", "  new:    new"]);
+    }
+
+    #[test]
+    fn difference_that_the_modules_do_not_show_is_given_in_bytes() {
+        let shown = result(r#"{"ok":null}"#, &[]);
+        assert_eq!(
+            added_lines([&result(b"\x08\x01", &[]), &result(b"\x08\x02", &[])], [&shown; 2]),
+            ["  they differ in bytes of the response that the modules don't show:", "  active: 0801", "  new:    0802"]
+        );
+    }
 }

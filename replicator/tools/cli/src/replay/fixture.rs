@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use replicator_offline::{Fixture, Verified};
+use replicator_offline::{Fixture, ShownEntry, Verified};
 use replicator_types::LogIndex;
 use serde_json::json;
 
@@ -30,18 +30,19 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
         };
         Ok((verified, began.elapsed()))
     })?;
-    let Verified { tally, differing, first, digest, state_hash, .. } = &verified;
+    let Verified { tally, differing, first, first_shown, digest, state_hash, .. } = &verified;
+    let first = first.as_ref().zip(first_shown.as_ref());
     let json = json!({
         "cluster_id": fixture.tail().cluster.to_string(),
         "module_then": fixture.tail().description,
         "module_sha256_then": fixture.tail().module.to_string(),
         "equal": verified.is_equal(),
         "differing": differing,
-        "first": first.as_ref().map(|(position, entry, applied)| json!({
+        "first": first.map(|((position, _, applied), shown)| json!({
             "log_index": position.index.0,
             "epoch": position.epoch.0,
-            "entry": entry_text(entry),
-            "now": outcome_json(applied),
+            "entry": entry_text(&shown.entry),
+            "now": outcome_json(applied, &shown.applied),
         })),
         "log_index": last.0,
         "state_digest": digest.0.to_string(),
@@ -53,7 +54,7 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
     });
     output::print(args.cluster.output.output, json, || {
         let found = match first {
-            Some((position, entry, applied)) => {
+            Some(((position, ..), ShownEntry { entry, applied })) => {
                 let (entry, now) = (entry_text(entry), outcome_text(applied));
                 format!("first difference at entry {position}: {entry}\n  now: {now}")
             }
@@ -69,7 +70,7 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
             state::rate(tally.requests(), took)
         )
     })?;
-    if let Some((position, ..)) = first {
+    if let Some(((position, ..), _)) = first {
         return Err(Failure::Damage(anyhow!(
             "{differing} of {} entries have another result than in the recorded run; the first is {position}",
             tally.entries()
