@@ -38,7 +38,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=chat");
 
     let chat = protox::compile([root.join("chat/v1/chat.proto")], [&root])?;
-    tonic_prost_build::configure().build_client(false).build_server(false).compile_fds(chat)?;
+    // `chat --vote` describes answers by their fields. The module, which lacks the feature, needs no serde for that.
+    let serializable = r#"#[cfg_attr(feature = "grpc", derive(serde::Serialize), serde(rename_all = "snake_case"))]"#;
+    let build = tonic_prost_build::configure().build_client(false).build_server(false);
+    build.type_attribute(".", serializable).compile_fds(chat)?;
 
     if env::var_os("CARGO_FEATURE_GRPC").is_some() {
         let files = ["client", "admin"].map(|name| root.join(format!("replicator/v1/{name}.proto")));

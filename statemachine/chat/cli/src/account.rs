@@ -15,6 +15,7 @@ use replicator_terminal::Answer;
 
 use crate::{
     args::Global,
+    description::describe_answer,
     device::Device,
     failure::{explain, is_outcome_unknown, not_logged_in, refused, usage},
     forms,
@@ -295,7 +296,7 @@ pub(crate) async fn execute(
     let outcome = if global.vote {
         session.execute_vote(request).await.and_then(|vote| {
             global.votes.record(Vote::new(&vote, |executed| Answer {
-                text: in_words(&executed.response),
+                text: describe_answer(&executed.response),
                 log_index: executed.log_index.0,
                 digest: Some(executed.state_digest.to_string()),
             }));
@@ -313,14 +314,6 @@ pub(crate) fn answered(outcome: Result<Executed, Error>, account: &str) -> Resul
     Ok((answer(&executed.response, account)?, executed))
 }
 
-/// Describes an answer completely, so that `--vote` can show how answers differ.
-fn in_words(response: &[u8]) -> String {
-    match ChatResponse::decode(response) {
-        Ok(ChatResponse { result: Some(result) }) => format!("{result:?}"),
-        _ => format!("{} bytes that are no answer of chat", response.len()),
-    }
-}
-
 /// Executes a linearizable query, with `--vote` at every server.
 pub(crate) async fn query(
     global: &Global,
@@ -333,7 +326,7 @@ pub(crate) async fn query(
     let answered = if global.vote {
         client.query_vote(request, Consistency::Linearizable, session).await.and_then(|vote| {
             global.votes.record(Vote::new(&vote, |answer| Answer {
-                text: in_words(&answer.response),
+                text: describe_answer(&answer.response),
                 log_index: answer.log_index.0,
                 digest: None,
             }));

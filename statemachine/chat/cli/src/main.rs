@@ -7,6 +7,7 @@
 mod account;
 mod args;
 mod commands;
+mod description;
 mod device;
 mod failure;
 mod files;
