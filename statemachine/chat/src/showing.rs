@@ -1,5 +1,5 @@
-//! Translates requests, answers, events and records to JSON, for the console, `replicator log requests` and `replicator
-//! export`. Keys, signatures, secrets, session ids and the contents of files are left out.
+//! Translates requests, answers, events and records to JSON, for the console, and for `log requests`, `module diff` and
+//! `export` of `replicator`. Keys, signatures, secrets, session ids and the contents of files are left out.
 
 use prost::Message as _;
 use replicator_proto::chat::v1::{
@@ -109,18 +109,28 @@ fn event(event: Event) -> (&'static str, Value) {
     }
 }
 
+/// Shows who has written what, and the other content that a message may have.
 fn message(message: Message) -> Value {
-    fields!(message: id, from, text)
+    let mut extras = fields!(message: from_deleted, edited_us, mentions);
+    extras["reply_to"] = message.reply_to.map(|quote| quote.message_id).into();
+    extras["file"] = message.file.map(|file| file.name).into();
+    extras["reactions"] = message.reactions.into_iter().map(|it| fields!(it: from, reaction)).collect();
+    let mut shown = without_defaults(extras);
+    shown["id"] = message.id.into();
+    shown["from"] = message.from.into();
+    shown["text"] = message.text.into();
+    shown
 }
 
 fn settings(settings: Vec<Setting>) -> Value {
     settings.into_iter().map(|setting| (setting.key, setting.value)).collect()
 }
 
-/// Removes the fields that the caller hasn't set.
+/// Removes the fields that aren't set.
 fn without_defaults(mut object: Value) -> Value {
     if let Value::Object(fields) = &mut object {
-        fields.retain(|_, value| !(value.is_null() || *value == 0 || *value == ""));
+        let defaults = [json!(null), json!(0), json!(false), json!(""), json!([])];
+        fields.retain(|_, value| !defaults.contains(value));
     }
     object
 }

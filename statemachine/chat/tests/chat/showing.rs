@@ -2,7 +2,9 @@
 
 use chat_module::Chat;
 use prost::Message as _;
-use replicator_proto::chat::v1::{ChatRequest, Upload, chat_request::Action};
+use replicator_proto::chat::v1::{
+    ChatPush, ChatRequest, Message, Quote, Reaction, Upload, chat_push::Event, chat_request::Action,
+};
 use serde_json::{Value, json};
 use statemachine::{SessionId, Shown, StateMachine, testing::records};
 
@@ -43,6 +45,23 @@ fn calls_are_shown_without_signatures_and_contents() {
     let refused = call(ada, post(99, "anybody?", 0));
     assert_eq!(refused[0], json!({ "post": { "conversation": 99, "text": "anybody?" } }));
     assert!(refused[1]["error"].is_string(), "{refused:?}");
+}
+
+#[test]
+fn message_is_shown_with_the_other_content_that_it_has() {
+    let message = Message {
+        id: 2,
+        from: "ada".into(),
+        mentions: vec!["bob".into()],
+        reply_to: Some(Quote { message_id: 1, ..Quote::default() }),
+        reactions: vec![Reaction { from: "bob".into(), reaction: "ok".into() }],
+        ..Message::default()
+    };
+    let push = ChatPush { event: Some(Event::Updated(message)) }.encode_to_vec();
+    let reactions = json!([{ "from": "bob", "reaction": "ok" }]);
+    let expected =
+        json!({ "id": 2, "from": "ada", "text": "", "mentions": ["bob"], "reply_to": 1, "reactions": reactions });
+    assert_eq!(show(Shown::Event(&push)), json!({ "updated": expected }));
 }
 
 #[test]
