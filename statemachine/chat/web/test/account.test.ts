@@ -21,6 +21,7 @@ test("names of all devices are normalized alike", () => {
     ["\u212b", "\u00c5"],
     ["\ufb01", "\ufb01"],
     ["\u{1f980}", "\u{1f980}"],
+    ["\u2764\ufe0fsam", "\u2764sam"],
   ]) {
     equal(normalizedName(typed), expected);
   }
