@@ -65,7 +65,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target chat-modules small-modules test-modules modules page screenshots carried sqlite engine licenses build simulation demo test end-to-end-tests other-tests test-all street package released torture faults sim fuzz docs verify fix bench clean
+.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots carried sqlite engine licenses build simulation demo test end-to-end-tests other-tests test-all street package released torture faults sim fuzz docs check verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -83,8 +83,13 @@ target:
 
 # Link-time optimisation makes the embedded modules small. It is a compiler flag here: with a separate Cargo profile, all
 # build tools would be compiled a second time.
-chat-modules: target
-	$(call timed,chat modules,for chat in chat chat-v1; do $(call build_modules,$$chat,rustc,--crate-type cdylib -- -C lto=fat); done)
+build_chat = $(call timed,$(1).wasm,$(call build_modules,$(1),rustc,--crate-type cdylib -- -C lto=fat))
+
+chat-module: target ## Build only the chat, as target/modules/chat.wasm
+	$(call build_chat,chat)
+
+chat-modules: chat-module ## Also build its first version, target/modules/chat-v1.wasm, to try a swap
+	$(call build_chat,chat-v1)
 
 small-modules: target
 	$(call timed,small modules,$(call build_modules,$(PLAIN_MODULES),build); $(call build_modules,$(SESSIONLESS_MODULES),build))
@@ -123,9 +128,10 @@ licenses: target ## Collect the licence notices of the programs and modules afte
 build:
 	$(call timed,programs,$(RELEASE))
 
-# The only program with planted faults. Cargo keeps its copies of the kernel's crates apart from those of `make`.
+# With BUGS, this is the only program with planted faults. Cargo then compiles the kernel's crates a second time, and keeps
+# these copies apart from those of `make`.
 simulation:
-	$(call timed,simulation,$(RELEASE) -p simulation --features simulation/planted-bugs --bin simulation)
+	$(call timed,simulation,$(RELEASE) -p simulation $(if $(BUGS),--features simulation/planted-bugs) --bin simulation)
 
 demo: ## Run a replicated chat, kill its primary and swap its module
 	$(call timed,programs,$(DEV) --bin replicator --bin chat)
@@ -178,12 +184,14 @@ fuzz: ## Test random and damaged modules and output lists: SECONDS=60 for each. 
 docs: ## Build the API documentation of the SDK, `service` and the Rust client into target/doc
 	$(call timed,docs,RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features -p statemachine -p service -p replicator-client)
 
-verify: target docs ## Check formatting, lints, types, API documentation, layers, generated files, alerts and licences; changes nothing
+check: ## Check the formatting, lints and layers of the Rust code, before each commit; changes nothing
 	$(CARGO) fmt --all --check
 	$(CARGO) fmt $(ENGINE) --check
 	$(CARGO) fmt $(COMPILER) --check
 	$(call timed,clippy,$(CARGO) clippy --locked --workspace --all-targets -- -D warnings)
 	tests/layers.sh
+
+verify: check target docs ## Also check other languages, API documentation, generated files, alerts and licences, before a push; changes nothing
 	tests/lint.sh
 	tests/pages.sh
 	@if command -v node >/dev/null; then node replicator/licenses/collect.mjs --check; else tests/missing.sh node; fi

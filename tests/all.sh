@@ -39,10 +39,11 @@ step_clusters() { # All other end-to-end tests: further cases, and those that ne
   local others
   tests/precompile.sh "$target"/modules/{chat,chat-v1,auction,hall,mailer,shop,tally,shop-tables,bank}.wasm \
     statemachine/typescript/tests/app.ts || return
-  others=$(tests_of_other_turns) && [ -n "$others" ] || return
-  printf 'Left to other values of CHOICE: %s\n' $others
+  mapfile -t others < <(tests_of_other_turns)
+  [ ${#others[@]} != 0 ] || { echo "found no tests of torture and bench"; return 1; }
+  printf 'Left to other values of CHOICE: %s\n' "${others[@]}"
   RUST_TEST_THREADS=$((2 * $(nproc))) "${test[@]}" --test end_to_end -- --ignored \
-    --skip={cuts,power,disks,transfer,street}:: $(printf -- '--skip=%s ' $others)
+    --skip={cuts,power,disks,transfer,street}:: "${others[@]/#/--skip=}"
 }
 step_judge() { # TypeScript gives the same results in a module as with tsc and Node.js. Shares the cache of the clusters.
   CACHE_DIRECTORY=${CACHE_DIRECTORY:-$PWD/target/tmp/cache} node tests/typescript/judge/judge.mjs
@@ -50,18 +51,18 @@ step_judge() { # TypeScript gives the same results in a module as with tsc and N
 step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
 step_torture() { # One of three long runs, in one of both modes.
   local modes=(majority chain) runs=("--rounds 10 --wipe --full-disk" "--rounds 10 --swap --limits" "--rounds 5 --tables --swap")
-  "$release/replicator" torture --seed "$CHOICE" --mode "${modes[CHOICE % 2]}" ${runs[CHOICE % 3]}
+  xargs "$release/replicator" torture --seed "$CHOICE" --mode "${modes[CHOICE % 2]}" <<<"${runs[CHOICE % 3]}"
 }
 step_fuzz() { FUZZ_TARGET=loader FUZZ_CASES=300 "${test[@]}" --test fuzz; }
 step_simulation() {
   # Each commit also gets seeds that have never run.
   local first=$((0x$(git rev-parse --short=8 HEAD 2>/dev/null || echo ffff)))
-  make --no-print-directory simulation && "${test[@]}" --test seeds -- --ignored &&
+  make --no-print-directory simulation BUGS=all && "${test[@]}" --test seeds -- --ignored &&
     "$release/simulation" --seeds 1..201 && "$release/simulation" --seeds 1..9 --nodes real &&
     "$release/simulation" --seeds $first..$((first + 20)) && "$release/simulation" --seeds $first..$((first + 2)) --nodes real
 }
 step_planted_faults() {
-  make --no-print-directory simulation && "$release/simulation" --bugs && "$release/simulation" --bugs --nodes real
+  make --no-print-directory simulation BUGS=all && "$release/simulation" --bugs && "$release/simulation" --bugs --nodes real
 }
 step_package() {
   # Everything is built, and Cargo would wait for the build of the simulation.

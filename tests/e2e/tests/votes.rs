@@ -38,6 +38,7 @@ fn expected_ballots(expected: [(&str, &str); 3]) -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn vote_reports_agreeing_replicas() {
     scenario(async |s| {
         let cluster = cluster(s, [None; 3]).await?;
@@ -94,6 +95,7 @@ fn single_wrong_replica_is_outvoted_in_any_role() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn three_different_answers_disagree_and_exit_3() {
     scenario(async |s| {
         let cluster = cluster(s, [None, Some("0"), Some(" apples")]).await?;
@@ -124,6 +126,7 @@ fn three_different_answers_disagree_and_exit_3() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn dead_replica_counts_as_a_missing_vote() {
     scenario(async |s| {
         let mut cluster = cluster(s, [None; 3]).await?;
@@ -148,6 +151,7 @@ fn dead_replica_counts_as_a_missing_vote() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn vote_in_a_saved_session_uses_one_sequence_number() {
     scenario(async |s| {
         let cluster = cluster(s, [None, None, Some("!")]).await?;
@@ -165,6 +169,7 @@ fn vote_in_a_saved_session_uses_one_sequence_number() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
 fn release_program_has_no_test_faults() {
     let has = |program: &Path| {
         // An unoptimised search in Rust takes seconds.
