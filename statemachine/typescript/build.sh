@@ -33,7 +33,8 @@ for module in "$target/$wasm/release/typescript_engine.wasm" "$target/wasm32-was
     echo "$module holds paths of this machine" >&2
     exit 1
   fi
-  gzip -9n <"$module" >"$out/${module##*_}.gz"
+  # Not compressed, so that git can store the differences between two versions.
+  install -m 644 "$module" "$out/${module##*_}"
 done
 
 # Clippy needs the bindings of QuickJS, and minutes for swc, so `make verify` doesn't run it.

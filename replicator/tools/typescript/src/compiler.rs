@@ -7,6 +7,7 @@
 pub(crate) mod protocol;
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
@@ -25,7 +26,7 @@ use crate::project::read_text;
 type Buffer = Vec<u8>;
 
 pub(crate) struct Compiler {
-    wasm: Vec<u8>,
+    wasm: Cow<'static, [u8]>,
     /// Started for the first request, and again after a trap.
     instance: Option<(Store<Buffer>, TypedFunc<u32, ()>)>,
     /// The latest source of each file, by its name, and its script.
@@ -38,7 +39,7 @@ pub(crate) struct Compiler {
 pub(crate) struct Compilation<'a>(&'a mut Compiler);
 
 impl Compiler {
-    pub(crate) const fn new(wasm: Vec<u8>) -> Self {
+    pub(crate) const fn new(wasm: Cow<'static, [u8]>) -> Self {
         Self { wasm, instance: None, compiled: BTreeMap::new(), sources: BTreeSet::new() }
     }
 

@@ -1,9 +1,8 @@
 //! The engine's files, and the commands that its instances take.
 
-use std::{borrow::Cow, env, fs, io::Read as _, path::PathBuf};
+use std::{borrow::Cow, env, fs, path::PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use flate2::read::GzDecoder;
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use include_dir::{Dir, include_dir};
 use replicator_machine::{Sandbox, SandboxError, TrapKind};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -15,8 +14,8 @@ use crate::{bundle::Bundle, compiler::Compiler};
 /// the engine can be tried without building the program.
 const FOLDER_VARIABLE: &str = "REPLICATOR_ENGINE";
 
-const WASM: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/engine.wasm.gz");
-const COMPILER: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/compiler.wasm.gz");
+const WASM: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/engine.wasm");
+const COMPILER: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/compiler.wasm");
 const TYPES: &[u8] = include_bytes!("../../../../statemachine/typescript/replicator.d.ts");
 /// The part of the engine that is written in JavaScript.
 static RUNTIME: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../statemachine/typescript/runtime");
@@ -28,7 +27,7 @@ const MEMORY_BYTES_MAX: usize = 1 << 30;
 const FUEL: u64 = 30_000_000_000;
 
 pub(crate) struct Engine {
-    wasm: Vec<u8>,
+    wasm: Cow<'static, [u8]>,
     /// The folder that [`FOLDER_VARIABLE`] names.
     folder: Option<PathBuf>,
 }
@@ -46,16 +45,19 @@ enum Answer<T> {
 impl Engine {
     pub(crate) fn load() -> Result<Self> {
         let folder = env::var_os(FOLDER_VARIABLE).filter(|folder| !folder.is_empty()).map(PathBuf::from);
-        let engine = Self { wasm: Vec::new(), folder };
-        Ok(Self { wasm: unzip(&engine.file("generated/engine.wasm.gz", WASM))?, ..engine })
+        if let Some(folder) = &folder {
+            ensure!(folder.is_dir(), "{FOLDER_VARIABLE} names {}, which is no folder", folder.display());
+        }
+        let engine = Self { wasm: Cow::default(), folder };
+        Ok(Self { wasm: engine.file("generated/engine.wasm", WASM), ..engine })
     }
 
     pub(crate) fn wasm(&self) -> &[u8] {
         &self.wasm
     }
 
-    pub(crate) fn compiler(&self) -> Result<Compiler> {
-        Ok(Compiler::new(unzip(&self.file("generated/compiler.wasm.gz", COMPILER))?))
+    pub(crate) fn compiler(&self) -> Compiler {
+        Compiler::new(self.file("generated/compiler.wasm", COMPILER))
     }
 
     /// Creates an instance that has the globals of a service, and the modules that a service, or a test, can import.
@@ -106,12 +108,6 @@ impl Engine {
             paths.push(path);
         }
     }
-}
-
-fn unzip(zipped: &[u8]) -> Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    GzDecoder::new(zipped).read_to_end(&mut bytes).context("a file of the engine for TypeScript is damaged")?;
-    Ok(bytes)
 }
 
 impl Instance {

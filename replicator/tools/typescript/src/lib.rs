@@ -61,10 +61,10 @@ struct Definition {
 
 impl Builder {
     /// # Errors
-    /// If `REPLICATOR_ENGINE` names a folder with damaged files.
+    /// If `REPLICATOR_ENGINE` names no folder.
     pub fn new() -> Result<Self> {
         let engine = Engine::load()?;
-        Ok(Self { compiler: engine.compiler()?, engine })
+        Ok(Self { compiler: engine.compiler(), engine })
     }
 
     /// Builds the module of a project.

@@ -64,8 +64,7 @@ impl Files {
     }
 
     fn compile<T: Send>(&self, build: impl FnOnce(Compilation<'_>) -> Result<T> + Send) -> Result<T> {
-        static COMPILER: LazyLock<Mutex<Compiler>> =
-            LazyLock::new(|| Engine::load().unwrap().compiler().unwrap().into());
+        static COMPILER: LazyLock<Mutex<Compiler>> = LazyLock::new(|| Engine::load().unwrap().compiler().into());
         COMPILER.lock().unwrap_or_else(PoisonError::into_inner).run(Some(&self.root.join("app/app.ts")), build)
     }
 
