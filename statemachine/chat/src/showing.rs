@@ -3,8 +3,8 @@
 
 use prost::Message as _;
 use replicator_proto::chat::v1::{
-    ChatPush, ChatRequest, ChatResponse, GroupNotice, Message, Setting, chat_push::Event, chat_request::Action,
-    chat_response::Result as Answer,
+    ChatPush, ChatRequest, ChatResponse, Conversation, GroupNotice, Message, Setting, chat_push::Event,
+    chat_request::Action, chat_response::Result as Answer,
 };
 use serde_json::{Map, Value, json};
 use statemachine::Shown;
@@ -85,7 +85,7 @@ fn answer(answer: Answer) -> Option<(&'static str, Value)> {
         Answer::Marked(it) => fields!(it: count),
         Answer::Deleted(it) => fields!(it: count),
         Answer::AccountDeleted(it) => fields!(it: messages, unread),
-        Answer::Conversation(it) => fields!(it: id, name, members),
+        Answer::Conversation(it) => conversation(it),
         Answer::Uploaded(it) => fields!(it: bytes),
         Answer::DeviceAdded(it) => fields!(it: login_id),
         Answer::Settings(it) => settings(it.settings),
@@ -109,17 +109,28 @@ fn event(event: Event) -> (&'static str, Value) {
     }
 }
 
-/// Shows who has written what, and the other content that a message may have.
+/// Shows who has written what, and each other field that is set, except the time.
 fn message(message: Message) -> Value {
-    let mut extras = fields!(message: from_deleted, edited_us, mentions);
-    extras["reply_to"] = message.reply_to.map(|quote| quote.message_id).into();
-    extras["file"] = message.file.map(|file| file.name).into();
-    extras["reactions"] = message.reactions.into_iter().map(|it| fields!(it: from, reaction)).collect();
-    let mut shown = without_defaults(extras);
-    shown["id"] = message.id.into();
-    shown["from"] = message.from.into();
-    shown["text"] = message.text.into();
-    shown
+    let mut others = fields!(message: conversation, unread, from_deleted, edited_us, mentions, reaction);
+    others["reply_to"] = message.reply_to.map(|it| fields!(it: message_id, from, text)).into();
+    others["file"] = message.file.map(|it| fields!(it: name, media_type, bytes, is_expiring)).into();
+    others["reactions"] = message.reactions.into_iter().map(|it| fields!(it: from, reaction)).collect();
+    others["notice"] = message.notice.map(|it| fields!(it: change, accounts, name)).into();
+    with_set_fields(fields!(message: id, from, text), others)
+}
+
+fn conversation(conversation: Conversation) -> Value {
+    let mut others = fields!(conversation: is_deleted, unread, read_up_to, mentions, is_muted);
+    others["last"] = conversation.last.map(message).into();
+    with_set_fields(fields!(conversation: id, name, members), others)
+}
+
+/// Adds the fields of `others` that are set to `object`.
+fn with_set_fields(mut object: Value, others: Value) -> Value {
+    if let (Value::Object(fields), Value::Object(others)) = (&mut object, without_defaults(others)) {
+        fields.extend(others);
+    }
+    object
 }
 
 fn settings(settings: Vec<Setting>) -> Value {

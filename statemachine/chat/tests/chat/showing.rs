@@ -33,7 +33,7 @@ fn calls_are_shown_without_signatures_and_contents() {
         [
             json!({ "send": { "to": "bob", "text": "\"hi\"" } }),
             json!({ "ok": { "message_id": 1 } }),
-            json!({ "message": { "id": 1, "from": "ada", "text": "\"hi\"" } }),
+            json!({ "message": { "id": 1, "from": "ada", "text": "\"hi\"", "conversation": 1, "unread": true } }),
         ]
     );
     assert_eq!(
@@ -58,9 +58,10 @@ fn message_is_shown_with_the_other_content_that_it_has() {
         ..Message::default()
     };
     let push = ChatPush { event: Some(Event::Updated(message)) }.encode_to_vec();
+    let quote = json!({ "message_id": 1, "from": "", "text": "" });
     let reactions = json!([{ "from": "bob", "reaction": "ok" }]);
     let expected =
-        json!({ "id": 2, "from": "ada", "text": "", "mentions": ["bob"], "reply_to": 1, "reactions": reactions });
+        json!({ "id": 2, "from": "ada", "text": "", "mentions": ["bob"], "reply_to": quote, "reactions": reactions });
     assert_eq!(show(Shown::Event(&push)), json!({ "updated": expected }));
 }
 
