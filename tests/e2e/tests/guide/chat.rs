@@ -12,6 +12,9 @@ use tokio::{
 
 use super::{Reader, STEP_MAX, blocks, is_printed, steps};
 
+/// The beginnings of the lines that `chat` prints at its start. Any other line that is no message reports trouble.
+const GREETINGS: [&str; 2] = ["You are ", "/to NAME "];
+
 /// An interactive `chat`, with the messages that it has shown.
 struct OpenChat {
     process: Child,
@@ -39,7 +42,9 @@ impl OpenChat {
             match line.split_once(" #") {
                 // A star marks an earlier message that was unread.
                 Some((_, message)) => self.messages.push(format!("#{}", message.trim_end_matches(" *"))),
-                None => ensure!(line.starts_with("You are "), "the chat was disturbed: {line}"),
+                None => {
+                    ensure!(GREETINGS.iter().any(|start| line.starts_with(start)), "the chat was disturbed: {line}")
+                }
             }
         }
         Ok(())
