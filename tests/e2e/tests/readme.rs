@@ -5,7 +5,7 @@
 
 use std::{fs, os::unix::fs::symlink, path::Path, time::Duration};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use replicator_tests::{Scenario, command_with, module, replicator, run_command, scenario, source};
 
 /// How long the commands may print nothing.
@@ -19,7 +19,7 @@ const KILL_TWO: &str = r#"kill -9 "${nodes[0]}" "${nodes[1]}""#;
 fn commands(mode: &str) -> Result<String> {
     let readme = fs::read_to_string(source().join("README.md"))?;
     let blocks: Vec<_> = readme.split("```").filter_map(|block| block.strip_prefix("bash\n")).collect();
-    let [both, majority, chain] = blocks[..] else { anyhow::bail!("the README has other blocks: {blocks:?}") };
+    let [both, majority, chain] = blocks[..] else { bail!("the README has other blocks: {blocks:?}") };
     let both = both.strip_prefix("make chat-modules ").context("the README builds something else")?;
     Ok([both, if mode == "chain" { chain } else { majority }].concat())
 }
@@ -65,13 +65,11 @@ async fn check_commands(s: &Scenario, commands: &str, expected: &[&str]) -> Resu
 }
 
 /// Runs the README's chain, but kills these two replicas.
-fn check_chain(killed: [usize; 2]) {
-    scenario(async |s| {
-        let commands = commands("chain")?;
-        ensure!(commands.contains(KILL_TWO), "the README kills its replicas in another way");
-        let kill = format!(r#"kill -9 "${{nodes[{}]}}" "${{nodes[{}]}}""#, killed[0], killed[1]);
-        check_commands(s, &commands.replace(KILL_TWO, &kill), &["Hello, Bob", "Two replicas are dead"]).await
-    });
+async fn check_chain(s: &Scenario, [first, second]: [usize; 2]) -> Result<()> {
+    let commands = commands("chain")?;
+    ensure!(commands.contains(KILL_TWO), "the README kills its replicas in another way");
+    let kill = format!(r#"kill -9 "${{nodes[{first}]}}" "${{nodes[{second}]}}""#);
+    check_commands(s, &commands.replace(KILL_TWO, &kill), &["Hello, Bob", "Two replicas are dead"]).await
 }
 
 #[test]
@@ -81,17 +79,17 @@ fn message_outlasts_a_death_and_a_swap_in_majority_mode() {
 
 #[test]
 fn chain_goes_on_without_its_first_two_replicas() {
-    check_chain([0, 1]);
+    scenario(async |s| check_chain(s, [0, 1]).await);
 }
 
 #[test]
 #[ignore = "a further case: make test-all"]
 fn chain_goes_on_without_its_first_and_last_replica() {
-    check_chain([0, 2]);
+    scenario(async |s| check_chain(s, [0, 2]).await);
 }
 
 #[test]
 #[ignore = "a further case: make test-all"]
 fn chain_goes_on_without_its_last_two_replicas() {
-    check_chain([1, 2]);
+    scenario(async |s| check_chain(s, [1, 2]).await);
 }

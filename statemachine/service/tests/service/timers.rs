@@ -49,12 +49,12 @@ version!(nested { shop: Branch });
 version!(nested_next { shop: NextBranch });
 
 #[derive(Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Branch {
+pub(crate) struct Branch {
     number: u32,
 }
 
 #[derive(Serialize, Deserialize, schemars::JsonSchema)]
-pub struct NextBranch {
+pub(crate) struct NextBranch {
     #[serde(default)]
     floor: u32,
     number: u32,
