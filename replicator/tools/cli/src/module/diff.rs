@@ -186,7 +186,7 @@ state:   {state}
 /// Describes the entry of an example as the active module shows it. If that module doesn't know the request, the new
 /// one may.
 fn example_entry_text(example: &DifferingEntry, [active, new]: &[ShownEntry; 2]) -> String {
-    entry_text(if active.entry == example.entry { &new.entry } else { &active.entry })
+    entry_text(&example.entry, if active.entry == example.entry { &new.entry } else { &active.entry })
 }
 
 pub(super) fn dearest_json(dearest: &DearestCall) -> Value {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     ReplayArgs,
-    examples::preview,
+    examples::{excerpts, preview},
     source::on_machine_thread,
     state::{counts, tally_json},
 };
@@ -76,13 +76,13 @@ fn text(changes: &Changes) -> String {
 
 /// Lists what has changed in the state of a service, one value on each line.
 pub(crate) fn state_text(differences: &StateDifferences) -> String {
-    let value = |value: &Option<Value>| value.as_ref().map(|value| preview(value.to_string().as_bytes()));
+    let value = |value: &Option<Value>| value.as_ref().map(|value| value.to_string().into_bytes());
     let line = |StateDifference { path, before, after }: &StateDifference| {
         let path = preview(path.as_bytes());
         match (value(before), value(after)) {
-            (Some(before), Some(after)) => format!("  {path}: {before} is now {after}\n"),
-            (Some(before), None) => format!("  {path}: {before} was removed\n"),
-            (None, after) => format!("  {path}: {} is new\n", after.unwrap_or_default()),
+            (Some(before), Some(after)) => format!("  {path}: {}\n", excerpts([&before, &after]).join(" is now ")),
+            (Some(before), None) => format!("  {path}: {} was removed\n", preview(&before)),
+            (None, after) => format!("  {path}: {} is new\n", preview(&after.unwrap_or_default())),
         }
     };
     let lines: String = differences.first.iter().map(line).collect();

@@ -1,6 +1,6 @@
 //! Formats entries, outcomes and pushes briefly, for comparisons.
 
-use std::iter;
+use std::fmt;
 
 use replicator_machine::{AppliedEntry, Command, Entry, Outcome};
 use replicator_offline::client_response;
@@ -32,11 +32,13 @@ pub(crate) fn preview(bytes: &[u8]) -> String {
     }
 }
 
-/// Describes a log entry on one line: when it was written, the user if the node knows one, and the request. Long
-/// requests are cut.
-pub(crate) fn entry_text(entry: &Entry) -> String {
-    let told = match &entry.command {
-        Command::Request { request, .. } => request_text(request),
+/// Describes a log entry on one line: when it was written, and who has asked for what. Long requests are cut. `shown` is
+/// the entry as its module shows it.
+pub(crate) fn entry_text(entry: &Entry, shown: &Entry) -> String {
+    let told = match &shown.command {
+        // A module with a protocol of its own may have logins of its own, so its caller needn't be anonymous.
+        Command::Request { request, .. } if shown != entry => request_text(request),
+        Command::Request { request, .. } => format!("an anonymous caller: {}", request_text(request)),
         Command::UserRequest { user, request, .. } => {
             format!("{}: {}", output::escape(user.as_str()), request_text(request))
         }
@@ -59,7 +61,7 @@ pub(crate) fn outcome_text(applied: &AppliedEntry) -> String {
         .pushes
         .iter()
         .take(SHOWN_PUSHES)
-        .map(|push| format!("; push to {}: {}", output::hex(&push.to[..4]), preview(&push.payload)));
+        .map(|push| format!("; push to {}: {}", output::hex(&push.to), preview(&push.payload)));
     let more = match applied.pushes.len() {
         0..=SHOWN_PUSHES => String::new(),
         many => format!("; {} more pushes", many - SHOWN_PUSHES),
@@ -73,33 +75,61 @@ pub(crate) fn comparison_text(results: [&AppliedEntry; 2], shown: [&AppliedEntry
     let lines = |[active, new]: [String; 2]| format!("  active: {active}\n  new:    {new}\n");
     let texts = shown.map(outcome_text);
     let hidden = match first_differing_part(shown) {
-        Some((part, [active, new])) if part <= SHOWN_PUSHES && cut(active) != cut(new) => None,
-        Some((part, values)) => Some((format!("they first differ in {}", part_name(part)), values)),
+        Some((part, [active, new])) if part.is_listed() && cut(&active) != cut(&new) => None,
+        Some((part, values)) => Some((format!("they first differ in {part}"), values)),
         None if texts[0] != texts[1] => None,
-        None => first_differing_part(results).map(|(part, values)| {
-            (format!("they differ in bytes of {} that the modules don't show", part_name(part)), values)
-        }),
+        None => first_differing_part(results)
+            .map(|(part, values)| (format!("they differ in bytes of {part} that the modules don't show"), values)),
     };
-    let hidden = hidden.map(|(place, values)| format!("  {place}:\n{}", lines(excerpts(values))));
+    let hidden = hidden.map(|(place, [active, new])| format!("  {place}:\n{}", lines(excerpts([&active, &new]))));
     lines(texts) + &hidden.unwrap_or_default()
 }
 
-/// Finds the first part that both results have, but with different bytes. Part 0 is the response, and the pushes
-/// follow it.
-fn first_differing_part(results: [&AppliedEntry; 2]) -> Option<(usize, [&[u8]; 2])> {
-    let [active, new] = results
-        .map(|applied| iter::once(response(applied)).chain(applied.pushes.iter().map(|push| Some(&push.payload[..]))));
-    active.zip(new).enumerate().find_map(|(part, (active, new))| (active != new).then_some((part, [active?, new?])))
+/// A part of an entry's result. Pushes are counted from 1.
+#[derive(Debug, Clone, Copy)]
+enum Part {
+    Response,
+    Recipient(usize),
+    Payload(usize),
 }
 
-fn part_name(part: usize) -> String {
-    if part == 0 { "the response".to_owned() } else { format!("push {part}") }
+impl Part {
+    /// Whether [`outcome_text`] has the beginning of this part.
+    const fn is_listed(self) -> bool {
+        matches!(self, Self::Response | Self::Recipient(..=SHOWN_PUSHES) | Self::Payload(..=SHOWN_PUSHES))
+    }
 }
 
-/// Formats two values from shortly before their first difference on.
-fn excerpts(values: [&[u8]; 2]) -> [String; 2] {
-    let equal = values[0].iter().zip(values[1]).take_while(|(active, new)| active == new).count();
-    let start = equal.saturating_sub(CONTEXT_BYTES);
+impl fmt::Display for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Response => write!(f, "the response"),
+            Self::Recipient(push) => write!(f, "the recipient of push {push}"),
+            Self::Payload(push) => write!(f, "push {push}"),
+        }
+    }
+}
+
+/// Finds the first part that both results have, but with different values.
+fn first_differing_part(results: [&AppliedEntry; 2]) -> Option<(Part, [Vec<u8>; 2])> {
+    if let [Some(active), Some(new)] = results.map(response)
+        && active != new
+    {
+        return Some((Part::Response, [active, new].map(<[u8]>::to_vec)));
+    }
+    let mut pushes = results[0].pushes.iter().zip(&results[1].pushes).zip(1..);
+    let ((active, new), number) = pushes.find(|((active, new), _)| active != new)?;
+    Some(if active.to == new.to {
+        (Part::Payload(number), [active, new].map(|push| push.payload.to_vec()))
+    } else {
+        (Part::Recipient(number), [active, new].map(|push| output::hex(&push.to).into_bytes()))
+    })
+}
+
+/// Formats two values like [`preview`]. If their beginnings are equal, starts shortly before their first difference.
+pub(super) fn excerpts(values: [&[u8]; 2]) -> [String; 2] {
+    let equal = values[0].iter().zip(values[1]).take_while(|(one, other)| one == other).count();
+    let start = if equal < SHOWN_BYTES { 0 } else { equal - CONTEXT_BYTES };
     let start = std::str::from_utf8(values[0]).map_or(start, |text| text.floor_char_boundary(start));
     values.map(|value| format!("{}{}", if start > 0 { "…" } else { "" }, preview(&value[start..])))
 }
@@ -163,7 +193,7 @@ mod tests {
     fn visible_difference_takes_two_lines() {
         let shown = [&result(r#"{"ok":1}"#, &["hi"]), &result(r#"{"error":"no"}"#, &[])];
         let text = comparison_text([&result(b"\x08\x01", &["?"]), &result(b"\x08\x02", &[])], shown);
-        assert_eq!(text, "  active: 1; push to 01010101: hi\n  new:    refused: no\n");
+        assert_eq!(text, "  active: 1; push to 01010101010101010101010101010101: hi\n  new:    refused: no\n");
     }
 
     #[test]
@@ -179,6 +209,18 @@ mod tests {
     fn difference_in_a_push_that_is_left_out_is_shown() {
         let results = [&result("", &["a", "b", "c", "d", "old"]), &result("", &["a", "b", "c", "d", "new"])];
         assert_eq!(added_lines(results, results), ["  they first differ in push 5:", "  active: old", "  new:    new"]);
+    }
+
+    #[test]
+    fn recipients_that_differ_only_in_their_last_byte_are_told_apart() {
+        for (pushes, added) in [(1, 0), (5, 3)] {
+            let active = result("", &vec!["hi"; pushes]);
+            let mut new = active.clone();
+            new.pushes[pushes - 1].to[15] = 2;
+            let text = comparison_text([&active, &new], [&active, &new]);
+            assert_eq!(text.lines().count(), 2 + added, "{text}");
+            assert!(text.lines().last().unwrap().contains("01010101010101010101010101010102"), "{text}");
+        }
     }
 
     #[test]

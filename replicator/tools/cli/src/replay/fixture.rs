@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use replicator_offline::{Fixture, ShownEntry, Verified};
+use replicator_offline::{Fixture, Verified};
 use replicator_types::LogIndex;
 use serde_json::json;
 
@@ -38,10 +38,10 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
         "module_sha256_then": fixture.tail().module.to_string(),
         "equal": verified.is_equal(),
         "differing": differing,
-        "first": first.map(|((position, _, applied), shown)| json!({
+        "first": first.map(|((position, entry, applied), shown)| json!({
             "log_index": position.index.0,
             "epoch": position.epoch.0,
-            "entry": entry_text(&shown.entry),
+            "entry": entry_text(entry, &shown.entry),
             "now": outcome_json(applied, &shown.applied),
         })),
         "log_index": last.0,
@@ -54,8 +54,8 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
     });
     output::print(args.cluster.output.output, json, || {
         let found = match first {
-            Some(((position, ..), ShownEntry { entry, applied })) => {
-                let (entry, now) = (entry_text(entry), outcome_text(applied));
+            Some(((position, entry, _), shown)) => {
+                let (entry, now) = (entry_text(entry, &shown.entry), outcome_text(&shown.applied));
                 format!("first difference at entry {position}: {entry}\n  now: {now}")
             }
             None if verified.is_equal() => {
