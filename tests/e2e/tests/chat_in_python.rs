@@ -49,11 +49,9 @@ impl Example {
             .block(&format!("bash\ncd {FOLDER}"))?
             .replace("python3 -m venv venv && . venv/bin/activate", &format!(". '{}'", activate.display()))
             .replace("pip install", "pip install --quiet --no-index")
-            .replace(
-                "python example.py 127.0.0.1:7101 alice",
-                &format!("exec python example.py {} {name}", self.address),
-            );
-        let environment = [("CHAT_PASSWORD", password)];
+            .replace("python example.py", "exec python example.py")
+            .replace(" alice bob ", &format!(" {name} bob "));
+        let environment = [("CHAT_PASSWORD", password), ("CHAT_ENDPOINTS", &self.address)];
         let mut command = Command::from(command_with(Path::new("bash"), ["-ec", script.as_str()], &environment));
         command.current_dir(&self.dir).stdin(Stdio::null()).kill_on_drop(true);
         Ok(command)
