@@ -80,7 +80,7 @@ fn answer(answer: Answer) -> Option<(&'static str, Value)> {
         Answer::Registered(_) | Answer::LoggedOut(_) | Answer::Reacted(_) | Answer::Edited(_) | Answer::Done(_) => {
             Value::Null
         }
-        Answer::Sent(it) => fields!(it: message_id),
+        Answer::Sent(it) => fields!(it: message_id, conversation, pushed_to),
         Answer::Messages(it) => it.messages.into_iter().map(message).collect(),
         Answer::Marked(it) => fields!(it: count),
         Answer::Deleted(it) => fields!(it: count),

@@ -32,7 +32,7 @@ fn calls_are_shown_without_signatures_and_contents() {
         call(ada, send("bob", "\"hi\"")),
         [
             json!({ "send": { "to": "bob", "text": "\"hi\"" } }),
-            json!({ "ok": { "message_id": 1 } }),
+            json!({ "ok": { "message_id": 1, "conversation": 2, "pushed_to": 1 } }),
             json!({ "message": { "id": 1, "from": "ada", "text": "\"hi\"", "conversation": 1, "unread": true } }),
         ]
     );
