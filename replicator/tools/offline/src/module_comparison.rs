@@ -157,7 +157,8 @@ pub struct ModuleComparison {
     /// How many calls trapped, with the old and the new module.
     pub traps: (u64, u64),
     pub differences: Differences,
-    /// Each of the [examples](Differences::examples), as the old and the new module show it.
+    /// Each of the [examples](Differences::examples), with its old and its new result. The new module translates both,
+    /// because two translations could differ where the bytes don't.
     pub shown_examples: Vec<[ShownEntry; 2]>,
     pub states: StateComparison,
     /// The differences between the two states at the end, from the one that the new module has taken over. None if they
@@ -307,13 +308,12 @@ impl NewMachine {
         notes: Vec<String>,
     ) -> Result<ModuleComparison, OfflineError> {
         let (old_stats, new_stats) = (old.stats(), self.machine.stats());
-        let mut old_presenter = Presenter::new(active_module(&old, modules)?);
-        let mut new_presenter = Presenter::new(active_module(&self.machine, modules)?);
-        let shown_examples = self.differences.examples().iter().map(|DifferingEntry { entry, old, new, .. }| {
-            Ok([ShownEntry::new(&mut old_presenter, entry, old)?, ShownEntry::new(&mut new_presenter, entry, new)?])
-        });
+        let mut presenter = Presenter::new(active_module(&self.machine, modules)?);
+        let shown_examples =
+            self.differences.examples().iter().map(move |DifferingEntry { entry, old, new, .. }| {
+                Ok([ShownEntry::new(&mut presenter, entry, old)?, ShownEntry::new(&mut presenter, entry, new)?])
+            });
         let shown_examples = shown_examples.collect::<Result<_, OfflineError>>()?;
-        drop((old_presenter, new_presenter));
         let mut compared = ModuleComparison {
             from: self.from,
             to: old.applied().unwrap_or_default(),

@@ -29,7 +29,7 @@ pub struct ShownEntry {
 }
 
 impl ShownEntry {
-    /// Asks `presenter`, which has the module that has given the result `applied`.
+    /// Lets the module of `presenter` translate `entry` and its result `applied`.
     pub(crate) fn new(presenter: &mut Presenter, entry: &Entry, applied: &AppliedEntry) -> Result<Self, OfflineError> {
         let mut shown = Self { entry: entry.clone(), applied: applied.clone() };
         if let Command::Request { request, .. } | Command::UserRequest { request, .. } = &mut shown.entry.command {

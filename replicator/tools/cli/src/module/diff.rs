@@ -17,6 +17,7 @@ use replicator_types::LogIndex;
 use serde_json::{Value, json};
 
 use super::{
+    differing_parts::DifferingParts,
     losses::{losses_json, losses_text, stranded_text},
     online::{Reach, Replica},
 };
@@ -25,7 +26,7 @@ use crate::{
     output::{self, Format},
     replay::{
         self,
-        examples::{comparison_text, entry_text, outcome_json, preview},
+        examples::{entry_text, outcome_json, preview},
         source::{Source, on_machine_thread},
         state::{counts, rate, tally_json},
     },
@@ -177,16 +178,18 @@ state:   {state}
     );
     for (example, shown) in differences.examples().iter().zip(&compared.shown_examples) {
         let (kind, position) = (example.kind.name(), example.position);
-        text += &format!("\n{kind} at entry {position}: {}\n", example_entry_text(example, shown));
-        text += &comparison_text([&example.old, &example.new], shown.each_ref().map(|shown| &shown.applied));
+        text += &format!("\n{kind} at entry {position}: {}\n", entry_text(&example.entry, &shown[1].entry));
+        text += &differing_parts(example, shown).text();
+    }
+    let left_out = differences.total() - differences.examples().len() as u64;
+    if left_out > 0 {
+        text += &format!("\nentries that differ too: {left_out}; `module diff --last N` compares only the last ones\n");
     }
     text
 }
 
-/// Describes the entry of an example as the active module shows it. If that module doesn't know the request, the new
-/// one may.
-fn example_entry_text(example: &DifferingEntry, [active, new]: &[ShownEntry; 2]) -> String {
-    entry_text(&example.entry, if active.entry == example.entry { &new.entry } else { &active.entry })
+fn differing_parts(example: &DifferingEntry, shown: &[ShownEntry; 2]) -> DifferingParts {
+    DifferingParts::new([&example.old, &example.new], shown.each_ref().map(|shown| &shown.applied))
 }
 
 pub(super) fn dearest_json(dearest: &DearestCall) -> Value {
@@ -204,9 +207,11 @@ fn compared_json(compared: &ModuleComparison, took: Duration) -> Value {
             "kind": example.kind.name(),
             "log_index": example.position.index.0,
             "epoch": example.position.epoch.0,
-            "entry": example_entry_text(example, shown),
-            "active": outcome_json(&example.old, &shown[0].applied),
-            "new": outcome_json(&example.new, &shown[1].applied),
+            "entry": entry_text(&example.entry, &example.entry),
+        "shown_entry": entry_text(&example.entry, &shown[1].entry),
+        "differing_parts": differing_parts(example, shown).json(),
+            "active": outcome_json(&example.old),
+            "new": outcome_json(&example.new),
         })
     };
     json!({

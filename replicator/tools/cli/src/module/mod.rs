@@ -5,6 +5,7 @@ mod build;
 mod check;
 mod client;
 pub mod diff;
+mod differing_parts;
 pub mod losses;
 mod new;
 pub mod nodes;

@@ -38,11 +38,11 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
         "module_sha256_then": fixture.tail().module.to_string(),
         "equal": verified.is_equal(),
         "differing": differing,
-        "first": first.map(|((position, entry, applied), shown)| json!({
+        "first": first.map(|((position, entry, applied), _)| json!({
             "log_index": position.index.0,
             "epoch": position.epoch.0,
-            "entry": entry_text(entry, &shown.entry),
-            "now": outcome_json(applied, &shown.applied),
+            "entry": entry_text(entry, entry),
+            "now": outcome_json(applied),
         })),
         "log_index": last.0,
         "state_digest": digest.0.to_string(),
