@@ -203,13 +203,15 @@ fn compared_json(compared: &ModuleComparison, took: Duration) -> Value {
     let counts: serde_json::Map<String, Value> =
         DifferenceKind::ALL.into_iter().map(|kind| (kind.name().to_owned(), differences.count(kind).into())).collect();
     let example = |(example, shown): (&DifferingEntry, &[ShownEntry; 2])| {
+        let parts = differing_parts(example, shown);
         json!({
             "kind": example.kind.name(),
             "log_index": example.position.index.0,
             "epoch": example.position.epoch.0,
             "entry": entry_text(&example.entry, &example.entry),
-        "shown_entry": entry_text(&example.entry, &shown[1].entry),
-        "differing_parts": differing_parts(example, shown).json(),
+            "shown_entry": entry_text(&example.entry, &shown[1].entry),
+            "differing_parts": parts.json(),
+            "differing_parts_left_out": parts.left_out,
             "active": outcome_json(&example.old),
             "new": outcome_json(&example.new),
         })

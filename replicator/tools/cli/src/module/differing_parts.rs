@@ -28,7 +28,8 @@ const LISTED_MAX: usize = 5;
 pub(super) struct DifferingParts {
     /// The name of each listed part, and its text with the active and with the new module.
     listed: Vec<(String, [String; 2])>,
-    left_out: usize,
+    /// How many more parts differ than are listed.
+    pub(super) left_out: usize,
 }
 
 impl DifferingParts {
