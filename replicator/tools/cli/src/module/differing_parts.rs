@@ -1,4 +1,4 @@
-//! Lists in what two results of one log entry differ, for `module diff`.
+//! Lists the differences between two modules' results of one log entry, for `module diff`.
 //!
 //! A result consists of *parts*: its outcome, and each of its pushes. The real bytes decide which parts differ, and only
 //! these are listed. The module's translation only makes their texts readable:
@@ -21,10 +21,10 @@ use crate::{
     replay::examples::{excerpts, preview},
 };
 
-/// How many parts of one entry are listed.
+/// Maximum number of differing outcomes and pushes that `module diff` lists for one log entry.
 const LISTED_MAX: usize = 5;
 
-/// The parts in which the results of the active and the new module differ.
+/// The outcome and the pushes of one log entry, as far as they differ between the active and the new module.
 pub(super) struct DifferingParts {
     /// The name of each listed part, and its text with the active and with the new module.
     listed: Vec<(String, [String; 2])>,
@@ -82,7 +82,7 @@ fn push_texts(results: [&AppliedEntry; 2], shown: [&AppliedEntry; 2], index: usi
     })
 }
 
-/// Returns the response that the client gets, or else a text that says what has happened.
+/// Returns the response that the client gets, or else a description of the trap, refusal or other outcome.
 fn outcome_bytes(applied: &AppliedEntry) -> Cow<'_, [u8]> {
     let text = match &applied.outcome {
         Outcome::Executed { result, .. } => match client_response(result) {
@@ -112,7 +112,7 @@ mod tests {
         AppliedEntry { pushes: pushes.collect(), ..outcome.into() }
     }
 
-    /// The listed parts of results that their module doesn't translate.
+    /// Compares two results whose module doesn't translate its bytes, and returns the listed differences.
     fn listed(results: [&AppliedEntry; 2]) -> Vec<(String, [String; 2])> {
         DifferingParts::new(results, results).listed
     }

@@ -31,14 +31,13 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
         Ok((verified, began.elapsed()))
     })?;
     let Verified { tally, differing, first, first_shown, digest, state_hash, .. } = &verified;
-    let first = first.as_ref().zip(first_shown.as_ref());
     let json = json!({
         "cluster_id": fixture.tail().cluster.to_string(),
         "module_then": fixture.tail().description,
         "module_sha256_then": fixture.tail().module.to_string(),
         "equal": verified.is_equal(),
         "differing": differing,
-        "first": first.map(|((position, entry, applied), _)| json!({
+        "first": first.as_ref().map(|(position, entry, applied)| json!({
             "log_index": position.index.0,
             "epoch": position.epoch.0,
             "entry": entry_text(entry, entry),
@@ -53,7 +52,7 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
         "requests_per_second": state::rate(tally.requests(), took).round(),
     });
     output::print(args.cluster.output.output, json, || {
-        let found = match first {
+        let found = match first.as_ref().zip(first_shown.as_ref()) {
             Some(((position, entry, _), shown)) => {
                 let (entry, now) = (entry_text(entry, &shown.entry), outcome_text(&shown.applied));
                 format!("first difference at entry {position}: {entry}\n  now: {now}")
@@ -70,7 +69,7 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
             state::rate(tally.requests(), took)
         )
     })?;
-    if let Some(((position, ..), _)) = first {
+    if let Some((position, ..)) = first {
         return Err(Failure::Damage(anyhow!(
             "{differing} of {} entries have another result than in the recorded run; the first is {position}",
             tally.entries()
