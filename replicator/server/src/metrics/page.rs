@@ -2,6 +2,9 @@
 //!
 //! Everything here is read from memory or from the kernel, so a scrape is also answered while the disk is slow or the
 //! state machine stands still.
+//!
+//! Every node describes every metric, also while it has no value for it. A test makes the manual's list of metrics from
+//! these descriptions, so each must make sense alone, and name the metric's labels in backticks.
 
 use replicator_environment::{CertificateUse, ConnectionSlots};
 use replicator_node::{Activity, MachineLoad, MethodLoad, Node, NodeCondition, NodeStatus};
@@ -16,11 +19,12 @@ pub(super) fn page(node: &Node, fetches: &Fetches, clients: &ConnectionSlots, st
     let mut page = MetricsText::default();
     let cluster = status.cluster.map(|(cluster, _)| cluster.to_string()).unwrap_or_default();
     let mode = node.config().mode.to_string();
-    page.head("info", "gauge", "Which node this is, and what it runs.");
+    page.head("info", "gauge", "Always 1. The labels name the `node`, its `cluster`, `mode` and `version`.");
     let version = env!("CARGO_PKG_VERSION");
     let labels = [("node", node.config().name.as_str()), ("cluster", &cluster), ("mode", &mode), ("version", version)];
     page.sample("info", &labels, 1.0);
-    page.by_label(("build_info", "gauge"), "Which build of replicator runs.", "version", [(status.build, 1.0)]);
+    let help = "Always 1. The label `version` names the build of replicator.";
+    page.by_label(("build_info", "gauge"), help, "version", [(status.build, 1.0)]);
     page.gauge("process_start_time_seconds", "When the process started, in seconds since 1970.", seconds(started_us));
     write_condition(&mut page, node, &status);
     write_log(&mut page, node, &status);
@@ -54,19 +58,17 @@ fn write_condition(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
     page.flag("quarantined", "Whether this replica differs from the others.", is_quarantined);
     let help = "How often this replica's state was found to differ, since the start. It then gets a new one.";
     page.counter("wrong_states_total", help, node.wrong_states());
-    page.head("epoch", "gauge", "The term or epoch: rises with each change of primary.");
     // A node that doesn't take part yet has no epoch. A 0 would look like a change.
-    if status.epoch.0 > 0 {
-        page.sample("epoch", &[], status.epoch.0 as f64);
-    }
+    let epoch = (status.epoch.0 > 0).then_some(status.epoch.0 as f64);
+    page.optional_gauge("epoch", "The term or epoch: rises with each change of primary.", epoch);
     let voters = status.members.iter().filter(|(member, _)| member.voter).count();
     page.gauge("voters", "Nodes that vote.", voters as f64);
     let copies = status.chain.as_ref().map_or(voters, |chain| chain.members.len());
     page.gauge("copies", "Disks that new entries go to: the members of the chain, or all that vote.", copies as f64);
-    let help = "How far this machine's clock is ahead of those of the other nodes.";
+    let help = "How far this computer's clock is ahead of those of the other nodes.";
     page.gauge("clock_ahead_seconds", help, seconds(status.clock_ahead_us));
     let round_trips = status.round_trips.iter().map(|(node, time)| (node.as_str(), time.as_secs_f64()));
-    let help = "The round trip to each member that answers, and 0 to this node.";
+    let help = "The round trip to each `node` that answers, and 0 to this node.";
     page.by_label(
         ("round_trip_seconds", "gauge"),
         help,
@@ -88,16 +90,16 @@ fn write_log(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
         ("purged", status.purged.unwrap_or_default()),
     ];
     let stages = stages.map(|(stage, index)| (stage, index.0 as f64));
-    page.by_label(("log_index", "gauge"), "How far the log is, by what is known of it.", "stage", stages);
-    if status.condition == NodeCondition::Running(ReplicaRole::Primary) {
-        let others = status.members.iter().filter(|(member, _)| member.disk != node.identity.disk);
-        let others = others.map(|(member, matched)| (member.node.as_str(), matched.0 as f64));
-        let help = "What each other member is known to hold durably. On the primary.";
-        page.by_label(("follower_log_index", "gauge"), help, "node", others);
-    }
+    let help = "The newest log index at each `stage`: last, durable, committed, applied and purged.";
+    page.by_label(("log_index", "gauge"), help, "stage", stages);
+    let is_primary = status.condition == NodeCondition::Running(ReplicaRole::Primary);
+    let followers = status.members.iter().filter(|(member, _)| is_primary && member.disk != node.identity.disk);
+    let followers = followers.map(|(member, matched)| (member.node.as_str(), matched.0 as f64));
+    let help = "The newest log index that each other `node` is known to hold durably. Only on the primary.";
+    page.by_label(("follower_log_index", "gauge"), help, "node", followers);
     page.gauge("disk_free_bytes", "Free bytes on the disk of the data folder.", status.room.free_bytes as f64);
-    page.flag("disk_full", "Whether that is too little to take writes.", !status.room.open);
-    let help = "How long the disk took to make the writes of each log durable.";
+    page.flag("disk_full", "Whether the disk has too little free space to take writes.", !status.room.open);
+    let help = "How long the disk took to make writes durable. The label `part` names the log.";
     page.histogram("fsync_duration_seconds", help, &node.logs.flush_latencies());
     let help = "How long the disk takes now to make a write durable. It grows while the disk hangs.";
     page.gauge("fsync_current_seconds", help, status.flush_time.as_secs_f64());
@@ -111,12 +113,14 @@ fn write_images(page: &mut MetricsText, node: &Node) {
     page.counter("image_failures_total", "Images that couldn't be stored since the start.", history.failed);
     let help = "Whether the last image couldn't be stored, so that the log grows.";
     page.flag("image_failing", help, history.is_failing);
-    if let Some(last) = history.last {
-        page.gauge("image_timestamp_seconds", "When the last one was taken, since 1970.", seconds(last.created_us));
-        page.gauge("image_bytes", "What the last one takes on disk.", last.file_bytes as f64);
-        page.gauge("image_duration_seconds", "How long it took.", last.took.as_secs_f64());
-        page.gauge("image_pause_seconds", "For how long it held up requests.", last.paused.as_secs_f64());
-    }
+    let last = history.last.as_ref();
+    let help = "When the last image was taken, since 1970.";
+    page.optional_gauge("image_timestamp_seconds", help, last.map(|image| seconds(image.created_us)));
+    page.optional_gauge("image_bytes", "Size of the last image on disk.", last.map(|image| image.file_bytes as f64));
+    let help = "How long it took to store the last image.";
+    page.optional_gauge("image_duration_seconds", help, last.map(|image| image.took.as_secs_f64()));
+    let help = "For how long the last image held up requests.";
+    page.optional_gauge("image_pause_seconds", help, last.map(|image| image.paused.as_secs_f64()));
     let saved_us = node.images.last_backup_us().unwrap_or_default();
     let help = "When this node's state was last saved to a file, since 1970. 0: never.";
     page.gauge("saved_snapshot_timestamp_seconds", help, seconds(saved_us));
@@ -132,7 +136,7 @@ fn write_module(page: &mut MetricsText, status: &NodeStatus) {
     page.gauge("module_memory_bytes", "The module's linear memory.", status.applied.memory_bytes as f64);
     let used =
         status.applied.fullness.iter().map(|full| (full.limit.name(), full.used as f64 / full.max.max(1) as f64));
-    let help = "How much of what grows with the application's data is in use: 1 is all.";
+    let help = "How much of each `limit` the application's data uses: 1 is all.";
     page.by_label(("limit_used_ratio", "gauge"), help, "limit", used);
     page.counter("traps_total", "Requests that trapped.", status.applied.traps);
     page.gauge("timers_failing", "The module's timers that keep failing.", status.applied.failing_timers as f64);
@@ -144,15 +148,17 @@ fn write_requests(page: &mut MetricsText, node: &Node) {
     let outcomes =
         [("done", answers.done), ("trapped", answers.trapped), ("refused", answers.refused), ("late", answers.late)];
     let outcomes = outcomes.map(|(outcome, count)| (outcome, count as f64));
-    let help = "What became of entries that clients of this node have waited for.";
+    let help = "Log entries that clients of this node have waited for, by `outcome`: done, trapped, refused or late.";
     page.by_label(("requests_total", "counter"), help, "outcome", outcomes);
-    let help = "How long they took: queued until they were given to the primary, then replicated until they were applied here.";
+    let help = "How long the requests of this node's clients took, by `part`: queued until they were given to the \
+                primary, then replicated until they were applied here.";
     let parts = [("queued", answers.queued), ("replicated", answers.replicated)];
     page.histogram("request_duration_seconds", help, &parts);
-    let help = "How long the module took for each request of the log, whoever sent it, and for each query until it ended or moved to another thread.";
+    let help = "How long the module took, by `part`: for each request of the log, whoever sent it, and for each \
+                query until it ended or moved to another thread.";
     page.histogram("execution_duration_seconds", help, &[("request", answers.executed), ("query", answers.queried)]);
     let help =
-        "Errors that clients of this node got, by reason: docs/operations/trouble.md says what to do about each.";
+        "Errors that clients of this node got, by `reason`: docs/operations/trouble.md says what to do about each.";
     let refusals = refusals::counts().into_iter().map(|(reason, count)| (reason, count as f64));
     page.by_label(("refused_requests_total", "counter"), help, "reason", refusals);
 }
@@ -163,14 +169,16 @@ fn write_load(page: &mut MetricsText, load: &MachineLoad) {
     page.flag("overloaded", help, load.is_overloaded);
     page.gauge("requests_held", "Requests that wait outside of the log until the module has time.", load.held as f64);
     let times = load.methods.iter().map(|method| (method_label(method), method.requests.total_seconds));
-    let help = "How long the module took for the requests of this node's clients, since it became active.";
+    let help = "How long each `method` took for the requests of this node's clients, since the module became active.";
     page.by_label(("method_seconds_total", "counter"), help, "method", times);
     let times = load.methods.iter().map(|method| (method_label(method), method.queries.total_seconds));
-    let help = "How long the module took for queries on all threads, including live ones, since it became active.";
+    let help = "How long each `method` took for queries, including live ones, since the module became active.";
     page.by_label(("method_query_seconds_total", "counter"), help, "method", times);
-    let help = "Requests of this node's clients: running from the log until they are applied, waiting before.";
+    let help = "Requests of this node's clients, by `method` and `state`: waiting until they enter the log, then \
+                running until they are applied.";
     write_activity(page, "method_requests", help, load, |method| method.requests);
-    let help = "Queries under way, including live ones: running if they are long and have started, or else waiting.";
+    let help = "Queries under way, including live ones, by `method` and `state`: running if they are long and \
+                have started, or else waiting.";
     write_activity(page, "method_queries", help, load, |method| method.queries);
 }
 
@@ -203,9 +211,11 @@ fn write_fetches(page: &mut MetricsText, fetches: &Fetches, status: &NodeStatus)
     let help = "The module's requests to other servers that have no answer yet.";
     page.gauge("fetches_pending", help, status.applied.fetches.len() as f64);
     let age = fetches.oldest_age().unwrap_or_default();
-    page.gauge("fetch_oldest_seconds", "How long the oldest of them has been pending.", age.as_secs_f64());
+    let help = "How long the oldest request to another server has been without an answer.";
+    page.gauge("fetch_oldest_seconds", help, age.as_secs_f64());
     let hosts: Vec<_> = fetches.host_metrics().collect();
-    let help = "Attempts to send such requests, by the `host` in the configuration. On the primary.";
+    let help = "The primary's attempts to send requests to other servers, by the `host` in the configuration, and by \
+                `result`: answered or failed.";
     page.head("fetch_attempts_total", "counter", help);
     for (host, metrics) in &hosts {
         for (result, count) in [("answered", metrics.answered), ("failed", metrics.failed)] {
@@ -213,7 +223,8 @@ fn write_fetches(page: &mut MetricsText, fetches: &Fetches, status: &NodeStatus)
         }
     }
     let took: Vec<_> = hosts.iter().map(|(host, metrics)| (host.as_str(), metrics.took)).collect();
-    page.histogram("fetch_duration_seconds", "How long these attempts took, by host.", &took);
+    let help = "How long attempts to send requests to other servers took. The label `part` names the host.";
+    page.histogram("fetch_duration_seconds", help, &took);
 }
 
 fn write_connections(page: &mut MetricsText, clients: &ConnectionSlots) {
@@ -222,7 +233,7 @@ fn write_connections(page: &mut MetricsText, clients: &ConnectionSlots) {
     let states = states.map(|(state, count)| (state, count as f64));
     page.by_label(
         ("connections", "gauge"),
-        "Connections of clients, with and without calls in progress.",
+        "Connections of clients, by `state`: busy with calls in progress, or idle.",
         "state",
         states,
     );
@@ -233,8 +244,8 @@ fn write_connections(page: &mut MetricsText, clients: &ConnectionSlots) {
         ("handshake", counts.failed_handshakes),
         ("open_files", counts.not_accepted),
     ];
-    let help = "Connections that were refused a call because too many others are busy, closed while idle to make room, \
-                ended before their first call, or not accepted for lack of open files.";
+    let help = "Connections by the `reason` of their refusal: too many others were busy (busy), closed to make room \
+                (idle), ended before the first call (handshake), or not accepted for lack of files (open_files).";
     let refused = refused.map(|(reason, count)| (reason, count as f64));
     page.by_label(("refused_connections_total", "counter"), help, "reason", refused);
 }
@@ -246,11 +257,9 @@ fn write_certificates(page: &mut MetricsText, node: &Node) {
         CertificateUse::Public => "public",
     };
     let expiries = node.environment.network.certificate_expiries().into_iter();
-    let expiries: Vec<_> = expiries.map(|expiry| (name(expiry.used_as), expiry.until_s as f64)).collect();
-    if !expiries.is_empty() {
-        let help = "When each certificate of this node expires, in seconds since 1970.";
-        page.by_label(("certificate_expiry_timestamp_seconds", "gauge"), help, "certificate", expiries);
-    }
+    let expiries = expiries.map(|expiry| (name(expiry.used_as), expiry.until_s as f64));
+    let help = "When each `certificate` of this node expires, in seconds since 1970: node, authority or public.";
+    page.by_label(("certificate_expiry_timestamp_seconds", "gauge"), help, "certificate", expiries);
 }
 
 #[cfg(test)]

@@ -30,8 +30,15 @@ impl MetricsText {
     }
 
     pub(super) fn gauge(&mut self, name: &str, help: &str, value: f64) {
+        self.optional_gauge(name, help, Some(value));
+    }
+
+    /// Describes a gauge, and writes its sample if there is a `value`.
+    pub(super) fn optional_gauge(&mut self, name: &str, help: &str, value: Option<f64>) {
         self.head(name, "gauge", help);
-        self.sample(name, &[], value);
+        if let Some(value) = value {
+            self.sample(name, &[], value);
+        }
     }
 
     /// Writes a gauge with the value 0 or 1.
