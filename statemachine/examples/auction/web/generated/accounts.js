@@ -161,7 +161,8 @@ async function keysOf(/** @type {Uint8Array} */ seed) {
 
 /** Describes this browser in the list of logins, such as "Firefox on Linux". */
 function device() {
-  const find = (/** @type {Record<string, RegExp>} */ names) => Object.keys(names).find((name) => names[name].test(navigator.userAgent));
+  const userAgent = globalThis.navigator?.userAgent ?? ""; // Node.js 20 has no `navigator`.
+  const find = (/** @type {Record<string, RegExp>} */ names) => Object.keys(names).find((name) => names[name].test(userAgent));
   const browser = find({ Edge: /Edg/, Opera: /OPR/, Firefox: /Firefox|FxiOS/, Chrome: /Chrom|CriOS/, Safari: /Safari/ });
   const system = find({ Android: /Android/, iOS: /iPhone|iPad/, Windows: /Windows/, macOS: /Mac/, Linux: /Linux/ });
   return [browser ?? "Browser", system].filter(Boolean).join(" on ");

@@ -21,3 +21,10 @@ test("login waits until the logout before it has ended", async (t) => {
   await login;
   assert.equal(paths()[2], "login");
 });
+
+test("signing up works without a navigator, as in Node.js 20", async (t) => {
+  delete globalThis.navigator;
+  const requests = answerWith(t, () => new Response('{"ok":null}'));
+  await new Accounts({ cluster: new Cluster("n1") }).signUp("Ann", "a password");
+  assert.equal(requests.at(-1).body.sign_up.name, "Ann");
+});
