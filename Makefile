@@ -15,7 +15,7 @@ PLAIN_MODULES := echo counter tally shop auction journal journal-v2 blocks trans
 SESSIONLESS_MODULES := hall workload mailer
 TABLE_MODULES := shop-tables bank journal-tables
 # The chat modules that the program `replicator` embeds.
-CARRIED_DIR := replicator/tools/dev/generated
+EMBEDDED_DIR := replicator/tools/dev/generated
 WASM_DIR := $(TARGET_DIR)/$(WASM)/release
 MODULES_DIR := $(TARGET_DIR)/modules
 # Panic messages contain paths of source files, but a module must have the same hash wherever it is built. If the
@@ -50,8 +50,8 @@ RUNS ?= 1
 SEED ?= 1
 TEST ?=
 FAULTS ?= cuts power disks transfers modes
-# For `make street`: WAYS selects the ways to the nodes, such as "nginx slow"; empty means all. MEASURE=only skips the
-# tests, and only measures how long people wait.
+# For `make test-proxies`: WAYS selects the ways to the nodes, such as "nginx slow"; empty means all.
+# MEASURE=only skips the tests, and only measures how long people wait.
 WAYS ?=
 MEASURE ?=
 # For `make fuzz` and `make sim`: how many seconds to spend on each target. SEED, TARGET and CASE repeat a single case.
@@ -65,7 +65,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots carried sqlite engine licenses build simulation demo test end-to-end-tests other-tests test-all street package released torture faults sim fuzz docs check verify fix bench clean
+.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots generate embed-chat sqlite engine licenses build simulation demo test end-to-end-tests other-tests test-all test-proxies package test-upgrade torture faults sim fuzz api-docs manual check check-format-and-layers verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -96,11 +96,15 @@ small-modules: target
 
 # The modules of `make test`. The chat takes longest to build, so its committed modules serve while they are up to date.
 test-modules: small-modules
-	@if tests/prebuilt.sh check chat; then cp $(CARRIED_DIR)/*.wasm $(MODULES_DIR); else $(MAKE) --no-print-directory chat-modules; fi
+	@if tests/prebuilt.sh check chat; then cp $(EMBEDDED_DIR)/*.wasm $(MODULES_DIR); else $(MAKE) --no-print-directory chat-modules; fi
 
 modules: chat-modules small-modules ## Build the wasm modules into target/modules
 	$(call timed,modules with tables,$(call build_modules,$(TABLE_MODULES),build))
 	@! grep -lF -e "$(CURDIR)/" -e "$${CARGO_HOME:-$$HOME/.cargo}/" $(MODULES_DIR)/*.wasm || { echo "these modules hold paths of this machine"; exit 1; }
+
+# Each of these targets uses the results of those before it.
+generate: ## Update the committed files that are built: runs page, sqlite, engine, embed-chat and licenses
+	@for part in page sqlite engine embed-chat licenses; do $(MAKE) --no-print-directory $$part; done
 
 page: ## Build the web pages of the chat and the console from their sources, with Node.js 20
 	cd statemachine/chat/web && npm ci --silent && npm run --silent proto && npm run --silent build
@@ -110,8 +114,8 @@ screenshots: build ## Take screenshots of the chat and the console for the READM
 	cd statemachine/chat/web && npm ci --silent && node screenshots.mjs $(abspath $(TARGET_DIR))/release/replicator
 	cd replicator/tools/console/web && npm ci --silent && node screenshots.mjs $(abspath $(TARGET_DIR))/release/replicator
 
-carried: chat-modules ## Update the chat modules that are embedded in the program `replicator`
-	@cp $(MODULES_DIR)/chat.wasm $(MODULES_DIR)/chat-v1.wasm $(CARRIED_DIR)
+embed-chat: chat-modules ## Update the chat modules that are embedded in the program `replicator`
+	@cp $(MODULES_DIR)/chat.wasm $(MODULES_DIR)/chat-v1.wasm $(EMBEDDED_DIR)
 	@tests/prebuilt.sh record chat
 
 sqlite: ## Build the SQLite that modules with tables link, with the clang and wasi-libc of Debian 12
@@ -154,13 +158,13 @@ test-all: test all ## Run all tests, as root: also browsers, proxies, other lang
 	@$(RELEASE) -p replicator-wrong --bin wrong-replicator
 	@CARGO="$(CARGO)" tests/all.sh
 
-street: modules build ## Test pages, logins and clients behind each proxy and on each line that people have, and print what they see: WAYS="nginx slow" for some
+test-proxies: modules build ## Test pages, logins and clients behind each proxy and on each line that people have, and print what they see: WAYS="nginx slow" for some
 	@CARGO="$(CARGO)" PROGRAMS=release MEASURE="$(MEASURE)" tests/street.sh $(WAYS)
 
 package: modules build ## Build a tar file and a Debian package with the programs, modules, manual pages and systemd units, in target/packages
 	@replicator/package/build.sh $(TARGET_DIR) $(TARGET_DIR)/packages
 
-released: build ## Build the last release from its commit, and upgrade its clusters to this build under load
+test-upgrade: build ## Build the last release from its commit, and upgrade its clusters to this build under load
 	$(call timed,last release,CARGO="$(CARGO)" tests/released/build.sh)
 	@for mode in majority chain; do tests/released/upgrade.sh $$mode; done
 
@@ -181,19 +185,30 @@ sim: simulation $(if $(NODES),modules) ## Simulate clusters with random seeds fo
 fuzz: ## Test random and damaged modules and output lists: SECONDS=60 for each. SEED=, TARGET=loader and CASE= repeat a case
 	@FUZZ_SECONDS=$(SECONDS_EACH) FUZZ_SEED=$(GIVEN_SEED) FUZZ_TARGET=$(TARGET) FUZZ_CASE=$(CASE) $(CARGO) test --locked --release --workspace --test fuzz -- --nocapture
 
-docs: ## Build the API documentation of the SDK, `service` and the Rust client into target/doc
+api-docs: ## Build the API documentation of the SDK, `service` and the Rust client into target/doc
 	$(call timed,docs,RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features -p statemachine -p service -p replicator-client)
 
+manual: ## Build the manual as a site with a search into target/manual, with Python, mdbook and mdbook-mermaid
+	@rm -rf $(TARGET_DIR)/manual
+	@python3 -B replicator/package/manual/build.py $(TARGET_DIR)/manual
+
 check: ## Check the formatting, lints and layers of the Rust code, before each commit; changes nothing
+	@# Clippy checks the users of an edited crate one after the other, which leaves a core for the other checks.
+	@$(MAKE) --no-print-directory check-format-and-layers & others=$$!; trap wait EXIT; \
+	  $(CARGO) clippy --locked --workspace $(CLIPPY_TARGETS) -- -D warnings; wait $$others; echo "check: $$SECONDS s"
+
+check-format-and-layers:
 	$(CARGO) fmt --all --check
 	$(CARGO) fmt $(ENGINE) --check
 	$(CARGO) fmt $(COMPILER) --check
-	$(call timed,clippy,$(CARGO) clippy --locked --workspace --all-targets -- -D warnings)
 	tests/layers.sh
 
-verify: check target docs ## Also check other languages, API documentation, generated files, alerts and licences, before a push; changes nothing
+# With its tests, clippy checks each crate twice.
+verify: CLIPPY_TARGETS := --all-targets
+verify: check target api-docs ## Also check the lints of tests, other languages, API documentation, the manual's site, generated files, alerts and licences, before a push; changes nothing
 	tests/lint.sh
 	tests/pages.sh
+	@if command -v mdbook-mermaid >/dev/null; then $(MAKE) --no-print-directory manual; else tests/missing.sh mdbook-mermaid; fi
 	@if command -v node >/dev/null; then node replicator/licenses/collect.mjs --check; else tests/missing.sh node; fi
 	@if command -v promtool >/dev/null; then \
 	  promtool check rules docs/monitoring/alerts.yml && promtool test rules docs/monitoring/alerts.test.yml; \
@@ -218,3 +233,10 @@ bench: modules ## Run benchmarks: the machine (guest calls, session table, diges
 
 clean: ## Remove everything that was built
 	$(CARGO) clean
+
+# Released names of the targets above.
+.PHONY: carried docs released street
+carried: embed-chat
+docs: api-docs
+released: test-upgrade
+street: test-proxies

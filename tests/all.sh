@@ -9,7 +9,7 @@ release=$target/release
 test=("${CARGO:-cargo}" test --locked --workspace --no-fail-fast)
 export PROGRAMS=release CHOICE=${CHOICE:-0}
 
-step_embedded() { # The committed chat modules are what the sources give. `make carried` updates them.
+step_embedded() { # The committed chat modules are what the sources give. `make embed-chat` updates them.
   cmp {"$target/modules",replicator/tools/dev/generated}/chat.wasm &&
     cmp {"$target/modules",replicator/tools/dev/generated}/chat-v1.wasm
 }

@@ -67,6 +67,11 @@ if ! command -v minio >/dev/null; then
   micromamba create --quiet --yes --prefix "$(realpath "$tools")/minio" --channel conda-forge minio-server
   ln -sf ../minio/bin/minio "$tools/bin/"
 fi
+if ! hash mdbook mdbook-mermaid 2>/dev/null; then
+  command -v micromamba >/dev/null || { echo "install mdbook and mdbook-mermaid, or micromamba"; exit 1; }
+  micromamba create --quiet --yes --prefix "$(realpath "$tools")/mdbook" --channel conda-forge mdbook=0.5 mdbook-mermaid=0.17
+  ln -sf ../mdbook/bin/mdbook{,-mermaid} "$tools/bin/"
+fi
 rustup target list --installed | grep -qx wasm32-wasip1 || rustup target add wasm32-wasip1
 
 python3 -m venv "$tools/python"

@@ -18,6 +18,11 @@ install -Dm644 -t "$tree/share/doc/replicator" "$here"/../../{README.md,ARCHITEC
 install -Dm644 "$here/../licenses/generated/all.txt" "$tree/share/doc/replicator/copyright"
 # Error messages name pages of the manual.
 cp -r --no-preserve=mode "$here/../../docs" "$tree/share/doc/replicator/"
+if hash python3 mdbook mdbook-mermaid 2>/dev/null; then
+  python3 -B "$here/manual/build.py" "$tree/share/doc/replicator/html" >/dev/null
+else
+  echo "skipped: the manual's site needs python3, mdbook and mdbook-mermaid, so the packages have only its Markdown"
+fi
 "$tree/bin/replicator" manual "$tree/share/man/man1"
 gzip -n9 "$tree"/share/man/man1/*
 for shell in bash/completions:bash:replicator zsh/site-functions:zsh:_replicator fish/vendor_completions.d:fish:replicator.fish; do

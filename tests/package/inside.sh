@@ -106,6 +106,7 @@ first_boot() {
     sh -c 'cd /root && replicator module new --typescript app && replicator test app && replicator module build app'
   check "the licences of its engine" grep -q -i quickjs /usr/share/doc/replicator/copyright
   check "the program has the same notices" sh -c 'replicator licenses | cmp - /usr/share/doc/replicator/copyright'
+  check "the manual as a site" grep -q 'id="several-applications' /usr/share/doc/replicator/html/docs/operations/installing.html
   two_applications
   public_node
   # Only one of these three nodes starts at the next boot.

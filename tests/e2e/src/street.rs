@@ -2,8 +2,8 @@
 //! slow link, and one whose connections break silently. Each of them is a [`Way`] to the nodes.
 //!
 //! A test asks [`Scenario::address`] for the address that people open. Each call returns an address with another way,
-//! which depends on the test and on `CHOICE`. `STREET=nginx` selects one way for all tests, and `make street` runs
-//! the tests with each way.
+//! which depends on the test and on `CHOICE`. `STREET=nginx` selects one way for all tests, and `make test-proxies`
+//! runs the tests with each way.
 
 use std::{
     env,
@@ -99,8 +99,8 @@ impl Way {
     }
 }
 
-/// Returns a start value for [`Scenario::next_choice`]. It depends on the variable `STREET`, so that `make street` runs
-/// a test in another browser on each way.
+/// Returns a start value for [`Scenario::next_choice`]. It depends on the variable `STREET`, so that
+/// `make test-proxies` runs a test in another browser on each way.
 pub(crate) fn first_choice() -> usize {
     let chosen = env::var("STREET").unwrap_or_default();
     Way::ALL.iter().position(|way| way.name() == chosen).unwrap_or_default()

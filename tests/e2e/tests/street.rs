@@ -1,5 +1,5 @@
-//! Measures what people see of the chat and the auction on each way to the nodes. `make street` runs this, and prints a
-//! table.
+//! Measures what people see of the chat and the auction on each way to the nodes. `make test-proxies` runs this, and
+//! prints a table.
 
 use std::time::{Duration, Instant};
 
@@ -188,13 +188,13 @@ async fn measure<A: Application>(s: &Scenario) -> Result<()> {
 }
 
 #[test]
-#[ignore = "measures times: make street"]
+#[ignore = "measures times: make test-proxies"]
 fn chat_reaches_people_on_each_way() {
     scenario(async |s| measure::<Chat>(s).await);
 }
 
 #[test]
-#[ignore = "measures times: make street"]
+#[ignore = "measures times: make test-proxies"]
 fn auction_reaches_people_on_each_way() {
     scenario(async |s| measure::<Auction>(s).await);
 }

@@ -32,7 +32,8 @@ impl Command {
     }
 }
 
-/// Modules that are part of this program, so that the demo works without any other files. `make carried` updates them.
+/// Modules that are part of this program, so that the demo works without any other files. `make embed-chat` updates
+/// them.
 pub static EMBEDDED_MODULES: EmbeddedModules =
     &[("chat", include_bytes!("../generated/chat.wasm")), ("chat-v1", include_bytes!("../generated/chat-v1.wasm"))];
 

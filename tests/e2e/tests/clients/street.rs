@@ -1,5 +1,5 @@
-//! Measures how long programs with a generated client wait, on each way to the nodes. `make street` runs this, and
-//! prints a table.
+//! Measures how long programs with a generated client wait, on each way to the nodes. `make test-proxies` runs this,
+//! and prints a table.
 
 use std::time::{Duration, Instant};
 
@@ -57,7 +57,7 @@ async fn measure(
 }
 
 #[test]
-#[ignore = "measures times: make street"]
+#[ignore = "measures times: make test-proxies"]
 fn programs_see_changes_on_each_way() {
     scenario(async |s| {
         s.may_take(10);
