@@ -6,8 +6,7 @@ cd "$(dirname "$0")/.."
 # The same folder as in .cargo/config.toml.
 export CACHE_DIRECTORY=${CACHE_DIRECTORY:-$PWD/target/tmp/cache}
 for module; do
-  # The one request is made up from the module's hash, and may trap. The module is in the cache all the same.
   printed=$("${CARGO_TARGET_DIR:-target}/${PROGRAMS:-debug}/replicator" module check --requests 1 "$module" 2>&1) ||
-    grep -q '^fail  run .*always traps' <<<"$printed" || { echo "FAILED: $module: $printed"; exit 1; }
+    { echo "FAILED: $module: $printed"; exit 1; }
 done
 echo "compiling $# modules: $SECONDS s"

@@ -6,11 +6,14 @@ use replicator_machine::{Command, Entry, Machine, RequestResult, description::wo
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Finding, Report, generated_log::INVALID, join_some};
+use super::{Finding, Report, Workload, generated_log::INVALID, join_some};
 use crate::{DearestCall, Replay, client_response, service_call::ServiceCall};
 
 /// How many methods are named that have never succeeded.
 const METHODS_SHOWN: usize = 8;
+/// How many made-up requests it takes to show that a module always traps. Fewer may all trap by chance, as when a
+/// random number makes a sound method run out of fuel.
+const CONCLUSIVE_REQUESTS_MIN: u64 = 20;
 
 /// What the requests of a run have reached on the first machine.
 #[derive(Default)]
@@ -69,7 +72,8 @@ impl Coverage {
         }
     }
 
-    pub(super) fn judge(&self, first: &mut Replay<'_>, generated: bool, report: &mut Report) {
+    pub(super) fn judge(&self, first: &mut Replay<'_>, workload: &Workload<'_>, report: &mut Report) {
+        let generated = matches!(workload, Workload::Generated { .. });
         let (requests, pushes, answers) = (first.tally().requests(), first.tally().pushes, self.answers.len());
         let traps: u64 = self.traps.values().sum();
         let commonest = self.traps.iter().max_by_key(|(_, times)| **times);
@@ -89,6 +93,10 @@ impl Coverage {
             told += &format!("; no call of these methods has succeeded: {}", join_some(&untested, METHODS_SHOWN));
         }
         if requests > 0 && traps >= requests {
+            if matches!(workload, Workload::Generated { requests: ..CONCLUSIVE_REQUESTS_MIN, .. }) {
+                let why = "so few requests may all trap by chance; ask for more with --requests";
+                return report.add("run", Finding::Warn, format!("{told}; {why}"));
+            }
             return report.add("run", Finding::Refused, format!("{told}; a module that always traps is useless"));
         }
         if generated && (answers < 8 || self.refused * 10 >= requests * 9) {

@@ -72,7 +72,7 @@ pub(super) fn check(
         }
         run => {
             let (mut first, others) = run?;
-            others.coverage.judge(&mut first, matches!(workload, Workload::Generated { .. }), report);
+            others.coverage.judge(&mut first, workload, report);
             variables::check(
                 interface,
                 first.machine(),

@@ -71,6 +71,17 @@ fn echo_of_the_manual_passes_every_check() {
 }
 
 #[test]
+fn few_made_up_requests_that_all_trap_only_warn() {
+    let echo = include_str!("../../../../../docs/reference/echo.wat");
+    let module: Bytes = wat::parse_str(echo.replace("(call $echo", "(unreachable) (call $echo")).unwrap().into();
+    for (requests, finding) in [(1, Finding::Warn), (19, Finding::Warn), (20, Finding::Refused)] {
+        let workload = Workload::Generated { requests, given: Vec::new(), config: Bytes::new() };
+        let report = check(&module, &workload, &mut |_| {}).unwrap();
+        assert_eq!(wrong(&report), [("run", finding)], "{report:#?}");
+    }
+}
+
+#[test]
 fn order_by_address_is_found_by_another_memory_layout() {
     // In this module the order of a hash map depends on addresses.
     let report = checked(&hazards("(i32.shr_u (global.get $end) (i32.const 4))", "", ""));
