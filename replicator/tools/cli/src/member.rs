@@ -24,7 +24,7 @@ use super::{
 pub enum MemberCommand {
     /// List the members of the cluster
     List(ClusterArgs),
-    /// Add a blank node that is running. `replicator node --join` does the same
+    /// Add a blank node that is running. `replicator node --join …` does the same
     Add(NewNode),
     /// Give a vote to a replica that has joined with `votes = false`
     Promote(NodeNameArgs),

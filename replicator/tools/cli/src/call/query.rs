@@ -41,8 +41,8 @@ pub struct QueryArgs {
     /// Wait until the replica has applied this log index, for example that of your last write
     #[arg(long, value_name = "INDEX")]
     min_log_index: Option<u64>,
-    /// Query in the session that `replicator call --session` has saved in this file. The answer includes the session's
-    /// own writes
+    /// Query in the session that `replicator call --session FILE` has saved in this file. The answer includes the
+    /// session's own writes
     #[arg(long, value_name = "FILE")]
     session: Option<PathBuf>,
     /// Ask only this node, given by its name or client address

@@ -37,7 +37,7 @@ pub struct CheckArgs {
     /// The module
     #[arg(value_name = "FILE.wasm")]
     module: PathBuf,
-    /// Run the module with a real log: a fixture from `replicator replay --export`, or a stopped node's data folder
+    /// Run the module with a real log: a fixture from `replicator replay --export FILE`, or a stopped node's folder
     #[arg(long, value_name = "DIR|FILE")]
     log: Option<PathBuf>,
     /// Number of requests to generate, or a file with example requests: JSON objects, or one request per line. Examples

@@ -26,7 +26,7 @@ use super::{ClusterArgs, Failure, interface};
 
 #[derive(Debug, Subcommand)]
 pub enum ModuleCommand {
-    /// Create the folder of a new service, in Rust or TypeScript. `replicator dev` or `replicator demo --module` runs it
+    /// Create the folder of a new service, in Rust or TypeScript. `replicator dev` or `replicator demo --module FILE` runs it
     New(new::NewArgs),
     /// Build the module of a service in TypeScript, or link WASI into a module
     Build(build::BuildArgs),

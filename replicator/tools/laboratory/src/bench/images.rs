@@ -34,7 +34,7 @@ use super::{
 as on separate machines.
 
   replicator bench images
-  replicator bench images --state-mib 64 --clients 1,024 -o json",
+  replicator bench images --state-mib 64 --clients 1024 -o json",
     mut_arg("state_mib", |arg| arg.default_value("512"))
 )]
 pub(super) struct ImagesArgs {
