@@ -40,38 +40,30 @@ if ! command -v promtool >/dev/null; then
     tar -x --strip-components=2 ./usr/bin/promtool && rm prometheus_*.deb)
 fi
 
+# from_conda PACKAGE PROGRAM…: installs a package of conda-forge, and links its programs into the tools' folder `bin`.
+from_conda() {
+  local package=$1 folder=$2 program
+  command -v micromamba >/dev/null || { echo "install $2 ($package), or micromamba"; exit 1; }
+  micromamba create --quiet --yes --prefix "$(realpath "$tools")/$folder" --channel conda-forge "$package"
+  for program in "${@:2}"; do ln -sf "../$folder/bin/$program" "$tools/bin/"; done
+}
+
 # conda-forge has a build of cargo-deny, which saves some minutes.
 if ! command -v cargo-deny >/dev/null; then
   if command -v micromamba >/dev/null; then
-    micromamba create --quiet --yes --prefix "$(realpath "$tools")/conda" --channel conda-forge cargo-deny
-    ln -s ../conda/bin/cargo-deny "$tools/bin/"
+    from_conda cargo-deny cargo-deny
   else
     cargo install --locked --root "$tools" cargo-deny
   fi
 fi
 
 # Modules in Go need Go 1.24, which is newer than Debian's.
-if ! go version 2>/dev/null | grep -qE 'go1\.(2[4-9]|[3-9][0-9])'; then
-  command -v micromamba >/dev/null || { echo "install Go 1.24 or later, or micromamba"; exit 1; }
-  micromamba create --quiet --yes --prefix "$(realpath "$tools")/go" --channel conda-forge 'go-nocgo>=1.24'
-  ln -sf ../go/bin/go ../go/bin/gofmt "$tools/bin/"
-fi
-if ! command -v actionlint >/dev/null; then
-  command -v micromamba >/dev/null || { echo "install actionlint, or micromamba"; exit 1; }
-  micromamba create --quiet --yes --prefix "$(realpath "$tools")/actionlint" --channel conda-forge actionlint
-  ln -sf ../actionlint/bin/actionlint "$tools/bin/"
-fi
+go version 2>/dev/null | grep -qE 'go1\.(2[4-9]|[3-9][0-9])' || from_conda 'go-nocgo>=1.24' go gofmt
+command -v actionlint >/dev/null || from_conda actionlint actionlint
 # The S3 server for the tests of backups.
-if ! command -v minio >/dev/null; then
-  command -v micromamba >/dev/null || { echo "install MinIO, or micromamba"; exit 1; }
-  micromamba create --quiet --yes --prefix "$(realpath "$tools")/minio" --channel conda-forge minio-server
-  ln -sf ../minio/bin/minio "$tools/bin/"
-fi
-if ! hash mdbook mdbook-mermaid 2>/dev/null; then
-  command -v micromamba >/dev/null || { echo "install mdbook and mdbook-mermaid, or micromamba"; exit 1; }
-  micromamba create --quiet --yes --prefix "$(realpath "$tools")/mdbook" --channel conda-forge mdbook=0.5 mdbook-mermaid=0.17
-  ln -sf ../mdbook/bin/mdbook{,-mermaid} "$tools/bin/"
-fi
+command -v minio >/dev/null || from_conda minio-server minio
+command -v mdbook >/dev/null || from_conda mdbook=0.5 mdbook
+command -v mdbook-mermaid >/dev/null || from_conda mdbook-mermaid=0.17 mdbook-mermaid
 rustup target list --installed | grep -qx wasm32-wasip1 || rustup target add wasm32-wasip1
 
 python3 -m venv "$tools/python"
