@@ -45,7 +45,7 @@ def main() -> None:
         (book / "src/SUMMARY.md").write_text(table_of_contents(files), encoding="utf-8")
         quiet = {**os.environ, "RUST_LOG": "warn", "MDBOOK_LOG": "warn"}
         subprocess.run(["mdbook-mermaid", "install", book], check=True, env=quiet)
-        # This script looks for the theme buttons of an older mdBook, and throws. Mermaid also starts without it.
+        # mermaid-init.js looks for the theme buttons of an older mdBook, and throws. Mermaid also starts without it.
         (book / "mermaid-init.js").write_text("")
         subprocess.run(["mdbook", "build", "--dest-dir", site, book], check=True, env=quiet)
     shutil.copy(HERE / "licenses.txt", site)

@@ -126,8 +126,8 @@ fn open_page_survives_failures_and_learns_of_a_new_version() {
         for _ in 0..8 {
             tabs.push(browser.open(&url).await?);
         }
-        // One for each way to the nodes, on different devices. More would delay the nodes on two cores. Only
-        // `make test-proxies`, which chooses the way, uses those on which this test takes half a minute longer.
+        // One page for each proxy or network link, on different devices. More would delay the nodes on two cores.
+        // Only `make test-proxies` uses the links on which this test takes half a minute longer.
         let ways = Way::selected()?;
         let is_chosen = ways.len() == 1;
         for way in ways.into_iter().filter(|way| is_chosen || !matches!(way, Way::Slow | Way::Dying)) {

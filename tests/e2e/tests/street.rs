@@ -1,5 +1,5 @@
-//! Measures what people see of the chat and the auction on each way to the nodes. `make test-proxies` runs this, and
-//! prints a table.
+//! Measures what people see of the chat and the auction behind each proxy and on each bad network link.
+//! `make test-proxies` runs this, and prints a table.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Measures how long programs with a generated client wait, on each way to the nodes. `make test-proxies` runs this,
-//! and prints a table.
+//! Measures how long programs with a generated client wait, behind each proxy and on each bad network link.
+//! `make test-proxies` runs this, and prints a table.
 
 use std::time::{Duration, Instant};
 
