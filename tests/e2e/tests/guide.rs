@@ -7,6 +7,7 @@
 
 mod chat;
 mod languages;
+mod operations;
 mod typescript;
 
 use std::{
