@@ -65,7 +65,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots generate embed-chat sqlite engine licenses build simulation demo test end-to-end-tests other-tests test-all test-proxies package test-upgrade torture faults sim fuzz api-docs manual check check-format-and-layers verify fix bench clean
+.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots generate embed-chat sqlite engine licenses reference build simulation demo test end-to-end-tests other-tests test-all test-proxies package test-upgrade torture faults sim fuzz api-docs manual check check-format-and-layers verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -103,8 +103,8 @@ modules: chat-modules small-modules ## Build the wasm modules into target/module
 	@! grep -lF -e "$(CURDIR)/" -e "$${CARGO_HOME:-$$HOME/.cargo}/" $(MODULES_DIR)/*.wasm || { echo "these modules hold paths of this machine"; exit 1; }
 
 # Each of these targets uses the results of those before it.
-generate: ## Update the committed files that are built: runs page, sqlite, engine, embed-chat and licenses
-	@for part in page sqlite engine embed-chat licenses; do $(MAKE) --no-print-directory $$part; done
+generate: ## Update the committed files that are built: runs page, sqlite, engine, embed-chat, licenses and reference
+	@for part in page sqlite engine embed-chat licenses reference; do $(MAKE) --no-print-directory $$part; done
 
 page: ## Build the web pages of the chat and the console from their sources, with Node.js 20
 	cd statemachine/chat/web && npm ci --silent && npm run --silent proto && npm run --silent build
@@ -128,6 +128,10 @@ engine: target ## Build the engine and the compiler for TypeScript that are embe
 
 licenses: target ## Collect the licence notices of the programs and modules after a change of dependencies, with Node.js 20
 	node replicator/licenses/collect.mjs
+
+reference: small-modules ## Write the manual's lists of commands, metrics and error reasons from the program
+	$(DEV) --bins
+	UPDATE_GOLDEN=1 $(CARGO) test --locked --workspace --quiet --lib --test end_to_end reference_lists_every_
 
 build:
 	$(call timed,programs,$(RELEASE))

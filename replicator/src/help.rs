@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The title and the commands of each group.
-const GROUPS: [(&str, &[&str]); 6] = [
+pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
     ("write an application", &["demo", "dev", "test", "module", "replay"]),
     (
         "use an application and its data",

@@ -156,6 +156,8 @@ fn manual(dir: &Path) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod manual_tests;
+#[cfg(test)]
+mod reference_tests;
 
 #[cfg(test)]
 mod tests {

@@ -204,7 +204,7 @@ fn node_log_in_a_file_has_no_escape_codes() {
 }
 
 /// A node's answer to a plain HTTP request.
-async fn get(address: &str, path: &str) -> Result<String> {
+pub(crate) async fn get(address: &str, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").as_bytes()).await?;
     let mut answer = String::new();

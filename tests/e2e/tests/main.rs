@@ -38,6 +38,7 @@ mod quarantine;
 mod readme;
 mod reads_and_events;
 mod recover;
+mod reference;
 mod resume;
 mod services;
 mod sessions;

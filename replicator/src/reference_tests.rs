@@ -1,0 +1,96 @@
+//! Makes the manual's list of commands from their definitions, and checks that the committed page is up to date.
+//!
+//! The page has the words of `--help`: a field `/// The node's name` becomes the row "`NODE` | The node's name."
+//! `make reference` writes it.
+
+use std::{env, fs};
+
+use clap::{Arg, Command, CommandFactory as _, builder::StyledStr};
+
+use crate::{Cli, help::GROUPS};
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
+
+const INTRODUCTION: &str = "\
+<!-- `make reference` writes this page from the help texts of the commands. -->
+
+# Commands
+
+This page lists every command of `replicator` with its flags. For many commands, `--help` adds notes and examples.
+
+A command exits with 0 on success, with 1 on failure, and with 2 if it was used wrongly. The exit code 3 means that
+replicas or runs disagree, or that data is damaged.
+";
+
+#[test]
+fn reference_lists_every_command() {
+    let mut program = Cli::command().disable_help_subcommand(true).propagate_version(false);
+    program.build();
+    let (mut overview, mut sections) = (String::new(), String::new());
+    for (title, names) in GROUPS {
+        overview += &format!("\n| to {title} | |\n|---|---|\n");
+        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
+            let (name, about) = (command.get_name(), table_cell(&prose(command.get_about())));
+            overview += &format!("| [`{name}`](#replicator-{name}) | {about} |\n");
+            sections += &section(command, "##");
+        }
+    }
+    let page = format!("{INTRODUCTION}{overview}{sections}");
+    if env::var_os("UPDATE_GOLDEN").is_some() {
+        fs::write(PAGE, &page).unwrap();
+    }
+    assert!(fs::read_to_string(PAGE).unwrap() == page, "{PAGE} is outdated: run `make reference`");
+}
+
+/// Describes a command under a heading of the given `level`, and its subcommands below it.
+fn section(command: &Command, level: &str) -> String {
+    let name = command.get_bin_name().expect("the program is built");
+    let about = prose(command.get_long_about().or(command.get_about()));
+    let usage = command.clone().render_usage().to_string();
+    // Further lines of the usage are for subcommands, which get sections of their own.
+    let usage = usage.lines().next().unwrap_or_default();
+    let mut text = format!("\n{level} {name}\n\n{about}\n\n```text\n{usage}\n```\n");
+    let arguments = command.get_positionals().chain(command.get_arguments().filter(|flag| !flag.is_positional()));
+    let rows: String = arguments.filter(|it| !it.is_hide_set() && it.get_id() != "help").map(argument_row).collect();
+    if !rows.is_empty() {
+        text += &format!("\n| argument | meaning |\n|---|---|\n{rows}");
+    }
+    text.extend(command.get_subcommands().filter(|sub| !sub.is_hide_set()).map(|sub| section(sub, "###")));
+    text
+}
+
+fn argument_row(argument: &Arg) -> String {
+    let short = argument.get_short().map(|letter| format!("`-{letter}`, ")).unwrap_or_default();
+    let mut meaning = prose(argument.get_long_help().or(argument.get_help()));
+    let defaults: Vec<_> = argument.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
+    let default = defaults.join(",");
+    if argument.get_action().takes_values() && !argument.is_hide_default_value_set() && !default.is_empty() {
+        meaning += &format!(" Default: `{default}`.");
+    }
+    if let Some(variable) = argument.get_env() {
+        meaning += &format!(" Variable: `{}`.", variable.display());
+    }
+    let is_listed = !argument.is_hide_possible_values_set();
+    for value in argument.get_possible_values().iter().filter(|value| is_listed && !value.is_hide_set()) {
+        let help = value.get_help().map(|help| format!(": {}", prose(Some(help)))).unwrap_or_default();
+        meaning += &format!("\n`{}`{help}", value.get_name());
+    }
+    format!("| {short}`{}` | {} |\n", table_cell(&argument.to_string()), table_cell(&meaning))
+}
+
+/// Converts a help text to Markdown, with the last full stop that clap removes. Only backticks keep their meaning.
+fn prose(help: Option<&StyledStr>) -> String {
+    let (mut text, mut is_code) = (String::new(), false);
+    for character in help.expect("every command and flag has a help text").to_string().trim_end().chars() {
+        is_code ^= character == '`';
+        if !is_code && r"\<*[~$".contains(character) {
+            text.push('\\');
+        }
+        text.push(character);
+    }
+    if text.ends_with(['.', '?', '…']) { text } else { text + "." }
+}
+
+fn table_cell(text: &str) -> String {
+    text.replace('|', r"\|").replace("\n\n", "\n").replace('\n', "<br>")
+}
