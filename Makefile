@@ -71,7 +71,7 @@ all: modules build ## Build the wasm modules, and the programs `replicator` and 
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
 
 help: ## List the targets
-	@echo "replicator: a wasm state machine, identical on several machines"
+	@echo "replicator: a wasm state machine, identical on several computers"
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)$$/  make \1\t\2/' | expand -t 18
 
 target:
@@ -122,7 +122,7 @@ sqlite: ## Build the SQLite that modules with tables link, with the clang and wa
 	$(call timed,sqlite,statemachine/service/sqlite/build.sh)
 	@tests/prebuilt.sh record sqlite
 
-engine: target ## Build the engine and the compiler for TypeScript that are embedded in the program `replicator`, with the same clang
+engine: target ## Build the TypeScript engine and the compiler that are embedded in the program `replicator`, with the same clang
 	$(call timed,engine,statemachine/typescript/build.sh)
 	@tests/prebuilt.sh record engine
 

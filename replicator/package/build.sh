@@ -66,7 +66,7 @@ Section: database
 Priority: optional
 Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1, ca-certificates
 Installed-Size: $(du -sk "$deb/usr" | cut -f1)
-Description: Keeps a wasm state machine identical on several machines
+Description: Keeps a wasm state machine identical on several computers
  Nodes replicate a log by majority or as a chain, and apply it to a module
  that knows nothing of them. A chat is the first one, with its client.
 CONTROL

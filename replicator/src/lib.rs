@@ -28,7 +28,7 @@ use tokio::runtime::{Builder, Runtime};
 /// built without git.
 const BUILD: &str = env!("REPLICATOR_BUILD");
 
-/// Keeps a wasm state machine identical on several machines
+/// Keeps a wasm state machine identical on several computers
 #[derive(Debug, Parser)]
 #[command(version = BUILD, propagate_version = true, arg_required_else_help = true)]
 struct Cli {

@@ -72,7 +72,7 @@ pub struct ImageSummary {
 #[derive(Debug, thiserror::Error)]
 pub enum ImageUnavailable {
     /// The previous image of this machine still exists.
-    #[error("an image of this machine is being written already; wait for it, or drop it")]
+    #[error("an image of this state machine is being written already; wait for it, or drop it")]
     AnotherLives,
     /// There is no genesis entry yet, and so no state.
     #[error("the cluster has not begun: there is nothing to image")]

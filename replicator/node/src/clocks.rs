@@ -267,7 +267,7 @@ const fn is_off(ahead_us: i64) -> bool {
 fn describe_clock_offset(ahead_us: i64) -> String {
     let way = if ahead_us > 0 { "ahead of" } else { "behind" };
     format!(
-        "this machine's clock is {} {way} those of the other nodes: set it, or have it set (NTP)",
+        "this computer's clock is {} {way} those of the other nodes: set it, or have it set (NTP)",
         format_duration(ahead_us)
     )
 }

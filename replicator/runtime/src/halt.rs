@@ -29,7 +29,7 @@ pub enum Halt {
     LimitsRefused(String),
     /// The history or the image needs another wasm engine than this program has.
     #[error(
-        "the cluster's engine is {logged:?}, this program's is {ours:?}; start the program that the cluster runs (after an upgrade the new \
+        "the cluster's wasm engine is {logged:?}, this program's is {ours:?}; start the program that the cluster runs (after an upgrade the new \
          program goes on from an image that the old one took at the upgrade or later)"
     )]
     EngineMismatch {
@@ -41,7 +41,7 @@ pub enum Halt {
     /// The cluster was upgraded to another wasm engine, and only programs with that engine apply the entries after the
     /// upgrade. This machine still answers queries, and can write an image.
     #[error(
-        "the cluster was upgraded to the engine {awaited:?}, this program's is {ours:?}; start the program of the new engine, which goes on \
+        "the cluster was upgraded to the wasm engine {awaited:?}, this program's is {ours:?}; start the program of the new engine, which goes on \
          from an image that was taken at the upgrade or later"
     )]
     AwaitsEngine {

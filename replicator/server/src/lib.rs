@@ -211,7 +211,7 @@ async fn bind(
             io::ErrorKind::AddrInUse => "; another process has it: use another port".to_owned(),
             io::ErrorKind::AddrNotAvailable if listening.is_none() => {
                 format!(
-                    "; if it is reached there though this machine has another address, set {whom}_listen_address too"
+                    "; if it is reached there though this computer has another address, set {whom}_listen_address too"
                 )
             }
             _ => String::new(),

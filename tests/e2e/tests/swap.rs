@@ -451,7 +451,7 @@ fn engine_barrier_stops_every_replica_at_one_index_with_an_image() {
                 load.stop().await?;
             }
             let told = cluster.replicator(&["upgrade"]).await?.exits(0)?;
-            ensure!(told.stdout.contains("this engine already"), "{told:?}");
+            ensure!(told.stdout.contains("this wasm engine already"), "{told:?}");
             cluster.replicator(&["upgrade", "--to", "engine-of-tomorrow"]).await?.exits(2)?.complains_of(&["--yes"])?;
             let args = ["upgrade", "--to", "engine-of-tomorrow", "--yes", "-o", "json"];
             let barrier =

@@ -24,7 +24,7 @@ fn engine_barrier_stops_entries_but_not_reads_and_images() {
             Err(halt @ Halt::AwaitsEngine { .. }) => {
                 let text = halt.to_string();
                 assert!(
-                    text.contains("upgraded to the engine \"next\"") && text.contains("start the program"),
+                    text.contains("upgraded to the wasm engine \"next\"") && text.contains("start the program"),
                     "{text}"
                 );
             }

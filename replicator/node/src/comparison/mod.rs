@@ -302,7 +302,7 @@ impl Comparison {
                 tracing::error!(index = %own.index, "the rebuilt state differs again");
                 let names = standing.map(|standing| standing.names()).unwrap_or_default();
                 quarantine.set_remedy(format!(
-                    "made anew it differed from {names} again, at entry {}: attempt {} comes within {} s. If that goes on, its machine's memory or \
+                    "made anew it differed from {names} again, at entry {}: attempt {} comes within {} s. If that goes on, its computer's memory or \
                      processor may be at fault: start the node elsewhere, with --rejoin",
                     own.index,
                     self.rounds.attempts + 1,

@@ -74,6 +74,6 @@ async fn rebuild(images: Arc<NodeImages>, applier: ApplyHandle, log: CommittedLo
     let purged = log.log.ends().purged;
     let (machine, from) = images.create_replacement_machine(purged).await?;
     let renewed = applier.ask(|done| Work::Renew { machine: Box::new(machine), log, done }).await;
-    renewed.ok_or("the machine stands still")??;
+    renewed.ok_or("the state machine stands still")??;
     Ok(from)
 }

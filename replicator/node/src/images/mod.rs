@@ -334,7 +334,7 @@ impl NodeImages {
             machine => machine?,
         };
         if self.applier.ask(|done| Work::AdoptMachine(Box::new(machine), done)).await.is_none() {
-            return Err(ImageUnusable::Refused("the machine stands still".into()));
+            return Err(ImageUnusable::Refused("the state machine stands still".into()));
         }
         tracing::info!(%position, took_ms = began.elapsed().as_millis(), "the state machine continues from an image");
         Ok(())

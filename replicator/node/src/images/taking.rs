@@ -81,7 +81,7 @@ pub enum TakeImageError {
     #[error("this node has taken no image yet; leave out --newest, and it takes one")]
     NoImage,
     /// The machine has stopped applying entries, or the node is stopping.
-    #[error("the machine stands still")]
+    #[error("the state machine stands still")]
     Halted,
     #[error("this node's state isn't what other replicas have; it takes no images of it")]
     Quarantined,
@@ -296,7 +296,7 @@ impl NodeImages {
             }
         };
         let why = format!(
-            "the cluster was upgraded to the engine {engine:?}, and everything up to the barrier at log index {} is in a durable image: stop this \
+            "the cluster was upgraded to the wasm engine {engine:?}, and everything up to the barrier at log index {} is in a durable image: stop this \
              program, and start the one with that engine on this folder",
             taken.position.index
         );

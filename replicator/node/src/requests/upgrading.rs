@@ -22,7 +22,7 @@ pub enum UpgradeError {
     #[error("{0}")]
     Bad(String),
     /// The cluster uses another engine than the operator expects.
-    #[error("the current engine is {0:?}, and not the given one: nothing was done")]
+    #[error("the current wasm engine is {0:?}, and not the given one: nothing was done")]
     Refused(String),
 }
 
@@ -33,7 +33,7 @@ impl Requests {
     /// After [`NodeError::OutcomeUnknown`], ask for the `status`. After any other error nothing has changed.
     pub async fn upgrade_engine(&self, from: String, to: String, deadline: Instant) -> Result<LogIndex, UpgradeError> {
         if from == to || to.is_empty() {
-            return Err(UpgradeError::Bad(format!("the new engine {to:?} must be another one than {from:?}")));
+            return Err(UpgradeError::Bad(format!("the new wasm engine {to:?} must be another one than {from:?}")));
         }
         let done = self.submit(Command::Upgrade { from, to }, deadline).await?;
         match done.outcome {

@@ -178,8 +178,8 @@ fn warn_of_loopback(config: &NodeConfig, served: &RunningServers) {
         if address.leads_only_here(bound) {
             let port = bound.rsplit_once(':').map_or("", |(_, port)| port);
             tracing::warn!(
-                "{address} leads to {bound} on this machine, so no other machine reaches this node there: /etc/hosts gives the machine's own name that \
-                 address. Set {whom}_listen_address = \"0.0.0.0:{port}\""
+                "{address} leads to {bound} on this computer, so no other computer reaches this node there: /etc/hosts gives the computer's own name \
+                 that address. Set {whom}_listen_address = \"0.0.0.0:{port}\""
             );
         }
     }

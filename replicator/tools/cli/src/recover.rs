@@ -75,7 +75,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
     output::print(format, json, || {
         let Recovered { node, disk, lineage, .. } = &recovered;
         let joining = [
-            "with `replicator node --rejoin`, one after the other, on new or old machines",
+            "with `replicator node --rejoin`, one after the other, on new or old computers",
             "with `replicator witness --rejoin`",
         ];
         format!(

@@ -21,14 +21,14 @@ use super::{
 #[command(
     after_help = "Run this with the new program while all nodes run the old one. At the barrier every replica takes an image and stops applying
 entries. Then stop all nodes, and start the new program with their folders. Clients aren't served in between. Every replica must
-be running: one that is down has no image of the barrier, and has to join again (--rejoin). If the engines are equal, there is no
-barrier, and the nodes can be restarted one after the other."
+be running: one that is down has no image of the barrier, and has to join again (--rejoin). If the wasm engines are equal, there is
+no barrier, and the nodes can be restarted one after the other."
 )]
 pub struct UpgradeArgs {
-    /// The engine to change to, as shown by `status -o json` of a node that has it. Default: this program's
+    /// The wasm engine to change to, as shown by `status -o json` of a node that has it. Default: this program's
     #[arg(long, value_name = "ENGINE")]
     to: Option<String>,
-    /// Change the engine if the programs have different ones. All replicas then stop
+    /// Change the wasm engine if the programs have different ones. All replicas then stop
     #[arg(long)]
     yes: bool,
     /// Keep the cluster's feature level although all nodes run a newer program, so that the old one can return. Run
@@ -51,12 +51,12 @@ pub(super) async fn run(args: UpgradeArgs) -> Result<(), Failure> {
     let (endpoint, from) = current_engine(&nodes)?;
     if from == to {
         return args.cluster.print(json!({ "engine": to, "log_index": null }), || {
-            format!("the cluster runs on this engine already ({to}): restart the nodes one after the other")
+            format!("the cluster runs on this wasm engine already ({to}): restart the nodes one after the other")
         });
     }
     if !args.yes {
         return Err(Failure::Usage(format!(
-            "this stops all replicas at the same log index, until they are restarted with the engine {to:?}. To confirm, give --yes"
+            "this stops all replicas at the same log index, until they are restarted with the wasm engine {to:?}. To confirm, give --yes"
         )));
     }
     check_all_answer(&nodes)?;
@@ -114,7 +114,7 @@ fn current_engine(nodes: &[NodeSurvey]) -> anyhow::Result<(&str, &str)> {
     let engines: BTreeSet<&str> = replicas.map(|(_, status)| status.engine.as_str()).collect();
     if engines.len() > 1 {
         let engines: Vec<&str> = engines.into_iter().collect();
-        bail!("the replicas' programs have different engines: {}", engines.join("; "));
+        bail!("the replicas' programs have different wasm engines: {}", engines.join("; "));
     }
     Ok((endpoint, &first.engine))
 }

@@ -14,7 +14,7 @@ use replicator_launcher::local_cluster::{EmbeddedModules, bundled_module_or};
 /// Commands that run a cluster on this machine.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a cluster with the chat application on this machine to try it out, or watch a scripted demo
+    /// Start a cluster with the chat application on this computer to try it out, or watch a scripted demo
     Demo(demo::DemoArgs),
     /// Run the module that you are writing on three nodes, and activate the new version whenever you save
     Dev(dev::DevArgs),

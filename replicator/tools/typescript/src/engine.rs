@@ -84,7 +84,7 @@ impl Engine {
     }
 
     fn start(&self) -> Result<Instance> {
-        Ok(Instance(Sandbox::new(&self.wasm, MEMORY_BYTES_MAX).context("can't start the engine for TypeScript")?))
+        Ok(Instance(Sandbox::new(&self.wasm, MEMORY_BYTES_MAX).context("can't start the TypeScript engine")?))
     }
 
     fn file(&self, path: &str, embedded: &'static [u8]) -> Cow<'static, [u8]> {

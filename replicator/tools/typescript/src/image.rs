@@ -23,7 +23,7 @@ pub(crate) fn with_memory(engine: &[u8], memory: &[u8]) -> Result<Vec<u8>> {
     for payload in Parser::new(0).parse_all(engine) {
         match payload? {
             Payload::MemorySection(memories) => {
-                let maximum = memories.into_iter().next().context("the engine has no memory")??.maximum;
+                let maximum = memories.into_iter().next().context("the TypeScript engine has no memory")??.maximum;
                 let minimum = (memory.len() / PAGE_BYTES) as u64;
                 let sized = MemoryType { minimum, maximum, memory64: false, shared: false, page_size_log2: None };
                 module.section(MemorySection::new().memory(sized));

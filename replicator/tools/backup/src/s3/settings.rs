@@ -58,7 +58,7 @@ fn merge(sources: Vec<Settings>, uses_metadata_service: bool) -> Result<AmazonS3
     if !has(&merged, &[Setting::AccessKeyId]) && !uses_metadata_service {
         return Err(
             "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --credentials-file. \
-                    For the role of this machine or container, give --cloud-credentials"
+                    For the role of this computer or container, give --cloud-credentials"
                 .to_owned(),
         );
     }

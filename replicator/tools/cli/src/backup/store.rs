@@ -18,7 +18,7 @@ pub(crate) struct AccessArgs {
     /// The credentials for S3, as in ~/.aws/credentials. Default: the variables AWS_*, or else that file
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
-    /// Without other credentials, ask the cloud's metadata service for those of this machine or container
+    /// Without other credentials, ask the cloud's metadata service for those of this computer or container
     #[arg(long)]
     cloud_credentials: bool,
 }

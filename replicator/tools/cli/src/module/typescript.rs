@@ -102,7 +102,7 @@ fn fill(folder: &Path, name: &str) -> anyhow::Result<()> {
         codegen::write(folder, &TEMPLATE.map(|(file, text)| (file.to_owned(), filled(text))))
     };
     write_template("")?;
-    let spinner = output::bar("compiling the engine for TypeScript, once on this computer", 0, "{prefix} {spinner}");
+    let spinner = output::bar("compiling the TypeScript engine, once on this computer", 0, "{prefix} {spinner}");
     spinner.enable_steady_tick(Duration::from_millis(100));
     let mut builder = Builder::new()?;
     write_types(&builder, folder)?;

@@ -76,7 +76,7 @@ pub(super) fn verify(args: &ReplayArgs, fixture: &Fixture) -> Result<(), Failure
         )));
     }
     if !verified.is_equal() {
-        let what = "all outcomes are equal to the recorded ones, but the final state isn't: this program or its engine gives the module another memory";
+        let what = "all outcomes are equal to the recorded ones, but the final state isn't: this program or its wasm engine gives the module another memory";
         return Err(Failure::Damage(anyhow!("{what}")));
     }
     Ok(())

@@ -61,5 +61,5 @@ impl Source {
 
 /// Runs `work` on a thread with the large stack that a machine needs.
 pub(crate) fn on_machine_thread<T: Send>(work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
-    with_apply_stack(work).context("can't start a thread for the machine")?
+    with_apply_stack(work).context("can't start a thread for the state machine")?
 }

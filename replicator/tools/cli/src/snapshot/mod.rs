@@ -45,7 +45,7 @@ async fn take(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failur
     json["node_id"] = node.as_str().into();
     cluster.print(json, || {
         format!(
-            "{node} has an image of log index {}: {} of memory in a file of {}, written in {:.2} s; the machine stood still for {:.1} ms",
+            "{node} has an image of log index {}: {} of memory in a file of {}, written in {:.2} s; the state machine stood still for {:.1} ms",
             taken.log_index,
             output::bytes(taken.state_bytes),
             output::bytes(taken.file_bytes),

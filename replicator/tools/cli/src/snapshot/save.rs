@@ -56,7 +56,7 @@ pub struct SaveArgs {
     /// With --data-dir: the log index of the image to save. Default: the newest image
     #[arg(long, value_name = "INDEX", requires = "data_dir")]
     index: Option<u64>,
-    /// Save the state as it was at this time, in UTC: "2026-12-22 14:05:30". It is rebuilt on this machine from an
+    /// Save the state as it was at this time, in UTC: "2026-12-22 14:05:30". It is rebuilt on this computer from an
     /// older image and the log after it, so it can't be older than they are
     #[arg(long, value_name = "TIME", value_parser = until::parse_time, conflicts_with_all = ["newest", "index", "keep"])]
     until: Option<i64>,

@@ -108,7 +108,7 @@ impl FaultControl {
             link.set_link_fault(LinkFault { is_cut: faults.is_disconnected, delay });
         }
         if let Some(ahead_s) = order.clock_ahead_s {
-            ensure!(node.link.is_some(), "the nodes of a demo with --data-dir keep the machine's time");
+            ensure!(node.link.is_some(), "the nodes of a demo with --data-dir keep the computer's time");
             fs::write(node.clock_file(), ahead_s.to_string())?;
             faults.clock_ahead_s = ahead_s;
         }

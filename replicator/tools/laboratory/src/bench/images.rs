@@ -30,8 +30,8 @@ use super::{
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The nodes and the load share this machine's cores and its disk. When all three nodes take images, one costs three times as much
-as on separate machines.
+    after_help = "The nodes and the load share this computer's cores and its disk. When all three nodes take images, one costs three times as much
+as on separate computers.
 
   replicator bench images
   replicator bench images --state-mib 64 --clients 1024 -o json",

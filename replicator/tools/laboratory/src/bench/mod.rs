@@ -52,8 +52,8 @@ const JOURNAL_BYTES_MIN: usize = 64;
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    after_help = "Without --endpoints it starts its own nodes on this machine, with fdatasync before each acknowledgement, and stops
-them at the end. On one machine, clients and nodes share its cores: the last columns show how much each used.
+    after_help = "Without --endpoints it starts its own nodes on this computer, with fdatasync before each acknowledgement, and stops
+them at the end. On one computer, clients and nodes share its cores: the last columns show how much each used.
 
   replicator bench --clients 1,64,1024
   replicator bench --clients 64 --query --unary -o json
@@ -102,7 +102,7 @@ pub struct BenchArgs {
     /// Use TLS, with generated certificates. With --endpoints, use the certificate at PATH
     #[arg(long, value_name = "PATH")]
     tls: Option<Option<PathBuf>>,
-    /// Compare with other systems, which are started on this machine too. Runs a fixed set of loads, and takes some
+    /// Compare with other systems, which are started on this computer too. Runs a fixed set of loads, and takes some
     /// minutes
     #[arg(long, value_enum, value_name = "PROGRAM,…", value_delimiter = ',', conflicts_with_all = ["endpoints", "clients", "bytes", "unary", "query", "tls"])]
     against: Vec<OtherProgram>,

@@ -133,7 +133,7 @@ impl Report {
         if let Some(SwapCounts { switches, found_again, refused, longest_pause }) = &self.swaps {
             lines.push(format!(
                 "module switches: {switches}, {found_again} of them confirmed by a repeated request after a lost answer; refused as not ready, and repeated: \
-                 {refused}; the longest pause of a machine was {:.1} ms",
+                 {refused}; the longest pause of a state machine was {:.1} ms",
                 longest_pause.as_secs_f64() * 1e3
             ));
         }

@@ -333,7 +333,7 @@ impl Comparison {
         };
         equal("twice", &mut self.again, "the same log twice gives the same digest and the same state");
         if let Some(image) = &mut self.image {
-            equal("image", image, "a machine restored from an image continues like the original one");
+            equal("image", image, "a state machine restored from an image continues like the original one");
         }
         self.judge_snapshots(report);
         match self.restored.as_ref().map(hazards::describe_first_difference) {

@@ -40,7 +40,9 @@ pub(super) fn describe_first_difference(other: &OtherMachine) -> Option<String> 
 pub(super) fn unequal(other: &OtherMachine) -> String {
     let first = describe_first_difference(other)
         .unwrap_or_else(|| "all that comes out is equal, and the states aren't".to_owned());
-    format!("the same entries came to something else: this program, its engine or this machine is broken. {first}")
+    format!(
+        "the same entries came to something else: this program, its wasm engine or this computer is broken. {first}"
+    )
 }
 
 fn describe_entry(entry: &Entry) -> String {

@@ -25,13 +25,13 @@ interface Topic {
 /** The faults of a demo. A killed node needs no advice, because it returns by itself. */
 const FAULTS: Record<string, Topic> = {
   disconnected: { title: "Disconnected", text: "A node without contact to the others answers no writes, so it can't contradict them. Press Connect, and it catches up." },
-  frozen: { title: "Frozen", text: "The process is suspended, as on a machine that hangs. Open the node's card, and press “Let it continue”." },
+  frozen: { title: "Frozen", text: "The process is suspended, as on a computer that hangs. Open the node's card, and press “Let it continue”." },
 };
 
 const CONDITIONS: Record<string, Topic> = {
   unreachable: {
     title: "No answer",
-    text: "Check that the node's process runs, and that this machine reaches its address. If its machine is lost for good, replace the node under Operate.",
+    text: "Check that the node's process runs, and that this computer reaches its address. If its computer is lost for good, replace the node under Operate.",
     isQuoted: true,
   },
   "cut off": { title: "Cut off", text: "The node runs, but doesn't reach the others. Check the network and the firewalls between the nodes. It then catches up by itself." },
@@ -45,7 +45,7 @@ const CONDITIONS: Record<string, Topic> = {
 
 const HUNG_DISK: Topic = {
   title: "Hung disk",
-  text: "Check the storage of the machine. The node goes on by itself when its disk does. Otherwise replace the node.",
+  text: "Check the storage of its computer. The node goes on by itself when its disk does. Otherwise replace the node.",
   isQuoted: true,
 };
 
@@ -61,7 +61,7 @@ const REPORTS: [RegExp, Topic][] = [
 const NO_SPARE_VOTES: Topic = { title: "No spare votes", text: "The chain works, but can't replace a member that fails. Bring back the nodes that are away." };
 const SLOW_LINK: Topic = {
   title: "Slow link",
-  text: "Writes arrive, but the primary confirms reads too late. Look for a slow network or a busy machine.",
+  text: "Writes arrive, but the primary confirms reads too late. Look for a slow network or a busy computer.",
 };
 const OTHER_REPORT: Topic = { title: "Needs a look", text: "", isQuoted: true };
 const OTHER_ADVICE: Topic = { title: "Advice", text: "", isQuoted: true };
@@ -108,7 +108,7 @@ function adviseOnService({ service, refusal, nodes, isChain }: Agreement): Advic
   if (service === "blank") return { ...alarm("Create the cluster", "Run `replicator init --module FILE.wasm` with the addresses of these nodes."), isAlarm: false };
   if (service === "mixed") return alarm("Several clusters", "`replicator status` tells which node belongs to which. Start the console with the addresses of one cluster only.");
   if (service === "silent") {
-    const text = "Either the nodes are down, or this machine doesn't reach them. Check your own network first, and then start the nodes. They keep their data on their disks.";
+    const text = "Either the nodes are down, or this computer doesn't reach them. Check your own network first, and then start the nodes. They keep their data on their disks.";
     return alarm("No contact with the cluster", text, nodes.find(({ status }) => !status)?.message);
   }
   if (service !== "stopped" && service !== "stalled") return undefined;

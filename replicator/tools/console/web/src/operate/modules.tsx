@@ -52,7 +52,7 @@ export function Modules() {
       const kept =
         losses.length === 0
           ? "The module takes over the whole state as it is now."
-          : `The module doesn't keep the whole state${migrates ? ", unless its conversion moves this data elsewhere" : ""}. The state from before is saved to a file on the console's machine.`;
+          : `The module doesn't keep the whole state${migrates ? ", unless its conversion moves this data elsewhere" : ""}. The state from before is saved to a file on the console's computer.`;
       propose({
         title: `${verb} ${describeModule(next.module)}`,
         // The check holds only as long as nobody else replaces the module.

@@ -33,7 +33,7 @@ const WATCH_PACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Each system has three nodes on this machine, with default timing. A relay delays what they send to each other.
+    after_help = "Each system has three nodes on this computer, with default timing. A relay delays what they send to each other.
 Clients are beside the primary. With the defaults it takes a quarter of an hour, and etcd must be installed.
 
   replicator bench distance
