@@ -66,7 +66,7 @@ fn bad_configuration_is_reported_with_its_line_and_exits_2() {
             ensure!(told.stdout.is_empty(), "{wrong}: {}", told.stdout);
         }
         let twice = format!("{good}peers = [{{ name = \"n1\", peer_address = \"127.0.0.1:7202\" }}]\n");
-        node_with(s, &twice).await?.exits(2)?.complains_of(&["two nodes are called n1"])?;
+        node_with(s, &twice).await?.exits(2)?.complains_of(&["peers lists this node, n1, at 127.0.0.1:7202"])?;
         let typo = format!("{good}[timing]\nheartbeat_msec = 50\n");
         node_with(s, &typo).await?.exits(2)?.complains_of(&["line 6", "heartbeat_msec"])?;
         let missing = run(&replicator(), ["node", "--config", "/nowhere/node.toml"], &[]).await?;

@@ -249,9 +249,14 @@ impl NodeConfig {
             return refused(format!("client_listen_address and peer_listen_address are both {both}; use two"));
         }
         for peer in &self.peers {
+            if peer.name == self.name {
+                let (name, listed, own) = (&self.name, &peer.peer_address, &self.peer_address);
+                return refused(format!(
+                    "peers lists this node, {name}, at {listed}, but its peer_address is {own}; make both the same"
+                ));
+            }
             if !names.insert(&peer.name) {
-                let hint = "peers lists the other nodes, each once, without this one";
-                return refused(format!("two nodes are called {}; {hint}", peer.name));
+                return refused(format!("two nodes are called {}; peers must list each node once", peer.name));
             }
             if !addresses.insert(&peer.peer_address) {
                 return refused(format!("two nodes have the peer address {}", peer.peer_address));
@@ -411,6 +416,7 @@ election_max_ms = 200
         let listening = "client_listen_address = \"[::]:7101\"\npeer_listen_address = \"[::]:7101\"\n[timing]";
         for (good, wrong, expected) in [
             ("\"n3\"", "\"n2\"", "two nodes are called n2"),
+            ("\"n3\"", "\"n1\"", "this node, n1, at 127.0.0.1:7203, but its peer_address is 127.0.0.1:7201"),
             ("7201", "7101", "use two"),
             ("[timing]", listening, "client_listen_address and peer_listen_address are both [::]:7101"),
             ("data/n1", "~bob/n1", "~bob/n1\": other users' home folders aren't looked up; write the whole path"),
