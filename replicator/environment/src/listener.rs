@@ -41,6 +41,10 @@ pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The first byte of a TLS connection (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: [u8; 1] = [22];
 
+/// Why a node with TLS refuses a plain connection, and what each kind of caller must change.
+const WITHOUT_TLS: &str =
+    "this node speaks TLS, and the connection has none: a command needs --tls, a URL https://, and a node [tls]";
+
 /// Deadline for the TLS handshake and the preface of a new connection.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
@@ -152,7 +156,7 @@ impl TcpNetwork {
                 let mut first = [0];
                 stream.peek(&mut first).await?;
                 if first != TLS_HANDSHAKE {
-                    let caller = Caller::Unknown("this node speaks TLS, and the connection has none".to_owned());
+                    let caller = Caller::Unknown(WITHOUT_TLS.to_owned());
                     (Box::new(stream), caller, None)
                 } else {
                     let (stream, caller) = tls.accept(stream).await?;

@@ -47,7 +47,7 @@ fn certificate_role_limits_the_callable_methods() {
         as_holder_of(&cluster, ann, &["status"]).await?.exits(0)?;
         let operators = as_holder_of(&cluster, ann, &["module", "list"]).await?;
         operators.exits(1)?.complains_of(&["client \"ann\"", "ListModules", "for operators"])?;
-        as_holder_of(&cluster, None, &call).await?.exits(1)?.complains_of(&["speaks TLS"])?;
+        as_holder_of(&cluster, None, &call).await?.exits(1)?.complains_of(&["speaks TLS", "--tls"])?;
         // Eve's certificate is from another cluster, so her client refuses the node.
         as_holder_of(&cluster, Some("others/eve.pem"), &call)
             .await?
