@@ -68,11 +68,23 @@ fn settings() -> String {
         if let [_, key, default, meaning, _] = line.split('|').collect::<Vec<_>>()[..]
             && key.starts_with(" `")
         {
-            let [key, default, meaning] = [key, default, meaning].map(|cell| cell.trim().replace('`', ""));
+            let [key, default, meaning] = [key, default, meaning].map(plain_text);
             text += &format!("  {key:<23} {default:<28} {meaning}\n");
         }
     }
     text + "\nA new node is blank: it waits for `replicator init`, or for its peers' cluster to let it in."
+}
+
+/// Removes the backticks from a cell of a Markdown table, and replaces each link by its text.
+fn plain_text(cell: &str) -> String {
+    let mut text = cell.trim().replace('`', "");
+    while let Some(middle) = text.find("](")
+        && let Some((start, len)) = text[..middle].rfind('[').zip(text[middle..].find(')'))
+    {
+        text.replace_range(middle..=middle + len, "");
+        text.remove(start);
+    }
+    text
 }
 
 pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environment) -> Result<(), Failure> {
@@ -236,6 +248,16 @@ fn log_to_stderr(levels: &str, format: LogFormat) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn help_has_the_settings_without_markdown() {
+        assert_eq!(
+            plain_text(" needs `[tls]`, or [a proxy](a.md#b) (see [c](c.md)) "),
+            "needs [tls], or a proxy (see c)"
+        );
+        let help = settings();
+        assert!(help.contains("prefer_primary") && !help.contains("](") && !help.contains(".md#"), "{help}");
+    }
 
     #[test]
     fn misspelt_log_level_is_detected() {
