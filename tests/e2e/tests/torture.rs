@@ -206,8 +206,12 @@ fn bench_compares_both_banks_with_postgres() {
             [("majority", "TypeScript bank, look-ups, 1 client"), ("chain", "Rust bank, hot transfers, 64 clients")]
         {
             let bench = ["bench", "--against", "postgres", "--seconds", "1", "--rounds", "1", "-o", "json"];
-            let args = [&bench[..], &["--mode", mode, "--only", load]].concat();
+            let file = tempfile::NamedTempFile::new()?;
+            let chart = file.path().display().to_string();
+            let args = [&bench[..], &["--mode", mode, "--only", load, "--chart", &chart]].concat();
             let report = run_in_test_dir(s, &args).await?.exits(0)?.json()?;
+            let chart = std::fs::read_to_string(chart)?;
+            ensure!(chart.contains(load) && chart.matches("<rect x=").count() == 2, "{chart}");
             let figures = report["figures"].as_array().context("no figures")?;
             for what in ["", ": p50", ": CPU of the nodes"].map(|end| format!("{load}{end}")) {
                 let figure = figures.iter().find(|figure| figure["what"] == what);

@@ -24,7 +24,7 @@ mod logout;
 mod member;
 mod metrics;
 pub mod module;
-mod new_file;
+pub mod new_file;
 mod node;
 pub mod output;
 mod perf_map;

@@ -27,9 +27,9 @@ use crate::{
 pub(crate) const UNFINISHED: (&str, &str) = (".replicator-", ".new");
 
 /// A file that a command creates. If it is dropped before [`Self::finish`], nothing is left.
-pub(crate) struct NewFile {
+pub struct NewFile {
     /// The temporary file: write to it, or replace it by another file.
-    pub(crate) scratch: TempPath,
+    pub scratch: TempPath,
     destination: Destination,
 }
 
@@ -43,7 +43,7 @@ enum Destination {
 impl NewFile {
     /// Checks the destination before the command starts its work, and creates an empty temporary file. `force` says
     /// whether an existing file may be replaced; None means never.
-    pub(crate) fn begin(path: &Path, force: Option<bool>) -> Result<Self, Failure> {
+    pub fn begin(path: &Path, force: Option<bool>) -> Result<Self, Failure> {
         let destination = Destination::find(path, force)?;
         let folder = match &destination {
             Destination::Named { path, .. } => folder_of(path).to_owned(),
@@ -70,7 +70,7 @@ impl NewFile {
     }
 
     /// Moves the file to its destination, durably. Returns whether standard output is free for other text.
-    pub(crate) fn finish(self) -> Result<bool, Failure> {
+    pub fn finish(self) -> Result<bool, Failure> {
         let mut written = File::open(&self.scratch).context("can't read what was written")?;
         match self.destination {
             Destination::Stream(mut stream) => {

@@ -11,7 +11,14 @@ use replicator_cli::{
 use replicator_cluster::Cluster;
 use serde_json::{Value, json};
 
-use super::{load::LoadMeasurement, machine::HostInfo};
+use super::{
+    chart::{self, Group},
+    load::LoadMeasurement,
+    machine::HostInfo,
+};
+
+/// The unit of a figure that counts answers a second.
+pub(super) const RATE: &str = "/s";
 
 pub(super) struct Comparison {
     machine: HostInfo,
@@ -163,6 +170,17 @@ impl Comparison {
                 Ok(())
             }
         }
+    }
+
+    /// Draws the medians of the figures whose unit is [`RATE`] as a chart in SVG.
+    pub(super) fn chart(&self) -> String {
+        let groups = self.figures.iter().filter(|figure| figure.unit == RATE).map(|figure| {
+            let others = figure.references.iter().map(|reference| (reference.what, median(&reference.values)));
+            let rates = [("replicator", median(&figure.values))].into_iter().chain(others).collect();
+            Group { load: figure.what.clone(), rates }
+        });
+        let method = [vec![self.machine.to_string(), self.about.clone()], self.notes.clone()].concat();
+        chart::svg(&Vec::from_iter(groups), &method)
     }
 
     fn head(&self) -> String {

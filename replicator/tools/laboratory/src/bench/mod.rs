@@ -6,6 +6,7 @@
 mod against;
 mod applications;
 mod bank;
+mod chart;
 mod comparison;
 mod distance;
 mod failover;
@@ -116,6 +117,9 @@ pub struct BenchArgs {
     /// the modules in the folder `modules` beside it
     #[arg(long, value_name = "PROGRAM", requires = "against")]
     baseline: Option<PathBuf>,
+    /// With --against: also draw the rates as a bar chart into this file, which is replaced
+    #[arg(long, value_name = "FILE.svg", requires = "against")]
+    chart: Option<PathBuf>,
     #[command(flatten)]
     cluster: LocalClusterArgs,
 }

@@ -26,6 +26,7 @@ use clap::ValueEnum as _;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use replicator_cli::{
     Failure,
+    new_file::NewFile,
     output::{self, Format},
     run_until_signal,
 };
@@ -137,6 +138,10 @@ pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
     if !missing.is_empty() {
         return Err(Failure::Failed(anyhow!(missing.join("\n"))));
     }
+    if args.chart.as_deref() == Some(Path::new("-")) {
+        return Err(Failure::Usage("the report takes standard output, so give --chart a file".to_owned()));
+    }
+    let chart = args.chart.as_deref().map(|path| NewFile::begin(path, Some(true))).transpose()?;
     let mut modules = Vec::new();
     for selection in &selections {
         modules.push(run_until_signal(find_modules(selection.suite, args.baseline.as_deref())).await??);
@@ -162,6 +167,10 @@ pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
         args.cluster.run_with(&layout, setup, measuring).await?;
     }
     let report = report.context("--against names no program")?;
+    if let Some(file) = chart {
+        std::fs::write(&file.scratch, report.chart()).context("can't write the chart")?;
+        file.finish()?;
+    }
     match args.cluster.output.output {
         Format::Json => report.print(Format::Json),
         Format::Table => Ok(()),

@@ -15,7 +15,7 @@ use replicator_client::Consistency;
 
 use super::{OtherProgram, OtherSystem};
 use crate::bench::{
-    comparison::Comparison,
+    comparison::{Comparison, RATE},
     load::{Load, LoadMeasurement, WARM_UP, Work},
     machine::{COUNTED, PerfCounters, Usage, usage},
 };
@@ -108,7 +108,7 @@ async fn measure(system: &dyn OtherSystem, load: &Load) -> anyhow::Result<Vec<(S
     // `done` counts the answers of the warm-up too, because `used` includes it.
     let each = |total: f64| total / done.load(Ordering::Relaxed).max(1) as f64;
     let mut figures = vec![
-        (String::new(), "/s", Some(measured.requests_per_sec())),
+        (String::new(), RATE, Some(measured.requests_per_sec())),
         (": p50".to_owned(), "us", Some(measured.latency_us.value_at_quantile(0.5) as f64)),
         (": CPU of the nodes".to_owned(), "us each", Some(each(used.cpu_seconds * 1e6))),
         (": thread switches".to_owned(), "each", Some(each(used.switches as f64))),
