@@ -8,6 +8,7 @@
 mod chat;
 mod languages;
 mod operations;
+mod samples;
 mod typescript;
 
 use std::{
@@ -252,6 +253,7 @@ fn every_command_of_the_guide_works_as_described() {
         s.may_take(8); // Builds a crate four times.
         let mut reader = Reader::new(s)?;
         reader.read("service.md").await?;
+        samples::check_those_with_the_counter(&reader).await?;
         reader.read("versions.md").await?;
         let description = reader
             .run("grep -ao 'app=my-app version=[ -~]*' target/wasm32-unknown-unknown/release/my_app.wasm")

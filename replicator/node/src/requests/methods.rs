@@ -238,4 +238,12 @@ mod tests {
         assert!(text.ends_with("its time goes to queries (50 %), work (30 %)"), "{text}");
         assert_eq!(MachineLoad { is_overloaded: false, ..load }.describe_overload(), None);
     }
+
+    #[test]
+    fn overload_is_described_as_in_the_manual() {
+        let import = MethodLoad { name: Some("import".into()), share: 0.94, ..MethodLoad::default() };
+        let load = MachineLoad { is_overloaded: true, held: 0, methods: vec![import], query_share: 0.0 };
+        let line = format!("\nn1: {}\n", load.describe_overload().expect("it is overloaded"));
+        assert!(include_str!("../../../../docs/operations/overload.md").contains(&line), "{line}");
+    }
 }

@@ -37,29 +37,37 @@ fn commands_for_operators_print_what_the_pages_show() {
             ("REPLICATOR_TLS".to_owned(), "certificates/me.pem".to_owned()),
             ("XDG_STATE_HOME".to_owned(), cluster.dir().display().to_string()),
         ]);
+        let mut prepared_sections = 0;
         for page in PAGES {
-            follow_page(&reader, &mut cluster, page).await?;
+            prepared_sections += follow_page(&reader, &mut cluster, page).await?;
         }
+        ensure!(prepared_sections == PREPARED_SECTIONS, "a heading that `prepare_section` names has changed");
         Ok(())
     });
 }
 
-async fn follow_page(reader: &Reader<'_>, cluster: &mut Cluster, page: &str) -> Result<()> {
+/// Runs the commands of a page. Returns how many of its sections [`prepare_section`] has prepared.
+async fn follow_page(reader: &Reader<'_>, cluster: &mut Cluster, page: &str) -> Result<usize> {
+    let mut prepared_sections = 0;
     let text = fs::read_to_string(source().join(format!("docs/operations/{page}.md")))?;
     for section in text.split("\n##") {
         let heading = section.lines().next().unwrap_or_default().trim_start_matches(['#', ' ']);
-        prepare_section(cluster, heading).await.with_context(|| format!("{page}.md: {heading}"))?;
+        let is_prepared = prepare_section(cluster, heading).await.with_context(|| format!("{page}.md: {heading}"))?;
+        prepared_sections += usize::from(is_prepared);
         let console_blocks = blocks(section).into_iter().filter(|(kind, _)| *kind == "console");
         for (command, expected) in console_blocks.flat_map(|(_, block)| steps(block)) {
             let local = local_command(cluster, command);
             check_command(reader, &local, &expected).await.with_context(|| format!("{page}.md: $ {command}"))?;
         }
     }
-    Ok(())
+    Ok(prepared_sections)
 }
 
-/// Starts and stops nodes, as the section with this heading assumes. If a heading changes, the next commands fail.
-async fn prepare_section(cluster: &mut Cluster, heading: &str) -> Result<()> {
+/// The number of headings that [`prepare_section`] names.
+const PREPARED_SECTIONS: usize = 6;
+
+/// Starts and stops nodes, as the section with this heading assumes. Returns false if it assumes nothing.
+async fn prepare_section(cluster: &mut Cluster, heading: &str) -> Result<bool> {
     match heading {
         "3. Configure and start the nodes" => {
             cluster.certify()?;
@@ -84,9 +92,9 @@ async fn prepare_section(cluster: &mut Cluster, heading: &str) -> Result<()> {
             cluster.wait_status(0, "has three members", |status| status.members.len() == 3).await?;
             cluster.kill(&[0, 1, 2])?;
         }
-        _ => {}
+        _ => return Ok(false),
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Replaces the pages' addresses and paths by those of `cluster`.
@@ -104,7 +112,7 @@ fn local_command(cluster: &Cluster, command: &str) -> String {
 }
 
 /// Runs a command, and compares its output. A command that changes something must work at its first attempt.
-async fn check_command(reader: &Reader<'_>, command: &str, expected: &[&str]) -> Result<()> {
+pub(super) async fn check_command(reader: &Reader<'_>, command: &str, expected: &[&str]) -> Result<()> {
     let should_succeed = !expected.iter().any(|line| line.starts_with("error: "));
     let check = async || {
         let output = reader.run(command).await?;

@@ -51,6 +51,8 @@ mod tests {
         let expected =
             ["requests at n1: other (2 running, 0 waiting)", "queries at n1: report (8 running, 16 waiting)"];
         assert_eq!(lines(vec![query("report"), unknown]), expected);
+        let manual = include_str!("../../../../../docs/operations/overload.md");
+        assert!(manual.lines().any(|line| line == expected[1]), "the page on overload shows another line");
     }
 
     #[test]

@@ -1,0 +1,193 @@
+//! Checks the `console` blocks of the guide's pages that aren't followed from top to bottom.
+//!
+//! Such a page shows a command with its output, and says in words what has happened before: "add 3 and 4 in another
+//! terminal". The tests here do what the words say. They take each page's [`samples`] as an array of a fixed length, so
+//! a new sample fails them until it is checked too.
+
+use std::{fs, process::Stdio, time::Duration};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use replicator_tests::{Cluster, PATIENCE, scenario, source, wait_until};
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader, Lines},
+    process::{Child, ChildStdout},
+    time::timeout,
+};
+
+use super::{Reader, blocks, is_printed, operations::check_command, steps};
+
+/// The address that the pages use for a node of `replicator dev`.
+const DEV_ADDRESS: &str = "127.0.0.1:7101";
+
+/// A command of a page, with the output that the page shows.
+struct Sample {
+    command: String,
+    output: Vec<String>,
+}
+
+impl Sample {
+    fn lines(&self) -> Vec<&str> {
+        self.output.iter().map(String::as_str).collect()
+    }
+
+    /// Runs the command at the first node of `cluster`, and compares its output exactly.
+    async fn check(&self, reader: &Reader<'_>, cluster: &Cluster) -> Result<()> {
+        let command = self.command.replace(DEV_ADDRESS, &cluster[0].client_address);
+        let fails = self.output.first().is_some_and(|line| line.starts_with("error: "));
+        let output = reader.run(&command).await?.exits(fails.into())?;
+        let printed = if fails { &output.stderr } else { &output.stdout };
+        ensure!(is_printed(&Vec::from_iter(printed.lines()), &self.lines()), "$ {command}\n{output:?}");
+        Ok(())
+    }
+}
+
+fn read_page(page: &str) -> Result<String> {
+    Ok(fs::read_to_string(source().join("docs/guide").join(page))?)
+}
+
+/// Returns all `N` samples of a page.
+fn samples<const N: usize>(page: &str) -> Result<[Sample; N]> {
+    let text = read_page(page)?;
+    let console_blocks = blocks(&text).into_iter().filter(|(kind, _)| *kind == "console");
+    let samples = console_blocks.flat_map(|(_, block)| steps(block)).map(|(command, output)| Sample {
+        command: command.to_owned(),
+        output: output.into_iter().map(str::to_owned).collect(),
+    });
+    Vec::from_iter(samples).try_into().map_err(|all: Vec<_>| anyhow!("{page} has {} samples, not {N}", all.len()))
+}
+
+/// Returns a page's first block of this kind.
+fn first_block(page: &str, kind: &str) -> Result<String> {
+    let text = read_page(page)?;
+    let block = blocks(&text).into_iter().find(|(found, _)| *found == kind);
+    Ok(block.with_context(|| format!("{page} has no block of {kind}"))?.1.to_owned())
+}
+
+/// A command that prints until it is dropped.
+struct Watcher {
+    _process: Child,
+    output: Lines<BufReader<ChildStdout>>,
+}
+
+impl Watcher {
+    fn start(reader: &Reader<'_>, sample: &Sample) -> Result<Self> {
+        let mut process = reader.command(&format!("exec {}", sample.command)).stdout(Stdio::piped()).spawn()?;
+        let output = BufReader::new(process.stdout.take().context("no standard output")?).lines();
+        Ok(Self { _process: process, output })
+    }
+
+    async fn next_line(&mut self, limit: Duration) -> Result<String> {
+        timeout(limit, self.output.next_line()).await.context("it prints nothing")??.context("it has ended")
+    }
+}
+
+/// Returns a reader in the folder of `other`, whose commands go to `cluster`.
+fn reader_at<'a>(other: &Reader<'a>, cluster: &Cluster) -> Reader<'a> {
+    let mut environment = other.environment.clone();
+    environment.insert("REPLICATOR_ENDPOINTS".to_owned(), cluster.endpoints().join(","));
+    Reader {
+        scenario: other.scenario,
+        folder: other.folder.clone(),
+        environment,
+        demo: None,
+        printed: Default::default(),
+    }
+}
+
+/// Checks the samples that use a new counter. `author` has just built it, by the page "A service in ten minutes".
+pub(super) async fn check_those_with_the_counter(author: &Reader<'_>) -> Result<()> {
+    let module = author.folder.join("target/wasm32-unknown-unknown/release/my_app.wasm");
+    let cluster = author.scenario.cluster(1, &module).await?;
+    let reader = reader_at(author, &cluster);
+    let ([_timers, listen], [watch]) = (samples("context.md")?, samples("live.md")?);
+    let (mut listener, mut watcher) = (Watcher::start(&reader, &listen)?, Watcher::start(&reader, &watch)?);
+    // `listen` doesn't say when it has subscribed. Adding 0 sends an event, and leaves the counter as it is.
+    let unchanged = wait_until("`listen` prints an event", async || {
+        reader.run("replicator call add 0").await?.exits(0)?;
+        listener.next_line(Duration::from_secs(1)).await
+    })
+    .await?;
+    let (mut events, mut results) = (Vec::new(), vec![watcher.next_line(PATIENCE).await?]);
+    for amount in [3, 4] {
+        reader.run(&format!("replicator call add {amount}")).await?.exits(0)?;
+        results.push(watcher.next_line(PATIENCE).await?);
+    }
+    while events.len() < 2 {
+        events.extend(Some(listener.next_line(PATIENCE).await?).filter(|event| *event != unchanged));
+    }
+    ensure!(events == listen.output && results == watch.output, "they printed {events:?} and {results:?}");
+
+    let program = first_block("clients.md", "js")?.replace(DEV_ADDRESS, &cluster[0].client_address);
+    fs::write(reader.folder.join("add.mjs"), program)?;
+    for sample in samples::<2>("clients.md")? {
+        sample.check(&reader, &cluster).await?;
+    }
+    Ok(())
+}
+
+/// Builds the service in TypeScript that is in `folder`, and starts a node with it and with these `settings`.
+async fn start_service(reader: &Reader<'_>, folder: &str, settings: &str) -> Result<Cluster> {
+    reader.run(&format!("replicator module build '{folder}/app.ts' --out app.wasm")).await?.exits(0)?;
+    let mut cluster = reader.scenario.prepare_with(1, 0, settings).await?;
+    cluster.start_all().await?;
+    cluster.init(&reader.folder.join("app.wasm"), &[]).await?;
+    Ok(cluster)
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn hall_prints_the_samples_about_users_timers_and_webhooks() {
+    scenario(async |s| {
+        let author = Reader::new(s)?;
+        let secret = s.file("trial.secret", "only-a-trial")?;
+        let settings = first_block("webhooks.md", "toml")?
+            .replace(r#"signature = "slack""#, r#"signature = "token""#)
+            .replace("/etc/replicator/slack.secret", &secret.display().to_string());
+        let hall = source().join("statemachine/typescript/tests/guide");
+        let cluster = start_service(&author, &hall.display().to_string(), &settings).await?;
+        let reader = reader_at(&author, &cluster);
+        for sample in samples::<2>("users.md")?.iter().chain(&samples::<2>("webhooks.md")?) {
+            sample.check(&reader, &cluster).await?;
+        }
+        let [timers, _listen] = samples("context.md")?;
+        check_command(&reader, &timers.command, &timers.lines()).await
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn log_lists_a_booking_and_its_refused_repetition_as_on_the_page() {
+    const ROOMS: &str = r#"import { refuse, request, service, sql, t } from "replicator";
+        const book = request({ room: t.int }, (cx, { room }) => {
+          if (!sql`insert or ignore into booking values (${room})`.run()) refuse("somebody has this room");
+        });
+        export default service({ app: "rooms", methods: { book } });"#;
+    scenario(async |s| {
+        let author = Reader::new(s)?;
+        fs::create_dir(author.folder.join("migrations"))?;
+        fs::write(author.folder.join("migrations/001_rooms.sql"), "create table booking (room integer primary key);")?;
+        fs::write(author.folder.join("app.ts"), ROOMS)?;
+        let cluster = start_service(&author, ".", "").await?;
+        let reader = reader_at(&author, &cluster);
+        for exit_code in [0, 1] {
+            reader.run("replicator call --user account:Ann book --room 7").await?.exits(exit_code)?;
+        }
+        let [requests] = samples("testing.md")?;
+        check_command(&reader, &requests.command, &requests.lines()).await
+    });
+}
+
+#[test]
+#[ignore = "needs other languages: make test-all"]
+fn counter_in_c_prints_its_samples() {
+    scenario(async |s| {
+        let author = Reader::new(s)?;
+        let build = source().join("statemachine/examples/counter-c/build.sh");
+        author.run(&format!("'{}' counter-c.wasm", build.display())).await?.exits(0)?;
+        let cluster = s.cluster(1, &author.folder.join("counter-c.wasm")).await?;
+        for sample in samples::<2>("bytes.md")? {
+            sample.check(&reader_at(&author, &cluster), &cluster).await?;
+        }
+        Ok(())
+    });
+}
