@@ -58,7 +58,7 @@ fn every_command_in_the_manual_exists() {
     for (page, text) in pages().filter(|(page, _)| page.starts_with("docs") || *page == Path::new("README.md")) {
         for line in typed(text) {
             let Some(words) = shlex::split(&line.replace("; ", " ; ")) else { continue };
-            for command in words.split(|word| ["|", "||", "&&", "&", ";"].contains(&word.as_str())) {
+            for command in words.split(|word| ["|", "||", "&&", "&", ";", "<", ">"].contains(&word.as_str())) {
                 if command.len() < 2 || command[0] != "replicator" {
                     continue;
                 }

@@ -16,7 +16,7 @@ const INTRODUCTION: &str = "\
 
 # Commands
 
-This page lists every command of `replicator` with its flags. For many commands, `--help` adds notes and examples.
+This page lists every command of `replicator` with its flags, notes and examples, as `--help` prints them.
 
 A command exits with 0 on success, with 1 on failure, and with 2 if it was used wrongly. The exit code 3 means that
 replicas or runs disagree, or that data is damaged.
@@ -55,8 +55,26 @@ fn section(command: &Command, level: &str) -> String {
     if !rows.is_empty() {
         text += &format!("\n| argument | meaning |\n|---|---|\n{rows}");
     }
+    text += &match command.get_name() {
+        // Their notes are a copy of that page's tables.
+        "node" | "witness" => "\n[Configuration](configuration.md) lists the keys of the file.\n".to_owned(),
+        _ => command.get_after_help().map(notes).unwrap_or_default(),
+    };
     text.extend(command.get_subcommands().filter(|sub| !sub.is_hide_set()).map(|sub| section(sub, "###")));
     text
+}
+
+/// Converts the notes at the end of a command's help to Markdown. Indented lines, such as examples, become code.
+fn notes(help: &StyledStr) -> String {
+    let help = help.to_string();
+    let lines: Vec<_> = help.lines().collect();
+    let is_code = |line: &str| line.starts_with("  ");
+    let blocks = lines.chunk_by(|one, next| !one.is_empty() && !next.is_empty() && is_code(one) == is_code(next));
+    let markdown = blocks.filter(|block| !block[0].is_empty()).map(|block| match is_code(block[0]) {
+        true => format!("\n```text\n{}```\n", String::from_iter(block.iter().map(|line| format!("{}\n", &line[2..])))),
+        false => format!("\n{}\n", prose(Some(&block.join(" ").into()))),
+    });
+    markdown.collect()
 }
 
 fn argument_row(argument: &Arg) -> String {
@@ -88,7 +106,7 @@ fn prose(help: Option<&StyledStr>) -> String {
         }
         text.push(character);
     }
-    if text.ends_with(['.', '?', '…']) { text } else { text + "." }
+    if text.ends_with(['.', '?', '…', ':']) { text } else { text + "." }
 }
 
 fn table_cell(text: &str) -> String {

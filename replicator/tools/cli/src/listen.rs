@@ -20,7 +20,7 @@ use super::{
 
 Examples:
   replicator listen seats
-  replicator listen seats -o json --after 1/4711/0      events after the one with this `cursor`"
+  replicator listen seats -o json --after 1/4711/0    # events after the one with this `cursor`"
 )]
 pub struct ListenArgs {
     /// The topics

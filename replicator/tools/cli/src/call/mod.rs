@@ -29,12 +29,12 @@ use super::{
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  replicator call 'add apples 3'                        one request, in a session of its own
-  replicator call --session ~/.s 'add apples 3'         in a saved session; after a crash, repeat it unchanged
-  replicator call book --seat 1-1 --name ann            a method of a service, followed by its arguments
-  seq -f 'add apples %g' 1000 | replicator call --stdin many requests, 64 in flight; in JSON for a service
-  replicator call --hex 0aff --raw | xxd                bytes in, bytes out
-  replicator call --vote 'add apples 3'                 compare what all replicas answer")]
+  replicator call 'add apples 3'                        # one request, in a session of its own
+  replicator call --session ~/.s 'add apples 3'         # in a saved session; after a crash, repeat it unchanged
+  replicator call book --seat 1-1 --name ann            # a method of a service, followed by its arguments
+  seq -f 'add apples %g' 1000 | replicator call --stdin # many requests, 64 in flight; in JSON for a service
+  replicator call --hex 0aff --raw | xxd                # bytes in, bytes out
+  replicator call --vote 'add apples 3'                 # compare what all replicas answer")]
 pub struct CallArgs {
     #[command(flatten)]
     request: RequestArgs,
