@@ -41,9 +41,8 @@ pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The first byte of a TLS connection (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: [u8; 1] = [22];
 
-/// Why a node with TLS refuses a plain connection, and what each kind of caller must change.
-const WITHOUT_TLS: &str =
-    "this node speaks TLS, and the connection has none: a command needs --tls, a URL https://, and a node [tls]";
+/// Why a node with TLS refuses a plain connection, and what a person or a program must change.
+const WITHOUT_TLS: &str = "this node speaks TLS, and the connection has none. Pass your certificate with --tls, or begin the URL with https://";
 
 /// Deadline for the TLS handshake and the preface of a new connection.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);

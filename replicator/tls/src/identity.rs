@@ -135,7 +135,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, TlsError> {
 
 pub(crate) fn check_secret(file: &Path) -> Result<(), TlsError> {
     let exposed = fs::metadata(file).map_err(TlsError::at(file))?.permissions().mode() & 0o007 != 0;
-    let why = "others on this machine can read the private key in it; chmod o-rwx it, and consider the key known";
+    let why = "others on this computer can read the private key in it; chmod o-rwx it, and consider the key known";
     if exposed { Err(TlsError::new(file, why)) } else { Ok(()) }
 }
 

@@ -101,7 +101,7 @@ fn find_problem(chain: &[CertificateDer<'_>], now_s: i64) -> Result<Option<&'sta
         return Ok(Some("it has expired"));
     }
     if own.validity().not_before.timestamp() > now_s {
-        return Ok(Some("it isn't valid yet, or this machine's clock is wrong"));
+        return Ok(Some("it isn't valid yet, or this computer's clock is wrong"));
     }
     // Certificates of public authorities say where their issuer's certificate is. Those of private ones rarely do, and
     // may come from a root directly, which needn't be in the file.

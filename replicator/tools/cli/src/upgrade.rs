@@ -35,7 +35,7 @@ pub struct UpgradeArgs {
     /// this before you replace the program of the last node
     #[arg(long, conflicts_with_all = ["to", "yes"])]
     hold: bool,
-    /// End --hold. After this, the old program can't return
+    /// End --hold. Once the feature level has risen, the old program can't return
     #[arg(long, conflicts_with_all = ["to", "yes", "hold"])]
     finish: bool,
     #[command(flatten)]
@@ -51,7 +51,9 @@ pub(super) async fn run(args: UpgradeArgs) -> Result<(), Failure> {
     let (endpoint, from) = current_engine(&nodes)?;
     if from == to {
         return args.cluster.print(json!({ "engine": to, "log_index": null }), || {
-            format!("the cluster runs on this wasm engine already ({to}): restart the nodes one after the other")
+            format!(
+                "the cluster runs on this wasm engine already ({to}), so you can upgrade its nodes one after the other"
+            )
         });
     }
     if !args.yes {

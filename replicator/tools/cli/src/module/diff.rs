@@ -147,7 +147,9 @@ pub(super) fn text(compared: &ModuleComparison, took: Duration) -> String {
             takeover.as_secs_f64() * 1e3
         ),
     };
-    let values = compared.state_differences.as_ref().map(replay::changes::state_text).unwrap_or_default();
+    let heading = "if the new module had run these entries, which an activation doesn't do, these values would differ";
+    let values = compared.state_differences.as_ref().map(|values| replay::changes::state_text(values, heading));
+    let values = values.unwrap_or_default();
     let fuel = compared.dearest_call.as_ref().map(|dearest| format!("fuel:    {dearest}\n")).unwrap_or_default();
     let losses = match (states, compared.losses.list.is_empty()) {
         (StateComparison::Refused(_), _) => String::new(),

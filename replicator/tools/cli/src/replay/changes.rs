@@ -62,7 +62,8 @@ fn text(changes: &Changes) -> String {
     let pushed = format!("{} pushes of {}", tally.pushes, output::bytes(tally.push_bytes));
     table.add_row(["retained pushes", &before.pushes_len.to_string(), &after.pushes_len.to_string(), &pushed]);
     table.add_row(["clock and lineages", &hex(old.clock), &hex(new.clock), differs(old.clock, new.clock)]);
-    let mut text = changes.state.as_ref().map(state_text).unwrap_or_default() + &output::table_text(&mut table);
+    let state = changes.state.as_ref().map(|differences| state_text(differences, "changes in the service's state"));
+    let mut text = state.unwrap_or_default() + &output::table_text(&mut table);
     for run in &memory.runs {
         text += &format!("memory from byte {:#x} to {:#x} differs\n", run.start(), run.end());
     }
@@ -74,8 +75,8 @@ fn text(changes: &Changes) -> String {
     text
 }
 
-/// Lists what has changed in the state of a service, one value on each line.
-pub(crate) fn state_text(differences: &StateDifferences) -> String {
+/// Lists the values that differ between two states of a service, each on a line below the `heading`.
+pub(crate) fn state_text(differences: &StateDifferences, heading: &str) -> String {
     let value = |value: &Option<Value>| value.as_ref().map(|value| value.to_string().into_bytes());
     let line = |StateDifference { path, before, after }: &StateDifference| {
         let path = preview(path.as_bytes());
@@ -88,8 +89,8 @@ pub(crate) fn state_text(differences: &StateDifferences) -> String {
     let lines: String = differences.first.iter().map(line).collect();
     match differences.total - differences.first.len() {
         0 if lines.is_empty() => "the service's state is the same\n".to_owned(),
-        0 => format!("changes in the service's state:\n{lines}"),
-        more => format!("changes in the service's state:\n{lines}  and {more} more\n"),
+        0 => format!("{heading}:\n{lines}"),
+        more => format!("{heading}:\n{lines}  and {more} more\n"),
     }
 }
 

@@ -44,7 +44,9 @@ pub(super) async fn run(cluster: &ClusterArgs, hold: bool) -> Result<(), Failure
     let json = json!({ "held": hold, "feature_level": level, "node_ids": told });
     cluster.print(json, || match hold {
         true => format!("the cluster keeps feature level {level} until `replicator upgrade --finish`"),
-        false => "the feature level rises as soon as all nodes run a program that knows the next one".to_owned(),
+        false => format!(
+            "the hold has ended: feature level {level} rises if all nodes run a program that knows a higher one"
+        ),
     })
 }
 

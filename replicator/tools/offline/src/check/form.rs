@@ -151,7 +151,7 @@ fn floats(module: &Bytes, report: &mut Report) {
     }
     let told = format!(
         "{} with float arithmetic: {}. Every replica rounds alike, and NaNs are made canonical; another build of the module may round otherwise: \
-         use integers where a result is kept or compared",
+         use integers where your own code keeps or compares a result. Floats in the SDK and in serde do no harm",
         match floats.len() {
             1 => "1 function".to_owned(),
             many => format!("{many} functions"),
