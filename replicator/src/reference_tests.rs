@@ -55,9 +55,11 @@ fn section(command: &Command, level: &str) -> String {
     if !rows.is_empty() {
         text += &format!("\n| argument | meaning |\n|---|---|\n{rows}");
     }
-    text += &match command.get_name() {
+    text += &match name {
         // Their notes are a copy of that page's tables.
-        "node" | "witness" => "\n[Configuration](configuration.md) lists the keys of the file.\n".to_owned(),
+        "replicator node" | "replicator witness" => {
+            "\n[Configuration](configuration.md) lists the keys of the file.\n".to_owned()
+        }
         _ => command.get_after_help().map(notes).unwrap_or_default(),
     };
     text.extend(command.get_subcommands().filter(|sub| !sub.is_hide_set()).map(|sub| section(sub, "###")));

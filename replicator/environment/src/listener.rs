@@ -41,8 +41,9 @@ pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The first byte of a TLS connection (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: [u8; 1] = [22];
 
-/// Why a node with TLS refuses a plain connection, and what a person or a program must change.
-const WITHOUT_TLS: &str = "this node speaks TLS, and the connection has none. Pass your certificate with --tls, or begin the URL with https://";
+/// Why a node with TLS refuses a plain connection. The caller may be a command, a browser or another node.
+const WITHOUT_TLS: &str =
+    "this node speaks TLS, and the connection has none; to a command, pass your certificate with --tls";
 
 /// Deadline for the TLS handshake and the preface of a new connection.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);

@@ -253,7 +253,7 @@ fn every_command_of_the_guide_works_as_described() {
         s.may_take(8); // Builds a crate four times.
         let mut reader = Reader::new(s)?;
         reader.read("service.md").await?;
-        samples::check_those_with_the_counter(&reader).await?;
+        samples::check_counter_samples(&reader).await?;
         reader.read("versions.md").await?;
         let description = reader
             .run("grep -ao 'app=my-app version=[ -~]*' target/wasm32-unknown-unknown/release/my_app.wasm")

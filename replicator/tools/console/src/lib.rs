@@ -61,7 +61,8 @@ use self::{access::Access, server::Served};
 the browser never sees, and can do what these commands can do: status, metrics, member, module, snapshot, limits, call, query, listen,
 logout, fetches, log, replay, sql and export. Ctrl-C ends it.
 
-To use it from another computer, forward the port: ssh -t -L 7100:127.0.0.1:7100 HOST replicator console --port 7100"
+To use it from another computer, forward the port:
+  ssh -t -L 7100:127.0.0.1:7100 HOST replicator console --port 7100"
 )]
 pub struct ConsoleArgs {
     /// The port of the page. Default: any free port

@@ -30,7 +30,7 @@ impl Sample {
         self.output.iter().map(String::as_str).collect()
     }
 
-    /// Runs the command at the first node of `cluster`, and compares its output exactly.
+    /// Runs the command at the first node of `cluster`, and checks that its output begins as on the page.
     async fn check(&self, reader: &Reader<'_>, cluster: &Cluster) -> Result<()> {
         let command = self.command.replace(DEV_ADDRESS, &cluster[0].client_address);
         let fails = self.output.first().is_some_and(|line| line.starts_with("error: "));
@@ -95,7 +95,7 @@ fn reader_at<'a>(other: &Reader<'a>, cluster: &Cluster) -> Reader<'a> {
 }
 
 /// Checks the samples that use a new counter. `author` has just built it, by the page "A service in ten minutes".
-pub(super) async fn check_those_with_the_counter(author: &Reader<'_>) -> Result<()> {
+pub(super) async fn check_counter_samples(author: &Reader<'_>) -> Result<()> {
     let module = author.folder.join("target/wasm32-unknown-unknown/release/my_app.wasm");
     let cluster = author.scenario.cluster(1, &module).await?;
     let reader = reader_at(author, &cluster);
@@ -149,8 +149,9 @@ fn hall_prints_the_samples_about_users_timers_and_webhooks() {
         for sample in samples::<2>("users.md")?.iter().chain(&samples::<2>("webhooks.md")?) {
             sample.check(&reader, &cluster).await?;
         }
-        let [timers, _listen] = samples("context.md")?;
-        check_command(&reader, &timers.command, &timers.lines()).await
+        let [mut timers, _listen] = samples("context.md")?;
+        timers.output.iter_mut().for_each(|line| *line = line.replace("2027-01-01 10:46:09", "…"));
+        timers.check(&reader, &cluster).await
     });
 }
 
@@ -173,6 +174,11 @@ fn log_lists_a_booking_and_its_refused_repetition_as_on_the_page() {
             reader.run("replicator call --user account:Ann book --room 7").await?.exits(exit_code)?;
         }
         let [requests] = samples("testing.md")?;
+        // Entries, times and fuel differ from run to run, so `check_command` ignores all words with digits.
+        let list = reader.run(&requests.command).await?.exits(0)?.stdout;
+        for text in [list, requests.output.join("\n")] {
+            ensure!(text.matches(r#"book {"room":7}"#).count() == 2, "{text}");
+        }
         check_command(&reader, &requests.command, &requests.lines()).await
     });
 }

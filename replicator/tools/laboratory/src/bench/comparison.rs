@@ -172,14 +172,14 @@ impl Comparison {
         }
     }
 
-    /// Draws the medians of the figures whose unit is [`RATE`] as a chart in SVG.
-    pub(super) fn chart(&self) -> String {
+    /// Draws the medians of the figures whose unit is [`RATE`] as a chart in SVG. `rounds` describes their runs.
+    pub(super) fn chart(&self, rounds: &str) -> String {
         let groups = self.figures.iter().filter(|figure| figure.unit == RATE).map(|figure| {
             let others = figure.references.iter().map(|reference| (reference.what, median(&reference.values)));
             let rates = [("replicator", median(&figure.values))].into_iter().chain(others).collect();
             Group { load: figure.what.clone(), rates }
         });
-        let method = [vec![self.machine.to_string(), self.about.clone()], self.notes.clone()].concat();
+        let method = [vec![self.machine.to_string(), format!("medians of {rounds}")], self.notes.clone()].concat();
         chart::svg(&Vec::from_iter(groups), &method)
     }
 

@@ -168,7 +168,7 @@ pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
     }
     let report = report.context("--against names no program")?;
     if let Some(file) = chart {
-        std::fs::write(&file.scratch, report.chart()).context("can't write the chart")?;
+        std::fs::write(&file.scratch, report.chart(&describe_rounds(args))).context("can't write the chart")?;
         file.finish()?;
     }
     match args.cluster.output.output {
@@ -207,10 +207,13 @@ async fn find_modules(suite: Suite, baseline: Option<&Path>) -> anyhow::Result<(
     Ok((ours, Some((program, theirs))))
 }
 
+fn describe_rounds(args: &BenchArgs) -> String {
+    format!("{} of {} s in turn", output::count(args.rounds as usize, "round"), args.seconds)
+}
+
 fn new_report(cluster: &Cluster, layout: &ClusterLayout, args: &BenchArgs) -> Comparison {
     let mut report = Comparison::new(cluster);
-    let rounds = output::count(args.rounds as usize, "round");
-    report.about = format!("{rounds} of {} s in turn; medians, and the median of each round's ratio", args.seconds);
+    report.about = format!("{}; medians, and the median of each round's ratio", describe_rounds(args));
     report.notes.push(format!("replicator has {} in mode {layout}", output::count(cluster.len(), "node")));
     report.notes.extend(args.baseline.iter().map(|program| format!("the baseline is {}", program.display())));
     let programs = OtherProgram::value_variants().iter().filter(|program| args.against.contains(program));
