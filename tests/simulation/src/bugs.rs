@@ -21,7 +21,7 @@ const OWN: [&str; 7] = [
 ];
 
 /// Faults in the replication strategies. Like those below, they exist only where `is_planted` can be true.
-const IN_STRATEGIES: [&str; 21] = [
+const IN_STRATEGIES: [&str; 20] = [
     // In both strategies.
     // A primary answers reads without asking the others.
     "stale-read",
@@ -36,8 +36,6 @@ const IN_STRATEGIES: [&str; 21] = [
     "impatient-candidate",
     // A primary keeps its role after a transfer that nobody takes up.
     "endless-transfer",
-    // A restarted primary goes on in its old term, and answers reads from an old state.
-    "resumed-term",
     // A primary answers reads for as long as its own clock says that no other one is elected.
     "lease-read",
     // Openraft's own timer starts the elections, however slow the disks are.
@@ -140,7 +138,7 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 /// Returns a seed that has found this fault. After a change of the nodes it may miss, which only costs a search.
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
-        "early-answer" | "resumed-term" => 3,
+        "early-answer" => 3,
         "skipped-image" => 5,
         "lost-proposal" | "unequal-member" => 6,
         "lease-read" | "stale-read" => 11,

@@ -1,7 +1,7 @@
 //! Answers heartbeats while the disk is busy.
 //!
-//! openraft answers each append when everything before it is durable, even if the append has no entries. With a slow
-//! disk, heartbeats would be answered too late, so the leader would refuse writes and then pause its heartbeats, and
+//! After a start or a vote, openraft knows of no durable entry until its next flush, and lets heartbeats wait for that.
+//! With a slow disk, they would be answered too late, so the leader would refuse writes and then pause its heartbeats, and
 //! the followers would elect another one. So heartbeats are answered earlier: when openraft has accepted
 //! the leader, and the entry before them is durable. They have a stream of their own, which differs from the others
 //! only in that it never has entries.
@@ -41,7 +41,10 @@ pub(super) fn answer(raft: MajorityRaft, log: Arc<dyn Log>, appends: Appends) ->
     dispatch(
         appends,
         move |heartbeat| Box::pin(answer_heartbeat(raft.clone(), log.clone(), answered_early.clone(), heartbeat)),
-        move |rest| in_batches(rest, |batches| pipeline.stream_append(batches).map_err(RaftError::Fatal).boxed()),
+        move |rest| {
+            let store = |batches| pipeline.stream_append(batches).map_ok(|answer| answer.map_err(Into::into));
+            in_batches(rest, |batches| store(batches).map_err(RaftError::Fatal).boxed())
+        },
     )
 }
 
@@ -81,8 +84,7 @@ async fn answer_heartbeat(
         let follows = raft.external_request(check).await.is_ok() && answered.await.unwrap_or(false);
         follows && previous.is_none_or(|previous| has_durably(&*log, position(&previous)))
     };
-    let pass =
-        async { raft.append_entries(heartbeat).await.map(|answer| answer.into_stream_result(previous, previous)) };
+    let pass = async { raft.append_entries(heartbeat).await.map(|answer| answer.map_err(Into::into)) };
     pass_unless_accepted(&answered_early, pass, is_accepted).await.unwrap_or(Ok(Ok(previous)))
 }
 

@@ -1,9 +1,8 @@
 //! Tracks which reads the group has confirmed (safety rule 11).
 //!
-//! openraft asks the followers for confirmation, but it attributes an answer to the last request that ends at the same
-//! log entry. That may be a commit notice sent after the follower had answered. So a leader that was briefly
-//! disconnected could take an old answer for a new one. Therefore each answer is counted here for exactly the request
-//! that it belongs to.
+//! openraft confirms a read by the answers to its next heartbeats. But it gets those answers at once, and not from the
+//! followers ([`heartbeats`](super::heartbeats)), so its confirmation proves nothing. Therefore the real answers are
+//! counted here, each for exactly the request that it belongs to.
 
 use std::collections::{BTreeMap, BTreeSet};
 

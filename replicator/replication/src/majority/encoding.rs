@@ -103,7 +103,7 @@ fn decode_commands(message: &Bytes) -> Option<Append> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::types::Address, *};
+    use super::{super::types::Members, *};
 
     fn encoded_by_serde(append: &Append) -> Bytes {
         let mut message = vec![transport::PROTOCOL_VERSION];
@@ -115,7 +115,7 @@ mod tests {
         AppendEntriesRequest { vote, prev_log_id: previous.map(id), entries, leader_commit: commit.map(id) }
     }
 
-    fn entry(place: Place, payload: EntryPayload<Payload, DiskId, Address>) -> Entry {
+    fn entry(place: Place, payload: EntryPayload<Payload, Members>) -> Entry {
         Entry { log_id: id(place), payload }
     }
 

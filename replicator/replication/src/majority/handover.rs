@@ -3,7 +3,7 @@
 //! openraft doesn't check whether the voter can take over, and can't call a transfer off. So the leader first lets the
 //! successor catch up, then holds back new entries until the successor has stored all, and only then tells openraft.
 //! Each wait lasts as long as the successor makes progress. If the successor then doesn't take over, the leader must
-//! end its leadership, because openraft never does: it would refuse all writes for ever.
+//! end its leadership, because openraft does that only by its own election timer, which is off.
 
 use std::time::Duration;
 
@@ -186,9 +186,10 @@ async fn end_leadership(raft: MajorityRaft, links: Links, term: u64, to: DiskId)
             }
             let node = address(&raft, to).map(|address| address.node);
             tracing::warn!(node, "the next primary is slow to take over; the voters may elect another one");
-            // With the flag, a leader gives its vote although others still follow it.
+            // In a transfer, a leader gives its vote although others still follow it.
+            let leadership_transfer_from = Some(metrics.borrow_watched().vote);
             let last_log_id = raft.data_metrics().borrow_watched().last_log;
-            let request = VoteRequest { vote: Vote::new(term + 1, to), last_log_id, leadership_transfer: true };
+            let request = VoteRequest { vote: Vote::new(term + 1, to), last_log_id, leadership_transfer_from };
             // The heartbeats must end even if this replica's disk hangs.
             let vote = timeout(patience, raft.vote(request)).await;
             if !matches!(vote, Ok(Ok(_))) {

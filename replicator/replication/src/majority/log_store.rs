@@ -12,7 +12,7 @@ use openraft::{
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
 use replicator_storage::{Log, StorageError};
-use replicator_types::{DiskId, LogIndex, codec, is_planted};
+use replicator_types::{DiskId, LogIndex, codec};
 use tokio::{
     sync::{oneshot, watch},
     time::Instant,
@@ -95,7 +95,7 @@ impl LogStore {
     async fn store_vote(&self, vote: Vote) -> io::Result<()> {
         // A vote for a candidate also covers the candidate's victory, which makes no other vote possible.
         if let Some(last) = self.last_vote()? {
-            if last == vote || last.leader_id == vote.leader_id && !is_planted("resumed-term") {
+            if last.leader_id == vote.leader_id {
                 return Ok(());
             }
             // A vote for the leader of a term says that it was elected, perhaps by others.

@@ -170,10 +170,7 @@ fn explain(
     own: DiskId,
     error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
 ) -> ChangeError {
-    use ChangeMembershipError::{
-        EmptyMembership, InProgress, LearnerNotFound, NodeMetadataChanged, UncommittedLeaderLog,
-        UnsupportedMembershipTransition,
-    };
+    use ChangeMembershipError::{EmptyMembership, InProgress, LearnerNotFound, UncommittedLeaderLog};
     let RaftError::APIError(error) = error else { return ChangeError::Stopping };
     let why = match error {
         // The leader hasn't heard from a majority for a while, or there is another leader.
@@ -194,7 +191,7 @@ fn explain(
             InProgress(_) | UncommittedLeaderLog(_) => "another change of the members is in progress",
             EmptyMembership(_) => "no node that votes would be left",
             LearnerNotFound(_) => "it is no member",
-            UnsupportedMembershipTransition(_) | NodeMetadataChanged(_) => {
+            _ => {
                 tracing::error!(?error, "the group can't make this change of its members");
                 "the group can't make this change; the log of the primary says more"
             }

@@ -44,7 +44,6 @@ pub mod offline;
 mod probing;
 mod receiving;
 mod reserving;
-mod runtime;
 mod state_machine;
 mod timing;
 mod types;
@@ -65,7 +64,7 @@ use futures::{
 };
 use openraft::{
     Config, Raft, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy, async_runtime::watch::WatchReceiver as _,
-    errors::ClientWriteError,
+    errors::ClientWriteError, raft::WriteOption,
 };
 use replicator_storage::{Log, LogRecord};
 use replicator_types::{ClusterId, DiskId, Epoch, LogIndex, Position, codec, is_planted};
@@ -229,7 +228,7 @@ fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
         heartbeat_interval: 2 * timing.heartbeat_ms,
         enable_heartbeat: false,
         // Elections are started by `elections`.
-        enable_tick: is_planted("hasty-elections"),
+        enable_tick: false,
         enable_elect: is_planted("hasty-elections"),
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
@@ -237,9 +236,8 @@ fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
         quorum_loss_probe_interval: None,
         // A voter is its disk, so an empty log under a known id must never be accepted (safety rule 1).
         allow_log_reversion: Some(false),
-        // A restarted leader that resumed its term would answer reads at the first index of that term, before it has
-        // applied the rest.
-        enable_leader_restore: Some(is_planted("resumed-term")),
+        // A restarted leader would start an election without a pre-vote, and depose its successor.
+        enable_leader_restore: Some(false),
         // The node takes images and decides how much of the log to purge.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -405,7 +403,8 @@ impl Strategy for Majority {
                 return refused("not the primary");
             }
             let Ok(_proposing) = self.proposing.try_read() else { return refused("the primary is handing over") };
-            let mut results = match self.raft.client_write_many(types::commands(&entries)).await {
+            let mut results = match self.raft.client_write_many(types::commands(&entries), WriteOption::default()).await
+            {
                 Ok(results) => results,
                 Err(fatal) => return refused(fatal),
             };

@@ -3,7 +3,6 @@
 use std::{
     iter,
     sync::{Arc, OnceLock},
-    task::{Poll, ready},
     time::Duration,
 };
 
@@ -18,10 +17,11 @@ use openraft::{
     metrics::RaftServerMetrics,
     network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendResult, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        VoteResponse,
     },
 };
-use replicator_types::{DiskId, codec};
+use replicator_types::{DiskId, codec, is_planted};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -67,7 +67,7 @@ impl RaftNetworkFactory<TypeConfig> for Links {
 
     async fn new_client(&mut self, target: DiskId, address: &Address) -> Link {
         let links = Self { envelope: Envelope { to: target, ..self.envelope }, ..self.clone() };
-        Link { to: Destination { address: address.clone(), links }, heartbeats: None, is_untouched: true }
+        Link { to: Destination { address: address.clone(), links }, heartbeats: None }
     }
 
     async fn new_heartbeat_client(&mut self, target: DiskId, address: &Address) -> Link {
@@ -81,8 +81,6 @@ pub(super) struct Link {
     to: Destination,
     /// The sender of heartbeats, if the link is for these.
     heartbeats: Option<HeartbeatSender>,
-    /// Whether the link has sent no append yet.
-    is_untouched: bool,
 }
 
 /// The peer of a link.
@@ -105,26 +103,9 @@ fn network(error: &TransportError) -> RPCError<TypeConfig> {
 }
 
 /// Decodes the answer to a request on the replication stream.
-fn appended(answer: Result<Bytes, TransportError>) -> Rpc<StreamAppendResult<TypeConfig>> {
-    answer.and_then(|answer| Ok(transport::decode(&answer)?)).map_err(|error| network(&error))
-}
-
-/// Ends the requests of a replication stream after one that has no entries, although committed ones follow.
-///
-/// After an error, openraft may resume an earlier order to replicate, whose entries were purged meanwhile. It then
-/// sends empty requests for ever, and the follower gets nothing more. It looks for a newer order only when a stream
-/// ends.
-fn until_stuck(mut requests: impl Stream<Item = Append> + Unpin) -> impl Stream<Item = Append> + Unpin {
-    let mut is_stuck = false;
-    stream::poll_fn(move |context| {
-        if is_stuck {
-            return Poll::Ready(None);
-        }
-        let request = ready!(requests.poll_next_unpin(context));
-        is_stuck =
-            request.as_ref().is_some_and(|sent| sent.entries.is_empty() && sent.leader_commit > sent.prev_log_id);
-        Poll::Ready(request)
-    })
+fn appended(answer: Result<Bytes, TransportError>) -> Rpc<AppendResult<TypeConfig>> {
+    let answer = answer.and_then(|answer| Ok(transport::decode::<StreamAppendResult<TypeConfig>>(&answer)?));
+    Ok(answer.map_err(|error| network(&error))?.map_err(Into::into))
 }
 
 impl Destination {
@@ -160,7 +141,7 @@ impl NetStreamAppend<TypeConfig> for Link {
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<RaftStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<RaftStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
@@ -170,14 +151,13 @@ impl NetStreamAppend<TypeConfig> for Link {
             let Links { envelope, forwarded, confirmations, voter_logs, .. } = &self.to.links;
             if let Some(heartbeats) = &mut self.heartbeats {
                 let answer = heartbeats.send(&self.to, first).map_err(|error| network(&error))?;
-                return Ok(Box::pin(stream::iter([Ok(answer)])) as RaftStream<'s, _>);
+                return Ok(Box::pin(stream::iter([Ok(answer.map_err(Into::into))])) as RaftStream<'s, _>);
             }
-            if let Some(answer) = voter_logs.predict(envelope.to, &first, self.is_untouched) {
-                return Ok(Box::pin(stream::iter([Ok(answer)])) as RaftStream<'s, _>);
+            if let Some(answer) = voter_logs.predict(envelope.to, &first) {
+                return Ok(Box::pin(stream::iter([Ok(answer.map_err(Into::into))])) as RaftStream<'s, _>);
             }
-            self.is_untouched = false;
             let (mut sent, mut answered) = confirmations.in_order(envelope.to, first.vote.leader_id.term);
-            let requests = notices::merge_notices(until_stuck(stream::iter([first]).chain(input)), forwarded);
+            let requests = notices::merge_notices(stream::iter([first]).chain(input), forwarded);
             let requests = requests.inspect(move |_| sent()).map(encoding::frame);
             let channel = self.to.channel().map_err(|error| unreachable(&error))?;
             let answers = channel.append(*envelope, Lane::Bulk, requests).await;
@@ -199,10 +179,11 @@ impl NetBackoff<TypeConfig> for Link {
 
 impl NetVote<TypeConfig> for Link {
     /// Waits as long as the peer's disk needs for its vote. `option` has openraft's time limit, which ignores disks.
-    async fn vote(&mut self, request: VoteRequest<TypeConfig>, _option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
+    async fn vote(&mut self, request: VoteRequest<TypeConfig>, option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
         let (Links { elections, voter_logs, .. }, vote) = (&self.to.links, request.vote);
         let _awaited = elections.await_vote(&request, self.to.disk());
-        let answer = self.to.ask(RaftRequest::Vote(request.clone()), elections.vote_max()).await;
+        let bound = if is_planted("impatient-candidate") { option.hard_ttl() } else { elections.vote_max() };
+        let answer = self.to.ask(RaftRequest::Vote((&request).into()), bound).await;
         elections.record_answer(&self.to.address.node, &request, &answer);
         let answer = answer.map_err(|error| network(&error))?;
         if let Some(last) = answer.last_log_id.filter(|_| answer.vote_granted && answer.vote == vote) {
@@ -219,7 +200,7 @@ impl NetVote<TypeConfig> for Link {
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let elections = &self.to.links.elections;
         elections.begin_pre_vote(&self.to.address.node);
-        let answer = self.to.ask(RaftRequest::PreVote(request.clone()), elections.vote_max()).await;
+        let answer = self.to.ask(RaftRequest::PreVote((&request).into()), elections.vote_max()).await;
         elections.record_answer(&self.to.address.node, &request, &answer);
         let mut answer = answer.map_err(|error| network(&error))?;
         answer.vote_granted &= elections.count_pre_vote(&request.vote, self.to.disk());

@@ -1,7 +1,7 @@
 //! Spares a leader the search for the end of a follower's log.
 //!
-//! openraft bisects the log by *probes*, each of which costs a round trip and carries a full batch of entries. Nothing
-//! is committed until then. But a vote names the voter's last entry, and is only sent when that is durable. If the
+//! If a follower lacks the leader's last entry, openraft bisects the log by *probes*, each of which costs a round trip.
+//! Nothing is committed until then. But a vote names the voter's last entry, and is only sent when that is durable. If the
 //! leader has the same entry, the two logs match up to there, and the leader can answer the probes itself. It also does
 //! so for a disk that it has just added to the group, whose log is blank.
 
@@ -26,8 +26,17 @@ pub(super) struct VoterLogs {
     ends: Arc<Mutex<Ends>>,
 }
 
-/// The term in which each disk voted or joined, and the disk's last entry then. None for a blank log.
-type Ends = BTreeMap<DiskId, (u64, Option<LogId>)>;
+type Ends = BTreeMap<DiskId, LogEnd>;
+
+/// Where a disk's log ended when it voted or joined.
+#[derive(Clone, Copy)]
+struct LogEnd {
+    term: u64,
+    /// The last entry. None for a blank log.
+    last: Option<LogId>,
+    /// Whether the disk was sent no append since then.
+    is_untouched: bool,
+}
 
 impl VoterLogs {
     pub(super) fn new(log: Arc<dyn Log>) -> Self {
@@ -39,12 +48,12 @@ impl VoterLogs {
     }
 
     pub(super) fn record_vote(&self, voter: DiskId, term: u64, last: LogId) {
-        self.ends().insert(voter, (term, Some(last)));
+        self.ends().insert(voter, LogEnd { term, last: Some(last), is_untouched: true });
     }
 
     /// Records that `disk` is about to join. If it has entries after all, it only gets them once more.
     pub(super) fn record_newcomer(&self, disk: DiskId, term: u64) {
-        self.ends().insert(disk, (term, None));
+        self.ends().insert(disk, LogEnd { term, last: None, is_untouched: true });
     }
 
     /// Forgets the end of a log that has changed.
@@ -52,26 +61,26 @@ impl VoterLogs {
         self.ends().remove(&voter);
     }
 
-    /// Returns the voter's answer to an append, if it follows from the vote. `is_untouched` says that the voter has got
-    /// no entries since.
-    pub(super) fn predict(
-        &self,
-        voter: DiskId,
-        append: &Append,
-        is_untouched: bool,
-    ) -> Option<StreamAppendResult<TypeConfig>> {
-        let (term, end) = *self.ends().get(&voter)?;
+    /// Returns the voter's answer to an append, if it follows from the vote. Otherwise the append counts as sent.
+    pub(super) fn predict(&self, voter: DiskId, append: &Append) -> Option<StreamAppendResult<TypeConfig>> {
+        let mut ends = self.ends();
+        let end = ends.get_mut(&voter).filter(|end| end.term == append.vote.leader_id.term)?;
+        let answer = self.answer(*end, append);
+        end.is_untouched &= answer.is_some();
+        answer
+    }
+
+    fn answer(&self, end: LogEnd, append: &Append) -> Option<StreamAppendResult<TypeConfig>> {
+        let LogEnd { last: end, is_untouched, .. } = end;
         let Some(end) = end else {
-            if append.prev_log_id.is_none() && append.entries.is_empty() {
-                return Some(Ok(None)); // A commit notice between two probes tells a blank disk nothing.
-            }
-            let lacked = append.prev_log_id.filter(|_| is_untouched && term == append.vote.leader_id.term);
-            if lacked.is_none() {
-                self.forget(voter); // This append is sent, so the log is no longer blank.
-            }
-            return lacked.map(|lacked| Err(StreamAppendError::Conflict(lacked)));
+            return match append.prev_log_id {
+                _ if !is_untouched => None,
+                // A commit notice between two probes tells a blank disk nothing.
+                None => append.entries.is_empty().then_some(Ok(None)),
+                Some(lacked) => Some(Err(StreamAppendError::Conflict(lacked))),
+            };
         };
-        let is_shared = term == append.vote.leader_id.term && self.log.holds(position(&end)).unwrap_or(false);
+        let is_shared = self.log.holds(position(&end)).unwrap_or(false);
         let last = append.entries.last().filter(|_| is_shared)?.log_id;
         predict(end, append.prev_log_id, last, is_untouched)
     }

@@ -13,6 +13,7 @@ use futures::{
 };
 use openraft::{
     alias::SnapshotOf,
+    async_runtime::watch::WatchReceiver as _,
     raft::{AppendEntriesRequest, SnapshotResponse},
 };
 use replicator_types::{Position, codec};
@@ -78,7 +79,8 @@ impl Majority {
     pub fn on_question(&self, question: Bytes) -> BoxFuture<'_, Result<Frame, PeerMessageError>> {
         async move {
             Ok(match codec::decode(&question)? {
-                RaftRequest::PreVote(request) => {
+                RaftRequest::PreVote(candidacy) => {
+                    let request = candidacy.into_request(self.raft.server_metrics().borrow_watched().vote);
                     let mut answer = self.raft.pre_vote(request.clone()).await.map_err(stopped)?;
                     answer.vote_granted = answer.vote_granted
                         && self.links.elections.grant_pre_vote(&request, &answer, &self.links.limits);
@@ -90,7 +92,10 @@ impl Majority {
                     }
                     Frame::new(answer)
                 }
-                RaftRequest::Vote(request) => Frame::new(self.raft.vote(request).await.map_err(stopped)?),
+                RaftRequest::Vote(candidacy) => {
+                    let current = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(stopped)?;
+                    Frame::new(self.raft.vote(candidacy.into_request(current)).await.map_err(stopped)?)
+                }
                 RaftRequest::Transfer(request) => {
                     self.links.limits.reconnect_without_majority();
                     let answer = self.raft.handle_transfer_leader(request).await.map_err(stopped)?;

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::{
-    EntryPayload, OptionalSend, RaftTypeConfig,
+    ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig,
     alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf},
     impls::{self, leader_id_std::LeaderId},
     raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest},
@@ -15,7 +15,6 @@ use replicator_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::runtime::GroupRuntime;
 use crate::{Member, Placement, transport::Payload};
 
 /// The types of the group. A voter is identified by its disk (safety rule 1), and a term has one leader, as in the Raft
@@ -31,9 +30,11 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId<u64, DiskId>;
     type Vote = impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Payload, DiskId, Address>;
+    type Membership = Members;
+    type MembershipEdit = ChangeMembers<DiskId, Address>;
+    type Payload = EntryPayload<Payload, Members>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = GroupRuntime;
+    type AsyncRuntime = impls::TokioRuntime;
     type ErrorSource = impls::BoxedErrorSource;
     type Responder<T>
         = impls::ProgressResponder<Self, T>
@@ -100,7 +101,7 @@ impl From<&Member> for Address {
 
 /// Converts the membership to a list: voters first, then sorted by name. During a change of voters, the old voters are
 /// listed as voters, because no decision is possible without their majority until the change is complete.
-pub(super) fn members(membership: &openraft::Membership<DiskId, Address>) -> Vec<Member> {
+pub(super) fn members(membership: &Members) -> Vec<Member> {
     let voters = membership.get_joint_config().first().cloned().unwrap_or_default();
     let mut members: Vec<Member> = membership
         .nodes()
@@ -118,6 +119,8 @@ pub(super) fn members(membership: &openraft::Membership<DiskId, Address>) -> Vec
     members
 }
 
+/// The voters and learners of a group.
+pub(super) type Members = openraft::Membership<DiskId, Address>;
 pub(super) type LogId = LogIdOf<TypeConfig>;
 pub(super) type Vote = VoteOf<TypeConfig>;
 pub(super) type Entry = EntryOf<TypeConfig>;
@@ -204,7 +207,7 @@ pub fn command_of(record: &LogRecord) -> Result<Option<Bytes>, CodecError> {
 
 /// The membership in a log record.
 #[derive(Serialize, Deserialize)]
-struct Membership(openraft::Membership<DiskId, Address>);
+struct Membership(Members);
 
 impl Format for Membership {
     const WHAT: &'static str = "membership";
@@ -226,18 +229,43 @@ impl Format for SavedVote {
     const WHAT: &'static str = "vote";
 }
 
+/// A request for a vote or a pre-vote, as all releases encode it. openraft's own type has changed since.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Candidacy {
+    vote: Vote,
+    last_log_id: Option<LogId>,
+    /// Whether the leader has asked for this election, so that voters needn't wait for the end of its lease.
+    is_transfer: bool,
+}
+
+impl From<&VoteRequest<TypeConfig>> for Candidacy {
+    fn from(request: &VoteRequest<TypeConfig>) -> Self {
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = *request;
+        Self { vote, last_log_id, is_transfer: leadership_transfer_from.is_some() }
+    }
+}
+
+impl Candidacy {
+    /// Converts to openraft's request, for a voter that has given the vote `current`. Peers don't say which leader has
+    /// asked for a transfer. That matters only to reads under a lease, which this program never makes.
+    pub(super) fn into_request(self, current: Vote) -> VoteRequest<TypeConfig> {
+        let Self { vote, last_log_id, is_transfer } = self;
+        VoteRequest { vote, last_log_id, leadership_transfer_from: is_transfer.then_some(current) }
+    }
+}
+
 /// A request between replicas about their Raft group.
 #[derive(Serialize, Deserialize)]
 pub(super) enum RaftRequest {
     /// Asks whether the receiver would vote for the sender. Answered by a `VoteResponse`.
-    PreVote(VoteRequest<TypeConfig>),
+    PreVote(Candidacy),
     /// Asks for a vote. Answered by a `VoteResponse`, once the vote is durable.
-    Vote(VoteRequest<TypeConfig>),
+    Vote(Candidacy),
     /// Sent by the leader to its successor, which must start an election immediately. Answered by `()`.
     Transfer(TransferLeaderRequest<TypeConfig>),
     /// Sent by the leader to a follower whose next entries were purged: fetch an image of at least this position from
     /// one of these members. Answered by a `SnapshotResponse` when it is installed.
-    Install(Vote, Position, openraft::Membership<DiskId, Address>),
+    Install(Vote, Position, Members),
     /// Sent by a node that copies an image, or catches up after that: keep the log after this index for this disk.
     /// Answered by the index of the receiver's newest image, if it has one. Earlier programs refuse the request, and
     /// keep the log that follows their older image.
@@ -266,7 +294,7 @@ mod tests {
     /// One set of voters, with disk 7; one node, with its disk, name and two addresses, that is no witness.
     const MEMBERS: &[u8] = &[1, 1, 7, 1, 7, 1, b'n', 1, b'c', 1, b'p', 0];
 
-    fn examples() -> (Vote, LogId, openraft::Membership<DiskId, Address>) {
+    fn examples() -> (Vote, LogId, Members) {
         let address = Address { node: "n".into(), client: "c".into(), peer: "p".into(), kind: MemberKind::Ordinary };
         let members = openraft::Membership::new(vec![[DiskId(7)].into()], BTreeMap::from([(DiskId(7), address)]));
         (Vote::new_committed(5, DiskId(7)), log_id(Position::new(4, 9)), members.unwrap())
@@ -304,7 +332,7 @@ mod tests {
     #[test]
     fn messages_keep_their_bytes() {
         let (vote, entry, members) = examples();
-        let request = |leadership_transfer| VoteRequest { vote, last_log_id: Some(entry), leadership_transfer };
+        let request = |is_transfer| Candidacy { vote, last_log_id: Some(entry), is_transfer };
         assert_bytes(RaftRequest::PreVote(request(false)), &[&[0], VOTE, &[1], ENTRY, &[0]]);
         assert_bytes(RaftRequest::Vote(request(true)), &[&[1], VOTE, &[1], ENTRY, &[1]]);
         assert_bytes(VoteResponse::<TypeConfig>::new(vote, Some(entry), false), &[VOTE, &[0, 1], ENTRY]);

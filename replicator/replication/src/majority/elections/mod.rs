@@ -20,8 +20,8 @@ use openraft::{
 use replicator_types::{DiskId, is_planted};
 use tokio::time::Instant;
 
+pub(super) use self::pacing::VOTE_MAX;
 use self::pacing::{ElectionPacer, LeaderState};
-pub(super) use self::pacing::{SLOW_VOTE_MAX, VOTE_MAX};
 use super::{
     MajorityRaft,
     timing::{Limits, RaftTiming},
@@ -131,7 +131,7 @@ impl Elections {
     /// Makes this candidate wait for the peer's vote, if the peer is known to be alive.
     pub(super) fn await_vote(&self, request: &VoteRequest<TypeConfig>, peer: DiskId) -> Option<AwaitedVote> {
         let term = request.vote.leader_id.term;
-        let awaited = self.pacer().await_vote(term, peer, request.leadership_transfer);
+        let awaited = self.pacer().await_vote(term, peer, request.leadership_transfer_from.is_some());
         awaited.then(|| AwaitedVote { elections: self.clone(), term, peer, began: Instant::now() })
     }
 

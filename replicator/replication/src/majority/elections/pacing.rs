@@ -20,7 +20,7 @@ use crate::majority::RaftTiming;
 pub(in super::super) const VOTE_MAX: Duration = Duration::from_secs(10);
 /// How long a voter may take after [`VOTE_MAX`] was too short. At first a candidate gives up sooner, as it supports no
 /// other one while it waits, perhaps for a disk that hangs.
-pub(in super::super) const SLOW_VOTE_MAX: Duration = Duration::from_secs(30);
+const SLOW_VOTE_MAX: Duration = Duration::from_secs(30);
 
 /// If another replica should become the leader, this one waits for this many election timeouts more.
 const UNFIT_FACTOR: u32 = 10;
