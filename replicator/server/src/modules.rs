@@ -95,7 +95,7 @@ fn node_message(node: NodeModuleStatus) -> pb::NodeModule {
         Some(ModuleReadiness::Ready { .. }) => (State::Ready, String::new()),
         Some(ModuleReadiness::Refused(why)) => (State::Refused, why),
     };
-    pb::NodeModule { node_id: node.node, state: state.into(), detail }
+    pb::NodeModule { node_id: node.node, state: state.into(), detail, never_votes: !node.required }
 }
 
 /// Converts the result of a module's activation to the response for the operator.

@@ -53,17 +53,20 @@ pub struct ListedModule {
 pub(super) type MemberModules = (Member, Option<Vec<ModuleStatus>>);
 
 impl Modules {
-    /// Asks every replica for its modules, including this one.
+    /// Asks every replica for its modules, including this one. Doesn't wait for a silent replica without a vote.
     pub(super) async fn ask_replicas(
         &self,
         running: &RunningReplica,
         wanted: &[ModuleHash],
         all: bool,
     ) -> Vec<MemberModules> {
-        let members = running.members();
+        let (members, answering) = (running.members(), running.strategy.group().round_trips());
         let asked = members.iter().filter(|member| !member.witness).map(async |member| {
             if member.disk == running.envelope.from {
                 return (member.clone(), Some(self.module_statuses(wanted.to_vec(), all).await));
+            }
+            if member.never_votes() && !answering.contains_key(&member.disk) {
+                return (member.clone(), None);
             }
             let asked = async {
                 let channel = self.addresses.member(member)?;
@@ -159,8 +162,10 @@ fn sort_modules(applied: &AppliedState, holders: &[MemberModules]) -> Vec<Listed
         }
     }
     let one = |hash: ModuleHash| {
-        let nodes: Vec<NodeModuleStatus> =
-            holders.iter().map(|(member, held)| at_replica(hash, member, held.as_deref(), false)).collect();
+        let nodes: Vec<NodeModuleStatus> = holders
+            .iter()
+            .map(|(member, held)| at_replica(hash, member, held.as_deref(), !member.never_votes()))
+            .collect();
         let held = || nodes.iter().filter_map(|node| node.held.as_ref());
         let bytes = held().map(|held| held.bytes).max().unwrap_or_default();
         let description = description_of(&nodes);

@@ -6,7 +6,10 @@ use replicator_proto::replicator::v1::{self as pb, NodeState};
 use replicator_types::FetchId;
 use serde_json::json;
 
-use super::{ClusterArgs, Failure, output, status::answers};
+use super::{
+    ClusterArgs, Failure, output,
+    status::{answers, not_ready, warn_if_old},
+};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -29,11 +32,12 @@ pub struct FetchesArgs {
 pub(super) async fn run(
     FetchesArgs { mut give_up, give_up_all, release, cluster }: FetchesArgs,
 ) -> Result<(), Failure> {
-    let (client, nodes) = cluster.survey().await?;
+    let (client, nodes) = cluster.find_nodes(None).await?;
     // Only the primary knows why attempts have failed.
     let mut replicas: Vec<_> = answers(&nodes).filter(|(_, status)| !status.witness).collect();
-    replicas.sort_by_key(|(_, status)| status.state() != NodeState::Primary);
-    let (endpoint, _) = replicas.first().context("no replica answers")?;
+    replicas.sort_by_key(|(_, status)| (not_ready(status).is_some(), status.state() != NodeState::Primary));
+    let (endpoint, status) = replicas.first().context("no replica answers")?;
+    warn_if_old(status, cluster.format());
     let mut admin = client.admin(endpoint).await?;
     if release {
         let released = admin.release_fetches(pb::ReleaseFetchesRequest {}).await?.into_inner();

@@ -176,12 +176,19 @@ impl ClusterArgs {
         Ok((client, nodes))
     }
 
+    /// Returns a client, and the nodes in the order in which a command tries them. Waits for the node that is `named`.
+    async fn find_nodes(&self, named: Option<&str>) -> replicator_client::Result<(Client, Vec<NodeSurvey>)> {
+        let client = self.client()?;
+        let nodes = status::find_nodes(&client, named).await;
+        Ok((client, nodes))
+    }
+
     /// Calls one replica after the other, until one can answer. Another replica may have a primary, or a newer program.
     async fn call_any_replica<T>(
         &self,
         call: impl AsyncFn(module::nodes::Admin) -> Result<tonic::Response<T>, tonic::Status>,
     ) -> Result<T, Failure> {
-        let (client, nodes) = self.survey().await?;
+        let (client, nodes) = self.find_nodes(None).await?;
         let mut refused = None;
         for (endpoint, _) in status::answers(&nodes).filter(|(_, status)| !status.witness) {
             match call(client.admin(endpoint).await?).await {

@@ -15,7 +15,7 @@ use super::{
     ClusterArgs, Failure,
     init::{LIMITS_HEADING, LimitFlags},
     output,
-    status::answers,
+    status::{answers, warn_if_old},
 };
 
 /// How long a change may take. One of --request-bytes is rehearsed and applied like an activation.
@@ -48,17 +48,16 @@ pub(super) struct ChangeFlags {
 }
 
 pub(super) async fn run(args: LimitsArgs) -> Result<(), Failure> {
-    let (client, nodes) = args.cluster.survey().await?;
-    let mut replicas: Vec<_> = answers(&nodes).filter(|(_, status)| !status.witness).collect();
-    replicas.sort_by_key(|(_, status)| !status.refusal.is_empty());
+    let (client, nodes) = args.cluster.find_nodes(None).await?;
     let mut found = None;
-    for (endpoint, _) in replicas {
+    for (endpoint, status) in answers(&nodes).filter(|(_, status)| !status.witness) {
         let mut admin = client.admin(endpoint).await?;
         match admin.list_limits(pb::ListLimitsRequest {}).await {
             // During a rolling upgrade some nodes run an older program.
             Err(status) if status.code() == Code::Unimplemented => {}
             listed => {
                 found = Some((admin, listed?.into_inner()));
+                warn_if_old(status, args.cluster.format());
                 break;
             }
         }

@@ -1,6 +1,7 @@
 //! `replicator status`: shows the state of all nodes in a table.
 
 mod clusters;
+mod finding;
 mod outage;
 mod placement;
 mod problems;
@@ -24,6 +25,7 @@ use tonic::Code;
 pub use self::survey::survey;
 pub(super) use self::{
     clusters::describe_mixed_clusters,
+    finding::{find_nodes, warn_if_old},
     outage::why_no_writes,
     placement::placement_lines,
     problems::problem_lines,

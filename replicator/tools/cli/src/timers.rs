@@ -64,7 +64,7 @@ struct Timer {
 }
 
 pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) -> Result<(), Failure> {
-    let (client, nodes) = cluster.survey().await?;
+    let (client, nodes) = cluster.find_nodes(None).await?;
     choose(&nodes, None)?; // Says why, if no replica can be asked.
     let has_timers = answers(&nodes).any(|(_, status)| word(&status.module_description, "timers") == Some("1"));
     let replicas = || Nodes::new(client.clone(), client.deadline());

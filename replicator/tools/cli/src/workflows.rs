@@ -77,7 +77,7 @@ struct Step {
 }
 
 pub(super) async fn run(WorkflowsArgs { show, cancel, end, limit, cluster }: WorkflowsArgs) -> Result<(), Failure> {
-    let (client, nodes) = cluster.survey().await?;
+    let (client, nodes) = cluster.find_nodes(None).await?;
     let endpoint = choose(&nodes, None)?;
     if !answers(&nodes).any(|(_, status)| has_workflows(&status.module_description)) {
         return match show.or(cancel).or(end) {

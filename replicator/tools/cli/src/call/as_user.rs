@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tonic::{Request, Status};
 
 use super::{input::Input, print::Printer};
-use crate::{Failure, failure::error_json, snapshot::online::choose, status::survey};
+use crate::{Failure, failure::error_json, snapshot::online::choose, status::find_nodes};
 
 /// Executes the requests of `input`, `window` of them at a time, and prints their responses in order.
 pub(super) async fn execute(
@@ -19,7 +19,7 @@ pub(super) async fn execute(
     window: usize,
     printer: &mut Printer,
 ) -> Result<(), Failure> {
-    let nodes = survey(client, &client.endpoints()).await;
+    let nodes = find_nodes(client, None).await;
     let admin = client.admin(choose(&nodes, None)?).await?;
     let send = async |line: u64, request: Bytes| {
         let mut message = Request::new(pb::ExecuteAsRequest { user: user.to_string(), request });

@@ -26,7 +26,7 @@ use super::{
     print::{self, Printer},
     session_file, vote,
 };
-use crate::{Failure, output, replay::parse_user, snapshot::online::choose, status::survey};
+use crate::{Failure, output, replay::parse_user, snapshot::online::choose, status::find_nodes};
 
 /// How often `--watch` asks with `--user`.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
@@ -203,7 +203,7 @@ async fn address(client: &Client, node: String) -> Result<String, Failure> {
     if node.contains(':') {
         return Ok(node);
     }
-    let known = survey(client, &client.endpoints()).await;
+    let known = find_nodes(client, None).await;
     let found = known.iter().find_map(|one| match &one.status {
         Ok(status) if status.node_id == node => Some(one.endpoint.clone()),
         Ok(status) => status.members.iter().find(|m| m.node_id == node).map(|m| m.client_address.clone()),
@@ -226,7 +226,7 @@ enum QueryTarget {
 impl QueryTarget {
     /// Connects to a node that answers as it would answer this user: the one that is named, or any replica.
     async fn as_user(client: &Client, node: Option<&str>, user: User) -> Result<Self, Failure> {
-        let nodes = survey(client, &client.endpoints()).await;
+        let nodes = find_nodes(client, node).await;
         let address = choose(&nodes, node)?.to_owned();
         Ok(Self::AsUser { admin: client.admin(&address).await?, address, user, deadline: client.deadline() })
     }

@@ -14,8 +14,8 @@ use replicator_types::ModuleHash;
 use tonic::{Code, Request, Status, transport::Channel};
 
 use super::super::{
-    output,
-    status::{NodeSurvey, Surveyor, answers, not_ready},
+    output::{self, Format},
+    status::{NodeSurvey, Surveyor, answers, find_nodes, warn_if_old},
 };
 
 /// The time-out of a call that lists modules, which needs a few round trips and no flush.
@@ -66,12 +66,18 @@ impl Nodes {
         Surveyor::default().survey(&self.client, &self.client.endpoints()).await
     }
 
-    /// Returns the addresses of the replicas that answer, with those that serve clients first.
+    /// Returns the addresses of the replicas that answer, in the order in which to try them.
     async fn replicas(&self) -> Vec<String> {
-        let nodes = self.survey().await;
-        let mut replicas: Vec<_> = answers(&nodes).filter(|(_, status)| !status.witness).collect();
-        replicas.sort_by_key(|(_, status)| not_ready(status).is_some());
-        replicas.into_iter().map(|(endpoint, _)| endpoint.to_owned()).collect()
+        let nodes = find_nodes(&self.client, None).await;
+        answers(&nodes).filter(|(_, status)| !status.witness).map(|(endpoint, _)| endpoint.to_owned()).collect()
+    }
+
+    /// Says so if the replica that has answered the last call may have an old state.
+    pub(super) async fn warn_if_old(&self, format: Format) {
+        let Some(LastAnswer { endpoint, .. }) = self.replace_last_answer(None) else { return };
+        if let Ok(status) = self.client.status(&endpoint, false).await {
+            warn_if_old(&status, format);
+        }
     }
 
     /// Calls one replica after the other, until one gives a definite answer.

@@ -19,7 +19,7 @@ use crate::{
     ClusterArgs, Failure,
     output::{self, Format},
     snapshot::online::choose_avoiding,
-    status::answers,
+    status::{answers, warn_if_old},
 };
 
 /// How long a replica that is behind another one may apply nothing. It starts again with each entry.
@@ -62,7 +62,7 @@ impl Replica {
         failed: &[String],
     ) -> Result<Self, Failure> {
         restrict_umask();
-        let (client, nodes) = cluster.survey().await?;
+        let (client, nodes) = cluster.find_nodes(node).await?;
         let endpoint = choose_avoiding(&nodes, node, failed)?;
         let status = answers(&nodes).find(|(at, _)| *at == endpoint).expect("the chosen node has answered").1;
         let peers = answers(&nodes).filter(|(_, peer)| !peer.witness && peer.cluster_id == status.cluster_id);
@@ -71,6 +71,7 @@ impl Replica {
     }
 
     pub(crate) fn at(client: &Client, endpoint: &str, status: &pb::StatusResponse, format: Format) -> Self {
+        warn_if_old(status, format);
         let applied = LogIndex(status.applied_log_index);
         Self { client: client.clone(), endpoint: endpoint.to_owned(), status: status.clone(), applied, format }
     }

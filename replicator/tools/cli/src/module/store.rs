@@ -44,7 +44,9 @@ pub struct RemoveArgs {
 }
 
 pub(super) async fn list(cluster: ClusterArgs) -> Result<(), Failure> {
-    let modules = Nodes::new(cluster.client()?, LIST_MAX).list().await?;
+    let nodes = Nodes::new(cluster.client()?, LIST_MAX);
+    let modules = nodes.list().await?;
+    nodes.warn_if_old(cluster.format()).await;
     cluster.print(json!({ "modules": modules }), || text(&modules))
 }
 

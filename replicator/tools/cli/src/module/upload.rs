@@ -30,7 +30,7 @@ const SLOWEST_BYTES_PER_SEC: u64 = 16_000;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit code 0: a majority of the replicas is ready to run the module, and none refuses it. Replicas that are down fetch it later."
+    after_help = "Exit code 0: a majority of the voters is ready to run the module, and none refuses it. Replicas that are down fetch it later."
 )]
 pub struct UploadArgs {
     /// The module
@@ -61,12 +61,18 @@ fn count(module: &pb::Module, state: pb::ModuleState) -> usize {
     module.nodes.iter().filter(|node| node.state() == state).count()
 }
 
-/// Fails if a replica refuses the module, or if it isn't ready on a majority.
+/// Returns the module's state at the replicas that have a vote, or are about to get one.
+fn voters(module: &pb::Module) -> impl Iterator<Item = &pb::NodeModule> {
+    module.nodes.iter().filter(|node| !node.never_votes)
+}
+
+/// Fails if a replica refuses the module, or if it isn't ready on a majority of the voters.
 pub fn judge(module: &pb::Module) -> anyhow::Result<()> {
     if let Some(node) = module.nodes.iter().find(|node| node.state() == pb::ModuleState::Refused) {
         bail!("{} refuses the module: {}", node.node_id, node.detail);
     }
-    let (ready, all) = (count(module, pb::ModuleState::Ready), module.nodes.len());
+    let ready = voters(module).filter(|node| node.state() == pb::ModuleState::Ready).count();
+    let all = voters(module).count();
     if 2 * ready <= all {
         bail!(
             "only {ready} of {all} replicas are ready to run it; `replicator module list` shows how the others get on"
@@ -95,7 +101,8 @@ pub async fn upload_to_all(cluster: &Nodes, module: Bytes, wait: Duration) -> an
         spinner.set_message(states.collect::<Vec<_>>().join(", "));
         spinner.tick();
         let waits = count(&uploaded, pb::ModuleState::Missing) + count(&uploaded, pb::ModuleState::Checking);
-        let silent = count(&uploaded, pb::ModuleState::Unknown) > 0 && began.elapsed() < SILENT_MAX;
+        let silent =
+            voters(&uploaded).any(|node| node.state() == pb::ModuleState::Unknown) && began.elapsed() < SILENT_MAX;
         if (!uploaded.nodes.is_empty() && waits == 0 && !silent) || began.elapsed() >= wait {
             spinner.finish_and_clear();
             return Ok(uploaded);
@@ -136,6 +143,7 @@ mod tests {
                 node_id: "n".into(),
                 state: (*state).into(),
                 detail: "no".into(),
+                never_votes: false,
             };
             let nodes = states.iter().map(node).collect();
             judge(&pb::Module { nodes, ..pb::Module::default() }).is_ok()

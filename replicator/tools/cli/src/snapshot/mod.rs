@@ -38,7 +38,7 @@ pub(super) async fn run(command: SnapshotCommand) -> Result<(), Failure> {
 }
 
 async fn take(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
-    let (client, nodes) = cluster.survey().await?;
+    let (client, nodes) = cluster.find_nodes(Some(&node)).await?;
     let endpoint = online::choose(&nodes, Some(&node))?;
     let taken = client.admin(endpoint).await?.take_snapshot(pb::TakeSnapshotRequest {}).await?.into_inner();
     let mut json = serde_json::to_value(taken)?;

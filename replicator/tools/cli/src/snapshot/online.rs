@@ -96,26 +96,15 @@ pub(crate) async fn fetch(
     Ok((writer.finish()?, first.up_to_date))
 }
 
-/// Returns the named node, or else all replicas of a cluster, the most suitable first: those that serve clients,
-/// followers before the primary, and then the most advanced one.
+/// Returns the named node, or else all replicas of a cluster. `nodes` come from [`crate::status::find_nodes`], whose order
+/// is kept.
 pub(super) fn candidates<'a>(nodes: &'a [NodeSurvey], named: Option<&str>) -> anyhow::Result<Vec<Candidate<'a>>> {
     let all = answers(nodes).map(|(endpoint, status)| Candidate { endpoint, status });
     if let Some(name) = named {
         let found = all.into_iter().find(|node| node.status.node_id == name);
         return Ok(vec![found.with_context(|| format!("no node called {name:?} answers"))?]);
     }
-    let mut replicas: Vec<_> =
-        all.filter(|node| !node.status.module_sha256.is_empty() && !node.status.witness).collect();
-    let rank = |status: &pb::StatusResponse| {
-        let part = match status.state() {
-            pb::NodeState::Follower => 3,
-            pb::NodeState::Primary => 2,
-            pb::NodeState::Learner | pb::NodeState::Candidate => 1,
-            _ => 0,
-        };
-        (part, status.applied_log_index)
-    };
-    replicas.sort_by_key(|node| std::cmp::Reverse(rank(node.status)));
+    let replicas: Vec<_> = all.filter(|node| !node.status.module_sha256.is_empty() && !node.status.witness).collect();
     match replicas.is_empty() {
         true => Err(anyhow!("no replica of a cluster answers; from a stopped node's folder, save with --data-dir")),
         false => Ok(replicas),
@@ -155,22 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn most_advanced_follower_is_preferred_unless_a_node_is_named() {
-        use pb::NodeState::{Follower, Halted, Learner, Primary};
+    fn only_replicas_that_answer_are_candidates() {
+        use pb::NodeState::{Follower, Primary};
         let down = NodeSurvey { endpoint: "at-n5".into(), status: Err("down".into()) };
-        let nodes = vec![
-            node("n1", Primary, 9),
-            node("n2", Follower, 7),
-            node("n3", Follower, 8),
-            node("n4", Learner, 9),
-            down,
-        ];
+        let nodes = vec![node("n2", Follower, 7), node("n1", Primary, 9), down];
         let order: Vec<_> = candidates(&nodes, None).unwrap().iter().map(|node| node.endpoint).collect();
-        assert_eq!(order, ["at-n3", "at-n2", "at-n1", "at-n4"]);
+        assert_eq!(order, ["at-n2", "at-n1"]);
         assert_eq!(choose(&nodes, Some("n1")).unwrap(), "at-n1");
         assert!(choose(&nodes, Some("n5")).unwrap_err().to_string().contains("\"n5\""));
-        let alone = [node("n1", Primary, 9), node("n4", Learner, 9), node("n6", Halted, 10)];
-        assert_eq!(choose(&alone, None).unwrap(), "at-n1");
         let mut witness = node("w1", Follower, 9);
         witness.status.as_mut().unwrap().witness = true;
         assert!(choose(&[witness], None).unwrap_err().to_string().contains("--data-dir"));
@@ -178,7 +159,7 @@ mod tests {
 
     #[test]
     fn failed_replica_is_chosen_again_only_if_all_have_failed() {
-        let nodes = [node("n1", pb::NodeState::Primary, 9), node("n2", pb::NodeState::Follower, 9)];
+        let nodes = [node("n2", pb::NodeState::Follower, 9), node("n1", pb::NodeState::Primary, 9)];
         assert_eq!(choose_avoiding(&nodes, None, &["n2".into()]).unwrap(), "at-n1");
         assert_eq!(choose_avoiding(&nodes, None, &["n2".into(), "n1".into()]).unwrap(), "at-n2");
     }

@@ -149,7 +149,7 @@ fn from_log(folder: &Path, until_us: i64, file: &Path, format: Format) -> Result
 /// certainly includes every request acknowledged before the call.
 async fn from_cluster(args: &SaveArgs, file: &Path) -> Result<(SavedSnapshotHead, Option<bool>), Failure> {
     let format = args.cluster.output.output;
-    let (client, nodes) = args.cluster.survey().await?;
+    let (client, nodes) = args.cluster.find_nodes(args.node.as_deref()).await?;
     let candidates = candidates(&nodes, args.node.as_deref())?;
     let saved = save_from_any(&candidates, format, async |node| match args.until {
         None => {

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tonic::{Code, Request, Status};
 
 use super::protocol::{Call, Refusal, ResultSet, check_has_tables, read_answer};
-use crate::{ClusterArgs, Failure, module::nodes::Admin, snapshot::online::choose, status::survey};
+use crate::{ClusterArgs, Failure, module::nodes::Admin, snapshot::online::choose, status::find_nodes};
 
 /// How long one attempt may take. The module's fuel normally ends it long before.
 const CALL_MAX: Duration = Duration::from_secs(10 * 60);
@@ -83,7 +83,7 @@ impl LiveTables {
         if let Some(admin) = &self.admin {
             return Ok(admin.clone());
         }
-        let nodes = survey(&self.client, &self.client.endpoints()).await;
+        let nodes = find_nodes(&self.client, self.node.as_deref()).await;
         let endpoint = choose(&nodes, self.node.as_deref())?;
         let admin = match self.is_line_thin {
             true => self.client.admin_for_uploads(endpoint).await?,

@@ -3,7 +3,10 @@
 //! A node's distance is known from the round trips that the others report, and from the time that answers take to reach
 //! this machine. A node of which neither is known may be anywhere.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use replicator_client::Client;
@@ -21,10 +24,12 @@ const UNKNOWN_ROUND_TRIP: Duration = Duration::from_secs(1);
 const WORK_MAX: Duration = Duration::from_secs(2);
 /// The whole time for a node whose distance is unknown.
 pub(super) const UNKNOWN_NODE_MAX: Duration = WORK_MAX.saturating_add(UNKNOWN_ROUND_TRIP.saturating_mul(ROUND_TRIPS));
+/// How long further answers are awaited when there are enough, at least. Healthy nodes then give the same result each time.
+const GRACE_MIN: Duration = Duration::from_millis(250);
 
 /// Requests the status of the endpoints, and of further members that they name. Each has the client's whole deadline.
 pub async fn survey(client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
-    Surveyor { work_max: None, took: HashMap::new() }.survey(client, endpoints).await
+    Surveyor::patient().survey(client, endpoints).await
 }
 
 /// Surveys the nodes, and gives up on those whose distance doesn't explain their silence.
@@ -46,44 +51,69 @@ impl Surveyor {
         Self { work_max: Some(work_max), took: HashMap::new() }
     }
 
+    /// Creates a surveyor that leaves the time limit to the client.
+    pub(super) fn patient() -> Self {
+        Self { work_max: None, took: HashMap::new() }
+    }
+
     /// Requests the status of the endpoints, and of further members that they name.
     pub(crate) async fn survey(&mut self, client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
-        let mut nodes = Vec::new();
-        self.ask(client, endpoints.to_vec(), &mut nodes).await;
-        let others = find_missing_members(&nodes);
-        self.ask(client, others, &mut nodes).await;
+        self.survey_until(client, endpoints, |_| false).await
+    }
+
+    /// Like [`Self::survey`], but soon gives up on the other nodes when `is_enough` holds for those that have answered.
+    pub(super) async fn survey_until(
+        &mut self,
+        client: &Client,
+        endpoints: &[String],
+        is_enough: impl Fn(&[NodeSurvey]) -> bool,
+    ) -> Vec<NodeSurvey> {
+        let (mut nodes, mut calls) = (Vec::<NodeSurvey>::new(), FuturesUnordered::new());
+        // The addresses that haven't answered yet, and when each was asked.
+        let mut awaited = BTreeMap::<String, Instant>::new();
+        let (began, mut grace_end) = (Instant::now(), None);
+        loop {
+            for address in endpoints.iter().cloned().chain(find_missing_members(&nodes)) {
+                // After a restore, members that haven't joined yet have no client address.
+                let is_new = !address.is_empty() && nodes.iter().all(|node| node.endpoint != address);
+                if is_new && !awaited.contains_key(&address) {
+                    awaited.insert(address.clone(), Instant::now());
+                    calls.push(ask_node(client, address));
+                }
+            }
+            let needless = find_second_addresses(&nodes, endpoints);
+            if awaited.keys().all(|address| needless.contains(address)) {
+                break;
+            }
+            if is_enough(&nodes) {
+                grace_end.get_or_insert_with(|| Instant::now() + began.elapsed().max(GRACE_MIN));
+            }
+            let limits =
+                awaited.iter().map(|(address, at)| Some(*at + self.work_max? + self.travel_time(address, &nodes)));
+            let next = match limits.max().flatten().into_iter().chain(grace_end).min() {
+                Some(end) => timeout_at(end, calls.next()).await.ok().flatten(),
+                None => calls.next().await,
+            };
+            let Some(node) = next else { break };
+            let asked_at = awaited.remove(&node.endpoint).expect("each address is asked once");
+            if node.status.is_ok() {
+                self.took.insert(node.endpoint.clone(), asked_at.elapsed());
+            }
+            nodes.push(node);
+        }
+        nodes.extend(awaited.into_iter().map(|(endpoint, asked_at)| NodeSurvey {
+            endpoint,
+            status: Err(format!("no answer in time ({:.0} s)", asked_at.elapsed().as_secs_f64())),
+        }));
         if answers(&nodes).next().is_none() {
             self.took.clear(); // This machine's own link may have become slower.
         }
+        let needless = find_second_addresses(&nodes, endpoints);
+        nodes.retain(|node| !needless.contains(&node.endpoint));
         nodes.sort_by_key(|node| {
             node.status.as_ref().map_or_else(|_| (true, node.endpoint.clone()), |s| (false, s.node_id.clone()))
         });
         nodes
-    }
-
-    /// Asks each of the `awaited` addresses that `nodes` lacks, and adds the results there.
-    async fn ask(&mut self, client: &Client, mut awaited: Vec<String>, nodes: &mut Vec<NodeSurvey>) {
-        // After a restore, members that haven't joined yet have no client address.
-        awaited.retain(|address| !address.is_empty() && nodes.iter().all(|node| node.endpoint != *address));
-        awaited.sort();
-        awaited.dedup();
-        let mut calls: FuturesUnordered<_> = awaited.iter().map(|address| ask_node(client, address.clone())).collect();
-        let began = Instant::now();
-        loop {
-            let Some(travel) = awaited.iter().map(|address| self.travel_time(address, nodes)).max() else { return };
-            let next = match self.work_max {
-                Some(work_max) => timeout_at(began + work_max + travel, calls.next()).await.ok().flatten(),
-                None => calls.next().await,
-            };
-            let Some(node) = next else { break };
-            if node.status.is_ok() {
-                self.took.insert(node.endpoint.clone(), began.elapsed());
-            }
-            awaited.retain(|address| *address != node.endpoint);
-            nodes.push(node);
-        }
-        let error = format!("no answer in time ({:.0} s)", began.elapsed().as_secs_f64());
-        nodes.extend(awaited.into_iter().map(|endpoint| NodeSurvey { endpoint, status: Err(error.clone()) }));
     }
 
     /// Estimates how long a call to `address` may be on its way. That is no longer than by way of a node that answers.
@@ -106,6 +136,15 @@ fn find_missing_members(nodes: &[NodeSurvey]) -> Vec<String> {
     let has_answered = |name: &str| answers(nodes).any(|(_, status)| status.node_id == name);
     let members = answers(nodes).flat_map(|(_, status)| &status.members);
     members.filter(|member| !has_answered(&member.node_id)).map(|member| member.client_address.clone()).collect()
+}
+
+/// Returns the addresses that weren't `given`, of members that have answered at an address that was.
+fn find_second_addresses(nodes: &[NodeSurvey], given: &[String]) -> Vec<String> {
+    let is_given = |address: &str| given.iter().any(|endpoint| endpoint == address);
+    let has_answered = |name: &str| answers(nodes).any(|(at, status)| status.node_id == name && is_given(at));
+    let members = answers(nodes).flat_map(|(_, status)| &status.members);
+    let second = members.filter(|member| has_answered(&member.node_id) && !is_given(&member.client_address));
+    second.map(|member| member.client_address.clone()).collect()
 }
 
 /// Returns the longest round trip that a node has measured, or zero.
