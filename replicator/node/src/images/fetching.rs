@@ -15,7 +15,7 @@ use replicator_storage::{ImageManifest, ImagePiece, ImageReceiver, StorageError}
 use replicator_types::{ClusterId, Lineage, Position, codec};
 use tokio::sync::mpsc;
 
-use super::{ImageTransfer, KEPT, NodeImages, catalog::image};
+use super::{ImageTransfer, KEPT, NodeImages, catalog::image, distance::measure_round_trips};
 use crate::{addresses::KnownPeer, folder::run_low_priority};
 
 fn unsuitable(why: impl Into<String>) -> ImagesError {
@@ -31,8 +31,18 @@ struct ImageSource {
     others_first: bool,
     /// Whether to accept only the image that this node has partly fetched.
     only_the_rest: bool,
+    /// Whether the peer is much farther away than the nearest one, or doesn't answer.
+    is_far: bool,
 }
 
+/// Queues `peer` for a second attempt, after the other peers at its distance.
+fn postpone(sources: &mut VecDeque<ImageSource>, peer: ImageSource) {
+    let place = sources.partition_point(|other| peer.is_far || !other.is_far);
+    sources.insert(place, ImageSource { others_first: false, ..peer });
+}
+
+/// A peer counts as near if its round trip is at most twice that of the nearest one, plus this.
+const NEAR_MARGIN: Duration = Duration::from_millis(10);
 /// How many received pieces may be queued for writing.
 const PIECES_AHEAD: usize = 4;
 
@@ -45,8 +55,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) const RETRY: Duration = Duration::from_millis(300);
 
 impl NodeImages {
-    /// Returns an image of at least position `at_least`, from this folder or from a peer. The primary is asked last,
-    /// because it has enough to do.
+    /// Returns an image of at least position `at_least`, from this folder or from a peer.
     pub(super) async fn fetch(
         self: &Arc<Self>,
         at_least: Position,
@@ -68,8 +77,8 @@ impl NodeImages {
         }
     }
 
-    /// Fetches the image of the first peer that has one, and returns it with the peer's name. The primary is asked
-    /// last. With `enter`, the machine loads the image. After an error, the part received so far stays in `receiver`,
+    /// Fetches the image of the nearest peer that has one, and returns it with the peer's name. Among equally near peers,
+    /// the primary is asked last, because it has enough to do. With `enter`, the machine loads the image. After an error, the part received so far stays in `receiver`,
     /// so that the next call continues there.
     pub(super) async fn fetch_first(
         self: &Arc<Self>,
@@ -78,7 +87,7 @@ impl NodeImages {
         receiver: &mut Option<ImageReceiver>,
     ) -> Result<(String, ImageManifest), ImagesError> {
         let mut why = "no peer is known".to_owned();
-        let mut sources = self.sources();
+        let mut sources = self.sources_by_distance().await;
         let mut all_answer = true;
         while let Some(mut peer) = sources.pop_front() {
             if receiver.is_none() {
@@ -88,7 +97,7 @@ impl NodeImages {
             let received_at = *self.received_at.lock().unwrap_or_else(PoisonError::into_inner);
             peer.only_the_rest = peer.others_first || !all_answer && received_at.elapsed() < PATIENCE;
             match self.fetch_from(&peer, at_least, receiver).await {
-                Ok(None) if peer.others_first => sources.push_back(ImageSource { others_first: false, ..peer }),
+                Ok(None) if peer.others_first => postpone(&mut sources, peer),
                 Ok(None) => why.push_str("; a part of its image is here, so no other one is fetched yet"),
                 Ok(Some(manifest)) if enter => match self.load_into_machine(manifest.position()).await {
                     Ok(()) => return Ok((peer.node, manifest)),
@@ -103,7 +112,7 @@ impl NodeImages {
                     if peer.others_first && self.store.receiving().is_some() {
                         all_answer = false;
                         // Maybe only the connection broke, so try this peer again.
-                        sources.push_back(ImageSource { others_first: false, ..peer });
+                        postpone(&mut sources, peer);
                     }
                 }
             }
@@ -141,9 +150,27 @@ impl NodeImages {
         Ok(())
     }
 
+    /// Returns the peers: first those about as near as the nearest one, and then the others by their distance.
+    async fn sources_by_distance(&self) -> VecDeque<ImageSource> {
+        let mut sources = Vec::from(self.sources());
+        let round_trips =
+            measure_round_trips(&self.addresses, sources.iter().map(|peer| peer.address.clone()).collect()).await;
+        let near_max = round_trips.values().min().map(|nearest| 2 * *nearest + NEAR_MARGIN);
+        let round_trip = |peer: &ImageSource| round_trips.get(&peer.address).copied().unwrap_or(Duration::MAX);
+        sources.iter_mut().for_each(|peer| peer.is_far = near_max.is_some_and(|near_max| round_trip(peer) > near_max));
+        sources.sort_by_key(|peer| peer.is_far.then(|| round_trip(peer)));
+        sources.into()
+    }
+
     fn sources(&self) -> VecDeque<ImageSource> {
         let sources = |(node, known): (String, KnownPeer)| {
-            let source = |address| ImageSource { node: node.clone(), address, others_first: true, only_the_rest: true };
+            let source = |address| ImageSource {
+                node: node.clone(),
+                address,
+                others_first: true,
+                only_the_rest: true,
+                is_far: false,
+            };
             known.addresses.into_iter().map(source).collect::<Vec<_>>()
         };
         self.addresses.others().into_iter().flat_map(sources).collect()

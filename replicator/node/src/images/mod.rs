@@ -12,6 +12,7 @@
 
 mod backup;
 mod catalog;
+mod distance;
 mod erasing;
 mod fetching;
 mod history;
