@@ -17,6 +17,7 @@ without() { # without CRATE BANNED...: checks that the crate doesn't depend on t
 }
 without replicator-types tokio tonic prost wasmtime openraft
 without replicator-chain tokio tonic prost wasmtime openraft replicator-machine replicator-storage
+without replicator-steward tokio tonic prost wasmtime openraft replicator-storage replicator-environment
 without replicator-scheduler tokio tonic prost wasmtime openraft rustix replicator-environment
 without replicator-module tokio tonic prost wasmtime rustix
 without replicator-machine tokio tonic prost openraft replicator-storage
@@ -37,8 +38,8 @@ only() { # only PATTERN DESCRIPTION FOLDER...
   fi
 }
 only '\bopenraft::' openraft replication/src/majority
-if git grep -nE '::now\(|\.elapsed\(' -- replicator/scheduler/src ':!*tests*'; then
-  echo "layers: the scheduler reads no clock"
+if git grep -nE '::now\(|\.elapsed\(' -- replicator/{scheduler,steward}/src ':!*tests*'; then
+  echo "layers: the scheduler and the steward read no clock"
   failed=1
 fi
 # Only some folders may open files. Imports may span several lines: `use std::{fs, …};`.
@@ -83,7 +84,7 @@ fi
 # The components of the node crate, lowest layer first. Each may import only earlier ones. lib.rs, start.rs and
 # status.rs combine them, and may import all.
 node_components="config folder changes error replica writes addresses clocks repair shelf quarantine apply requests fetches images
-  modules comparison identity founding full_disk preference restart recovery"
+  modules comparison identity founding full_disk stewardship restart recovery"
 upward=$(git ls-files 'replicator/node/src/*.rs' | grep -v 'tests\.rs$' | xargs awk -v components="$node_components" '
   BEGIN { count = split(components, order); for (i = 1; i <= count; i++) layer[order[i]] = i }
   function knows(name) {

@@ -21,6 +21,11 @@ pub mod replicator {
     }
 }
 
+/// The key of gRPC metadata with which the caller of a change of the members says that it asks again while the change
+/// waits. The node then doesn't wait itself, and its error has the same key.
+#[cfg(feature = "grpc")]
+pub const WAITING_KEY: &str = "replicator-waiting";
+
 #[cfg(feature = "grpc")]
 mod error;
 

@@ -1,6 +1,6 @@
 //! Records who has changed the cluster, and which primaries it had, for `replicator log changes`.
 //!
-//! Each node records the changes that it carries out for operators, and all primaries that it sees. The command merges
+//! Each node records the changes that it carries out for operators or by itself, and all primaries that it sees. The command merges
 //! the records of all nodes.
 //!
 //! A call is recorded before it is carried out, with an unknown outcome, and again with its result. So a crash can
@@ -58,6 +58,8 @@ pub struct Changes {
     commands: Mutex<RecentCommands>,
     /// The period, the operator and the description of queries that are recorded.
     queries: Mutex<BTreeSet<(i64, String, String)>>,
+    /// When this node has become the primary, as far as that is recent.
+    own_elections_us: Mutex<Vec<i64>>,
 }
 
 /// A call that is recorded with an unknown outcome. It stays so if this is dropped.
@@ -122,6 +124,7 @@ impl Changes {
             next_number: AtomicU64::new(1),
             commands: Mutex::default(),
             queries: Mutex::default(),
+            own_elections_us: Mutex::default(),
         })
     }
 
@@ -156,18 +159,24 @@ impl Changes {
         }
     }
 
-    /// Records a change that this node has made by itself, because of a `setting` in its configuration.
-    pub(crate) async fn record_automatic(self: &Arc<Self>, setting: &str, what: String) {
-        let record = RecordedChange { user: setting.to_owned(), what, done: 1, ..self.blank_record() };
+    /// Records a change that this node has made by itself. Its `cause` is a node, or a setting of a node.
+    pub(crate) async fn record_automatic(self: &Arc<Self>, cause: String, what: String) {
+        let record = RecordedChange { user: cause, what, done: 1, ..self.blank_record() };
         self.writer.enqueue(ChangeList::Cluster, &record);
         self.flush().await;
     }
 
     /// Returns how often this node has become the primary in the last `period`, also before its restarts.
-    pub(crate) async fn count_own_elections(self: &Arc<Self>, period: Duration) -> usize {
-        let records = self.list(ChangeList::Elections).await.unwrap_or_default().records;
-        let own = records.iter().filter(|record| record.node == self.node && record.what == BECAME_PRIMARY);
-        own.filter(|record| Duration::from_micros(self.clock.now_us().abs_diff(record.time_us)) < period).count()
+    pub(crate) fn count_own_elections(&self, period: Duration) -> u32 {
+        let (mut times_us, now_us) = (lock(&self.own_elections_us), self.clock.now_us());
+        times_us.retain(|time_us| Duration::from_micros(now_us.abs_diff(*time_us)) < period);
+        times_us.len().try_into().unwrap_or(u32::MAX)
+    }
+
+    fn note_election(&self, record: &RecordedChange) {
+        if record.node == self.node && record.what == BECAME_PRIMARY {
+            lock(&self.own_elections_us).push(record.time_us);
+        }
     }
 
     fn blank_record(&self) -> RecordedChange {
@@ -217,8 +226,10 @@ impl Changes {
     /// Records each new primary that this node sees. [`replicator_replication`] logs the elections.
     pub(crate) async fn record_primaries(self: Arc<Self>, strategy: Arc<dyn Strategy>) {
         let mut view = strategy.view();
+        let mut earlier = self.list(ChangeList::Elections).await.unwrap_or_default().records;
+        earlier.iter().for_each(|record| self.note_election(record));
         // After a restart, the current primary may have been recorded already.
-        let mut last = self.list(ChangeList::Elections).await.unwrap_or_default().records.pop();
+        let mut last = earlier.pop();
         loop {
             let now = election(&view.borrow_and_update());
             if let Some((epoch, node)) = now
@@ -232,6 +243,7 @@ impl Changes {
                 };
                 let change = RecordedChange { epoch, node, what: what.to_owned(), ..self.blank_record() };
                 self.writer.enqueue(ChangeList::Elections, &change);
+                self.note_election(&change);
                 last = Some(change);
                 self.flush().await;
             }

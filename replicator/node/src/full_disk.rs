@@ -1,7 +1,7 @@
 //! Handles a full disk: reserves some space for this node's votes and promises, and frees space where possible.
 //!
-//! The node waits until there is space again. Meanwhile a primary refuses new entries, and hands its role over to a
-//! member with free space; any other member just falls behind. Reads continue.
+//! The node waits until there is space again. Meanwhile a primary refuses new entries, until its steward gives the role
+//! to a member with free space; any other member just falls behind. Reads continue.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,13 +16,11 @@ use crate::{
 
 /// The interval between two checks of the disk.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How many checks must find a full disk before the primary role is handed over. The cause may be temporary.
-const LOOKS: u32 = 2;
 
 /// Checks the disk periodically while the node runs.
 pub(crate) async fn keep_room(identity: Arc<NodeIdentity>, images: Arc<NodeImages>, running: Arc<RunningReplica>) {
     let NodeFolder { dir, .. } = &identity.folder;
-    let mut full_for = 0;
+    let mut was_full = false;
     loop {
         tokio::time::sleep(PERIOD).await;
         let keeping = dir.clone();
@@ -31,13 +29,13 @@ pub(crate) async fn keep_room(identity: Arc<NodeIdentity>, images: Arc<NodeImage
         }
         let room = identity.logs.application.room();
         if room.open {
-            if full_for > 0 {
+            if was_full {
                 tracing::warn!(free_bytes = room.free_bytes, "the disk has free space again");
             }
-            full_for = 0;
+            was_full = false;
             continue;
         }
-        if full_for == 0 {
+        if !was_full {
             tracing::error!(
                 dir = %dir.path().display(),
                 free_bytes = room.free_bytes,
@@ -47,9 +45,6 @@ pub(crate) async fn keep_room(identity: Arc<NodeIdentity>, images: Arc<NodeImage
                 tracing::warn!(%error, "can't remove the older image");
             }
         }
-        full_for += 1;
-        if full_for >= LOOKS && running.is_primary() {
-            identity.hand_over(&running, "this disk is full").await;
-        }
+        was_full = true;
     }
 }

@@ -20,7 +20,6 @@ mod full_disk;
 mod identity;
 mod images;
 mod modules;
-mod preference;
 mod quarantine;
 mod recovery;
 mod repair;
@@ -30,27 +29,20 @@ mod restart;
 mod shelf;
 mod start;
 mod status;
+mod stewardship;
 mod writes;
 
 use std::sync::Arc;
 
 use futures::{FutureExt, future::BoxFuture};
 use replicator_environment::{Environment, ReplicationRuntime};
-use replicator_replication::{
-    Member,
-    transport::{DigestAt, DigestsAnswer, Join},
-};
+use replicator_replication::transport::{DigestAt, DigestsAnswer};
 use replicator_types::{ClusterId, Lineage, LogIndex};
 use tokio::sync::{mpsc, oneshot};
 
 use self::{
-    apply::ApplyHandle,
-    clocks::Clocks,
-    config::{Mode, NodeConfig},
-    replica::ReplicaState,
-    restart::StartProgress,
-    start::FoundingCall,
-    writes::CommitWatch,
+    apply::ApplyHandle, clocks::Clocks, config::NodeConfig, replica::ReplicaState, restart::StartProgress,
+    start::FoundingCall, writes::CommitWatch,
 };
 pub use replicator_scheduler::CallerId;
 
@@ -73,7 +65,6 @@ pub use self::{
         ActivateError, ActivationResult, EraseError, ListedModule, Modules, RemoveModuleError, SetLimitsError,
         StoreModuleError,
     },
-    preference::PrimaryPreference,
     quarantine::{DIVERGENCE_MESSAGE, Divergence, DivergentRequest},
     recovery::{
         FolderSummary, KnownChain, Recovered, Recovery, RecoveryError, Restore, RestoreError, clusters_of_peers,
@@ -112,7 +103,6 @@ pub struct Node {
     pub logs: NodeLogs,
     /// Records who has changed the cluster.
     pub changes: Arc<Changes>,
-    pub preference: Arc<PrimaryPreference>,
     commits: Arc<CommitWatch>,
 }
 
@@ -155,7 +145,7 @@ impl Node {
     /// minute.
     pub async fn hand_over_and_leave(&self) {
         if let Ok(running) = self.running() {
-            self.identity.leave(&running, self.preference.renounce()).await;
+            stewardship::stop(&self.identity, &running).await;
         }
     }
 
@@ -198,25 +188,6 @@ impl Node {
         let (answer, founded) = oneshot::channel();
         self.foundings.send((founding, answer)).await.map_err(|_| FoundingError::Stopping)?;
         founded.await.unwrap_or(Err(FoundingError::Stopping))
-    }
-
-    /// Adds another disk to the cluster. It becomes a voter when it has caught up, unless it never votes.
-    ///
-    /// # Errors
-    /// If this node isn't a running member, the cluster refuses the disk, or its primary doesn't answer.
-    pub async fn invite(&self, member: &Member) -> Result<(), AdmissionError> {
-        self.running()?;
-        let join = Join {
-            node: member.node.clone(),
-            disk: member.disk,
-            client_address: member.client_address.clone(),
-            peer_address: member.peer_address.clone(),
-            witness: member.witness,
-            placement: member.placement,
-            chain: self.config().mode == Mode::Chain,
-            invited: true,
-        };
-        self.identity.request_admission(&join).await.map(drop)
     }
 
     /// Takes an image, which is durable on return. Waits if another image is being taken.

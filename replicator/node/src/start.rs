@@ -34,13 +34,13 @@ use crate::{
     identity::{AdmissionError, NodeIdentity},
     images::NodeImages,
     modules::Modules,
-    preference::PrimaryPreference,
     quarantine::Quarantine,
     repair::{DamagedLogs, NodeLogs, open_log},
     replica::{DelayMeter, Replica, ReplicaState, RunningReplica},
     requests::{Requests, forward_pushes},
     restart::{StartProgress, StartReport},
     shelf::ModuleCache,
+    stewardship::StewardHost,
     writes::CommitWatch,
 };
 
@@ -133,6 +133,7 @@ pub(crate) async fn start(
         requests: requests.clone(),
         adoptions,
         lengths_paused_until: Arc::default(),
+        stranger: Default::default(),
     });
     let restarting = StartProgress {
         identity: identity.clone(),
@@ -148,7 +149,6 @@ pub(crate) async fn start(
     tokio::spawn(forward_pushes(replica, addresses, pushed));
     let (foundings, founded) = mpsc::channel(1);
     let changes = start_recording(dir, &identity.config, &applier, &environment);
-    let preference = Arc::new(PrimaryPreference::new(identity.clone(), changes.clone()));
     let node = Arc::new(Node {
         environment,
         group,
@@ -163,7 +163,6 @@ pub(crate) async fn start(
         images,
         logs,
         changes,
-        preference,
         commits: Arc::new(CommitWatch::default()),
     });
     let starting = node.clone();
@@ -324,7 +323,8 @@ impl Node {
         tokio::spawn(images.clone().watch_barrier(running.clone()));
         tokio::spawn(self.changes.clone().record_primaries(running.strategy.clone()));
         tokio::spawn(self.commits.clone().run(running.clone(), logs.application.clone()));
-        tokio::spawn(self.preference.clone().run(running.clone()));
+        StewardHost { identity: identity.clone(), applier: applier.clone(), changes: self.changes.clone() }
+            .start(&running);
         let comparison = Comparison {
             folder: folder.clone(),
             log: logs.application.clone(),

@@ -4,7 +4,10 @@ mod problems;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use replicator_replication::{ChainView, Member, ReplicaRole};
+use replicator_replication::{
+    ChainView, Member, ReplicaRole,
+    steward::{HANG_MIN, Lag},
+};
 use replicator_storage::{Log, LogCapacity};
 use replicator_types::{ClusterId, Epoch, Lineage, LogIndex};
 
@@ -86,8 +89,16 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// From this `flush_time` on, a disk is called hung instead of slow. This only chooses words, and ends nothing.
-    pub const DISK_HANGS_AFTER: Duration = Duration::from_secs(5);
+    /// From this `flush_time` on, a disk is called hung instead of slow.
+    pub const DISK_HANGS_AFTER: Duration = HANG_MIN;
+}
+
+const fn describe_lag(lag: Lag) -> &'static str {
+    match lag {
+        Lag::Machine => "its state machine is seconds behind those of other nodes",
+        Lag::Log => "its disk or its link doesn't keep up with the writes",
+        Lag::Room => "its disk is full",
+    }
 }
 
 impl Node {
@@ -99,8 +110,8 @@ impl Node {
 
     /// Explains why this node isn't ready. None if it is ready.
     ///
-    /// A replica is ready when it can answer clients, and votes, is meant not to, or belongs to the chain. A witness is
-    /// ready when it votes. `/readyz`, gRPC's health service, systemd and the command line report this.
+    /// A replica is ready when it can answer clients and keeps up with the others, and votes, is meant not to, or
+    /// belongs to the chain. A witness is ready when it votes. `/readyz`, gRPC's health service, systemd and the command line report this.
     #[must_use]
     pub fn why_not_ready(&self) -> Option<String> {
         let running = match self.identity.replica.stage() {
@@ -117,13 +128,16 @@ impl Node {
         let why = match is_witness {
             _ if unable.is_some() => return unable,
             _ if !running.members().iter().any(votes) => "it has no vote yet",
-            true if running.strategy.chain().is_some_and(|chain| chain.coordinator.is_some()) => return None,
+            true if running.strategy.chain().is_some_and(|chain| chain.coordinator.is_some()) => {
+                describe_lag(health.lag?)
+            }
             true => "no leader of the configuration group is known",
             // The last health check may be a second old.
             false if health.is_learner || role == ReplicaRole::Learner => "it doesn't belong to the chain yet",
             false if health.serves() => return None,
             false if !health.confirmed => "no primary has confirmed itself yet",
-            false => "it still applies the log",
+            false if !health.started => "it still applies the log",
+            false => describe_lag(health.lag?),
         };
         Some(why.to_owned())
     }

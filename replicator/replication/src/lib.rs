@@ -7,6 +7,7 @@
 mod applying;
 pub mod chain;
 pub mod majority;
+pub mod steward;
 pub mod transport;
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
@@ -15,9 +16,9 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
 pub use replicator_chain::SLOW_LATENCY;
 use replicator_chain::{LinkStatus, MemberId, Promise};
+pub use replicator_steward::{Member, Placement};
 use replicator_storage::{LogRecord, StorageError};
 use replicator_types::{DiskId, Epoch, LogIndex, Position, codec::CodecError};
-use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, task::JoinError};
 
 use crate::{
@@ -106,51 +107,6 @@ pub trait PromiseStore: Send + Sync + 'static {
     fn promise(&self) -> Promise;
 
     fn save_promise(&self, promise: Promise) -> BoxFuture<'static, Result<(), StorageError>>;
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
-    pub node: String,
-    /// The id of the node's disk, which identifies the voter.
-    pub disk: DiskId,
-    pub client_address: String,
-    pub peer_address: String,
-    /// Whether the member is a voter. A learner isn't.
-    pub voter: bool,
-    /// Whether the member is a witness, which votes in a chain's configuration group and has no application data.
-    pub witness: bool,
-    pub placement: Placement,
-}
-
-impl Member {
-    /// Whether the member gets no vote when it has caught up.
-    #[must_use]
-    pub fn never_votes(&self) -> bool {
-        self.placement == Placement::NeverVotes && !self.voter
-    }
-
-    /// Whether the primary role should return to this member.
-    #[must_use]
-    pub fn is_preferred(&self) -> bool {
-        self.placement == Placement::Preferred
-    }
-}
-
-/// Which roles an operator wants a replica to have.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Placement {
-    /// The replica votes, and is the primary if it happens to be elected.
-    #[default]
-    Ordinary,
-    /// The replica serves clients, but no commit or election waits for it. Only in majority mode.
-    NeverVotes,
-    /// The replica votes, and asks for the primary role.
-    Preferred,
-}
-
-impl Placement {
-    /// The feature level from which a member can have another placement than [`Self::Ordinary`].
-    pub const LEVEL: u8 = 6;
 }
 
 /// A replica's role in its group.
@@ -257,16 +213,9 @@ pub enum ChangeError {
     /// Only the primary can make the change, and this replica isn't it.
     #[error("this node isn't the primary")]
     NotPrimary,
-    /// Too few voters answer for a decision of the group.
-    #[error(
-        "no majority of the nodes that vote answers without {names}, and each change of the members needs one. Start {names}, or mend the network. Only \
-         if too many nodes are lost for ever: `replicator recover`",
-        names = silent.join(", ")
-    )]
-    NoMajority {
-        /// The names of the voters that don't answer.
-        silent: Vec<String>,
-    },
+    /// Another change has come first. This one may be asked for again.
+    #[error("another change of the members is in progress")]
+    Interrupted,
     /// The chain didn't make the change in time. It may still make it.
     #[error("it did not happen in time, and may still happen; `replicator status` shows what the chain waits for")]
     TimedOut,
@@ -304,18 +253,21 @@ pub trait Strategy: Send + Sync + 'static {
     /// Announces the next commit to the other replicas immediately, because a client of another node is waiting.
     fn announce_commits_soon(&self) {}
 
-    /// Transfers the primary role to another voter. This replica must be the primary. Returns when the voter was asked
-    /// to take over, and in a chain when it has.
+    /// Transfers the primary role to another voter, as the [`steward`] has decided. By majority, this replica must be the
+    /// primary. Returns when the voter was asked to take over, and in a chain when it has.
     fn transfer(&self, to: DiskId) -> BoxFuture<'_, Result<(), ChangeError>>;
 
-    /// Prepares for the end of this process. If the other members would have to wait for it, they first continue
-    /// without it and with another primary. Nothing needs to be prepared in majority mode.
-    fn leave_group(&self) -> BoxFuture<'_, Result<(), ChangeError>> {
+    /// Takes this replica out of the chain before its process ends, so that writes don't wait for it. Does nothing in
+    /// majority mode.
+    fn leave_chain(&self) -> BoxFuture<'_, Result<(), ChangeError>> {
         std::future::ready(Ok(())).boxed()
     }
 
-    /// Removes a replica from the group permanently.
-    fn remove(&self, disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>>;
+    /// Takes a replica out of the chain, and keeps it out while it loses its vote. Does nothing in majority mode. A
+    /// coordinator of release 0.6 takes the vote away too.
+    fn remove_from_chain(&self, _disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
+        std::future::ready(Ok(())).boxed()
+    }
 
     /// Handles the strategy's messages from a peer's disk until the stream ends. In majority mode there are no such
     /// messages, and they are refused. `arrivals` records when the bytes of the stream arrive.
@@ -339,7 +291,7 @@ pub trait Strategy: Send + Sync + 'static {
     /// answer.
     fn set_unfit_primaries(&self, disks: BTreeSet<DiskId>);
 
-    /// Answers a request from a peer's strategy ([`PeerChannel::strategy`](transport::PeerChannel::strategy)).
+    /// Answers a request from a peer's strategy or steward ([`PeerChannel::strategy`](transport::PeerChannel::strategy)).
     fn on_question(&self, question: Bytes) -> BoxFuture<'_, Result<Frame, PeerMessageError>> {
         self.group().on_question(question)
     }
@@ -347,12 +299,6 @@ pub trait Strategy: Send + Sync + 'static {
     /// Returns the state of the chain, in chain mode.
     fn chain(&self) -> Option<ChainView> {
         None
-    }
-
-    /// Whether this is a chain that `disk` isn't a member of. Only operators should transfer the role to such a disk,
-    /// because that ends its rejoin delay.
-    fn leaves_out(&self, disk: DiskId) -> bool {
-        self.chain().is_some_and(|chain| chain.members.iter().all(|member| member.disk != disk))
     }
 }
 

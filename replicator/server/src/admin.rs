@@ -3,8 +3,8 @@
 mod change_list;
 mod limits;
 mod log;
+mod members;
 mod operator_change;
-mod removal;
 
 use std::{
     fmt,
@@ -17,11 +17,11 @@ use futures::{StreamExt as _, future::BoxFuture, stream};
 use replicator_environment::{ConnectionSlots, SlotHolder};
 use replicator_machine::LogOut;
 use replicator_node::{
-    ActivateError, ActivationResult, AdmissionError, CallerId, ClusterSettings, EraseError, FoundingError, Node,
-    RunningReplica, SetLimitsError, UpgradeError,
+    ActivateError, ActivationResult, CallerId, ClusterSettings, EraseError, FoundingError, Node, SetLimitsError,
+    UpgradeError,
 };
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
-use replicator_replication::{ChangeError, Member, Placement, ReplicaRole};
+use replicator_replication::{Member, Placement, steward::Change};
 use replicator_storage::ChangeList;
 use replicator_storage::ImagePiece;
 use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, User};
@@ -37,8 +37,6 @@ use super::{
 /// The longest time limit of a query or request that an operator sends as a user. Reports and imports take longer than
 /// the calls of clients may.
 const AS_USER_DEADLINE_MAX: Duration = Duration::from_secs(10 * 60);
-/// How long a successor may take to become the primary after it was asked. The measured time of an election is added.
-const TAKEOVER_MAX: Duration = Duration::from_secs(15);
 
 pub(super) struct AdminApi {
     pub(super) node: Arc<Node>,
@@ -82,32 +80,10 @@ fn member(member: pb::Member) -> Member {
     }
 }
 
-/// Returns the disk of the member called `name`. `what` describes the members in `among`, for the error.
-fn find_member<'a>(name: &str, what: &str, among: impl Iterator<Item = &'a Member> + Clone) -> Result<DiskId, Status> {
-    let found = among.clone().find(|member| member.node == name);
-    found.map(|member| member.disk).ok_or_else(|| {
-        let names: Vec<&str> = among.map(|member| member.node.as_str()).collect();
-        invalid_argument(format!("no {what} is called {name:?}; the {what}s are {}", names.join(", ")))
-    })
-}
-
 impl AdminApi {
     /// Records a change of the cluster that this node begins to carry out for an operator, with a verb first.
     fn change<T>(&self, request: &Request<T>, what: impl Into<String>) -> BoxFuture<'_, OperatorChange> {
         Box::pin(OperatorChange::begin(&self.node, call(request, ChangeList::Cluster, what)))
-    }
-
-    /// Like [`Self::change`], for a change of the member called `name`. Also returns that member's disk.
-    async fn begin_member_change<T: Sync>(
-        &self,
-        request: &Request<T>,
-        name: &str,
-        what: String,
-    ) -> Result<(Arc<RunningReplica>, OperatorChange, DiskId), Status> {
-        let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
-        let disk = find_member(name, "member", running.members().iter());
-        let (change, disk) = self.change(request, what).await.check(disk).await?;
-        Ok((running, change, disk))
     }
 
     /// Records an activation, and converts its result to the response for the operator.
@@ -504,14 +480,7 @@ impl AdminService for AdminApi {
         request: Request<pb::RemoveNodeRequest>,
     ) -> Result<Response<pb::RemoveNodeResponse>, Status> {
         let name = &request.get_ref().node_id;
-        let (running, change, disk) = self.begin_member_change(&request, name, format!("remove {name}")).await?;
-        let checked = removal::check_majority(&running, self.node.identity.disk, disk);
-        let (change, ()) = change.check(checked.map_err(refused)).await?;
-        let removed = running.strategy.remove(disk).await;
-        if let Err(error @ (ChangeError::TimedOut | ChangeError::Stopping)) = removed {
-            return Err(refused(error)); // The group may still remove the node, so the outcome stays unknown.
-        }
-        change.end(removed.map_err(refused)).await?;
+        self.change_member(&request, name, format!("remove {name}"), Change::Remove).await?;
         Ok(Response::new(pb::RemoveNodeResponse {}))
     }
 
@@ -520,12 +489,7 @@ impl AdminService for AdminApi {
         if node.node_id.is_empty() || node.disk_id == 0 || node.peer_address.is_empty() {
             return Err(invalid_argument("node lacks its name, its disk or its peer address"));
         }
-        let change = self.change(&request, format!("add {} at {}", node.node_id, node.client_address)).await;
-        match self.node.invite(&member(node)).await {
-            // Only the primary's answer may have been lost, so the outcome stays unknown.
-            Err(error @ AdmissionError::NoPrimary) => return Err(refused(error)),
-            invited => change.end(invited.map_err(refused)).await?,
-        }
+        self.add_member(&request, member(node)).await?;
         Ok(Response::new(pb::AddNodeResponse {}))
     }
 
@@ -534,12 +498,7 @@ impl AdminService for AdminApi {
         request: Request<pb::PromoteNodeRequest>,
     ) -> Result<Response<pb::PromoteNodeResponse>, Status> {
         let name = &request.get_ref().node_id;
-        let (running, change, disk) = self.begin_member_change(&request, name, format!("give {name} a vote")).await?;
-        match running.strategy.group().promote(disk).await {
-            // The group may still promote the node, so the outcome stays unknown.
-            Err(error @ ChangeError::Stopping) => return Err(refused(error)),
-            promoted => change.end(promoted.map_err(refused)).await?,
-        }
+        self.change_member(&request, name, format!("give {name} a vote"), Change::Promote).await?;
         Ok(Response::new(pb::PromoteNodeResponse {}))
     }
 
@@ -547,42 +506,8 @@ impl AdminService for AdminApi {
         &self,
         request: Request<pb::TransferPrimaryRequest>,
     ) -> Result<Response<pb::TransferPrimaryResponse>, Status> {
-        let deadline = grpc_timeout(request.metadata().as_ref()).map(|_| long_deadline(&request));
-        let name = request.get_ref().node_id.clone();
-        let running = self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?;
-        let now = running.strategy.view().borrow().clone();
-        if now.role != ReplicaRole::Primary {
-            let at = |primary: &Member| format!("{} at {}", primary.node, primary.client_address);
-            let primary = now.primary().map_or_else(|| "unknown".to_owned(), at);
-            return Err(Status::failed_precondition(format!("this node isn't the primary; ask it: {primary}")));
-        }
-        let target = if now.members.iter().any(|member| member.node == name && member.witness) {
-            Err(invalid_argument(format!("{name} is a witness, and has no state to serve; choose a replica")))
-        } else {
-            find_member(&name, "voter", now.members.iter().filter(|member| member.voter && !member.witness))
-        };
-        if target.as_ref().is_ok_and(|target| now.primary == Some(*target)) {
-            return Ok(Response::new(pb::TransferPrimaryResponse { primary_node_id: name }));
-        }
-        let refused = |why| Status::unavailable(format!("can't make {name} the primary: {why}"));
-        let change = self.change(&request, format!("make {name} the primary")).await;
-        let (change, target) = change.check(target).await?;
-        let (change, _) = change.check(running.strategy.transfer(target).await.map_err(refused)).await?;
-        let elected = self.node.identity.wait_for_next_primary(&running, TAKEOVER_MAX);
-        let primary = match deadline {
-            // A chain's transfer is complete, and the next one may have moved the role on already.
-            _ if running.strategy.chain().is_some() => Some(target),
-            Some(deadline) => tokio::time::timeout_at(deadline.into(), elected).await.ok().flatten(),
-            None => elected.await,
-        };
-        match primary {
-            Some(primary) if primary == target => {
-                change.end(Ok::<_, Status>(Response::new(pb::TransferPrimaryResponse { primary_node_id: name }))).await
-            }
-            // The other node may still take over, so the outcome stays unknown.
-            _ => Err(Status::unavailable(format!(
-                "{name} did not take over in time; `replicator status` shows the primary"
-            ))),
-        }
+        let name = &request.get_ref().node_id;
+        self.transfer_role(&request, name).await?;
+        Ok(Response::new(pb::TransferPrimaryResponse { primary_node_id: name.clone() }))
     }
 }

@@ -18,6 +18,7 @@ use replicator_machine::Push;
 use replicator_node::{DamagedLogs, EnvelopeError, Node};
 use replicator_replication::{
     PeerMessageError,
+    steward::{Answer, Change},
     transport::{
         self, AppendSender, Arrivals, Frame, Frames, Hello, ImagePart, Join, LogEntries, PEER_MESSAGE_BYTES_MAX,
         Payload, PeerRequest, TransportError,
@@ -136,8 +137,14 @@ async fn answer(
         }
         PeerRequest::ClaimPrimary { envelope, flush_latency } => {
             let running = node.identity.admit_member(&envelope).map_err(envelope_error)?;
-            single_answer(node.preference.on_claim(&running, envelope.from, flush_latency).await)
+            let steward = running.strategy.group().steward();
+            single_answer(match steward.ask_here(Change::Claim(envelope.from, flush_latency)).await {
+                Answer::Done => Ok(()),
+                Answer::Waiting(why) | Answer::Refused(why) | Answer::Unknown(why) => Err(why),
+                Answer::Elsewhere(_) => Err("the primary has changed".to_owned()),
+            })
         }
+        PeerRequest::Members(history) => single_answer(node.identity.on_members(history)),
         PeerRequest::Reach(nodes) => single_answer(node.identity.find_unreachable_nodes(&nodes).await),
         PeerRequest::Append(envelope) => {
             let running = node.identity.check_envelope(&envelope).map_err(envelope_error)?;

@@ -21,7 +21,7 @@ const OWN: [&str; 7] = [
 ];
 
 /// Faults in the replication strategies. Like those below, they exist only where `is_planted` can be true.
-const IN_STRATEGIES: [&str; 20] = [
+const IN_STRATEGIES: [&str; 22] = [
     // In both strategies.
     // A primary answers reads without asking the others.
     "stale-read",
@@ -44,6 +44,10 @@ const IN_STRATEGIES: [&str; 20] = [
     "transfer-to-itself",
     // A leader lets a second node take its own name.
     "replaced-leader",
+    // A voter is removed although the others only answer heartbeats, and store nothing.
+    "removal-counts-heartbeats",
+    // A learner gets its vote although it is far behind.
+    "early-vote",
     // A voter never gives up the candidate that it has voted for.
     "stubborn-voter",
     // A primary ignores the answer to a heartbeat after 90 ms.
@@ -68,7 +72,7 @@ const IN_STRATEGIES: [&str; 20] = [
 ];
 
 /// Faults that only real nodes can have.
-const IN_NODES: [&str; 15] = [
+const IN_NODES: [&str; 17] = [
     // A session executes a repeated request again.
     "repeated-request",
     // A machine that continues from an image has no sessions.
@@ -99,6 +103,10 @@ const IN_NODES: [&str; 15] = [
     "always-current",
     // A subscription delivers the events of a new module before that module was asked.
     "kept-subscription",
+    // A node that has caught up once is ready, however far it falls behind.
+    "ready-once-started",
+    // A new disk takes the place of the last member of a chain.
+    "replaced-last-copy",
 ];
 
 static PLANTED: OnceLock<String> = OnceLock::new();
@@ -128,6 +136,10 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
         "late-answer-dropped" => &[("--story", "late_answer")],
         "heartbeat-behind-entries" => &[("--story", "large_entry")],
         "endless-transfer" => &[("--story", "failed_transfer")],
+        "removal-counts-heartbeats" => &[("--story", "removal_beside_hung_disk")],
+        "early-vote" => &[("--story", "lagging_learner")],
+        "ready-once-started" => &[("--mode", "majority"), ("--claim", "stuck-follower")],
+        "replaced-last-copy" => &[("--mode", "witnesses"), ("--claim", "last-copy")],
         "stubborn-voter" => &[("--story", "dead_candidate")],
         "hasty-elections" | "heartbeat-waits-for-disk" | "impatient-candidate" => &[("--story", "slow_disks")],
         "transfer-to-itself" => &[("--story", "transfer")],

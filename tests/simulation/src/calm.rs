@@ -87,6 +87,7 @@ fn check_failed_transfer(cluster: &mut Cluster) {
     let disks = others.map(|host| cluster.hosts[host].disk.id).collect();
     tell("the machines of all nodes but two can't answer clients");
     faults::set_unfit(cluster, &disks);
+    cluster.run_for(faults::REPORTS_MAX);
     // The successor answers the primary, and crashes before it has stored its vote.
     let Some(strategy) = cluster.strategy(primary) else { return };
     let (disk, (asked, answer)) = (cluster.hosts[successor].disk.clone(), mpsc::channel());
@@ -102,6 +103,7 @@ fn check_failed_transfer(cluster: &mut Cluster) {
     count("failed_transfers", 1);
     count("failed_transfer_ms", pause.as_millis() as u64);
     faults::set_unfit(cluster, &BTreeSet::new());
+    cluster.run_for(faults::REPORTS_MAX);
 }
 
 /// If all disks are equally slow, no vote arrives within an election timeout, and an election must succeed even so.

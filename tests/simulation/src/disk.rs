@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -103,6 +103,8 @@ pub(crate) struct Disk {
     pub(crate) log: SimulatedLog,
     /// The log of a chain's configuration group.
     pub(crate) group_log: SimulatedLog,
+    /// Whether the machine that runs on this disk reports that it can't answer clients.
+    pub(crate) has_unfit_machine: AtomicBool,
     incarnation: AtomicU64,
     notes: Mutex<Notes>,
 }
@@ -117,6 +119,7 @@ impl Disk {
             log: log(true),
             group_log: log(false),
             speed,
+            has_unfit_machine: AtomicBool::default(),
             incarnation: AtomicU64::default(),
             notes: Mutex::default(),
         });

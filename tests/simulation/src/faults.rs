@@ -1,7 +1,7 @@
 //! What goes wrong in a simulated cluster: above all, things are slow. The seed decides what happens, when, and how
 //! often.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use replicator_replication::{ProposalOutcome, ReplicaRole};
 use replicator_storage::Log as _;
@@ -15,6 +15,9 @@ use crate::{
     node::name,
     operators, progress,
 };
+
+/// How long fast nodes need to learn of each other's condition.
+pub(crate) const REPORTS_MAX: Duration = Duration::from_millis(1_500);
 
 /// How slow all disks and links stay when everything else works again.
 #[derive(Debug, Clone, Copy, Default)]
@@ -158,10 +161,10 @@ fn inject_at(cluster: &mut Cluster, at: usize, fault: Fault) {
             tell(format!("{host}'s clock has {percent} % of the right speed"));
             cluster.hosts[at].clock.set_speed(percent);
         }
-        Fault::Transfer => operators::transfer(cluster, at),
+        Fault::Transfer => give_command(cluster, |cluster| operators::transfer(cluster, at)),
         Fault::BlankDisk => operators::wipe(cluster, at),
         Fault::Stop => operators::stop(cluster, at),
-        Fault::Removal => operators::remove(cluster, at),
+        Fault::Removal => give_command(cluster, |cluster| operators::remove(cluster, at)),
         Fault::SecondFounding => operators::found_again(cluster, at),
         Fault::SecondNode => operators::start_second_node(cluster, at),
         Fault::Division => links::divide(at, hosts),
@@ -171,6 +174,20 @@ fn inject_at(cluster: &mut Cluster, at: usize, fault: Fault) {
             write_large_entry(cluster, pick([250_000, 1_000_000]));
         }
     }
+}
+
+/// Gives an operator's command. Mostly it races with the faults around it. Sometimes these stay as they are, perhaps with
+/// one more disk that hangs, and the command must not end the progress that the cluster owes.
+fn give_command(cluster: &mut Cluster, give: impl FnOnce(&mut Cluster)) {
+    if !one_in(3) {
+        return give(cluster);
+    }
+    if one_in(2) {
+        let at = random_host(cluster);
+        tell(format!("{}'s disk hangs", name(at)));
+        cluster.hosts[at].disk.speed.fill_for(Duration::from_secs(1));
+    }
+    progress::demand_after_command(cluster, give, operators::awaits_answer);
 }
 
 fn write_large_entry(cluster: &mut Cluster, bytes: usize) {
@@ -215,13 +232,10 @@ pub(crate) fn describe_members(cluster: &Cluster) -> String {
     nodes.collect::<Vec<_>>().join("; ")
 }
 
-/// Sets the disks whose machines can't answer clients.
-pub(crate) fn set_unfit(cluster: &mut Cluster, disks: &BTreeSet<DiskId>) {
-    for at in 0..cluster.hosts.len() {
-        if let Some(strategy) = cluster.strategy(at) {
-            let disks = disks.clone();
-            cluster.spawn(at, async move { strategy.set_unfit_primaries(disks) });
-        }
+/// Sets the disks whose machines can't answer clients. The other nodes learn that from the next reports.
+pub(crate) fn set_unfit(cluster: &Cluster, disks: &BTreeSet<DiskId>) {
+    for host in &cluster.hosts {
+        host.disk.has_unfit_machine.store(disks.contains(&host.disk.id), Relaxed);
     }
 }
 
@@ -249,7 +263,7 @@ pub(crate) fn lose_node(cluster: &mut Cluster) {
         let disks = others.map(|host| cluster.hosts[host].disk.id).collect();
         tell("the machines of all nodes but two can't answer clients");
         set_unfit(cluster, &disks);
-        cluster.run_for(Duration::from_secs(1));
+        cluster.run_for(REPORTS_MAX);
         operators::transfer(cluster, at);
         cluster.run_for(random_ms(0..=pick([1, 20])));
     }

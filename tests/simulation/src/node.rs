@@ -1,7 +1,7 @@
 //! A simulated node: a replication strategy with its log, machine and peers.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -10,10 +10,11 @@ use replicator_replication::{
     Member, Placement, ReplicaRole, Strategy,
     chain::{Chain, ChainSetup},
     majority::{Majority, MajoritySetup, RaftTiming},
+    steward::{self, Condition, Host},
     transport::{Envelope, Join, Peers},
 };
 use replicator_storage::Log as _;
-use replicator_types::{ClusterId, Lineage};
+use replicator_types::{ClusterId, Lineage, LogIndex};
 use tokio::{runtime::Handle, sync::oneshot};
 
 use crate::{
@@ -109,6 +110,7 @@ impl Node {
             Err(error) => fail(&format!("{} can't start: {error}", name(self.disk.host))),
         };
         let _ = self.strategy.set(strategy.clone());
+        steward::start(strategy.clone(), self.clone());
         tokio::spawn(watch_stop(self.disk.host, strategy.clone()));
         tokio::spawn(watch_role(self.disk.clone(), strategy.clone()));
         if let Some(founders) = founders
@@ -184,6 +186,29 @@ impl Node {
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
+    }
+}
+
+impl Host for Node {
+    fn condition(&self) -> Condition {
+        let flush = self.disk.speed.typical_flush_time();
+        Condition {
+            applied: self.machine.applied().borrow().map_or(LogIndex(0), |position| position.index),
+            is_sound: !self.disk.has_unfit_machine.load(Relaxed),
+            has_started: true,
+            has_room: true, // A full disk of these nodes only hangs.
+            flush,
+            completed_flush: flush,
+            recent_elections: 0,
+        }
+    }
+
+    fn durable(&self) -> LogIndex {
+        self.disk.log.ends().durable.map_or(LogIndex(0), |position| position.index)
+    }
+
+    fn record(&self, cause: String, what: String) {
+        tell(format!("{} records for {cause}: {what}", name(self.disk.host)));
     }
 }
 

@@ -9,12 +9,17 @@ use std::{
     time::Duration,
 };
 
-use replicator_replication::{Strategy as _, transport::Peers};
+use replicator_replication::{
+    Strategy,
+    steward::{self, Answer, Change},
+    transport::Peers,
+};
 use replicator_types::DiskId;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::Cluster,
-    events::{count, fail, random_ms, tell},
+    events::{count, fail, random, random_ms, tell},
     faults::find_primary,
     network::{SimulatedNetwork, address},
     node::name,
@@ -27,27 +32,47 @@ pub(crate) struct Mistakes {
     pub(crate) removed: BTreeSet<DiskId>,
     /// Disks of nodes that were started with the name of another one.
     namesakes: BTreeSet<DiskId>,
-    /// Each transfer holds a clone until it is answered, or its node ends.
-    transfers: Arc<()>,
+    /// Each command holds a clone until it is answered, or its node ends.
+    commands: Arc<()>,
 }
 
-/// Whether a transfer still waits for its answer.
-pub(crate) fn is_transferring(cluster: &Cluster) -> bool {
-    Arc::strong_count(&cluster.mistakes.transfers) > 1
+/// Whether a transfer or a removal still waits for its answer.
+pub(crate) fn awaits_answer(cluster: &Cluster) -> bool {
+    Arc::strong_count(&cluster.mistakes.commands) > 1
 }
 
-/// Asks the primary to give its role to this host.
+/// Asks for a change as `replicator member` does: again while it waits, for a minute at most.
+pub(crate) async fn ask(strategy: Arc<dyn Strategy>, change: Change) -> Answer {
+    let began = Instant::now();
+    loop {
+        match steward::ask(strategy.clone(), change.clone()).await {
+            Answer::Waiting(_) if began.elapsed() < Duration::from_secs(60) => sleep(Duration::from_millis(100)).await,
+            answer => return answer,
+        }
+    }
+}
+
+/// Gives a command to the primary, or sometimes to another node.
+fn give(cluster: &mut Cluster, primary: usize, change: Change) {
+    let other = random(0..=2 * cluster.hosts.len() as u64) as usize;
+    let is_member =
+        |at: &usize| cluster.hosts.get(*at).is_some_and(|host| !cluster.mistakes.removed.contains(&host.disk.id));
+    let mut asked = Some(other).into_iter().filter(is_member).chain([primary]);
+    let Some((at, strategy)) = asked.find_map(|at| Some((at, cluster.strategy(at)?))) else { return };
+    let unanswered = cluster.mistakes.commands.clone();
+    cluster.spawn(at, async move {
+        let answer = ask(strategy, change.clone()).await;
+        count("accepted_commands", (answer == Answer::Done).into());
+        tell(format!("{} answers {change:?} with {answer:?}", name(at)));
+        drop(unanswered);
+    });
+}
+
+/// Asks the cluster to make this host the primary.
 pub(crate) fn transfer(cluster: &mut Cluster, to: usize) {
     let Some(from) = find_primary(cluster) else { return };
-    let Some(strategy) = cluster.strategy(from) else { return };
     tell(format!("{} shall be the primary instead of {}", name(to), name(from)));
-    let (disk, unanswered) = (cluster.hosts[to].disk.id, cluster.mistakes.transfers.clone());
-    cluster.spawn(from, async move {
-        let _unanswered = unanswered;
-        if let Err(error) = strategy.transfer(disk).await {
-            tell(format!("it isn't: {error}"));
-        }
-    });
+    give(cluster, from, Change::Transfer(cluster.hosts[to].disk.id));
 }
 
 /// Moves the primary role in a cluster without faults, which must succeed at the first attempt however slow it is.
@@ -61,14 +86,14 @@ pub(crate) fn check_transfer(cluster: &mut Cluster, patience: Duration) {
     count("checked_transfers", 1);
 }
 
-/// Stops a node, and starts it again later. In a chain, the others first continue without it.
+/// Stops a node, and starts it again later. It first gives up its role, or its place in the chain.
 pub(crate) fn stop(cluster: &mut Cluster, at: usize) {
     let Some(strategy) = cluster.strategy(at) else { return };
     let (time, left) = (random_ms(10..=5_000), Arc::new(AtomicBool::new(false)));
     tell(format!("{} is stopped, for {} ms", name(at), time.as_millis()));
     let leaving = left.clone();
     cluster.spawn(at, async move {
-        let _ = strategy.leave_group().await; // The node also stops if the others can't continue without it.
+        let _ = strategy.group().steward().ask_here(Change::Stop).await; // The node also stops if the others can't continue without it.
         leaving.store(true, Relaxed);
     });
     cluster.wait_until(Duration::from_secs(10), |_| left.load(Relaxed));
@@ -91,15 +116,10 @@ pub(crate) fn remove(cluster: &mut Cluster, at: usize) {
     else {
         return;
     };
-    let Some(strategy) = cluster.strategy(primary) else { return };
     tell(format!("{} is removed from the cluster, and goes on running", name(at)));
     let disk = cluster.hosts[at].disk.id;
     cluster.mistakes.removed.insert(disk);
-    cluster.spawn(primary, async move {
-        if let Err(error) = strategy.remove(disk).await {
-            tell(format!("it isn't: {error}"));
-        }
-    });
+    give(cluster, primary, Change::Remove(disk));
 }
 
 /// Founds the cluster again, at a node that is a member.
@@ -158,20 +178,9 @@ pub(crate) fn tidy_up(cluster: &mut Cluster) {
     let members: BTreeSet<_> = strategy.view().borrow().members.iter().map(|member| member.disk).collect();
     let Mistakes { removed, namesakes, .. } = &cluster.mistakes;
     let unwanted: Vec<_> = namesakes.union(removed).filter(|disk| members.contains(disk)).copied().collect();
-    let own = cluster.hosts[primary].disk.id;
-    let successor = members.iter().find(|disk| **disk != own && !unwanted.contains(disk)).copied();
-    cluster.spawn(primary, async move {
-        for disk in unwanted {
-            // Both are repeated later if they fail.
-            if strategy.remove(disk).await.is_err()
-                && disk == own
-                && let Some(successor) = successor
-                && let Err(error) = strategy.transfer(successor).await
-            {
-                tell(format!("the primary can't hand over: {error}"));
-            }
-        }
-    });
+    for disk in unwanted {
+        give(cluster, primary, Change::Remove(disk)); // Repeated later if it fails.
+    }
     for at in 0..cluster.hosts.len() {
         let disk = cluster.hosts[at].disk.id;
         if cluster.mistakes.removed.contains(&disk) && !members.contains(&disk) {

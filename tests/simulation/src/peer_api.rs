@@ -14,7 +14,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use replicator_replication::{
-    PeerMessageError, Strategy,
+    PeerMessageError, Strategy, steward,
     transport::{self, AppendSender, Arrivals, Frame, Frames, PROTOCOL_VERSION, Payload, PeerRequest, TransportError},
 };
 use tonic::{
@@ -83,7 +83,7 @@ async fn answer(node: Arc<Node>, request: Request<Streaming<Bytes>>) -> Result<R
         return Err(TransportError::another_disk(format!("this is disk {}", node.disk.id)));
     }
     let answers = match question {
-        PeerRequest::Join(join) => stream::iter([Ok(Frame::new(strategy.group().join(join).await))]).boxed(),
+        PeerRequest::Join(join) => stream::iter([Ok(Frame::new(steward::on_join(&*strategy, join).await))]).boxed(),
         PeerRequest::Clock => stream::iter([Ok(Frame::new(0_i64))]).boxed(),
         PeerRequest::Append(envelope) => {
             let sender = AppendSender { disk: envelope.from, version: PROTOCOL_VERSION, arrivals };

@@ -2,7 +2,8 @@
 //!
 //! Most faults end by themselves after some seconds, so a cluster that only waits them out would pass. [`demand`] keeps
 //! the current faults as they are, until a new write and a new read are answered. Whether the cluster owes these is
-//! decided by [`must_make_progress`], as in torture. Slowness is no excuse, and only adds to the time allowed.
+//! decided by [`must_make_progress`], as in torture. Slowness is no excuse, and only adds to the time allowed. Nor is
+//! an operator's command ([`demand_after_command`]).
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -62,23 +63,55 @@ pub(crate) struct Knowledge {
 /// Keeps the current faults until a write and a read are answered that clients send from now on, or until the cluster
 /// needn't answer, in which case it returns false. Fails the run if the answers take too long.
 pub(crate) fn demand(world: &mut impl World) -> bool {
+    wait_for_answers(world, true)
+}
+
+/// Gives an operator's command, and keeps the current faults. If the cluster has owed progress before the command, it
+/// still does after its answer, whoever votes then. `awaits_answer` says whether any command is still open.
+pub(crate) fn demand_after_command<W: World>(
+    world: &mut W,
+    give: impl FnOnce(&mut W),
+    awaits_answer: impl Fn(&W) -> bool,
+) {
+    let is_owed = !awaits_answer(world) && demand(world);
+    give(world);
+    if is_owed {
+        let end_ns = now_ns() + ns(patience(&world.host_states()));
+        while awaits_answer(world) && now_ns() < end_ns {
+            keep_faults(world);
+        }
+        wait_for_answers(world, false);
+        count("checked_commands", 1);
+    }
+}
+
+/// Does the work of [`demand`]. Only with `accepts_excuse` may the faults release the cluster from answering.
+fn wait_for_answers(world: &mut impl World, accepts_excuse: bool) -> bool {
     let (began_ns, patience) = (now_ns(), patience(&world.host_states()));
     let kinds = [("write", &WRITE_SENT_NS), ("read", &READ_SENT_NS)];
-    while let Some((missing, _)) = kinds.iter().find(|(_, sent_ns)| sent_ns.load(Relaxed) < began_ns) {
+    loop {
         let members = conditions(&world.host_states());
-        if !must_make_progress(world.replication(), &members, |from, to| ways::get(from, to).cut_for().is_none()) {
+        let can_reach = |from, to| ways::get(from, to).cut_for().is_none();
+        if accepts_excuse && !must_make_progress(world.replication(), &members, can_reach) {
             return false;
         }
+        let Some((missing, _)) = kinds.iter().find(|(_, sent_ns)| sent_ns.load(Relaxed) < began_ns) else { break };
         if now_ns() > began_ns + ns(patience) {
             let (seconds, faults) = (patience.as_secs(), describe_faults(&members));
-            fail(&format!("no {missing} was answered for {seconds} s, with only these faults: [{faults}]"));
+            let when = if accepts_excuse { "" } else { " after a command" };
+            fail(&format!("no {missing} was answered for {seconds} s{when}, with only these faults: [{faults}]"));
         }
-        links::prolong_cuts(members.len(), 2 * STEP);
-        world.prolong_faults(2 * STEP);
-        world.run_for(STEP);
+        keep_faults(world);
     }
     count("progress_shown", 1);
     true
+}
+
+/// Lets a step pass, in which no fault ends.
+fn keep_faults(world: &mut impl World) {
+    links::prolong_cuts(world.host_states().len(), 2 * STEP);
+    world.prolong_faults(2 * STEP);
+    world.run_for(STEP);
 }
 
 /// Returns how long a cluster may pause, with its current disks, links and clocks.

@@ -117,14 +117,14 @@ pub(crate) fn simulate(run: &Run) -> ! {
     let (slowness, is_calm) = events::with_numbers_of(u64::MAX - 1, || (Slowness::draw(), one_in(2)));
     faults::heal(&mut cluster, slowness);
     let patience = progress::patience(&cluster.host_states());
-    let was_transferring = operators::is_transferring(&cluster);
+    let was_waiting = operators::awaits_answer(&cluster);
     let resumed = wait_for_write(&mut cluster, patience, "after all faults had ended");
-    // The checks below choose the primary themselves, and would race with an earlier transfer.
-    if was_transferring {
-        if !cluster.wait_until(MEMBERS_MAX + patience, |cluster| !operators::is_transferring(cluster)) {
-            fail("a transfer has no answer two minutes after all faults had ended");
+    // The checks below choose the primary themselves, and would race with an earlier command.
+    if was_waiting {
+        if !cluster.wait_until(MEMBERS_MAX + patience, |cluster| !operators::awaits_answer(cluster)) {
+            fail("a command has no answer two minutes after all faults had ended");
         }
-        wait_for_write(&mut cluster, patience, "after the last transfer");
+        wait_for_write(&mut cluster, patience, "after the last command");
     }
     let end_ns = system::now_ns() + system::ns(MEMBERS_MAX + patience);
     while !cluster.wait_until(Duration::from_secs(10), faults::is_complete) {

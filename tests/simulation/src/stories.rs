@@ -12,7 +12,8 @@
 //! | `trickle NODE COUNT` | writes of 20 entries that follow each other after 5 ms |
 //! | `hide-positions` | ends the reports of what nodes store and apply, which depend on the seed during `trickle` |
 //! | `transfer NODE SUCCESSOR`, `remove NODE MEMBER` | an operator's call |
-//! | `kill NODE`, `wipe NODE`, `restart NODE`, `cut FROM TO MS` | a fault, or its end |
+//! | `hand-over NODE SUCCESSOR` | the strategy's part of a transfer, without the steward's checks |
+//! | `kill NODE`, `wipe NODE`, `restart NODE`, `cut FROM TO MS`, `hang NODE MS` | a fault, or its end |
 //! | `forget FROM TO` | the open connections lose all further bytes in this direction, in silence |
 //! | `wait MS` | lets this time pass |
 //! | `await MS TEXT` | lets time pass until a change begins with the text, which must take at most this long |
@@ -26,7 +27,10 @@ use std::{
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use replicator_replication::{ChangeError, Member, ProposalOutcome, ReplicaRole, Strategy};
+use replicator_replication::{
+    ChangeError, Member, ProposalOutcome, ReplicaRole, Strategy,
+    steward::{Answer, Change},
+};
 use replicator_storage::Log as _;
 
 use crate::{
@@ -35,6 +39,7 @@ use crate::{
     events::{fail, succeed, tell},
     history, links, machine, network,
     node::{Mode, Settings, name},
+    operators::ask,
     system::lock,
     ways,
 };
@@ -103,6 +108,7 @@ impl Story {
             ["wipe", at] => self.cluster.wipe(host(at)),
             ["restart", at] => self.cluster.crash(host(at), Duration::ZERO, false),
             ["cut", from, to, ms] => ways::cut(host(from), host(to), Duration::from_millis(number(ms))),
+            ["hang", at, ms] => self.cluster.hosts[host(at)].disk.speed.fill_for(Duration::from_millis(number(ms))),
             ["forget", from, to] => network::forget_connections(host(from), host(to)),
             ["wait", ms] => self.cluster.run_for(Duration::from_millis(number(ms))),
             ["await", ms, ref text @ ..] => self.await_change(number(ms), &text.join(" ")),
@@ -137,13 +143,11 @@ impl Story {
                 let read = async move { clients::read(history::ask(at), &*strategy, &machine).await };
                 read.map(|is_answered| if is_answered { "succeeds" } else { "is refused" }.to_owned()).boxed()
             }
-            ("transfer", &[to]) => {
+            ("transfer", &[to]) => ask(strategy, Change::Transfer(disk_of(to))).map(describe_answer).boxed(),
+            ("remove", &[member]) => ask(strategy, Change::Remove(disk_of(member))).map(describe_answer).boxed(),
+            ("hand-over", &[to]) => {
                 let disk = disk_of(to);
                 async move { describe_change(strategy.transfer(disk).await) }.boxed()
-            }
-            ("remove", &[member]) => {
-                let disk = disk_of(member);
-                async move { describe_change(strategy.remove(disk).await) }.boxed()
             }
             _ => fail(&format!("`{call}` with {arguments:?} is no command")),
         };
@@ -217,6 +221,14 @@ fn describe_write(outcome: ProposalOutcome) -> String {
         _ => "is refused",
     };
     text.to_owned()
+}
+
+fn describe_answer(answer: Answer) -> String {
+    match answer {
+        Answer::Done => "is done".to_owned(),
+        Answer::Refused(why) => format!("is refused: {why}"),
+        other => format!("has no result: {other:?}"),
+    }
 }
 
 fn describe_change(result: Result<(), ChangeError>) -> String {

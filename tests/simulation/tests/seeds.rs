@@ -165,6 +165,14 @@ fn nodes_get_the_roles_that_their_placement_asks_for() {
 }
 
 #[test]
+#[ignore = "takes long: make test-all"]
+fn planned_changes_avoid_a_sick_follower() {
+    for mode in ["majority", "chain"] {
+        check_claims(mode, &["stuck-follower", "slow-follower"]);
+    }
+}
+
+#[test]
 fn claims_about_time_hold_in_a_chain() {
     check_claims("witnesses", &["transfer", "removal"]);
     check_claims("chain", &["refused-transfer"]);
@@ -178,8 +186,8 @@ fn chain_is_repaired_although_its_coordinator_reaches_no_member() {
 
 #[test]
 #[ignore = "takes long: make test-all"]
-fn new_disk_joins_although_a_new_leader_has_undone_its_addition() {
-    check_claims("witnesses", &["undone-addition"]);
+fn new_disk_joins_after_an_undone_addition_but_never_in_place_of_the_last_copy() {
+    check_claims("witnesses", &["undone-addition", "last-copy"]);
 }
 
 #[test]

@@ -4,8 +4,7 @@
 //! digests, which cover all answers and pushes, and the hashes of the state at checkpoints. A node that differs from
 //! two others that agree, or from the only other one, stops answering ([`crate::quarantine`]). Bisection finds where
 //! the difference began ([`naming`]). A quarantined node rebuilds its machine ([`rebuilding`]), and answers again once
-//! a comparison agrees. The digests also show which machines are behind, and shouldn't belong to the primary
-//! ([`standing`]).
+//! a comparison agrees.
 //!
 //! In each round a node asks for digests at a few indexes: its latest entries in previous rounds, which slower replicas
 //! have applied by now, its newest checkpoints, and the position of its image, whose digests the others then keep. An
@@ -17,7 +16,6 @@
 mod judging;
 mod naming;
 mod rebuilding;
-mod standing;
 
 use std::{
     collections::VecDeque,
@@ -25,7 +23,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::{FutureExt as _, future::join_all};
+use futures::future::join_all;
 use replicator_environment::Clock;
 use replicator_replication::{
     Images as _, Member,
@@ -39,7 +37,6 @@ use self::{
     judging::{ComparisonResult, Difference, compare_digests},
     naming::value,
     rebuilding::RebuildResult,
-    standing::{MachineAt, PrimaryCandidates, ReplicaPositions},
 };
 use crate::{
     addresses::Addresses,
@@ -95,9 +92,6 @@ pub(crate) struct Rounds {
     attempts: u32,
     /// When to rebuild the machine next. None means immediately.
     rebuild_at: Option<Instant>,
-    reached: ReplicaPositions,
-    /// The replicas that have refused the last request for digests, or its connection: they are down or starting.
-    down: Vec<DiskId>,
     /// This node's progress in the last round, if all other replicas had the same state then.
     settled: Option<OwnProgress>,
     /// How many rounds in a row were skipped.
@@ -179,7 +173,6 @@ impl Comparison {
             self.rounds.settled = progress.filter(|_| answers.len() == others.len() && answers.iter().all(is_level));
         }
         self.conclude(&members, &answers, found).await?;
-        self.reassign_primary_if_needed(&answers).await;
         if quarantine.is_silent() {
             let images = self.images.clone();
             blocking(move || images.clean()).await?;
@@ -235,11 +228,7 @@ impl Comparison {
             let answer = asked.inspect_err(|error| tracing::debug!(%error, node = member.node, "no digests")).ok()?;
             (answer.disk == member.disk).then_some(answer)
         });
-        let began = Instant::now();
-        let asked = join_all(asked.map(|answer| answer.map(|answer| (answer, began.elapsed())))).await;
-        let refusals = others.iter().zip(&asked).filter(|(_, (answer, took))| answer.is_none() && *took < ANSWER_MAX);
-        rounds.down = refusals.map(|(member, _)| member.disk).collect();
-        others.iter().zip(asked).filter_map(|(member, (answer, _))| Some((*member, answer?))).collect()
+        others.iter().zip(join_all(asked).await).filter_map(|(member, answer)| Some((*member, answer?))).collect()
     }
 
     fn compared(&self, answers: &[(&Member, DigestsAnswer)], others: usize) -> RoundFindings {
@@ -390,44 +379,6 @@ impl Comparison {
         quarantine.mark_machine_wrong();
         self.applier.send_work(Work::DropClients).await;
         blocking(move || quarantine.record_divergence(divergence)).await
-    }
-
-    /// Keeps the primary role with a node that can answer clients, if there is one.
-    async fn reassign_primary_if_needed(&mut self, answers: &[(&Member, DigestsAnswer)]) {
-        let strategy = &self.running.strategy;
-        let own =
-            self.running.members().iter().any(|member| member.disk == self.running.envelope.from && !member.witness);
-        let own = own.then(|| {
-            let state = self.applier.state.borrow();
-            let goes_on = state.halted.is_none() && state.awaited_module.is_none();
-            let sound = goes_on && !self.applier.quarantine.is_silent();
-            MachineAt { disk: self.running.envelope.from, applied: state.index().unwrap_or_default(), sound }
-        });
-        let others = answers.iter().map(|(member, answer)| {
-            let sound = !answer.quarantined && !answer.disputed;
-            MachineAt { disk: member.disk, applied: answer.applied, sound }
-        });
-        let committed = strategy.progress().committed;
-        if own.is_some_and(|own| own.sound) && committed.is_none() {
-            return; // No primary is known since this node started, so it can't tell who is behind.
-        }
-        let others: Vec<_> = others.collect();
-        let delays = self.running.delays();
-        self.rounds.reached.write_rounds = delays.write.div_duration_f64(PERIOD + delays.round_trip) as usize;
-        let PrimaryCandidates { mut unable, successors } =
-            self.rounds.reached.evaluate_round(committed.unwrap_or_default(), own, &others);
-        // A node that has just started answers heartbeats before the next round sees it replay its log. A chain
-        // doesn't need this, because such a node must join it first.
-        unable.extend(self.rounds.down.iter().filter(|_| strategy.chain().is_none()));
-        strategy.set_unfit_primaries(unable);
-        for disk in successors.into_iter().filter(|disk| self.running.is_primary() && !strategy.leaves_out(*disk)) {
-            match strategy.transfer(disk).await {
-                Ok(()) => {
-                    return tracing::warn!(to = %disk, "this node can't answer clients: handing the primary's part over");
-                }
-                Err(error) => tracing::debug!(to = %disk, %error, "the primary's part stays here for now"),
-            }
-        }
     }
 }
 

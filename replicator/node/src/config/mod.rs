@@ -16,10 +16,7 @@ use std::{
 };
 
 use clap::Args;
-use replicator_replication::{
-    Placement,
-    majority::{self, RaftTiming},
-};
+use replicator_replication::{Placement, majority::RaftTiming, steward};
 use replicator_storage::NodeKind;
 
 use self::file::File;
@@ -32,7 +29,7 @@ pub use self::{
 };
 
 /// The most nodes in a cluster, including witnesses.
-pub const NODES_MAX: usize = majority::MEMBERS_MAX;
+pub const NODES_MAX: usize = steward::MEMBERS_MAX;
 
 /// Why a chain refuses a replica that never votes.
 pub(crate) const CHAIN_NEEDS_VOTES: &str = "a chain has no replicas with `votes = false`: each write passes through \

@@ -7,11 +7,11 @@ use std::{
 
 use replicator_machine::Rules;
 use replicator_replication::{
-    Member, Placement, ReplicaRole, Strategy as _,
+    Member, Placement, steward,
     transport::{Envelope, Hello, HelloAnswer, Join, JoinAnswer},
 };
 use replicator_storage::{KnownDisk, Log as _, StorageError};
-use replicator_types::{ClusterId, DiskId, Incarnation, Lineage, LogIndex, is_planted};
+use replicator_types::{ClusterId, Incarnation, Lineage, LogIndex, is_planted};
 
 use super::{NodeIdentity, joining::explain_low_level};
 use crate::{
@@ -61,6 +61,8 @@ impl NodeIdentity {
             known.is_none_or(|known| known.incarnation < hello.incarnation || (stores_length && known.durable < floor));
         if member {
             self.addresses.on_reported_address(&hello.node, &hello.peer_address);
+        } else if hello.cluster.is_some() && hello.cluster == meta.cluster {
+            self.remember_stranger(&hello);
         }
         // Disks that aren't members aren't remembered, because anybody can send any disk id.
         if member && newer && hello.cluster == meta.cluster {
@@ -206,38 +208,32 @@ impl NodeIdentity {
             self.addresses.on_reported_address(&join.node, &join.peer_address);
         }
         let cluster = Some(running.envelope.history());
-        if let Some(detail) = self.refuses_placement(&running, &join) {
-            return JoinAnswer { cluster, detail, ..JoinAnswer::default() };
-        }
-        if join.chain != (self.config.mode == Mode::Chain) {
-            let detail = format!("the cluster replicates by {0}: its node needs mode = \"{0}\"", self.config.mode);
-            return JoinAnswer { cluster, detail, ..JoinAnswer::default() };
-        }
-        // Another node may not know the newest chain, so the leader of the configuration group decides.
-        let decides = running.strategy.group().view().borrow().role == ReplicaRole::Primary;
-        let last_copy = running.strategy.chain().filter(|_| decides).and_then(|chain| {
-            let disks: Vec<DiskId> = chain.members.iter().map(|member| member.disk).collect();
-            explain_last_copy(&disks, &running.members(), &join)
-        });
-        let refused = match last_copy {
-            None => self.refuses_program(&running, &join).await,
-            refused => refused,
+        let refusal = match join.chain == (self.config.mode == Mode::Chain) {
+            true => self.refuses_settings(&running, &join, running.is_primary()).await,
+            false => Some(format!("the cluster replicates by {0}: its node needs mode = \"{0}\"", self.config.mode)),
         };
-        if let Some(detail) = refused {
-            return JoinAnswer { cluster, detail, ..JoinAnswer::default() };
+        match refusal {
+            Some(detail) => JoinAnswer { cluster, detail, ..JoinAnswer::default() },
+            None => JoinAnswer { cluster, ..steward::on_join(&*running.strategy, join).await },
         }
-        JoinAnswer { cluster, ..running.strategy.group().join(join).await }
     }
 
-    /// Explains why the cluster can't have a replica that never votes, if `join` asks for that.
-    fn refuses_placement(&self, running: &RunningReplica, join: &Join) -> Option<String> {
-        let level = self.requests.applied().borrow().level;
+    /// Explains why an operator can't add `member`, because of its settings or its program. None if nothing is known
+    /// against it.
+    pub async fn check_invitation(&self, member: &Member) -> Option<String> {
+        let (running, knows_level) = (self.replica.running().ok()?, self.requests.health().borrow().started);
+        self.refuses_settings(&running, &Join::inviting(member, self.config.mode == Mode::Chain), knows_level).await
+    }
+
+    /// Explains why the placement or the program of a disk doesn't suit this cluster. Only a node that `knows_level`
+    /// compares them with the cluster's feature level.
+    async fn refuses_settings(&self, running: &RunningReplica, join: &Join, knows_level: bool) -> Option<String> {
+        let (never_votes, level) = (join.placement == Placement::NeverVotes, self.requests.applied().borrow().level);
         match self.config.mode {
-            _ if join.placement != Placement::NeverVotes => None,
-            Mode::Chain => Some(CHAIN_NEEDS_VOTES.to_owned()),
-            Mode::Majority => {
-                (running.is_primary() && level < Placement::LEVEL).then(|| explain_low_level("votes = false"))
-            }
+            Mode::Chain if never_votes => Some(CHAIN_NEEDS_VOTES.to_owned()),
+            _ if !knows_level => None,
+            _ if never_votes && level < Placement::LEVEL => Some(explain_low_level("votes = false")),
+            _ => self.refuses_program(running, join).await,
         }
     }
 
@@ -246,7 +242,7 @@ impl NodeIdentity {
     async fn refuses_program(&self, running: &RunningReplica, join: &Join) -> Option<String> {
         let level = self.requests.applied().borrow().level;
         let is_member = running.members().iter().any(|member| member.disk == join.disk);
-        if Rules::at(level) == Rules::FIRST || is_member || !running.is_primary() || join.peer_address.is_empty() {
+        if Rules::at(level) == Rules::FIRST || is_member || join.peer_address.is_empty() {
             return None;
         }
         let known = self.addresses.channel(&join.peer_address).ok()?.feature_level(None, LEVEL_MAX).await.ok()?;
@@ -256,61 +252,5 @@ impl NodeIdentity {
                 join.node
             )
         })
-    }
-}
-
-/// Explains why a new disk can't replace the old one of its node: that is the last member of the `chain`, so no other
-/// disk is known to have all acknowledged writes. None if there is another one.
-///
-/// In majority mode there always is, since the voters that decide on the replacement have them.
-fn explain_last_copy(chain: &[DiskId], members: &[Member], join: &Join) -> Option<String> {
-    let mut holders = members.iter().filter(|member| chain.contains(&member.disk)).peekable();
-    let last = holders.peek()?.disk;
-    holders.all(|holder| holder.node == join.node && holder.disk != join.disk).then(|| {
-        format!(
-            "disk {last} of {} has the only complete copy of the data, so no other disk can take its place: give the new node another name. Only if that \
-             disk is lost for ever, use `replicator recover`, or restore a backup",
-            join.node
-        )
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn last_member_of_a_chain_is_not_replaced() {
-        let member = |node: &str, disk| Member {
-            node: node.into(),
-            disk: DiskId(disk),
-            client_address: String::new(),
-            peer_address: String::new(),
-            voter: true,
-            witness: node.starts_with('w'),
-            placement: Placement::Ordinary,
-        };
-        let members = [member("n1", 1), member("n2", 2), member("w1", 3)];
-        let join = |node: &str, disk| Join {
-            node: node.into(),
-            disk: DiskId(disk),
-            client_address: String::new(),
-            peer_address: String::new(),
-            witness: false,
-            placement: Placement::Ordinary,
-            chain: true,
-            invited: true,
-        };
-        let is_refused = |chain: &[u64], join| {
-            let chain: Vec<DiskId> = chain.iter().copied().map(DiskId).collect();
-            explain_last_copy(&chain, &members, &join).is_some()
-        };
-        assert!(is_refused(&[1], join("n1", 9)));
-        assert!(is_refused(&[1, 8], join("n1", 9)), "disk 8 has left the cluster");
-        assert!(!is_refused(&[1, 2], join("n1", 9)));
-        assert!(!is_refused(&[2], join("n1", 9)), "n2 goes on alone");
-        assert!(!is_refused(&[1], join("n1", 1)), "it only tells its new address");
-        assert!(!is_refused(&[1], join("n4", 9)));
-        assert!(!is_refused(&[], join("n1", 9)), "there is no chain yet");
     }
 }

@@ -12,7 +12,6 @@ use replicator_types::{ClusterId, DiskId, Lineage, LogIndex};
 use super::NodeIdentity;
 use crate::{
     config::Mode,
-    error::NodeError,
     folder::{blocking, known_member},
     replica::RunningReplica,
 };
@@ -28,9 +27,6 @@ const LEVEL_PERIOD: Duration = Duration::from_secs(1);
 /// Why a disk wasn't accepted as a member.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
-    /// The node that was asked to add the disk isn't a running member itself.
-    #[error(transparent)]
-    Node(#[from] NodeError),
     /// No primary of a cluster has answered.
     #[error("no primary answers")]
     NoPrimary,
@@ -97,13 +93,25 @@ impl NodeIdentity {
         self.request_admission(&self.as_member()).await
     }
 
+    /// Asks a leader of release 0.6 to add another disk, as that disk would with `--join`.
+    ///
+    /// # Errors
+    /// If the cluster refuses the disk, or its primary doesn't answer.
+    pub async fn invite(&self, member: &Member) -> Result<(), AdmissionError> {
+        self.request_admission(&Join::inviting(member, self.config.mode == Mode::Chain)).await.map(drop)
+    }
+
     /// Asks this node and then every other known node, each once, to accept a disk as a member. Returns the cluster
     /// that accepts it.
-    pub(crate) async fn request_admission(&self, join: &Join) -> Result<(ClusterId, Lineage), AdmissionError> {
+    async fn request_admission(&self, join: &Join) -> Result<(ClusterId, Lineage), AdmissionError> {
         let is_primary = self.replica.running().is_ok_and(|running| running.is_primary());
         let mut why = match self.on_join(join.clone()).await {
             JoinAnswer { cluster: Some(cluster), accepted: true, .. } => return Ok(cluster),
-            JoinAnswer { primary_peer_address: None, detail, .. } if is_primary => Some(detail),
+            JoinAnswer { primary_peer_address: None, detail, .. }
+                if is_primary && detail != JoinAnswer::NOT_PRIMARY =>
+            {
+                Some(detail)
+            }
             _ => None,
         };
         let others = self.addresses.others();
@@ -129,11 +137,11 @@ impl NodeIdentity {
                 match (answer.cluster, answer.accepted, answer.primary_peer_address) {
                     (Some(cluster), true, _) => return Ok(cluster),
                     (Some(_), false, Some(primary)) => address = primary,
-                    (Some((cluster, _)), false, None) => {
+                    (Some((cluster, _)), false, None) if answer.detail != JoinAnswer::NOT_PRIMARY => {
                         why = Some(format!("cluster {cluster} doesn't let this disk in: {}", answer.detail));
                         break;
                     }
-                    (None, ..) => break,
+                    _ => break,
                 }
             }
         }
@@ -187,7 +195,7 @@ impl NodeIdentity {
     }
 
     /// Changes `meta`, and waits while the disk is full. After an error the process ends.
-    async fn store(&self, change: impl Fn(&mut Meta) + Send + 'static) -> Result<(), StorageError> {
+    pub(super) async fn store(&self, change: impl Fn(&mut Meta) + Send + 'static) -> Result<(), StorageError> {
         let folder = self.folder.clone();
         blocking(move || folder.update_promises_when_possible(change)).await
     }

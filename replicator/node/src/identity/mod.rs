@@ -1,5 +1,5 @@
 //! Identifies this node to its peers, and peers to it: how a disk joins ([`joining`]), which messages are accepted
-//! ([`answering`]), which nodes can be reached ([`reaching`]), and whether this folder is the newest copy of itself,
+//! ([`answering`]), which nodes can be reached ([`reaching`]), who the members are after a long absence ([`returning`]), and whether this folder is the newest copy of itself,
 //! which the voters must confirm before this node answers anything (safety rule 2).
 //!
 //! Each disk counts its starts. Peers remember this count, and up to where the disk's log was durable and committed. A
@@ -11,13 +11,12 @@
 
 mod answering;
 mod joining;
-mod leaving;
 #[cfg(test)]
 mod node_tests;
 mod reaching;
+mod returning;
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -27,11 +26,8 @@ use futures::{
     StreamExt,
     stream::{FuturesOrdered, FuturesUnordered},
 };
-use replicator_replication::{
-    Member,
-    transport::{Hello, HelloAnswer, TransportError},
-};
-use replicator_storage::Log;
+use replicator_replication::transport::{Hello, HelloAnswer, TransportError};
+use replicator_storage::{KnownMember, Log};
 use replicator_types::{ClusterId, DiskId, Incarnation, Lineage, LogIndex};
 use tokio::sync::mpsc;
 
@@ -60,17 +56,6 @@ const REGISTER: Duration = Duration::from_secs(5);
 /// that this node can't reach.
 const REGISTER_WHILE_LOST: Duration = Duration::from_secs(1);
 
-/// The result of handing over the primary role.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HandoverResult {
-    /// Another member takes over the primary role.
-    Taken,
-    /// The members that could take over aren't ready yet, for example because one was just started and has to catch up.
-    NotYet,
-    /// No other voter with space on its disk answers.
-    Nobody,
-}
-
 /// Identifies this node to its peers, and checks the identity of peers.
 pub struct NodeIdentity {
     pub(crate) config: NodeConfig,
@@ -88,6 +73,8 @@ pub struct NodeIdentity {
     pub(crate) adoptions: mpsc::Sender<(ClusterId, Lineage)>,
     /// Until when the lengths of peers' logs aren't stored, because this node's disk is slow.
     pub(crate) lengths_paused_until: Arc<Mutex<Option<Instant>>>,
+    /// The peer address of the last node of this cluster that has greeted this one, and isn't among its members.
+    pub(crate) stranger: Mutex<Option<String>>,
 }
 
 impl NodeIdentity {
@@ -102,22 +89,16 @@ impl NodeIdentity {
     /// Waits until a majority of the voters, including this one, confirm that they know no newer copy of this folder.
     /// Waits a little longer for the other voters. Returns the last log index of each peer that answered.
     pub(crate) async fn check_disk(&self) -> Result<Vec<(String, LogIndex)>, StartError> {
-        let voters = self.voter_names();
-        // Messages count only real voters. A node without a vote needs half of them, which overlaps every majority.
-        let has_vote = self
-            .folder
-            .dir
-            .meta()
-            .members
-            .iter()
-            .any(|member| member.voter && member.node == self.config.name.as_str());
-        let uncounted = usize::from(!has_vote);
         let began = Instant::now();
         let mut answered: BTreeMap<String, HelloAnswer> = BTreeMap::new();
         let mut told_before = String::new();
         for round in 0_u64.. {
-            let mut unheard = Vec::new();
-            let others = self.addresses.members(); // Read them each time, because the answers contain new addresses.
+            // Read the members each time, because peers tell new addresses, or even new members.
+            let (voters, others, mut unheard) = (self.voter_names(), self.addresses.members(), Vec::new());
+            answered.retain(|name, _| others.contains_key(name));
+            // Messages count only real voters. A node without a vote needs half of them, which overlaps every majority.
+            let is_own_vote = |member: &KnownMember| member.voter && member.node == self.config.name.as_str();
+            let uncounted = usize::from(!self.folder.dir.meta().members.iter().any(is_own_vote));
             let unanswered = others.iter().filter(|(name, _)| !answered.contains_key(*name));
             for answer in self.hello_round(unanswered).await {
                 match answer {
@@ -143,7 +124,11 @@ impl NodeIdentity {
                 break;
             }
             unheard.retain(|peer| !peer.is_down || voters.contains(&peer.node));
-            let told = explain_unheard_peers(&unheard, voters.len() - uncounted);
+            let exclusion = if began.elapsed() >= GRACE { self.learn_present_members().await? } else { None };
+            if self.voter_names() != voters {
+                continue;
+            }
+            let told = exclusion.unwrap_or_else(|| explain_unheard_peers(&unheard, voters.len() - uncounted));
             // A silent peer may still be starting, or be far and not measured yet, so only a refusal is logged at once.
             let refused = unheard.iter().any(|peer| !peer.is_down);
             if !told.is_empty() && told != told_before && (refused || round > 0 && began.elapsed() >= GRACE) {
@@ -331,40 +316,6 @@ impl NodeIdentity {
         self.hello_round(others.iter()).await.into_iter().flatten().collect()
     }
 
-    /// Hands the primary role over to a voter whose disk has space: a preferred one, or the one with the longest log.
-    /// Voters whose machines can't answer clients come last.
-    pub(crate) async fn hand_over(&self, running: &RunningReplica, why: &str) -> HandoverResult {
-        let members = running.members();
-        let mut voters = self.addresses.members();
-        voters.retain(|name, _| members.iter().any(|member| member.node == *name && member.voter));
-        let committed = running.strategy.progress().committed.unwrap_or_default();
-        let mut answers = self.ask(&voters).await;
-        let is_preferred = |disk| members.iter().any(|member| member.disk == disk && member.is_preferred());
-        answers.sort_by_key(|answer| {
-            let rank = rank_successor(is_preferred(answer.disk), answer.last_log_index, committed);
-            (running.strategy.group().is_unable(answer.disk), rank)
-        });
-        let mut handed = HandoverResult::Nobody;
-        for answer in answers.iter().filter(|answer| !answer.disk_full) {
-            let able = |member: &&Member| member.disk == answer.disk && member.voter && !member.witness;
-            let Some(member) = members.iter().find(able) else { continue };
-            handed = HandoverResult::NotYet;
-            if running.strategy.leaves_out(member.disk) {
-                continue;
-            }
-            match running.strategy.transfer(member.disk).await {
-                Ok(()) => {
-                    tracing::warn!(to = member.node, "{why}: handing the primary's part over");
-                    return HandoverResult::Taken;
-                }
-                Err(error) => {
-                    tracing::info!(to = member.node, %error, "{why}, and the primary's part stays here for now")
-                }
-            }
-        }
-        handed
-    }
-
     /// Returns an error if a peer's answer proves that this folder is an old copy of itself.
     fn judge(&self, answer: &HelloAnswer) -> Result<(), StartError> {
         let own = self.logs.last_index();
@@ -384,23 +335,5 @@ impl NodeIdentity {
             self.folder.dir.path().display(),
             answer.node
         )))
-    }
-}
-
-/// Returns the key that sorts the best successor first. A preference counts only if the voter's log, which ends at
-/// `last`, has all `committed` entries: a transfer waits until the voter has caught up, which can outlast a stop.
-fn rank_successor(is_preferred: bool, last: LogIndex, committed: LogIndex) -> Reverse<(bool, LogIndex)> {
-    Reverse((is_preferred && last >= committed, last))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn preferred_voter_is_the_first_successor_unless_it_is_behind() {
-        let mut voters = [(true, 3), (false, 90), (false, 92), (true, 90)];
-        voters.sort_by_key(|&(is_preferred, last)| rank_successor(is_preferred, LogIndex(last), LogIndex(90)));
-        assert_eq!(voters, [(true, 90), (false, 92), (false, 90), (true, 3)]);
     }
 }

@@ -146,6 +146,11 @@ impl NodeLogs {
         self.open().map(|log| log.flush_latency().recent).max().unwrap_or_default()
     }
 
+    /// Like [`Self::flush_latency`], but without a flush that is still in flight.
+    pub(crate) fn completed_flush_latency(&self) -> Duration {
+        self.open().map(|log| log.flush_latency().completed).max().unwrap_or_default()
+    }
+
     /// How long the writes of each log took since this node was started, by the log's name.
     #[must_use]
     pub fn flush_latencies(&self) -> Vec<(&'static str, LatencyHistogram)> {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use replicator_replication::ReplicaRole;
+use replicator_replication::{ReplicaRole, steward::Lag};
 use replicator_types::LogIndex;
 use tokio::sync::watch;
 
@@ -32,13 +32,15 @@ pub struct Health {
     pub started: bool,
     /// The node is a learner: it answers clients, but can't replace another node that is restarted.
     pub is_learner: bool,
+    /// Why the node doesn't keep up with the others, as its steward has found.
+    pub lag: Option<Lag>,
 }
 
 impl Health {
     /// Whether this node serves clients as a full member, so that a rolling restart may go on to the next node.
     #[must_use]
     pub const fn serves(self) -> bool {
-        self.confirmed && self.started && !self.is_learner
+        self.confirmed && self.started && !self.is_learner && self.lag.is_none()
     }
 
     /// Computes the next state from the results of a health check: the log index that a read must see now, if a primary
@@ -46,7 +48,7 @@ impl Health {
     fn next(self, must_see: Option<LogIndex>, applied: Option<LogIndex>, role: Option<ReplicaRole>) -> Self {
         let caught_up = must_see.is_some_and(|index| applied >= Some(index));
         let is_learner = role == Some(ReplicaRole::Learner);
-        Self { confirmed: must_see.is_some(), started: self.started || caught_up, is_learner }
+        Self { confirmed: must_see.is_some(), started: self.started || caught_up, is_learner, ..self }
     }
 }
 
@@ -55,6 +57,11 @@ impl Requests {
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Health> {
         self.health.subscribe()
+    }
+
+    /// Records whether this node keeps up with the others.
+    pub(crate) fn set_lag(&self, lag: Option<Lag>) {
+        self.health.send_if_modified(|health| std::mem::replace(&mut health.lag, lag) != lag);
     }
 
     /// Checks periodically whether this node can serve clients.
@@ -156,7 +163,8 @@ mod tests {
         assert_eq!((health.confirmed, health.serves()), (true, false));
         let health = health.next(at(40), at(40), role);
         assert!(health.serves());
-        assert!(health.next(at(90), at(41), role).serves(), "who lags later has started all the same");
+        assert!(health.next(at(90), at(41), role).serves(), "only the steward judges a later lag");
+        assert!(!Health { lag: Some(Lag::Log), ..health }.next(at(41), at(41), role).serves());
         assert!(!health.next(None, at(41), role).serves(), "without a primary nobody is served");
         assert!(!health.next(at(41), at(41), Some(ReplicaRole::Learner)).serves(), "a chain may be short without it");
     }

@@ -14,6 +14,7 @@ use crate::{
     Node,
     apply::AppliedState,
     replica::{QUORUM_SILENCE, RunningReplica, explain_unheard_peers},
+    stewardship::explain_placement,
 };
 
 /// So many requests in a row must fail for lack of memory until writes count as refused. A single one may just have
@@ -48,7 +49,7 @@ impl Node {
         advice.extend(fullness.iter().filter_map(|fullness| fullness.warning()));
         let memory = fullness.iter().find(|fullness| fullness.limit == Limit::MemoryPages);
         advice.extend(memory.and_then(|memory| short_of_memory(memory.used, free_host_memory)));
-        advice.extend(self.preference.advice());
+        advice.extend(explain_placement(&self.identity));
         advice
     }
 

@@ -1,4 +1,4 @@
-//! Operators' requests to change the chain. Each is repeated to the coordinator until the configuration record shows
+//! The steward's requests to change the chain. Each is repeated to the coordinator until the configuration record shows
 //! the change.
 
 use replicator_chain::{ChangeRequest, Configuration};
@@ -62,9 +62,10 @@ impl ChangeRequests {
         self.0.iter().map(|waiting| waiting.request)
     }
 
-    pub(super) fn refused(&mut self, request: ChangeRequest, why: &str) {
+    /// Passes on the coordinator's answer to a request.
+    pub(super) fn answer(&mut self, request: ChangeRequest, result: &Result<(), ChangeError>) {
         for waiting in self.0.extract_if(.., |waiting| waiting.request == request) {
-            let _ = waiting.done.send(Err(ChangeError::Refused(why.to_owned())));
+            let _ = waiting.done.send(result.clone());
         }
     }
 }
@@ -97,8 +98,8 @@ impl Requesters {
     }
 }
 
-/// Whether the request is fulfilled. A removed disk must also have left the voters of the configuration group, or the
-/// next coordinator would add it to the chain again.
+/// Whether the record shows that the request is fulfilled. A removal isn't while the disk is a member of the group, as
+/// only the coordinator's own answer says that it keeps the disk out of the chain.
 fn is_done(request: ChangeRequest, now: &Configuration, members: &[Member]) -> bool {
     let votes_on = matches!(request, ChangeRequest::Remove(disk) if members.iter().any(|member| member.disk == disk));
     request.is_done(now) && !votes_on

@@ -17,6 +17,7 @@ use replicator_chain::{
     ChangeRequest, CommandResult, ConfigurationCommand, ConfigurationRecord, Coordinator, CoordinatorEffect,
     CoordinatorEvent, Measurements, MemberId, Message, Replica, ReplicaEvent,
 };
+use replicator_steward::{Answer, Change};
 use replicator_storage::Log;
 use replicator_types::{DiskId, Epoch, LogIndex, codec};
 use serde::{Deserialize, Serialize};
@@ -62,8 +63,10 @@ pub(super) enum Input {
     Propose(Vec<Bytes>, Proposer),
     /// A linearizable read, and the channel for the log index that it must see.
     Read(oneshot::Sender<Option<LogIndex>>),
-    /// An operator's request to change the chain, and the channel for its result.
+    /// The steward's request to change the chain, and the channel for its result.
     ChangeRequest(ChangeRequest, oneshot::Sender<Result<(), ChangeError>>),
+    /// A message for the driver of another node.
+    Reply(DiskId, DriverMessage),
     /// A command that the configuration group has committed.
     Decided(ConfigurationCommand),
     /// A command of this node's coordinator that the configuration group hasn't accepted, or has lost.
@@ -120,7 +123,7 @@ pub(super) struct Driver {
     /// The reads that wait for their log index, by number.
     reads: BTreeMap<u64, oneshot::Sender<Option<LogIndex>>>,
     next_read: u64,
-    /// The change requests that operators have made at this node.
+    /// The change requests that this node's steward has made.
     change_requests: ChangeRequests,
     /// The change requests that this node has received as coordinator, with the disks that sent them. They are told if
     /// a request is refused.
@@ -150,7 +153,7 @@ pub(super) struct Driver {
     stuck_entries: Option<(LogIndex, u64)>,
     /// The task that proposes the first chain to the configuration group.
     founding: Option<JoinHandle<()>>,
-    /// The task that removes a disk from the voters of the configuration group.
+    /// The task that waits for the steward to make a removal for a node of release 0.6.
     removal: Option<JoinHandle<()>>,
     /// Why the driver must end. None while it runs.
     failed: Option<String>,
@@ -225,7 +228,9 @@ impl Driver {
         match input {
             Input::Wire(from, DriverMessage::Message(message), _permit) => self.receive(from, message),
             Input::Wire(from, DriverMessage::ChangeRequest(request), _) => self.on_change_request(from, request),
-            Input::Wire(_, DriverMessage::Refused(request, why), _) => self.change_requests.refused(request, &why),
+            Input::Wire(_, DriverMessage::Refused(request, why), _) => {
+                self.change_requests.answer(request, &Err(ChangeError::Refused(why)));
+            }
             Input::Wire(by, DriverMessage::Measured(measurements), _) => {
                 self.step_coordinator(CoordinatorEvent::Measured { by, measurements });
             }
@@ -250,6 +255,7 @@ impl Driver {
                 self.change_requests.add(request, self.parts.view.borrow().epoch, done);
                 self.repeat_change_requests();
             }
+            Input::Reply(to, message) => self.send(to, message),
             Input::Decided(command) => self.apply_configuration_command(command),
             Input::ProposalRefused(command) => self.step_coordinator(CoordinatorEvent::ProposalRefused(command)),
             Input::Purge(through) => self.purge(through),
@@ -378,8 +384,13 @@ impl Driver {
     }
 
     fn on_change_request(&mut self, from: DiskId, request: ChangeRequest) {
-        if self.leads() && self.requesters.admit(from, request, self.ticks) {
-            self.step_coordinator(CoordinatorEvent::ChangeRequested(request));
+        match request {
+            _ if !self.leads() => {}
+            ChangeRequest::Remove(disk) if from != self.parts.own.disk => self.pass_on_removal(from, disk),
+            _ if self.requesters.admit(from, request, self.ticks) => {
+                self.step_coordinator(CoordinatorEvent::ChangeRequested(request));
+            }
+            _ => {}
         }
     }
 
@@ -389,7 +400,7 @@ impl Driver {
         self.requesters.answer(request, |disk| self.ticks + 2 * (1 + self.parts.coordinator.distance_ticks(disk)))
     }
 
-    /// Sends the change requests of this node's operators to the coordinator again, except for those that are done.
+    /// Sends the change requests of this node's steward to the coordinator again, except for those that are done.
     fn repeat_change_requests(&mut self) {
         self.answer_fulfilled_requests();
         if let Some(leader) = self.leader {
@@ -421,8 +432,8 @@ impl Driver {
                 CoordinatorEffect::Propose(command) => drop(self.propose_to_group(command)),
                 CoordinatorEffect::ChangeDone(request) => {
                     self.take_requesters(request);
-                    if let ChangeRequest::Remove(disk) = request {
-                        self.remove_voter(disk);
+                    if matches!(request, ChangeRequest::Remove(_)) {
+                        self.change_requests.answer(request, &Ok(()));
                     }
                 }
                 CoordinatorEffect::ChangeRefused(request, why) => {
@@ -438,18 +449,18 @@ impl Driver {
         }
     }
 
-    /// Removes a disk that has left the chain from the voters of the configuration group too. The group's leader does
-    /// this, one disk at a time. If this fails, the node where the operator asked for it repeats its request.
-    fn remove_voter(&mut self, disk: DiskId) {
-        let under_way = self.removal.as_ref().is_some_and(|removal| !removal.is_finished());
-        if under_way || !self.members.iter().any(|member| member.disk == disk) {
+    /// Passes the removal of `disk` to the steward. The node `from` runs release 0.6, which asks the coordinator instead,
+    /// and repeats its request until it sees the result.
+    fn pass_on_removal(&mut self, from: DiskId, disk: DiskId) {
+        if self.removal.as_ref().is_some_and(|removal| !removal.is_finished()) {
             return;
         }
-        let group = self.parts.group.clone();
+        let (group, inputs, crossing) = (self.parts.group.clone(), self.parts.inputs.clone(), 2 * self.parts.tick);
         self.removal = Some(tokio::spawn(async move {
-            match group.remove_voter(disk).await {
-                Ok(()) => tracing::info!(%disk, "is no member of the cluster any more"),
-                Err(error) => tracing::warn!(%disk, %error, "is out of the chain, and votes on still; remove it again"),
+            if let Answer::Refused(why) = group.steward().ask_here(Change::Remove(disk)).await {
+                // Sending fails only when the node ends.
+                let _ = inputs.send(Input::Reply(from, DriverMessage::Refused(ChangeRequest::Remove(disk), why)));
+                tokio::time::sleep(crossing + group.round_trip_max()).await; // Repetitions may cross the refusal.
             }
         }));
     }

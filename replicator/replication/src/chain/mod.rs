@@ -243,14 +243,14 @@ impl Strategy for Chain {
     }
 
     /// Leaves the chain. Otherwise all writes would have to wait until the other members take this one for dead.
-    fn leave_group(&self) -> BoxFuture<'_, Result<(), ChangeError>> {
+    fn leave_chain(&self) -> BoxFuture<'_, Result<(), ChangeError>> {
         match self.chain.borrow().members.contains(&self.member_id) {
             true => self.request_change(ChangeRequest::Leave(self.member_id)),
             false => std::future::ready(Ok(())).boxed(),
         }
     }
 
-    fn remove(&self, disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
+    fn remove_from_chain(&self, disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
         self.request_change(ChangeRequest::Remove(disk))
     }
 

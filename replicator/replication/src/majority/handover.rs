@@ -1,4 +1,4 @@
-//! Transfers leadership to a voter that can take it.
+//! Transfers leadership to a voter, with as short a pause of writes as possible.
 //!
 //! openraft doesn't check whether the voter can take over, and can't call a transfer off. So the leader first lets the
 //! successor catch up, then holds back new entries until the successor has stored all, and only then tells openraft.
@@ -17,18 +17,18 @@ use super::{
     network::Links,
     types::{Address, Vote},
 };
-use crate::{ChangeError, transport::PeerChannel};
+use crate::ChangeError;
 
 /// How long a successor that answers heartbeats may store nothing. Two round trips and two of the leader's flushes are
 /// added.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// How often the leader looks for new answers to its heartbeats.
-pub(super) const POLL: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(5);
 
 /// What a leader knows about its successor.
 #[derive(Debug, Clone, Copy)]
 struct Successor {
-    /// Whether the successor is in contact with the leader, or was away and may still send its first answer.
+    /// Whether the successor is in contact with the leader.
     is_in_contact: bool,
     /// Whether the successor has answered a heartbeat since the transfer began.
     has_answered: bool,
@@ -63,15 +63,14 @@ impl Majority {
         // short.
         while last_round > self.stall_max(to) {
             let round_began = Instant::now();
-            self.catch_up(to, began, true).await?;
+            self.catch_up(to, began).await?;
             if round_began.elapsed() >= last_round {
                 return Err(ChangeError::Refused("it stores entries more slowly than they arrive".into()));
             }
             last_round = round_began.elapsed();
         }
-        self.wait_for_machine(to).await?;
         let _held_back = self.proposing.write().await;
-        self.catch_up(to, began, true).await?;
+        self.catch_up(to, began).await?;
         let term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
         self.raft.trigger().transfer_leader(to).await.map_err(|_| ChangeError::Stopping)?;
         if !is_planted("endless-transfer") {
@@ -80,56 +79,22 @@ impl Majority {
         Ok(())
     }
 
-    /// Waits until the machine of a successor that has the log can answer clients. The node compares the machines only
-    /// periodically, so a successor that has just caught up still counts as unable.
-    async fn wait_for_machine(&self, to: DiskId) -> Result<(), ChangeError> {
-        let began = Instant::now();
-        while self.is_unable(to) && self.raft.is_leader() {
-            if !self.links.followers.is_in_contact(to) {
-                return Err(ChangeError::Refused("it doesn't answer".into()));
-            }
-            if began.elapsed() > self.stall_max(to) {
-                return Err(ChangeError::Refused(
-                    "its state machine can't answer clients yet, and another one's can".into(),
-                ));
-            }
-            sleep(self.links.limits.heartbeat()).await;
-        }
-        Ok(())
-    }
-
-    /// Whether a member that is out of contact is worth waiting for, unlike a stopped one. After a network partition,
-    /// its connection recovers only within seconds. After a start, its first heartbeat takes several round trips.
-    async fn may_return(&self, disk: DiskId) -> bool {
-        let had_outage = |channel: PeerChannel| channel.had_outage_within(2 * self.stall_max(disk));
-        !self.links.followers.hesitation(disk).is_zero()
-            || channel(&self.raft, &self.links, disk).is_some_and(had_outage)
-            || answers(&self.raft, &self.links, disk, self.stall_max(disk)).await
-    }
-
     fn stall_max(&self, successor: DiskId) -> Duration {
         STALL_MAX + 2 * (self.links.limits.round_trip(successor) + self.log.flush_time())
     }
 
-    /// Waits until the member has answered a heartbeat since `began`, and has all entries that were proposed so far.
-    pub(super) async fn catch_up(&self, to: DiskId, began: Instant, must_vote: bool) -> Result<(), ChangeError> {
+    /// Waits until the voter has answered a heartbeat since `began`, and has all entries that were proposed so far.
+    async fn catch_up(&self, to: DiskId, began: Instant) -> Result<(), ChangeError> {
         let last = self.raft.with_raft_state(|state| state.log_ids.last().map(|id| id.index)).await;
         let entries = last.map_err(|_| ChangeError::Stopping)?.map_or(0, |last| last + 1);
         let (mut metrics, mut least_lack, mut progressed) = (self.raft.metrics(), u64::MAX, Instant::now());
-        let mut may_return = false;
         loop {
-            let (matched, is_joint) = {
+            let matched = {
                 let now = metrics.borrow_watched();
-                let members = now.membership_config.membership();
-                let matched = now.replication.as_ref().and_then(|all| all.get(&to).copied());
-                (
-                    matched.filter(|_| !must_vote || members.voter_ids().any(|disk| disk == to)),
-                    members.get_joint_config().len() > 1,
-                )
+                let matched = now.replication.as_ref().ok_or(ChangeError::NotPrimary)?.get(&to).copied();
+                matched.filter(|_| now.membership_config.membership().voter_ids().any(|disk| disk == to))
             };
-            let matched = matched.ok_or_else(|| {
-                ChangeError::Refused("this node isn't the primary any more, or the other one has no vote".to_owned())
-            })?;
+            let matched = matched.ok_or_else(|| ChangeError::Refused("it has no vote".to_owned()))?;
             if is_planted("transfer-to-itself") && to == self.disk {
                 return Ok(());
             }
@@ -137,17 +102,13 @@ impl Majority {
             if lacks < least_lack {
                 (least_lack, progressed) = (lacks, Instant::now());
             }
-            let (is_in_contact, has_answered) =
-                (self.links.followers.is_in_contact(to), self.links.followers.has_answered(to, began));
-            may_return = may_return || !is_in_contact && !has_answered && self.may_return(to).await;
             let successor = Successor {
-                is_in_contact: is_in_contact || may_return && !has_answered,
-                has_answered,
+                is_in_contact: self.links.followers.is_in_contact(to),
+                has_answered: self.links.followers.has_answered(to, began),
                 lacks,
                 is_stalled: progressed.elapsed() > self.stall_max(to),
             };
-            // The next leader would notice an abandoned change of the voters only after a while.
-            if successor.has_caught_up().map_err(ChangeError::Refused)? && (!is_joint || successor.is_stalled) {
+            if successor.has_caught_up().map_err(ChangeError::Refused)? {
                 return Ok(());
             }
             if let Ok(Err(_)) = timeout(POLL, metrics.changed()).await {
@@ -205,12 +166,9 @@ async fn end_leadership(raft: MajorityRaft, links: Links, term: u64, to: DiskId)
 
 /// Whether the member's process answers a request.
 async fn answers(raft: &MajorityRaft, links: &Links, disk: DiskId, bound: Duration) -> bool {
-    let Some(channel) = channel(raft, links, disk) else { return false };
+    let channel = address(raft, disk).and_then(|address| links.peers.member(disk, &address.peer).ok());
+    let Some(channel) = channel else { return false };
     channel.clock(bound).await.is_ok()
-}
-
-fn channel(raft: &MajorityRaft, links: &Links, disk: DiskId) -> Option<PeerChannel> {
-    links.peers.member(disk, &address(raft, disk)?.peer).ok()
 }
 
 fn address(raft: &MajorityRaft, disk: DiskId) -> Option<Address> {

@@ -4,8 +4,8 @@
 //! The group runs on its own single-threaded runtime, shared only with the server for peers, so heartbeats never wait
 //! for clients or for the module.
 //!
-//! What this adapter adds to openraft: a voter is identified by its disk, and a replaced disk first joins as a learner
-//! ([`membership`]); votes are stored by the node, and entries in our log ([`log_store`]); pre-votes are enabled and
+//! What this adapter adds to openraft: a voter is identified by its disk, and the [steward](crate::steward) decides who
+//! is one ([`membership`]); votes are stored by the node, and entries in our log ([`log_store`]); pre-votes are enabled and
 //! answered by the peers ([`network`]); the machine applies entries independently, so that the group never waits for it
 //! ([`state_machine`]); reads are confirmed only by answers to later requests ([`confirming`]); elections wait for slow
 //! disks ([`elections`]), and heartbeats don't ([`answering`]); leadership is only transferred to a node that can take
@@ -73,6 +73,7 @@ use tokio::{
     sync::{RwLock, watch},
 };
 
+pub(crate) use self::membership::MembersVersion;
 use self::{
     confirming::Confirmations,
     elections::Elections,
@@ -85,12 +86,13 @@ use self::{
     timing::Limits,
     types::{Address, RaftRequest, TypeConfig, members, position},
 };
-pub use self::{membership::MEMBERS_MAX, reserving::ReservedLog, timing::RaftTiming};
+pub use self::{reserving::ReservedLog, timing::RaftTiming};
 use crate::{
     ApplySink, ChangeError, CommittedEntry, GroupView, Images, Member, PeerMessageError, PromiseStore, ProposalOutcome,
     ReplicaRole, ReplicationProgress, Strategy, UnreadableEntry,
     applying::{AppliedProgress, ApplyFeeder},
     refused,
+    steward::StewardHandle,
     transport::{Arrivals, Envelope, Peers},
 };
 
@@ -144,8 +146,7 @@ pub struct Majority {
     /// The members as the leader has reported them. A new disk needs them, because its log doesn't contain the
     /// membership yet.
     introduced: Mutex<Vec<Member>>,
-    /// The disks whose machines can't answer clients ([`Strategy::set_unfit_primaries`]).
-    unable: Mutex<BTreeSet<DiskId>>,
+    steward: StewardHandle,
 }
 
 impl Majority {
@@ -207,16 +208,9 @@ impl Majority {
         self.runtime.spawn(asked).await.ok()?.into_iter().max().flatten()
     }
 
-    /// Removes another voter from the group by a committed change. This replica must be the leader.
-    pub(super) async fn remove_voter(&self, disk: DiskId) -> Result<(), ChangeError> {
-        let patience = self.links.limits.election_max();
-        membership::remove(self.raft.clone(), self.links.followers.clone(), self.disk, disk, patience).await
-    }
-
-    /// Whether this disk's machine can't answer clients, although another disk's machine can. A transfer to such a disk
-    /// waits. Always false in the configuration group of a chain.
-    pub fn is_unable(&self, disk: DiskId) -> bool {
-        self.unable.lock().unwrap_or_else(PoisonError::into_inner).contains(&disk)
+    /// Returns this node's steward, which decides about planned changes in both modes.
+    pub const fn steward(&self) -> &StewardHandle {
+        &self.steward
     }
 }
 
@@ -281,7 +275,6 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
     };
     let raft = Raft::new(disk, config, links.clone(), store, machine).await.map_err(io::Error::other)?;
     links.metrics.get_or_init(|| raft.server_metrics());
-    tokio::spawn(membership::finish_changes(raft.clone(), links.followers.clone()));
     tokio::spawn(links.followers.clone().beat(raft.clone()));
     if !is_planted("hasty-elections") {
         tokio::spawn(elections.run(disk, raft.clone(), limits.clone()));
@@ -302,7 +295,7 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
             view.publish(&publish);
         }
     });
-    let unable = Mutex::default();
+    let steward = StewardHandle::new(links.peers.clone(), envelope, Handle::current());
     Ok(Majority {
         disk,
         log,
@@ -317,7 +310,7 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
         runtime: Handle::current(),
         reserved_log: ReservedLog::default(),
         introduced: Mutex::default(),
-        unable,
+        steward,
     })
 }
 
@@ -476,19 +469,6 @@ impl Strategy for Majority {
         .boxed()
     }
 
-    fn remove(&self, disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
-        async move {
-            if !self.raft.is_leader() {
-                return Err(ChangeError::NotPrimary);
-            }
-            if disk == self.disk {
-                return Err(ChangeError::Refused("it is the primary; hand that over first".to_owned()));
-            }
-            self.remove_voter(disk).await
-        }
-        .boxed()
-    }
-
     fn on_messages(
         &self,
         _: DiskId,
@@ -533,6 +513,5 @@ impl Strategy for Majority {
 
     fn set_unfit_primaries(&self, disks: BTreeSet<DiskId>) {
         self.links.elections.set_unfit(disks.contains(&self.disk));
-        *self.unable.lock().unwrap_or_else(PoisonError::into_inner) = disks;
     }
 }

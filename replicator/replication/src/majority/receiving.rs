@@ -19,24 +19,20 @@ use openraft::{
 use replicator_types::{Position, codec};
 
 use super::{
-    Majority, answering, encoding, membership,
+    Majority, answering, encoding,
     state_machine::snapshot_meta,
     types::{self, RaftRequest, TypeConfig, Vote, members},
 };
 use crate::{
     Member, PeerMessageError,
-    transport::{AppendSender, Frame, Join, JoinAnswer},
+    steward::StewardHandle,
+    transport::{AppendSender, Frame},
 };
 
 /// How often to check whether a full disk has space again.
 const ROOM_PERIOD: Duration = Duration::from_millis(50);
 
 impl Majority {
-    /// Handles the request of a new disk to join.
-    pub fn join(&self, join: Join) -> BoxFuture<'_, JoinAnswer> {
-        membership::join(&self.raft, &self.links, self.disk, join).boxed()
-    }
-
     /// Handles the replication stream from the primary. Returns the stream of answers.
     pub fn on_append(
         &self,
@@ -78,6 +74,9 @@ impl Majority {
     /// Answers another replica's request ([`PeerChannel::strategy`](crate::transport::PeerChannel::strategy)).
     pub fn on_question(&self, question: Bytes) -> BoxFuture<'_, Result<Frame, PeerMessageError>> {
         async move {
+            if StewardHandle::is_question(&question) {
+                return self.steward.on_question(&question).await;
+            }
             Ok(match codec::decode(&question)? {
                 RaftRequest::PreVote(candidacy) => {
                     let request = candidacy.into_request(self.raft.server_metrics().borrow_watched().vote);
@@ -87,7 +86,7 @@ impl Majority {
                     // This replica leaves elections to others while its machine can't answer clients. But this
                     // candidate lacks entries that this replica has, so it may get no majority. Then this replica must
                     // become a candidate too.
-                    if request.last_log_id < answer.last_log_id && self.is_unable(self.disk) {
+                    if request.last_log_id < answer.last_log_id && self.links.elections.is_unfit() {
                         self.raft.trigger().elect(true).await.map_err(stopped)?;
                     }
                     Frame::new(answer)

@@ -16,7 +16,7 @@ use super::{
     JoinAnswer, Lane, LogEntries, ModuleStatus, Payload, PeerChannel, PeerRequest, PreparationStatus, TransportError,
     channel::Call, decode,
 };
-use crate::Placement;
+use crate::{Member, Placement};
 
 /// How long a peer may take to read the next part of an image or a module. Counts from the last byte that arrived.
 const PART_MAX: Duration = Duration::from_secs(10);
@@ -73,6 +73,15 @@ impl PeerChannel {
             placement => PeerRequest::PlacedJoin(join.clone(), placement),
         };
         self.ask(question, bound).await
+    }
+
+    /// Asks for the present members of the cluster with this `history`. None if the peer is out of touch with a primary.
+    pub async fn members(
+        &self,
+        history: (ClusterId, Lineage),
+        bound: Duration,
+    ) -> Result<Option<Vec<Member>>, TransportError> {
+        self.ask(PeerRequest::Members(history), bound).await
     }
 
     /// Asks the primary to transfer its role to this node. The inner error is the primary's reason for a refusal.

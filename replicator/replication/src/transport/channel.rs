@@ -129,11 +129,6 @@ impl PeerChannel {
         *self.0.lanes.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
     }
 
-    /// Whether a probe has gone unanswered in the last `time`. A peer whose process has ended refuses probes instead.
-    pub(crate) fn had_outage_within(&self, time: Duration) -> bool {
-        self.0.route.last_outage().is_some_and(|at| at.elapsed() < time)
-    }
-
     pub(super) fn reaches_wrong_node(&self) -> bool {
         self.0.wrong_node.load(Relaxed)
     }

@@ -3,12 +3,13 @@
 use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
+pub use replicator_steward::Join;
 use replicator_storage::{ImagePiece, LogRecord};
 use replicator_types::{ClusterId, Digest, DiskId, Incarnation, Lineage, LogIndex, ModuleHash, Position, codec};
 use serde::{Deserialize, Serialize};
 
 use super::Payload;
-use crate::{Member, Placement};
+use crate::Placement;
 
 /// A request from one node to another. New variants come last (see [`PROTOCOL_VERSION`](super::PROTOCOL_VERSION)).
 ///
@@ -111,13 +112,16 @@ pub enum PeerRequest {
     ProposeInOrder(Envelope, BatchOrder, Vec<Payload>),
     /// A [`Self::Join`] with another placement than the ordinary one, from [`Placement::LEVEL`] on.
     PlacedJoin(Join, Placement),
-    /// Asks the primary to transfer its role to the sender, a preferred node, from [`Placement::LEVEL`] on. Answered by
-    /// `Ok(())` when the transfer has begun, or by the reason for a refusal, as text.
+    /// Asks the primary to transfer its role to the sender, a preferred node. Only sent if one of the two runs release
+    /// 0.6. Answered by `Ok(())` when the transfer has begun, or by the reason for a refusal, as text.
     ClaimPrimary {
         envelope: Envelope,
         /// How long the sender's disk takes to make a write durable.
         flush_latency: Duration,
     },
+    /// Asks for the present members. Sent by a starting node that misses the voters it remembers. Answered by a list of
+    /// [`Member`](crate::Member)s, or by None if the receiver is out of touch. Releases up to 0.6 refuse it.
+    Members((ClusterId, Lineage)),
 }
 
 /// The place of a forwarded batch among those of its sender's incarnation.
@@ -194,37 +198,6 @@ pub struct HelloAnswer {
     pub disk_full: bool,
 }
 
-/// A disk's request to be a member with its current details. A new disk first becomes a learner, and then replaces the
-/// old disk of the same node. A disk that has moved gets its new addresses.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Join {
-    pub node: String,
-    pub disk: DiskId,
-    /// The address for clients in the node's configuration. Empty if other nodes can't use it, such as 0.0.0.0.
-    pub client_address: String,
-    /// The address for peers in the node's configuration. Empty if other nodes can't use it.
-    pub peer_address: String,
-    pub witness: bool,
-    /// Whether the node is configured for chain mode.
-    pub chain: bool,
-    /// Whether an operator wants to add the node although no member has had its name.
-    pub invited: bool,
-    /// Sent beside the released fields, in [`PeerRequest::PlacedJoin`].
-    #[serde(skip)]
-    pub placement: Placement,
-}
-
-impl Join {
-    /// Whether this disk, known as `member`, reports new addresses or another placement.
-    #[must_use]
-    pub fn differs_from(&self, member: &Member) -> bool {
-        let moved = |now: &str, before: &str| !now.is_empty() && now != before;
-        moved(&self.client_address, &member.client_address)
-            || moved(&self.peer_address, &member.peer_address)
-            || self.placement != member.placement
-    }
-}
-
 /// The progress of a join.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct JoinAnswer {
@@ -236,6 +209,11 @@ pub struct JoinAnswer {
     pub accepted: bool,
     /// Why the disk was refused, or which step of the join is in progress.
     pub detail: String,
+}
+
+impl JoinAnswer {
+    /// The `detail` of a member that doesn't decide about joins.
+    pub const NOT_PRIMARY: &str = "not the primary";
 }
 
 /// The primary's answer to forwarded entries.

@@ -45,8 +45,6 @@ struct Measured {
     samples: VecDeque<Duration>,
     /// Whether the last probe was answered.
     answers: bool,
-    /// When a probe last went unanswered.
-    last_outage: Option<Instant>,
 }
 
 impl Measured {
@@ -114,13 +112,8 @@ impl Route {
     /// Records that a probe went unanswered.
     pub(super) fn record_outage(&self) {
         self.measured().answers = false;
-        self.measured().last_outage = Some(Instant::now());
         self.outages
             .send_modify(|outages| *outages = Outages { count: outages.count + 1, began: Some(Instant::now()) });
-    }
-
-    pub(super) fn last_outage(&self) -> Option<Instant> {
-        self.measured().last_outage
     }
 
     fn end_outage(&self) {

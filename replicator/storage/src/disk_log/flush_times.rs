@@ -22,6 +22,8 @@ pub struct FlushLatency {
     /// What a flush takes at the moment: the median of the last eight, or the age of the flush in flight if that is
     /// greater.
     pub recent: Duration,
+    /// What the completed flushes took: the median of the last eight, or the last one if that is greater.
+    pub completed: Duration,
 }
 
 /// How long the flushes of one log have taken since the node started, for metrics and for finding slow disks.
@@ -78,7 +80,8 @@ impl FlushTimes {
     pub(crate) fn latency(&self) -> FlushLatency {
         let times = self.lock();
         let in_flight = times.begun.map_or(Duration::ZERO, |begun| begun.elapsed());
-        FlushLatency { all: times.all, recent: times.median().max(in_flight) }
+        let (median, last) = (times.median(), times.recent.back().copied().unwrap_or_default());
+        FlushLatency { all: times.all, recent: median.max(in_flight), completed: median.max(last) }
     }
 }
 
@@ -106,5 +109,6 @@ mod tests {
         assert_eq!(times.latency().all.counts.iter().sum::<u64>(), 0);
         times.lock().begun = Instant::now().checked_sub(Duration::from_secs(5));
         assert!(times.latency().recent >= Duration::from_secs(5));
+        assert_eq!(times.latency().completed, Duration::ZERO);
     }
 }

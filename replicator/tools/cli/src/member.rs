@@ -1,23 +1,23 @@
 //! `replicator member`: lists, adds, promotes, removes and replaces members.
 
-mod patience;
+mod asking;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use replicator_client::Client;
 use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
-use replicator_replication::SLOW_LATENCY;
 use serde_json::json;
-use tonic::Code;
+use tonic::{Code, Status};
 
-use self::patience::Patience;
+use self::asking::{Asker, POLL, WAIT_MAX, participants, request, serves};
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
     init::new_member,
+    module::nodes::Admin,
     output,
-    status::{NodeSurvey, answers, describe_mixed_clusters, not_ready, survey},
+    status::{find_nodes, not_ready, warn_if_old},
 };
 
 #[derive(Debug, Subcommand)]
@@ -69,8 +69,8 @@ pub(super) async fn run(command: MemberCommand) -> Result<(), Failure> {
             cluster.print(json, || format!("{node} is out of the {left}; its node may be stopped"))
         }
         MemberCommand::Replace { node, by } => {
-            let (client, nodes) = by.cluster.survey().await?;
-            let members = &newest(&nodes)?.1.members;
+            let (client, nodes) = by.cluster.find_nodes(None).await?;
+            let members = &participants(&nodes)?[0].1.members;
             check_exchange(members, &node, &newcomer(&client, &by.address).await?)?;
             let added = add(&by).await?;
             let (name, work) = (added.node_id.as_str(), describe_work(&added));
@@ -113,26 +113,10 @@ fn check_exchange(members: &[pb::Member], old: &str, new: &StatusResponse) -> Re
     }
 }
 
-/// Returns the nodes that can change the membership. A removed node, or one that is joining again, can't.
-fn participants(nodes: &[NodeSurvey]) -> impl Iterator<Item = (&str, &StatusResponse)> {
-    use NodeState::{Candidate, Follower, Primary, Quarantined, Witness};
-    answers(nodes)
-        .filter(|(_, status)| matches!(status.state(), Primary | Follower | Witness | Candidate | Quarantined))
-}
-
-/// Returns the node with the latest membership: one of the latest epoch, and if possible the primary. Fails if the
-/// nodes belong to several clusters, because it is unclear which one to change.
-fn newest(nodes: &[NodeSurvey]) -> anyhow::Result<(&str, &StatusResponse)> {
-    if let Some(mixture) = describe_mixed_clusters(nodes) {
-        bail!(mixture);
-    }
-    let newest = participants(nodes).max_by_key(|(_, status)| (status.epoch, status.state() == NodeState::Primary));
-    newest.context("none of the endpoints leads to a node that takes part; `replicator status` tells more")
-}
-
 async fn list(cluster: &ClusterArgs) -> Result<(), Failure> {
-    let (_, nodes) = cluster.survey().await?;
-    let (_, status) = newest(&nodes)?;
+    let (_, nodes) = cluster.find_nodes(None).await?;
+    let (_, status) = participants(&nodes)?[0];
+    warn_if_old(status, cluster.format());
     cluster.print(json!({ "members": status.members }), || {
         let mut table = output::table(&["node", "part", "clients", "peers", "disk"]);
         for member in &status.members {
@@ -156,21 +140,21 @@ async fn newcomer(client: &Client, address: &str) -> anyhow::Result<StatusRespon
 
 /// Adds a node. Returns it once it is ready, so that the node that it replaces may be removed.
 async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<pb::Member> {
-    let (client, began) = (cluster.client()?, Instant::now());
-    let mut patience = Patience::default();
-    let new = newcomer(&client, address).await?;
+    let (asker, began) = (Asker::new(cluster, *timeout)?, Instant::now());
+    let client = &asker.client;
+    let new = newcomer(client, address).await?;
     let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
     let member = new_member(new, address);
     loop {
-        let nodes = survey(&client, &client.endpoints()).await;
-        let (endpoint, status) = newest(&nodes)?;
+        let nodes = find_nodes(client, None).await;
+        let (_, status) = participants(&nodes)?[0];
         if !cluster_id.is_empty() && cluster_id != status.cluster_id {
             let theirs = output::hex(&cluster_id);
             bail!("{name} at {address} belongs to cluster {theirs}; only a node without a cluster can join");
         }
         let known = status.members.iter().find(|known| known.disk_id == member.disk_id);
         if let Some(known) = known.filter(|known| known.voter || known.never_votes)
-            && let Ok(new) = newcomer(&client, address).await
+            && let Ok(new) = newcomer(client, address).await
         {
             match not_ready(&new) {
                 None => return Ok(known.clone()),
@@ -182,14 +166,8 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
             }
         }
         if known.is_none() {
-            let asked = client.admin(endpoint).await?.add_node(pb::AddNodeRequest { node: Some(member.clone()) }).await;
-            if let Err(status) = asked
-                && (status.code() != Code::FailedPrecondition
-                    || began.elapsed() > *timeout
-                    || patience.is_over(&nodes, status.message(), Instant::now()))
-            {
-                return Err(status.into());
-            }
+            let addition = pb::AddNodeRequest { node: Some(member.clone()) };
+            asker.ask(None, async |mut admin, _| admin.add_node(request(addition.clone())).await).await?;
         }
         if began.elapsed() > *timeout {
             let (secs, how) = (timeout.as_secs(), if known.is_some() { "caught up" } else { "become a member" });
@@ -200,166 +178,88 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
 }
 
 async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
-    let (client, mut patience) = (cluster.client()?, Patience::default());
-    loop {
-        let nodes = survey(&client, &client.endpoints()).await;
-        let (endpoint, status) = newest(&nodes)?;
-        let tell = |text: String| cluster.print(json!({ "promoted_node_id": node }), || text);
-        if status.members.iter().any(|member| member.node_id == node && member.voter) {
-            return tell(format!("{node} votes already"));
+    let mut had_vote = None;
+    let promote = async |mut admin: Admin, statuses: &[&StatusResponse]| {
+        if *had_vote.get_or_insert_with(|| statuses[0].members.iter().any(|it| it.node_id == node && it.voter)) {
+            return Ok(format!("{node} votes already"));
         }
-        let refused = if status.state() == NodeState::Primary {
-            let request = pb::PromoteNodeRequest { node_id: node.clone() };
-            match client.admin(endpoint).await?.promote_node(request).await {
-                Ok(_) => return tell(format!("{node} votes; take `votes = false` out of its configuration")),
-                Err(status) if status.code() == Code::FailedPrecondition => status.message().to_owned(),
-                Err(status) => return Err(status.into()),
-            }
-        } else {
-            no_primary(&nodes)
-        };
-        if patience.is_over(&nodes, &refused, Instant::now()) {
-            return Err(anyhow!("{node} can't be promoted: {refused}").into());
-        }
-        tokio::time::sleep(POLL).await;
-    }
+        admin.promote_node(request(pb::PromoteNodeRequest { node_id: node.clone() })).await?;
+        Ok(format!("{node} votes; take `votes = false` out of its configuration"))
+    };
+    let told = Asker::new(&cluster, WAIT_MAX)?.ask(None, promote).await;
+    let told = told.map_err(|error| explain_refusal(error, &format!("{node} can't be promoted")))?;
+    cluster.print(json!({ "promoted_node_id": node }), || told)
 }
 
-/// Explains why there is no primary, and what to do, in the words of a replica that refuses new requests for that
-/// reason.
-fn no_primary(nodes: &[NodeSurvey]) -> String {
-    let mut replicas =
-        answers(nodes).map(|(_, status)| status).filter(|status| !status.witness && !status.excluded).peekable();
-    if replicas.peek().is_none() {
-        return "no replica answers; is the cluster running, and are these client addresses?".to_owned();
+/// Turns the cluster's refusal into a sentence that begins with `what`. Other errors stay as they are.
+fn explain_refusal(error: anyhow::Error, what: &str) -> anyhow::Error {
+    match error.downcast_ref::<Status>() {
+        Some(status) if status.code() == Code::FailedPrecondition => anyhow::anyhow!("{what}: {}", status.message()),
+        _ => error,
     }
-    let refusing = replicas.find(|status| !status.refusal.is_empty());
-    // Prefer `detail`, because it also names the nodes that don't answer.
-    let why = refusing.map(|status| if status.detail.is_empty() { &status.refusal } else { &status.detail }.clone());
-    why.unwrap_or_else(|| "no primary is known now; `replicator status` tells why".to_owned())
 }
 
 /// Removes a node. Returns what it was removed from: the cluster or the chain.
 async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static str> {
-    let (client, mut patience) = (cluster.client()?, Patience::default());
-    let mut was_asked = false;
-    loop {
-        let nodes = survey(&client, &client.endpoints()).await;
-        let (_, known) = newest(&nodes)?;
-        let chain = known.mode == "chain";
-        // If two changes of the members overlap, the later one can complete a removal that was reported as refused.
-        if was_asked && known.members.iter().all(|member| member.node_id != node) {
-            return Ok(if chain { "chain" } else { "cluster" });
+    let mut was_member = false;
+    let remove = async |mut admin: Admin, statuses: &[&StatusResponse]| {
+        let left = if statuses[0].mode == "chain" { "chain" } else { "cluster" };
+        let is_member = statuses[0].members.iter().any(|member| member.node_id == node);
+        if was_member && !is_member {
+            return Ok(left); // An earlier attempt, whose answer was lost, has removed the node.
         }
-        // In a chain any node can forward the request. Use the node to remove only if no other one answers.
-        let asked = participants(&nodes).filter(|(_, status)| chain || status.state() == NodeState::Primary);
-        // A removed witness keeps its epoch, and may not know of its removal. A node that is cut off has no round trips.
-        let is_member = |status: &StatusResponse| known.members.iter().any(|member| member.disk_id == status.disk_id);
-        let asked = asked.max_by_key(|(_, status)| {
-            (is_member(status), status.node_id != node, status.epoch, status.round_trips.len())
-        });
-        let refused = match asked {
-            None => no_primary(&nodes),
-            Some((endpoint, primary)) if !chain && primary.node_id == node && primary.members.len() > 1 => {
-                match successor(primary, &nodes) {
-                    Err(why) => why,
-                    Ok(next) => {
-                        let request = pb::TransferPrimaryRequest { node_id: next.to_owned() };
-                        match client.admin(endpoint).await?.transfer_primary(request).await {
-                            Ok(_) => continue,
-                            Err(status) => status.message().to_owned(),
-                        }
-                    }
-                }
+        was_member = is_member;
+        match admin.remove_node(request(pb::RemoveNodeRequest { node_id: node.to_owned() })).await {
+            Err(status) if status.code() == Code::InvalidArgument && was_member => Ok(left),
+            Err(status) if status.message().starts_with("it is the primary;") => {
+                Err(depose(admin, node, statuses).await)
             }
-            Some((endpoint, _)) => {
-                let request = pb::RemoveNodeRequest { node_id: node.to_owned() };
-                match client.admin(endpoint).await?.remove_node(request).await {
-                    Ok(_) => return Ok(if chain { "chain" } else { "cluster" }),
-                    Err(status) if status.code() == Code::FailedPrecondition => {
-                        was_asked = true;
-                        status.message().to_owned()
-                    }
-                    Err(status) => return Err(status.into()),
-                }
-            }
-        };
-        if patience.is_over(&nodes, &refused, Instant::now()) {
-            bail!("{node} can't be removed: {refused}");
+            answer => answer.map(|_| left),
         }
-        tokio::time::sleep(POLL).await;
-    }
+    };
+    // The record of the removal would leave the cluster with the node that has it.
+    let left = Asker::new(cluster, WAIT_MAX)?.ask(Some(node), remove).await;
+    left.map_err(|error| explain_refusal(error, &format!("{node} can't be removed")))
 }
 
-/// Chooses the next primary among the other started voters: preferably one that can answer clients, then one whose
-/// disk isn't much slower than the primary's, then a preferred one, then the one with the longest log.
-fn successor<'a>(primary: &'a StatusResponse, nodes: &[NodeSurvey]) -> Result<&'a str, String> {
-    let (mut next, mut unready) = (None, Vec::new());
-    for member in primary.members.iter().filter(|member| member.voter && member.disk_id != primary.disk_id) {
-        let status = answers(nodes).map(|(_, status)| status).find(|status| status.disk_id == member.disk_id);
-        match status {
-            None => unready.push(format!("{} (unreachable)", member.node_id)),
-            Some(status) if status.starting => unready.push(format!("{} (starting)", member.node_id)),
-            Some(status) => {
-                let is_slow = status.flush_us >= (2 * primary.flush_us).max(SLOW_LATENCY.as_micros() as u64);
-                let rank = (not_ready(status).is_none(), !is_slow, member.prefer_primary);
-                next = next.max(Some((rank, member.matched_log_index, member.node_id.as_str())));
-            }
-        }
-    }
-    match next {
-        Some((_, _, next)) => Ok(next),
-        None if unready.is_empty() => Err("no other node votes".to_owned()),
-        None => Err(format!("no other node can be the primary now: {}", unready.join(", "))),
+/// Moves the role away from a `primary` of release 0.6 or before, which doesn't do that by itself for its removal.
+/// Returns the answer to the removal.
+async fn depose(mut admin: Admin, primary: &str, statuses: &[&StatusResponse]) -> Status {
+    let votes = |name: &str| statuses[0].members.iter().any(|member| member.node_id == name && member.voter);
+    let Some(next) = statuses.iter().find(|it| serves(it) && it.node_id != primary && votes(&it.node_id)) else {
+        return Status::failed_precondition("no other node can be the primary now");
+    };
+    match admin.transfer_primary(pb::TransferPrimaryRequest { node_id: next.node_id.clone() }).await {
+        Ok(_) => Status::failed_precondition("this node isn't the primary any more"),
+        Err(status) => status,
     }
 }
-
-/// The interval between status requests.
-const POLL: Duration = Duration::from_millis(100);
 
 async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
-    let (client, mut patience) = (cluster.client()?, Patience::default());
-    let leads = |status: &StatusResponse| match status.state() {
-        NodeState::Primary => true,
-        NodeState::Quarantined => status.primary_node_id == status.node_id,
-        _ => false,
+    let (mut from, mut members) = (String::new(), Vec::new());
+    let transfer = async |mut admin: Admin, statuses: &[&StatusResponse]| {
+        if from.is_empty() {
+            from.clone_from(&statuses[0].primary_node_id);
+        }
+        members.clone_from(&statuses[0].members);
+        admin.transfer_primary(request(pb::TransferPrimaryRequest { node_id: node.clone() })).await
     };
-    let never_votes = |member: &pb::Member| member.node_id == node && member.never_votes;
-    loop {
-        let nodes = survey(&client, &client.endpoints()).await;
-        if let Some(mixture) = describe_mixed_clusters(&nodes) {
-            return Err(anyhow!(mixture).into());
-        }
-        let late = patience.is_over(&nodes, "", Instant::now());
-        if let Some((endpoint, primary)) = answers(&nodes).find(|(_, status)| leads(status)) {
-            let from = &primary.node_id;
-            let tell =
-                |to: &str, told: String| cluster.print(json!({ "from_node_id": from, "to_node_id": to }), || told);
-            if *from == node {
-                return tell(&node, format!("{node} is the primary already"));
-            }
-            let request = pb::TransferPrimaryRequest { node_id: node.clone() };
-            match client.admin(endpoint).await?.transfer_primary(request).await {
-                // The node has lost the primary role since it reported its status.
-                Err(status) if status.code() == Code::FailedPrecondition && !late => {}
-                Err(status) if status.code() == Code::InvalidArgument && primary.members.iter().any(never_votes) => {
-                    let hint = format!("{}. `replicator member promote {node}` gives {node} a vote", status.message());
-                    return Err(anyhow::Error::from(status).context(hint).into());
-                }
-                Err(status) => return Err(status.into()),
-                Ok(moved) => {
-                    let to = moved.into_inner().primary_node_id;
-                    if let Some(warning) = warn_of_return(&primary.members, &to) {
-                        output::print_remark(cluster.format(), &warning);
-                    }
-                    return tell(&to, format!("{from} → {to}"));
-                }
-            }
-        } else if late || answers(&nodes).count() == 0 {
-            return Err(anyhow!(no_primary(&nodes)).into());
-        }
-        tokio::time::sleep(POLL).await;
+    if let Err(error) = Asker::new(&cluster, WAIT_MAX)?.ask(None, transfer).await {
+        let never_votes = members.iter().any(|member| member.node_id == node && member.never_votes);
+        let invalid =
+            error.downcast_ref::<Status>().filter(|status| status.code() == Code::InvalidArgument && never_votes);
+        let hint = invalid
+            .map(|status| format!("{}. `replicator member promote {node}` gives {node} a vote", status.message()));
+        return Err(hint.into_iter().fold(error, anyhow::Error::context).into());
     }
+    if let Some(warning) = warn_of_return(&members, &node).filter(|_| from != node) {
+        output::print_remark(cluster.format(), &warning);
+    }
+    cluster.print(json!({ "from_node_id": from, "to_node_id": node }), || match from.as_str() {
+        "" => format!("{node} is the primary"),
+        _ if from == node => format!("{node} is the primary already"),
+        _ => format!("{from} → {node}"),
+    })
 }
 
 /// Warns that a preferred node will take the role from the new `primary`. None if no node will.
@@ -373,60 +273,6 @@ fn warn_of_return(members: &[pb::Member], primary: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn next_primary_must_be_able_to_serve_clients() {
-        let member = |disk_id: u64, matched_log_index| pb::Member {
-            node_id: format!("n{disk_id}"),
-            disk_id,
-            matched_log_index,
-            voter: disk_id != 5,
-            ..pb::Member::default()
-        };
-        let members = vec![member(1, 9), member(2, 9), member(3, 8), member(4, 7), member(5, 9)];
-        let primary = StatusResponse { disk_id: 1, members, ..StatusResponse::default() };
-        let next = |starting: &[u64], dead: &[u64], halted: &[u64]| {
-            let node = |disk_id: u64| {
-                let status = StatusResponse {
-                    disk_id,
-                    state: if halted.contains(&disk_id) { NodeState::Halted } else { NodeState::Follower }.into(),
-                    starting: starting.contains(&disk_id),
-                    primary_node_id: "n1".into(),
-                    ..StatusResponse::default()
-                };
-                let dead = dead.contains(&disk_id);
-                NodeSurvey { endpoint: String::new(), status: if dead { Err("dead".into()) } else { Ok(status) } }
-            };
-            successor(&primary, &(1..=5).map(node).collect::<Vec<_>>()).map(str::to_owned)
-        };
-        assert_eq!(next(&[], &[], &[]).as_deref(), Ok("n2"));
-        assert_eq!(next(&[2], &[], &[]).as_deref(), Ok("n3"));
-        assert_eq!(next(&[3], &[2], &[]).as_deref(), Ok("n4"));
-        assert_eq!(next(&[], &[], &[2]).as_deref(), Ok("n3"));
-        // If no voter can answer clients, any of them may become the primary.
-        assert_eq!(next(&[], &[], &[2, 3, 4]).as_deref(), Ok("n2"));
-        let told = "no other node can be the primary now: n2 (unreachable), n3 (starting), n4 (starting)";
-        assert_eq!(next(&[3, 4], &[2], &[]), Err(told.to_owned()));
-    }
-
-    #[test]
-    fn preferred_node_is_the_successor_unless_its_disk_is_slow() {
-        let member = |disk_id| pb::Member {
-            node_id: format!("n{disk_id}"),
-            disk_id,
-            voter: true,
-            prefer_primary: disk_id == 2,
-            ..pb::Member::default()
-        };
-        let primary = StatusResponse { disk_id: 1, members: [1, 2, 3].map(member).into(), ..StatusResponse::default() };
-        for (flush_us, expected) in [(50_000, "n2"), (1_200_000, "n3")] {
-            let nodes = [(2, flush_us), (3, 0)].map(|(disk_id, flush_us)| NodeSurvey {
-                endpoint: String::new(),
-                status: Ok(StatusResponse { disk_id, flush_us, ..StatusResponse::default() }),
-            });
-            assert_eq!(successor(&primary, &nodes), Ok(expected));
-        }
-    }
 
     #[test]
     fn replacement_keeps_the_number_of_voters() {

@@ -19,6 +19,7 @@ mod placement;
 mod provider;
 mod scenario;
 mod shortage;
+mod sickness;
 mod subscriber;
 mod threads;
 mod timing;

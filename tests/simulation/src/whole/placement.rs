@@ -100,7 +100,7 @@ pub(super) fn role_returns_to_a_preferred_node(stage: &mut Stage) {
     let first = primary_after(stage, 20);
     assert!(preferred.contains(&first), "the primary is {}", name(first));
     let changes = stage.call(async move |client| {
-        Ok(client.admin(&client_address(first)).await?.list_changes(pb::ListChangesRequest {}).await?.into_inner())
+        Ok(client.admin(&client_address(ordinary)).await?.list_changes(pb::ListChangesRequest {}).await?.into_inner())
     });
     assert!(format!("{changes:?}").contains("prefer_primary"), "{changes:?}");
 }

@@ -25,6 +25,7 @@ use super::{
     operator::{self, Result},
     overload,
     placement::{self, status},
+    sickness,
 };
 use crate::{events::fail, network, node::name, run::World as _, system::lock, ways};
 
@@ -32,7 +33,7 @@ use crate::{events::fail, network, node::name, run::World as _, system::lock, wa
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 22] = [
+pub(super) const CLAIMS: [(&str, Claim); 25] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
@@ -41,6 +42,7 @@ pub(super) const CLAIMS: [(&str, Claim); 22] = [
     ("cut-coordinator", coordinator_that_reaches_no_member_is_replaced),
     ("cut-witnesses", chain_keeps_its_copies_although_no_witness_reaches_them),
     ("undone-addition", disk_joins_again_after_its_addition_was_undone),
+    ("last-copy", new_disk_does_not_replace_the_last_copy),
     ("removed-learner", placement::removed_learner_does_not_return),
     ("idle-session", only_idle_sessions_expire),
     ("downtime", downtime_expires_no_session),
@@ -52,6 +54,8 @@ pub(super) const CLAIMS: [(&str, Claim); 22] = [
     ("slow-handover", distance::primary_leaves_despite_distance_and_slow_disks),
     ("lagging-successor", distance::transfer_waits_for_a_lagging_successor),
     ("slow-disks", distance::no_work_piles_up_at_slow_disks),
+    ("stuck-follower", sickness::no_change_depends_on_a_stuck_follower),
+    ("slow-follower", sickness::stopping_primary_chooses_the_fast_disk),
     ("no-vote", placement::replica_without_a_vote_serves_and_delays_nothing),
     ("preferred", placement::role_returns_to_a_preferred_node),
     ("flapping", placement::preference_does_not_make_the_role_flap),
@@ -192,6 +196,23 @@ fn disk_joins_again_after_its_addition_was_undone(stage: &mut Stage) {
     assert_eq!(votes(stage, coordinator), None, "the addition is undone");
     stage.wait_ready();
     assert_eq!(votes(stage, coordinator), Some(true), "the new disk is a voter");
+}
+
+/// For a chain with two witnesses. Its last member returns with a blank disk, while a majority of the voters runs.
+fn new_disk_does_not_replace_the_last_copy(stage: &mut Stage) {
+    let old = status(stage, 0).disk_id;
+    for host in [2, 1] {
+        stage.cluster.crash(host, 10 * STEP_MAX, false);
+        stage.cluster.run_for(Duration::from_secs(3));
+    }
+    assert_eq!(stage.chain().members.len(), 1, "the length of the chain");
+    stage.cluster.replace_disk(0);
+    [1, 2].into_iter().for_each(|host| stage.cluster.crash(host, Duration::from_secs(1), false));
+    stage.cluster.run_for(Duration::from_secs(15));
+    let disks = status(stage, 3).members.into_iter().filter(|member| member.node_id == name(0));
+    assert_eq!(disks.map(|member| member.disk_id).collect::<Vec<_>>(), [old], "the disks of n1");
+    let refusal = status(stage, 0).detail;
+    assert!(refusal.contains("the only complete copy"), "{refusal}");
 }
 
 fn only_idle_sessions_expire(stage: &mut Stage) {

@@ -78,6 +78,10 @@ impl Elections {
         self.pacer().set_unfit(is_unfit);
     }
 
+    pub(super) fn is_unfit(&self) -> bool {
+        self.pacer().is_unfit()
+    }
+
     /// Records that this replica has stored its vote, which took this long.
     pub(super) fn record_vote(&self, vote: &Vote, took: Duration) {
         self.pacer().record_vote(vote.leader_id.voted_for, took, Instant::now());

@@ -102,6 +102,10 @@ impl ElectionPacer {
         self.is_unfit = is_unfit;
     }
 
+    pub(super) const fn is_unfit(&self) -> bool {
+        self.is_unfit
+    }
+
     pub(super) fn record_vote(&mut self, candidate: DiskId, took: Duration, now: Instant) {
         self.votes_in_vain += 1;
         self.is_running = false;

@@ -1,0 +1,121 @@
+//! Connects this node with its steward, which decides about planned changes ([`replicator_replication::steward`]).
+//!
+//! The node tells the steward the condition of its state machine and disk, and records the changes that the steward makes
+//! by itself. In return it learns whether it keeps up with the others, which is part of being ready.
+
+use std::{sync::Arc, time::Duration};
+
+use replicator_replication::{
+    Placement,
+    steward::{self, Answer, Change, Condition, Host},
+};
+use replicator_storage::Log as _;
+use replicator_types::{LogIndex, is_planted};
+
+use crate::{
+    apply::ApplyHandle,
+    changes::Changes,
+    identity::{NodeIdentity, explain_low_level},
+    replica::RunningReplica,
+};
+
+/// The period in which a node's elections count as flapping.
+const FLAPPING_PERIOD: Duration = Duration::from_secs(60 * 60);
+/// Ends even a handover that makes progress, because service managers in `package/` kill the process after a minute.
+const STOP_MAX: Duration = Duration::from_secs(50);
+
+/// This node as its steward sees it.
+pub(crate) struct StewardHost {
+    pub(crate) identity: Arc<NodeIdentity>,
+    pub(crate) applier: ApplyHandle,
+    pub(crate) changes: Arc<Changes>,
+}
+
+impl StewardHost {
+    /// Starts the steward, and passes its verdict about this node on to the health check.
+    pub(crate) fn start(self, running: &RunningReplica) {
+        let (requests, mut standing) = (self.identity.requests.clone(), running.strategy.group().steward().standing());
+        steward::start(running.strategy.clone(), Arc::new(self));
+        tokio::spawn(async move {
+            while standing.changed().await.is_ok() {
+                let lag = standing.borrow_and_update().lag.filter(|_| !is_planted("ready-once-started"));
+                requests.set_lag(lag);
+            }
+        });
+    }
+}
+
+impl Host for StewardHost {
+    fn condition(&self) -> Condition {
+        let NodeIdentity { requests, logs, .. } = &*self.identity;
+        let (applied, goes_on) = {
+            let state = self.applier.state.borrow();
+            (state.index().unwrap_or_default(), state.halted.is_none() && state.awaited_module.is_none())
+        };
+        let has_started = requests.health().borrow().started;
+        Condition {
+            applied,
+            is_sound: goes_on && !self.applier.quarantine.is_silent(),
+            has_started,
+            has_room: logs.application.room().open,
+            flush: logs.flush_latency(),
+            completed_flush: logs.completed_flush_latency(),
+            recent_elections: self.changes.count_own_elections(FLAPPING_PERIOD),
+        }
+    }
+
+    fn durable(&self) -> LogIndex {
+        self.identity.logs.application.ends().durable.map_or(LogIndex(0), |at| at.index)
+    }
+
+    fn record(&self, cause: String, what: String) {
+        let changes = self.changes.clone();
+        tokio::spawn(async move { changes.record_automatic(cause, what).await });
+    }
+}
+
+/// Gives up this node's duties before its process ends, so that writes don't wait until the others miss it. If that
+/// fails, the others go on as after a crash.
+pub(crate) async fn stop(identity: &NodeIdentity, running: &RunningReplica) {
+    let (steward, was_primary) = (running.strategy.group().steward(), running.is_primary());
+    let give_up_duties = async {
+        loop {
+            match steward.ask_here(Change::Stop).await {
+                Answer::Waiting(why) => tracing::info!(why, "this node waits for a successor"),
+                Answer::Refused(why) | Answer::Unknown(why) => {
+                    return tracing::info!(why, "this node stops without a handover");
+                }
+                _ if was_primary && !running.is_primary() => {
+                    return tracing::info!("this node has handed the primary role over");
+                }
+                _ => return,
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = give_up_duties => {}
+        _ = identity.folder.failed() => {}
+        () = tokio::time::sleep(STOP_MAX) => tracing::warn!("this node stops before its handover has ended"),
+    }
+}
+
+/// Explains why this node doesn't have the placement in its configuration. None if it has, or soon will.
+pub(crate) fn explain_placement(identity: &NodeIdentity) -> Option<String> {
+    let running = identity.replica.running().ok()?;
+    let own = running.members().iter().find(|member| member.disk == identity.disk)?.clone();
+    let level = identity.requests.applied().borrow().level;
+    match identity.config.placement {
+        Placement::Ordinary => None,
+        Placement::NeverVotes => {
+            own.voter.then(|| "it has a vote, and keeps it: take `votes = false` out of its configuration".into())
+        }
+        Placement::Preferred if !own.is_preferred() && (1..Placement::LEVEL).contains(&level) => {
+            Some(explain_low_level("prefer_primary"))
+        }
+        Placement::Preferred => {
+            let why = running.strategy.group().steward().standing().borrow().passed_over.clone()?;
+            Some(format!("it is preferred, but doesn't become the primary while {why}"))
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The task that runs a node's steward: it shows it the situation, collects reports, and carries out its effects.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use replicator_steward::{Answer, Change, Effect, Event, Peer, Report, Situation, Steward, Tenure};
+use replicator_types::DiskId;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep},
+};
+
+use super::{CHANGE_MAX, Host, StewardHandle, to_answer};
+use crate::{Member, Strategy, majority::MembersVersion, transport::Envelope};
+
+/// The longest pause between two looks at the situation.
+const PERIOD: Duration = Duration::from_millis(250);
+/// The period of the reports.
+const REPORT_PERIOD: Duration = Duration::from_secs(1);
+/// Both periods while a change is waiting or running.
+const BUSY_PERIOD: Duration = Duration::from_millis(100);
+
+/// What the driver reacts to, besides its clock and changes of the group.
+pub(super) enum Input {
+    /// Somebody at this or another node asks for a change.
+    Ask(Change, oneshot::Sender<Answer>),
+    /// A peer asks for this node's report.
+    Report(oneshot::Sender<Report>),
+    /// A member was asked for its report.
+    Reported(DiskId, Peer),
+    /// The change that the steward has started is over.
+    Ended(Answer),
+}
+
+pub(super) struct Driver {
+    steward: Steward,
+    strategy: Arc<dyn Strategy>,
+    host: Arc<dyn Host>,
+    began: Instant,
+    /// The members that the steward has seen last, and their version.
+    members: (Arc<[Member]>, MembersVersion),
+    /// The callers that wait for an answer, by the number of their request.
+    callers: BTreeMap<u64, oneshot::Sender<Answer>>,
+    next_number: u64,
+    /// When each member was last asked for its report.
+    asked_at: BTreeMap<DiskId, Instant>,
+    /// The members whose reports are awaited.
+    awaited: BTreeSet<DiskId>,
+}
+
+impl Driver {
+    pub(super) fn new(strategy: Arc<dyn Strategy>, host: Arc<dyn Host>) -> Self {
+        Self {
+            steward: Steward::new(strategy.group().steward().links.envelope.from),
+            strategy,
+            host,
+            began: Instant::now(),
+            members: Default::default(),
+            callers: BTreeMap::new(),
+            next_number: 0,
+            asked_at: BTreeMap::new(),
+            awaited: BTreeSet::new(),
+        }
+    }
+
+    fn handle(&self) -> &StewardHandle {
+        self.strategy.group().steward()
+    }
+
+    /// Runs until the process ends.
+    pub(super) async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Input>) {
+        let (mut view, mut input) = (self.strategy.view(), None);
+        loop {
+            let group_changed = self.strategy.group().state_changed();
+            self.observe();
+            if let Some(input) = input.take() {
+                self.handle_input(input);
+            }
+            let (standing, is_busy) = (self.steward.standing(), self.steward.is_busy());
+            self.handle().standing.send_if_modified(|old| std::mem::replace(old, standing) != *old);
+            self.ask_for_reports(if is_busy { BUSY_PERIOD } else { REPORT_PERIOD });
+            tokio::select! {
+                biased;
+                next = inbox.recv() => input = next,
+                Ok(()) = view.changed() => {}
+                () = group_changed, if is_busy => {}
+                () = sleep(if is_busy { BUSY_PERIOD } else { PERIOD }) => {}
+            }
+        }
+    }
+
+    fn observe(&mut self) {
+        let (group, progress, chain) = (self.strategy.group().state(), self.strategy.progress(), self.strategy.chain());
+        let report = Report {
+            condition: self.host.condition(),
+            primary: match &chain {
+                Some(chain) => chain.members.first().map(|first| Tenure { epoch: chain.epoch, disk: first.disk }),
+                None => group.leader,
+            },
+            leader: group.leader,
+            committed: progress.committed.unwrap_or_default(),
+            stored: self.host.durable().min(progress.committed_here.unwrap_or_default()),
+            round_trips: self.strategy.group().round_trips(),
+            ..Report::default()
+        };
+        let chain = chain.map(|chain| chain.members.iter().map(|member| member.disk).collect());
+        self.members = (group.members.clone(), group.version);
+        let (now, members, leadership) = (self.began.elapsed(), group.members, group.leadership);
+        self.step(Event::Observed(Situation { now, report, members, chain, leadership }));
+    }
+
+    fn handle_input(&mut self, input: Input) {
+        match input {
+            Input::Ask(change, caller) => {
+                if !matches!(change, Change::Join(_)) {
+                    self.asked_at.clear(); // The change should rest on fresh reports.
+                }
+                self.next_number += 1;
+                self.callers.insert(self.next_number, caller);
+                self.step(Event::Asked(self.next_number, change));
+            }
+            Input::Report(peer) => drop(peer.send(self.steward.report().clone())),
+            Input::Reported(disk, peer) => {
+                self.awaited.remove(&disk);
+                self.step(Event::Reported(disk, peer));
+            }
+            Input::Ended(answer) => self.step(Event::Ended(answer)),
+        }
+    }
+
+    /// Asks the members for their reports, if that is at least `period` ago.
+    fn ask_for_reports(&mut self, period: Duration) {
+        let (members, own) = (self.members.0.clone(), self.handle().links.envelope.from);
+        self.asked_at.retain(|disk, at| at.elapsed() < period && members.iter().any(|member| member.disk == *disk));
+        for member in members.iter().filter(|member| member.disk != own) {
+            if !self.asked_at.contains_key(&member.disk) && self.awaited.insert(member.disk) {
+                self.asked_at.insert(member.disk, Instant::now());
+                let (links, inputs, member) =
+                    (self.handle().links.clone(), self.handle().inputs.clone(), member.clone());
+                tokio::spawn(async move { inputs.send(Input::Reported(member.disk, links.get_report(&member).await)) });
+            }
+        }
+    }
+
+    fn step(&mut self, event: Event) {
+        for effect in self.steward.step(event) {
+            let (strategy, version) = (self.strategy.clone(), self.members.1);
+            match effect {
+                Effect::ChangeMembers(change) => {
+                    self.start(async move { to_answer(strategy.group().change_members(change, version).await) });
+                }
+                Effect::Transfer(to) => self.start(async move { to_answer(strategy.transfer(to).await) }),
+                Effect::LeaveChain => self.start(async move { to_answer(strategy.leave_chain().await) }),
+                Effect::RemoveFromChain(disk) => {
+                    self.start(async move { to_answer(strategy.remove_from_chain(disk).await) });
+                }
+                Effect::Claim(primary) => self.start(claim(strategy, primary, self.host.condition().flush)),
+                Effect::Probe => drop(tokio::spawn(async move { strategy.group().append_blank().await })),
+                Effect::Answer(number, answer) => {
+                    let caller = self.callers.remove(&number).expect("each request is answered once");
+                    let _ = caller.send(answer); // Fails if the caller has gone.
+                }
+                Effect::Record { cause, what } => {
+                    tracing::info!(cause, change = what, "the cluster has changed itself");
+                    self.host.record(cause, what);
+                }
+                Effect::Unfit(disks) => strategy.set_unfit_primaries(disks),
+            }
+        }
+    }
+
+    /// Runs a change in a task of its own, and tells the steward when it is over.
+    fn start(&self, change: impl Future<Output = Answer> + Send + 'static) {
+        let inputs = self.handle().inputs.clone();
+        tokio::spawn(async move { inputs.send(Input::Ended(change.await)) });
+    }
+}
+
+/// Asks a `primary` of release 0.6 for its role. `flush` is how long this node's flushes take.
+async fn claim(strategy: Arc<dyn Strategy>, primary: DiskId, flush: Duration) -> Answer {
+    let links = &strategy.group().steward().links;
+    let envelope = Envelope { to: primary, ..links.envelope };
+    match async { links.peers.member(primary, "")?.claim_primary(envelope, flush, CHANGE_MAX).await }.await {
+        Ok(Ok(())) => Answer::Done,
+        Ok(Err(why)) => Answer::Refused(why),
+        Err(error) => Answer::Unknown(error.to_string()),
+    }
+}

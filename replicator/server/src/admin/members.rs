@@ -1,0 +1,134 @@
+//! Carries out operators' changes of the members and of the primary. The steward decides about them, at whichever node.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use replicator_node::{AdmissionError, Node};
+use replicator_proto::WAITING_KEY;
+use replicator_replication::{
+    Member,
+    steward::{self, Answer, Change},
+};
+use replicator_types::DiskId;
+use tonic::{Request, Status};
+
+use super::{AdminApi, errors, grpc_timeout, invalid_argument, operator_change::OperatorChange};
+
+/// How long a call waits for a change whose obstacle is about to go, unless its caller has set a shorter deadline.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long the primary waits for the confirmation of its role. Measured round trips are added.
+const CONFIRM_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the disk of the member called `name`. `what` describes the members in `among`, for the error.
+fn find_member<'a>(name: &str, what: &str, among: impl Iterator<Item = &'a Member> + Clone) -> Result<DiskId, Status> {
+    let found = among.clone().find(|member| member.node == name);
+    found.map(|member| member.disk).ok_or_else(|| {
+        let names: Vec<&str> = among.map(|member| member.node.as_str()).collect();
+        invalid_argument(format!("no {what} is called {name:?}; the {what}s are {}", names.join(", ")))
+    })
+}
+
+/// Returns until when a call asks again for a change that waits. A caller that sends [`WAITING_KEY`] does that itself.
+fn wait_until<T>(request: &Request<T>) -> Instant {
+    let asked = grpc_timeout(request.metadata().as_ref()).map_or(WAIT_MAX, |asked| asked / 2).min(WAIT_MAX);
+    Instant::now() + if request.metadata().contains_key(WAITING_KEY) { Duration::ZERO } else { asked }
+}
+
+/// Asks the steward for a change, and again `until` this time while it waits.
+async fn ask(node: &Node, change: Change, until: Instant) -> Result<Answer, Status> {
+    let running = node.running().map_err(|error| errors::error_with_details(node, error))?;
+    loop {
+        match steward::ask(running.strategy.clone(), change.clone()).await {
+            Answer::Waiting(_) if Instant::now() < until => tokio::time::sleep(Duration::from_millis(100)).await,
+            answer => return Ok(answer),
+        }
+    }
+}
+
+/// Whether the group confirms that this node is the primary. It may have been deposed without knowing it.
+async fn is_confirmed(node: &Node) -> bool {
+    let Ok(running) = node.running() else { return false };
+    let bound = CONFIRM_MAX + 2 * running.strategy.group().round_trip_max();
+    matches!(tokio::time::timeout(bound, running.strategy.read_index()).await, Ok(Some(_)))
+}
+
+/// Records the steward's answer, and converts it for the operator. `refused` makes an error of a reason.
+async fn conclude(
+    node: &Node,
+    record: OperatorChange,
+    answer: Result<Answer, Status>,
+    refused: impl Fn(String) -> Status,
+) -> Result<(), Status> {
+    let (record, answer) = record.check(answer).await?;
+    let error = match answer {
+        Answer::Done => return record.end(Ok::<_, Status>(())).await,
+        Answer::Unknown(why) => return Err(refused(why)), // The record keeps its unknown outcome.
+        Answer::Refused(why) => refused(why),
+        Answer::Waiting(why) => {
+            let mut status = refused(why);
+            status.metadata_mut().insert(WAITING_KEY, 1.into());
+            status
+        }
+        // The primary runs an older release, to which no change can be passed on.
+        Answer::Elsewhere(_) => {
+            let primary =
+                node.redirect_target().map_or_else(|| "unknown".to_owned(), |(name, at)| format!("{name} at {at}"));
+            Status::failed_precondition(format!("this node isn't the primary; ask it: {primary}"))
+        }
+    };
+    record.end(Err(error)).await
+}
+
+impl AdminApi {
+    fn members(&self) -> Result<Arc<[Member]>, Status> {
+        Ok(self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?.members())
+    }
+
+    /// Makes a change of the member called `name`, and records it as `what`.
+    pub(super) async fn change_member<T: Sync>(
+        &self,
+        request: &Request<T>,
+        name: &str,
+        what: String,
+        change: fn(DiskId) -> Change,
+    ) -> Result<(), Status> {
+        let (until, disk) = (wait_until(request), find_member(name, "member", self.members()?.iter()));
+        let (record, disk) = self.change(request, what).await.check(disk).await?;
+        conclude(&self.node, record, ask(&self.node, change(disk), until).await, Status::failed_precondition).await
+    }
+
+    pub(super) async fn add_member<T: Sync>(&self, request: &Request<T>, member: Member) -> Result<(), Status> {
+        let (node, until) = (&*self.node, wait_until(request));
+        let record = self.change(request, format!("add {} at {}", member.node, member.client_address)).await;
+        let mut answer = match node.identity.check_invitation(&member).await {
+            Some(why) => Ok(Answer::Refused(why)),
+            None => ask(node, Change::Add(member.clone()), until).await,
+        };
+        if matches!(answer, Ok(Answer::Elsewhere(_))) {
+            answer = Ok(match node.identity.invite(&member).await {
+                Ok(()) => Answer::Done,
+                // Only the primary's answer may have been lost.
+                Err(error @ AdmissionError::NoPrimary) => Answer::Unknown(error.to_string()),
+                Err(error) => Answer::Refused(error.to_string()),
+            });
+        }
+        conclude(node, record, answer, Status::failed_precondition).await
+    }
+
+    pub(super) async fn transfer_role<T: Sync>(&self, request: &Request<T>, name: &str) -> Result<(), Status> {
+        let (node, members, until) = (&*self.node, self.members()?, wait_until(request));
+        let target = match members.iter().any(|member| member.node == name && member.witness) {
+            true => Err(invalid_argument(format!("{name} is a witness, and has no state to serve; choose a replica"))),
+            false => find_member(name, "voter", members.iter().filter(|member| member.may_lead())),
+        };
+        let refused = |why| Status::unavailable(format!("can't make {name} the primary: {why}"));
+        // A transfer that changes nothing gets no record.
+        if name == node.config().name.as_str() && node.is_primary() && is_confirmed(node).await {
+            return Ok(());
+        }
+        let (record, target) = self.change(request, format!("make {name} the primary")).await.check(target).await?;
+        conclude(node, record, ask(node, Change::Transfer(target), until).await, refused).await
+    }
+}

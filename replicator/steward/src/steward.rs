@@ -1,0 +1,298 @@
+//! Keeps what the steward knows, and takes each request from step to step until it has its answer.
+//!
+//! A request has no script. After every event, its next step is planned anew from the present situation. So it doesn't
+//! matter what has happened in between, or whether another node has begun the same change.
+
+mod knowledge;
+mod request;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use replicator_types::DiskId;
+
+use self::knowledge::{PeerRecord, Progress};
+pub(crate) use self::request::{Hold, Obstacle, Request, Step, Task, done, refused};
+use crate::{
+    Answer, Change, Effect, Event, MembershipState, Report, Situation, Standing, Tenure, keeping_up::Marks,
+    role::RoleWatch,
+};
+
+/// How long a request waits for an obstacle to go. Then it is refused, unless there is progress. Distance and slow disks
+/// are added to this and the next two limits.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long a stopping node waits for a successor. After that, the others go on as after a crash.
+const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a successor may take to become the primary after it was asked.
+const TAKEOVER_MAX: Duration = Duration::from_secs(15);
+/// The pause before a failed step, or a probe that wasn't appended, is repeated.
+const RETRY: Duration = Duration::from_millis(250);
+/// How many requests may wait.
+const REQUESTS_MAX: usize = 64;
+
+/// The steward of one node.
+#[derive(Debug, Default)]
+pub struct Steward {
+    pub(crate) own: DiskId,
+    pub(crate) situation: Situation,
+    peers: BTreeMap<DiskId, PeerRecord>,
+    progress: BTreeMap<DiskId, Progress>,
+    /// On the leader, the end of the Raft group's log.
+    pub(crate) logged: Marks,
+    /// The commit index of the application's log.
+    pub(crate) committed: Marks,
+    /// The applied index of the most advanced voter.
+    pub(crate) applied: Marks,
+    pub(crate) role_watch: RoleWatch,
+    /// The requests without an answer, the oldest one first, except for that of `running`.
+    requests: Vec<Request>,
+    running: Option<Running>,
+    /// The content of the last [`Effect::Unfit`].
+    unfit: BTreeSet<DiskId>,
+    /// The effects of the current event.
+    effects: Vec<Effect>,
+}
+
+/// The step that is being carried out.
+#[derive(Debug)]
+struct Running {
+    request: Request,
+    step: Step,
+    /// The primary when the step began.
+    primary: Option<Tenure>,
+    /// When the successor was asked to take over, if the step is a transfer that only waits for its election.
+    handed_over_at: Option<Duration>,
+}
+
+impl Steward {
+    /// Creates the steward of the node with the disk `own`.
+    #[must_use]
+    pub fn new(own: DiskId) -> Self {
+        Self { own, ..Self::default() }
+    }
+
+    /// Handles an event, and returns the effects to carry out, in order.
+    pub fn step(&mut self, event: Event) -> Vec<Effect> {
+        match event {
+            Event::Observed(situation) => self.observe(situation),
+            Event::Reported(disk, peer) => self.record_report(disk, peer),
+            Event::Asked(number, change) => self.admit(number, change),
+            Event::Ended(answer) => self.on_ended(answer),
+        }
+        self.watch_running();
+        self.add_own_tasks();
+        for request in std::mem::take(&mut self.requests) {
+            self.advance(request);
+        }
+        let unfit = self.find_unfit();
+        if unfit != self.unfit {
+            self.unfit.clone_from(&unfit);
+            self.effects.push(Effect::Unfit(unfit));
+        }
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Returns this node's report for its peers.
+    #[must_use]
+    pub const fn report(&self) -> &Report {
+        &self.situation.report
+    }
+
+    #[must_use]
+    pub fn standing(&self) -> Standing {
+        Standing { lag: self.report().lag, passed_over: self.explain_passed_over() }
+    }
+
+    /// Whether a change is waiting or running, so that news should reach the steward at once.
+    #[must_use]
+    pub const fn is_busy(&self) -> bool {
+        self.running.is_some() || !self.requests.is_empty()
+    }
+
+    fn admit(&mut self, number: u64, change: Change) {
+        if change == Change::Stop {
+            self.situation.report.is_stopping = true;
+        } else if self.requests.len() >= REQUESTS_MAX {
+            return self.effects.push(Effect::Answer(number, Answer::Waiting(Obstacle::another_change().why)));
+        }
+        self.requests.push(Request::new(Some(number), Task::Asked(change), self.now()));
+    }
+
+    fn add_own_tasks(&mut self) {
+        let is_joint = matches!(self.leadership().membership, MembershipState::Joint(_));
+        let task = self.watch_role().or((is_joint && self.running.is_none()).then_some(Task::Complete));
+        if let Some(task) = task.filter(|task| !self.has_task(task)) {
+            self.requests.push(Request::new(None, task, self.now()));
+        }
+    }
+
+    fn has_task(&self, task: &Task) -> bool {
+        self.requests.iter().chain(self.running.as_ref().map(|running| &running.request)).any(|it| it.task == *task)
+    }
+
+    fn plan(&self, request: &Request) -> Result<Step, Hold> {
+        match &request.task {
+            Task::Asked(Change::Add(member)) => self.plan_addition(member, request),
+            Task::Asked(Change::Remove(disk)) => self.plan_removal(*disk, request),
+            Task::Asked(Change::Promote(disk)) => self.plan_promotion(*disk, request),
+            Task::Asked(Change::Transfer(disk)) => self.plan_transfer(*disk, request),
+            Task::Asked(Change::Join(join)) => self.plan_join(join, request),
+            Task::Asked(Change::Claim(disk, flush)) => self.plan_claim(*disk, *flush, request),
+            Task::Asked(Change::Stop) => self.plan_stop(request),
+            Task::Vote(disk) => self.plan_vote(*disk, request),
+            Task::Complete => self.plan_completion(),
+            Task::Relieve => self.plan_relief(request),
+            Task::Prefer(disk) => self.plan_preference(*disk, request),
+        }
+    }
+
+    /// Starts the request's next step, answers the request, or puts it back into the queue.
+    fn advance(&mut self, mut request: Request) {
+        let now = self.now();
+        request.probe = request.probe.filter(|(tenure, _)| Some(*tenure) == self.report().leader);
+        let obstacle = match self.plan(&request) {
+            Err(Hold::Answer(answer)) => return self.answer(&request, answer),
+            Err(Hold::Learning(disk)) => return self.ask_for_vote(&request, disk),
+            Err(Hold::Blocked(obstacle)) => obstacle,
+            Ok(_) | Err(Hold::Probing) if self.running.is_some() => Obstacle::another_change(),
+            Err(Hold::Probing) if self.probe(&mut request) => return self.requests.push(request),
+            Err(Hold::Probing) => Obstacle::passing("the primary appends no entries"),
+            Ok(step) => match request.failure.clone() {
+                Some((at, obstacle)) if request.failed.contains(&step.effect) && !self.may_retry(&request, at) => {
+                    obstacle
+                }
+                _ => {
+                    self.effects.push(step.effect.clone());
+                    self.running = Some(Running { request, step, primary: self.primary(), handed_over_at: None });
+                    return;
+                }
+            },
+        };
+        // A stop outlasts a step that is running, which may be moving the role to this node or away from it.
+        let outlasts = request.is_stop() && self.running.is_some() && self.check_majority_answers().is_ok();
+        if now < self.deadline(&request) || outlasts {
+            return self.requests.push(request);
+        }
+        let Obstacle { why, is_passing } = obstacle;
+        self.answer(&request, if is_passing { Answer::Waiting(why) } else { Answer::Refused(why) });
+    }
+
+    fn may_retry(&self, request: &Request, failed_at: Duration) -> bool {
+        (failed_at + RETRY..self.deadline(request)).contains(&self.now())
+    }
+
+    /// Returns until when a request waits for its obstacles to go.
+    fn deadline(&self, request: &Request) -> Duration {
+        match request.task {
+            // These tasks come again by themselves.
+            Task::Asked(Change::Join(_)) | Task::Vote(_) | Task::Relieve => request.waits_since,
+            _ if request.is_stop() => request.waits_since + STOP_WAIT_MAX + self.largest_allowance(),
+            _ => request.waits_since + WAIT_MAX + self.largest_allowance(),
+        }
+    }
+
+    fn largest_allowance(&self) -> Duration {
+        let heard = self.voters().filter(|voter| self.is_heard(voter.disk));
+        heard.map(|voter| self.allowance(voter.disk)).max().unwrap_or_default()
+    }
+
+    /// Appends the request's probe. Returns false if the leader hasn't done so for too long.
+    fn probe(&mut self, request: &mut Request) -> bool {
+        let (Some(leader), last, now) = (self.report().leader, self.leadership().last, self.now()) else {
+            return false;
+        };
+        let (_, index) = *request.probe.get_or_insert((leader, last.next()));
+        if last < index && request.probed_at.is_none_or(|at| now >= at + RETRY) {
+            request.probed_at = Some(now);
+            self.effects.push(Effect::Probe);
+        }
+        last >= index || now < request.waits_since + WAIT_MAX
+    }
+
+    /// Sees to the vote of a learner that has asked to join, and tells it how that stands.
+    fn ask_for_vote(&mut self, join: &Request, disk: DiskId) {
+        let vote = Request::new(None, Task::Vote(disk), self.now());
+        let answer = match self.plan(&vote) {
+            Err(Hold::Answer(answer)) => answer,
+            Err(Hold::Blocked(obstacle)) => Answer::Waiting(format!("learns: {}", obstacle.why)),
+            _ => {
+                if !self.has_task(&vote.task) {
+                    self.advance(vote);
+                }
+                Answer::Waiting("becomes a voter".into())
+            }
+        };
+        self.answer(join, answer);
+    }
+
+    fn answer(&mut self, request: &Request, answer: Answer) {
+        self.effects.extend(request.number.map(|number| Effect::Answer(number, answer)));
+    }
+
+    fn on_ended(&mut self, answer: Answer) {
+        let (now, is_chain) = (self.now(), self.situation.chain.is_some());
+        let running = self.running.as_mut().expect("each change ends once, and only one runs at a time");
+        assert!(running.handed_over_at.is_none(), "{:?} ends a second time", running.step);
+        if answer == Answer::Done && !is_chain && matches!(running.step.effect, Effect::Transfer(_) | Effect::Claim(_))
+        {
+            running.handed_over_at = Some(now);
+        } else {
+            self.end_step(answer);
+        }
+    }
+
+    /// Ends a transfer when its election has a result. Tells the caller of a step that can't end without a majority.
+    fn watch_running(&mut self) {
+        let Some(Running { request, step, primary, handed_over_at }) = &self.running else { return };
+        let successor = if let Effect::Transfer(disk) = step.effect { disk } else { self.own };
+        let name = self.name(successor);
+        if let Some(at) = *handed_over_at {
+            // A primary whose disk hangs can't store the next term, so it learns of its successor only from reports.
+            match self.primary().filter(|next| Some(*next) > *primary) {
+                Some(next) if next.disk == successor => return self.end_step(Answer::Done),
+                Some(next) => {
+                    let why = format!("{name} did not take over, and the voters have elected {}", self.name(next.disk));
+                    return self.end_step(Answer::Unknown(why));
+                }
+                None if self.now() > at + TAKEOVER_MAX + 2 * self.largest_allowance() => {
+                    let why = format!("{name} did not take over in time; `replicator status` shows the primary");
+                    return self.end_step(Answer::Unknown(why));
+                }
+                None => {}
+            }
+        }
+        if self.now() >= self.deadline(request)
+            && let Err(Hold::Blocked(Obstacle { why, .. })) = self.check_majority_answers()
+            && let Some(number) = self.running.as_mut().and_then(|running| running.request.number.take())
+        {
+            self.effects.push(Effect::Answer(number, Answer::Unknown(format!("it has begun, but {why}"))));
+        }
+    }
+
+    fn end_step(&mut self, answer: Answer) {
+        let Running { mut request, step, .. } = self.running.take().expect("a step is running");
+        let (now, is_last) = (self.now(), request.ends_with(&step.effect));
+        let obstacle = match answer {
+            Answer::Done => {
+                self.effects.extend(step.record.map(|(cause, what)| Effect::Record { cause, what }));
+                if is_last {
+                    return self.answer(&request, Answer::Done);
+                }
+                request.completed.push(step.effect);
+                (request.waits_since, request.probe, request.failure) = (now, None, None);
+                return self.requests.insert(0, request);
+            }
+            Answer::Unknown(_) if !request.is_stop() => return self.answer(&request, answer),
+            Answer::Refused(why) | Answer::Unknown(why) => Obstacle::lasting(why),
+            Answer::Waiting(why) => Obstacle::passing(why),
+            Answer::Elsewhere(_) => Obstacle::passing("the primary is changing"),
+        };
+        if !request.failed.contains(&step.effect) {
+            request.failed.push(step.effect);
+        }
+        request.failure = Some((now, obstacle));
+        self.requests.insert(0, request);
+    }
+}
