@@ -26,7 +26,12 @@ pub(super) struct VoterLogs {
     ends: Arc<Mutex<Ends>>,
 }
 
-type Ends = BTreeMap<DiskId, LogEnd>;
+#[derive(Default)]
+struct Ends {
+    known: BTreeMap<DiskId, LogEnd>,
+    /// The last term in which each disk was sent an append. A late vote must not undo that.
+    touched: BTreeMap<DiskId, u64>,
+}
 
 /// Where a disk's log ended when it voted or joined.
 #[derive(Clone, Copy)]
@@ -34,8 +39,6 @@ struct LogEnd {
     term: u64,
     /// The last entry. None for a blank log.
     last: Option<LogId>,
-    /// Whether the disk was sent no append since then.
-    is_untouched: bool,
 }
 
 impl VoterLogs {
@@ -48,30 +51,37 @@ impl VoterLogs {
     }
 
     pub(super) fn record_vote(&self, voter: DiskId, term: u64, last: LogId) {
-        self.ends().insert(voter, LogEnd { term, last: Some(last), is_untouched: true });
+        self.ends().known.insert(voter, LogEnd { term, last: Some(last) });
     }
 
     /// Records that `disk` is about to join. If it has entries after all, it only gets them once more.
     pub(super) fn record_newcomer(&self, disk: DiskId, term: u64) {
-        self.ends().insert(disk, LogEnd { term, last: None, is_untouched: true });
+        self.ends().known.insert(disk, LogEnd { term, last: None });
     }
 
     /// Forgets the end of a log that has changed.
     pub(super) fn forget(&self, voter: DiskId) {
-        self.ends().remove(&voter);
+        self.ends().known.remove(&voter);
     }
 
     /// Returns the voter's answer to an append, if it follows from the vote. Otherwise the append counts as sent.
     pub(super) fn predict(&self, voter: DiskId, append: &Append) -> Option<StreamAppendResult<TypeConfig>> {
-        let mut ends = self.ends();
-        let end = ends.get_mut(&voter).filter(|end| end.term == append.vote.leader_id.term)?;
-        let answer = self.answer(*end, append);
-        end.is_untouched &= answer.is_some();
+        let (mut ends, term) = (self.ends(), append.vote.leader_id.term);
+        let is_untouched = ends.touched.get(&voter).is_none_or(|touched| *touched < term);
+        let end = ends.known.get(&voter).filter(|end| end.term == term);
+        let answer = end.and_then(|end| self.answer(end.last, is_untouched, append));
+        if answer.is_none() && is_untouched {
+            ends.touched.insert(voter, term);
+        }
         answer
     }
 
-    fn answer(&self, end: LogEnd, append: &Append) -> Option<StreamAppendResult<TypeConfig>> {
-        let LogEnd { last: end, is_untouched, .. } = end;
+    fn answer(
+        &self,
+        end: Option<LogId>,
+        is_untouched: bool,
+        append: &Append,
+    ) -> Option<StreamAppendResult<TypeConfig>> {
         let Some(end) = end else {
             return match append.prev_log_id {
                 _ if !is_untouched => None,
