@@ -112,7 +112,7 @@ const fn client_cursor(lineage: Lineage, at: PushCursor) -> pb::Cursor {
 /// Completes when the node has had no primary or no running machine for [`CUT_OFF_AFTER`], so that its subscribers
 /// should use another node.
 pub(super) async fn cut_off(node: &Node) {
-    node.requests.wait_until_cut_off(CUT_OFF_AFTER).await;
+    node.health.wait_until_cut_off(CUT_OFF_AFTER).await;
 }
 
 struct SubscriptionStream {

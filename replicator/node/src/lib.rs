@@ -73,9 +73,9 @@ pub use self::{
     repair::{DamagedLogs, NodeLogs},
     replica::RunningReplica,
     requests::{
-        Activity, AppliedIndex, CurrentState, ExecutedRequest, FindMethod, Health, LiveQuery, LiveResult, MachineLoad,
-        MethodLabels, MethodLoad, Pipeline, PipelineResult, ReadConsistency, Request, Requests, ResultTag,
-        RulesVersion, UpgradeError,
+        Activity, AppliedIndex, CurrentState, ExecutedRequest, FindMethod, Health, HealthMonitor, LiveQuery,
+        LiveResult, MachineLoad, MethodLabels, MethodLoad, Pipeline, PipelineResult, ReadConsistency, Request,
+        Requests, ResultTag, RulesVersion, UpgradeError,
     },
     restart::StartReport,
     shelf::MODULE_BYTES_MAX,
@@ -96,6 +96,7 @@ pub struct Node {
     foundings: mpsc::Sender<FoundingCall>,
     /// Identifies this node to its peers, and its peers to this node.
     pub identity: Arc<NodeIdentity>,
+    pub health: Arc<HealthMonitor>,
     pub requests: Arc<Requests>,
     pub fetches: Arc<FetchQueue>,
     pub modules: Arc<Modules>,

@@ -37,7 +37,7 @@ use crate::{
     quarantine::Quarantine,
     repair::{DamagedLogs, NodeLogs, open_log},
     replica::{DelayMeter, Replica, ReplicaState, RunningReplica},
-    requests::{Requests, forward_pushes},
+    requests::{HealthMonitor, Requests, forward_pushes},
     restart::{StartProgress, StartReport},
     shelf::ModuleCache,
     stewardship::StewardHost,
@@ -88,6 +88,7 @@ pub(crate) async fn start(
     let group = environment.threads.start_replication_runtime("group")?;
     let log = logs.application.clone();
     let clocks = Arc::new(Clocks::new(environment.clock.clone(), log.ends().last.is_none()));
+    let health = HealthMonitor::new(config.witness, replica.clone(), applier.clone(), config.timing.round_trip_max());
     let requests = Requests::new(
         config.witness,
         environment.clone(),
@@ -95,7 +96,7 @@ pub(crate) async fn start(
         applier.clone(),
         clocks.clone(),
         log.clone(),
-        config.timing.round_trip_max(),
+        health.clone(),
     );
     let fetches = FetchQueue::new(requests.clone(), applier.clone(), clocks.clone(), logs.application.clone());
     let images = NodeImages::open(
@@ -140,7 +141,7 @@ pub(crate) async fn start(
         images: images.clone(),
         report: watch::Sender::new(StartReport::default()),
     };
-    tokio::spawn(requests.clone().watch_health());
+    tokio::spawn(health.clone().check_periodically());
     tokio::spawn(modules.clone().spread_uploads(uploaded));
     let erase_every = identity.config.images.erase_every;
     if !erase_every.is_zero() {
@@ -157,6 +158,7 @@ pub(crate) async fn start(
         restarting,
         foundings,
         identity,
+        health,
         requests,
         fetches,
         modules,
@@ -312,6 +314,7 @@ impl Node {
         let strategy = self.start_strategy(envelope, addresses.channels()).await?;
         let running = Arc::new(RunningReplica { strategy, envelope, meter: DelayMeter::new(logs.application.clone()) });
         requests.start_proposer(&group.handle, &running, &addresses);
+        self.health.start_read_indexes(&group.handle, &running, &addresses);
         tokio::spawn(watch_group(folder.clone(), logs.clone(), running.clone()));
         tokio::spawn(identity.clone().remember_members(running.clone()));
         tokio::spawn(identity.clone().announce_start(running.clone()));

@@ -124,7 +124,7 @@ impl Node {
             false => self.refusal(),
         };
         let votes = |member: &Member| member.disk == self.identity.disk && (member.voter || member.never_votes());
-        let (health, role) = (*self.requests.health().borrow(), running.strategy.view().borrow().role);
+        let (health, role) = (self.health.get(), running.strategy.view().borrow().role);
         let why = match is_witness {
             _ if unable.is_some() => return unable,
             _ if !running.members().iter().any(votes) => "it has no vote yet",
@@ -222,7 +222,7 @@ impl Node {
         }
         let serves_later = matches!(status.condition, NodeCondition::Running(role) if !matches!(role, ReplicaRole::Learner | ReplicaRole::Witness));
         status.excluded = takes_part && self.identity.replica.refusal().is_some();
-        status.starting = serves_later && !self.requests.health().borrow().started && !status.excluded;
+        status.starting = serves_later && !self.health.get().started && !status.excluded;
         let farthest = status.round_trips.values().copied().max().unwrap_or_default();
         let starting_max = STARTING_MAX + STARTING_ROUND_TRIPS * farthest;
         if status.starting && status.refusal.is_none() && self.commits.member_for() > starting_max {

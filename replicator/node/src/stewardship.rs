@@ -34,12 +34,13 @@ pub(crate) struct StewardHost {
 impl StewardHost {
     /// Starts the steward, and passes its verdict about this node on to the health check.
     pub(crate) fn start(self, running: &RunningReplica) {
-        let (requests, mut standing) = (self.identity.requests.clone(), running.strategy.group().steward().standing());
+        let (health, mut standing) =
+            (self.identity.requests.health.clone(), running.strategy.group().steward().standing());
         steward::start(running.strategy.clone(), Arc::new(self));
         tokio::spawn(async move {
             while standing.changed().await.is_ok() {
                 let lag = standing.borrow_and_update().lag.filter(|_| !is_planted("ready-once-started"));
-                requests.set_lag(lag);
+                health.set_lag(lag);
             }
         });
     }
@@ -52,7 +53,7 @@ impl Host for StewardHost {
             let state = self.applier.state.borrow();
             (state.index().unwrap_or_default(), state.halted.is_none() && state.awaited_module.is_none())
         };
-        let has_started = requests.health().borrow().started;
+        let has_started = requests.health.get().started;
         Condition {
             applied,
             is_sound: goes_on && !self.applier.quarantine.is_silent(),

@@ -246,7 +246,7 @@ impl ReplicatorService for ClientApi {
         let module = self.node.requests.module_for_local_reads(deadline(&request)).await;
         let module = module.map_err(|error| errors::error_with_details(&self.node, error))?;
         let interface = self.application.description(&self.node, module).await?.text.clone();
-        let serves = self.node.requests.health().borrow().serves();
+        let serves = self.node.health.get().serves();
         let lineage = self.node.requests.lineage().ok().filter(|_| serves).unwrap_or_default().0;
         Ok(Response::new(pb::DescribeApplicationResponse { module_sha256: bytes_of(module), interface, lineage }))
     }

@@ -158,7 +158,7 @@ fn client_services(
 /// Keeps the answers of gRPC's health service up to date.
 async fn report_health(node: Arc<Node>, reporter: HealthReporter) {
     use tonic_health::ServingStatus::{NotServing, Serving};
-    let mut health = node.requests.health();
+    let mut health = node.health.subscribe();
     let mut reported = None;
     loop {
         let serves = health.borrow_and_update().serves();

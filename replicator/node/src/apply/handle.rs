@@ -16,7 +16,7 @@ use super::{
     AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, LongExecutions, OwnOutcome, ReportedEntries,
     SlowState, StateChanges, SubscriptionHub, WORK_MAX, Waiters, query_queue::QueryQueue,
 };
-use crate::{quarantine::Quarantine, shelf::ModuleCache};
+use crate::{error::NodeError, quarantine::Quarantine, shelf::ModuleCache};
 
 /// The common places for its clients' requests that a node has, and their total size. Sessions have as many again.
 const WAITERS_MAX: usize = 32_768;
@@ -132,6 +132,17 @@ impl ApplyHandle {
     /// Whether the loop has ended, so that it answers nobody.
     pub(crate) fn has_ended(&self) -> bool {
         self.work.is_closed()
+    }
+
+    /// Checks that the machine is running and its state is trusted.
+    pub(crate) fn check_halted(&self) -> Result<(), NodeError> {
+        if let Some(reason) = &self.state.borrow().halted {
+            return Err(NodeError::Halted(reason.clone()));
+        }
+        if self.has_ended() {
+            return Err(NodeError::Halted("the thread that applies the log has ended; start the node again".into()));
+        }
+        self.quarantine.check()
     }
 
     /// Sends work to the loop without waiting for a reply.

@@ -221,7 +221,7 @@ impl NodeIdentity {
     /// Explains why an operator can't add `member`, because of its settings or its program. None if nothing is known
     /// against it.
     pub async fn check_invitation(&self, member: &Member) -> Option<String> {
-        let (running, knows_level) = (self.replica.running().ok()?, self.requests.health().borrow().started);
+        let (running, knows_level) = (self.replica.running().ok()?, self.requests.health.get().started);
         self.refuses_settings(&running, &Join::inviting(member, self.config.mode == Mode::Chain), knows_level).await
     }
 

@@ -157,7 +157,7 @@ impl NodeIdentity {
     /// durable, so that each member can detect an old copy of the folder.
     pub(crate) async fn announce_start(self: Arc<Self>, running: Arc<RunningReplica>) {
         let mut told: BTreeMap<String, LogIndex> = BTreeMap::new();
-        let mut health = self.requests.health();
+        let mut health = self.requests.health.subscribe();
         loop {
             let floor = self.durable_committed_index(&running);
             let others = self.addresses.members();

@@ -21,7 +21,7 @@ impl NodeIdentity {
     #[must_use]
     pub fn on_members(&self, history: (ClusterId, Lineage)) -> Option<Vec<Member>> {
         let running = self.replica.running().ok().filter(|running| running.envelope.history() == history)?;
-        let is_confirmed = self.requests.health().borrow().confirmed;
+        let is_confirmed = self.requests.health.get().confirmed;
         is_confirmed.then(|| running.members().to_vec())
     }
 

@@ -8,19 +8,13 @@
 //! [`Requests::current`] is for the decisions of each call. It needs no round trip while the node is in [`Contact`]
 //! with a primary. Its time limits only choose between these two ways, so a slow network makes no call fail.
 
-mod contact;
-
-use std::{
-    sync::{MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::time::Instant;
 
 use replicator_machine::Rules;
 use replicator_types::{LogIndex, ModuleHash, Position, is_planted};
 use tokio::sync::watch;
 
-pub(super) use self::contact::Contact;
-use super::{ReadConsistency, Requests};
+use super::{ReadConsistency, Requests, health::Contact};
 use crate::{apply::AppliedState, error::NodeError};
 
 /// The servers' view of a replica that has caught up. Get a new view for each decision.
@@ -92,7 +86,7 @@ impl Requests {
     #[must_use]
     pub fn try_current(&self) -> Option<CurrentState> {
         self.applier.quarantine.check().ok()?;
-        let (state, contact) = (self.applier.state.borrow(), self.contact());
+        let (state, contact) = (self.applier.state.borrow(), self.health.contact());
         let is_current = contact.is_current(&state, Instant::now()) || is_planted("always-current");
         CurrentState::of(&state, &contact).filter(|_| is_current)
     }
@@ -107,7 +101,7 @@ impl Requests {
             self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
         }
         let state = self.applier.state.borrow();
-        let current = CurrentState::of(&state, &self.contact());
+        let current = CurrentState::of(&state, &self.health.contact());
         current.ok_or_else(|| NodeError::NotReady("this node runs no module now".to_owned()))
     }
 
@@ -130,7 +124,7 @@ impl Requests {
 
     fn has_replayed(&self) -> bool {
         let applied = self.applier.state.borrow().index();
-        self.contact().has_replayed(applied)
+        self.health.contact().has_replayed(applied)
     }
 
     /// Returns the module that answers local reads, so that clients can encode them even while this node is cut off.
@@ -146,18 +140,5 @@ impl Requests {
     #[must_use]
     pub fn applied_index(&self) -> AppliedIndex {
         AppliedIndex(self.applied())
-    }
-
-    /// Records the read index that a primary has confirmed for a read that began at `asked_at`.
-    pub(super) fn record_confirmation(&self, index: LogIndex, asked_at: Instant) {
-        let replacements = self.applier.state.borrow().replacements;
-        // The answer may have been on its way for all of a cut, so the time of its arrival proves nothing.
-        let ends_at = asked_at + self.health_gap_max();
-        self.contact().confirm(index, replacements, ends_at, Instant::now());
-    }
-
-    /// Don't borrow the applied state while holding this lock: others take the two in the opposite order.
-    fn contact(&self) -> MutexGuard<'_, Contact> {
-        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

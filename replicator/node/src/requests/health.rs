@@ -1,17 +1,36 @@
 //! Checks whether this node can serve clients, by asking for a read index all the time.
+//!
+//! Linearizable reads get their read indexes here too, because each confirmed index extends the [`Contact`].
+
+mod contact;
 
 use std::{
     pin::pin,
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
 use replicator_replication::{ReplicaRole, steward::Lag};
 use replicator_types::LogIndex;
-use tokio::sync::watch;
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, oneshot, watch},
+};
 
-use super::{ASK_MAX, Requests};
+pub(super) use self::contact::Contact;
+use super::{
+    ASK_MAX,
+    read_indexes::{ReadIndexes, ReadWaiter},
+};
+use crate::{
+    addresses::Addresses,
+    apply::ApplyHandle,
+    error::NodeError,
+    replica::{Replica, RunningReplica},
+};
 
+/// The most linearizable reads that may wait until this node asks the primary for their log index.
+const READERS_MAX: usize = 1_024;
 /// The interval between health checks while this node serves clients, or if it is a witness.
 const HEALTH_PERIOD: Duration = Duration::from_secs(1);
 /// The interval between health checks while this node can't serve clients, although it has served some before.
@@ -52,20 +71,70 @@ impl Health {
     }
 }
 
-impl Requests {
-    /// Watches whether this node can serve clients.
-    #[must_use]
-    pub fn health(&self) -> watch::Receiver<Health> {
-        self.health.subscribe()
+/// Tracks this node's [`Health`] and its contact with the primary.
+pub struct HealthMonitor {
+    is_witness: bool,
+    replica: Replica,
+    applier: ApplyHandle,
+    health: watch::Sender<Health>,
+    /// The round trip that `heartbeat_ms` implies.
+    configured_round_trip: Duration,
+    contact: Mutex<Contact>,
+    /// Sends reads to the task that requests their log index. Set when this node becomes a member.
+    readers: OnceLock<mpsc::Sender<ReadWaiter>>,
+}
+
+impl HealthMonitor {
+    pub(crate) fn new(
+        is_witness: bool,
+        replica: Replica,
+        applier: ApplyHandle,
+        configured_round_trip: Duration,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            is_witness,
+            replica,
+            applier,
+            health: watch::Sender::new(Health::default()),
+            configured_round_trip,
+            contact: Mutex::default(),
+            readers: OnceLock::new(),
+        })
     }
 
+    /// Starts the task that asks the primary for read indexes, on the replication runtime.
+    pub(crate) fn start_read_indexes(&self, group: &Handle, running: &Arc<RunningReplica>, addresses: &Addresses) {
+        let (readers, incoming) = mpsc::channel(READERS_MAX);
+        let _ = self.readers.set(readers); // This happens only once per node.
+        let indexes = ReadIndexes {
+            replica: self.replica.clone(),
+            running: running.clone(),
+            addresses: addresses.clone(),
+            waiters: self.applier.waiters.clone(),
+            applied: self.applier.state.clone(),
+            configured_round_trip: self.configured_round_trip,
+        };
+        group.spawn(indexes.run(incoming));
+    }
+
+    /// Returns whether this node can serve clients now.
+    #[must_use]
+    pub fn get(&self) -> Health {
+        *self.health.borrow()
+    }
+
+    /// Watches whether this node can serve clients.
+    #[must_use]
+    pub fn subscribe(&self) -> watch::Receiver<Health> {
+        self.health.subscribe()
+    }
     /// Records whether this node keeps up with the others.
     pub(crate) fn set_lag(&self, lag: Option<Lag>) {
         self.health.send_if_modified(|health| std::mem::replace(&mut health.lag, lag) != lag);
     }
 
     /// Checks periodically whether this node can serve clients.
-    pub(crate) async fn watch_health(self: Arc<Self>) {
+    pub(crate) async fn check_periodically(self: Arc<Self>) {
         loop {
             let mut view = self.replica.running().ok().map(|running| running.strategy.view());
             view.iter_mut().for_each(watch::Receiver::mark_unchanged);
@@ -91,10 +160,10 @@ impl Requests {
     async fn check_health(&self) {
         // A witness, or a node that waits for a module, can't serve clients. It asks the primary anyway, because the
         // answer shows whether the cluster still counts it as a member.
-        if !self.is_witness && self.check_halted().is_err() {
+        if !self.is_witness && self.applier.check_halted().is_err() {
             return self.publish_health(None);
         }
-        let mut read = pin!(self.read_index(self.deadline(ASK_MAX)));
+        let mut read = pin!(self.read_index(Instant::now() + ASK_MAX + self.replica.delays().write));
         let must_see = tokio::select! {
             biased;
             index = &mut read => index.ok(),
@@ -107,7 +176,7 @@ impl Requests {
         let health = *self.health.borrow();
         if health.confirmed && !health.started {
             // Under load, a node with a slow disk or link never has an index at the moment at which it learns of it.
-            let (mut applied, deadline) = (self.applied(), Instant::now() + self.replica.delays().write);
+            let (mut applied, deadline) = (self.applier.state.clone(), Instant::now() + self.replica.delays().write);
             let reached = applied.wait_for(|state| state.index() >= must_see);
             if tokio::time::timeout_at(deadline.into(), reached).await.is_ok() {
                 self.publish_health(must_see);
@@ -132,14 +201,43 @@ impl Requests {
     }
 
     /// Returns the longest time from the beginning of one good health check to the end of the next one.
-    pub(super) fn health_gap_max(&self) -> Duration {
+    fn gap_max(&self) -> Duration {
         HEALTH_PERIOD + self.health_timeout() + 2 * self.replica.delays().read
+    }
+
+    /// Returns the log index that a linearizable read starting now must see. Fails if no primary confirms its role
+    /// before `deadline`, or none has for some seconds.
+    pub(super) async fn read_index(&self, deadline: Instant) -> Result<LogIndex, NodeError> {
+        self.replica.running()?;
+        let asked_at = Instant::now();
+        let (reader, index) = oneshot::channel();
+        let asked = async {
+            self.readers.get()?.send(reader).await.ok()?;
+            index.await.ok()
+        };
+        let index = tokio::time::timeout_at(deadline.into(), asked).await;
+        let index = index.ok().flatten().ok_or_else(|| NodeError::NotReady(self.replica.why_no_primary()))?;
+        self.record_confirmation(index, asked_at);
+        Ok(index)
+    }
+
+    /// Records the read index that a primary has confirmed for a read that began at `asked_at`.
+    fn record_confirmation(&self, index: LogIndex, asked_at: Instant) {
+        let replacements = self.applier.state.borrow().replacements;
+        // The answer may have been on its way for all of a cut, so the time of its arrival proves nothing.
+        let ends_at = asked_at + self.gap_max();
+        self.contact().confirm(index, replacements, ends_at, Instant::now());
+    }
+
+    /// Don't borrow the applied state while holding this lock: others take the two in the opposite order.
+    pub(super) fn contact(&self) -> MutexGuard<'_, Contact> {
+        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Completes when this node has had no primary or no running machine for `patience`, and for the measured time of
     /// an election if it reaches a majority.
     pub async fn wait_until_cut_off(&self, patience: Duration) {
-        let mut health = self.health();
+        let mut health = self.subscribe();
         loop {
             let _ = health.wait_for(|health| !health.confirmed).await;
             tokio::select! {

@@ -2,7 +2,7 @@
 //!
 //! A request becomes a log entry with a random seed, for which the client's call waits ([`crate::apply`]). Once the
 //! machine has time for it ([`gate`]), the entry is sent to the current primary ([`proposer`]), and the client gets the
-//! result of this replica's own machine. A read first waits for its log index ([`reads`]), and is answered between
+//! result of this replica's own machine. A read first waits for its log index ([`read_indexes`]), and is answered between
 //! entries ([`queries`]). Decisions about a caller wait until this replica has caught up ([`current`]).
 
 mod current;
@@ -18,13 +18,13 @@ mod pipeline;
 mod proposals;
 mod proposer;
 mod queries;
-mod reads;
+mod read_indexes;
 mod sessions;
 mod upgrading;
 
 use std::{
     collections::HashSet,
-    sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard},
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
     time::{Duration, Instant},
 };
 
@@ -36,26 +36,24 @@ use replicator_storage::Log;
 use replicator_types::{Digest, Lineage, Position, Seed, Sequence, SessionId, User, is_planted};
 use tokio::{
     runtime::Handle,
-    sync::{Mutex, mpsc, oneshot, watch},
+    sync::{Mutex, oneshot, watch},
 };
 
-use self::{
-    current::Contact,
-    live::LiveQueries,
-    methods::Methods,
-    proposals::{Closed, Proposal, Proposals},
-    proposer::Proposer,
-    queries::SingleRead,
-    reads::{ReadIndexes, ReadWaiter},
-};
 pub use self::{
     current::{AppliedIndex, CurrentState, RulesVersion},
-    health::Health,
+    health::{Health, HealthMonitor},
     live::{LiveQuery, LiveResult, ResultTag},
     methods::{Activity, FindMethod, MachineLoad, MethodLabels, MethodLoad},
     pipeline::{Pipeline, PipelineResult},
     queries::ReadConsistency,
     upgrading::UpgradeError,
+};
+use self::{
+    live::LiveQueries,
+    methods::Methods,
+    proposals::{Closed, Proposal, Proposals},
+    proposer::Proposer,
+    queries::SingleRead,
 };
 use crate::{
     addresses::Addresses,
@@ -70,8 +68,6 @@ use crate::{
 
 pub(crate) use self::ephemerals::forward_pushes;
 
-/// The most linearizable reads that may wait until this node asks the primary for their log index.
-const READERS_MAX: usize = 1_024;
 /// How long the apply loop may take to answer a cheap question, which is local work.
 const ASK_MAX: Duration = Duration::from_secs(10);
 /// Live queries may take one part in this many of the memory for clients.
@@ -153,17 +149,12 @@ pub struct Requests {
     proposals: Arc<Proposals>,
     forwarders: given::Forwarders,
     labels: RwLock<Arc<Methods>>,
-    /// Sends reads to the task that requests their log index. Set when this node becomes a member.
-    reads: OnceLock<mpsc::Sender<ReadWaiter>>,
     /// Reads that arrived one by one, and wait a moment to be answered together.
     singles: std::sync::Mutex<Vec<SingleRead>>,
     query_pool: Arc<queries::QueryPool>,
     query_clock: queries::QueryClock,
     live: Arc<LiveQueries>,
-    health: watch::Sender<Health>,
-    /// The round trip that `heartbeat_ms` implies.
-    configured_round_trip: Duration,
-    contact: std::sync::Mutex<Contact>,
+    pub(crate) health: Arc<HealthMonitor>,
 }
 
 impl Requests {
@@ -174,7 +165,7 @@ impl Requests {
         applier: ApplyHandle,
         clocks: Arc<Clocks>,
         log: Arc<dyn Log>,
-        configured_round_trip: Duration,
+        health: Arc<HealthMonitor>,
     ) -> Arc<Self> {
         let live = Arc::new(LiveQueries::new(applier.client_memory.max() / LIVE_SHARE));
         Arc::new(Self {
@@ -189,18 +180,15 @@ impl Requests {
             proposals: Arc::default(),
             forwarders: given::Forwarders::default(),
             labels: RwLock::default(),
-            reads: OnceLock::new(),
             singles: std::sync::Mutex::default(),
             query_pool: Arc::default(),
             query_clock: queries::QueryClock::default(),
             live,
-            health: watch::Sender::new(Health::default()),
-            configured_round_trip,
-            contact: std::sync::Mutex::default(),
+            health,
         })
     }
 
-    /// Starts the tasks that send entries and reads to the primary, on the replication runtime.
+    /// Starts the task that sends entries to the primary, on the replication runtime.
     pub(crate) fn start_proposer(
         self: &Arc<Self>,
         group: &Handle,
@@ -220,17 +208,12 @@ impl Requests {
         group.spawn(proposer.run());
         group.spawn(self.clone().close_orphans());
         group.spawn(self.clone().make_room_for_replies());
-        let (reads, readers) = mpsc::channel(READERS_MAX);
-        let _ = self.reads.set(reads); // This happens only once per node.
-        let indexes = ReadIndexes {
-            replica: self.replica.clone(),
-            running: running.clone(),
-            addresses: addresses.clone(),
-            waiters: self.applier.waiters.clone(),
-            applied: self.applied(),
-            configured_round_trip: self.configured_round_trip,
-        };
-        group.spawn(indexes.run(readers));
+    }
+
+    /// Watches whether this node can serve clients.
+    #[must_use]
+    pub fn health(&self) -> watch::Receiver<Health> {
+        self.health.subscribe()
     }
 
     /// Watches the applied state, which may be old. Decisions about callers need [`Self::current`].
@@ -424,10 +407,10 @@ impl Requests {
     /// Explains why an entry wasn't proposed before its deadline: the machine is busy, or replication stands still.
     fn why_not_proposed(&self) -> NodeError {
         let has_primary = self.replica.running().is_ok_and(|running| running.primary().is_some());
-        if !has_primary || !self.health.borrow().confirmed || self.replica.check_primary().is_err() {
+        if !has_primary || !self.health.get().confirmed || self.replica.check_primary().is_err() {
             return NodeError::NotReady(self.replica.why_no_primary());
         }
-        let serves = self.health.borrow().serves();
+        let serves = self.health.get().serves();
         let busy = serves.then(|| self.applier.waiters.blame_machine(Instant::now())).flatten();
         busy.unwrap_or_else(|| {
             let why = match self.replica.running().ok().and_then(|running| running.chain_trouble()) {
@@ -457,13 +440,7 @@ impl Requests {
                 "this node is a witness, without application data; ask a replica{replica}{trouble}"
             )));
         }
-        if let Some(reason) = &self.applier.state.borrow().halted {
-            return Err(NodeError::Halted(reason.clone()));
-        }
-        if self.applier.has_ended() {
-            return Err(NodeError::Halted("the thread that applies the log has ended; start the node again".into()));
-        }
-        self.applier.quarantine.check()
+        self.applier.check_halted()
     }
 
     /// Starts a subscription at this replica, after a cursor.

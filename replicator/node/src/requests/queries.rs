@@ -149,7 +149,7 @@ impl Requests {
             self.running_replica()?; // A witness applies nothing, so it redirects the client instead of waiting.
         }
         let index = match must_see {
-            ReadConsistency::Acknowledged => self.read_index(deadline).await?,
+            ReadConsistency::Acknowledged => self.health.read_index(deadline).await?,
             ReadConsistency::Index(index) => index,
             ReadConsistency::Anything => return Ok(()),
         };
@@ -230,21 +230,5 @@ impl Requests {
             time = Box::pin(self.advance_query_time(deadline)).await;
         }
         send(reads, time).await
-    }
-
-    /// Returns the log index that a linearizable read starting now must see. Fails if no primary confirms its role
-    /// before `deadline`, or none has for some seconds.
-    pub(super) async fn read_index(&self, deadline: Instant) -> Result<LogIndex, NodeError> {
-        self.replica.running()?;
-        let asked_at = Instant::now();
-        let (reader, index) = oneshot::channel();
-        let asked = async {
-            self.reads.get()?.send(reader).await.ok()?;
-            index.await.ok()
-        };
-        let index = tokio::time::timeout_at(deadline.into(), asked).await;
-        let index = index.ok().flatten().ok_or_else(|| NodeError::NotReady(self.replica.why_no_primary()))?;
-        self.record_confirmation(index, asked_at);
-        Ok(index)
     }
 }

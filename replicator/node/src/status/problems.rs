@@ -99,7 +99,7 @@ impl Node {
         if !lacks_primary {
             // While a primary is confirmed, members that are down are no problem for this node. But a peer that refuses
             // this node may be the reason why it can't serve.
-            let confirmed = self.requests.health().borrow().confirmed;
+            let confirmed = self.health.get().confirmed;
             unheard.retain(|peer| !confirmed && !peer.is_down);
         }
         // Starting a replica without a vote brings no majority back.
@@ -139,7 +139,7 @@ impl Node {
         let voters = status.members.iter().filter(|(member, _)| member.voter).count();
         let unconfirmed = status.condition != NodeCondition::Running(ReplicaRole::Learner)
             && status.applied.genesis.is_some()
-            && !self.requests.health().borrow().confirmed;
+            && !self.health.get().confirmed;
         let silence_max = QUORUM_SILENCE + 2 * running.strategy.group().round_trip_max();
         let silent_for = running.strategy.progress().quorum_silent_for;
         let silent = status.chain.is_none() && voters > 1 && silent_for.is_some_and(|silent| silent > silence_max);

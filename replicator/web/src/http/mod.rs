@@ -93,7 +93,7 @@ impl HttpApi {
         let answering = self.clone().route(request).map(|answer| answer.unwrap_or_else(Answer::from)).boxed();
         let answer = if takes_heartbeats {
             let node = self.node.clone();
-            let is_alive = move || node.requests.health().borrow().confirmed;
+            let is_alive = move || node.health.get().confirmed;
             answer_with_heartbeats(answering, INTERVAL, is_alive).await
         } else {
             answering.await

@@ -66,7 +66,7 @@ impl Requests {
         // The estimate may be corrected while this waits.
         let time = || self.query_time(began_us.min(self.clocks.estimate()));
         if time().compare_at_us.is_some() {
-            let writes = if self.health.borrow().confirmed { 2 } else { 0 };
+            let writes = if self.health.get().confirmed { 2 } else { 0 };
             let advance_max = ADVANCE_MAX + writes * self.replica.delays().write;
             let end = began + advance_max.min(deadline.saturating_duration_since(began) / 2);
             let _advancing = timeout_at(end.into(), self.query_clock.advancing.lock()).await;

@@ -49,15 +49,15 @@ impl Contact {
         Some(now) < self.ends_at && replacements == self.replacements
     }
 
-    pub(super) fn is_current(&self, state: &AppliedState, now: Instant) -> bool {
+    pub(in crate::requests) fn is_current(&self, state: &AppliedState, now: Instant) -> bool {
         self.lasts(state.replacements, now) && state.index() >= Some(self.required) && state.halted.is_none()
     }
 
-    pub(super) fn has_replayed(&self, applied: Option<LogIndex>) -> bool {
+    pub(in crate::requests) fn has_replayed(&self, applied: Option<LogIndex>) -> bool {
         self.first.is_some() && applied >= self.first
     }
 
-    pub(super) const fn count(&self) -> u64 {
+    pub(in crate::requests) const fn count(&self) -> u64 {
         self.count
     }
 }
