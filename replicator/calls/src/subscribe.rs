@@ -77,7 +77,7 @@ pub async fn subscribe(
     // event would ever come.
     node.requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
     if let Some(client) = client {
-        if !node.requests.has_session(client).await? {
+        if !node.sessions.has_session(client).await? {
             return Err(NodeError::Refused(RequestRefusal::SessionExpired));
         }
         names.insert(client.0, String::new());
@@ -184,7 +184,7 @@ impl SubscriptionStream {
                 }
                 () = applied.changed(), if caught_up <= seen => {}
                 _ = session_checks.tick() => if let Some(session) = self.session {
-                    expired = matches!(self.node.requests.has_session(session).await, Ok(false));
+                    expired = matches!(self.node.sessions.has_session(session).await, Ok(false));
                 },
             }
         }

@@ -75,7 +75,7 @@ pub use self::{
     requests::{
         Activity, AppliedIndex, CurrentState, ExecutedRequest, FindMethod, Health, HealthMonitor, LiveQuery,
         LiveResult, MachineLoad, MethodLabels, MethodLoad, Pipeline, PipelineResult, ReadConsistency, Request,
-        Requests, ResultTag, RulesVersion, UpgradeError,
+        Requests, ResultTag, RulesVersion, Sessions, UpgradeError,
     },
     restart::StartReport,
     shelf::MODULE_BYTES_MAX,
@@ -98,6 +98,7 @@ pub struct Node {
     pub identity: Arc<NodeIdentity>,
     pub health: Arc<HealthMonitor>,
     pub requests: Arc<Requests>,
+    pub sessions: Arc<Sessions>,
     pub fetches: Arc<FetchQueue>,
     pub modules: Arc<Modules>,
     pub images: Arc<NodeImages>,

@@ -37,7 +37,7 @@ use crate::{
     quarantine::Quarantine,
     repair::{DamagedLogs, NodeLogs, open_log},
     replica::{DelayMeter, Replica, ReplicaState, RunningReplica},
-    requests::{HealthMonitor, Requests, forward_pushes},
+    requests::{HealthMonitor, Requests, Sessions, forward_pushes},
     restart::{StartProgress, StartReport},
     shelf::ModuleCache,
     stewardship::StewardHost,
@@ -159,6 +159,7 @@ pub(crate) async fn start(
         foundings,
         identity,
         health,
+        sessions: Sessions::new(requests.clone()),
         requests,
         fetches,
         modules,
@@ -314,6 +315,7 @@ impl Node {
         let strategy = self.start_strategy(envelope, addresses.channels()).await?;
         let running = Arc::new(RunningReplica { strategy, envelope, meter: DelayMeter::new(logs.application.clone()) });
         requests.start_proposer(&group.handle, &running, &addresses);
+        self.sessions.start_closing(&group.handle);
         self.health.start_read_indexes(&group.handle, &running, &addresses);
         tokio::spawn(watch_group(folder.clone(), logs.clone(), running.clone()));
         tokio::spawn(identity.clone().remember_members(running.clone()));

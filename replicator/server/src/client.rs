@@ -155,7 +155,7 @@ impl ReplicatorService for ClientApi {
             ttl_us = if ttl_us == 0 { ttl_max_us } else { ttl_us.min(ttl_max_us) };
         }
         let opened = async {
-            let (session, ttl_us, window, index) = self.node.requests.open_session(ttl_us, deadline).await?;
+            let (session, ttl_us, window, index) = self.node.sessions.open_session(ttl_us, deadline).await?;
             if let Some(network) = network {
                 self.anonymous.add(session, network, Instant::now());
             }
@@ -179,7 +179,7 @@ impl ReplicatorService for ClientApi {
         let deadline = deadline(&request);
         let closed = async {
             let session = session(&request.get_ref().session_id)?;
-            let index = self.node.requests.end_or_keep(Command::CloseSession { session }, deadline).await?;
+            let index = self.node.sessions.end_or_keep(Command::CloseSession { session }, deadline).await?;
             self.anonymous.remove(&session);
             Ok(pb::CloseSessionResponse { log_index: index.0 })
         };
@@ -196,7 +196,7 @@ impl ReplicatorService for ClientApi {
             self.admit_anonymous_use(*session, network, deadline).await?;
         }
         let kept = async {
-            let index = self.node.requests.end_or_keep(Command::KeepAlive { session: session? }, deadline).await?;
+            let index = self.node.sessions.end_or_keep(Command::KeepAlive { session: session? }, deadline).await?;
             Ok(pb::KeepAliveResponse { log_index: index.0, node_addresses: self.node_addresses() })
         };
         self.respond(kept.await)

@@ -36,7 +36,7 @@ use replicator_storage::Log;
 use replicator_types::{Digest, Lineage, Position, Seed, Sequence, SessionId, User, is_planted};
 use tokio::{
     runtime::Handle,
-    sync::{Mutex, oneshot, watch},
+    sync::{oneshot, watch},
 };
 
 pub use self::{
@@ -46,6 +46,7 @@ pub use self::{
     methods::{Activity, FindMethod, MachineLoad, MethodLabels, MethodLoad},
     pipeline::{Pipeline, PipelineResult},
     queries::ReadConsistency,
+    sessions::Sessions,
     upgrading::UpgradeError,
 };
 use self::{
@@ -142,10 +143,6 @@ pub struct Requests {
     clocks: Arc<Clocks>,
     /// Reports whether the disk has space for more entries.
     log: Arc<dyn Log>,
-    /// Locked while making room for new sessions. Contains the time of the last search that found no abandoned session.
-    making_room: Mutex<Option<Instant>>,
-    /// When a new session was last refused, because all that the limit allows are in use.
-    refused_session_at: std::sync::Mutex<Option<Instant>>,
     proposals: Arc<Proposals>,
     forwarders: given::Forwarders,
     labels: RwLock<Arc<Methods>>,
@@ -175,8 +172,6 @@ impl Requests {
             applier,
             clocks,
             log,
-            making_room: Mutex::default(),
-            refused_session_at: std::sync::Mutex::default(),
             proposals: Arc::default(),
             forwarders: given::Forwarders::default(),
             labels: RwLock::default(),
@@ -189,12 +184,7 @@ impl Requests {
     }
 
     /// Starts the task that sends entries to the primary, on the replication runtime.
-    pub(crate) fn start_proposer(
-        self: &Arc<Self>,
-        group: &Handle,
-        running: &Arc<RunningReplica>,
-        addresses: &Addresses,
-    ) {
+    pub(crate) fn start_proposer(&self, group: &Handle, running: &Arc<RunningReplica>, addresses: &Addresses) {
         let proposer = Proposer {
             proposals: self.proposals.clone(),
             waiters: self.applier.waiters.clone(),
@@ -206,8 +196,6 @@ impl Requests {
             applied: self.applied(),
         };
         group.spawn(proposer.run());
-        group.spawn(self.clone().close_orphans());
-        group.spawn(self.clone().make_room_for_replies());
     }
 
     /// Watches whether this node can serve clients.
@@ -457,14 +445,6 @@ impl Requests {
         let subscribed =
             self.ask_machine(false, move |machine, hub| catch_panic(|| hub.subscribe(targets, after, machine)));
         subscribed.await?.map_err(|panicked| NodeError::NotReady(panicked.to_string()))?
-    }
-
-    /// Whether this replica knows the session.
-    ///
-    /// # Errors
-    /// If the node can't serve clients.
-    pub async fn has_session(&self, session: SessionId) -> Result<bool, NodeError> {
-        self.ask_machine(false, move |machine, _| machine.has_session(&session)).await
     }
 
     /// Runs `question` on the apply thread between batches. With `anyway`, even if the machine's state isn't trusted.

@@ -14,6 +14,7 @@ use std::{
 use futures::future::join_all;
 use replicator_machine::{Command, Outcome, RequestRefusal};
 use replicator_types::{LogIndex, SessionId};
+use tokio::{runtime::Handle, sync::Mutex};
 
 use super::{CurrentState, Requests};
 use crate::error::NodeError;
@@ -38,11 +39,30 @@ const REFUSED_LATELY: Duration = Duration::from_secs(60);
 /// A new session: its id, its granted time to live in microseconds, how many outcomes it stores, and its log index.
 type OpenedSession = (SessionId, u64, u32, LogIndex);
 
-impl Requests {
+/// Opens, renews and closes the sessions of this node's clients.
+pub struct Sessions {
+    requests: Arc<Requests>,
+    /// Locked while making room for new sessions. Contains the time of the last search that found no abandoned session.
+    making_room: Mutex<Option<Instant>>,
+    /// When a new session was last refused, because all that the limit allows are in use.
+    refused_session_at: std::sync::Mutex<Option<Instant>>,
+}
+
+impl Sessions {
+    pub(crate) fn new(requests: Arc<Requests>) -> Arc<Self> {
+        Arc::new(Self { requests, making_room: Mutex::default(), refused_session_at: std::sync::Mutex::default() })
+    }
+
+    /// Starts the tasks that close sessions in the background, on the replication runtime.
+    pub(crate) fn start_closing(self: &Arc<Self>, group: &Handle) {
+        group.spawn(self.clone().close_orphans());
+        group.spawn(self.clone().make_room_for_replies());
+    }
+
     /// Opens a session. If the limit is reached, abandoned sessions are closed to make room.
     ///
     /// # Errors
-    /// As [`Self::execute`].
+    /// As [`Requests::execute`].
     pub async fn open_session(&self, ttl_us: u64, deadline: Instant) -> Result<OpenedSession, NodeError> {
         self.open(Command::OpenSession { ttl_us }, deadline).await
     }
@@ -51,7 +71,7 @@ impl Requests {
     /// `state` hides shared sessions.
     ///
     /// # Errors
-    /// As [`Self::execute`].
+    /// As [`Requests::execute`].
     pub async fn open_shared_session(&self, state: &CurrentState, deadline: Instant) -> Result<SessionId, NodeError> {
         let command = match state.hides_shared_sessions {
             true => Command::OpenSharedSession,
@@ -88,20 +108,22 @@ impl Requests {
             return opened;
         }
         let closed_at_once = (max as usize / CLOSED_AT_ONCE).max(1);
-        let forgotten = self.ask_machine(false, move |machine, _| machine.forgotten_sessions(closed_at_once)).await?;
+        let forgotten =
+            self.requests.ask_machine(false, move |machine, _| machine.forgotten_sessions(closed_at_once)).await?;
         *fruitless = forgotten.is_empty().then(Instant::now);
         if forgotten.is_empty() {
             return opened;
         }
         tracing::warn!(count = forgotten.len(), max, "the limit on sessions is reached: closing abandoned ones");
-        let closing = forgotten.into_iter().map(|session| self.submit(Command::CloseSession { session }, deadline));
+        let closing =
+            forgotten.into_iter().map(|session| self.requests.submit(Command::CloseSession { session }, deadline));
         join_all(closing).await;
         self.try_open(&command, deadline).await
     }
 
     async fn try_open(&self, command: &Command, deadline: Instant) -> Result<OpenedSession, NodeError> {
         loop {
-            let done = self.submit(command.clone(), deadline).await?;
+            let done = self.requests.submit(command.clone(), deadline).await?;
             match done.outcome {
                 Outcome::SessionOpened { session, ttl_us, window } => {
                     return Ok((session, ttl_us, window, done.position.index));
@@ -114,18 +136,27 @@ impl Requests {
         }
     }
 
+    /// Whether this replica knows the session.
+    ///
+    /// # Errors
+    /// If the node can't serve clients.
+    pub async fn has_session(&self, session: SessionId) -> Result<bool, NodeError> {
+        self.requests.ask_machine(false, move |machine, _| machine.has_session(&session)).await
+    }
+
     /// Closes a session in the background, as soon as the cluster takes writes.
     pub fn close_later(&self, session: SessionId) {
-        self.applier.waiters.add_orphan(session);
+        self.requests.applier.waiters.add_orphan(session);
     }
 
     /// Closes the sessions of [`Self::close_later`], and those that were opened after their callers had given up.
-    pub(super) async fn close_orphans(self: Arc<Self>) {
+    async fn close_orphans(self: Arc<Self>) {
         loop {
-            let mut sessions = self.applier.waiters.take_orphans(ORPHANS_AT_ONCE).await;
+            let mut sessions = self.requests.applier.waiters.take_orphans(ORPHANS_AT_ONCE).await;
             while !sessions.is_empty() {
-                let deadline = self.deadline(CLOSE_MAX);
-                let closing = sessions.iter().map(|&session| self.submit(Command::CloseSession { session }, deadline));
+                let deadline = self.requests.deadline(CLOSE_MAX);
+                let closing =
+                    sessions.iter().map(|&session| self.requests.submit(Command::CloseSession { session }, deadline));
                 let mut closed = join_all(closing).await.into_iter();
                 sessions.retain(|_| closed.next().is_some_and(|closed| closed.is_err()));
                 if !sessions.is_empty() {
@@ -137,10 +168,11 @@ impl Requests {
 
     /// Closes the shared sessions with long replies whenever a reply doesn't fit. Their callers never ask again, but only
     /// the next call in such a session drops its reply, and its node may be idle or dead. That node opens a new session.
-    pub(super) async fn make_room_for_replies(self: Arc<Self>) {
+    async fn make_room_for_replies(self: Arc<Self>) {
         loop {
-            self.applier.waiters.replies_full.notified().await;
-            let found = self.ask_machine(false, |machine, _| machine.shared_sessions_with_long_replies()).await;
+            self.requests.applier.waiters.replies_full.notified().await;
+            let found =
+                self.requests.ask_machine(false, |machine, _| machine.shared_sessions_with_long_replies()).await;
             found.into_iter().flatten().for_each(|session| self.close_later(session));
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -149,9 +181,9 @@ impl Requests {
     /// Closes a session, or keeps it from expiring.
     ///
     /// # Errors
-    /// As [`Self::execute`]. Keeping an unknown session alive fails; closing one succeeds.
+    /// As [`Requests::execute`]. Keeping an unknown session alive fails; closing one succeeds.
     pub async fn end_or_keep(&self, command: Command, deadline: Instant) -> Result<LogIndex, NodeError> {
-        let done = self.submit(command, deadline).await?;
+        let done = self.requests.submit(command, deadline).await?;
         match done.outcome {
             Outcome::SessionClosed { .. } | Outcome::Kept { existed: true } => Ok(done.position.index),
             Outcome::Kept { existed: false } => Err(RequestRefusal::SessionExpired.into()),

@@ -40,8 +40,8 @@ async fn long_reply_in_a_shared_session_gives_way_to_that_of_a_client() {
     activate_sessionless_module(&node).await;
     node.modules.set_limits(vec![(Limit::KeptReplyBytes, 64 << 10)], soon()).await.expect("nothing is stored");
     let (requests, state) = (&node.requests, node.requests.current(soon()).await.expect("it serves"));
-    let open_shared = async || requests.open_shared_session(&state, soon()).await.expect("room");
-    let open = async || requests.open_session(0, soon()).await.expect("room").0;
+    let open_shared = async || node.sessions.open_shared_session(&state, soon()).await.expect("room");
+    let open = async || node.sessions.open_session(0, soon()).await.expect("room").0;
     let echo = async |session, bytes| requests.execute(first_request(session, vec![b'e'; bytes].into()), soon()).await;
     let [long, short, keeping, waiting] = [open_shared().await, open_shared().await, open().await, open().await];
     for (session, bytes) in [(long, 30_000), (short, 100), (keeping, 30_000)] {
@@ -55,7 +55,7 @@ async fn long_reply_in_a_shared_session_gives_way_to_that_of_a_client() {
     tokio::time::timeout_at(soon().into(), is_closed).await.expect("a session is closed").expect("the node runs");
     echo(waiting, 30_000).await.expect("there is room");
     for (session, is_open) in [(long, false), (short, true), (keeping, true)] {
-        assert_eq!(requests.has_session(session).await.expect("it serves"), is_open);
+        assert_eq!(node.sessions.has_session(session).await.expect("it serves"), is_open);
     }
 }
 
@@ -65,19 +65,19 @@ async fn idle_sessions_are_evicted_and_active_ones_stay() {
     // The session clock moves only when the test moves it.
     let limits = Limits { sessions: 3, tick_us: HOUR_US, session_ttl_us: 3 * HOUR_US, ..Limits::default() };
     let node = founding_tests::alone(dir.path(), limits, Environment::real()).await;
-    let open = async || node.requests.open_session(0, soon()).await.map(|opened| opened.0);
+    let open = async || node.sessions.open_session(0, soon()).await.map(|opened| opened.0);
     let [first, second, third] = [open().await, open().await, open().await].map(|opened| opened.expect("room"));
 
     let began = node.requests.applied().borrow().time.expect("a history");
     let later_us = began.now_us + i64::try_from(HOUR_US).expect("an hour");
     node.requests.submit_at(later_us, Command::Tick, soon()).await.expect("a tick");
     for session in [first, third] {
-        node.requests.end_or_keep(Command::KeepAlive { session }, soon()).await.expect("it is open");
+        node.sessions.end_or_keep(Command::KeepAlive { session }, soon()).await.expect("it is open");
     }
 
     let fourth = open().await.expect("the second one makes room");
     for (session, there) in [(first, true), (second, false), (third, true), (fourth, true)] {
-        assert_eq!(node.requests.has_session(session).await.expect("it serves"), there);
+        assert_eq!(node.sessions.has_session(session).await.expect("it serves"), there);
     }
     let refused = open().await.expect_err("all are in use");
     assert!(matches!(refused, NodeError::Refused(RequestRefusal::SessionsFull { max: 3 })), "{refused:?}");
@@ -95,14 +95,14 @@ async fn only_module_that_accepts_calls_without_a_session_gets_them() {
     };
     let open_shared = async || {
         let state = node.requests.current(soon()).await.expect("it serves");
-        node.requests.open_shared_session(&state, soon()).await.expect("room")
+        node.sessions.open_shared_session(&state, soon()).await.expect("room")
     };
     let shared = open_shared().await;
     assert_eq!(session_seen_in(shared).await, shared, "a module from before there were such calls");
 
     activate_sessionless_module(&node).await;
     assert_eq!(session_seen_in(open_shared().await).await, SessionId::default());
-    let own = node.requests.open_session(0, soon()).await.expect("room").0;
+    let own = node.sessions.open_session(0, soon()).await.expect("room").0;
     assert_eq!(session_seen_in(own).await, own);
 }
 
@@ -117,13 +117,13 @@ async fn session_is_closed_if_its_caller_has_given_up_before_it_was_opened() {
         let question = Box::new(move |_: &mut _, _: &mut _| _ = (stopped.send(()), resumed.recv()));
         node.applier.send_work(crate::apply::Work::Ask { question, anyway: true }).await;
         has_stopped.await.expect("the machine stands still");
-        let opened = node.requests.open_session(0, Instant::now() + Duration::from_millis(50)).await;
+        let opened = node.sessions.open_session(0, Instant::now() + Duration::from_millis(50)).await;
         if matches!(opened, Err(NodeError::OutcomeUnknown)) {
             break;
         }
     }
-    let own = node.requests.open_session(0, soon()).await.expect("room").0;
-    node.requests.close_later(own);
+    let own = node.sessions.open_session(0, soon()).await.expect("room").0;
+    node.sessions.close_later(own);
     let mut applied = node.requests.applied();
     let is_empty = applied.wait_for(|state| state.sessions == 0);
     tokio::time::timeout_at(soon().into(), is_empty).await.expect("both are closed").expect("the node runs");

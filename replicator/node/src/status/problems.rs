@@ -58,7 +58,7 @@ impl Node {
     pub(super) fn why_no_writes(&self, status: &NodeStatus, running: &RunningReplica) -> Option<String> {
         self.identity.replica.check_primary().ok()?;
         let chain = status.chain.as_ref().and_then(|chain| chain.write_refusal.clone());
-        let full = || why_limits_refuse(&status.applied, self.requests.refuses_sessions());
+        let full = || why_limits_refuse(&status.applied, self.sessions.refuses_sessions());
         chain.or_else(|| self.why_primary_refuses(status, running)).or_else(full)
     }
 

@@ -168,7 +168,7 @@ impl SessionPool {
                 // After one closed session, others are likely closed too. Checking costs no log entry, unlike a request.
                 Some(idle)
                     if has_lost_session
-                        && matches!(Box::pin(self.node.requests.has_session(idle.id)).await, Ok(false)) =>
+                        && matches!(Box::pin(self.node.sessions.has_session(idle.id)).await, Ok(false)) =>
                 {
                     continue;
                 }
@@ -177,7 +177,7 @@ impl SessionPool {
                     let (is_hidden, began) = (state.hides_shared_sessions, Instant::now());
                     // Boxed because it is rare and large, so that not every call has to reserve its size.
                     let id =
-                        Box::pin(self.node.requests.open_shared_session(&state, deadline)).await.map_err(failed)?;
+                        Box::pin(self.node.sessions.open_shared_session(&state, deadline)).await.map_err(failed)?;
                     // A call that times out loses its session. If both writes had to fit into one limit, no call would
                     // ever succeed where a write takes over half of it.
                     deadline += began.elapsed();
@@ -201,7 +201,7 @@ impl SessionPool {
                 Some(next) => {
                     self.idle().push_back(IdleSession { id: session, next, since: Instant::now(), is_hidden })
                 }
-                None => self.node.requests.close_later(session),
+                None => self.node.sessions.close_later(session),
             }
             return errors::response(&self.node, executed);
         }
@@ -209,13 +209,13 @@ impl SessionPool {
 
     /// Takes the session that was used last, and closes those that were idle for too long or don't fit the module.
     fn take_idle(&self, hides_sessions: bool) -> Option<IdleSession> {
-        let (requests, now) = (&self.node.requests, Instant::now());
+        let (sessions, now) = (&self.node.sessions, Instant::now());
         let mut idle = self.idle();
         while let Some(oldest) = idle.pop_front_if(|oldest| now.saturating_duration_since(oldest.since) >= IDLE_MAX) {
-            requests.close_later(oldest.id);
+            sessions.close_later(oldest.id);
         }
         while let Some(unfit) = idle.pop_back_if(|last| last.is_hidden != hides_sessions) {
-            requests.close_later(unfit.id);
+            sessions.close_later(unfit.id);
         }
         idle.pop_back()
     }
