@@ -39,7 +39,7 @@ pub async fn results(
         let why = format!("{} queries; at most {QUERIES_MAX} are watched over one stream", queries.len());
         return Err(NodeError::Malformed(why));
     }
-    let live = node.requests.watch(caller, queries, deadline).await?;
+    let live = node.reads.watch(caller, queries, deadline).await?;
     let results = live.into_iter().enumerate().map(|(number, query)| {
         stream::unfold(query, move |mut query: LiveQuery| async move {
             let ended = || NodeError::NotReady("this node no longer evaluates the query; go on at another node".into());

@@ -58,13 +58,13 @@ pub async fn query(
     let counted = node.requests.client_memory().count(Bytes::copy_from_slice(&read.request));
     read.request = counted.map_err(|full| errors::error_with_details(node, full.into()))?;
     if must_see == ReadConsistency::Acknowledged {
-        return query_response(node, node.requests.query_one(caller, read, deadline).await);
+        return query_response(node, node.reads.query_one(caller, read, deadline).await);
     }
     node.requests
         .wait_for_consistency(must_see, deadline)
         .await
         .map_err(|error| errors::error_with_details(node, error))?;
-    let mut answers = node.requests.query(caller, &[read], deadline).await;
+    let mut answers = node.reads.query(caller, &[read], deadline).await;
     query_response(node, answers.pop().expect("one read has one answer"))
 }
 
@@ -100,7 +100,7 @@ async fn wait_for_group(node: Arc<Node>, must_see: ReadConsistency, queries: Gro
 
 async fn answer(node: Arc<Node>, caller: CallerId, queries: Group) -> Vec<pb::QueryResult> {
     let (numbers, reads): (Vec<u64>, Vec<QueryRequest>) = queries.into_iter().unzip();
-    let answers = node.requests.query(caller, &reads, Instant::now() + DEADLINE).await;
+    let answers = node.reads.query(caller, &reads, Instant::now() + DEADLINE).await;
     numbers.into_iter().zip(answers).map(|(number, answered)| result(number, query_response(&node, answered))).collect()
 }
 

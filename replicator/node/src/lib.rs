@@ -74,7 +74,7 @@ pub use self::{
     replica::RunningReplica,
     requests::{
         Activity, AppliedIndex, CurrentState, ExecutedRequest, FindMethod, Health, HealthMonitor, LiveQuery,
-        LiveResult, MachineLoad, MethodLabels, MethodLoad, Pipeline, PipelineResult, ReadConsistency, Request,
+        LiveResult, MachineLoad, MethodLabels, MethodLoad, Pipeline, PipelineResult, ReadConsistency, Reads, Request,
         Requests, ResultTag, RulesVersion, Sessions, UpgradeError,
     },
     restart::StartReport,
@@ -98,6 +98,7 @@ pub struct Node {
     pub identity: Arc<NodeIdentity>,
     pub health: Arc<HealthMonitor>,
     pub requests: Arc<Requests>,
+    pub reads: Arc<Reads>,
     pub sessions: Arc<Sessions>,
     pub fetches: Arc<FetchQueue>,
     pub modules: Arc<Modules>,

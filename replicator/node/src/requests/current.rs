@@ -10,12 +10,24 @@
 
 use std::time::Instant;
 
+use futures::TryFutureExt as _;
 use replicator_machine::Rules;
 use replicator_types::{LogIndex, ModuleHash, Position, is_planted};
 use tokio::sync::watch;
 
-use super::{ReadConsistency, Requests, health::Contact};
+use super::{Requests, health::Contact};
 use crate::{apply::AppliedState, error::NodeError};
+
+/// How recent this replica's state must be before it answers a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadConsistency {
+    /// The state must include every write that was acknowledged before the read, so the read is linearizable.
+    Acknowledged,
+    /// The state must include the entry at this log index.
+    Index(LogIndex),
+    /// Any state will do, however old.
+    Anything,
+}
 
 /// The servers' view of a replica that has caught up. Get a new view for each decision.
 #[derive(Debug, Clone, Copy)]
@@ -103,6 +115,34 @@ impl Requests {
         let state = self.applier.state.borrow();
         let current = CurrentState::of(&state, &self.health.contact());
         current.ok_or_else(|| NodeError::NotReady("this node runs no module now".to_owned()))
+    }
+
+    /// Waits until this replica's state is recent enough for a read.
+    ///
+    /// # Errors
+    /// If that takes longer than `deadline`, the machine has halted, or a required confirmation by the primary is
+    /// missing.
+    pub async fn wait_for_consistency(&self, must_see: ReadConsistency, deadline: Instant) -> Result<(), NodeError> {
+        if self.is_witness {
+            self.running_replica()?; // A witness applies nothing, so it redirects the client instead of waiting.
+        }
+        let index = match must_see {
+            ReadConsistency::Acknowledged => self.health.read_index(deadline).await?,
+            ReadConsistency::Index(index) => index,
+            ReadConsistency::Anything => return Ok(()),
+        };
+        let mut state = self.applied();
+        // Drop the state that this returns, because it holds a lock. `check_halted` takes this lock again, and would
+        // wait for ever if the apply loop is already waiting for it.
+        let reached = state.wait_for(|state| state.halted.is_some() || state.index() >= Some(index)).map_ok(drop);
+        // If the apply loop has ended, nothing more is reached.
+        let in_time = tokio::time::timeout_at(deadline.into(), reached).await.is_ok_and(|reached| reached.is_ok());
+        self.check_halted()?;
+        if in_time {
+            return Ok(());
+        }
+        let applied = self.applier.state.borrow().index().unwrap_or_default();
+        Err(NodeError::NotReady(format!("this replica is behind: it has applied {applied}, not {index}")))
     }
 
     /// Whether the cluster has a rule. Levels only rise, so only a no needs the latest state.

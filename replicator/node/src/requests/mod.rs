@@ -40,21 +40,19 @@ use tokio::{
 };
 
 pub use self::{
-    current::{AppliedIndex, CurrentState, RulesVersion},
+    current::{AppliedIndex, CurrentState, ReadConsistency, RulesVersion},
     health::{Health, HealthMonitor},
     live::{LiveQuery, LiveResult, ResultTag},
     methods::{Activity, FindMethod, MachineLoad, MethodLabels, MethodLoad},
     pipeline::{Pipeline, PipelineResult},
-    queries::ReadConsistency,
+    queries::Reads,
     sessions::Sessions,
     upgrading::UpgradeError,
 };
 use self::{
-    live::LiveQueries,
     methods::Methods,
     proposals::{Closed, Proposal, Proposals},
     proposer::Proposer,
-    queries::SingleRead,
 };
 use crate::{
     addresses::Addresses,
@@ -71,8 +69,6 @@ pub(crate) use self::ephemerals::forward_pushes;
 
 /// How long the apply loop may take to answer a cheap question, which is local work.
 const ASK_MAX: Duration = Duration::from_secs(10);
-/// Live queries may take one part in this many of the memory for clients.
-const LIVE_SHARE: usize = 4;
 /// The largest encoded entry. It must fit a log record.
 pub(crate) const ENTRY_BYTES_MAX: usize = 12 << 20;
 
@@ -146,11 +142,6 @@ pub struct Requests {
     proposals: Arc<Proposals>,
     forwarders: given::Forwarders,
     labels: RwLock<Arc<Methods>>,
-    /// Reads that arrived one by one, and wait a moment to be answered together.
-    singles: std::sync::Mutex<Vec<SingleRead>>,
-    query_pool: Arc<queries::QueryPool>,
-    query_clock: queries::QueryClock,
-    live: Arc<LiveQueries>,
     pub(crate) health: Arc<HealthMonitor>,
 }
 
@@ -164,7 +155,6 @@ impl Requests {
         log: Arc<dyn Log>,
         health: Arc<HealthMonitor>,
     ) -> Arc<Self> {
-        let live = Arc::new(LiveQueries::new(applier.client_memory.max() / LIVE_SHARE));
         Arc::new(Self {
             is_witness,
             environment,
@@ -175,10 +165,6 @@ impl Requests {
             proposals: Arc::default(),
             forwarders: given::Forwarders::default(),
             labels: RwLock::default(),
-            singles: std::sync::Mutex::default(),
-            query_pool: Arc::default(),
-            query_clock: queries::QueryClock::default(),
-            live,
             health,
         })
     }
@@ -231,6 +217,12 @@ impl Requests {
     #[must_use]
     pub fn deadline(&self, fixed: Duration) -> Instant {
         Instant::now() + fixed + self.replica.delays().write
+    }
+
+    /// Returns the cluster's time. After a start, that takes until the other nodes have told theirs.
+    pub(crate) async fn cluster_time(&self, deadline: Instant) -> Result<i64, NodeError> {
+        let known = tokio::time::timeout_at(deadline.into(), self.clocks.wait_for_time()).await;
+        known.map_err(|_| NodeError::NotReady("the nodes haven't agreed on the time yet".into()))
     }
 
     /// Returns the cluster's current lineage.

@@ -7,47 +7,58 @@ mod time;
 use std::{
     collections::BTreeMap,
     mem,
-    sync::{Arc, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
-use futures::{TryFutureExt as _, future::join_all};
+use futures::future::join_all;
 use replicator_environment::contain_panics;
 use replicator_machine::RequestRefusal;
 use replicator_scheduler::CallerId;
-use replicator_types::LogIndex;
 use tokio::sync::oneshot;
 
-pub(super) use self::{pool::QueryPool, time::QueryClock};
-use super::Requests;
+use self::{pool::QueryPool, time::QueryClock};
+use super::{ReadConsistency, Requests, live::LiveQueries};
 use crate::{
     apply::{EvaluatedQuery, QueryAnswer, QueryRequest, Turn},
     error::NodeError,
 };
 
-/// How recent this replica's state must be before it answers a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReadConsistency {
-    /// The state must include every write that was acknowledged before the read, so the read is linearizable.
-    Acknowledged,
-    /// The state must include the entry at this log index.
-    Index(LogIndex),
-    /// Any state will do, however old.
-    Anything,
-}
-
+/// Live queries may take one part in this many of the memory for clients.
+const LIVE_SHARE: usize = 4;
 /// How much later than its own deadline a read may be answered, because a group of reads shares the latest deadline.
 const GRACE: Duration = Duration::from_millis(50);
 
 /// A read that arrived alone, and the channel for its answer.
-pub(super) struct SingleRead {
+struct SingleRead {
     caller: CallerId,
     read: QueryRequest,
     deadline: Instant,
     answer: oneshot::Sender<QueryAnswer>,
 }
 
-impl Requests {
+/// Answers the queries and live queries of this node's clients.
+pub struct Reads {
+    pub(super) requests: Arc<Requests>,
+    /// Reads that arrived one by one, and wait a moment to be answered together.
+    singles: Mutex<Vec<SingleRead>>,
+    query_pool: Arc<QueryPool>,
+    query_clock: QueryClock,
+    pub(super) live: Arc<LiveQueries>,
+}
+
+impl Reads {
+    pub(crate) fn new(requests: Arc<Requests>) -> Arc<Self> {
+        let live = Arc::new(LiveQueries::new(requests.client_memory().max() / LIVE_SHARE));
+        Arc::new(Self {
+            requests,
+            singles: Mutex::default(),
+            query_pool: Arc::default(),
+            query_clock: QueryClock::default(),
+            live,
+        })
+    }
+
     /// Answers one linearizable read. Reads that arrive at the same time share one request to the primary, since
     /// otherwise each read would wake every thread on the way.
     ///
@@ -72,7 +83,7 @@ impl Requests {
         tokio::task::yield_now().await; // Other reads may be about to arrive.
         let singles = mem::take(&mut *self.singles.lock().unwrap_or_else(PoisonError::into_inner));
         let deadline = singles.iter().map(|single| single.deadline).max().unwrap_or_else(Instant::now);
-        if let Err(error) = self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
+        if let Err(error) = self.requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
             return singles.into_iter().for_each(|single| drop(single.answer.send(Err(error.clone()))));
         }
         let mut groups: BTreeMap<CallerId, Vec<SingleRead>> = BTreeMap::new();
@@ -115,10 +126,10 @@ impl Requests {
         }
     }
 
-    /// Answers each of the reads from this replica's current state. [`Self::wait_for_consistency`] makes sure in
+    /// Answers each of the reads from this replica's current state. [`Requests::wait_for_consistency`] makes sure in
     /// advance that the state is recent enough. Reads that can't be answered in time get an error.
     pub async fn query(&self, caller: CallerId, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
-        if let Err(error) = self.wait_for_replay(deadline).await {
+        if let Err(error) = self.requests.wait_for_replay(deadline).await {
             return vec![Err(error); reads.len()];
         }
         let mut answers = self.answer(caller, reads, deadline).await;
@@ -128,7 +139,7 @@ impl Requests {
         let unknown: Vec<usize> = (0..answers.len()).filter(|&read| is_unknown(&answers[read])).collect();
         if !unknown.is_empty() {
             let again: Vec<QueryRequest> = unknown.iter().map(|&read| reads[read].clone()).collect();
-            let answered = match self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
+            let answered = match self.requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
                 Ok(()) => self.answer(caller, &again, deadline).await,
                 Err(error) => vec![Err(error); again.len()],
             };
@@ -137,34 +148,6 @@ impl Requests {
             }
         }
         answers
-    }
-
-    /// Waits until this replica's state is recent enough for a read.
-    ///
-    /// # Errors
-    /// If that takes longer than `deadline`, the machine has halted, or a required confirmation by the primary is
-    /// missing.
-    pub async fn wait_for_consistency(&self, must_see: ReadConsistency, deadline: Instant) -> Result<(), NodeError> {
-        if self.is_witness {
-            self.running_replica()?; // A witness applies nothing, so it redirects the client instead of waiting.
-        }
-        let index = match must_see {
-            ReadConsistency::Acknowledged => self.health.read_index(deadline).await?,
-            ReadConsistency::Index(index) => index,
-            ReadConsistency::Anything => return Ok(()),
-        };
-        let mut state = self.applied();
-        // Drop the state that this returns, because it holds a lock. `check_halted` takes this lock again, and would
-        // wait for ever if the apply loop is already waiting for it.
-        let reached = state.wait_for(|state| state.halted.is_some() || state.index() >= Some(index)).map_ok(drop);
-        // If the apply loop has ended, nothing more is reached.
-        let in_time = tokio::time::timeout_at(deadline.into(), reached).await.is_ok_and(|reached| reached.is_ok());
-        self.check_halted()?;
-        if in_time {
-            return Ok(());
-        }
-        let applied = self.applier.state.borrow().index().unwrap_or_default();
-        Err(NodeError::NotReady(format!("this replica is behind: it has applied {applied}, not {index}")))
     }
 
     async fn answer(&self, caller: CallerId, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
@@ -214,14 +197,19 @@ impl Requests {
         reads: Vec<QueryRequest>,
         deadline: Instant,
     ) -> Result<Vec<Option<EvaluatedQuery>>, NodeError> {
-        self.running_replica()?;
-        let counted = &self.count_queries(&reads);
+        self.requests.running_replica()?;
+        let counted = &self.requests.count_queries(&reads);
         let send = |reads, time| async move {
             let answered =
-                tokio::time::timeout_at(deadline.into(), self.applier.answer_brief_queries(turn, reads, time)).await;
-            answered.ok().flatten().inspect(|answers| counted.add_times(answers)).ok_or_else(|| self.why_no_answer())
+                tokio::time::timeout_at(deadline.into(), self.requests.applier.answer_brief_queries(turn, reads, time))
+                    .await;
+            answered
+                .ok()
+                .flatten()
+                .inspect(|answers| counted.add_times(answers))
+                .ok_or_else(|| self.requests.why_no_answer())
         };
-        let mut time = self.query_time(self.clocks.estimate());
+        let mut time = self.query_time(self.requests.clocks.estimate());
         if time.compare_at_us.is_some() {
             let answers = send(reads.clone(), time).await?;
             if !answers.is_empty() || reads.is_empty() {

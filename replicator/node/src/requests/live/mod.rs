@@ -37,7 +37,7 @@ use self::{
     queries::{Group, LongEvaluation, Next, Queries},
     watcher::Results,
 };
-use super::{ReadConsistency, Requests};
+use super::{ReadConsistency, Reads};
 use crate::{
     apply::{QueryRequest, Turn},
     error::NodeError,
@@ -114,7 +114,7 @@ impl LiveQueries {
     }
 }
 
-impl Requests {
+impl Reads {
     /// Watches the results of queries. The first result of each includes every write that was acknowledged before this
     /// call. If a query has the tag of a known result, the first result is one that differs from it.
     ///
@@ -126,8 +126,8 @@ impl Requests {
         queries: Vec<(QueryRequest, Option<ResultTag>)>,
         deadline: Instant,
     ) -> Result<Vec<LiveQuery>, NodeError> {
-        self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
-        let must_see = self.applied().borrow().index().unwrap_or_default();
+        self.requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
+        let must_see = self.requests.applied().borrow().index().unwrap_or_default();
         let watched = queries.into_iter().map(|(query, known)| self.live.watch(caller, query, must_see, known));
         let watched: Option<Vec<_>> = watched.collect();
         if !mem::replace(&mut self.live.queries().is_evaluated, true) {
@@ -138,15 +138,15 @@ impl Requests {
 
     /// Evaluates live queries until there are no watchers, or this node can no longer answer.
     async fn evaluate_live_queries(self: Arc<Self>) {
-        let mut applied = self.applied();
+        let mut applied = self.requests.applied();
         let mut time_due = Instant::now();
         loop {
             let index = applied.borrow_and_update().index().unwrap_or_default();
             let began = Instant::now();
-            self.live.queries().outdate(self.applier.changes.take());
+            self.live.queries().outdate(self.requests.applier.changes.take());
             if began >= time_due {
                 time_due = began + TIME_PERIOD;
-                if self.is_log_time_old(self.clocks.estimate()) {
+                if self.is_log_time_old(self.requests.clocks.estimate()) {
                     self.live.queries().outdate_time();
                 }
             }
@@ -186,7 +186,7 @@ impl Requests {
         let results = match self.send_to_machine(turn, group.queries.clone(), Instant::now() + BUSY_MAX).await {
             Ok(results) => results,
             Err(_) => {
-                self.running_replica()?;
+                self.requests.running_replica()?;
                 tokio::time::sleep(LIVE_INTERVAL_MIN).await; // The machine is busy.
                 Vec::new()
             }
@@ -213,7 +213,7 @@ impl Requests {
         let evaluate = async |caller| {
             loop {
                 let evaluated = self.answer_long(caller, &query, may_read_time, Instant::now() + LONG_MAX).await;
-                self.running_replica().ok()?;
+                self.requests.running_replica().ok()?;
                 if !matches!(evaluated.result, Err(NodeError::NotReady(_))) {
                     self.live.queries().publish_long(id, evaluated, Instant::now());
                     return Some(());

@@ -17,7 +17,7 @@ use super::pool::{Finished, Place};
 use crate::{
     apply::{EvaluatedQuery, QueryOrigin, QueryRequest},
     error::NodeError,
-    requests::{Requests, methods::CountedQueries},
+    requests::{Reads, methods::CountedQueries},
 };
 
 /// The pause of a query that has lost its memory, besides the time that it has wasted. Doubles up to the maximum.
@@ -38,7 +38,7 @@ fn not_ready(reason: &str) -> NodeError {
     NodeError::NotReady(reason.into())
 }
 
-impl Requests {
+impl Reads {
     /// Answers a query that has turned out to be long. If it `may_read_time`, the time is advanced first, which costs
     /// less than a second evaluation. Dropping the future ends the query.
     pub(in crate::requests) async fn answer_long(
@@ -60,7 +60,7 @@ impl Requests {
         may_read_time: bool,
         deadline: Instant,
     ) -> Result<EvaluatedQuery, NodeError> {
-        let (counted, mut backoff) = (self.count_queries(slice::from_ref(read)), BACKOFF_MIN);
+        let (counted, mut backoff) = (self.requests.count_queries(slice::from_ref(read)), BACKOFF_MIN);
         let (mut caller, mut too_large_at) = (first_caller, Vec::new());
         loop {
             let run = |place| self.run_long(place, read, &counted, may_read_time, deadline);
@@ -84,8 +84,9 @@ impl Requests {
                 Ok(QueryEnd::Answered(outcome) | QueryEnd::TooLarge(outcome)) => Ok(outcome),
                 Err(panicked) => Err(panicked),
             };
-            let delivered = timeout_at(deadline.into(), self.applier.finish_query(caller, origin, outcome, took)).await;
-            return delivered.ok().flatten().ok_or_else(|| self.why_no_answer());
+            let delivered =
+                timeout_at(deadline.into(), self.requests.applier.finish_query(caller, origin, outcome, took)).await;
+            return delivered.ok().flatten().ok_or_else(|| self.requests.why_no_answer());
         }
     }
 
@@ -101,12 +102,13 @@ impl Requests {
         let time = if may_read_time {
             self.advance_query_time(deadline).await
         } else {
-            self.query_time(self.clocks.estimate())
+            self.query_time(self.requests.clocks.estimate())
         };
-        let detached = timeout_at(deadline.into(), self.applier.detach_query(caller, read.clone(), time.earliest_us));
-        let (query, origin) = detached.await.ok().flatten().ok_or_else(|| self.why_no_answer())??;
+        let detached =
+            timeout_at(deadline.into(), self.requests.applier.detach_query(caller, read.clone(), time.earliest_us));
+        let (query, origin) = detached.await.ok().flatten().ok_or_else(|| self.requests.why_no_answer())??;
 
-        let running = self.query_pool.run(query, place, counted.start(), &*self.environment.threads);
+        let running = self.query_pool.run(query, place, counted.start(), &*self.requests.environment.threads);
         let finished = timeout_at(deadline.into(), running.map_err(|_| not_ready(NO_THREAD))?).await;
         Ok((origin, finished.ok().and_then(Result::ok).ok_or_else(|| not_ready(TOO_SLOW))?))
     }

@@ -25,7 +25,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// How a query has ended, and its CPU time.
 pub(super) type Finished = (Result<QueryEnd, Panicked>, Duration);
 
-pub(in crate::requests) struct QueryPool {
+pub(super) struct QueryPool {
     state: Mutex<State>,
     has_work: Condvar,
     threads_max: usize,

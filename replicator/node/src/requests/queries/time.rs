@@ -19,7 +19,7 @@ use tokio::{sync::Mutex, time::timeout_at};
 use crate::{
     apply::{EntryKind, QueryTime},
     error::NodeError,
-    requests::Requests,
+    requests::Reads,
 };
 
 /// A time is old beyond this age. It is above the default period of ticks, so that these need no further entries.
@@ -31,7 +31,7 @@ const STEP_US: i64 = 250_000;
 const ADVANCE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(in crate::requests) struct QueryClock {
+pub(super) struct QueryClock {
     /// Locked while an entry that advances the time is under way, so that concurrent queries share it.
     advancing: Mutex<()>,
     /// The time to which this node has last advanced its queries, with an entry or without one.
@@ -46,34 +46,34 @@ const fn is_old(time_us: i64, now_us: i64) -> bool {
     now_us.saturating_sub(time_us) > AGE_MAX_US
 }
 
-impl Requests {
+impl Reads {
     /// Returns the time for queries that have arrived at `now_us`.
     pub(super) fn query_time(&self, now_us: i64) -> QueryTime {
         let advanced_us = self.query_clock.advanced_us.load(Ordering::Relaxed);
         // A time in the future came from a wrong clock, which was corrected since.
-        let earliest_us = if is_old(self.clocks.estimate(), advanced_us) { 0 } else { advanced_us };
+        let earliest_us = if is_old(self.requests.clocks.estimate(), advanced_us) { 0 } else { advanced_us };
         let is_outdated = self.is_log_time_old(now_us) && is_old(earliest_us, now_us);
         QueryTime { earliest_us, compare_at_us: is_outdated.then_some(now_us) }
     }
 
     pub(in crate::requests) fn is_log_time_old(&self, now_us: i64) -> bool {
-        self.applier.state.borrow().time.is_some_and(|log| is_old(log.now_us, now_us))
+        self.requests.applier.state.borrow().time.is_some_and(|log| is_old(log.now_us, now_us))
     }
 
     /// Makes the time of queries recent, if it is old. Leaves half of the time until `deadline` to the query.
     pub(super) async fn advance_query_time(&self, deadline: Instant) -> QueryTime {
-        let (began, began_us) = (Instant::now(), self.clocks.estimate());
+        let (began, began_us) = (Instant::now(), self.requests.clocks.estimate());
         // The estimate may be corrected while this waits.
-        let time = || self.query_time(began_us.min(self.clocks.estimate()));
+        let time = || self.query_time(began_us.min(self.requests.clocks.estimate()));
         if time().compare_at_us.is_some() {
-            let writes = if self.health.get().confirmed { 2 } else { 0 };
-            let advance_max = ADVANCE_MAX + writes * self.replica.delays().write;
+            let writes = if self.requests.health.get().confirmed { 2 } else { 0 };
+            let advance_max = ADVANCE_MAX + writes * self.requests.replica.delays().write;
             let end = began + advance_max.min(deadline.saturating_duration_since(began) / 2);
             let _advancing = timeout_at(end.into(), self.query_clock.advancing.lock()).await;
             if time().compare_at_us.is_some() {
                 let advanced_us = self.log_present_time(end).await.unwrap_or_else(|error| {
                     tracing::debug!(%error, "the log's time can't be advanced for a query");
-                    round_down(self.clocks.estimate())
+                    round_down(self.requests.clocks.estimate())
                 });
                 self.query_clock.advanced_us.store(advanced_us, Ordering::Relaxed);
             }
@@ -86,17 +86,11 @@ impl Requests {
     async fn log_present_time(&self, deadline: Instant) -> Result<i64, NodeError> {
         const PREFIX: usize = SessionId::LINEAGE_BYTES;
         let mut session = SessionId::default();
-        session.0[..PREFIX].copy_from_slice(&self.lineage()?.0.to_le_bytes()[..PREFIX]);
-        self.replica.check_primary()?;
-        let time_us = round_down(self.cluster_time(deadline).await?);
-        let entry = self.encode(time_us, Command::KeepAlive { session })?;
-        self.propose_and_wait(EntryKind::Node, entry, deadline).await.map(|_| time_us)
-    }
-
-    /// Returns the cluster's time. After a start, that takes until the other nodes have told theirs.
-    pub(crate) async fn cluster_time(&self, deadline: Instant) -> Result<i64, NodeError> {
-        let known = timeout_at(deadline.into(), self.clocks.wait_for_time()).await;
-        known.map_err(|_| NodeError::NotReady("the nodes haven't agreed on the time yet".into()))
+        session.0[..PREFIX].copy_from_slice(&self.requests.lineage()?.0.to_le_bytes()[..PREFIX]);
+        self.requests.replica.check_primary()?;
+        let time_us = round_down(self.requests.cluster_time(deadline).await?);
+        let entry = self.requests.encode(time_us, Command::KeepAlive { session })?;
+        self.requests.propose_and_wait(EntryKind::Node, entry, deadline).await.map(|_| time_us)
     }
 }
 

@@ -50,7 +50,7 @@ impl IdleCluster {
     }
 
     async fn ask(&self, request: &'static str) -> (Bytes, LogIndex) {
-        self.node.requests.query(CallerId::default(), &[query(request)], soon()).await.remove(0).expect("it serves")
+        self.node.reads.query(CallerId::default(), &[query(request)], soon()).await.remove(0).expect("it serves")
     }
 
     async fn wait_for_log_time(&self, time_us: i64) {
@@ -81,9 +81,7 @@ async fn only_queries_whose_answers_have_changed_share_an_entry() {
     assert_eq!(cluster.ask("c").await, (calls.clone(), index));
 
     let group = ["c", "h", "c"].map(query);
-    for mut answers in
-        join_all([(); 5].map(|()| cluster.node.requests.query(CallerId::default(), &group, soon()))).await
-    {
+    for mut answers in join_all([(); 5].map(|()| cluster.node.reads.query(CallerId::default(), &group, soon()))).await {
         assert_eq!(answers.len(), 3);
         assert_eq!(time_in(&answers.remove(1).expect("it serves").0), now_us);
     }
@@ -94,14 +92,14 @@ async fn only_queries_whose_answers_have_changed_share_an_entry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_and_live_queries_follow_the_time_with_or_without_a_log() {
     let cluster = IdleCluster::new().await;
-    let requests = &cluster.node.requests;
+    let Node { reads, requests, .. } = &*cluster.node;
     for can_write in [true, false] {
         let now_us = cluster.pass_time();
-        let long = requests.answer_long(CallerId::default(), &query("h"), true, soon()).await;
+        let long = reads.answer_long(CallerId::default(), &query("h"), true, soon()).await;
         assert_eq!(time_in(&long.result.expect("it serves").0), now_us);
 
         let mut live =
-            requests.watch(CallerId::default(), vec![(query("h"), None)], soon()).await.expect("it serves").remove(0);
+            reads.watch(CallerId::default(), vec![(query("h"), None)], soon()).await.expect("it serves").remove(0);
         let mut next = async || {
             let result = timeout_at(soon().into(), live.next()).await.expect("the result follows the time");
             time_in(&result.expect("the node runs").reply.expect("a reply"))
@@ -114,7 +112,7 @@ async fn long_and_live_queries_follow_the_time_with_or_without_a_log() {
             requests.proposals.close();
         }
     }
-    assert!(requests.is_log_time_old(cluster.clock.now_us()));
+    assert!(reads.is_log_time_old(cluster.clock.now_us()));
 
     cluster.clock.0.fetch_sub(4_000_000, Ordering::Relaxed);
     assert_eq!(time_in(&cluster.ask("h").await.0), cluster.clock.now_us(), "the clock was corrected");
