@@ -59,12 +59,21 @@ impl Steward {
         let mut needs = self.majorities(&change.voters, "be left");
         let chain = self.situation.chain.as_ref();
         // A chain goes on without a replica that doesn't keep up. So its operator may believe in copies that it lacks.
-        let copies: Vec<_> = self.possible_primaries().filter(|other| other.disk != disk).collect();
-        if chain.is_some_and(|chain| chain.contains(&disk)) && copies.len() >= 2 {
+        // A replica outside the chain is no copy, even if it keeps up with the Raft group's short log.
+        let is_linked = |member: &Member| chain.is_some_and(|chain| chain.contains(&member.disk));
+        let others = self.possible_primaries().filter(|other| other.disk != disk && is_linked(member));
+        let (copies, outside): (Vec<_>, Vec<_>) = others.partition(|other| is_linked(other));
+        let awaited = outside.first().filter(|_| copies.len() < 2 && copies.len() + outside.len() >= 2);
+        if copies.len() >= 2 {
             needs.push(Need { among: copies, count: 2, lack: "the chain would have only one copy without".into() });
         }
         if !is_planted("removal-counts-heartbeats") {
             self.check_needs(&needs, request)?;
+            if let Some(Member { node, disk, .. }) = awaited {
+                let why = format!("the chain would have no second copy: wait until {node} is back in the chain");
+                let is_passing = self.is_recent(*disk, |progress| progress.applied_at);
+                return Err(Hold::Blocked(Obstacle { why, is_passing }));
+            }
         }
         if let Some(transfer) = self.plan_departure(disk, request)? {
             return Ok(transfer.into());
