@@ -1,9 +1,11 @@
 //! Serves clients: executes requests, answers reads, and manages subscriptions.
 //!
-//! A request becomes a log entry with a random seed, for which the client's call waits ([`crate::apply`]). Once the
-//! machine has time for it ([`gate`]), the entry is sent to the current primary ([`proposer`]), and the client gets the
-//! result of this replica's own machine. A read first waits for its log index ([`read_indexes`]), and is answered between
-//! entries ([`queries`]). Decisions about a caller wait until this replica has caught up ([`current`]).
+//! A request becomes a log entry with a random seed ([`writes`]), for which the client's call waits ([`crate::apply`]).
+//! Once the machine has time for it ([`gate`]), the entry is sent to the current primary ([`proposer`]), and the client
+//! gets the result of this replica's own machine. A read first waits for its log index ([`read_indexes`]), and is
+//! answered between entries ([`queries`]). Decisions about a caller wait until this replica has caught up ([`current`]).
+//!
+//! Dependencies go one way: [`Sessions`] and [`Reads`] use [`Requests`], which uses [`HealthMonitor`].
 
 mod current;
 mod ephemerals;
@@ -21,23 +23,19 @@ mod queries;
 mod read_indexes;
 mod sessions;
 mod upgrading;
+mod writes;
 
 use std::{
     collections::HashSet,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+    sync::{Arc, RwLock},
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use replicator_environment::{ClientMemory, Environment, HeldMemory, catch_panic};
-use replicator_machine::{Command, Entry, Machine, Outcome, PushCursor, RequestRefusal, RequestResult, Rules};
-use replicator_scheduler::{CallerId, Ticket};
+use replicator_environment::{ClientMemory, Environment, catch_panic};
+use replicator_machine::{Machine, PushCursor, RequestRefusal};
 use replicator_storage::Log;
-use replicator_types::{Digest, Lineage, Position, Seed, Sequence, SessionId, User, is_planted};
-use tokio::{
-    runtime::Handle,
-    sync::{oneshot, watch},
-};
+use replicator_types::{Digest, Lineage, SessionId};
+use tokio::{runtime::Handle, sync::watch};
 
 pub use self::{
     current::{AppliedIndex, CurrentState, ReadConsistency, RulesVersion},
@@ -48,89 +46,25 @@ pub use self::{
     queries::Reads,
     sessions::Sessions,
     upgrading::UpgradeError,
+    writes::{ExecutedRequest, Request},
 };
-use self::{
-    methods::Methods,
-    proposals::{Closed, Proposal, Proposals},
-    proposer::Proposer,
-};
+use self::{methods::Methods, proposals::Proposals, proposer::Proposer};
 use crate::{
     addresses::Addresses,
     apply::{
-        AppliedState, ApplyHandle, EntryKind, EntryOutcome, EntryResult, LongExecution, PushTarget, ReplyTo,
-        RequestMetrics, Subscription, SubscriptionHub, Waiters, Work,
+        AppliedState, ApplyHandle, LongExecution, PushTarget, RequestMetrics, Subscription, SubscriptionHub, Work,
     },
     clocks::Clocks,
     error::NodeError,
     replica::{Replica, RunningReplica},
 };
 
-pub(crate) use self::ephemerals::forward_pushes;
+pub(crate) use self::{ephemerals::forward_pushes, writes::ENTRY_BYTES_MAX};
 
 /// How long the apply loop may take to answer a cheap question, which is local work.
 const ASK_MAX: Duration = Duration::from_secs(10);
-/// The largest encoded entry. It must fit a log record.
-pub(crate) const ENTRY_BYTES_MAX: usize = 12 << 20;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
-    pub session: SessionId,
-    /// The user who sent the request. None for an anonymous caller.
-    pub user: Option<User>,
-    pub caller: CallerId,
-    /// The request's number in its session.
-    pub sequence: Sequence,
-    /// The client has received the outcomes of all its requests with numbers below this one, so they needn't be stored.
-    pub acked_below: Sequence,
-    /// The request itself, as the module gets it.
-    pub request: Bytes,
-}
-
-/// The result of a request's first execution. Repetitions return the same.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExecutedRequest {
-    pub result: RequestResult,
-    /// The log position at which the request was executed.
-    pub position: Position,
-    /// The running digest after the entry at `position`.
-    pub digest: Digest,
-}
-
-/// A command that is waiting to be applied. Dropping it stops the wait, but the command may still be executed.
-struct PendingCommand<'a> {
-    seed: Seed,
-    done: oneshot::Receiver<EntryResult>,
-    waiters: &'a Waiters,
-}
-
-impl Drop for PendingCommand<'_> {
-    fn drop(&mut self) {
-        self.waiters.give_up(self.seed);
-    }
-}
-
-/// What the entries for requests that arrive together have in common.
-struct RequestBatch<'a> {
-    time_us: i64,
-    deadline: Instant,
-    /// The limit on the size of a request. 0 if it isn't known yet.
-    request_bytes_max: u64,
-    /// Whether entries name their user. They do so even if the active module ignores users, because another module may
-    /// be active when they are executed.
-    names_users: bool,
-    labels: RwLockReadGuard<'a, Arc<Methods>>,
-}
-
-/// Converts an entry's outcome to the result for its client.
-fn outcome_of(done: EntryOutcome) -> Result<ExecutedRequest, NodeError> {
-    match done.outcome {
-        Outcome::Executed { result, position, digest } => Ok(ExecutedRequest { result, position, digest }),
-        Outcome::Refused(refusal) => Err(refusal.into()),
-        other => unreachable!("a request became {other:?}"),
-    }
-}
-
-/// Serves the clients of a node.
+/// Executes the requests of a node's clients, and waits for its replica to catch up.
 pub struct Requests {
     is_witness: bool,
     environment: Environment,
@@ -251,157 +185,6 @@ impl Requests {
         if session.is_of(self.lineage()?) { Ok(()) } else { Err(RequestRefusal::LineageMismatch.into()) }
     }
 
-    /// Executes a request at most once, and returns this replica's own outcome.
-    ///
-    /// # Errors
-    /// A refusal by the machine is final. Other errors say whether the request may have been executed.
-    pub async fn execute(&self, request: Request, deadline: Instant) -> Result<ExecutedRequest, NodeError> {
-        self.running_replica()?;
-        let proposal = {
-            let batch = self.begin_batch(request.user.is_some(), request.request.len(), deadline).await?;
-            self.entry_of(request, &batch)?
-        };
-        outcome_of(self.propose_and_wait(proposal.kind(), proposal, deadline).await?)
-    }
-
-    /// Prepares for requests of up to `bytes`. The machine decides about a request when it executes it, so an old state
-    /// is enough to pass one on unchanged. Only refusing it or dropping its user needs the latest state.
-    async fn begin_batch(
-        &self,
-        has_user: bool,
-        bytes: usize,
-        deadline: Instant,
-    ) -> Result<RequestBatch<'_>, NodeError> {
-        let read = || {
-            let state = self.applier.state.borrow();
-            let bytes_max = state.genesis.as_ref().map_or(0, |genesis| u64::from(genesis.limits.request_bytes));
-            (Rules::at(state.level).names_users, bytes_max)
-        };
-        let (mut names_users, mut request_bytes_max) = read();
-        if (has_user && !names_users || bytes as u64 > request_bytes_max) && !is_planted("lost-user") {
-            self.replica.check_primary()?;
-            Box::pin(self.latest(deadline)).await?;
-            (names_users, request_bytes_max) = read();
-        }
-        let labels = self.labels.read().unwrap_or_else(PoisonError::into_inner);
-        Ok(RequestBatch { time_us: self.clocks.stamp(), deadline, request_bytes_max, names_users, labels })
-    }
-
-    /// Creates the log entry for a request, with a ticket, unless the request is too long.
-    fn entry_of(&self, request: Request, batch: &RequestBatch<'_>) -> Result<Proposal, NodeError> {
-        let Request { session, user, caller, sequence, acked_below, request } = request;
-        let (bytes, max) = (request.len() as u64, batch.request_bytes_max);
-        if bytes > max && max > 0 {
-            return Err(RequestRefusal::TooLarge { bytes, max }.into());
-        }
-        let ticket = Some(Ticket { caller, session, method: batch.labels.label(&request), deadline: batch.deadline });
-        let command = match user.filter(|_| batch.names_users) {
-            Some(user) => Command::UserRequest { user, session, sequence, acked_below, request },
-            None => Command::Request { session, sequence, acked_below, request },
-        };
-        let Proposal { seed, encoded, .. } = self.encode(batch.time_us, command)?;
-        let proposal = Proposal { _held: self.client_memory().hold(encoded.len())?, seed, encoded, ticket };
-        tracing::debug!(id = %proposal.seed, sequence = sequence.0, "accepted a client's request");
-        Ok(proposal)
-    }
-
-    /// Proposes a command, and waits until this replica has applied it.
-    pub(crate) async fn submit(&self, command: Command, deadline: Instant) -> Result<EntryOutcome, NodeError> {
-        self.submit_at(self.clocks.stamp(), command, deadline).await
-    }
-
-    async fn submit_at(&self, time_us: i64, command: Command, deadline: Instant) -> Result<EntryOutcome, NodeError> {
-        self.running_replica()?;
-        let kind = match command {
-            Command::OpenSession { .. }
-            | Command::OpenSharedSession
-            | Command::KeepAlive { .. }
-            | Command::CloseSession { .. }
-            | Command::LogIn { .. }
-            | Command::LogOut { .. } => EntryKind::Session,
-            _ => EntryKind::Node,
-        };
-        self.propose_and_wait(kind, self.encode(time_us, command)?, deadline).await
-    }
-
-    fn encode(&self, time_us: i64, command: Command) -> Result<Proposal, NodeError> {
-        let seed = Seed(self.environment.random());
-        let entry = Entry { time_us, seed, command };
-        let encoded = Bytes::from(entry.encode());
-        if encoded.len() > ENTRY_BYTES_MAX {
-            let (bytes, max) = (encoded.len() as u64, ENTRY_BYTES_MAX as u64);
-            return Err(RequestRefusal::TooLarge { bytes, max }.into());
-        }
-        Ok(Proposal { seed, encoded, ticket: None, _held: HeldMemory::default() })
-    }
-
-    async fn propose_and_wait(
-        &self,
-        kind: EntryKind,
-        mut proposal: Proposal,
-        deadline: Instant,
-    ) -> Result<EntryOutcome, NodeError> {
-        self.replica.check_primary()?;
-        let (seed, waiters) = (proposal.seed, &self.applier.waiters);
-        let (reply, done) = oneshot::channel();
-        let entry = (seed, proposal.encoded.len(), kind, ReplyTo::One(reply));
-        let added = waiters.add_all([entry].into_iter(), Instant::now());
-        if added.count == 0 {
-            return Err(self.why_queue_full());
-        }
-        proposal.ticket = proposal.ticket.filter(|_| added.admitted == 0);
-        let mut pending = PendingCommand { seed, done, waiters };
-        self.queue_proposals(vec![proposal], deadline).await?;
-        let done = match tokio::time::timeout_at(deadline.into(), &mut pending.done).await {
-            Ok(done) => done,
-            Err(_) => match self.stop_waiting(seed) {
-                Some(error) => return Err(error),
-                // The outcome was sent at this moment, and is about to arrive.
-                None => (&mut pending.done).await,
-            },
-        };
-        done.unwrap_or(Err(NodeError::OutcomeUnknown)) // Fails only when the node ends.
-    }
-
-    /// Queues entries for the proposer.
-    async fn queue_proposals(&self, proposals: Vec<Proposal>, deadline: Instant) -> Result<(), NodeError> {
-        match tokio::time::timeout_at(deadline.into(), self.proposals.push(proposals)).await {
-            Ok(pushed) => pushed.map_err(|Closed| NodeError::NotReady("this node is stopping".into())),
-            Err(_) => Err(self.why_not_proposed()),
-        }
-    }
-
-    /// Stops waiting for an entry whose deadline has passed. None if it was answered or dropped already.
-    fn stop_waiting(&self, seed: Seed) -> Option<NodeError> {
-        self.applier.waiters.give_up(seed).map(|proposed| match proposed {
-            false => self.why_not_proposed(),
-            true => NodeError::OutcomeUnknown,
-        })
-    }
-
-    /// Explains why no more entries may wait: replication stands still, or clients send too much.
-    fn why_queue_full(&self) -> NodeError {
-        if self.applier.waiters.is_stalled(Instant::now()) { self.why_not_proposed() } else { NodeError::Overloaded }
-    }
-
-    /// Explains why an entry wasn't proposed before its deadline: the machine is busy, or replication stands still.
-    fn why_not_proposed(&self) -> NodeError {
-        let has_primary = self.replica.running().is_ok_and(|running| running.primary().is_some());
-        if !has_primary || !self.health.get().confirmed || self.replica.check_primary().is_err() {
-            return NodeError::NotReady(self.replica.why_no_primary());
-        }
-        let serves = self.health.get().serves();
-        let busy = serves.then(|| self.applier.waiters.blame_machine(Instant::now())).flatten();
-        busy.unwrap_or_else(|| {
-            let why = match self.replica.running().ok().and_then(|running| running.chain_trouble()) {
-                Some(trouble) => trouble,
-                None if serves => "earlier writes wait for the nodes' disks or for the network".to_owned(),
-                None => "this node is still catching up".to_owned(),
-            };
-            NodeError::NotReady(format!("{why}. This request had no effect; `replicator status` says more"))
-        })
-    }
-
     /// Checks that this node is a running member with a machine that may answer.
     pub(crate) fn running_replica(&self) -> Result<Arc<RunningReplica>, NodeError> {
         let running = self.replica.running()?;
@@ -470,36 +253,5 @@ impl Requests {
         // The apply thread publishes after each batch, so between batches the published state is the machine's.
         let published = self.applier.state.clone();
         self.ask_machine(true, move |machine, _| (machine.state_hash(), published.borrow().clone())).await
-    }
-
-    /// Periodically proposes ticks while this node is the primary and there are sessions. They advance the session
-    /// clock. Also sets the log's time back if it is far ahead of the clocks.
-    pub(crate) async fn tick(self: Arc<Self>, running: Arc<RunningReplica>) {
-        let period_us =
-            || self.applier.state.borrow().genesis.as_ref().map_or(1_000_000, |genesis| genesis.limits.tick_us);
-        loop {
-            let tick_us = period_us();
-            let tick = Duration::from_micros(tick_us);
-            tokio::time::sleep(tick).await;
-            if period_us() > tick_us {
-                continue; // The genesis or new limits have set a longer period meanwhile.
-            }
-            let (time, wants_ticks) = {
-                let state = self.applier.state.borrow();
-                (state.time, state.wants_ticks)
-            };
-            let Some(time) = time.filter(|_| running.is_primary() && !self.clocks.awaits_answers()) else { continue };
-            if self.clocks.sets_back(time) {
-                tracing::warn!("the log's time is ahead of the nodes' clocks, which agree: setting it back");
-                let _ = self.submit(Command::SetBack { from_us: time.now_us }, Instant::now() + tick).await;
-            } else if wants_ticks {
-                if self.clocks.stamp() == 0 {
-                    // An entry without a time tells backups that the time of the next tick is made up.
-                    let _ =
-                        self.submit(Command::KeepAlive { session: SessionId::default() }, Instant::now() + tick).await;
-                }
-                let _ = self.submit_at(self.clocks.tick(time, tick_us), Command::Tick, Instant::now() + tick).await;
-            }
-        }
     }
 }

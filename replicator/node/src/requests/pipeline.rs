@@ -12,7 +12,7 @@ use std::{
 use replicator_types::Seed;
 use tokio::sync::mpsc;
 
-use super::{ASK_MAX, ExecutedRequest, Request, Requests, outcome_of};
+use super::{ASK_MAX, ExecutedRequest, Request, Requests, writes::outcome_of};
 use crate::{
     apply::{EntryResult, OutcomesSender, ReplyTo},
     error::NodeError,
