@@ -31,6 +31,10 @@ impl<T> FairQueue<T> {
         self.len == 0
     }
 
+    pub(crate) const fn len(&self) -> usize {
+        self.len
+    }
+
     pub(crate) fn push(&mut self, id: CallerId, work: T) {
         self.resize(id, 1).push_back(work);
     }
@@ -62,11 +66,13 @@ impl<T> FairQueue<T> {
         is_eligible_caller: impl Fn(u64) -> bool,
         is_eligible: impl Fn(CallerId) -> bool,
     ) -> Option<(CallerId, T)> {
+        let (len, turns) = (self.len, self.callers.by_turn.len());
+        assert!((len == 0) == (turns == 0), "{len} pieces of work wait, but {turns} callers have a turn");
         let callers = self.callers.in_order().filter(|(caller, _)| is_eligible_caller(*caller));
         let id = callers
             .flat_map(|(caller, shares)| shares.in_order().map(move |(connection, _)| CallerId { caller, connection }))
             .find(|id| is_eligible(*id))?;
-        Some((id, self.resize(id, -1).pop_front()?))
+        Some((id, self.resize(id, -1).pop_front().expect("a connection with a turn has work")))
     }
 
     /// Removes the first work of a connection that `is_wanted`.
@@ -140,6 +146,7 @@ impl<C: Default> Shares<C> {
         } else {
             self.by_len.insert((account.len, key));
         }
+        assert_eq!(self.by_turn.len(), self.by_len.len(), "each account with work has one turn");
         &mut account.content
     }
 
@@ -148,7 +155,8 @@ impl<C: Default> Shares<C> {
         let start = (self.virtual_ns, 0);
         let account = self.accounts.entry(key).or_insert_with(|| Account { turn: start, ..Account::default() });
         if account.len > 0 {
-            self.by_turn.remove(&account.turn);
+            let owner = self.by_turn.remove(&account.turn);
+            assert_eq!(owner, Some(key), "an account with work owns its turn {:?}", account.turn);
         }
         // Newcomers begin at the virtual time, so it must neither lag behind the other accounts, nor run ahead of them.
         let least = self.by_turn.first_key_value().map_or(account.turn.0, |(turn, _)| turn.0.min(account.turn.0));

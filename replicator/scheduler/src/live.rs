@@ -163,6 +163,8 @@ impl LiveQueue {
                 self.updates.push(query.caller, id);
             }
         }
+        let (resting, watched) = (self.resting.len(), self.queries.len());
+        assert!(resting <= watched, "{resting} live queries rest, but only {watched} are watched");
         while let Some(&(_, id)) = self.resting.first().filter(|(rested_at, _)| *rested_at <= Some(now)) {
             let caller = self.set_state(id, State::Due).caller;
             self.updates.push(caller, id);
@@ -210,7 +212,8 @@ impl LiveQueue {
     fn set_state(&mut self, id: LiveId, state: State) -> &mut Query {
         let query = self.queries.get_mut(&id).expect("the query is watched");
         if mem::replace(&mut query.state, state) == State::Resting {
-            self.resting.remove(&(query.rested_at, id));
+            let was_queued = self.resting.remove(&(query.rested_at, id));
+            assert!(was_queued, "the live query {id} rests until {:?}, but isn't queued for then", query.rested_at);
         }
         if state == State::Resting {
             self.resting.insert((query.rested_at, id));

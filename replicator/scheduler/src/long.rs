@@ -70,6 +70,8 @@ impl<T> LongQueue<T> {
             Some(_) => None,
         }?;
         self.started.push(caller);
+        let (started, places) = (self.started.len(), self.common_max + CALLER_PLACES);
+        assert!(started <= places, "{started} long queries have started in {places} places");
         self.waiting.charge(caller, START_TIME);
         Some((caller, query))
     }

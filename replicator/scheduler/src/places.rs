@@ -26,7 +26,12 @@ impl Amount {
         Self { count: self.count + 1, bytes: self.bytes + bytes }
     }
 
-    const fn without(self, bytes: usize) -> Self {
+    fn without(self, bytes: usize) -> Self {
+        assert!(self.count > 0, "a place of {bytes} bytes is released, but none is taken");
+        assert!(self.bytes >= bytes, "a place of {bytes} bytes is released, but only {self:?} is taken");
+        if self.count == 1 {
+            assert_eq!(self.bytes, bytes, "the last place has all bytes that are taken");
+        }
         Self { count: self.count - 1, bytes: self.bytes - bytes }
     }
 }

@@ -55,6 +55,7 @@ impl<T> StepQueue<T> {
 
     /// Takes the query whose step is next.
     pub fn pop(&mut self) -> Option<Started<T>> {
+        assert_eq!(self.turns.len(), self.ready.len(), "each ready query has one turn");
         let caller = self.turns.pop()?.0.caller;
         let mut own = self.ready.iter().enumerate().filter(|(_, started)| started.caller.caller == caller);
         let step = self.steps.remove(&caller).unwrap_or(0);
@@ -63,7 +64,8 @@ impl<T> StepQueue<T> {
             0 => own.min_by_key(|(_, started)| (started.took, started.number)),
             2 => own.next(),
             _ => own.min_by_key(|(_, started)| started.number),
-        }?;
+        }
+        .expect("a caller with a turn has a ready query");
         Some(self.ready.remove(place))
     }
 

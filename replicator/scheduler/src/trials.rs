@@ -50,8 +50,14 @@ impl<T> TrialQueue<T> {
         Some(query)
     }
 
+    /// Ends the trial of a caller.
+    ///
+    /// # Panics
+    /// If the caller has no running trial.
     pub fn end(&mut self, id: CallerId) {
+        let running = self.started.len();
         self.started.retain(|caller| *caller != id.caller);
+        assert_eq!(running - self.started.len(), 1, "{id:?} ends exactly one trial");
     }
 }
 
@@ -80,8 +86,9 @@ mod tests {
         queue.push(ann, MethodId(2), "page");
         let tried = [(); 3].map(|()| {
             queue.push(ann, MethodId(1), "report");
+            let query = queue.start().unwrap();
             queue.end(ann);
-            queue.start().unwrap()
+            query
         });
         assert_eq!(tried, ["report", "page", "report"]);
     }

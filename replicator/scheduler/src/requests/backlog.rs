@@ -190,6 +190,7 @@ impl Backlog {
     /// Removes a request from the backlog, whether it was applied or not.
     pub fn release(&mut self, charge: Charge) {
         let load = self.method(charge.method);
+        assert!(load.in_log > 0, "{charge:?} is released, but its method has no request in the log");
         load.in_log -= 1;
         let cost = load.estimate.cost();
         self.work = (self.work - cost).max(0.0);

@@ -135,6 +135,7 @@ impl<T> Turns<T> {
 
     /// Removes the request whose turn is next.
     pub(super) fn pop(&mut self, costs: impl Costs) -> Option<T> {
+        assert_eq!(self.order.len(), self.lanes.len(), "each lane has one turn");
         let ((end_ns, _), session) = self.order.pop_first()?;
         let lane = self.lanes.get_mut(&session).expect("a turn has a lane");
         let (method, request) = lane.requests.pop_front().expect("a lane has requests");
@@ -192,6 +193,13 @@ impl<T> Turns<T> {
         }
         self.len -= requests.len();
         if self.lanes.is_empty() {
+            assert_eq!(self.len, 0, "requests are counted without a lane");
+            assert!(self.first_methods.is_empty(), "methods are counted without a lane: {:?}", self.first_methods);
+            assert!(
+                self.connection_counts.is_empty(),
+                "callers are counted without a lane: {:?}",
+                self.connection_counts
+            );
             self.virtual_ns = 0;
         }
         requests
