@@ -159,6 +159,8 @@ impl ApplyLoop {
     #[inline]
     fn compare(&mut self, index: LogIndex, entry: Option<&Entry>, results: &mut BatchResult) -> Result<(), Halt> {
         let digest = self.machine.digest();
+        let previous = results.digests.last().map(|(index, _)| *index);
+        assert!(previous < Some(index), "the digest of entry {index} follows that of {previous:?}");
         results.digests.push((index, digest));
         if is_checkpoint(index, entry) {
             let state = self.machine.checkpoint()?;

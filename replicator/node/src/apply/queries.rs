@@ -129,6 +129,7 @@ impl ApplyLoop {
         if self.machine_dropped || self.quarantine.is_silent() {
             return Ok(());
         }
+        assert_eq!(self.state.position, self.machine.applied(), "a query would read entries that aren't published");
         match work {
             QueryWork::Answer(reads, time, reply) => self.answer_group(reads, time, reply, end)?,
             QueryWork::Detach(.., reply) if reply.is_closed() => {}

@@ -188,6 +188,9 @@ impl ApplyLoop {
             let last = machine.last_trap().map(tracing::field::display);
             tracing::warn!(traps, last, "the module trapped; its effects were rolled back");
         }
+        // A new machine begins with an empty `state`, so it may be behind its predecessor.
+        let (published, applied) = (state.index(), machine.applied().map(|at| at.index));
+        assert!(applied >= published, "the applied index went back from {published:?} to {applied:?}");
         state.position = machine.applied();
         state.digest = machine.digest();
         state.time = machine.time();

@@ -159,6 +159,8 @@ impl Waitlist {
         let waiter = self.entries.remove(&seed)?;
         self.release_place(waiter.place);
         self.release(waiter.admission);
+        let (held, waiting) = (self.held, self.entries.len());
+        assert!(held <= waiting, "{held} requests are held, but only {waiting} entries wait");
         Some(waiter)
     }
 }
@@ -206,7 +208,10 @@ impl Waiters {
         for (seed, bytes, kind, reply) in entries {
             let Some(place) = waiting.take_place(kind, bytes) else { break };
             let admission = waiting.admit_or_hold(kind, arrived_at);
-            added.admitted += usize::from(!matches!(admission, Admission::Held(_)));
+            if !matches!(admission, Admission::Held(_)) {
+                assert_eq!(added.admitted, added.count, "the entry {seed} is admitted behind a held one");
+                added.admitted += 1;
+            }
             let waiter = EntryWaiter {
                 reply,
                 place,
@@ -396,6 +401,7 @@ impl Waiters {
                 waiting.release_place(waiter.place);
                 waiting.release(waiter.admission);
             }
+            assert_eq!(waiting.held, 0, "requests are held without a waiter");
             entries
         };
         for waiter in entries.into_values() {

@@ -161,6 +161,9 @@ impl Subscription {
         }
         backlog.bytes -= bytes;
         let later = backlog.events.split_off(count);
+        if later.is_empty() {
+            assert_eq!(backlog.bytes, 0, "a subscriber's backlog has bytes without events");
+        }
         let rest = REST_PER_LISTENER.saturating_mul(mem::take(&mut backlog.audience) as u32);
         if rest >= REST_MIN {
             self.rest_until = Some(Instant::now() + rest.min(REST_MAX));

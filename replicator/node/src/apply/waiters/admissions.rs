@@ -113,7 +113,10 @@ impl Waitlist {
     pub(super) fn release(&mut self, admission: Admission) {
         match admission {
             Admission::Free => {}
-            Admission::Held(_) => self.held -= 1,
+            Admission::Held(method) => {
+                assert!(self.held > 0, "a held request of {method:?} is released, but none is counted");
+                self.held -= 1;
+            }
             Admission::Charged(charge) => self.backlog.release(charge),
         }
     }
@@ -203,6 +206,7 @@ impl Admissions<'_> {
         let Some(waiter) = entries.get_mut(&seed) else { return true };
         let Admission::Held(method) = waiter.admission else { return true };
         let Some(charge) = backlog.admit(method, self.now) else { return false };
+        assert_eq!(waiter.proposed, 0, "the request {seed} was proposed before its admission (14)");
         waiter.admission = Admission::Charged(charge);
         *held -= 1;
         if backlog.is_saturated(self.now) && self.now.saturating_duration_since(waiter.arrived_at) > LONG_WAIT {
