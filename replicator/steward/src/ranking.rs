@@ -87,7 +87,11 @@ impl Steward {
 
     /// Returns the running voters that don't answer the node with this `disk` and `report`.
     fn unreached_by(&self, disk: DiskId, report: &Report) -> impl Iterator<Item = &Member> {
-        let is_running = move |other| self.is_heard(other) && self.report_of(other).is_none_or(|it| !it.is_stopping);
+        // This node may be the one that is cut off from a voter, so the reports of the others count too.
+        let answers = move |other| self.replica_reports().any(|(_, it)| it.round_trips.contains_key(&other));
+        let is_running = move |other| {
+            (self.is_heard(other) || answers(other)) && self.report_of(other).is_none_or(|it| !it.is_stopping)
+        };
         self.voters().filter(move |voter| {
             voter.disk != disk && is_running(voter.disk) && !report.round_trips.contains_key(&voter.disk)
         })
