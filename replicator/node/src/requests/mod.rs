@@ -118,12 +118,6 @@ impl Requests {
         group.spawn(proposer.run());
     }
 
-    /// Watches whether this node can serve clients.
-    #[must_use]
-    pub fn health(&self) -> watch::Receiver<Health> {
-        self.health.subscribe()
-    }
-
     /// Watches the applied state, which may be old. Decisions about callers need [`Self::current`].
     pub(crate) fn applied(&self) -> watch::Receiver<AppliedState> {
         self.applier.state.clone()

@@ -200,7 +200,7 @@ fn warn_of_loopback(config: &NodeConfig, served: &RunningServers) {
 /// Tells systemd, if that has started this process, when the node is ready. A blank node is ready immediately, since it
 /// waits for an operator.
 async fn notify_ready(node: Arc<Node>) {
-    let mut health = node.requests.health();
+    let mut health = node.health.subscribe();
     while !node.is_ready() && node.status().condition != NodeCondition::Blank {
         let _ = tokio::time::timeout(Duration::from_secs(1), health.changed()).await;
     }
