@@ -92,14 +92,14 @@ impl Steward {
     pub(crate) fn find_own_lag(&self) -> Option<Lag> {
         let (Report { condition, stored, .. }, patience) = (self.report(), self.patience(self.own));
         let is_replica = self.member(self.own).is_some_and(|own| !own.witness);
+        let hangs = condition.flush > patience.max(HANG_MIN);
+        if hangs || is_replica && self.committed.is_behind(*stored, self.now(), patience) {
+            return Some(Lag::Log);
+        }
         let is_ahead = |other: &Report| other.condition.is_sound && other.condition.applied > condition.applied;
         let is_overtaken = self.replica_reports().any(|(_, other)| is_ahead(other));
         if is_replica && is_overtaken && self.applied.is_behind(condition.applied, self.now(), patience) {
             return Some(Lag::Machine);
-        }
-        let hangs = condition.flush > patience.max(HANG_MIN);
-        if hangs || is_replica && self.committed.is_behind(*stored, self.now(), patience) {
-            return Some(Lag::Log);
         }
         (is_replica && self.lacks_room(self.own)).then_some(Lag::Room)
     }
@@ -130,7 +130,10 @@ impl Steward {
         if !self.logged.is_behind(stored, self.now(), self.patience(*disk)) {
             return Ok(());
         }
-        let behind = format!("{node} is {} entries behind", leadership.last.0.saturating_sub(stored.0));
+        let behind = match leadership.last.0.saturating_sub(stored.0) {
+            1 => format!("{node} is 1 entry behind"),
+            entries => format!("{node} is {entries} entries behind"),
+        };
         Err(match self.is_recent(*disk, |progress| progress.stored_at) {
             true => Obstacle::passing(format!("{behind}, and is catching up")),
             false => Obstacle::lasting(format!("{behind}, and stores no more: check its disk and link")),
