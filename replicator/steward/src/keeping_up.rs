@@ -118,7 +118,7 @@ impl Steward {
     pub(crate) fn check_keeps_up(&self, member: &Member) -> Result<(), Obstacle> {
         let (Member { node, disk, .. }, leadership) = (member, self.leadership());
         if *disk != self.own && !leadership.in_contact.contains(disk) {
-            return Err(Obstacle::lasting(format!("{node} doesn't answer: start {node} first, or mend the network")));
+            return Err(Obstacle::lasting(format!("{node} doesn't answer. Start {node} first, or mend the network")));
         }
         if self.report_of(*disk).is_some_and(|report| report.is_stopping) {
             return Err(Obstacle::lasting(format!("{node} is stopping")));

@@ -164,9 +164,13 @@ impl Keeper {
     async fn keep(&self) {
         let mut reached = true; // So that a peer that doesn't answer at the start is logged.
         loop {
-            let error = self.connect(&mut reached).await;
-            if std::mem::take(&mut reached) {
-                tracing::warn!(node = self.node, %error, "doesn't answer");
+            match self.connect(&mut reached).await {
+                // Every restart of the peer ends its streams. The next attempt shows whether it is still away.
+                Ok(why) => tracing::debug!(node = self.node, %why, "the streams have ended"),
+                Err(error) if std::mem::take(&mut reached) => {
+                    tracing::warn!(node = self.node, %error, "doesn't answer")
+                }
+                Err(_) => {}
             }
             tokio::time::sleep(self.retry).await;
         }
@@ -181,9 +185,9 @@ impl Keeper {
         peers.member(self.envelope.to, &self.address)?.messages(self.envelope, lane, messages, CONNECT_MAX).await
     }
 
-    /// Opens the streams, and waits until one of them ends. Returns why it ended, or why no streams could be opened.
+    /// Opens the streams, and waits until one of them ends. Returns why it ended, and fails if they can't be opened.
     /// `reached` says whether the last attempt was successful, and is updated.
-    async fn connect(&self, reached: &mut bool) -> TransportError {
+    async fn connect(&self, reached: &mut bool) -> Result<TransportError, TransportError> {
         let (entries, entries_sent) = mpsc::channel(QUEUE_ENTRIES_MAX);
         let (others, others_sent) = mpsc::channel(QUEUE_MESSAGES_MAX);
         let keep = |(frame, token): (Frame, Weak<()>)| ready(token.upgrade().map(|_| frame));
@@ -199,10 +203,7 @@ impl Keeper {
             self.open_stream(&self.peers, Lane::Control, others_sent),
             version,
         );
-        let (entries_ended, others_ended, version) = match opened.await {
-            Ok(ended) => ended,
-            Err(error) => return error,
-        };
+        let (entries_ended, others_ended, version) = opened.await?;
         if !std::mem::replace(reached, true) {
             tracing::info!(node = self.node, "answers again");
         }
@@ -213,6 +214,6 @@ impl Keeper {
             why = others_ended => why,
         };
         self.open.send_replace(None);
-        why
+        Ok(why)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use replicator_node::NodeStatus;
 use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
 
 use super::status::{self, NodeSurvey};
@@ -35,6 +36,9 @@ pub fn lines(nodes: &[NodeSurvey]) -> Vec<String> {
         match (&chain.link, status.state()) {
             (Some(link), _) if chain.epoch == newest => lines.push(link_line(status, link)),
             _ if status.excluded => {} // The node's `detail` already says why.
+            (_, NodeState::Learner) if Duration::from_micros(status.flush_us) >= NodeStatus::DISK_HANGS_AFTER => {
+                lines.push(format!("  {} is out of the chain while its disk hangs", status.node_id));
+            }
             (_, NodeState::Learner) => {
                 let behind = head.saturating_sub(status.last_log_index);
                 lines.push(format!("  {} is on its way back: {behind} entries behind", status.node_id));
