@@ -4,9 +4,14 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use replicator_client::Verdict;
+use replicator_client::{Error, Verdict};
 use replicator_terminal::{Answer, Ballot, Format, vote_text};
 use serde_json::{Value, json};
+
+/// How many characters of each answer the table shows.
+const SHOWN_CHARS: usize = 80;
+/// How many of those characters come before the first difference, if the start of an answer is cut.
+const CONTEXT_CHARS: usize = 30;
 
 /// Whether the servers gave the same answer to one query or request, and what each of them answered.
 #[derive(Debug, Clone)]
@@ -17,9 +22,12 @@ pub(crate) struct Vote {
 
 impl Vote {
     /// Converts a vote of the client library. `describe` turns a server's answer into text.
-    pub(crate) fn new<T>(vote: &replicator_client::Vote<T>, describe: impl Fn(&T) -> Answer) -> Self {
-        let ballots = vote.ballots.iter().map(|ballot| Ballot::new(ballot, &describe));
-        Self { verdict: vote.verdict, ballots: ballots.collect() }
+    pub(crate) fn new<T: PartialEq>(vote: &replicator_client::Vote<T>, describe: impl Fn(&T) -> Answer) -> Self {
+        let mut ballots: Vec<_> = vote.ballots.iter().map(|ballot| Ballot::new(ballot, &describe)).collect();
+        if let Some(shown) = vote.ballots.iter().position(|ballot| is_same(&ballot.answer, &vote.answer)) {
+            ballots[shown].is_shown = true;
+        }
+        Self { verdict: vote.verdict, ballots }
     }
 
     /// Ranks the result: 0 if all servers agree, and higher for worse results.
@@ -35,7 +43,34 @@ impl Vote {
     /// Says whether the servers agree and which ones didn't answer. Lists all answers if they differ.
     fn text(&self) -> String {
         let differ = matches!(self.verdict, Verdict::Majority { .. } | Verdict::Disagree);
-        vote_text(self.verdict, self.ballots.iter().filter(|ballot| differ || ballot.answer.is_err()))
+        let mut ballots = self.ballots.clone();
+        ballots.retain(|ballot| differ || ballot.answer.is_err());
+        cut_answers(&mut ballots);
+        vote_text(self.verdict, &ballots)
+    }
+}
+
+/// Whether two results are the same answer, or the same trap.
+fn is_same<T: PartialEq>(one: &Result<T, Error>, other: &Result<T, Error>) -> bool {
+    match (one, other) {
+        (Ok(one), Ok(other)) => one == other,
+        (Err(one @ Error::ModuleTrapped { .. }), Err(other)) => one.to_string() == other.to_string(),
+        _ => false,
+    }
+}
+
+/// Cuts long answers to the part around the first character in which any two of them differ.
+fn cut_answers(ballots: &mut [Ballot]) {
+    let mut texts: Vec<&mut String> =
+        ballots.iter_mut().filter_map(|ballot| Some(&mut ballot.answer.as_mut().ok()?.text)).collect();
+    let differing = texts.iter().filter(|text| **text != texts[0]);
+    let equal = differing.map(|text| text.chars().zip(texts[0].chars()).take_while(|(a, b)| a == b).count()).min();
+    let start = equal.filter(|equal| equal + CONTEXT_CHARS > SHOWN_CHARS).map_or(0, |equal| equal - CONTEXT_CHARS);
+    let ellipsis = |is_cut| if is_cut { "…" } else { "" };
+    for text in &mut texts {
+        let mut rest = text.chars().skip(start);
+        let part: String = rest.by_ref().take(SHOWN_CHARS).collect();
+        **text = format!("{}{part}{}", ellipsis(start > 0), ellipsis(rest.next().is_some()));
     }
 }
 
@@ -132,6 +167,18 @@ mod tests {
         ] {
             votes.record(vote(verdict, &[]));
             assert_eq!((votes.json(), votes.report(Format::Json)), (Some(expected.into()), code));
+        }
+    }
+
+    #[test]
+    fn long_answers_are_cut_around_their_first_difference() {
+        for length in 0..200 {
+            let [right, wrong] = ["ä", "ö"].map(|word| format!("{}{word}{}", "é".repeat(length), "!".repeat(1_500)));
+            let vote = vote(Verdict::Majority { agreeing: 2, asked: 3 }, &[Ok(&right), Ok(&right), Ok(&wrong)]);
+            let text = vote.text();
+            assert_eq!((text.matches("ä!").count(), text.matches("ö!").count()), (2, 1), "{text}");
+            assert!(text.lines().all(|line| line.chars().count() <= 120), "{text}");
+            assert_eq!(ballot_json(&vote.ballots[2])["answer"], wrong, "JSON has the whole answer");
         }
     }
 

@@ -38,6 +38,8 @@ fn wrong_server_is_outvoted_and_shown() {
     let (me, verdict) = alice.run(0, &["--vote", "whoami"]);
     assert_eq!(me, "alice; 0 unread\n");
     assert!(verdict.starts_with("MAJORITY 2/3\n") && verdict.contains("unread: 2"), "{verdict}");
+    let marked: Vec<_> = verdict.lines().filter(|line| line.starts_with("shown")).collect();
+    assert!(matches!(marked[..], [row] if !row.contains("unread: 2")), "{verdict}");
 }
 
 #[test]
