@@ -21,6 +21,8 @@ use crate::{
 
 /// Maximum time that a test waits for an output or the program's end.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// Maximum time of a whole wait, however much other output arrives.
+const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// A running `chat` in interactive mode.
 struct Talk {
@@ -56,7 +58,9 @@ impl Talk {
 
     /// Waits for an output line that `wanted` accepts, as long as other lines arrive.
     fn hear(&mut self, what: &str, wanted: impl Fn(&str) -> bool) -> String {
+        let began = Instant::now();
         loop {
+            assert!(began.elapsed() < WAIT_MAX, "no {what} within {WAIT_MAX:?}, only:\n{}", self.heard.join("\n"));
             match self.output.recv_timeout(PATIENCE) {
                 Ok(line) => {
                     self.heard.push(line.clone());
@@ -82,8 +86,10 @@ impl Talk {
 
     /// Waits until the program ends by itself, and returns its exit code.
     fn ends(&mut self) -> i32 {
+        let began = Instant::now();
         while let Ok(line) = self.output.recv_timeout(PATIENCE) {
             self.heard.push(line);
+            assert!(began.elapsed() < WAIT_MAX, "no end within {WAIT_MAX:?}, only:\n{}", self.heard.join("\n"));
         }
         self.child.wait().unwrap().code().unwrap()
     }

@@ -15,7 +15,7 @@ use rustix::{
     termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize},
 };
 
-use super::{PATIENCE, Talk, couple, wait_until};
+use super::{PATIENCE, Talk, WAIT_MAX, couple, wait_until};
 use crate::{User, server::Server};
 
 /// A running `chat` at a pseudo-terminal.
@@ -132,7 +132,9 @@ impl Terminal {
 
     fn wait(&mut self, what: &str, reached: impl Fn(&str) -> bool) {
         let (mut shown, mut end) = (self.screen.text(), Instant::now() + PATIENCE);
+        let began = Instant::now();
         while !reached(&self.screen.text()) {
+            assert!(began.elapsed() < WAIT_MAX, "{what:?} didn't come within {WAIT_MAX:?}, only\n{shown}");
             // The time limit begins again whenever the screen changes.
             if self.screen.text() != shown {
                 (shown, end) = (self.screen.text(), Instant::now() + PATIENCE);
