@@ -17,7 +17,7 @@ from replicator.v1.client_pb2_grpc import ReplicatorServiceStub
 if len(sys.argv) != 5:
     sys.exit(__doc__)
 address, name, recipient, text = sys.argv[1:]
-password = os.environ.get("CHAT_PASSWORD") or getpass.getpass()
+password = os.environ.get("CHAT_PASSWORD", "").rstrip("\r\n") or getpass.getpass()
 
 # The steps of "From a password to a key" in chat.proto.
 name = re.sub("[\ufeff\ufe0e\ufe0f]", "", name)
@@ -28,7 +28,10 @@ argon2id = Argon2id(salt=salt, length=32, iterations=2, lanes=1, memory_cost=194
 key = Ed25519PrivateKey.from_private_bytes(argon2id.derive(password.encode()))
 
 node = ReplicatorServiceStub(grpc.insecure_channel(address))
-session = node.OpenSession(api.OpenSessionRequest(ttl_ms=3_600_000))
+try:
+    session = node.OpenSession(api.OpenSessionRequest(ttl_ms=3_600_000))
+except grpc.RpcError as error:
+    sys.exit(f"can't open a session at {address}: {error.details()}")
 
 
 def execute(sequence: int, request: chat.ChatRequest) -> api.ExecuteResponse:
