@@ -158,7 +158,7 @@ end-to-end-tests:
 other-tests:
 	@$(CARGO) test --locked --workspace --exclude replicator-tests --no-fail-fast
 
-test-all: test all ## Run all tests, as root: also browsers, proxies, other languages, faults, torture and the package. tests/install.sh installs their tools
+test-all: test all ## Run all kinds of tests, as root: also browsers, proxies, other languages, faults, torture and the package. CHOICE=N selects among the long ones; three consecutive values run them all. tests/install.sh installs their tools
 	@$(RELEASE) -p replicator-wrong --bin wrong-replicator
 	@CARGO="$(CARGO)" tests/all.sh
 
