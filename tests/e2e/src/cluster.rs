@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use forgetful::Disk;
 use replicator_client::{
     Client, ErrorReason,
@@ -166,17 +166,19 @@ impl Cluster {
 
     /// [`Cluster::verify`] when only this number of replicas runs.
     pub async fn verify_some(&self, replicas: usize) -> Result<Value> {
-        // The command leaves out replicas that answer late, and gives up on those that lag. A difference is final.
+        // The command leaves out replicas that answer late, and gives up on those that lag. A difference is final, and
+        // so is a quarantine, which a repair might end before the next attempt.
         let compared = wait_until("all running replicas are compared", async || {
             let ran = self.replicator(&["status", "--verify", "-o", "json"]).await?;
-            let lacks_some = |told: Value| told["verified"]["replicas"].as_u64() < Some(replicas as u64);
-            ensure!(ran.code != Some(1) && !(ran.code == Some(0) && ran.json().is_ok_and(lacks_some)), "{ran:?}");
-            Ok(ran)
+            let told = ran.json().unwrap_or_default();
+            if let Some(node) = told["nodes"].as_array().into_iter().flatten().find(|it| it["state"] == "quarantined") {
+                return Ok(Err(anyhow!("a replica is quarantined: {node}")));
+            }
+            let lacks_some = told["verified"]["replicas"].as_u64() < Some(replicas as u64);
+            ensure!(ran.code != Some(1) && !(ran.code == Some(0) && lacks_some), "{ran:?}");
+            Ok(Ok(ran))
         });
-        let told = compared.await?.exits(0)?.json()?;
-        for node in told["nodes"].as_array().context("no nodes")? {
-            ensure!(node["state"] != "quarantined", "a replica is quarantined: {node}");
-        }
+        let told = compared.await??.exits(0)?.json()?;
         let verified = &told["verified"];
         ensure!(verified["result"] == "equal" && verified["replicas"] == replicas, "not all are equal: {verified}");
         Ok(verified.clone())
