@@ -118,7 +118,12 @@ fn status_is_json_for_programs_and_plain_text_in_pipes() {
             ensure!(!table.stdout.contains('\u{1b}'), "escape codes in a pipe: {:?}", table.stdout);
             ensure!(table.stdout.contains("NODE") && table.stdout.contains("3 replicas are equal"), "{}", table.stdout);
         }
+        let mut watch = watch::Watch::start(s, &cluster, "watch", &["0.2"])?;
+        watch.until("a sample is printed", |told| told.contains("ENTRIES/S")).await?;
         cluster.kill(&[2])?;
+        watch.until("a further sample is printed", |told| told.matches("ENTRIES/S").count() > 1).await?;
+        watch.until("a node is missed", |told| told.contains("unreachable")).await?;
+        watch.interrupt().await?;
         let table =
             wait_until("two nodes take writes", async || cluster.replicator(&["status"]).await?.exits(0)).await?;
         ensure!(table.stdout.contains("unreachable") && !table.stdout.contains('\u{1b}'), "{}", table.stdout);

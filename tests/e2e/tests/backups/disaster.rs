@@ -9,7 +9,9 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, Load, MODES, Scenario, advance, module, number, replicator, run, scenario};
+use replicator_tests::{
+    Cluster, Load, MODES, Scenario, advance, module, number, replicator, run, scenario, wait_until,
+};
 
 use super::{Kind, TestStore, wait_backed_up};
 
@@ -95,7 +97,21 @@ async fn lose_cluster(s: &Scenario, kind: Kind, mode: &str, run: u64) -> Result<
     ensure!(!lacks_some(&promised), "{restored:?} were restored, and {promised:?} were called backed up");
     let first_lost = samples.iter().find(|(_, counts)| lacks_some(counts)).map_or(lost_at, |(at, _)| *at);
     println!("{mode}: lost the last {:.2} s, and restored {restored:?}", (lost_at - first_lost).as_secs_f64());
-    Ok(())
+    end_backup(&store, &cluster).await
+}
+
+/// Backs up the restored node, and ends that for good with `backup forget`.
+async fn end_backup(store: &TestStore, cluster: &Cluster) -> Result<()> {
+    let mut follow = store.follow(cluster, &[])?;
+    wait_backed_up(cluster).await?;
+    follow.kill().await?;
+    // The last report of `backup follow` may still be on its way.
+    wait_until("the backup is forgotten", async || {
+        run(&replicator(), ["backup", "forget", "--endpoints", &cluster[0].client_address], &[]).await?.exits(0)?;
+        ensure!(cluster.status(0).await?.backup.is_none(), "the node still expects a backup");
+        Ok(())
+    })
+    .await
 }
 
 /// Returns the digest after the entry `index`, by the folder of the replica whose log is the newest.

@@ -12,13 +12,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// A running `replicator status --watch` that writes to a file.
-struct Watch {
+pub(super) struct Watch {
     child: Child,
     out: PathBuf,
 }
 
 impl Watch {
-    fn start(s: &Scenario, cluster: &Cluster, name: &str, args: &[&str]) -> Result<Self> {
+    pub(super) fn start(s: &Scenario, cluster: &Cluster, name: &str, args: &[&str]) -> Result<Self> {
         let out = s.dir().join(name);
         let args = ["status", "--watch"].iter().chain(args);
         let mut command =
@@ -28,7 +28,7 @@ impl Watch {
     }
 
     /// Waits until the samples so far satisfy a condition.
-    async fn until(&self, what: &str, wanted: impl Fn(&str) -> bool) -> Result<String> {
+    pub(super) async fn until(&self, what: &str, wanted: impl Fn(&str) -> bool) -> Result<String> {
         wait_until(what, async || {
             let told = fs::read_to_string(&self.out)?;
             ensure!(wanted(&told), "{told}");
@@ -37,7 +37,7 @@ impl Watch {
         .await
     }
 
-    async fn interrupt(&mut self) -> Result<()> {
+    pub(super) async fn interrupt(&mut self) -> Result<()> {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::INT)?;
         let status = wait_until("it ends", async || self.child.try_wait()?.context("it runs")).await?;
