@@ -96,7 +96,7 @@ spec:
       labels: { app: replicator }
     spec:
       serviceAccountName: replicator
-      # A node stops within two seconds, but its removal may have to wait for the removal of others.
+      # A node may need up to 50 seconds to hand its role over, and its removal may have to wait for that of others.
       terminationGracePeriodSeconds: 60
       securityContext: { runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: { type: RuntimeDefault } }
       affinity:
