@@ -58,16 +58,21 @@ pub(super) enum Fault {
     /// Fill the disk of the primary, of another node or of all, for a second or two. Often another fault follows
     /// meanwhile. Needs root. Only used with --full-disk, or if it is named here
     FullDisk,
+    /// Give one follower a hung or slow disk, a thin link, or with --full-disk a full disk. Then add, promote or remove a
+    /// node, transfer the primary role, or stop a node cleanly. The cluster may refuse, but must go on. Only used with
+    /// --wipe and the default faults, or if it is named here
+    SickFollower,
 }
 
 impl Fault {
-    /// The faults to choose from: those `named`, or by default all except `Wipe` and `FullDisk`, which have flags of
-    /// their own.
+    /// The faults to choose from: those `named`, or by default all except `Wipe`, `FullDisk` and `SickFollower`, which
+    /// need a flag.
     pub(super) fn allowed(named: &[Self], wipe: bool, full_disk: bool) -> Vec<Self> {
         let is_allowed = |fault: &Self| {
             let is_wanted = match fault {
                 Self::Wipe => wipe,
                 Self::FullDisk => full_disk,
+                Self::SickFollower => wipe && named.is_empty(),
                 _ => named.is_empty(),
             };
             is_wanted || named.contains(fault)
@@ -87,7 +92,8 @@ impl Fault {
             | Self::SlowDisk
             | Self::SlowLink
             | Self::Wipe
-            | Self::FullDisk => 3,
+            | Self::FullDisk
+            | Self::SickFollower => 3,
             Self::Again | Self::Stop | Self::Move | Self::Clock | Self::ThinLink => 2,
             Self::Leave | Self::All => 1,
         }
@@ -109,6 +115,7 @@ impl Fault {
     /// node on a full one.
     pub(super) fn choose_second(self, allowed: &[Self], random: &mut SeededRandom) -> Option<Self> {
         let mut seconds = allowed.to_vec();
+        seconds.retain(|second| *second != Self::SickFollower); // It needs a healthy cluster.
         match self {
             Self::Wipe => seconds.retain(|second| ![Self::Wipe, Self::Leave].contains(second)),
             Self::SlowDisk | Self::SlowLink | Self::ThinLink => {
@@ -263,6 +270,7 @@ impl Fault {
                     injector.demand_progress().await?;
                 }
             }
+            Self::SickFollower => injector.command_beside_sick_follower(random).await?,
         }
         Ok(())
     }
@@ -291,7 +299,7 @@ mod tests {
     fn disk_faults_need_their_flag_or_name() {
         let usual = Fault::allowed(&[], false, false);
         assert!(!usual.contains(&Fault::Wipe) && !usual.contains(&Fault::FullDisk));
-        assert_eq!(usual.len() + 2, Fault::value_variants().len(), "the default faults are all but two");
+        assert_eq!(usual.len() + 3, Fault::value_variants().len(), "the default faults are all but three");
         assert_eq!(Fault::allowed(&[], true, true), Fault::value_variants());
         assert_eq!(Fault::allowed(&[Fault::Wipe, Fault::Kill], true, false), [Fault::Kill, Fault::Wipe]);
     }
@@ -307,7 +315,8 @@ mod tests {
             seconds
         };
         let rest = |without: &[Fault]| -> Vec<Fault> {
-            Fault::value_variants().iter().copied().filter(|fault| !without.contains(fault)).collect()
+            let is_second = |fault: &Fault| *fault != Fault::SickFollower && !without.contains(fault);
+            Fault::value_variants().iter().copied().filter(is_second).collect()
         };
         assert_eq!(seconds(Fault::Wipe), rest(&[Fault::Wipe, Fault::Leave]));
         let starting = [Fault::Wipe, Fault::FullDisk, Fault::Again, Fault::Move, Fault::Leave];
@@ -316,6 +325,7 @@ mod tests {
             assert_eq!(seconds(slow), rest(&[Fault::Wipe, Fault::FullDisk, Fault::Leave]));
         }
         assert_eq!(seconds(Fault::Kill), []);
+        assert_eq!(seconds(Fault::SickFollower), []);
         assert_eq!(Fault::Wipe.choose_second(&[Fault::Wipe], &mut random), None);
     }
 }

@@ -118,10 +118,11 @@ pub struct TortureArgs {
     /// nodes at once
     #[arg(long, value_name = "W", default_value = "8", value_parser = clap::value_parser!(u16).range(1..=256))]
     writers: u16,
-    /// Faults to choose from. Default: all but the last two
+    /// Faults to choose from. Default: all but the last three
     #[arg(long, value_name = "FAULT,…", value_enum, value_delimiter = ',')]
     faults: Vec<Fault>,
-    /// Sometimes delete the folder of a node, which may be a witness: one at a time
+    /// Sometimes delete the folder of a node, which may be a witness: one at a time. Without --faults, also change the
+    /// members while a follower is sick
     #[arg(long)]
     wipe: bool,
     /// Sometimes fill the disks of nodes. Each node gets its own small disk (tmpfs), which only root can mount
@@ -184,7 +185,8 @@ pub(crate) async fn run(args: TortureArgs) -> Result<(), Failure> {
         ));
     }
     let faults = Fault::allowed(&args.faults, args.wipe, args.full_disk);
-    if faults.contains(&Fault::Wipe) && layout.replicas < 2 {
+    let has_sick_follower = faults.contains(&Fault::SickFollower);
+    if (faults.contains(&Fault::Wipe) || has_sick_follower) && layout.replicas < 2 {
         return Err(Failure::Usage(
             "can't wipe the only replica, as its data has no other copy; give more --nodes".into(),
         ));
@@ -204,12 +206,12 @@ pub(crate) async fn run(args: TortureArgs) -> Result<(), Failure> {
             node.environment.push((CLOCK_AHEAD.to_owned(), node.clock_file().display().to_string()));
         }
     }
-    if faults.contains(&Fault::SlowDisk) {
+    if faults.contains(&Fault::SlowDisk) || has_sick_follower {
         for node in cluster.iter_mut() {
             node.environment.push((FLUSH_DELAY.to_owned(), injector::flush_delay(node).display().to_string()));
         }
     }
-    if faults.contains(&Fault::SlowLink) || faults.contains(&Fault::ThinLink) {
+    if faults.contains(&Fault::SlowLink) || faults.contains(&Fault::ThinLink) || has_sick_follower {
         cluster.link_by_proxies().await?;
     }
     let disks = if faults.contains(&Fault::FullDisk) { mount_disks(&cluster)? } else { Vec::new() };

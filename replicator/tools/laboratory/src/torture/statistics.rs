@@ -22,6 +22,8 @@ pub(super) struct Statistics {
     /// Transfers of the primary role that were refused, and requested again.
     pub(super) refused_transfers: u64,
     pub(super) wiped: u64,
+    /// How many further nodes were started, to be added or promoted.
+    pub(super) newcomers: u64,
     /// Disks that were filled.
     pub(super) filled: u64,
     /// Filled disks that their nodes reported as full.

@@ -1,6 +1,7 @@
 //! Injects faults into the cluster, and heals it afterwards.
 
 mod progress;
+mod sickness;
 mod transfer;
 
 use std::{
@@ -44,6 +45,8 @@ pub(super) struct FaultInjector<'a> {
     wiped: Option<usize>,
     /// Nodes with full disks.
     full: BTreeSet<usize>,
+    /// A node whose disk hangs.
+    hung: Option<usize>,
     /// Nodes that were killed or stopped, and aren't known to take part again.
     down: BTreeSet<usize>,
     /// Whether disks or links are slow.
@@ -63,8 +66,23 @@ impl<'a> FaultInjector<'a> {
         probe: &'a mut Probe,
         is_chain: bool,
     ) -> Self {
-        let (faults, started, wiped, full, down, is_slow, probe_bytes, idle) = Default::default();
-        Self { cluster, disks, run, probe, faults, started, wiped, full, down, is_slow, probe_bytes, is_chain, idle }
+        let (faults, started, wiped, full, hung, down, is_slow, probe_bytes, idle) = Default::default();
+        Self {
+            cluster,
+            disks,
+            run,
+            probe,
+            faults,
+            started,
+            wiped,
+            full,
+            hung,
+            down,
+            is_slow,
+            probe_bytes,
+            is_chain,
+            idle,
+        }
     }
 
     /// Adds a fault that begins now to the description.
@@ -159,27 +177,38 @@ impl<'a> FaultInjector<'a> {
         let name = self.cluster[leaving].name.clone();
         self.down.insert(leaving);
         self.note(format!("remove {name}"));
-        let removing = tokio::spawn(self.remove_command(&name).output());
+        let removing = tokio::spawn(self.member_command(&["remove", &name]).output());
         self.kill_and_start(dying, after).await?;
         removing.await??;
+        self.complete_removal(leaving).await?;
+        self.join_again(leaving, dying)?;
+        self.kill_and_start(dying, after).await
+    }
+
+    /// Runs `replicator member remove` until a node is no member any more.
+    async fn complete_removal(&self, index: usize) -> anyhow::Result<()> {
+        let name = self.cluster[index].name.as_str();
         wait_until("the removed node has left the cluster", async || {
             let primary = self.cluster.wait_primary().await?;
             if self.cluster.status(primary).await?.members.iter().any(|member| member.node_id == name) {
                 // Run the same command again, because it finishes an interrupted removal.
-                let output = self.remove_command(&name).output().await?;
+                let output = self.member_command(&["remove", name]).output().await?;
                 bail!("{name} is still a member: {}", String::from_utf8_lossy(&output.stderr).trim());
             }
             Ok(())
         })
-        .await?;
-        self.kill(&[leaving])?;
-        self.cluster.wipe(leaving)?;
-        self.wiped = Some(leaving);
-        self.note(format!("join {name}"));
-        self.started.insert(leaving);
-        let member = self.cluster[dying].peer_address.clone();
-        self.cluster[leaving].start(&["--join", &member])?;
-        self.kill_and_start(dying, after).await
+        .await
+    }
+
+    /// Kills a `removed` node, and starts it with an empty disk. It asks `member` to let it join.
+    fn join_again(&mut self, removed: usize, member: usize) -> anyhow::Result<()> {
+        self.kill(&[removed])?;
+        self.cluster.wipe(removed)?;
+        self.wiped = Some(removed);
+        self.note(format!("join {}", self.cluster[removed].name));
+        self.started.insert(removed);
+        let address = self.cluster[member].peer_address.clone();
+        self.cluster[removed].start(&["--join", &address])
     }
 
     async fn kill_and_start(&mut self, index: usize, after: Duration) -> anyhow::Result<()> {
@@ -188,9 +217,12 @@ impl<'a> FaultInjector<'a> {
         self.start(&[index])
     }
 
-    fn remove_command(&self, name: &str) -> Command {
+    fn member_command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.cluster[0].program);
-        command.args(["member", "remove", name, "--endpoints", &self.run.endpoints.join(",")]);
+        command.arg("member").args(args).args(["--endpoints", &self.run.endpoints.join(",")]).kill_on_drop(true);
+        if let Some(certificate) = self.cluster.tls() {
+            command.arg("--tls").arg(certificate);
+        }
         command
     }
 
@@ -332,14 +364,17 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// Ends all faults, waits until every node serves, and counts how the restarted ones caught up.
-    pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
+    /// Ends all faults, without waiting for the nodes.
+    fn end_faults(&mut self) -> anyhow::Result<()> {
+        // A flush that hangs can't be woken.
+        if let Some(index) = self.hung.take() {
+            self.kill(&[index])?;
+        }
         for link in self.links() {
             link.set_round_trip(Duration::ZERO);
             link.set_link_fault(LinkFault::default());
             link.set_bandwidth(None);
         }
-        let joins_on_full_disk = self.wiped.filter(|wiped| self.full.contains(wiped));
         for index in std::mem::take(&mut self.full) {
             self.disks[index].free()?;
         }
@@ -355,6 +390,13 @@ impl<'a> FaultInjector<'a> {
                 None => self.spawn(index)?,
             }
         }
+        Ok(())
+    }
+
+    /// Ends all faults, waits until every node serves, and counts how the restarted ones caught up.
+    pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
+        let joins_on_full_disk = self.wiped.filter(|wiped| self.full.contains(wiped));
+        self.end_faults()?;
         if let Some(index) = joins_on_full_disk {
             self.restart_if_start_was_refused(index).await?;
         }

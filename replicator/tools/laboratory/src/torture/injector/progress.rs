@@ -11,17 +11,20 @@ use super::FaultInjector;
 use crate::torture::rounds::ACKS_PER_ROUND;
 
 impl FaultInjector<'_> {
-    /// Waits until the cluster has answered a new write, a linearizable read and some requests of the load. Returns at
-    /// once if the faults are more than a cluster survives.
+    /// Like [`Self::expect_progress`], but returns at once if the faults are more than a cluster survives.
     pub(in crate::torture) async fn demand_progress(&mut self) -> anyhow::Result<()> {
         if !self.is_progress_due().await {
             return Ok(());
         }
+        let progress = self.expect_progress().await;
+        // A chain may have left out its last living replica just before the fault.
+        if progress.is_err() && self.is_progress_due().await { progress } else { Ok(()) }
+    }
+
+    /// Waits until the cluster has answered a new write, a linearizable read and some requests of the load.
+    pub(super) async fn expect_progress(&mut self) -> anyhow::Result<()> {
         let before = self.run.acknowledged();
-        if let Err(error) = self.probe.write_and_read(self.probe_bytes).await {
-            // A chain may have left out its last living replica just before the fault.
-            return if self.is_progress_due().await { Err(error).context("no progress") } else { Ok(()) };
-        }
+        self.probe.write_and_read(self.probe_bytes).await.context("no progress")?;
         wait_until("the remaining nodes go on", async || {
             let acknowledged = self.run.acknowledged() - before;
             ensure!(acknowledged > ACKS_PER_ROUND, "no progress: they acknowledged {acknowledged} requests");
@@ -42,7 +45,7 @@ impl FaultInjector<'_> {
     fn is_progress_due_without(&self, left_out: &[usize]) -> bool {
         let condition = |index| MemberCondition {
             is_running: !self.down.contains(&index),
-            can_write: !self.full.contains(&index),
+            can_write: !self.full.contains(&index) && self.hung != Some(index),
             is_voter: true,
             is_witness: self.cluster[index].witness,
             is_in_chain: !left_out.contains(&index),
