@@ -210,7 +210,10 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
         }
         was_member = is_member;
         match admin.remove_node(request(pb::RemoveNodeRequest { node_id: node.to_owned() })).await {
-            Err(status) if status.code() == Code::InvalidArgument && was_member => Ok(left),
+            // The node doesn't know the member, unlike the best informed one. The next survey shows who is right.
+            Err(status) if status.code() == Code::InvalidArgument && is_member => {
+                Err(Status::failed_precondition("a change of the members is in progress"))
+            }
             Err(status) if status.message().starts_with("it is the primary;") => {
                 Err(depose(admin, node, statuses).await)
             }

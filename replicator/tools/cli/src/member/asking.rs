@@ -6,6 +6,7 @@
 
 use std::{
     cmp::Reverse,
+    collections::HashMap,
     error::Error as _,
     time::{Duration, Instant},
 };
@@ -77,7 +78,8 @@ impl Asker {
         last: Option<&str>,
         mut call: impl AsyncFnMut(Admin, &[&StatusResponse]) -> Result<T, Status>,
     ) -> anyhow::Result<T> {
-        let mut has_waited = false;
+        // The attempts on one connection share a record in `log changes`.
+        let (mut has_waited, mut connections) = (false, HashMap::<String, Admin>::new());
         loop {
             let nodes = find_nodes(&self.client, None).await;
             let mut nodes = participants(&nodes)?;
@@ -85,8 +87,12 @@ impl Asker {
             nodes.sort_by_key(|(_, status)| (!serves(status), Some(status.node_id.as_str()) == last));
             let mut error = anyhow!("no node was asked");
             for (endpoint, _) in nodes {
-                let answer = match self.client.admin(endpoint).await {
-                    Ok(admin) => call(admin, &statuses).await,
+                let admin = match connections.get(endpoint) {
+                    Some(admin) => Ok(admin.clone()),
+                    None => self.client.admin(endpoint).await,
+                };
+                let answer = match admin {
+                    Ok(admin) => call(connections.entry(endpoint.to_owned()).or_insert(admin).clone(), &statuses).await,
                     Err(error) => Err(Status::from_error(error.into())),
                 };
                 let status = match answer {
