@@ -2,7 +2,7 @@
 //!
 //! 1. The replica is fit: it can answer clients, keeps up, has room, and isn't stopping.
 //! 2. Its disk isn't much slower than another fit replica's.
-//! 3. It reaches most of the running members. A member that the primary doesn't reach serves nobody.
+//! 3. It reaches most of the running voters. A node that the primary doesn't reach serves nobody.
 //! 4. It is preferred.
 //! 5. It is nearest to a majority.
 //!

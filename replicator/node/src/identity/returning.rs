@@ -2,7 +2,7 @@
 //!
 //! A starting node needs answers from a majority of the voters that it remembers. Suppose that n4 knows n1, n2 and n3,
 //! and that n5 and n6 have replaced the last two. Then n4 asks n1 for the present members, stores them, and goes on with
-//! these. Only a node that is in touch with a primary answers, so the list is never older than the one that it replaces.
+//! these. Only a node that is in touch with a primary and keeps up answers, so its list is at most seconds old.
 
 use std::{sync::PoisonError, time::Duration};
 
@@ -17,12 +17,12 @@ use crate::folder::{StartError, known_member};
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 impl NodeIdentity {
-    /// Returns the members for a peer of this `history`. None unless a primary has just confirmed itself to this node.
+    /// Returns the members for a peer of this `history`. None unless this node is in touch, and keeps up.
     #[must_use]
     pub fn on_members(&self, history: (ClusterId, Lineage)) -> Option<Vec<Member>> {
         let running = self.replica.running().ok().filter(|running| running.envelope.history() == history)?;
-        let is_confirmed = self.requests.health.get().confirmed;
-        is_confirmed.then(|| running.members().to_vec())
+        let health = self.requests.health.get();
+        (health.confirmed && health.lag.is_none()).then(|| running.members().to_vec())
     }
 
     /// Keeps the address of a peer that this node doesn't know, but that greets it as a member of its cluster.

@@ -78,8 +78,8 @@ impl NodeImages {
     }
 
     /// Fetches the image of the nearest peer that has one, and returns it with the peer's name. Among equally near peers,
-    /// the primary is asked last, because it has enough to do. With `enter`, the machine loads the image. After an error, the part received so far stays in `receiver`,
-    /// so that the next call continues there.
+    /// the primary is asked last, because it has enough to do. With `enter`, the machine loads the image. After an
+    /// error, the part received so far stays in `receiver`, so that the next call continues there.
     pub(super) async fn fetch_first(
         self: &Arc<Self>,
         at_least: Position,

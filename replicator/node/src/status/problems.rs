@@ -9,11 +9,12 @@ use replicator_machine::{free_host_memory, limits::Limit};
 use replicator_replication::{ReplicaRole, SLOW_LATENCY};
 use tokio::time::Instant;
 
-use super::{NodeCondition, NodeStatus};
+use super::{NodeCondition, NodeStatus, describe_lag};
 use crate::{
     Node,
     apply::AppliedState,
     replica::{QUORUM_SILENCE, RunningReplica, explain_unheard_peers},
+    requests::Health,
     stewardship::explain_placement,
 };
 
@@ -31,7 +32,10 @@ impl Node {
         let faults = [hung_disk(status.flush_time), full, status.load.describe_overload(), Some(trouble)];
         let mut faults: Vec<String> = faults.into_iter().flatten().filter(|fault| !fault.is_empty()).collect();
         if faults.is_empty() {
-            faults.extend(status.write_refusal.clone());
+            let Health { started, is_learner, lag, .. } = self.health.get();
+            let lag =
+                lag.filter(|_| started && !is_learner).map(|lag| format!("it isn't ready: {}", describe_lag(lag)));
+            faults.extend(status.write_refusal.clone().or(lag));
         }
         faults.extend(failing_timers(status.applied.failing_timers));
         faults
