@@ -121,9 +121,39 @@ fn replica_without_a_vote_is_added_and_promoted() {
         let list = cluster.replicator(&["member", "list", "-o", "json"]).await?.exits(0)?.json()?;
         ensure!(list["members"][1]["never_votes"] == true && list["members"][1]["voter"] == false, "{list}");
         cluster.replicator(&["member", "transfer", "n2"]).await?.exits(1)?.complains_of(&["member promote n2"])?;
+        // One of two replicas is no majority, but the only voter is.
+        cluster.kill(&[new])?;
+        cluster.replicator(&["module", "upload", &module("counter").to_string_lossy()]).await?.exits(0)?;
+        cluster[new].start(&["--votes", "false"])?;
+        cluster.wait_serves(new).await?;
         cluster.replicator(&["member", "promote", "n2"]).await?.exits(0)?;
         cluster.replicator(&["member", "transfer", "n2"]).await?.exits(0)?.complains_of(&["will return to n1"])?;
         Ok(())
+    });
+}
+
+#[test]
+#[ignore = "a further case: make test-all"]
+fn member_finds_the_cluster_although_its_peers_were_replaced_while_it_was_down() {
+    scenario(async |s| {
+        let mut cluster = s.cluster(3, &module("counter")).await?;
+        cluster.replicator(&["member", "transfer", "n1"]).await?.exits(0)?;
+        join(&mut cluster, "n4").await?;
+        cluster.kill(&[3])?;
+        for (new, old) in [("n5", "n2"), ("n6", "n3")] {
+            let index = cluster.add_node(new, true)?;
+            cluster.restart(index).await?;
+            cluster.replicator(&["member", "remove", old]).await?.exits(0)?;
+        }
+        cluster.kill(&[1, 2])?;
+        cluster.restart(3).await?;
+        // Nobody has typed a command for these votes, and each has one record.
+        wait_until("the votes are recorded", async || {
+            let changes = cluster.replicator(&["log", "changes"]).await?.exits(0)?.stdout;
+            ensure!(changes.matches("give n5 a vote").count() == 1, "{changes}");
+            Ok(())
+        })
+        .await
     });
 }
 
