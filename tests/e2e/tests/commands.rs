@@ -308,7 +308,7 @@ fn health_reports_whether_the_node_can_serve() {
             let primary = cluster.wait_primary().await?;
             cluster[primary].shut_down().await?;
             let log = cluster[primary].log_since(0)?;
-            if log.contains("handing the primary's part over") {
+            if log.contains("has handed the primary role over") {
                 return Ok(Ok(()));
             }
             cluster.restart(primary).await?;
