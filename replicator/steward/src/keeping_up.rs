@@ -14,6 +14,7 @@ use replicator_types::{DiskId, LogIndex};
 
 use crate::{
     HANG_MIN, Lag, Member, Report, Steward,
+    ranking::is_slower,
     steward::{Hold, Obstacle, Request},
 };
 
@@ -92,8 +93,12 @@ impl Steward {
     pub(crate) fn find_own_lag(&self) -> Option<Lag> {
         let (Report { condition, stored, .. }, patience) = (self.report(), self.patience(self.own));
         let is_replica = self.member(self.own).is_some_and(|own| !own.witness);
-        let hangs = condition.flush > patience.max(HANG_MIN);
-        if hangs || is_replica && self.committed.is_behind(*stored, self.now(), patience) {
+        // If all disks stall together, the nodes still answer reads.
+        let is_faster = |other: &Report| is_slower(condition.flush, other.condition.flush);
+        let hangs =
+            condition.flush > patience.max(HANG_MIN) && self.replica_reports().any(|(_, other)| is_faster(other));
+        if hangs || self.is_too_slow(self.own) || is_replica && self.committed.is_behind(*stored, self.now(), patience)
+        {
             return Some(Lag::Log);
         }
         let is_ahead = |other: &Report| other.condition.is_sound && other.condition.applied > condition.applied;
@@ -102,6 +107,14 @@ impl Steward {
             return Some(Lag::Machine);
         }
         (is_replica && self.lacks_room(self.own)).then_some(Lag::Room)
+    }
+
+    /// Whether a member's flushes take so long that clients would give up if writes had to wait for them, and a majority
+    /// of the replicas is much faster. Without this limit, a slow disk would excuse its own lag.
+    fn is_too_slow(&self, disk: DiskId) -> bool {
+        let flush = self.report_of(disk).map_or(Duration::ZERO, |report| report.condition.completed_flush);
+        let faster = self.replica_reports().filter(|(_, other)| is_slower(flush, other.condition.completed_flush));
+        flush > LAG_MAX && 2 * faster.count() > self.possible_primaries().count()
     }
 
     /// Whether a replica's disk is full, while those of a majority aren't. If most are full, an operator must still be
@@ -125,6 +138,9 @@ impl Steward {
         }
         if self.lacks_room(*disk) {
             return Err(Obstacle::lasting(format!("the disk of {node} is full: free some space there")));
+        }
+        if self.is_too_slow(*disk) {
+            return Err(Obstacle::lasting(format!("the disk of {node} takes seconds for each write: check it")));
         }
         let stored = leadership.stored.get(disk).copied().unwrap_or_default();
         if !self.logged.is_behind(stored, self.now(), self.patience(*disk)) {

@@ -13,11 +13,12 @@ use replicator_types::{DiskId, Epoch, LogIndex};
 
 const TICK: Duration = Duration::from_millis(100);
 
-pub(crate) const STATES: [&str; 10] = [
+pub(crate) const STATES: [&str; 11] = [
     "dead",      // Answers nothing.
     "hung",      // Answers heartbeats, but stores nothing, not even a new term.
     "full",      // Has too little room for a primary.
     "slow",      // Each flush takes 1.5 s.
+    "crawling",  // Each flush takes 6 s.
     "far",       // Its round trips take 200 ms.
     "lagging",   // Stores a fifth of what clients write.
     "busy",      // Applies a fifth of what clients write.
@@ -143,6 +144,7 @@ impl Group {
         for disk in self.members.keys().copied().collect::<Vec<_>>() {
             let [hung, full, slow, lagging, busy, unsound] =
                 ["hung", "full", "slow", "lagging", "busy", "unsound"].map(|state| self.is(disk, state));
+            let flush_ticks = if self.is(disk, "crawling") { 60 } else { 15 * u64::from(slow) };
             let is_fed = self.reaches(disk, self.leader) && !hung;
             let pace = |is_limited| if is_limited { u64::from(self.ticks.is_multiple_of(5)) } else { 1_000 };
             let reached = self.members.keys().filter(|other| **other != disk && self.reaches(disk, **other));
@@ -150,14 +152,14 @@ impl Group {
             let round_trips = reached.map(|other| (*other, Duration::from_millis(millis(*other)))).collect();
             let Node { report, stored, .. } = self.nodes.get_mut(&disk).expect("each member has a node");
             if is_fed {
-                let flushed = self.last.0.saturating_sub(if slow { 15 } else { 0 });
+                let flushed = self.last.0.saturating_sub(flush_ticks);
                 stored.0 = flushed.clamp(stored.0, stored.0 + pace(lagging));
                 (report.leader, report.committed) = (leader, self.committed);
             }
             (report.stored, report.round_trips) = (report.committed.min(*stored), round_trips);
             let it = &mut report.condition;
             it.applied.0 = report.stored.0.min(it.applied.0 + if unsound { 0 } else { pace(busy) });
-            it.completed_flush = Duration::from_millis(if slow { 1_500 } else { 1 });
+            it.completed_flush = Duration::from_millis((100 * flush_ticks).max(1));
             it.flush = if hung { it.flush + TICK } else { it.completed_flush };
             (it.is_sound, it.has_room, it.has_started) = (!unsound, !full, true);
         }

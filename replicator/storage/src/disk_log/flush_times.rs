@@ -13,6 +13,8 @@ const RECENT: usize = 8;
 /// If the median flush takes at least this long, the disk is measured even while nothing is written. Otherwise an idle
 /// log would never learn that its disk is fast again.
 const SLOW: Duration = Duration::from_millis(50);
+/// The same holds after a single flush of this length, which [`FlushLatency::completed`] shows until the next one.
+const STALL: Duration = Duration::from_secs(3);
 
 /// Durations of a log's flushes.
 #[derive(Debug, Clone, Copy, Default)]
@@ -74,7 +76,8 @@ impl FlushTimes {
 
     /// Whether the disk is so slow that it must be measured even while nothing is written.
     pub(crate) fn is_slow(&self) -> bool {
-        self.lock().median() >= SLOW
+        let times = self.lock();
+        times.median() >= SLOW || times.recent.back().is_some_and(|last| *last >= STALL)
     }
 
     pub(crate) fn latency(&self) -> FlushLatency {
@@ -93,7 +96,9 @@ mod tests {
     fn single_slow_flush_does_not_change_the_recent_latency() {
         let times = FlushTimes::default();
         let add = |ms: &[u64]| ms.iter().for_each(|ms| times.lock().add(Duration::from_millis(*ms)));
-        add(&[1, 4_000, 1]);
+        add(&[1, 1, 4_000]);
+        assert!(times.is_slow(), "an idle log must learn whether the stall is over");
+        add(&[1]);
         assert_eq!(times.latency().recent, Duration::from_millis(1));
         add(&[300; 8]);
         assert_eq!((times.latency().recent, times.is_slow()), (Duration::from_millis(300), true));
