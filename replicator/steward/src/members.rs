@@ -49,6 +49,8 @@ impl Steward {
         self.check_settled()?;
         let member = self.member(disk).ok_or_else(done)?;
         let mut change = self.unchanged();
+        // The node's other disks go too, unless they vote. A learner would otherwise take the place that becomes free.
+        change.removed = self.namesakes(&member.node, disk).filter(|it| !it.voter).map(|it| it.disk).collect();
         if !change.voters.remove(&disk) {
             change.removed.insert(disk);
             return Ok(Effect::ChangeMembers(change).into());

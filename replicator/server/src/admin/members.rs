@@ -21,9 +21,10 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long the primary waits for the confirmation of its role. Measured round trips are added.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the disk of the member called `name`. `what` describes the members in `among`, for the error.
+/// Returns the disk of the member called `name`: the one that votes, while another one is about to replace it.
+/// `what` describes the members in `among`, for the error.
 fn find_member<'a>(name: &str, what: &str, among: impl Iterator<Item = &'a Member> + Clone) -> Result<DiskId, Status> {
-    let found = among.clone().find(|member| member.node == name);
+    let found = among.clone().filter(|member| member.node == name).max_by_key(|member| member.voter);
     found.map(|member| member.disk).ok_or_else(|| {
         let names: Vec<&str> = among.map(|member| member.node.as_str()).collect();
         invalid_argument(format!("no {what} is called {name:?}; the {what}s are {}", names.join(", ")))
