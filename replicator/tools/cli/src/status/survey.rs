@@ -13,7 +13,7 @@ use replicator_client::Client;
 use replicator_proto::replicator::v1::StatusResponse;
 use tokio::time::{Instant, timeout_at};
 
-use super::{NodeSurvey, answers};
+use super::{NodeSurvey, answers, not_ready};
 use crate::failure;
 
 /// Connecting with TLS and asking takes at most this many round trips.
@@ -27,9 +27,23 @@ pub(super) const UNKNOWN_NODE_MAX: Duration = WORK_MAX.saturating_add(UNKNOWN_RO
 /// How long further answers are awaited when there are enough, at least. Healthy nodes then give the same result each time.
 const GRACE_MIN: Duration = Duration::from_millis(250);
 
-/// Requests the status of the endpoints, and of further members that they name. Each has the client's whole deadline.
+/// Requests the status of the endpoints, and of further members that they name. Each has the client's whole deadline,
+/// except for a replica without a vote that the other nodes don't reach either.
 pub async fn survey(client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
-    Surveyor::patient().survey(client, endpoints).await
+    let is_enough = |nodes: &[NodeSurvey]| {
+        let is_open = |address: &String| nodes.iter().all(|node| node.endpoint != *address);
+        let mut open = endpoints.iter().cloned().chain(find_missing_members(nodes)).filter(is_open);
+        open.all(|address| is_lost_replica(&address, nodes))
+    };
+    Surveyor::patient().survey_until(client, endpoints, is_enough).await
+}
+
+/// Whether `address` belongs to a replica without a vote that doesn't answer a node that is ready.
+fn is_lost_replica(address: &str, nodes: &[NodeSurvey]) -> bool {
+    answers(nodes).filter(|(_, status)| not_ready(status).is_none()).any(|(_, status)| {
+        let mut replicas = status.members.iter().filter(|it| it.never_votes && it.client_address == address);
+        replicas.any(|replica| status.round_trips.iter().all(|trip| trip.node_id != replica.node_id))
+    })
 }
 
 /// Surveys the nodes, and gives up on those whose distance doesn't explain their silence.
