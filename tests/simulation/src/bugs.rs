@@ -150,11 +150,13 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 /// Returns a seed that has found this fault. After a change of the nodes it may miss, which only costs a search.
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
-        "early-answer" => 3,
-        "skipped-image" => 5,
-        "lost-proposal" | "unequal-member" => 6,
-        "lease-read" | "stale-read" => 11,
-        "slow-disk-kept-out" => 26,
+        "repeated-activation" => 2,
+        "early-answer" | "old-copy" => 3,
+        "resumed-member" | "skipped-image" => 5,
+        "lost-proposal" => 6,
+        "stale-read" => 11,
+        "lease-read" => 14,
+        "slow-disk-kept-out" => 21,
         "replaced-leader" => 31,
         _ => 1,
     }
