@@ -10,7 +10,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use replicator_types::{DiskId, LogIndex};
+use replicator_types::{DiskId, LogIndex, STALLED_FLUSH};
 
 use crate::{
     HANG_MIN, Lag, Member, Report, Steward,
@@ -94,7 +94,7 @@ impl Steward {
         let (Report { condition, stored, .. }, patience) = (self.report(), self.patience(self.own));
         let is_replica = self.member(self.own).is_some_and(|own| !own.witness);
         // If all disks stall together, the nodes still answer reads.
-        let is_faster = |other: &Report| is_slower(condition.flush, other.condition.flush);
+        let is_faster = |other: &Report| is_slower(condition.flush, other.condition.longest_flush());
         let hangs =
             condition.flush > patience.max(HANG_MIN) && self.replica_reports().any(|(_, other)| is_faster(other));
         if hangs || self.is_too_slow(self.own) || is_replica && self.committed.is_behind(*stored, self.now(), patience)
@@ -111,10 +111,10 @@ impl Steward {
 
     /// Whether a member's flushes take so long that clients would give up if writes had to wait for them, and a majority
     /// of the replicas is much faster. Without this limit, a slow disk would excuse its own lag.
-    fn is_too_slow(&self, disk: DiskId) -> bool {
+    pub(crate) fn is_too_slow(&self, disk: DiskId) -> bool {
         let flush = self.report_of(disk).map_or(Duration::ZERO, |report| report.condition.completed_flush);
-        let faster = self.replica_reports().filter(|(_, other)| is_slower(flush, other.condition.completed_flush));
-        flush > LAG_MAX && 2 * faster.count() > self.possible_primaries().count()
+        let faster = self.replica_reports().filter(|(_, other)| is_slower(flush, other.condition.longest_flush()));
+        flush > STALLED_FLUSH && 2 * faster.count() > self.possible_primaries().count()
     }
 
     /// Whether a replica's disk is full, while those of a majority aren't. If most are full, an operator must still be

@@ -10,12 +10,10 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
-use replicator_types::DiskId;
+use replicator_types::{DiskId, SLOW_FLUSH};
 
 use crate::{Member, Peer, Report, Steward};
 
-/// A disk whose flushes take less than this is never slow.
-const SLOW_FLUSH_MIN: Duration = Duration::from_millis(100);
 /// Distances are compared in steps of this length, so that noise decides nothing.
 const DISTANCE_STEP: Duration = Duration::from_millis(10);
 
@@ -43,7 +41,7 @@ pub(crate) enum Fitness {
 
 /// Whether a disk is much slower than another one, by the times of their flushes.
 pub(crate) fn is_slower(flush: Duration, other: Duration) -> bool {
-    flush >= SLOW_FLUSH_MIN.max(other.saturating_mul(2))
+    flush >= SLOW_FLUSH.max(other.saturating_mul(2))
 }
 
 impl Steward {

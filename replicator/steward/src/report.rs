@@ -47,6 +47,14 @@ pub struct Condition {
     pub recent_elections: u32,
 }
 
+impl Condition {
+    /// Returns the longer of the flush in flight and the last completed one. A report may be a second old, so a stall
+    /// that two disks share may be over for one of them and still last for the other.
+    pub(crate) fn longest_flush(&self) -> Duration {
+        self.flush.max(self.completed_flush)
+    }
+}
+
 /// The holder of a role, and the epoch in which it holds it. A later tenure is greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Tenure {

@@ -194,8 +194,8 @@ impl Steward {
     }
 
     fn largest_allowance(&self) -> Duration {
-        let heard = self.voters().filter(|voter| self.is_heard(voter.disk));
-        heard.map(|voter| self.allowance(voter.disk)).max().unwrap_or_default()
+        let awaited = self.voters().filter(|voter| self.is_heard(voter.disk) && !self.is_too_slow(voter.disk));
+        awaited.map(|voter| self.allowance(voter.disk)).max().unwrap_or_default()
     }
 
     /// Appends the request's probe. Returns false if the leader hasn't done so for too long.

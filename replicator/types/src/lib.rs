@@ -4,12 +4,14 @@
 //! depend on each other, and share these types.
 
 pub mod codec;
+mod disk;
 mod identity;
 mod link;
 pub mod planted;
 mod position;
 mod user;
 
+pub use disk::{SLOW_FLUSH, STALLED_FLUSH};
 pub use identity::{ClusterId, Digest, DiskId, FetchId, HexError, Lineage, LoginHash, ModuleHash, Seed, SessionId};
 pub use link::crossing_time;
 pub use planted::is_planted;

@@ -12,7 +12,7 @@ use super::{Coordinator, Distances, Reason};
 use crate::{ChainTiming, Configuration, MemberId};
 
 /// The least write latency with which a disk can count as slow. Below half of it, the disk counts as fast again.
-pub const SLOW_LATENCY: Duration = Duration::from_millis(100);
+pub const SLOW_LATENCY: Duration = replicator_types::SLOW_FLUSH;
 /// How many times longer a slow disk takes than the other members' disks. Below half of this ratio it counts as fast
 /// again.
 const SLOW_RATIO: u32 = 4;

@@ -159,8 +159,10 @@ impl Group {
             (report.stored, report.round_trips) = (report.committed.min(*stored), round_trips);
             let it = &mut report.condition;
             it.applied.0 = report.stored.0.min(it.applied.0 + if unsound { 0 } else { pace(busy) });
-            it.completed_flush = Duration::from_millis((100 * flush_ticks).max(1));
-            it.flush = if hung { it.flush + TICK } else { it.completed_flush };
+            // A flush that has hung is the last completed one for a moment.
+            let usual = Duration::from_millis((100 * flush_ticks).max(1));
+            it.completed_flush = if hung { usual } else { usual.max(it.flush) };
+            it.flush = if hung { it.flush + TICK } else { usual };
             (it.is_sound, it.has_room, it.has_started) = (!unsound, !full, true);
         }
         let voters = self.members.values().filter(|member| member.voter);

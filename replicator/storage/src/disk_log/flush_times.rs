@@ -6,6 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use replicator_types::STALLED_FLUSH;
+
 use crate::{LatencyHistogram, StorageError};
 
 /// The number of flushes whose median is [`FlushLatency::recent`].
@@ -13,8 +15,6 @@ const RECENT: usize = 8;
 /// If the median flush takes at least this long, the disk is measured even while nothing is written. Otherwise an idle
 /// log would never learn that its disk is fast again.
 const SLOW: Duration = Duration::from_millis(50);
-/// The same holds after a single flush of this length, which [`FlushLatency::completed`] shows until the next one.
-const STALL: Duration = Duration::from_secs(3);
 
 /// Durations of a log's flushes.
 #[derive(Debug, Clone, Copy, Default)]
@@ -74,10 +74,11 @@ impl FlushTimes {
         done
     }
 
-    /// Whether the disk is so slow that it must be measured even while nothing is written.
+    /// Whether the disk is so slow that it must be measured even while nothing is written. That is also so after a
+    /// single stall, which [`FlushLatency::completed`] shows until the next flush.
     pub(crate) fn is_slow(&self) -> bool {
         let times = self.lock();
-        times.median() >= SLOW || times.recent.back().is_some_and(|last| *last >= STALL)
+        times.median() >= SLOW || times.recent.back().is_some_and(|last| *last >= STALLED_FLUSH)
     }
 
     pub(crate) fn latency(&self) -> FlushLatency {
