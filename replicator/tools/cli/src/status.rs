@@ -36,6 +36,8 @@ use super::{ClusterArgs, Failure, backup, chain, connections, module::nodes::sho
 
 /// How long `--verify` begins new attempts to find the replicas at the same index. It ends none of them.
 const VERIFY_MAX: Duration = Duration::from_secs(10);
+/// How long `--wait` lets a node take for its status when `--timeout` is about to end.
+const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(
@@ -87,7 +89,7 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     }
     let client = args.cluster.client()?;
     if args.wait.is_some() {
-        wait_ready(&client.with_deadline(survey::UNKNOWN_NODE_MAX), args.timeout).await?;
+        wait_ready(&client, args.timeout).await?;
     }
     let nodes = Surveyor::default().survey(&client, &client.endpoints()).await;
     if args.connections {
@@ -130,21 +132,26 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
 async fn wait_ready(client: &Client, within: Duration) -> anyhow::Result<()> {
     let (began, endpoints) = (Instant::now(), client.endpoints());
     loop {
+        let left = within.saturating_sub(began.elapsed());
+        let client = client.with_deadline(left.clamp(LAST_ANSWER_MAX, survey::UNKNOWN_NODE_MAX));
         let statuses = join_all(endpoints.iter().map(|endpoint| client.status(endpoint, false))).await;
-        let mut unready = None;
+        let members = Vec::from_iter(statuses.iter().flatten().flat_map(|status| status.members.clone()));
+        let mut unready = Vec::new();
         for (endpoint, status) in endpoints.iter().zip(statuses) {
-            let why = match status {
-                Ok(status) => not_ready(&status).map(|why| format!("{} at {endpoint}: {why}", status.node_id)),
-                Err(error) if is_final(&error) => return Err(anyhow::Error::new(error).context(endpoint.clone())),
-                Err(error) => Some(format!("{endpoint}: {error}")),
-            };
-            unready = unready.or(why);
+            unready.extend(match (status, members.iter().find(|member| member.client_address == *endpoint)) {
+                (Ok(status), _) => not_ready(&status).map(|why| format!("{} at {endpoint}: {why}", status.node_id)),
+                (Err(error), _) if is_final(&error) => return Err(anyhow::Error::new(error).context(endpoint.clone())),
+                (Err(error), Some(member)) => Some(format!("{} at {endpoint}: {error}", member.node_id)),
+                (Err(error), None) => Some(format!("{endpoint}: {error}")),
+            });
         }
-        match unready {
-            None => return Ok(()),
-            Some(why) if began.elapsed() > within => bail!("not ready after {} s: {why}", within.as_secs()),
-            Some(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+        if unready.is_empty() {
+            return Ok(());
         }
+        if began.elapsed() >= within {
+            bail!("not ready after {} s: {}", within.as_secs(), unready.join("; "));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
