@@ -39,6 +39,8 @@ use crate::transport::{self, Lane, TransportError};
 
 /// A peer is logged as reachable again after answering for this long, so that an unstable one is logged only once.
 const STEADY: Duration = Duration::from_secs(5);
+/// How long after its first heartbeat a follower isn't logged as silent.
+const UNLOGGED_START: Duration = Duration::from_secs(1);
 /// Each read asks for a heartbeat. So that these can't fill a far follower's link, the gap between two heartbeats grows
 /// by a millisecond for each this many that are unanswered.
 const UNANSWERED_PER_MS: usize = 8;
@@ -207,6 +209,7 @@ pub(super) struct HeartbeatSender {
     task: AbortHandle,
     /// When the follower was last out of contact, if it was logged as silent.
     logged_silent: Option<Instant>,
+    started_at: Instant,
 }
 
 impl Drop for HeartbeatSender {
@@ -221,7 +224,7 @@ impl HeartbeatSender {
         all.retain(|_, follower| follower.strong_count() > 0);
         all.insert(to.disk(), Arc::downgrade(&follower));
         let task = tokio::spawn(follower.clone().keep_stream(to.clone())).abort_handle();
-        Self { follower, task, logged_silent: None }
+        Self { follower, task, logged_silent: None, started_at: Instant::now() }
     }
 
     /// Sends a heartbeat, and returns the answer for openraft.
@@ -248,7 +251,8 @@ impl HeartbeatSender {
     }
 
     fn log(&mut self, node: &str, error: Option<&TransportError>) {
-        if let Some(error) = error {
+        // A new member refuses heartbeats until the answer to its join has reached it.
+        if let Some(error) = error.filter(|_| self.started_at.elapsed() > UNLOGGED_START) {
             if self.logged_silent.replace(Instant::now()).is_none() {
                 tracing::warn!(node, %error, "doesn't answer");
             }
