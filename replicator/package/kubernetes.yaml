@@ -96,8 +96,8 @@ spec:
       labels: { app: replicator }
     spec:
       serviceAccountName: replicator
-      # A node may need up to 50 seconds to hand its role over, and its removal may have to wait for that of others.
-      terminationGracePeriodSeconds: 60
+      # This covers both `stop`, whose removal may wait a minute for others, and up to 50 seconds for a handover.
+      terminationGracePeriodSeconds: 120
       securityContext: { runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: { type: RuntimeDefault } }
       affinity:
         podAntiAffinity:
