@@ -50,7 +50,7 @@ impl<T> TrialQueue<T> {
         Some(query)
     }
 
-    /// Ends the trial of a caller.
+    /// Records that the query which a caller had on trial has ended, so that its next one may start.
     ///
     /// # Panics
     /// If the caller has no running trial.

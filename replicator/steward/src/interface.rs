@@ -20,7 +20,7 @@ pub enum Event {
     Reported(DiskId, Peer),
     /// Somebody wants a change. The steward returns exactly one [`Effect::Answer`] with this number.
     Asked(u64, Change),
-    /// The change that an effect has started is over, with this result.
+    /// The driver has finished the change that an [`Effect`] has started, with this result.
     Ended(Answer),
 }
 

@@ -1,6 +1,7 @@
 //! Identifies this node to its peers, and peers to it: how a disk joins ([`joining`]), which messages are accepted
-//! ([`answering`]), which nodes can be reached ([`reaching`]), who the members are after a long absence ([`returning`]), and whether this folder is the newest copy of itself,
-//! which the voters must confirm before this node answers anything (safety rule 2).
+//! ([`answering`]), which nodes can be reached ([`reaching`]), who the members are after a long absence
+//! ([`returning`]), and whether this folder is the newest copy of itself, which the voters must confirm before this
+//! node answers anything (safety rule 2).
 //!
 //! Each disk counts its starts. Peers remember this count, and up to where the disk's log was durable and committed. A
 //! peer that knows a later start or a longer log has seen a newer copy of the folder. Then this copy lacks votes and

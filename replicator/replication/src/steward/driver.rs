@@ -16,11 +16,11 @@ use tokio::{
 use super::{CHANGE_MAX, Host, StewardHandle, to_answer};
 use crate::{Member, Strategy, majority::MembersVersion, transport::Envelope};
 
-/// The longest pause between two looks at the situation.
+/// The longest pause between two observations that the driver gives to the steward.
 const PERIOD: Duration = Duration::from_millis(250);
 /// The period of the reports.
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
-/// Both periods while a change is waiting or running.
+/// Replaces [`PERIOD`] and [`REPORT_PERIOD`] while a change is waiting or running.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
 
 /// What the driver reacts to, besides its clock and changes of the group.

@@ -41,7 +41,7 @@ const LAST_ANSWER_MAX: Duration = Duration::from_secs(2);
 /// The pause before a change is passed on again.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// What a steward needs from its node.
+/// The node that a steward runs on: it knows the condition of its disk and state machine, and records changes.
 pub trait Host: Send + Sync + 'static {
     /// Returns the condition of the node's state machine and disk.
     fn condition(&self) -> Condition;

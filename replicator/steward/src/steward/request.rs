@@ -24,7 +24,7 @@ pub(crate) enum Task {
 /// A task, and how far it has come.
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// The number for the answer. None if nobody waits for one.
+    /// The number that [`Effect::Answer`] gives to the answer of this request. None if nobody waits for an answer.
     pub(crate) number: Option<u64>,
     pub(crate) task: Task,
     /// When the request arrived, or completed its last step.
