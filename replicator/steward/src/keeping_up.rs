@@ -7,10 +7,11 @@
 //!
 //! The leader judges its followers by the Raft log, and each node judges itself by the application's log and its state
 //! machine. Both tests are relative: overload slows down all replicas, and the best one always keeps up.
+//! A disk can also be too full or too slow, however much it has stored ([`crate::disks`]).
 
 use std::{collections::VecDeque, time::Duration};
 
-use replicator_types::{DiskId, LogIndex, STALLED_FLUSH};
+use replicator_types::{DiskId, LogIndex};
 
 use crate::{
     HANG_MIN, Lag, Member, Report, Steward,
@@ -97,7 +98,7 @@ impl Steward {
         let is_faster = |other: &Report| is_slower(condition.flush, other.condition.longest_flush());
         let hangs =
             condition.flush > patience.max(HANG_MIN) && self.replica_reports().any(|(_, other)| is_faster(other));
-        if hangs || self.is_too_slow(self.own) || is_replica && self.committed.is_behind(*stored, self.now(), patience)
+        if hangs || self.is_too_slow_to_serve() || is_replica && self.committed.is_behind(*stored, self.now(), patience)
         {
             return Some(Lag::Log);
         }
@@ -109,24 +110,6 @@ impl Steward {
         (is_replica && self.lacks_room(self.own)).then_some(Lag::Room)
     }
 
-    /// Whether a member's flushes take so long that clients would give up if writes had to wait for them, and a majority
-    /// of the replicas is much faster. Without this limit, a slow disk would excuse its own lag.
-    pub(crate) fn is_too_slow(&self, disk: DiskId) -> bool {
-        let flush = self.report_of(disk).map_or(Duration::ZERO, |report| report.condition.completed_flush);
-        let faster = self.replica_reports().filter(|(_, other)| is_slower(flush, other.condition.longest_flush()));
-        flush > STALLED_FLUSH && 2 * faster.count() > self.possible_primaries().count()
-    }
-
-    /// Whether a replica's disk is full, while those of a majority aren't. If most are full, an operator must still be
-    /// able to reach the nodes, and to replace them by larger ones.
-    fn lacks_room(&self, disk: DiskId) -> bool {
-        let is_full = |disk| self.report_of(disk).is_some_and(|report| !report.condition.has_room);
-        let full = self.possible_primaries().filter(|member| is_full(member.disk)).count();
-        self.member(disk).is_some_and(|member| !member.witness)
-            && is_full(disk)
-            && 2 * full < self.possible_primaries().count()
-    }
-
     /// On the leader, fails with the reason and the remedy if a member doesn't keep up.
     pub(crate) fn check_keeps_up(&self, member: &Member) -> Result<(), Obstacle> {
         let (Member { node, disk, .. }, leadership) = (member, self.leadership());
@@ -136,12 +119,7 @@ impl Steward {
         if self.report_of(*disk).is_some_and(|report| report.is_stopping) {
             return Err(Obstacle::lasting(format!("{node} is stopping")));
         }
-        if self.lacks_room(*disk) {
-            return Err(Obstacle::lasting(format!("the disk of {node} is full: free some space there")));
-        }
-        if self.is_too_slow(*disk) {
-            return Err(Obstacle::lasting(format!("the disk of {node} takes seconds for each write: check it")));
-        }
+        self.check_disk(member)?;
         let stored = leadership.stored.get(disk).copied().unwrap_or_default();
         if !self.logged.is_behind(stored, self.now(), self.patience(*disk)) {
             return Ok(());

@@ -30,6 +30,7 @@
 //!
 //! `tests/stories` shows what the steward does, story by story.
 
+mod disks;
 mod interface;
 mod keeping_up;
 mod member;

@@ -69,7 +69,7 @@ pub enum Lag {
     Machine,
     /// The node's disk hangs, or lacks entries that were committed seconds ago.
     Log,
-    /// The node's disk is full, and those of a majority aren't.
+    /// The node's disk is full, and the cluster can do without it.
     Room,
 }
 

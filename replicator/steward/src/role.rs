@@ -95,17 +95,15 @@ impl Steward {
 
     /// Fails if the role must not move to `member` now. A chain's coordinator waits for its own reasons too.
     fn check_successor(&self, member: &Member) -> Result<(), Obstacle> {
-        let (node, report) = (&member.node, self.report_of(member.disk));
-        if report.is_some_and(|report| !report.condition.has_room) {
-            return Err(Obstacle::lasting(format!("the disk of {node} is full: free some space there")));
+        if self.report_of(member.disk).is_some_and(|report| report.is_stopping) {
+            return Err(Obstacle::lasting(format!("{} is stopping", member.node)));
         }
-        if report.is_some_and(|report| report.is_stopping) {
-            return Err(Obstacle::lasting(format!("{node} is stopping")));
+        if self.situation.chain.is_some() {
+            return self.check_successor_disk(member);
         }
-        match self.situation.chain {
-            None => self.check_keeps_up(member).and_then(|()| self.check_serves(member)),
-            Some(_) => Ok(()),
-        }
+        self.check_keeps_up(member)?;
+        self.check_successor_disk(member)?;
+        self.check_serves(member)
     }
 
     /// Fails if `member` can't answer clients, and another replica can.
@@ -149,23 +147,26 @@ impl Steward {
         Err(Hold::Blocked(Obstacle { why: format!("no other node can be the primary now: {why}"), is_passing }))
     }
 
-    /// Returns the transfer that must come before the member `disk` goes, if there is one.
+    /// Returns the transfer that must come before the member `disk` goes, if there is one. Fails if that member is the
+    /// primary, and has no successor.
     pub(crate) fn plan_departure(&self, disk: DiskId, request: &Request) -> Result<Option<Effect>, Hold> {
-        if !self.is_primary(disk) {
+        // The coordinator refuses to let a chain's last member go, and says why.
+        if !self.is_primary(disk) || self.situation.chain.as_ref().is_some_and(|chain| chain.len() == 1) {
             return Ok(None);
         }
-        let successor = self.find_successor(request);
-        let Some(chain) = &self.situation.chain else { return self.transfer_to(successor?, request).map(Some) };
+        let successor = self.find_successor(request)?;
+        let Some(chain) = &self.situation.chain else { return self.transfer_to(successor, request).map(Some) };
         // The second member of a chain follows by itself, which saves one pause.
-        let successor = successor.ok().filter(|best| chain.get(1) != Some(&best.disk) && self.is_heard(disk));
-        Ok(successor.map(|best| Effect::Transfer(best.disk)).filter(|_| request.is_untried()))
+        let needs_transfer = chain.get(1) != Some(&successor.disk) && self.is_heard(disk) && request.is_untried();
+        Ok(needs_transfer.then_some(Effect::Transfer(successor.disk)))
     }
 
     pub(crate) fn plan_stop(&self, request: &Request) -> Result<Step, Hold> {
         let is_linked = self.situation.chain.as_ref().is_some_and(|chain| chain.contains(&self.own));
         let has_left = [&request.completed, &request.failed].iter().any(|tried| tried.contains(&Effect::LeaveChain));
         if is_linked && !has_left {
-            return Ok(self.plan_departure(self.own, request)?.unwrap_or(Effect::LeaveChain).into());
+            // The process ends with or without a successor.
+            return Ok(self.plan_departure(self.own, request).unwrap_or_default().unwrap_or(Effect::LeaveChain).into());
         }
         // When all nodes stop together, none must wait for the others.
         let is_out = |other: &Member| match self.fresh_peer(other.disk, request) {

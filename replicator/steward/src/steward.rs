@@ -194,7 +194,7 @@ impl Steward {
     }
 
     fn largest_allowance(&self) -> Duration {
-        let awaited = self.voters().filter(|voter| self.is_heard(voter.disk) && !self.is_too_slow(voter.disk));
+        let awaited = self.voters().filter(|voter| self.is_heard(voter.disk) && !self.is_stalled(voter.disk));
         awaited.map(|voter| self.allowance(voter.disk)).max().unwrap_or_default()
     }
 

@@ -10,6 +10,7 @@
 //! | `n2 is hung`, `n2 is not hung`, `n2 n3 are hung` | gives nodes one of the [`STATES`], or ends it |
 //! | `cut n2 n3` | cuts the link between two nodes |
 //! | `prefer n2` | makes n2 a preferred primary |
+//! | `witness n3` | makes n3 a witness; `link` takes it out of the chain |
 //! | `elect n2` | n2 wins an election of the Raft group |
 //! | `link n1 n3` | the coordinator makes this the chain |
 //! | `joint n1 n2` | the leader finds a joint configuration that leads to these voters |
@@ -60,6 +61,7 @@ fn run(group: &mut Group, command: &[&str]) {
         [ref nodes @ .., "is" | "are", "not", state] => set_state(group, nodes, state, false),
         ["cut", a, b] => group.cuts.extend([(disk(a), disk(b)), (disk(b), disk(a))]),
         ["prefer", node] => group.members.get_mut(&disk(node)).expect("a member").placement = Placement::Preferred,
+        ["witness", node] => group.members.get_mut(&disk(node)).expect("a member").witness = true,
         ["elect", node] => group.elect(disk(node)),
         ["link", ref nodes @ ..] => group.link(nodes.iter().copied().map(disk).collect()),
         ["joint", ref nodes @ ..] => group.joint = Some(nodes.iter().copied().map(disk).collect()),

@@ -127,6 +127,11 @@ impl Steward {
         disk == self.own || self.peer(disk) != &Peer::Silent
     }
 
+    /// Whether a member [is heard](Self::is_heard), or answers this node's heartbeats.
+    pub(crate) fn answers(&self, disk: DiskId) -> bool {
+        self.is_heard(disk) || self.leadership().in_contact.contains(&disk)
+    }
+
     /// Whether a member has made this kind of `progress` within the time that a request waits.
     pub(crate) fn is_recent(&self, disk: DiskId, progress: impl Fn(&Progress) -> Option<Duration>) -> bool {
         let at = self.progress.get(&disk).and_then(progress);
@@ -153,8 +158,7 @@ impl Steward {
 
     /// Fails if half of the voters or more don't answer this node. What it knows may then be outdated too.
     pub(crate) fn check_majority_answers(&self) -> Result<(), Hold> {
-        let answers = |disk| self.is_heard(disk) || self.leadership().in_contact.contains(&disk);
-        let silent: Vec<&str> = self.voters().filter(|it| !answers(it.disk)).map(|it| it.node.as_str()).collect();
+        let silent: Vec<&str> = self.voters().filter(|it| !self.answers(it.disk)).map(|it| it.node.as_str()).collect();
         if silent.is_empty() || 2 * silent.len() < self.voters().count() {
             return Ok(());
         }
