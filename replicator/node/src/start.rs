@@ -227,6 +227,7 @@ impl Node {
             None => {
                 let (cluster, by) = self.wait_for_cluster(&mut beginnings).await;
                 founder = by;
+                identity.replica.set_stage(ReplicaState::Blank("has found its cluster, and waits for its disk".into()));
                 let (dir, mode) = (dir.clone(), self.config().node_kind());
                 blocking(move || dir.update(|meta| (meta.cluster, meta.mode) = (Some(cluster), Some(mode)))).await?;
                 cluster

@@ -9,7 +9,7 @@ use replicator_replication::{
     steward::{HANG_MIN, Lag},
 };
 use replicator_storage::{Log, LogCapacity};
-use replicator_types::{ClusterId, Epoch, Lineage, LogIndex};
+use replicator_types::{ClusterId, Epoch, Lineage, LogIndex, STALLED_FLUSH};
 
 use crate::{Node, apply::AppliedState, quarantine::Divergence, replica::ReplicaState, requests::MachineLoad};
 
@@ -127,6 +127,9 @@ impl Node {
         let (health, role) = (self.health.get(), running.strategy.view().borrow().role);
         let why = match is_witness {
             _ if unable.is_some() => return unable,
+            // A sick disk comes first, because it also keeps a node from its vote and out of the chain.
+            _ if health.lag == Some(Lag::Room) => describe_lag(Lag::Room),
+            _ if health.lag == Some(Lag::Log) && self.logs.flush_latency() > STALLED_FLUSH => describe_lag(Lag::Log),
             _ if !running.members().iter().any(votes) => "it has no vote yet",
             true if running.strategy.chain().is_some_and(|chain| chain.coordinator.is_some()) => {
                 describe_lag(health.lag?)

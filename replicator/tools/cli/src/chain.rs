@@ -40,7 +40,7 @@ pub fn lines(nodes: &[NodeSurvey]) -> Vec<String> {
                 lines.push(format!("  {} is out of the chain while its disk hangs", status.node_id));
             }
             (_, NodeState::Learner) => {
-                let behind = head.saturating_sub(status.last_log_index);
+                let behind = head.saturating_sub(status.durable_log_index);
                 lines.push(format!("  {} is on its way back: {behind} entries behind", status.node_id));
             }
             (_, NodeState::Candidate) => lines.push(format!(
