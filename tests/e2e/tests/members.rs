@@ -1,6 +1,6 @@
 //! Tests adding and removing members while clients write.
 
-use std::time::Duration;
+use std::{fs, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_client::proto::{HoldUpgradeRequest, StatusResponse};
@@ -154,6 +154,36 @@ fn member_finds_the_cluster_although_its_peers_were_replaced_while_it_was_down()
             Ok(())
         })
         .await
+    });
+}
+
+#[test]
+#[ignore = "a further case: make test-all"]
+fn newcomer_that_is_removed_while_its_disk_hangs_stays_out() {
+    scenario(async |s| {
+        let mut cluster = s.cluster(1, &module("counter")).await?;
+        let new = cluster.add_node("n2", true)?;
+        let delay = cluster[new].data_dir.with_extension("flush_ms");
+        cluster[new].environment.push(("REPLICATOR_FLUSH_DELAY".to_owned(), delay.display().to_string()));
+        cluster[0].pause()?;
+        cluster.start(new).await?;
+        // The node reads this file before each flush. Opening a pipe blocks it until the test opens the other end.
+        ensure!(Command::new("mkfifo").arg(&delay).status()?.success(), "mkfifo has failed");
+        cluster[0].resume()?;
+        cluster.wait_status(new, "is let in", |status| status.detail.contains("waits for its disk")).await?;
+        cluster.replicator(&["member", "remove", "n2"]).await?.exits(0)?;
+
+        let pipe = fs::File::options().read(true).write(true).open(&delay)?;
+        fs::remove_file(&delay)?;
+        drop(pipe);
+        wait_until("the cluster refuses n2", async || {
+            ensure!(cluster[new].log_since(0)?.contains("isn't accepted as a member"), "n2 has logged no refusal");
+            Ok(())
+        })
+        .await?;
+        let members = cluster.status(0).await?.members;
+        ensure!(members.len() == 1, "{members:?}");
+        Ok(())
     });
 }
 

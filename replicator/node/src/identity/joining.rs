@@ -50,9 +50,10 @@ impl NodeIdentity {
         }
     }
 
-    /// Whether this disk has heard a leader, and so was a member. If it no longer is, it was removed or replaced.
+    /// Whether this disk was a member: it has heard a leader, or was let in since the node's start. If it no longer is
+    /// one, it was removed or replaced.
     fn was_added(&self) -> bool {
-        self.folder.dir.meta().vote.is_some()
+        self.replica.running().is_ok() || self.folder.dir.meta().vote.is_some()
     }
 
     /// Sends a request to join. Returns None instead if this disk was a member, and the peer lists another disk under its

@@ -222,7 +222,7 @@ async fn ask_without_steward(strategy: &dyn Strategy, leader: DiskId, change: &C
 
 /// Answers a disk that asks to be a member, or to have other addresses.
 pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
-    let (group, disk) = (strategy.group(), join.disk);
+    let (group, disk, is_invited) = (strategy.group(), join.disk, join.invited);
     let view = group.view().borrow().clone();
     let answer = match view.role {
         ReplicaRole::Primary => group.steward().ask_here(Change::Join(join)).await,
@@ -236,6 +236,11 @@ pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
         Answer::Refused(why) | Answer::Unknown(why) => (false, why, None),
         Answer::Elsewhere(leader) => (false, JoinAnswer::NOT_PRIMARY.to_owned(), find(leader)),
     };
+    // A disk uses its invitation only until it is let in, so no later leader must be able to undo its addition.
+    let is_newcomer = accepted && is_invited && find(disk).is_some_and(|member| !member.voter);
+    if is_newcomer && !group.committed_members().await.contains(&disk) {
+        return JoinAnswer { detail: JoinAnswer::NOT_PRIMARY.to_owned(), ..JoinAnswer::default() };
+    }
     let primary_peer_address = leader.map(|leader| leader.peer_address.clone());
     JoinAnswer { accepted, detail, primary_peer_address, cluster: None }
 }
