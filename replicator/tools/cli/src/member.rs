@@ -11,7 +11,7 @@ use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
 use serde_json::json;
 use tonic::{Code, Status};
 
-use self::asking::{Asker, POLL, WAIT_MAX, participants, request, serves};
+use self::asking::{Asker, POLL, Setback, WAIT_MAX, participants, request, serves};
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
     init::new_member,
@@ -167,7 +167,7 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         }
         if known.is_none() {
             let addition = pb::AddNodeRequest { node: Some(member.clone()) };
-            asker.ask(None, async |mut admin, _| admin.add_node(request(addition.clone())).await).await?;
+            asker.ask(None, async |mut admin, _| Ok(admin.add_node(request(addition.clone())).await?)).await?;
         }
         if began.elapsed() > *timeout {
             let (secs, how) = (timeout.as_secs(), if known.is_some() { "caught up" } else { "become a member" });
@@ -211,13 +211,12 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
         was_member = is_member;
         match admin.remove_node(request(pb::RemoveNodeRequest { node_id: node.to_owned() })).await {
             // The node doesn't know the member, unlike the best informed one. The next survey shows who is right.
-            Err(status) if status.code() == Code::InvalidArgument && is_member => {
-                Err(Status::failed_precondition("a change of the members is in progress"))
-            }
+            Err(status) if status.code() == Code::InvalidArgument && is_member => Err(Setback::WrongNode(status)),
             Err(status) if status.message().starts_with("it is the primary;") => {
-                Err(depose(admin, node, statuses).await)
+                depose(admin, node, statuses).await?;
+                Err(Setback::WrongNode(status))
             }
-            answer => answer.map(|_| left),
+            answer => Ok(answer.map(|_| left)?),
         }
     };
     // The record of the removal would leave the cluster with the node that has it.
@@ -226,16 +225,12 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
 }
 
 /// Moves the role away from a `primary` of release 0.6 or before, which doesn't do that by itself for its removal.
-/// Returns the answer to the removal.
-async fn depose(mut admin: Admin, primary: &str, statuses: &[&StatusResponse]) -> Status {
+async fn depose(mut admin: Admin, primary: &str, statuses: &[&StatusResponse]) -> Result<(), Status> {
     let votes = |name: &str| statuses[0].members.iter().any(|member| member.node_id == name && member.voter);
     let Some(next) = statuses.iter().find(|it| serves(it) && it.node_id != primary && votes(&it.node_id)) else {
-        return Status::failed_precondition("no other node can be the primary now");
+        return Err(Status::failed_precondition("no other node can be the primary now"));
     };
-    match admin.transfer_primary(pb::TransferPrimaryRequest { node_id: next.node_id.clone() }).await {
-        Ok(_) => Status::failed_precondition("this node isn't the primary any more"),
-        Err(status) => status,
-    }
+    admin.transfer_primary(pb::TransferPrimaryRequest { node_id: next.node_id.clone() }).await.map(drop)
 }
 
 async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
@@ -245,7 +240,7 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
             from.clone_from(&statuses[0].primary_node_id);
         }
         members.clone_from(&statuses[0].members);
-        admin.transfer_primary(request(pb::TransferPrimaryRequest { node_id: node.clone() })).await
+        Ok(admin.transfer_primary(request(pb::TransferPrimaryRequest { node_id: node.clone() })).await?)
     };
     if let Err(error) = Asker::new(&cluster, WAIT_MAX)?.ask(None, transfer).await {
         let never_votes = members.iter().any(|member| member.node_id == node && member.never_votes);

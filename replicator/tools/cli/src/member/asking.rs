@@ -76,7 +76,7 @@ impl Asker {
     pub(super) async fn ask<T>(
         &self,
         last: Option<&str>,
-        mut call: impl AsyncFnMut(Admin, &[&StatusResponse]) -> Result<T, Status>,
+        mut call: impl AsyncFnMut(Admin, &[&StatusResponse]) -> Result<T, Setback>,
     ) -> anyhow::Result<T> {
         // The attempts on one connection share a record in `log changes`.
         let (mut has_waited, mut connections) = (false, HashMap::<String, Admin>::new());
@@ -93,20 +93,19 @@ impl Asker {
                 };
                 let answer = match admin {
                     Ok(admin) => call(connections.entry(endpoint.to_owned()).or_insert(admin).clone(), &statuses).await,
-                    Err(error) => Err(Status::from_error(error.into())),
+                    Err(error) => Err(Setback::WrongNode(Status::from_error(error.into()))),
                 };
-                let status = match answer {
+                match answer {
                     Ok(answer) => return Ok(answer),
-                    Err(status) if is_waiting(&status) || is_for_another_node(&status) => status,
-                    Err(status) => return Err(status.into()),
-                };
-                let waits = is_waiting(&status);
-                if waits && Instant::now() < self.until && !std::mem::replace(&mut has_waited, true) {
-                    output::print_remark(self.format, &format!("waiting: {}", status.message()));
-                }
-                error = status.into();
-                if waits {
-                    break;
+                    Err(Setback::Final(status)) => return Err(status.into()),
+                    Err(Setback::WrongNode(status)) => error = status.into(),
+                    Err(Setback::Waiting(status)) => {
+                        if Instant::now() < self.until && !std::mem::replace(&mut has_waited, true) {
+                            output::print_remark(self.format, &format!("waiting: {}", status.message()));
+                        }
+                        error = status.into();
+                        break;
+                    }
                 }
             }
             if Instant::now() >= self.until {
@@ -117,17 +116,30 @@ impl Asker {
     }
 }
 
-/// Whether the obstacle of a change is about to go. Release 0.6 has only a text for that.
-fn is_waiting(status: &Status) -> bool {
-    status.metadata().contains_key(WAITING_KEY) || status.message().ends_with("is in progress")
+/// Why one call hasn't made a change. The command fails with the last status if it gives up.
+#[derive(Debug)]
+pub(super) enum Setback {
+    /// The change's obstacle is about to go, so the command asks again after a pause.
+    Waiting(Status),
+    /// The node that was asked can't answer for the cluster, so the command asks the next one.
+    WrongNode(Status),
+    /// The cluster has refused the change, or doesn't know its result.
+    Final(Status),
 }
 
-/// Whether an error is about the node that was asked, and not about the change: the connection has failed, the node
-/// isn't running, or its release passes nothing on.
-fn is_for_another_node(status: &Status) -> bool {
-    status.source().is_some()
-        || status.code() == Code::Unavailable && !status.details().is_empty()
-        || status.message().starts_with("this node isn't the primary")
+impl From<Status> for Setback {
+    /// Classifies a node's answer. The two texts come from releases up to 0.6, which have no other sign for these cases.
+    fn from(status: Status) -> Self {
+        let is_unreachable = status.source().is_some();
+        let is_not_running = status.code() == Code::Unavailable && !status.details().is_empty();
+        if status.metadata().contains_key(WAITING_KEY) || status.message().ends_with("is in progress") {
+            Self::Waiting(status)
+        } else if is_unreachable || is_not_running || status.message().starts_with("this node isn't the primary") {
+            Self::WrongNode(status)
+        } else {
+            Self::Final(status)
+        }
+    }
 }
 
 #[cfg(test)]
