@@ -31,7 +31,7 @@ use std::{
 use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, ValueEnum as _};
 use indicatif::ProgressBar;
-use replicator_cli::{CLOCK_AHEAD, FLUSH_DELAY, Failure, Output, output::Format, status};
+use replicator_cli::{CLOCK_AHEAD, Failure, Output, output::Format, status};
 use replicator_client::Consistency;
 use replicator_cluster::{
     Cluster, PATIENCE, SmallDisk,
@@ -207,9 +207,7 @@ pub(crate) async fn run(args: TortureArgs) -> Result<(), Failure> {
         }
     }
     if faults.contains(&Fault::SlowDisk) || has_sick_follower {
-        for node in cluster.iter_mut() {
-            node.environment.push((FLUSH_DELAY.to_owned(), injector::flush_delay(node).display().to_string()));
-        }
+        cluster.iter_mut().for_each(injector::allow_flush_delay);
     }
     if faults.contains(&Fault::SlowLink) || faults.contains(&Fault::ThinLink) || has_sick_follower {
         cluster.link_by_proxies().await?;

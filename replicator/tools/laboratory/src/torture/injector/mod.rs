@@ -12,6 +12,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
+use replicator_cli::FLUSH_DELAY;
 use replicator_client::Session;
 use replicator_cluster::{Cluster, LinkFault, NodeProcess, PATIENCE, Proxy, SmallDisk, wait_until};
 use replicator_launcher::local_cluster::survey;
@@ -28,8 +29,13 @@ const OUTAGE_WATCHED: Duration = Duration::from_millis(1_500);
 const NOTICE_POLL: Duration = Duration::from_millis(50);
 
 /// The file with the number of milliseconds by which each flush to a node's disk is delayed. Without the file, none is.
-pub(super) fn flush_delay(node: &NodeProcess) -> PathBuf {
+fn flush_delay(node: &NodeProcess) -> PathBuf {
     node.config.with_extension("flush-delay")
+}
+
+/// Makes a node read its [`flush_delay`] file from its next start on.
+pub(super) fn allow_flush_delay(node: &mut NodeProcess) {
+    node.environment.push((FLUSH_DELAY.to_owned(), flush_delay(node).display().to_string()));
 }
 
 pub(super) struct FaultInjector<'a> {

@@ -69,6 +69,10 @@ impl FaultInjector<'_> {
         let target = newcomer.unwrap_or(targets[choice % targets.len()]);
         let (name, address) = (self.cluster[target].name.clone(), self.cluster[target].client_address.clone());
 
+        // With a vote, a hung newcomer would be the second sick voter of four. It hangs until its process is killed.
+        if let Some(newcomer) = newcomer.filter(|_| choice % 2 == 0) {
+            self.hang_disk(newcomer)?;
+        }
         self.make_sick(sick, sickness, time).await?;
         match operation {
             Remove => self.give_command(&["remove", &name]).await?,
@@ -106,8 +110,7 @@ impl FaultInjector<'_> {
         match sickness {
             Sickness::HungDisk => {
                 self.hung = Some(index);
-                self.note(format!("hang the disk of {}", self.cluster[index].name));
-                fs::write(super::flush_delay(&self.cluster[index]), HANG.as_millis().to_string())?;
+                self.hang_disk(index)?;
                 tokio::time::sleep(time).await;
             }
             Sickness::SlowDisk => {
@@ -126,11 +129,17 @@ impl FaultInjector<'_> {
         Ok(())
     }
 
+    fn hang_disk(&mut self, index: usize) -> anyhow::Result<()> {
+        self.note(format!("hang the disk of {}", self.cluster[index].name));
+        Ok(fs::write(super::flush_delay(&self.cluster[index]), HANG.as_millis().to_string())?)
+    }
+
     /// Starts a further node, and returns its index. It stays blank, unless it is to be a member `without_vote`.
     async fn start_newcomer(&mut self, without_vote: bool) -> anyhow::Result<usize> {
         self.run.statistics().newcomers += 1;
         let name = format!("new{}", self.run.statistics().newcomers);
         let index = self.cluster.add_node(&name, without_vote)?;
+        super::allow_flush_delay(&mut self.cluster[index]);
         self.cluster[index].start(if without_vote { &["--votes", "false"] } else { &[] })?;
         if without_vote {
             self.cluster.wait_serves(index).await?
