@@ -4,7 +4,12 @@
 //! have filled the disk, the node deletes this file to make space for `meta`, and creates it again at once. The log
 //! leaves this space free.
 
-use std::{fs, io::Write, path::Path, thread};
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    path::Path,
+    thread,
+};
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,7 +29,7 @@ pub(crate) fn with_reserved_space(
     mut write: impl FnMut() -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let written = match write() {
-        Err(error) if error.is_full() && fs::remove_file(dir.join(SPARE_FILE)).is_ok() => {
+        Err(error) if error.is_full() && release(dir).is_ok() => {
             tracing::warn!(dir = %dir.display(), "the disk is full: using the space reserved for votes and promises");
             let written = write();
             // Reserve the space again before another program takes it.
@@ -36,6 +41,14 @@ pub(crate) fn with_reserved_space(
         written => written,
     };
     written.map_err(|error| disk_room::full_or(error, dir, SPARE_BYTES))
+}
+
+/// Frees the space of the spare file. Deleting it isn't enough while another process has it open, such as a backup program.
+fn release(dir: &Path) -> io::Result<()> {
+    let path = dir.join(SPARE_FILE);
+    let truncated = File::options().write(true).truncate(true).open(&path).map(drop);
+    // On a full disk with copy-on-write, only one of both may be possible.
+    fs::remove_file(path).or(truncated)
 }
 
 /// Creates the spare file, or as much of it as fits on the disk. It isn't fsynced; after a power loss it is simply

@@ -385,6 +385,7 @@ fn reserved_space_allows_a_start_on_a_full_disk() {
     dir.reserve_disk_space().unwrap();
     for start in 1..=100 {
         disk.fill(); // takes whatever the start before has left
+        let _reader = (start % 2 == 0).then(|| File::open(&spare).unwrap());
         assert_eq!(dir.raise_incarnation().unwrap().0, start);
     }
     drop(dir);
