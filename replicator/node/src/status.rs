@@ -127,7 +127,7 @@ impl Node {
         let (health, role) = (self.health.get(), running.strategy.view().borrow().role);
         let why = match is_witness {
             _ if unable.is_some() => return unable,
-            // A sick disk comes first, because it also keeps a node from its vote and out of the chain.
+            // A full or stalled disk is named before a missing vote or place in the chain, because it causes both.
             _ if health.lag == Some(Lag::Room) => describe_lag(Lag::Room),
             _ if health.lag == Some(Lag::Log) && self.logs.flush_latency() > STALLED_FLUSH => describe_lag(Lag::Log),
             _ if !running.members().iter().any(votes) => "it has no vote yet",

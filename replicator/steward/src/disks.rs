@@ -1,7 +1,7 @@
-//! Judges the disks that still store entries, but can't carry a cluster: full ones, and *stalled* ones, which take
+//! Judges the disks that still store entries, but that writes must not wait for: full ones, and *stalled* ones, which take
 //! seconds to flush.
 //!
-//! No change may depend on a stalled disk, whatever the other disks do. The same holds for a full disk, unless the
+//! No change may depend on a stalled disk, unless the primary takes no more writes without that change. The same holds for a full disk, unless the
 //! cluster depends on one already. For example, if two disks of three are full, no majority is without one, and an
 //! operator must still be able to replace the nodes. The next primary always needs room.
 
@@ -9,24 +9,43 @@ use std::time::Duration;
 
 use replicator_types::{DiskId, STALLED_FLUSH};
 
-use crate::{Condition, Member, Steward, ranking::is_slower, steward::Obstacle};
+use crate::{
+    Condition, HANG_MIN, Member, Steward,
+    ranking::is_slower,
+    steward::{Obstacle, Request, Task},
+};
 
 impl Steward {
-    /// Fails if a change must not depend on the disk of `member`.
-    pub(crate) fn check_disk(&self, member: &Member) -> Result<(), Obstacle> {
+    /// Fails if `request` must not depend on the disk of `member`.
+    pub(crate) fn check_disk(&self, member: &Member, request: &Request) -> Result<(), Obstacle> {
         if self.lacks_room(member.disk) {
             return Err(explain_full(member));
         }
-        if self.is_stalled(member.disk) {
+        let is_last_resort = self.is_unavoidable(request) && !self.hangs(member.disk);
+        if self.is_stalled(member.disk) && !is_last_resort {
             let why = format!("the disk of {} hangs, or takes seconds for each write: check it", member.node);
             return Err(Obstacle::lasting(why));
         }
         Ok(())
     }
 
-    /// Fails if the disk of `member` can't be the next primary's.
-    pub(crate) fn check_successor_disk(&self, member: &Member) -> Result<(), Obstacle> {
-        if self.is_full(member) { Err(explain_full(member)) } else { self.check_disk(member) }
+    /// Fails if the disk of `member` is full, as the next primary's must not be.
+    pub(crate) fn check_room(&self, member: &Member) -> Result<(), Obstacle> {
+        if self.is_full(member) { Err(explain_full(member)) } else { Ok(()) }
+    }
+
+    /// Whether `request` moves the role away from a primary that takes no more writes. Slow writes are better than none.
+    fn is_unavoidable(&self, request: &Request) -> bool {
+        match request.task {
+            Task::Relieve => !self.report().is_able() || !self.report().condition.has_room,
+            // When the primary of a chain leaves, the next member follows without a transfer.
+            _ => request.is_stop() && self.situation.chain.is_none(),
+        }
+    }
+
+    /// Whether a member's flush in flight takes far longer than its last one did.
+    pub(crate) fn hangs(&self, disk: DiskId) -> bool {
+        self.condition_of(disk).is_some_and(|it| it.flush > self.patience(disk).max(HANG_MIN))
     }
 
     /// Whether a member's flushes take so long that clients would give up if writes had to wait for them.
@@ -48,7 +67,7 @@ impl Steward {
         flush > STALLED_FLUSH && self.can_do_without(|other| !is_slower(flush, flush_of(other)))
     }
 
-    /// Whether the voters that answer, except for the sick ones, are a majority and include a replica.
+    /// Whether the voters that answer, except for those that `is_sick` selects, are a majority and include a replica.
     fn can_do_without(&self, is_sick: impl Fn(&Member) -> bool) -> bool {
         let others: Vec<&Member> = self.voters().filter(|voter| self.answers(voter.disk) && !is_sick(voter)).collect();
         2 * others.len() > self.voters().count() && others.iter().any(|other| other.may_lead())

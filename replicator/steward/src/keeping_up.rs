@@ -14,7 +14,7 @@ use std::{collections::VecDeque, time::Duration};
 use replicator_types::{DiskId, LogIndex};
 
 use crate::{
-    HANG_MIN, Lag, Member, Report, Steward,
+    Lag, Member, Report, Steward,
     ranking::is_slower,
     steward::{Hold, Obstacle, Request},
 };
@@ -96,8 +96,7 @@ impl Steward {
         let is_replica = self.member(self.own).is_some_and(|own| !own.witness);
         // If all disks stall together, the nodes still answer reads.
         let is_faster = |other: &Report| is_slower(condition.flush, other.condition.longest_flush());
-        let hangs =
-            condition.flush > patience.max(HANG_MIN) && self.replica_reports().any(|(_, other)| is_faster(other));
+        let hangs = self.hangs(self.own) && self.replica_reports().any(|(_, other)| is_faster(other));
         if hangs || self.is_too_slow_to_serve() || is_replica && self.committed.is_behind(*stored, self.now(), patience)
         {
             return Some(Lag::Log);
@@ -111,15 +110,12 @@ impl Steward {
     }
 
     /// On the leader, fails with the reason and the remedy if a member doesn't keep up.
-    pub(crate) fn check_keeps_up(&self, member: &Member) -> Result<(), Obstacle> {
+    pub(crate) fn check_keeps_up(&self, member: &Member, request: &Request) -> Result<(), Obstacle> {
         let (Member { node, disk, .. }, leadership) = (member, self.leadership());
         if *disk != self.own && !leadership.in_contact.contains(disk) {
             return Err(Obstacle::lasting(format!("{node} doesn't answer. Start {node} first, or mend the network")));
         }
-        if self.report_of(*disk).is_some_and(|report| report.is_stopping) {
-            return Err(Obstacle::lasting(format!("{node} is stopping")));
-        }
-        self.check_disk(member)?;
+        self.check_report(member, request)?;
         let stored = leadership.stored.get(disk).copied().unwrap_or_default();
         if !self.logged.is_behind(stored, self.now(), self.patience(*disk)) {
             return Ok(());
@@ -134,13 +130,21 @@ impl Steward {
         })
     }
 
+    /// Fails if the report of `member` says that it is stopping, or that `request` must not depend on its disk.
+    pub(crate) fn check_report(&self, member: &Member, request: &Request) -> Result<(), Obstacle> {
+        if self.report_of(member.disk).is_some_and(|report| report.is_stopping) {
+            return Err(Obstacle::lasting(format!("{} is stopping", member.node)));
+        }
+        self.check_disk(member, request)
+    }
+
     /// On the leader, succeeds when the members that keep up and have stored the probe of `request` meet all `needs`.
     pub(crate) fn check_needs(&self, needs: &[Need], request: &Request) -> Result<(), Hold> {
         let mut is_confirmed = true;
         for Need { among, count, lack } in needs {
             let (mut missed, mut probed) = (Vec::new(), 0);
             for member in among {
-                match self.check_keeps_up(member) {
+                match self.check_keeps_up(member, request) {
                     Ok(()) => probed += usize::from(request.is_probed(self.leadership().stored.get(&member.disk))),
                     Err(obstacle) => missed.push((member.node.as_str(), obstacle)),
                 }

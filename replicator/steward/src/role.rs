@@ -89,20 +89,17 @@ impl Steward {
         }
         let member = self.possible_primaries().find(|member| member.disk == to);
         let member = member.ok_or_else(|| refused("it is no replica with a vote"))?;
-        self.check_successor(member).map_err(Hold::Blocked)?;
+        self.check_successor(member, request).map_err(Hold::Blocked)?;
         Ok(self.transfer_to(member, request)?.into())
     }
 
     /// Fails if the role must not move to `member` now. A chain's coordinator waits for its own reasons too.
-    fn check_successor(&self, member: &Member) -> Result<(), Obstacle> {
-        if self.report_of(member.disk).is_some_and(|report| report.is_stopping) {
-            return Err(Obstacle::lasting(format!("{} is stopping", member.node)));
-        }
+    fn check_successor(&self, member: &Member, request: &Request) -> Result<(), Obstacle> {
+        self.check_room(member)?;
         if self.situation.chain.is_some() {
-            return self.check_successor_disk(member);
+            return self.check_report(member, request);
         }
-        self.check_keeps_up(member)?;
-        self.check_successor_disk(member)?;
+        self.check_keeps_up(member, request)?;
         self.check_serves(member)
     }
 
@@ -132,7 +129,7 @@ impl Steward {
         let mut obstacles = Vec::new();
         for member in self.ranking().into_iter().filter(|member| !self.is_primary(member.disk)) {
             let is_linked = |chain: &Vec<DiskId>| chain.contains(&member.disk) && self.is_heard(member.disk);
-            obstacles.push(match self.check_successor(member) {
+            obstacles.push(match self.check_successor(member, request) {
                 Err(obstacle) => obstacle,
                 Ok(()) if !self.situation.chain.as_ref().is_none_or(is_linked) => {
                     Obstacle::lasting(format!("{} isn't in the chain", member.node))

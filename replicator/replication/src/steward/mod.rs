@@ -236,7 +236,7 @@ pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
         Answer::Refused(why) | Answer::Unknown(why) => (false, why, None),
         Answer::Elsewhere(leader) => (false, JoinAnswer::NOT_PRIMARY.to_owned(), find(leader)),
     };
-    // A disk uses its invitation only until it is let in, so no later leader must be able to undo its addition.
+    // A new node stops asking to be added once it is accepted, so its addition must be committed by then.
     let is_newcomer = accepted && is_invited && find(disk).is_some_and(|member| !member.voter);
     if is_newcomer && !group.committed_members().await.contains(&disk) {
         return JoinAnswer { detail: JoinAnswer::NOT_PRIMARY.to_owned(), ..JoinAnswer::default() };

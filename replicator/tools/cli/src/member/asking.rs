@@ -128,7 +128,7 @@ pub(super) enum Setback {
 }
 
 impl From<Status> for Setback {
-    /// Classifies a node's answer. The two texts come from releases up to 0.6, which have no other sign for these cases.
+    /// Classifies a node's answer. Releases up to 0.6 show two of the cases only in the text of their error.
     fn from(status: Status) -> Self {
         let is_unreachable = status.source().is_some();
         let is_not_running = status.code() == Code::Unavailable && !status.details().is_empty();
