@@ -106,6 +106,8 @@ pub enum Effect {
     ChangeMembers(MemberChange),
     /// Give the primary role to this voter. By majority, that ends when the voter was asked to take over.
     Transfer(DiskId),
+    /// In a chain, let this voter lead the Raft group. That ends when the voter was asked to take over.
+    Resign(DiskId),
     /// Take this node out of the chain until its next start.
     LeaveChain,
     /// Take this replica out of the chain, before it loses its vote.

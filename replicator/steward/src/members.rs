@@ -77,8 +77,10 @@ impl Steward {
                 return Err(Hold::Blocked(Obstacle { why, is_passing }));
             }
         }
-        if let Some(transfer) = self.plan_departure(disk, request)? {
-            return Ok(transfer.into());
+        let transfer = self.plan_departure(disk, request)?;
+        let resignation = if disk == self.own { self.plan_resignation(request)? } else { None };
+        if let Some(handover) = resignation.or(transfer) {
+            return Ok(handover.into());
         }
         // The coordinator refuses to remove the last copy. Then it keeps the replica out until that has lost its vote.
         let leave = Effect::RemoveFromChain(disk);

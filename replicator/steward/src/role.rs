@@ -5,7 +5,7 @@
 //! first for a while. That wait doubles with each move that fails, and each further time that the node has become the
 //! primary within an hour, like one that crashes whenever it leads. A preferred primary keeps the role.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use replicator_types::DiskId;
 
@@ -156,6 +156,24 @@ impl Steward {
         // The second member of a chain follows by itself, which saves one pause.
         let needs_transfer = chain.get(1) != Some(&successor.disk) && self.is_heard(disk) && request.is_untried();
         Ok(needs_transfer.then_some(Effect::Transfer(successor.disk)))
+    }
+
+    /// Returns the step with which the leader of a chain's Raft group leaves its own removal to another voter. A probe
+    /// shows only whom the leader reaches, so a leader that goes can't know whether the others reach each other. By
+    /// majority, the transfer of the primary role does the same. None if only nodes of release 0.6 could lead.
+    pub(crate) fn plan_resignation(&self, request: &Request) -> Result<Option<Effect>, Hold> {
+        let has_probe = |voter: &Member| request.is_probed(self.leadership().stored.get(&voter.disk));
+        let able = self.voters().filter(|voter| voter.disk != self.own && self.check_keeps_up(voter, request).is_ok());
+        let mut able = Vec::from_iter(able.filter(|voter| self.peer(voter.disk) != &Peer::Old));
+        if self.situation.chain.is_none() || able.is_empty() {
+            return Ok(None);
+        }
+        let reached = |voter: &Member| self.report_of(voter.disk).map(|report| report.round_trips.len());
+        able.sort_by_key(|voter| Reverse((has_probe(voter), reached(voter))));
+        let mut steps = able.into_iter().map(|voter| Effect::Resign(voter.disk));
+        let untried = steps.find(|step| !request.completed.contains(step) && !request.failed.contains(step));
+        let why = "no other node takes over as the coordinator: check the network between them";
+        untried.map(Some).ok_or_else(|| Hold::Blocked(Obstacle::lasting(why)))
     }
 
     pub(crate) fn plan_stop(&self, request: &Request) -> Result<Step, Hold> {

@@ -60,8 +60,8 @@ pub struct Steward {
 struct Running {
     request: Request,
     step: Step,
-    /// The primary when the step began.
-    primary: Option<Tenure>,
+    /// Who had the role that the step may move, when it began.
+    holder: Option<Tenure>,
     /// When the successor was asked to take over, if the step is a transfer that only waits for its election.
     handed_over_at: Option<Duration>,
 }
@@ -165,7 +165,8 @@ impl Steward {
                 }
                 _ => {
                     self.effects.push(step.effect.clone());
-                    self.running = Some(Running { request, step, primary: self.primary(), handed_over_at: None });
+                    let holder = self.holder_for(&step.effect);
+                    self.running = Some(Running { request, step, holder, handed_over_at: None });
                     return;
                 }
             },
@@ -235,23 +236,34 @@ impl Steward {
         let (now, is_chain) = (self.now(), self.situation.chain.is_some());
         let running = self.running.as_mut().expect("each change ends once, and only one runs at a time");
         assert!(running.handed_over_at.is_none(), "{:?} ends a second time", running.step);
-        if answer == Answer::Done && !is_chain && matches!(running.step.effect, Effect::Transfer(_) | Effect::Claim(_))
-        {
+        let starts_election = match running.step.effect {
+            Effect::Transfer(_) | Effect::Claim(_) => !is_chain,
+            Effect::Resign(_) => true,
+            _ => false,
+        };
+        if answer == Answer::Done && starts_election {
             running.handed_over_at = Some(now);
         } else {
             self.end_step(answer);
         }
     }
 
+    /// Returns who has the role that `effect` may move: the leader of the Raft group, or the primary.
+    fn holder_for(&self, effect: &Effect) -> Option<Tenure> {
+        if matches!(effect, Effect::Resign(_)) { self.latest(|report| report.leader) } else { self.primary() }
+    }
+
     /// Ends a transfer when its election has a result. Tells the caller of a step that can't end without a majority.
     fn watch_running(&mut self) {
-        let Some(Running { request, step, primary, handed_over_at }) = &self.running else { return };
-        let successor = if let Effect::Transfer(disk) = step.effect { disk } else { self.own };
+        let Some(Running { request, step, holder, handed_over_at }) = &self.running else { return };
+        let successor = if let Effect::Transfer(disk) | Effect::Resign(disk) = step.effect { disk } else { self.own };
         let name = self.name(successor);
         if let Some(at) = *handed_over_at {
             // A primary whose disk hangs can't store the next term, so it learns of its successor only from reports.
-            match self.primary().filter(|next| Some(*next) > *primary) {
-                Some(next) if next.disk == successor => return self.end_step(Answer::Done),
+            match self.holder_for(&step.effect).filter(|next| Some(*next) > *holder) {
+                Some(next) if next.disk == successor || matches!(step.effect, Effect::Resign(_)) => {
+                    return self.end_step(Answer::Done);
+                }
                 Some(next) => {
                     let why = format!("{name} did not take over, and the voters have elected {}", self.name(next.disk));
                     return self.end_step(Answer::Unknown(why));

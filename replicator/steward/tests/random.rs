@@ -198,7 +198,7 @@ impl Run {
                     members.into_values().map(|it| Member { voter: voters.contains(&it.disk), ..it }).collect();
                 self.log.membership = MembershipState::Committed;
             }
-            Effect::Transfer(to) if !self.dice.one_in(4) => self.elect(to),
+            Effect::Transfer(to) | Effect::Resign(to) if !self.dice.one_in(4) => self.elect(to),
             Effect::RemoveFromChain(disk) => self.situation.chain.iter_mut().for_each(|it| it.retain(|it| *it != disk)),
             _ => {}
         }

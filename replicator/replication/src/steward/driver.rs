@@ -153,6 +153,7 @@ impl Driver {
                     self.start(async move { to_answer(strategy.group().change_members(change, version).await) });
                 }
                 Effect::Transfer(to) => self.start(async move { to_answer(strategy.transfer(to).await) }),
+                Effect::Resign(to) => self.start(async move { to_answer(strategy.group().transfer(to).await) }),
                 Effect::LeaveChain => self.start(async move { to_answer(strategy.leave_chain().await) }),
                 Effect::RemoveFromChain(disk) => {
                     self.start(async move { to_answer(strategy.remove_from_chain(disk).await) });

@@ -143,7 +143,7 @@ impl Steward {
     }
 
     /// Returns the latest holder of a role that any member knows.
-    fn latest(&self, role: impl Fn(&Report) -> Option<Tenure>) -> Option<Tenure> {
+    pub(super) fn latest(&self, role: impl Fn(&Report) -> Option<Tenure>) -> Option<Tenure> {
         let reports = self.peers.keys().chain([&self.own]).filter_map(|disk| self.report_of(*disk));
         reports.filter_map(role).max()
     }

@@ -206,7 +206,9 @@ impl Group {
                 }
             }
             Effect::Transfer(to) if self.chain.is_some() => self.link([vec![to], chain_without(to)].concat()),
-            Effect::Transfer(to) => self.elect(if self.is(to, "reluctant") { self.leader } else { to }),
+            Effect::Transfer(to) | Effect::Resign(to) => {
+                self.elect(if self.is(to, "reluctant") { self.leader } else { to })
+            }
             Effect::Claim(_) => self.elect(at),
             _ => match chain_without(if let Effect::RemoveFromChain(disk) = effect { disk } else { at }) {
                 rest if rest.is_empty() => return Answer::Refused("it has the chain's last copy".into()),
@@ -267,6 +269,7 @@ impl Group {
                 format!("changes the members: voters {}{details}", labels(voters))
             }
             Effect::Transfer(to) => format!("transfers the role to {}", label(*to)),
+            Effect::Resign(to) => format!("lets {} coordinate", label(*to)),
             Effect::LeaveChain => "leaves the chain".into(),
             Effect::RemoveFromChain(disk) => format!("takes {} out of the chain", label(*disk)),
             Effect::Claim(primary) => format!("claims the role from {}", label(*primary)),
