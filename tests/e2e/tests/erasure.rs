@@ -101,6 +101,9 @@ fn erasure_after_a_large_deletion_shrinks_the_backup_of_a_replica_that_was_down(
 fn erased_customer_leaves_the_folder_of_a_quiet_node() {
     scenario(async |s| {
         let cluster = shop_without_its_customer(s, "majority", "[images]\nerase_every = 1\n").await?;
+        let log = cluster[0].log_since(0)?;
+        ensure!(log.lines().any(|line| line.contains("images.erase_every") && line.contains("1 second")), "{log}");
+        ensure!(!log.contains("images.history"), "a duration that isn't set was logged: {log}");
         let folder = cluster[0].data_dir.display().to_string();
         let search = async || run(Path::new("grep"), ["-rlF", &NAME[12..], &folder], &[]).await;
         wait_until("no file has the name", async || search().await?.exits(1)).await?;

@@ -4,6 +4,7 @@
 //! all nodes (safety rule 16).
 
 mod access;
+mod durations;
 mod fetch;
 mod file;
 mod values;

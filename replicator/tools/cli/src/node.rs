@@ -104,6 +104,7 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
     log_to_stderr(&config.log, config.log_format)?;
     let _ends_on_panic = EndsOnPanic::begin();
     restrict_umask();
+    config.log_durations();
     if cfg!(debug_assertions) {
         tracing::warn!("this program is unoptimised, and several times slower than the one that `make` builds");
     }
