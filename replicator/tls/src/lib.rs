@@ -39,7 +39,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector, client, server
 pub use self::{
     authority::{Authority, Issued, write_secret},
     expiry::{CertificateExpiry, CertificateUse},
-    public::connect_to_web,
+    public::WebTrust,
     subject::{Role, Subject},
 };
 use self::{

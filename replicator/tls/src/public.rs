@@ -9,7 +9,7 @@ use std::{
 
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client};
@@ -128,16 +128,36 @@ fn names_of(certificate: &CertificateDer<'_>) -> Result<Vec<String>, String> {
     Ok(names.collect())
 }
 
-/// Opens a TLS connection to a public web server. Its certificate must come from an authority that this system trusts.
-///
-/// # Errors
-/// If the handshake fails, or the system has no trusted authorities.
-pub async fn connect_to_web<S>(host: &str, stream: S) -> io::Result<client::TlsStream<S>>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    TlsConnector::from(web_config()?).connect(name, stream).await
+/// The authorities whose certificates of web servers are accepted. By default, those that this system trusts.
+#[derive(Clone, Default)]
+pub struct WebTrust(Option<Arc<ClientConfig>>);
+
+impl WebTrust {
+    /// Trusts the authorities in the PEM file `bundle`, besides those of the system.
+    ///
+    /// # Errors
+    /// If the file can't be read, or has no certificate.
+    pub fn with_bundle(bundle: &Path) -> Result<Self, TlsError> {
+        let certificates = pem::read(bundle)?.into_iter().filter_map(|(kind, der)| CertificateDer::from_pem(kind, der));
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates);
+        if roots.is_empty() {
+            return Err(TlsError::new(bundle, "there is no certificate in it"));
+        }
+        Ok(Self(Some(build_web_config(roots).map_err(TlsError::at(bundle))?)))
+    }
+
+    /// Opens a TLS connection to a web server.
+    ///
+    /// # Errors
+    /// If the handshake fails, or the server's certificate comes from no trusted authority.
+    pub async fn connect<S>(&self, host: &str, stream: S) -> io::Result<client::TlsStream<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        TlsConnector::from(self.0.clone().map_or_else(web_config, Ok)?).connect(name, stream).await
+    }
 }
 
 /// Returns the settings for connections to public web servers. The system's authorities are read again after
@@ -150,11 +170,15 @@ fn web_config() -> io::Result<Arc<ClientConfig>> {
     {
         return Ok(config.clone());
     }
-    let mut roots = RootCertStore::empty();
+    Ok(last_read.insert((Instant::now(), build_web_config(RootCertStore::empty())?)).1.clone())
+}
+
+/// Returns settings that trust `roots` and the system's authorities.
+fn build_web_config(mut roots: RootCertStore) -> io::Result<Arc<ClientConfig>> {
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?.with_root_certificates(roots).with_no_client_auth();
-    Ok(last_read.insert((Instant::now(), Arc::new(config))).1.clone())
+    Ok(Arc::new(config))
 }
 
 #[cfg(test)]

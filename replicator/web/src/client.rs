@@ -4,12 +4,13 @@
 //! may have secrets.
 
 mod connector;
+mod progress;
 
 use std::{error::Error, io::Read as _, iter, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::{
     Method, Request, Response,
     header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, HeaderValue, RANGE, USER_AGENT},
@@ -20,10 +21,13 @@ use hyper_util::{
 };
 use replicator_environment::{ConnectError, Network};
 use replicator_node::config::Proxy;
-use tokio::time::timeout;
+use replicator_tls::WebTrust;
 use url::Url;
 
-use self::connector::Connector;
+use self::{
+    connector::Connector,
+    progress::{Progress, RequestBody},
+};
 
 /// How long an unused connection stays open. Apache and Node.js close theirs after five seconds, and a request that is
 /// sent just then is lost.
@@ -61,7 +65,7 @@ impl WebError {
 
 /// A pool of connections to web servers. All of them have passed the same check of addresses, so callers with different
 /// rules need different clients.
-pub struct WebClient(Client<Connector, Full<Bytes>>);
+pub struct WebClient(Client<Connector, RequestBody>);
 
 impl WebClient {
     /// Creates a client that connects only to addresses for which `may_connect` is true.
@@ -70,9 +74,19 @@ impl WebClient {
         proxy: Proxy,
         may_connect: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
     ) -> Self {
+        Self::with_trust(network, proxy, WebTrust::default(), may_connect)
+    }
+
+    /// Like [`Self::new`], but accepts the certificates that `trust` accepts.
+    pub fn with_trust(
+        network: Arc<dyn Network>,
+        proxy: Proxy,
+        trust: WebTrust,
+        may_connect: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    ) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
-        Self(builder.build(Connector { network, proxy, may_connect: Arc::new(may_connect) }))
+        Self(builder.build(Connector { network, proxy, trust, may_connect: Arc::new(may_connect) }))
     }
 
     /// Sends a request, and returns the answer, whatever its status is. Redirects aren't followed. The answer is
@@ -82,8 +96,31 @@ impl WebClient {
     /// If there is no complete answer within `time_max`, or its body has more than `body_bytes_max` bytes.
     pub async fn send(
         &self,
+        request: Request<Bytes>,
+        time_max: Duration,
+        body_bytes_max: usize,
+    ) -> Result<Response<Bytes>, WebError> {
+        self.send_within(request, time_max, Progress::ignored(), body_bytes_max).await
+    }
+
+    /// Like [`Self::send`], but takes any time, as long as the request or the answer makes progress.
+    ///
+    /// # Errors
+    /// If nothing is sent or received for `silence_max`, or the answer's body has more than `body_bytes_max` bytes.
+    pub async fn transfer(
+        &self,
+        request: Request<Bytes>,
+        silence_max: Duration,
+        body_bytes_max: usize,
+    ) -> Result<Response<Bytes>, WebError> {
+        self.send_within(request, silence_max, Progress::watched(), body_bytes_max).await
+    }
+
+    async fn send_within(
+        &self,
         mut request: Request<Bytes>,
         time_max: Duration,
+        progress: Progress,
         body_bytes_max: usize,
     ) -> Result<Response<Bytes>, WebError> {
         let needs_length = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
@@ -99,7 +136,7 @@ impl WebClient {
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
         let connection = capture_connection(&mut request);
-        let Ok(response) = timeout(time_max, self.exchange(request, body_bytes_max)).await else {
+        let Some(response) = progress.timeout(time_max, self.exchange(request, &progress, body_bytes_max)).await else {
             let may_have_arrived = connection.connection_metadata().is_some();
             let missing = if may_have_arrived { "answer" } else { "connection" };
             return Err(WebError { why: format!("there was no {missing} in time"), is_final: false, may_have_arrived });
@@ -107,12 +144,22 @@ impl WebClient {
         if asks_for_gzip { decompress(response?, body_bytes_max) } else { response }
     }
 
-    async fn exchange(&self, request: Request<Bytes>, body_bytes_max: usize) -> Result<Response<Bytes>, WebError> {
-        let response = self.0.request(request.map(Full::from)).await;
+    async fn exchange(
+        &self,
+        request: Request<Bytes>,
+        progress: &Progress,
+        body_bytes_max: usize,
+    ) -> Result<Response<Bytes>, WebError> {
+        let response = self.0.request(request.map(|rest| RequestBody { rest, progress: progress.clone() })).await;
         let failed = |error: hyper_util::client::legacy::Error| {
             WebError::caused_by(error.source().unwrap_or(&error), !error.is_connect())
         };
         let (head, body) = response.map_err(failed)?.into_parts();
+        progress.report();
+        let body = body.map_frame(|frame| {
+            progress.report();
+            frame
+        });
         match Limited::new(body, body_bytes_max).collect().await {
             Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
             Err(error) if error.is::<LengthLimitError>() => Err(WebError::too_large(body_bytes_max)),

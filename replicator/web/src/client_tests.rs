@@ -133,3 +133,34 @@ fn urls_are_encoded_and_resolved() {
         assert!(!parse_url(text, None).unwrap_err().why.contains("s3cret"));
     }
 }
+
+#[tokio::test]
+async fn transfer_outlasts_its_timeout_only_while_bytes_arrive() {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    // The server sends 30 bytes within 1.5 seconds, and then nothing.
+    let request = async |announced_bytes: usize| {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let mut stream = BufReader::new(listener.accept().await?.0);
+            stream.fill_buf().await?;
+            stream
+                .write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {announced_bytes}\r\n\r\n").as_bytes())
+                .await?;
+            for _ in 0..30 {
+                tokio::time::sleep(TIMEOUT / 20).await;
+                stream.write_all(b"x").await?;
+            }
+            std::future::pending::<std::io::Result<()>>().await
+        });
+        Request::get(url).body(Bytes::new()).unwrap()
+    };
+    let client = client("", true);
+    let (slow, stalled, limited) = tokio::join!(
+        client.transfer(request(30).await, TIMEOUT, 100),
+        client.transfer(request(31).await, TIMEOUT, 100),
+        client.send(request(30).await, TIMEOUT, 100),
+    );
+    assert_eq!(slow.unwrap().body().len(), 30);
+    assert_eq!([stalled, limited].map(|failed| failed.unwrap_err().why), ["there was no answer in time"; 2]);
+}

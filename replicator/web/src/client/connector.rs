@@ -19,6 +19,7 @@ use hyper_util::{
 use percent_encoding::percent_decode_str;
 use replicator_environment::{ConnectError, Io, Network};
 use replicator_node::config::Proxy;
+use replicator_tls::WebTrust;
 use tower::{Service, service_fn};
 
 /// How long it may take to open a connection, with the handshakes of the proxy and of TLS.
@@ -41,6 +42,7 @@ impl Connection for Box<dyn WebIo> {
 pub(super) struct Connector {
     pub(super) network: Arc<dyn Network>,
     pub(super) proxy: Proxy,
+    pub(super) trust: WebTrust,
     pub(super) may_connect: Arc<dyn Fn(IpAddr) -> bool + Send + Sync>,
 }
 
@@ -74,7 +76,7 @@ impl Connector {
                 self.open_tunnel(proxy, format!("{}:{port}", server.host().unwrap_or_default()).parse()?).await?
             }
         };
-        secure(&server, stream).await
+        secure(&server, stream, &self.trust).await
     }
 
     /// Asks a proxy for a connection to `server`, by the method CONNECT.
@@ -82,7 +84,7 @@ impl Connector {
         let (host, port) = host_and_port(&proxy);
         let stream = self.network.connect_to_web(host, port, &|_| true).await;
         let stream = stream.map_err(|error| format!("can't connect to the proxy {host}:{port}: {error}"))?;
-        let mut stream = Some(TokioIo::new(secure(&proxy, stream).await?));
+        let mut stream = Some(TokioIo::new(secure(&proxy, stream, &self.trust).await?));
         let connected = service_fn(move |_: Uri| ready(stream.take().ok_or("the connection is in use")));
         let mut tunnel = Tunnel::new(proxy.clone(), connected);
         if let Some((user, _)) = proxy.authority().and_then(|authority| authority.as_str().rsplit_once('@')) {
@@ -95,11 +97,11 @@ impl Connector {
 }
 
 /// Starts TLS on a connection, if `server` asks for it.
-async fn secure(server: &Uri, stream: Box<dyn Io>) -> Result<Box<dyn WebIo>, BoxError> {
+async fn secure(server: &Uri, stream: Box<dyn Io>, trust: &WebTrust) -> Result<Box<dyn WebIo>, BoxError> {
     if !has_tls(server) {
         return Ok(Box::new(stream));
     }
-    Ok(Box::new(replicator_tls::connect_to_web(host_and_port(server).0, stream).await?))
+    Ok(Box::new(trust.connect(host_and_port(server).0, stream).await?))
 }
 
 fn has_tls(server: &Uri) -> bool {
