@@ -1,88 +1,93 @@
 //! Connects to S3-compatible storage. `object_store` speaks the protocol, through the HTTP client that nodes use too.
+//!
+//! A request passes `object_store`, then [`bucket`], which adds what that crate lacks, and then [`transport`]. It is
+//! repeated only a few times here. Callers may repeat every error without [`Refusal`] or [`Archived`] among its causes.
 
+mod answers;
+mod bucket;
+mod credentials;
+mod listing;
+mod profile;
 mod settings;
+#[cfg(test)]
+mod tests;
+mod transport;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, header::ACCEPT_ENCODING};
-use http_body_util::BodyExt as _;
 use object_store::{
     ClientOptions, RetryConfig,
-    aws::AmazonS3,
-    client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting},
+    client::{HttpClient, HttpConnector},
 };
-use replicator_environment::Environment;
-use replicator_node::config::Proxy;
-use replicator_web::client::WebClient;
+use replicator_terminal::print_stderr;
+use replicator_tls::WebTrust;
 
-use crate::{Access, BackupError, error::describe, store::OBJECT_BYTES_MAX};
+use self::{
+    bucket::BucketService,
+    credentials::{RotatingKeys, collect_keys},
+    settings::Setup,
+    transport::Transport,
+};
+use crate::{Access, BackupError, error::describe};
 
-/// How long a request may take, besides the time for its bytes.
-const REQUEST_MAX: Duration = Duration::from_secs(30);
-/// An upload that is slower counts as hung.
-const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
-/// How long the download of an object may take. Its size is unknown here, and several downloads share the link.
-const DOWNLOAD_MAX: Duration = Duration::from_mins(10);
-const RETRIES: usize = 5;
+/// The `e_tag` by which a listing marks an object that is archived, and can't be read now.
+pub(crate) const ARCHIVED_TAG: &str = "archived";
 
-pub(crate) fn connect(bucket: &str, access: &Access) -> Result<AmazonS3, BackupError> {
-    let client = WebClient::new(Environment::real().network, Proxy::FromEnvironment, |_| true);
-    let variables =
-        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let builder = settings::read(access, &variables.collect()).map_err(BackupError::Usage)?;
-    let builder = builder.with_bucket_name(bucket).with_allow_http(true).with_http_connector(Http(Arc::new(client)));
-    let built = builder.with_retry(RetryConfig { max_retries: RETRIES, ..RetryConfig::default() }).build();
-    built.map_err(|error| BackupError::Usage(format!("the settings for S3 are wrong: {}", describe(&error))))
-}
+const RETRIES_MAX: usize = 3;
+/// A request that has taken longer isn't repeated here, so the caller learns of the first timeout.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// An answer which says that the credentials, the region or the bucket are wrong.
+/// An answer that another attempt would get too, as with wrong credentials, or a wrong region, endpoint or bucket.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Refusal(String);
 
-impl Refusal {
-    fn of(response: &Response<Bytes>) -> Option<Self> {
-        let status = Some(response.status()).filter(|status| matches!(status.as_u16(), 301 | 400 | 401 | 403 | 404))?;
-        let body = String::from_utf8_lossy(response.body());
-        let field = |tag: &str| body.split_once(tag).and_then(|(_, rest)| rest.split('<').next()).unwrap_or_default();
-        let (code, message) = (field("<Code>"), field("<Message>"));
-        let region = response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
-        let advice = region.map(|region| format!(" AWS_REGION must be {region}")).unwrap_or_default();
-        (status != 404 || code == "NoSuchBucket").then(|| Self(format!("{status}, {code}: {message}{advice}")))
-    }
+/// The answer to a read of an object in a storage class such as GLACIER.
+#[derive(Debug, thiserror::Error)]
+#[error("the object is archived; thaw it first, as with `aws s3api restore-object`")]
+pub(crate) struct Archived;
+
+/// Reads the settings, and warns of those that have no effect. Sends no request yet.
+pub(crate) fn connect(bucket: &str, access: &Access) -> Result<AmazonS3, BackupError> {
+    let variables =
+        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    connect_with(bucket, access, &variables.collect())
 }
 
-#[derive(Clone)]
-struct Http(Arc<WebClient>);
-
-impl fmt::Debug for Http {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WebClient")
+fn connect_with(bucket: &str, access: &Access, variables: &BTreeMap<String, String>) -> Result<AmazonS3, BackupError> {
+    let Setup { mut builder, keys_file, ca_bundle, mut warnings } =
+        settings::read(access, variables).map_err(BackupError::Usage)?;
+    let trust = ca_bundle.and_then(|bundle| {
+        let warn = |error| warnings.push(format!("AWS_CA_BUNDLE or `ca_bundle` has no effect: {error}"));
+        WebTrust::with_bundle(Path::new(&bundle)).map_err(warn).ok()
+    });
+    for warning in warnings {
+        print_stderr(format!("warning: {warning}"));
     }
+    if let Some((file, keys)) = keys_file.zip(collect_keys(|name| builder.get_config_value(name))) {
+        builder = builder.with_credentials(Arc::new(RotatingKeys::new(file, keys)));
+    }
+    let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX, ..RetryConfig::default() };
+    let region = builder.get_config_value(&Setting::Region).unwrap_or_else(|| "us-east-1".to_owned());
+    let builder = builder.with_bucket_name(bucket).with_region(&region).with_allow_http(true).with_retry(retry);
+    let transport = Transport::new(trust.unwrap_or_default());
+    let direct = build(builder.clone(), HttpClient::new(transport.clone()))?;
+    let builder = builder.with_credentials(direct.credentials().clone());
+    build(builder, HttpClient::new(BucketService { transport, direct, region }))
 }
 
-impl HttpConnector for Http {
+fn build(builder: AmazonS3Builder, client: HttpClient) -> Result<AmazonS3, BackupError> {
+    let built = builder.with_http_connector(Connector(client)).build();
+    built.map_err(|error| BackupError::Usage(format!("the settings for S3 are wrong: {}", describe(&error))))
+}
+
+/// Gives `object_store` the same client for all purposes.
+#[derive(Debug)]
+struct Connector(HttpClient);
+
+impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.clone()))
-    }
-}
-
-#[tonic::async_trait]
-impl HttpService for Http {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (mut head, body) = request.into_parts();
-        let body = body.collect().await?.to_bytes();
-        head.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let is_download = head.method == Method::GET && head.uri.query().is_none();
-        let upload = Duration::from_secs(body.len() as u64 / BYTES_PER_SECOND_MIN);
-        let time_max = if is_download { DOWNLOAD_MAX } else { REQUEST_MAX + upload };
-        let response = self.0.send(Request::from_parts(head, body), time_max, OBJECT_BYTES_MAX).await;
-        // All our requests can be repeated. `object_store` does so after the kind `Request`, and not after `Unknown`.
-        let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
-        match Refusal::of(&response) {
-            Some(refusal) => Err(HttpError::new(HttpErrorKind::Unknown, refusal)),
-            None => Ok(response.map(Into::into)),
-        }
+        Ok(self.0.clone())
     }
 }

@@ -2,52 +2,169 @@
 //! the files of AWS's command line.
 //!
 //! Without keys, `object_store` would ask the cloud's metadata service. This module allows that only with a flag.
+//!
+//! A setting of AWS's tools that would change the identity or the endpoint, and that isn't supported here, is named: in
+//! the error if there are no other credentials, and else in a warning, so that an upgrade stops no working backup.
 
 use std::{collections::BTreeMap, io::ErrorKind, path::Path};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting};
 use replicator_terminal::{read_text, unquoted};
 
+use super::{credentials::KeysFile, profile::Profile};
 use crate::Access;
 
-type Settings = Vec<(Setting, String)>;
+pub(super) type Settings = Vec<(Setting, String)>;
 
-pub(super) fn read(access: &Access, variables: &BTreeMap<String, String>) -> Result<AmazonS3Builder, String> {
+const KEYS: &[Setting] = &[Setting::AccessKeyId, Setting::SecretAccessKey, Setting::Token];
+const ENDPOINTS: &[Setting] = &[Setting::Endpoint, Setting::S3Endpoint];
+
+/// Settings by which AWS's tools get an identity without keys, or exchange the keys for another identity.
+const IDENTITY_SETTINGS: [&str; 5] =
+    ["role_arn", "credential_process", "sso_session", "sso_start_url", "login_session"];
+/// Settings and values by which AWS's tools choose another endpoint, each with what to do instead.
+const ENDPOINT_SWITCHES: [(&str, &str, &str); 4] = [
+    ("use_fips_endpoint", "true", "name the server in AWS_ENDPOINT_URL"),
+    ("use_accelerate_endpoint", "true", "name the server in AWS_ENDPOINT_URL"),
+    ("ignore_configured_endpoint_urls", "true", "name the server in AWS_ENDPOINT_URL"),
+    ("addressing_style", "virtual", "set AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true"),
+];
+
+/// The combined settings of all sources.
+#[derive(Debug)]
+pub(super) struct Setup {
+    pub(super) builder: AmazonS3Builder,
+    /// The file that the keys have come from, if any.
+    pub(super) keys_file: Option<KeysFile>,
+    /// The path of a PEM file with further authorities to trust.
+    pub(super) ca_bundle: Option<String>,
+    /// A sentence for each setting that has no effect here.
+    pub(super) warnings: Vec<String>,
+}
+
+/// A file with settings, or the variables.
+struct Source {
+    file: Option<KeysFile>,
+    profile: Profile,
+    /// Whether this is one of the two files of AWS's tools, which describe a profile together.
+    is_shared: bool,
+}
+
+impl Source {
+    fn describe_unsupported(&self, name: &str) -> String {
+        match &self.file {
+            Some(file) => format!("`{name}` in {} isn't supported", file.path.display()),
+            None => format!("AWS_{} isn't supported", name.to_ascii_uppercase()),
+        }
+    }
+}
+
+pub(super) fn read(access: &Access, variables: &BTreeMap<String, String>) -> Result<Setup, String> {
+    let sources = read_sources(access, variables)?;
+    let mut settings = Vec::from_iter(sources.iter().map(|source| source.profile.settings()));
+    let keys_at = settings.iter().rposition(|settings| has(settings, KEYS));
+    let mut warnings = Vec::new();
+    if let Some(unsupported) = find_unsupported_identity(&sources, keys_at) {
+        let used = match keys_at {
+            Some(_) => "the access key itself",
+            None if access.uses_metadata_service => "the role of this computer or container",
+            None => {
+                return Err(format!(
+                    "{unsupported}. Write the output of `aws configure export-credentials --format env` into a file \
+                     for --credentials-file, or give --cloud-credentials for the role of this computer or container"
+                ));
+            }
+        };
+        warnings.push(format!("{unsupported}, so {used} is used"));
+    }
+    for (source, settings) in sources.iter().zip(&mut settings) {
+        warnings.extend(add_service_endpoint(&source.profile, settings).err());
+        for (name, value, remedy) in ENDPOINT_SWITCHES {
+            if source.profile.get(name).is_some_and(|given| given.eq_ignore_ascii_case(value)) {
+                warnings.push(format!("{}; {remedy}", source.describe_unsupported(name)));
+            }
+        }
+        if source.profile.get("default_profile").is_some() && source.profile.get("profile").is_none() {
+            warnings.push(format!("{}; set AWS_PROFILE", source.describe_unsupported("default_profile")));
+        }
+    }
+    Ok(Setup {
+        builder: merge(settings, access.uses_metadata_service)?,
+        keys_file: keys_at.and_then(|at| sources[at].file.clone()),
+        ca_bundle: sources.iter().rev().find_map(|source| source.profile.get("ca_bundle")).map(Into::into),
+        warnings,
+    })
+}
+
+/// Returns the sources, from the lowest precedence to the highest.
+fn read_sources(access: &Access, variables: &BTreeMap<String, String>) -> Result<Vec<Source>, String> {
     let variable =
         |name: &str| variables.get(name).map(|value| unquoted(value.trim())).filter(|value| !value.is_empty());
     let profile = variable("AWS_PROFILE").unwrap_or("default");
     let unreadable = |file: &Path, error| format!("can't read {}: {error}", file.display());
+    let read_file = |path: &Path, is_shared| {
+        let file = Some(KeysFile { path: path.to_owned(), profile: profile.to_owned() });
+        read_text(path).map(|text| Source { file, profile: Profile::parse(&text, profile), is_shared })
+    };
     let mut sources = Vec::new();
     for (name, default) in [("AWS_CONFIG_FILE", ".aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")] {
         let in_home = || variable("HOME").map(|home| Path::new(home).join(default));
         let Some(file) = variable(name).map(Into::into).or_else(in_home) else { continue };
-        match read_text(&file) {
-            Ok(text) => sources.push(parse_file(&text, profile)),
+        match read_file(&file, true) {
+            Ok(source) => sources.push(source),
             // After `sudo`, the home folder may be that of another user.
             Err(error) if variable(name).is_none() && error.kind() != ErrorKind::InvalidData => {}
             Err(error) => return Err(unreadable(&file, error)),
         }
     }
-    let of_aws = variables.iter().filter(|(name, _)| name.starts_with("AWS_"));
-    sources.push(of_aws.filter_map(|(name, value)| parse_setting(name, value)).collect());
+    sources.push(Source { file: None, profile: Profile::from_variables(variables), is_shared: false });
     if let Some(file) = &access.credentials_file {
-        let settings = parse_file(&read_text(file).map_err(|error| unreadable(file, error))?, profile);
-        if settings.is_empty() {
+        let source = read_file(file, false).map_err(|error| unreadable(file, error))?;
+        if source.profile.settings().is_empty() {
+            let unsupported = IDENTITY_SETTINGS.iter().find(|name| source.profile.get(name).is_some());
             return Err(format!(
-                "{} has no line such as `aws_access_key_id = …` for the profile {profile}",
-                file.display()
+                "{} has no line such as `aws_access_key_id = …` for the profile {profile}{}",
+                file.display(),
+                unsupported.map(|name| format!(", and `{name}` isn't supported")).unwrap_or_default()
             ));
         }
-        sources.push(settings);
+        sources.push(source);
     }
-    merge(sources, access.uses_metadata_service)
+    Ok(sources)
+}
+
+/// Describes a setting that asks for an identity which we can't take. `keys_at` is the index of the source of the keys,
+/// which overrides the identity of earlier sources.
+fn find_unsupported_identity(sources: &[Source], keys_at: Option<usize>) -> Option<String> {
+    let has_token = sources.iter().any(|source| source.profile.get("web_identity_token_file").is_some());
+    // `object_store` assumes a role only by a web identity.
+    let is_supported = |name: &str| name == "role_arn" && has_token && keys_at.is_none();
+    sources[keys_at.filter(|at| !sources[*at].is_shared).unwrap_or(0)..].iter().find_map(|source| {
+        let name = IDENTITY_SETTINGS.iter().find(|name| source.profile.get(name).is_some() && !is_supported(name))?;
+        Some(source.describe_unsupported(name))
+    })
+}
+
+/// Adds the endpoint from the profile's `services` to `settings`. The error says why it has no effect.
+fn add_service_endpoint(profile: &Profile, settings: &mut Settings) -> Result<(), String> {
+    let Some(endpoint) = profile.service_endpoint()? else { return Ok(()) };
+    match settings.iter().rfind(|(name, _)| ENDPOINTS.contains(name)) {
+        // AWS's tools prefer `services`, but earlier releases have put the backup at the profile's own endpoint.
+        Some((_, own)) if own != endpoint => {
+            return Err(format!("the profile's `endpoint_url` overrides {endpoint} of its `services`; keep only one"));
+        }
+        Some(_) => {}
+        None => settings.push((Setting::S3Endpoint, endpoint.to_owned())),
+    }
+    Ok(())
+}
+
+fn has(settings: &Settings, group: &[Setting]) -> bool {
+    settings.iter().any(|(name, _)| group.contains(name))
 }
 
 /// Lets later sources override earlier ones. Settings that belong together come from one source.
 fn merge(sources: Vec<Settings>, uses_metadata_service: bool) -> Result<AmazonS3Builder, String> {
-    const KEYS: &[Setting] = &[Setting::AccessKeyId, Setting::SecretAccessKey, Setting::Token];
-    const ENDPOINTS: &[Setting] = &[Setting::Endpoint, Setting::S3Endpoint];
-    let has = |settings: &Settings, group: &[Setting]| settings.iter().any(|(name, _)| group.contains(name));
     let mut merged = Settings::new();
     for source in sources {
         for group in [KEYS, ENDPOINTS, &[Setting::Region, Setting::DefaultRegion]] {
@@ -71,27 +188,48 @@ fn merge(sources: Vec<Settings>, uses_metadata_service: bool) -> Result<AmazonS3
     })
 }
 
-/// Reads lines of the form `name = value`, before the first section and in the section of `profile`.
-fn parse_file(text: &str, profile: &str) -> Settings {
-    let (mut settings, mut is_wanted) = (Settings::new(), true);
-    for line in text.split(['\n', '\r']).map(str::trim) {
-        if let Some((section, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            is_wanted = section.trim().trim_start_matches("profile ").trim() == profile;
-        } else if is_wanted && let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
-            settings.extend(parse_setting(name, value.split(" #").next().unwrap_or(value)));
-        }
-    }
-    settings
-}
-
-fn parse_setting(name: &str, value: &str) -> Option<(Setting, String)> {
-    let value = Some(unquoted(value.trim())).filter(|value| !value.is_empty())?;
-    Some((name.trim().to_ascii_lowercase().parse().ok()?, value.to_owned()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const KEY_LINES: &str = "aws_access_key_id = id\naws_secret_access_key = secret\n";
+
+    fn parse_file(text: &str, profile: &str) -> Settings {
+        Profile::parse(text, profile).settings()
+    }
+
+    fn read_config(text: &str, variables: &[(&str, &str)]) -> Result<Setup, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        let variables = [variables, &[("AWS_CONFIG_FILE", file.path().to_str().unwrap())]].concat();
+        read(&Access::default(), &variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
+    }
+
+    #[test]
+    fn unsupported_identity_is_named_unless_other_keys_override_it() {
+        for name in IDENTITY_SETTINGS {
+            let config = format!("[default]\n{name} = x\n");
+            assert!(read_config(&config, &[]).unwrap_err().contains(name));
+            assert!(read_config(&format!("{config}{KEY_LINES}"), &[]).unwrap().warnings[0].contains(name));
+            let overridden = read_config(&config, &[("AWS_ACCESS_KEY_ID", "id")]).unwrap();
+            assert!(overridden.warnings.is_empty() && overridden.keys_file.is_none());
+        }
+    }
+
+    #[test]
+    fn endpoint_settings_are_honoured_or_named() {
+        let services = "[services own]\ns3 =\n  endpoint_url = http://s3\nsqs =\n  endpoint_url = http://sqs\n";
+        let setup = |lines: &str| read_config(&format!("{services}[default]\n{KEY_LINES}{lines}"), &[]).unwrap();
+        assert_eq!(setup("services = own").builder.get_config_value(&Setting::S3Endpoint).unwrap(), "http://s3");
+        for (lines, named) in [
+            ("services = other", "[services other]"),
+            ("services = own\nendpoint_url = http://old", "`services`"),
+            ("use_fips_endpoint = True", "`use_fips_endpoint`"),
+        ] {
+            assert!(setup(lines).warnings[0].contains(named), "{lines}");
+            assert_eq!(setup(lines).builder.get_config_value(&Setting::S3Endpoint), None);
+        }
+    }
 
     #[test]
     fn missing_keys_are_refused_unless_the_metadata_service_is_allowed() {
