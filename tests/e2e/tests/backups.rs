@@ -2,6 +2,8 @@
 
 #[path = "backups/disaster.rs"]
 mod disaster;
+#[path = "backups/providers.rs"]
+mod providers;
 #[path = "backups/store.rs"]
 pub(crate) mod store;
 

@@ -1,16 +1,21 @@
-//! A store for a test, in a folder or in a real MinIO on loopback, and the commands that use it.
+//! A store for a test, in a folder or in a real S3 server on loopback, and the commands that use it.
 
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
+    process::Stdio,
 };
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{
-    Cluster, CommandOutput, PATIENCE, Scenario, command_with, find_program, free_ports, replicator, run, run_command,
-    wait_until,
+    Cluster, CommandOutput, PATIENCE, Scenario, command_with, find_program, free_ports, python, replicator, run,
+    run_command, source, wait_until,
 };
-use tokio::process::{Child, Command};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    process::{Child, Command},
+    time::timeout,
+};
 
 const USER: &str = "testkey";
 const PASSWORD: &str = "testsecret";
@@ -19,20 +24,24 @@ const PASSWORD: &str = "testsecret";
 pub(crate) enum Kind {
     Folder,
     Minio,
+    /// A bucket with Object Lock in moto.
+    Moto,
 }
 
 pub(crate) struct TestStore {
     pub(crate) location: String,
     dir: PathBuf,
-    /// MinIO's address, which nobody uses for a folder.
-    address: String,
+    /// The S3 server's address, which nobody uses for a folder.
+    pub(crate) address: String,
     minio: Option<Child>,
+    moto: Option<Child>,
 }
 
 impl TestStore {
     pub(crate) async fn new(s: &Scenario, kind: Kind) -> Result<Self> {
         let (dir, address) = (tempfile::tempdir_in(s.dir())?.keep(), format!("127.0.0.1:{}", free_ports(1)?[0]));
-        let mut store = Self { location: dir.join("the store").display().to_string(), dir, address, minio: None };
+        let mut store =
+            Self { location: dir.join("the store").display().to_string(), dir, address, minio: None, moto: None };
         if kind == Kind::Minio {
             store.location = "s3://backups/the shop/".to_owned();
             store.start_minio()?;
@@ -45,7 +54,34 @@ impl TestStore {
             })
             .await?;
         }
+        if kind == Kind::Moto {
+            store.location = "s3://backups/the shop/".to_owned();
+            store.start_moto().await?;
+        }
         Ok(store)
+    }
+
+    async fn start_moto(&mut self) -> Result<()> {
+        let mut moto = Command::new(python()?);
+        moto.arg(source().join("tests/e2e/tests/backups/moto_server.py")).arg(&self.address).env_clear();
+        moto.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(self.log("moto")?);
+        self.moto = Some(moto.kill_on_drop(true).spawn()?);
+        self.wait_for_moto().await
+    }
+
+    /// Runs one of the commands that `moto_server.py` lists.
+    pub(crate) async fn tell_moto(&mut self, command: &str) -> Result<()> {
+        let input = self.moto.as_mut().and_then(|moto| moto.stdin.as_mut()).context("this store isn't in moto")?;
+        input.write_all(format!("{command}\n").as_bytes()).await?;
+        self.wait_for_moto().await
+    }
+
+    async fn wait_for_moto(&mut self) -> Result<()> {
+        let output = self.moto.as_mut().and_then(|moto| moto.stdout.as_mut()).context("this store isn't in moto")?;
+        let line = timeout(4 * PATIENCE, BufReader::new(output).lines().next_line()).await??;
+        let log = fs::read_to_string(self.dir.join("moto.log"))?;
+        ensure!(line.is_some(), "moto, which tests/install.sh installs, has ended: {log}");
+        Ok(())
     }
 
     fn start_minio(&mut self) -> Result<()> {
@@ -109,10 +145,15 @@ impl TestStore {
         Ok(command.args(flags).stderr(self.log("follow")?).spawn()?)
     }
 
+    /// Returns all that `follow` has printed.
+    pub(crate) fn notes(&self) -> Result<String> {
+        Ok(fs::read_to_string(self.dir.join("follow.log"))?)
+    }
+
     /// Waits until `follow` has printed `words`.
     pub(crate) async fn wait_for_note(&self, words: &str) -> Result<()> {
         wait_until(words, async || {
-            let notes = fs::read_to_string(self.dir.join("follow.log"))?;
+            let notes = self.notes()?;
             ensure!(notes.contains(words), "{notes}");
             Ok(())
         })

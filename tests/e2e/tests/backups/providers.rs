@@ -1,0 +1,87 @@
+//! Backups in moto, an S3 server that is stricter than MinIO: Object Lock, rotated keys and archived objects.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use replicator_tests::{PATIENCE, run_command, scenario, wait_until};
+use serde_json::Value;
+
+use super::{
+    add, expect_restored,
+    store::{Kind, TestStore},
+    store_and_counter, wait_backed_up,
+};
+
+#[test]
+#[ignore = "needs moto"]
+fn locked_bucket_is_followed_with_rotated_keys_and_restored() {
+    scenario(async |s| {
+        let (mut store, mut cluster) = store_and_counter(s, Kind::Moto).await?;
+        let mut list = store.command(&["backup", "list", &store.location]);
+        list.env("AWS_ENDPOINT_URL", format!("http://{}/backups", store.address));
+        run_command(list, PATIENCE).await?.exits(1)?.complains_of(&["without the bucket"])?;
+
+        let keys = |id: &str| format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = of-{id}\n");
+        let file = s.file("credentials", keys("first"))?.display().to_string();
+        let flags = ["--credentials-file", &file];
+        store.tell_moto("accept first").await?;
+        let mut follow = store.follow(&cluster, &flags)?;
+        store.wait_for_note("stored a base").await?;
+        // The keys in the variables, which moto refuses, must not replace those of a missing file.
+        fs::remove_file(&file)?;
+        add(&cluster).await?;
+        wait_backed_up(&cluster).await?;
+
+        store.tell_moto("accept second").await?;
+        add(&cluster).await?;
+        store.wait_for_note("InvalidAccessKeyId").await?;
+        fs::write(&file, keys("second"))?;
+        wait_backed_up(&cluster).await?;
+        follow.kill().await?;
+        store.run("verify", &flags).await?.exits(0)?;
+        expect_restored(&store, &mut cluster, &flags, 2).await
+    });
+}
+
+/// Returns the restorable spans that `backup list` or `backup verify` prints.
+async fn restorable(store: &TestStore, verb: &str) -> Result<Value> {
+    Ok(store.run(verb, &[]).await?.exits(0)?.json()?["histories"][0]["restorable"].take())
+}
+
+#[test]
+#[ignore = "needs moto"]
+fn archived_base_is_not_offered_until_it_is_thawed() {
+    scenario(async |s| {
+        let (mut store, mut cluster) = store_and_counter(s, Kind::Moto).await?;
+        let mut follow = store.follow(&cluster, &[])?;
+        store.wait_for_note("stored a base").await?;
+        let early = add(&cluster).await?;
+        add(&cluster).await?;
+        let before_second_base = cluster.status(0).await?.applied_log_index;
+        cluster.replicator(&["erase"]).await?.exits(0)?;
+        wait_until("a second base is stored", async || {
+            let notes = store.notes()?;
+            ensure!(notes.matches("stored a base").count() > 1, "{notes}");
+            Ok(())
+        })
+        .await?;
+        follow.kill().await?;
+        cluster[0].kill()?;
+        cluster.wipe(0)?;
+        let whole = restorable(&store, "list").await?;
+
+        store.tell_moto("archive").await?;
+        let (listed, verified) = (restorable(&store, "list").await?, restorable(&store, "verify").await?);
+        ensure!(listed == verified, "{listed}, {verified}");
+        ensure!(listed[0]["first"]["log_index"].as_u64() > Some(before_second_base), "{listed}");
+        let config = cluster[0].config.display().to_string();
+        let refused = store.run("restore", &["--config", &config, "--until", &early]).await?;
+        ensure!(refused.complains_of(&["archived"])?.exits(0).is_err(), "an archived base was restored");
+
+        store.tell_moto("thaw").await?;
+        let thawed = restorable(&store, "list").await?;
+        ensure!(thawed == whole, "{thawed}, {whole}");
+        store.restore(&mut cluster, &["--until", &early]).await?;
+        cluster.expect_counter("a", 1).await
+    });
+}
