@@ -8,8 +8,9 @@ use statemachine::{Kind, Output, SessionId, TopicId};
 
 use crate::{
     User,
+    fetch::Message,
     once::{Keyed, StoredAnswers},
-    timers::{TimerId, Timers},
+    timers::{Origin, TimerId, TimerRun, Timers, Trigger},
 };
 
 /// The encoding of an answer. It is the same as the encoding of the request.
@@ -42,6 +43,8 @@ pub struct Context<'a> {
     pub(crate) timer: u64,
     /// The answer to the fetch to which the timer belongs that is called.
     pub(crate) fetched: Option<Vec<u8>>,
+    /// The run of the timer that is called, if that timer has an origin.
+    pub(crate) run: Option<TimerRun>,
     random: Option<ChaCha12Rng>,
     /// Whether the method has read who the caller is. If it hasn't, all users get the same answer.
     pub(crate) knows_caller: Cell<bool>,
@@ -119,6 +122,7 @@ impl<'a> Context<'a> {
             keyed,
             timer: 0,
             fetched,
+            run: None,
             random,
             knows_caller,
         }
@@ -222,7 +226,9 @@ impl<'a> Context<'a> {
     pub fn after(&mut self, delay: Duration, call: impl Later) -> TimerId {
         let delay_us = i64::try_from(delay.as_micros()).unwrap_or(i64::MAX);
         let due_us = self.entry.time_us.saturating_add(delay_us);
-        self.timers().set(due_us, json(&call))
+        let timer = self.timers().set(due_us, json(&call));
+        self.ensure_origin(timer, if delay_us == 0 { Trigger::Now } else { Trigger::Time(due_us) });
+        timer
     }
 
     /// Calls a timer in every `period`, for the first time after one period. If the same call is repeated already, only
@@ -237,7 +243,9 @@ impl<'a> Context<'a> {
     pub fn every(&mut self, period: Duration, call: impl Later) -> TimerId {
         let every_us = i64::try_from(period.as_micros()).unwrap_or(i64::MAX).max(1);
         let now_us = self.entry.time_us;
-        self.timers().repeat(now_us, every_us, json(&call))
+        let timer = self.timers().repeat(now_us, every_us, json(&call));
+        self.ensure_origin(timer, Trigger::Time(timer.due_us));
+        timer
     }
 
     /// Calls a timer by the calendar of a time zone. Needs the feature `calendar`.
@@ -261,7 +269,9 @@ impl<'a> Context<'a> {
     #[track_caller]
     pub fn at(&mut self, schedule: &str, call: impl Later) -> Result<TimerId, String> {
         let now_us = self.entry.time_us;
-        self.timers().schedule(now_us, schedule, json(&call))
+        let timer = self.timers().schedule(now_us, schedule, json(&call))?;
+        self.ensure_origin(timer, Trigger::Time(timer.due_us));
+        Ok(timer)
     }
 
     /// Asks the cluster to make an HTTP request, in the format of `docs/reference/guest-abi.md`, and to call a timer with the
@@ -270,10 +280,31 @@ impl<'a> Context<'a> {
     /// # Panics
     /// In a query, which can't change anything.
     #[track_caller]
-    pub(crate) fn begin_fetch(&mut self, request: &[u8], call: impl Later) -> TimerId {
+    pub(crate) fn begin_fetch(&mut self, request: Message, call: impl Later) -> TimerId {
         let timer = self.timers().await_answer(json(&call));
-        self.output.fetch(u128::from(timer.number).to_le_bytes(), request);
+        self.emit_fetch(request, timer);
         timer
+    }
+
+    /// Outputs the request whose answer `timer` waits for. Only timers run again after a restore, so other calls leave
+    /// the idempotency key to the node.
+    fn emit_fetch(&mut self, mut request: Message, timer: TimerId) {
+        let mut encoded = request.encode();
+        let origin = self.ensure_origin(timer, Trigger::Answer(&encoded));
+        if self.run.is_some() && request.needs_key() {
+            request.add_key(origin.key());
+            encoded = request.encode();
+        }
+        self.output.fetch(u128::from(timer.number).to_le_bytes(), &encoded);
+    }
+
+    /// Returns the origin of a timer that this call has set. A repeated timer that was set before keeps its origin.
+    fn ensure_origin(&mut self, timer: TimerId, trigger: Trigger<'_>) -> Origin {
+        let timers = &mut self.framework.as_mut().expect("the call has set a timer").timers;
+        timers.ensure_origin(timer, |call| match &mut self.run {
+            Some(run) => run.next_origin(self.fetched.as_deref(), call, trigger),
+            None => Origin::of_entry(self.entry, timer.number),
+        })
     }
 
     /// Returns the answer to the fetch to which the running timer belongs.

@@ -182,7 +182,7 @@ impl Context<'_> {
         if let Some(warning) = warning {
             self.log(&warning);
         }
-        self.begin_fetch(&message.encode(), call)
+        self.begin_fetch(message, call)
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
     context::{FrameworkState, One, invalid, json},
     requests::{self, Target},
     saved::StateWriter,
-    timers::{OPERATOR, TimerId, TimerMethods},
+    timers::{OPERATOR, TimerId, TimerMethods, TimerRun},
 };
 
 /// Maximum number of timers that a tick runs while the host can't run each of them in a call of its own.
@@ -96,9 +96,10 @@ impl<S: Service> Hosted<S> {
     /// off.
     fn run_timer(&mut self, timer: TimerId, entry: &Entry, output: &mut Output) -> Option<String> {
         let mut due = self.framework.timers.take(timer, entry.time_us)?;
+        self.framework.timers.adopt(&due, entry);
         let converted = self.framework.timers.may_be_outdated(&due).then(|| S::convert_timer(&due.call)).flatten();
         let mut cx = Context::new(entry, output, Some(&mut self.framework));
-        (cx.timer, cx.fetched) = (due.number, due.answer.take());
+        (cx.timer, cx.fetched, cx.run) = (due.number, due.answer.take(), due.origin.map(TimerRun::new));
         let call = converted.unwrap_or_else(|| due.call.clone());
         match requests::call(Target::Timer(&mut self.state), &mut cx, call.as_bytes()) {
             Ok(()) => self.framework.timers.succeeded(due.number, &call),

@@ -10,6 +10,7 @@
 mod calendar;
 mod failures;
 mod operator;
+mod origin;
 mod outdated;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::operator::OPERATOR;
 use self::{failures::Failures, outdated::OutdatedTimers};
+pub(crate) use self::{
+    operator::OPERATOR,
+    origin::{Origin, TimerRun, Trigger},
+};
 
 /// Due time of a timer that waits for the answer to a fetch.
 const NEVER_US: i64 = i64::MAX;
@@ -34,7 +38,7 @@ pub(crate) type TimerMethods = &'static [(&'static str, &'static [&'static str])
 /// Identifies a timer. It can be stored in the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct TimerId {
-    due_us: i64,
+    pub(crate) due_us: i64,
     pub(crate) number: u64,
 }
 
@@ -48,6 +52,10 @@ pub(crate) struct Timers {
     /// What else there is to know of some timers, by their numbers.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     details: BTreeMap<u64, TimerDetails>,
+    /// The origins of the timers, by their numbers. Timers from versions of a module that were built with release 0.6 or
+    /// earlier have none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    origins: BTreeMap<u64, Origin>,
     /// The numbers of repeated timers, by their calls.
     #[serde(skip)]
     repeated: BTreeMap<String, u64>,
@@ -102,6 +110,8 @@ pub(crate) struct DueTimer {
     pub(crate) call: String,
     /// The answer, if the timer belongs to a fetch.
     pub(crate) answer: Option<Vec<u8>>,
+    /// The origin of this run of the timer.
+    pub(crate) origin: Option<Origin>,
     failures: u32,
     is_repeated: bool,
 }
@@ -112,6 +122,11 @@ impl Timers {
         let timer = TimerId { due_us, number: self.set };
         self.calls.insert(timer, call);
         timer
+    }
+
+    /// Returns the origin of a timer that is set. If it has none yet, `derive` makes one from the timer's call.
+    pub(crate) fn ensure_origin(&mut self, timer: TimerId, derive: impl FnOnce(&str) -> Origin) -> Origin {
+        *self.origins.entry(timer.number).or_insert_with(|| derive(&self.calls[&timer]))
     }
 
     /// Sets a timer that runs once in each period. If this call is repeated already, only changes its period.
@@ -182,6 +197,7 @@ impl Timers {
         let due_us = self.details.remove(&timer.number).map_or(timer.due_us, |details| details.due_us);
         let Some(call) = self.calls.remove(&TimerId { due_us, ..timer }) else { return false };
         self.failures.remove(timer.number);
+        self.origins.remove(&timer.number);
         if self.repeated.get(&call) == Some(&timer.number) {
             self.repeated.remove(&call);
         }
@@ -205,10 +221,20 @@ impl Timers {
         let (call, number) = (self.calls.remove(&timer)?, timer.number);
         let mut details = self.details.remove(&number).unwrap_or_default();
         let (answer, failures, is_repeated) = (details.answer.take(), details.failures, details.every_us > 0);
-        if is_repeated {
+        let origin = if is_repeated {
             self.insert(number, call.clone(), TimerDetails { due_us: details.next_us(now_us), ..details });
+            self.origins.get(&number).map(|origin| origin.at(timer.due_us))
+        } else {
+            self.origins.remove(&number)
+        };
+        Some(DueTimer { number, call, answer, origin, failures, is_repeated })
+    }
+
+    /// Gives an origin to the later runs of a repeated timer that has none.
+    pub(crate) fn adopt(&mut self, timer: &DueTimer, entry: &statemachine::Context) {
+        if timer.is_repeated && timer.origin.is_none() {
+            self.origins.insert(timer.number, Origin::of_entry(entry, timer.number));
         }
-        Some(DueTimer { number, call, answer, failures, is_repeated })
     }
 
     /// Whether a timer may have a call of another version, which must be converted before it runs.
@@ -227,7 +253,7 @@ impl Timers {
     /// Notes that a timer has failed, and sets it again unless it has returned an error. A repeated timer just runs at
     /// its next time.
     pub(crate) fn failed(&mut self, timer: DueTimer, reason: &str, now_us: i64) {
-        let DueTimer { number, call, answer, failures, is_repeated } = timer;
+        let DueTimer { number, call, answer, origin, failures, is_repeated } = timer;
         let is_step = is_step(&call);
         let has_returned_error = reason.starts_with("refused: ") && !is_step;
         if !has_returned_error {
@@ -236,6 +262,7 @@ impl Timers {
         if !has_returned_error && !is_repeated {
             let due_us = now_us.saturating_add(RETRY_US << failures.min(DOUBLINGS_MAX));
             let failures = failures.saturating_add(1);
+            self.origins.extend(origin.map(|origin| (number, origin)));
             self.insert(number, call, TimerDetails { due_us, failures, answer, ..TimerDetails::default() });
         }
         match self.details.get(&number) {
@@ -263,6 +290,8 @@ impl Timers {
             let call = self.calls.remove(&TimerId { due_us: details.due_us, number });
             if let Some(call) = call.filter(|_| details.every_us == 0) {
                 self.insert(number, call, TimerDetails { due_us: 0, ..details });
+            } else {
+                self.origins.remove(&number);
             }
         }
     }

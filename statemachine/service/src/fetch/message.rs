@@ -4,6 +4,8 @@ use serde::de::DeserializeOwned;
 
 /// The error by which nodes before release 0.5 refuse a request that is to be sent at most once.
 const UNKNOWN_ATTEMPTS: &str = "\":attempts\" is no name of a header";
+/// The header by which a server recognises the repetition of a request.
+const KEY_HEADER: &str = "idempotency-key";
 
 /// The answer to a [`Request`](super::Request). The timer that [`Context::fetch`](crate::Context::fetch) has named gets
 /// it as the argument after the context: `answer: &Answer`.
@@ -112,7 +114,17 @@ impl Message {
         self.lines.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    /// Whether the node would add an idempotency key to this request.
+    pub(crate) fn needs_key(&self) -> bool {
+        !matches!(self.get(":method"), None | Some("GET" | "HEAD"))
+            && !self.lines.iter().any(|(name, _)| name.eq_ignore_ascii_case(KEY_HEADER))
+    }
+
+    pub(crate) fn add_key(&mut self, key: String) {
+        self.lines.push((KEY_HEADER.to_owned(), key));
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let lines: String = self.lines.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
         [lines.as_bytes(), b"\n", &self.body].concat()
     }

@@ -1,5 +1,7 @@
 //! Lets operators list timers and end them (`replicator timers`; docs/reference/guest-abi.md has the requests).
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 use serde_json::Value;
 
@@ -35,15 +37,18 @@ struct Listed<'a> {
 }
 
 impl Timers {
-    /// Answers `{"$timers": {"method": …, "limit": …}}`. Lists failing timers first, then repeated ones, and then the
-    /// others in the order in which they are due.
+    /// Answers `{"$timers": {"method": …, "ids": […], "limit": …}}`. Lists failing timers first, then repeated ones, and
+    /// then the others in the order in which they are due.
     pub(crate) fn list(&self, query: &[u8]) -> String {
         let query = parse(query);
         let Some(query) = query.get("$timers") else { return invalid() };
         let (method, limit) = (query["method"].as_str(), query["limit"].as_u64().unwrap_or(LISTED_MAX).min(LISTED_MAX));
+        let ids: Option<BTreeSet<u64>> =
+            query["ids"].as_array().map(|ids| ids.iter().filter_map(Value::as_u64).collect());
+        let calls = self.calls.iter().filter(|(timer, _)| ids.as_ref().is_none_or(|ids| ids.contains(&timer.number)));
         let mut list = List { total: 0, timers: Vec::new() };
         let mut groups: [Vec<Listed<'_>>; 3] = Default::default();
-        for (timer, call) in self.calls.iter().filter(|(_, call)| method.is_none_or(|name| name == method_of(call))) {
+        for (timer, call) in calls.filter(|(_, call)| method.is_none_or(|name| name == method_of(call))) {
             let details = self.details.get(&timer.number).filter(|details| details.every_us > 0);
             let failure = self.failures.get(timer.number);
             let group = &mut groups[if failure.is_some() { 0 } else { 2 - usize::from(details.is_some()) }];

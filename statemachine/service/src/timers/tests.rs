@@ -137,3 +137,18 @@ fn timers_of_released_modules_go_on() {
     assert_eq!((back.set, back.calls.len()), (3, 2));
     assert_eq!(run(&mut timers, 5), ["open"]);
 }
+
+#[test]
+fn origin_outlasts_a_failure_and_ends_with_its_timer() {
+    let origin: Origin = serde_json::from_str("[1, 2]").unwrap();
+    let mut timers = Timers::default();
+    let set = [timers.set(1, "fails".into()), timers.set(2, "cancelled".into()), timers.repeat(0, 9, "gone".into())];
+    for timer in set {
+        timers.ensure_origin(timer, |_| origin);
+    }
+    fail(&mut timers, 1);
+    timers.cancel(set[1]);
+    timers.restored(Some(&[]));
+    let retried = timers.take(timers.next_due(1).unwrap(), 1).unwrap();
+    assert_eq!((retried.origin, timers.origins.len()), (Some(origin), 0));
+}

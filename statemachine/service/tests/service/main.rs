@@ -5,6 +5,7 @@ mod calls;
 mod dependencies;
 mod guide;
 mod init;
+mod keys;
 mod methods;
 mod tables;
 mod timers;

@@ -191,6 +191,17 @@ test("an idempotency key isn't sent after 23 hours", async () => {
   expect((await run()).result).toContain("unknown after 23 hours");
 });
 
+test("a run that a step starts again later, as after a restore, has its first key", async () => {
+  async function key(id: string, pausesMs: number[]) {
+    const { service } = await begun("startingLate", id);
+    for (const ms of pausesMs) await service.advance({ ms });
+    return (await service.fetches())[0].headers["idempotency-key"];
+  }
+  const first = await key("a", [1_500]);
+  expect(await key("a", [1_400, 1_000])).toBe(first);
+  expect(await key("b", [1_500])).not.toBe(first);
+});
+
 test("a changed order of steps repeats no request", async () => {
   const { service, answer } = await begun("listing");
   await answer();

@@ -290,6 +290,10 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
       await cx.sleep(1);
     }
   },
+  async startingLate(cx, id) {
+    await cx.sleep(1_500);
+    cx.start(scripted, { name: "aborting", text: "POST" }, { id });
+  },
   stuck: () => new Promise(() => {}),
   streaming: async () => (await fetch(URL)).body.getReader(),
   aborting: (_, method) =>
