@@ -16,7 +16,7 @@ use crate::shared_map::SharedMap;
 
 mod encoding;
 
-/// Says whether a fetch may have been sent. The primary logs it only for fetches that must not be sent twice.
+/// Says whether a fetch may have been sent. The primary logs that only for fetches that must not be sent twice.
 ///
 /// The lowest bit is the answer. The others are random, so that a late copy of a
 /// [`Command::MarkFetch`](crate::Command) never finds the mark that it was meant to replace.
@@ -24,6 +24,17 @@ mod encoding;
 pub struct FetchMark(u64);
 
 impl FetchMark {
+    /// The mark of a fetch that was pending at a recovery or restore.
+    const RECOVERED: Self = Self::new(true, 0);
+    /// The mark of a fetch that has begun while fetches were held. It is logged when they are released.
+    pub const HELD: Self = Self::new(false, 1);
+
+    /// Whether the fetch was pending at a recovery or restore, or has begun during the hold after it.
+    #[must_use]
+    pub fn is_restored(self) -> bool {
+        self == Self::RECOVERED || self == Self::HELD
+    }
+
     #[must_use]
     pub const fn new(is_sent: bool, random: u64) -> Self {
         Self((random << 1) | is_sent as u64)
@@ -51,6 +62,12 @@ pub struct PendingFetch {
 }
 
 impl PendingFetch {
+    /// Returns the first half of the module's id of the fetch. In a service, this is the timer that gets the answer.
+    #[must_use]
+    pub const fn timer_id(&self) -> u64 {
+        u128::from_le_bytes(self.token) as u64
+    }
+
     fn cost(&self) -> u64 {
         fetch_cost(&self.request)
     }
@@ -149,7 +166,7 @@ impl PendingFetches {
     /// Marks all fetches as sent, after a recovery: their marks may be in the part of the log that was lost.
     pub(crate) fn mark_all_sent(&mut self) {
         for (id, fetch) in std::mem::take(self).iter() {
-            self.insert(*id, PendingFetch { mark: FetchMark::new(true, 0), ..fetch.clone() });
+            self.insert(*id, PendingFetch { mark: FetchMark::RECOVERED, ..fetch.clone() });
         }
     }
 

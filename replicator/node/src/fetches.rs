@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use replicator_machine::{Command, FetchMark, Outcome, PendingFetches, Rules};
 use replicator_replication::ReplicaRole;
 use replicator_storage::{DiskLog, Log as _};
@@ -22,6 +22,8 @@ use crate::{
 
 /// How long one attempt to read or log may take. The measured time of a write is added.
 const LOG_MAX: Duration = Duration::from_secs(10);
+/// How many marks a release logs at once.
+const MARKS_AT_ONCE: usize = 256;
 
 /// The pending requests of the module, as this replica has applied them.
 pub struct FetchQueue {
@@ -84,12 +86,19 @@ impl FetchQueue {
     }
 
     /// Lets the primary send the held requests. Returns false if requests weren't held.
+    ///
+    /// Marks the requests first, so that any later primary keeps those that its configuration doesn't allow.
     pub async fn release(&self) -> Result<bool, NodeError> {
         self.catch_up().await?;
         // Only a cluster that holds requests is known to have the feature level for this command.
         if !self.is_held() {
             return Ok(false);
         }
+        let unmarked = FetchMark::default();
+        let held: Vec<_> =
+            self.pending().iter().filter(|(_, fetch)| fetch.mark == unmarked).map(|(id, _)| *id).collect();
+        let mark = |id| async move { self.mark(id, unmarked, FetchMark::HELD).await.map(drop) };
+        stream::iter(held).map(Ok).try_for_each_concurrent(MARKS_AT_ONCE, mark).await?;
         self.requests.submit(Command::HoldFetches { is_held: false }, self.requests.deadline(LOG_MAX)).await?;
         Ok(true)
     }

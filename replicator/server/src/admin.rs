@@ -295,8 +295,12 @@ impl AdminService for AdminApi {
             url: fetch.url,
             failed_attempts: fetch.failed_attempts,
             failure: fetch.failure,
+            body: fetch.body,
+            idempotency_key: fetch.key,
+            timer_id: fetch.timer_id,
+            blocked: fetch.is_blocked,
         };
-        let fetches = self.fetches.list().into_iter().map(fetch).collect();
+        let fetches = self.fetches.list().await.into_iter().map(fetch).collect();
         Ok(Response::new(pb::ListFetchesResponse { fetches, held: self.node.fetches.is_held() }))
     }
 

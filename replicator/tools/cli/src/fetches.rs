@@ -1,15 +1,21 @@
 //! `replicator fetches`: lists the module's HTTP requests to other servers, gives some up, and releases held ones.
 
+use std::collections::HashMap;
+
 use anyhow::Context as _;
 use clap::Args;
 use replicator_proto::replicator::v1::{self as pb, NodeState};
 use replicator_types::FetchId;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     ClusterArgs, Failure, output,
     status::{answers, not_ready, warn_if_old},
+    timers,
 };
+
+const HELD_ADVICE: &str = "all requests are held since a restore. A server that honours Idempotency-Key ignores those whose key \
+    it knows. End the others that the old cluster has sent with --give-up, then --release the rest\n";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -40,15 +46,25 @@ pub(super) async fn run(
     warn_if_old(status, cluster.format());
     let mut admin = client.admin(endpoint).await?;
     if release {
+        let list = admin.list_fetches(pb::ListFetchesRequest {}).await?.into_inner();
         let released = admin.release_fetches(pb::ReleaseFetchesRequest {}).await?.into_inner();
         let text = if released.released { "requests to other servers are sent again" } else { "no requests were held" };
-        return cluster.print(json!(released), || text.to_owned());
+        return cluster.print(json!(released), || format!("{text}\n{}", describe_blocked(&list.fetches)));
     }
     if give_up.is_empty() {
         let list = admin.list_fetches(pb::ListFetchesRequest {}).await?.into_inner();
         if !give_up_all {
-            let held = "all requests are held since a restore. End those that the old cluster has sent with --give-up, then --release the others";
-            return cluster.print(json!(list), || table(&list.fetches) + if list.held { held } else { "" });
+            // The list must also work without a majority, and for modules that don't show their timers.
+            let ids: Vec<_> = list.fetches.iter().map(|fetch| fetch.timer_id).collect();
+            let calls = match not_ready(status) {
+                None => timers::find_waiting(&mut admin, &ids, client.deadline()).await.unwrap_or_default(),
+                Some(_) => HashMap::new(),
+            };
+            return cluster.print(list_json(&list, &calls), || {
+                table(&list.fetches, &calls)
+                    + &describe_blocked(&list.fetches)
+                    + if list.held { HELD_ADVICE } else { "" }
+            });
         }
         give_up = list.fetches.iter().map(|fetch| FetchId::try_from(&fetch.fetch_id[..])).collect::<Result<_, _>>()?;
     }
@@ -67,17 +83,44 @@ pub(super) async fn run(
     })
 }
 
-fn table(fetches: &[pb::Fetch]) -> String {
+/// Adds to each request the call of the timer that gets its answer.
+fn list_json(list: &pb::ListFetchesResponse, calls: &HashMap<u64, String>) -> Value {
+    let mut json = json!(list);
+    for (index, fetch) in list.fetches.iter().enumerate() {
+        json["fetches"][index]["timer_call"] = json!(calls.get(&fetch.timer_id));
+    }
+    json
+}
+
+/// Says what to do about the requests that the node can't send. Empty if there are none.
+fn describe_blocked(fetches: &[pb::Fetch]) -> String {
+    let mut blocked = fetches.iter().filter(|fetch| fetch.blocked);
+    let Some(first) = blocked.next() else { return String::new() };
+    format!(
+        "requests that stay held after a release: {}. The first one: {}. Add what is missing to each node and restart it, \
+         or end them with --give-up\n",
+        1 + blocked.count(),
+        output::escape(&first.failure)
+    )
+}
+
+fn table(fetches: &[pb::Fetch], calls: &HashMap<u64, String>) -> String {
     if fetches.is_empty() {
         return "no request is waiting for an answer\n".to_owned();
     }
     let mut table = output::table(&["id", "log index", "age", "request", "failed", "last failure"]);
-    for pb::Fetch { fetch_id, log_index, age_ms, method, url, failed_attempts, failure } in fetches {
+    for fetch in fetches {
+        let pb::Fetch { fetch_id, log_index, age_ms, method, url, failed_attempts, failure, .. } = fetch;
+        let call = calls.get(&fetch.timer_id).map_or("", String::as_str);
+        let mut lines = vec![output::escape(&format!("{method} {url}"))];
+        for (name, text) in [("for", call), ("body", &fetch.body), ("key", &fetch.idempotency_key)] {
+            lines.extend((!text.is_empty()).then(|| format!("{name}: {}", output::escape(text))));
+        }
         table.add_row([
             output::hex(fetch_id),
             log_index.to_string(),
             format!("{} s", age_ms / 1_000),
-            output::escape(&format!("{method} {url}")),
+            lines.join("\n"),
             failed_attempts.to_string(),
             output::escape(failure),
         ]);

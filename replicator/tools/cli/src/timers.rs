@@ -3,6 +3,8 @@
 //! The timers are in the module's state. The module itself lists and ends them, for a user that only operators can act
 //! as (`docs/reference/guest-abi.md`).
 
+use std::{collections::HashMap, time::Duration};
+
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use clap::Args;
@@ -109,6 +111,24 @@ pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) 
         };
         ended.iter().map(line).collect()
     })
+}
+
+/// Returns the calls of the timers with these `ids` that wait for answers. A module that was built with release 0.6 or
+/// earlier ignores `ids`, so only those among its first 1,000 timers are found.
+pub(crate) async fn find_waiting(
+    admin: &mut Admin,
+    ids: &[u64],
+    timeout: Duration,
+) -> anyhow::Result<HashMap<u64, String>> {
+    let mut calls = HashMap::new();
+    for ids in ids.chunks(1_000) {
+        let request = json!({ "$timers": { "method": null, "ids": ids, "limit": 1_000 } }).to_string().into();
+        let mut query = Request::new(pb::QueryAsRequest { user: OPERATOR.to_owned(), request });
+        query.set_timeout(timeout);
+        let TimerList { timers, .. } = read(&admin.query_as(query).await?.into_inner().response)?;
+        calls.extend(timers.into_iter().filter(|timer| timer.due_us.is_none()).map(|timer| (timer.id, timer.call)));
+    }
+    Ok(calls)
 }
 
 /// Describes the timers in a saved state that are due at `now_us`. Also returns whether there may be further ones.

@@ -37,6 +37,20 @@ impl Hosts {
         index.ok_or_else(|| WebError::invalid(format!("the configuration has no [[fetch_host]] for {name}:{port}")))
     }
 
+    /// Checks that this node could send a request: it allows the host, and has the secrets.
+    pub(super) async fn check(&self, request: &FetchRequest) -> Result<(), WebError> {
+        self.fill_in(self.find(&request.server()?)?, request, String::new()).await.map(drop)
+    }
+
+    /// Fills in `key`, and the secrets of the entry with this `index`.
+    async fn fill_in(&self, index: usize, request: &FetchRequest, key: String) -> Result<Request<Bytes>, WebError> {
+        let (own, host) = (request.clone(), self.0[index].0.clone());
+        let filled = tokio::task::spawn_blocking(move || catch_panic(|| own.fill_in(&host, &key))).await;
+        // Panics are caught above, so the task fails only if the node's shutdown cancels it.
+        let filled = filled.map_err(|error| WebError { is_final: false, ..WebError::invalid(error.to_string()) })?;
+        filled.map_err(|panicked| WebError::invalid(panicked.to_string()))?
+    }
+
     /// Sends a request, and returns the answer, whatever its status is. Follows redirects of GET and HEAD.
     pub(super) async fn attempt(
         &self,
@@ -48,11 +62,7 @@ impl Hosts {
         let (began, mut index) = (Instant::now(), self.find(&request.server()?)?);
         // The server may have acted on a request that it redirects, whatever the next server answers.
         let follows_redirects = matches!(request.method, Method::GET | Method::HEAD) && !request.is_at_most_once;
-        let (own, host) = (request.clone(), self.0[index].0.clone());
-        let filled = tokio::task::spawn_blocking(move || catch_panic(|| own.fill_in(&host, &key))).await;
-        // Panics are caught above, so the task fails only if the node's shutdown cancels it.
-        let filled = filled.map_err(|error| WebError { is_final: false, ..WebError::invalid(error.to_string()) })?;
-        let mut request = filled.map_err(|panicked| WebError::invalid(panicked.to_string()))??;
+        let mut request = self.fill_in(index, request, key).await?;
         let arrived = |error| WebError { may_have_arrived: true, ..error };
         for redirects in 0..=REDIRECTS_MAX {
             let sending =

@@ -74,6 +74,12 @@ impl FetchRequest {
         parse_url(&self.url, None)
     }
 
+    /// Returns the idempotency key that the server gets: the module's, or else `default`, except for GET and HEAD.
+    pub(super) fn key<'a>(&'a self, default: &'a str) -> Option<&'a str> {
+        let own = self.headers.iter().find(|(name, _)| *name == KEY_HEADER).map(|(_, key)| key.as_str());
+        own.or_else(|| (!matches!(self.method, Method::GET | Method::HEAD)).then_some(default))
+    }
+
     /// Fills in the secrets of `host`, and marks the headers that have one as sensitive. `key` tells the server that
     /// repetitions are the same request. Reads files.
     pub(super) fn fill_in(&self, host: &FetchHost, key: &str) -> Result<Request<Bytes>, WebError> {
@@ -102,7 +108,7 @@ impl FetchRequest {
         {
             request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(user)));
         }
-        if !matches!(self.method, Method::GET | Method::HEAD) && header(KEY_HEADER).is_none() {
+        if let Some(key) = self.key(key).filter(|_| header(KEY_HEADER).is_none()) {
             request = request.header(KEY_HEADER, key);
         }
         let body = match std::str::from_utf8(&self.body) {

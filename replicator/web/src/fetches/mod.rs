@@ -7,6 +7,9 @@
 //!
 //! A request that is to be sent at most once is marked in the log before each attempt, and the mark is taken back if
 //! the attempt has certainly had no effect. A new primary answers a marked request with an error, and sends the others.
+//!
+//! A request to a host that the node doesn't allow fails at once, unless it comes from a recovery or restore. A backup
+//! has neither hosts nor secrets, so such a request is *blocked*: it waits for a primary that has them.
 
 mod attempt;
 mod filling;
@@ -35,13 +38,15 @@ pub use self::sending::FetchHostMetrics;
 use self::{
     message::{FetchRequest, encode_error},
     queue::Turn,
-    sending::Sender,
+    sending::{FetchProgress, Sender},
 };
 
 /// Pause before the next attempt to log an answer.
 const LOG_AGAIN: Duration = Duration::from_millis(100);
 /// The age from which on a failing request is a problem that `status` reports.
 const SLOW: Duration = Duration::from_mins(1);
+/// How much of a request's body operators see.
+const LISTED_BODY_BYTES: usize = 200;
 
 /// Sends the requests of the module while this node is the primary.
 pub struct Fetches {
@@ -62,10 +67,18 @@ pub struct ListedFetch {
     pub method: String,
     /// The URL without its secrets.
     pub url: String,
+    /// The beginning of the body, without its secrets.
+    pub body: String,
+    /// The idempotency key that the server gets. Empty if there is none.
+    pub key: String,
+    /// In a service, the timer that gets the answer.
+    pub timer_id: u64,
     /// How many attempts have failed. Only the primary knows this.
     pub failed_attempts: u32,
-    /// Why the last attempt failed.
+    /// Why the last attempt failed, or why the request is blocked.
     pub failure: String,
+    /// Whether the request stays held after a release, because this node can't send it.
+    pub is_blocked: bool,
 }
 
 /// Returns the method and the URL of a pending request, with placeholders instead of secrets.
@@ -152,6 +165,9 @@ impl Fetches {
             return (encode_error(why, false), None);
         }
         let may_have_arrived = if request.is_at_most_once { fetch.mark.is_sent() } else { is_taken_over };
+        if fetch.mark.is_restored() {
+            self.sender.wait_until_allowed(id, &request).await;
+        }
         let mark = Mutex::new(fetch.mark);
         let mark_sent = |is_sent| self.log_mark(id, &mark, is_sent).boxed();
         let state = loop {
@@ -203,29 +219,40 @@ impl Fetches {
     }
 
     /// Lists all requests without an answer, the oldest first.
-    #[must_use]
-    pub fn list(&self) -> Vec<ListedFetch> {
-        let pending = self.queue.pending();
-        let progress = self.sender.progress();
-        let mut listed: Vec<_> = pending
-            .iter()
-            .map(|(id, fetch)| {
-                let request = FetchRequest::parse(&fetch.request).ok();
-                let progress = progress.get(id).cloned().unwrap_or_default();
-                let listed = ListedFetch {
-                    id: *id,
-                    index: fetch.index,
-                    age: self.queue.age(fetch.began_us),
-                    method: request.as_ref().map(|request| request.method.to_string()).unwrap_or_default(),
-                    url: request.map(|request| request.url).unwrap_or_default(),
-                    failed_attempts: progress.attempts,
-                    failure: progress.failure,
-                };
-                (fetch.ordinal, listed)
-            })
-            .collect();
-        listed.sort_by_key(|(ordinal, fetch)| (fetch.index, *ordinal));
-        listed.into_iter().map(|(_, fetch)| fetch).collect()
+    pub async fn list(&self) -> Vec<ListedFetch> {
+        let (pending, mut progress) = (self.queue.pending(), self.sender.progress());
+        let mut ordered: Vec<_> = pending.iter().collect();
+        ordered.sort_by_key(|(_, fetch)| (fetch.index, fetch.ordinal));
+        let mut listed = Vec::with_capacity(ordered.len());
+        for (id, fetch) in ordered {
+            listed.push(self.describe(*id, fetch, progress.remove(id).unwrap_or_default()).await);
+        }
+        listed
+    }
+
+    async fn describe(&self, id: FetchId, fetch: &PendingFetch, mut progress: FetchProgress) -> ListedFetch {
+        let (request, default_key) = (FetchRequest::parse(&fetch.request).ok(), id.to_string());
+        let request = request.as_ref();
+        // The sender sees no request during a hold, but the operator should learn of a missing host before the release.
+        if let Some(request) = request.filter(|_| self.queue.is_held())
+            && let Err(error) = self.sender.hosts.check(request).await
+        {
+            (progress.failure, progress.is_blocked) = (error.why, true);
+        }
+        let body = request.map(|request| &request.body[..request.body.len().min(LISTED_BODY_BYTES)]);
+        ListedFetch {
+            id,
+            index: fetch.index,
+            age: self.queue.age(fetch.began_us),
+            method: request.map(|request| request.method.to_string()).unwrap_or_default(),
+            url: request.map(|request| request.url.clone()).unwrap_or_default(),
+            body: String::from_utf8_lossy(body.unwrap_or_default()).into_owned(),
+            key: request.and_then(|request| request.key(&default_key)).unwrap_or_default().to_owned(),
+            timer_id: fetch.timer_id(),
+            failed_attempts: progress.attempts,
+            failure: progress.failure,
+            is_blocked: progress.is_blocked,
+        }
     }
 
     /// Returns what became of the attempts to reach each configured host since the start.
@@ -242,12 +269,19 @@ impl Fetches {
 
     /// Describes the requests that are held, or fail for long. None if there are none.
     pub fn describe_problem(&self) -> Option<String> {
-        if self.queue.is_held() {
+        let pending = self.queue.pending();
+        // Every restore without hosts may hold requests, also that of a module that never makes any.
+        if self.queue.is_held() && !(pending.is_empty() && self.sender.hosts.0.is_empty()) {
             return Some("requests to other servers are held since a restore; see `replicator fetches`".to_owned());
         }
-        let pending = self.queue.pending();
+        let progress = self.sender.progress();
+        if progress.values().any(|progress| progress.is_blocked) {
+            let problem = "requests to other servers stay held, because this node lacks their [[fetch_host]] or a secret; \
+                           see `replicator fetches`";
+            return Some(problem.to_owned());
+        }
         // In a long queue, an old request may have been refused just once.
-        let failing = self.sender.progress().into_iter().filter(|(_, progress)| progress.attempts > 1);
+        let failing = progress.into_iter().filter(|(_, progress)| progress.attempts > 1);
         let failing = failing.filter_map(|(id, _)| Some(self.queue.age(pending.get(&id)?.began_us)));
         let slow: Vec<Duration> = failing.filter(|age| *age > SLOW).collect();
         slow.iter().max().map(|oldest| {

@@ -34,6 +34,8 @@ const PATIENCE_AT_MOST_ONCE: Duration = Duration::from_secs(31);
 /// How often the log reports failures of the hosts of one `[[fetch_host]]`, or hosts without one. The module chooses the
 /// hosts, so without a limit it could fill the log.
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
+/// Pause before a blocked request is checked again, because the file of its secret may have appeared.
+const CHECK_AGAIN: Duration = Duration::from_secs(5);
 
 /// What became of the attempts to reach the hosts of one `[[fetch_host]]`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -54,6 +56,8 @@ pub(super) struct FetchProgress {
     pub(super) attempts: u32,
     /// Why the last attempt failed.
     pub(super) failure: String,
+    /// Whether the request waits for a host or a secret that this node lacks.
+    pub(super) is_blocked: bool,
 }
 
 /// Logs that a request is about to be sent (`true`), or that it hasn't arrived after all (`false`). Returns false if
@@ -68,12 +72,14 @@ pub(super) struct Sender {
     pub(super) hosts: Hosts,
     environment: Environment,
     queues: Queues,
-    /// The requests that have failed at least once, and are sent again.
+    /// The requests that have failed at least once and are sent again, and those that are blocked.
     progress: Mutex<HashMap<FetchId, FetchProgress>>,
     /// Metrics of each configured host, in the order of `hosts`.
     metrics: Mutex<Vec<FetchHostMetrics>>,
     /// When the log last named a host that isn't in the configuration.
     unlisted_at: Mutex<Option<Instant>>,
+    /// Locked during the check of a restored request. Each check takes a thread, and thousands may be released at once.
+    checking: tokio::sync::Mutex<()>,
 }
 
 impl Sender {
@@ -85,6 +91,7 @@ impl Sender {
             queues: Queues::new(),
             progress: Mutex::default(),
             unlisted_at: Mutex::default(),
+            checking: tokio::sync::Mutex::default(),
         }
     }
 
@@ -94,6 +101,21 @@ impl Sender {
 
     pub(super) fn metrics(&self) -> Vec<FetchHostMetrics> {
         lock(&self.metrics).clone()
+    }
+
+    /// Waits until this node could send a request. That is never if its configuration would have to change.
+    pub(super) async fn wait_until_allowed(&self, id: FetchId, request: &FetchRequest) {
+        let _progress = ProgressGuard { id, sender: self };
+        loop {
+            let checking = self.checking.lock().await;
+            let Err(error) = self.hosts.check(request).await else { return };
+            drop(checking);
+            lock(&self.progress).insert(id, FetchProgress { attempts: 0, failure: error.why, is_blocked: true });
+            if error.is_final {
+                return std::future::pending().await;
+            }
+            sleep(CHECK_AGAIN).await;
+        }
     }
 
     /// Returns the answer for the module: the result of the last attempt. `may_have_arrived` says that another node may
@@ -141,7 +163,7 @@ impl Sender {
                     Ok(response) => response.status().to_string(),
                     Err(error) => error.why,
                 };
-                lock(&self.progress).insert(id, FetchProgress { attempts: attempts.count, failure });
+                lock(&self.progress).insert(id, FetchProgress { attempts: attempts.count, failure, is_blocked: false });
                 pause
             };
             if request.is_at_most_once && !mark_sent(false).await {

@@ -1,5 +1,7 @@
 //! A restored cluster that holds the module's requests until the operator ends or releases them.
 
+use std::fs;
+
 use anyhow::{Context as _, ensure};
 use replicator_tests::{module, scenario, wait_until};
 use serde_json::json;
@@ -54,6 +56,59 @@ fn held_requests_outlast_an_image_and_a_failover() {
 }
 
 #[test]
+fn restored_requests_wait_for_their_host_and_secret() {
+    scenario(async |s| {
+        let server = TicketServer::start().await?;
+        let (host, secret) = (server.url.split('/').nth(2).context("no host")?, s.file("secret", "s3cret")?);
+        let (host, secret) =
+            (format!("[[fetch_host]]\nhost = \"{host}\"\n"), format!("secret_files = {{ mail = {secret:?} }}\n"));
+        let mut cluster = s.prepare_with(1, 0, &format!("{host}{secret}")).await?;
+        cluster.start_all().await?;
+        let config = s.file("hall.json", json!({ "ticket_url": server.url }).to_string())?.display().to_string();
+        cluster.init(&module("hall"), &["--app-config", &config]).await?;
+        let (file, node) = (s.dir().join("saved").display().to_string(), cluster[0].config.display().to_string());
+        order_ticket(&cluster, &server, Phase::During, "1-1").await?;
+        cluster.replicator(&["snapshot", "save", &file]).await?.exits(0)?;
+        cluster[0].kill()?;
+        cluster.wipe(0)?;
+
+        let whole = fs::read_to_string(&node)?;
+        let without_secret = whole.replace(&secret, "");
+        fs::write(&node, without_secret.replace(&host, ""))?;
+        let restored = cluster.replicator(&["snapshot", "restore", &file, "--config", &node]).await?.exits(0)?;
+        ensure!(!restored.stderr.contains("don't start"), "{}", restored.stderr);
+        cluster.restart(0).await?;
+        order_ticket(&cluster, &server, Phase::Before, "1-2").await?;
+        server.phase.send_replace(Phase::After);
+        let listed = cluster.replicator(&["fetches", "-o", "json"]).await?.exits(0)?.json()?;
+        let field = |name| listed["fetches"][0][name].as_str().unwrap_or_default();
+        ensure!(server.keys()["1-1"].contains(field("idempotency_key")), "{listed}");
+        ensure!(field("timer_call").contains("1-1") && field("body").contains("ann"), "{listed}");
+        let released = cluster.replicator(&["fetches", "--release"]).await?.exits(0)?.stdout;
+        ensure!(released.contains("stay held after a release: 2"), "{released}");
+
+        for (missing, next_config) in [("no [[fetch_host]]", without_secret), ("no secret", whole)] {
+            wait_until("both requests are blocked", async || {
+                let listed = cluster.replicator(&["fetches"]).await?.exits(0)?.stdout;
+                ensure!(listed.contains("after a release: 2") && listed.contains(missing), "{listed}");
+                Ok(())
+            })
+            .await?;
+            ensure!(cluster.replicator(&["status"]).await?.stdout.contains("stay held"), "`status` doesn't mention it");
+            cluster[0].kill()?;
+            fs::write(&node, next_config)?;
+            cluster.restart(0).await?;
+        }
+        wait_until("both requests are answered", async || {
+            let sent = cluster.replicator(&["query", "tickets_sent"]).await?.exits(0)?.stdout;
+            ensure!(sent.trim() == "2" && server.keys()["1-1"].len() == 1, "{sent} tickets: {:?}", server.keys());
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
 fn restore_of_a_snapshot_names_an_overdue_timer() {
     scenario(async |s| {
         // Without ticks the timer stays overdue.
@@ -65,6 +120,7 @@ fn restore_of_a_snapshot_names_an_overdue_timer() {
         cluster.replicator(&["snapshot", "save", &file]).await?.exits(0)?;
         cluster[0].kill()?;
         cluster.wipe(0)?;
+        fs::write(&node, fs::read_to_string(&node)? + "\n[[fetch_host]]\nhost = \"mail.example\"\n")?;
         let restored = cluster.replicator(&["snapshot", "restore", &file, "--config", &node]).await?.exits(0)?;
         restored.complains_of(&["overdue timer", "release", "7-7", "--hold-fetches"])?;
         cluster.wipe(0)?;

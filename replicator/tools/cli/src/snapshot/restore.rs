@@ -94,7 +94,7 @@ impl NewNodeArgs {
     }
 
     /// Creates the node's folder from the saved snapshot in `file`, and prints the next steps. If work is overdue and
-    /// nobody can be asked, `holds_unasked` decides whether requests are held.
+    /// nobody can be asked, `holds_unasked` decides whether a node with a `[[fetch_host]]` holds requests.
     pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path, holds_unasked: bool) -> Result<(), Failure> {
         let (file, limits) = (file.to_owned(), self.limits.changes()?);
         let (restore, overdue) = in_background(move || {
@@ -104,7 +104,7 @@ impl NewNodeArgs {
             Ok((restore.with_limits(limits)?, overdue))
         })
         .await?;
-        let holds_fetches = self.decide_hold(&overdue, holds_unasked).await?;
+        let holds_fetches = self.decide_hold(config, &overdue, holds_unasked).await?;
         let restore = restore.holding_fetches(holds_fetches);
         let restored =
             restore.carry_out(config, &self.witnesses, &Environment::real(), &mut output::byte_bar("restoring"))?;
@@ -115,10 +115,21 @@ impl NewNodeArgs {
     }
 
     /// Names the overdue work. Returns whether requests are to be held, and asks if a person is at the terminal.
-    async fn decide_hold(&self, overdue: &OverdueWork, holds_unasked: bool) -> Result<bool, Failure> {
+    async fn decide_hold(
+        &self,
+        config: &NodeConfig,
+        overdue: &OverdueWork,
+        holds_unasked: bool,
+    ) -> Result<bool, Failure> {
         let (format, is_held) = (self.output.output, self.hold_fetches || overdue.is_held);
         let Some(work) = overdue.describe() else { return Ok(is_held) };
         output::print_remark(format, &work);
+        // Without a hold, the requests of the overdue timers would fail for good.
+        if config.fetch_hosts.is_empty() {
+            let remark = "the configuration has no [[fetch_host]], so this node reaches no other server. Any requests wait, as with --hold-fetches";
+            output::print_remark(format, remark);
+            return Ok(true);
+        }
         if is_held {
             return Ok(true);
         }
