@@ -249,6 +249,24 @@ tests:
             exp_annotations:
               summary: "n1 is overloaded: its clients wait for the application, or are refused. The method import takes 90% of the time"
       - { alertname: ReplicatorApplicationOverloaded, eval_time: 13m, exp_alerts: [] }
+  - name: one store dies beside a fresh one and an hourly one, and the fresh one loses objects
+    interval: 1m
+    input_series:
+      - { series: 'replicator_backup_store_timestamp_seconds{job="replicator-a", store="fresh"}', values: 0+60x40 }
+      - { series: 'replicator_backup_store_timestamp_seconds{job="replicator-a", store="dead"}', values: 0+60x20 1200+0x20 }
+      - { series: 'replicator_backup_store_timestamp_seconds{job="replicator-a", store="hourly"}', values: 1+0x40 }
+      - { series: 'replicator_backup_store_interval_seconds{job="replicator-a", store="fresh"}', values: 1+0x40 }
+      - { series: 'replicator_backup_store_interval_seconds{job="replicator-a", store="dead"}', values: 1+0x40 }
+      - { series: 'replicator_backup_store_interval_seconds{job="replicator-a", store="hourly"}', values: 3600+0x40 }
+      - { series: 'replicator_backup_store_fault{job="replicator-a", store="fresh", kind="upload"}', values: _x18 1 }
+      - { series: 'replicator_backup_store_fault{job="replicator-a", store="fresh", kind="loss"}', values: _x25 1+0x15 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 23m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 32m
+        exp_samples:
+          - { labels: '{alertname="ReplicatorBackupBehind", job="replicator-a"}', value: 1 }
+          - { labels: '{alertname="ReplicatorBackupFault", job="replicator-a"}', value: 1 }
   - name: the continuous backup reaches only one node, and dies after twenty minutes
     interval: 1m
     input_series:

@@ -75,10 +75,20 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "the last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old" }
       - alert: ReplicatorBackupBehind
-        expr: time() - max by (job) (replicator_backup_timestamp_seconds >= 0) > 300
+        # The second half is for nodes of release 0.6, which know no stores.
+        expr: >-
+          time() - max by (job, store) (replicator_backup_store_timestamp_seconds + replicator_backup_store_interval_seconds) > 300
+          or (time() - max by (job) (replicator_backup_timestamp_seconds >= 0) > 300
+          unless on (job) replicator_backup_store_timestamp_seconds)
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "the continuous backup of {{ $labels.job }} has stopped, or can't keep up" }
+        annotations: { summary: "the continuous backup of {{ $labels.job }} has stopped, can't keep up, or hasn't begun" }
+      - alert: ReplicatorBackupFault
+        # Two commands for one store report in turn, so a fault of one of them is in only some samples.
+        expr: max by (job, store, kind) (max_over_time(replicator_backup_store_fault{kind!="behind"}[2m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "the backup of {{ $labels.job }} in {{ $labels.store }} has a fault, which `replicator status` explains" }
 
       # One node.
       - alert: ReplicatorNodeDown

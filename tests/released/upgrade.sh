@@ -71,6 +71,11 @@ pid["writer"]=$!
 pid["load"]=$!
 eventually has_more_answers 0 || fail "the release answers no call"
 
+# The release backs up the cluster throughout, and this build continues its store in the end.
+follow() { "$1" backup follow "$dir/store" 2>>"$dir/follow.log" & pid["follow"]=$!; } # follow PROGRAM
+is_backed_up() { "$new" status | grep -x "backup: [01] s old" >/dev/null; }
+if "$old" backup --help &>/dev/null; then follow "$old"; fi
+
 last=${nodes[-1]}
 for node in "${nodes[@]}"; do
   [ "$node" = "$last" ] || replace "$node" "$new"
@@ -93,6 +98,12 @@ eventually has_level "$new_level" || fail "the level isn't $new_level though all
 "$new" limits --sessions 70000 >/dev/null || fail "limits can't be changed though all members know how"
 replicas_are_equal "$new" || fail "the replicas differ"
 
+if [ -v "pid[follow]" ]; then
+  eventually is_backed_up || fail "the release doesn't back up new nodes: $(tail -n 3 "$dir/follow.log")"
+  stop TERM follow
+  follow "$new"
+fi
+
 if [ "$old_level" = "$new_level" ]; then
   "$new" snapshot take n1 >/dev/null
   replace n1 "$old"
@@ -112,4 +123,18 @@ calls=$(wc -l <"$dir/calls")
 seq "$calls" | cmp - "$dir/answers" || fail "a call was lost, or executed twice"
 [ "$("$new" call "add load 1")" = $((calls + 1)) ] || fail "the counter isn't at $calls"
 replicas_are_equal "$new" || fail "the replicas differ in the end"
+if [ -v "pid[follow]" ]; then
+  eventually is_backed_up || fail "the release's store isn't continued: $(tail -n 3 "$dir/follow.log")"
+  stop TERM follow
+  verified=$("$new" backup verify "$dir/store" 2>&1) || fail "the continued store is damaged: $verified"
+  [ "$(grep -c restorable <<<"$verified")" = 1 ] || fail "the continued store has several spans: $verified"
+  stop KILL "${nodes[@]}"
+  unset REPLICATOR_TLS
+  configure majority restored
+  "$new" backup restore "$dir/store" --config "$dir/restored.toml" &>"$dir/restore.log" </dev/null ||
+    fail "the continued store is refused: $(<"$dir/restore.log")"
+  start "$new" restored
+  wait_until_ready restored
+  [ "$("$new" call "add load 1")" = $((calls + 2)) ] || fail "the continued store lacks calls"
+fi
 echo "$title: feature level $old_level to $new_level; $calls calls, each executed once"

@@ -39,7 +39,7 @@ impl AccessLevel {
 }
 
 /// The access levels of gRPC methods. Nobody may use other methods.
-pub const METHODS: [(&str, AccessLevel); 47] = [
+pub const METHODS: [(&str, AccessLevel); 48] = [
     ("/replicator.v1.ReplicatorService/OpenSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/CloseSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/KeepAlive", AccessLevel::Public),
@@ -78,6 +78,7 @@ pub const METHODS: [(&str, AccessLevel); 47] = [
     ("/replicator.v1.AdminService/ReadLog", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ReportBackup", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ReadBackupLog", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ChangeBackupStore", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ForgetBackup", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ListChanges", AccessLevel::Operators),
     ("/replicator.v1.AdminService/RemoveNode", AccessLevel::Operators),

@@ -6,6 +6,7 @@
 
 mod addresses;
 mod apply;
+pub mod backup_stores;
 mod changes;
 mod clocks;
 mod comparison;

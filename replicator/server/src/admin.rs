@@ -463,12 +463,32 @@ impl AdminService for AdminApi {
         log::read_for_backup(self.node.clone(), request.get_ref()).map(Response::new)
     }
 
+    async fn change_backup_store(
+        &self,
+        request: Request<pb::ChangeBackupStoreRequest>,
+    ) -> Result<Response<pb::ChangeBackupStoreResponse>, Status> {
+        use pb::change_backup_store_request::Change::{Accepted, Forgotten, Verified};
+        let (verb, name, record) = match &request.get_ref().change {
+            Some(Accepted(encoded)) => log::decode_store(encoded).map(|it| ("accept", it.name.clone(), Some(it)))?,
+            Some(Verified(encoded)) => log::decode_store(encoded).map(|it| ("verify", it.name.clone(), Some(it)))?,
+            Some(Forgotten(name)) => ("forget", name.clone(), None),
+            None => return Err(Status::invalid_argument("the request names no change")),
+        };
+        let change = self.change(&request, format!("{verb} the backup in {name}")).await;
+        let changed = self.node.images.change_backup_stores(|stores| match &record {
+            Some(record) => stores.amend(record),
+            None => stores.forget(Some(&name)),
+        });
+        change.end(changed.await.map_err(refused)).await?;
+        Ok(Response::new(pb::ChangeBackupStoreResponse {}))
+    }
+
     async fn forget_backup(
         &self,
         request: Request<pb::ForgetBackupRequest>,
     ) -> Result<Response<pb::ForgetBackupResponse>, Status> {
         let change = self.change(&request, "forget the continuous backup").await;
-        change.end(self.node.images.forget_backup().await.map_err(refused)).await?;
+        change.end(self.node.images.change_backup_stores(|stores| stores.forget(None)).await.map_err(refused)).await?;
         Ok(Response::new(pb::ForgetBackupResponse {}))
     }
 

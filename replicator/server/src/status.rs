@@ -33,6 +33,7 @@ pub(super) async fn status(
     let (cluster_id, lineage) = history.unwrap_or_default();
     faults.append(&mut status.faults);
     let round_trip = |(node_id, time)| pb::RoundTrip { node_id, round_trip_us: micros(time) };
+    let backup_stores = backup_stores(node);
     Ok(pb::StatusResponse {
         node_id: node.config().name.to_string(),
         disk_id: node.identity.disk.0,
@@ -100,11 +101,29 @@ pub(super) async fn status(
         upgrade_held: status.upgrade_held,
         open: node.config().tls.is_none(),
         host_memory_limit_bytes: replicator_machine::host_memory_limit().unwrap_or_default(),
-        backup: node.images.backup_complete_us().map(|complete_us| pb::ContinuousBackup {
-            age_ms: (complete_us > 0).then(|| node.environment.clock.now_us().abs_diff(complete_us) / 1_000),
-        }),
+        backup: (!backup_stores.is_empty())
+            .then(|| pb::ContinuousBackup { age_ms: backup_stores.iter().filter_map(|store| store.age_ms).min() }),
+        backup_stores,
         pending_fetches: status.applied.fetches.len() as u64,
     })
+}
+
+fn backup_stores(node: &Node) -> Vec<pb::BackupStore> {
+    let (stores, now_us) = (node.images.backup_stores(), node.environment.clock.now_us());
+    let messages = stores.expected().map(|store| {
+        let (record, faults) = (&store.record, store.faults(now_us).into_iter());
+        pb::BackupStore {
+            name: record.name.clone(),
+            revision: record.terms.revision,
+            history: record.terms.history.clone().unwrap_or_default().0,
+            first_time_us: record.span.map(|span| span.first_us),
+            last_time_us: record.span.map(|span| span.last_us),
+            gaps: record.span.map_or(0, |span| span.gaps),
+            age_ms: store.age(now_us).map(|age| age.as_millis() as u64),
+            faults: faults.map(|(kind, message)| pb::BackupFault { kind: kind.name().to_owned(), message }).collect(),
+        }
+    });
+    messages.collect()
 }
 
 /// Lists the methods with calls that run or wait, with the most calls first.

@@ -24,7 +24,21 @@ impl Note for LastBackup {
     const MAGIC: [u8; 8] = *b"RPLBACK\n";
 }
 
-/// Until when the continuous backup is complete, in microseconds since 1970. None if the operator has ended it.
+/// The encoded records of the stores of continuous backups.
+#[derive(Serialize, Deserialize)]
+struct BackupStores(Vec<u8>);
+
+impl Format for BackupStores {
+    const WHAT: &'static str = "note of backups' stores";
+}
+
+impl Note for BackupStores {
+    const FILE: &'static str = "backup-stores";
+    const MAGIC: [u8; 8] = *b"RPLSTOR\n";
+}
+
+/// The note of release 0.6: until when the continuous backup is complete, in microseconds since 1970. None if the
+/// operator has ended it.
 #[derive(Serialize, Deserialize)]
 struct ContinuousBackup(Option<i64>);
 
@@ -75,18 +89,24 @@ impl NodeDir {
         self.set_note(&LastBackup(began_us))
     }
 
-    /// Returns until when the continuous backup was complete, in microseconds since 1970. None if there is none.
+    /// Returns until when release 0.6 has seen a complete continuous backup, in microseconds since 1970.
     #[must_use]
     pub fn continuous_backup_us(&self) -> Option<i64> {
         self.note().and_then(|ContinuousBackup(complete_us)| complete_us)
     }
 
-    /// Notes the value of [`Self::continuous_backup_us`]. Durable on return.
+    /// Returns the encoded records of the stores of continuous backups.
+    #[must_use]
+    pub fn backup_stores(&self) -> Option<Vec<u8>> {
+        self.note().map(|BackupStores(encoded)| encoded)
+    }
+
+    /// Notes the value of [`Self::backup_stores`]. Durable on return.
     ///
     /// # Errors
     /// If the note can't be written.
-    pub fn set_continuous_backup_us(&self, complete_us: Option<i64>) -> Result<(), StorageError> {
-        self.set_note(&ContinuousBackup(complete_us))
+    pub fn set_backup_stores(&self, encoded: Vec<u8>) -> Result<(), StorageError> {
+        self.set_note(&BackupStores(encoded))
     }
 
     /// Returns the last log entry that ended the process by a panic. If the same entry does so again, the node halts at

@@ -42,6 +42,24 @@ pub(crate) async fn wait_backed_up(cluster: &Cluster) -> Result<()> {
     .await
 }
 
+/// Waits until `status` shows a fault of this `kind`, or none if that is empty.
+async fn wait_for_fault(cluster: &Cluster, kind: &str) -> Result<()> {
+    wait_until("the faults of the backup", async || {
+        let stores = cluster.status(0).await?.backup_stores;
+        let faults = &stores.first().context("no store is known")?.faults;
+        ensure!(faults.iter().any(|fault| fault.kind == kind) || kind.is_empty() && faults.is_empty(), "{faults:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// Waits for a fault, and ends it with `backup accept`.
+async fn accept_fault(cluster: &Cluster, kind: &str) -> Result<()> {
+    wait_for_fault(cluster, kind).await?;
+    cluster.replicator(&["backup", "accept"]).await?.exits(0)?;
+    wait_for_fault(cluster, "").await
+}
+
 /// Adds 1 to a counter. Returns a time between this write and the next one.
 async fn add(cluster: &Cluster) -> Result<String> {
     cluster.replicator(&["call", "add a 1"]).await?.exits(0)?;
@@ -168,7 +186,7 @@ async fn outlast_the_log(s: &Scenario, kind: Kind) -> Result<()> {
     wait_backed_up(&cluster).await?;
     store.leave().await?;
     add(&cluster).await?;
-    store.wait_for_note("can't write to").await?;
+    wait_for_fault(&cluster, "upload").await?;
     let within = add(&cluster).await?;
     let last = cluster.status(0).await?.applied_log_index;
     for _ in 0..2 {
@@ -192,7 +210,7 @@ async fn outlast_the_log(s: &Scenario, kind: Kind) -> Result<()> {
     store.run("restore", &["--config", &config]).await?.exits(1)?.complains_of(&["isn't empty"])?;
     cluster.wipe(0)?;
     store.run("restore", &["--config", &config, "--until", &within]).await?.exits(2)?.complains_of(&["gap"])?;
-    store.restore(&mut cluster, &[]).await?;
+    let restored = store.restore(&mut cluster, &[]).await?.json()?["restored"].take();
     cluster.expect_counter("a", 7).await?;
 
     // The command follows the restored cluster into a second history, and leaves the first one alone.
@@ -200,7 +218,10 @@ async fn outlast_the_log(s: &Scenario, kind: Kind) -> Result<()> {
     cluster[0].kill()?;
     cluster.wipe(0)?;
     let lineage = verified["histories"][0]["lineage"].as_str().context("no lineage")?;
-    store.run("restore", &["--config", &config]).await?.exits(2)?.complains_of(&["--lineage", lineage])?;
+    let second = store.restore(&mut cluster, &[]).await?.json()?["saved"].take();
+    ensure!(second["cluster_id"] == restored["cluster_id"], "{second} isn't from {restored}");
+    cluster[0].kill()?;
+    cluster.wipe(0)?;
     store.restore(&mut cluster, &["--lineage", lineage, "--until", &before]).await?;
     cluster.expect_counter("a", 1).await
 }
@@ -244,6 +265,41 @@ fn cluster_that_was_set_back_does_not_continue_the_stored_base() {
     scenario(async |s| set_cluster_back(s, false).await);
 }
 
+#[test]
+#[ignore = "a further case: make test-all"]
+fn restarted_node_remembers_a_failed_verification_and_a_store_whose_disk_is_missing() {
+    scenario(async |s| {
+        let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
+        let mut follow = store.follow(&cluster, &[])?;
+        wait_backed_up(&cluster).await?;
+        follow.kill().await?;
+        let history = fs::read_dir(&store.location)?.next().context("no history")??.path();
+        let base = fs::read_dir(history.join("base"))?.next().context("no base")??.path();
+        let (intact, endpoint) = (fs::read(&base)?, cluster.endpoints().remove(0));
+        fs::write(&base, "cut")?;
+        store.run("verify", &["--endpoints", &endpoint]).await?.exits(3)?;
+        cluster[0].kill()?;
+        cluster.restart(0).await?;
+        let status = cluster.replicator(&["status"]).await?.exits(0)?.stdout;
+        ensure!(status.contains("with 1 fault") && status.contains("checksum is wrong"), "{status}");
+        fs::write(&base, intact)?;
+        store.run("verify", &["--endpoints", &endpoint]).await?.exits(0)?;
+        wait_for_fault(&cluster, "").await?;
+
+        fs::rename(&store.location, s.dir().join("unmounted"))?;
+        follow = store.follow(&cluster, &[])?;
+        add(&cluster).await?;
+        wait_for_fault(&cluster, "loss").await?;
+        ensure!(!fs::exists(&store.location)?, "a new store has begun in the mount point");
+        accept_fault(&cluster, "loss").await?;
+        follow.kill().await?;
+        cluster.replicator(&["backup", "forget", &format!("{}/", store.location)]).await?.exits(0)?;
+        ensure!(cluster.status(0).await?.backup.is_none(), "the node still expects a backup");
+        expect_restored(&store, &mut cluster, &[], 1).await?;
+        wait_for_fault(&cluster, "behind").await
+    });
+}
+
 async fn set_cluster_back(s: &Scenario, has_pieces: bool) -> Result<()> {
     let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
     let copy = s.dir().join("copy");
@@ -266,8 +322,14 @@ async fn set_cluster_back(s: &Scenario, has_pieces: bool) -> Result<()> {
         add(&cluster).await?;
     }
     let _follow = store.follow(&cluster, &[])?;
-    store.wait_for_note("has a gap").await?;
-    store.run("verify", &[]).await?.exits(0)?;
+    wait_for_fault(&cluster, "foreign").await?;
+    run(&replicator(), ["sql", "select 1", "--from", &store.location], &[])
+        .await?
+        .exits(2)?
+        .complains_of(&["--lineage"])?;
+    accept_fault(&cluster, "foreign").await?;
+    let histories = store.run("verify", &[]).await?.exits(0)?.json()?["histories"].take();
+    ensure!(histories[0]["parent"].is_string() != histories[1]["parent"].is_string(), "{histories}");
     expect_restored(&store, &mut cluster, &[], 5).await
 }
 
@@ -327,6 +389,7 @@ fn encrypted_store_is_exported_pruned_and_watched() {
                 .exits(2)?
                 .complains_of(&[why])?;
         }
+        store.run("list", &["--key-file", &wrong_key]).await?.exits(2)?.complains_of(&["wrong key"])?;
 
         let (idle, applied) = (listed(&store).await?, cluster.status(0).await?.applied_log_index);
         cluster.wait_status(0, "a tick", |status| status.applied_log_index > applied).await?;
@@ -397,6 +460,7 @@ fn s3_with_more_objects_than_one_listing_is_restored_and_pruned() {
             "{verified}"
         );
 
+        accept_fault(&cluster, "keep").await?;
         cluster.replicator(&["erase"]).await?.exits(0)?;
         wait_until("the old pieces are pruned", async || {
             let left = listed(&store).await?;

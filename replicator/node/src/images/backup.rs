@@ -1,22 +1,26 @@
-//! What a node knows of the continuous backup, which `replicator backup follow` makes outside of the cluster.
+//! Takes the reports of `replicator backup follow`, which makes a continuous backup outside of the cluster.
 //!
-//! The command reports to every replica each second. The node remembers until when the store is complete, also on disk,
-//! so that monitoring notices a dead command. And it keeps the log that isn't stored yet, for a minute after the last
-//! report and within `reserved_log_bytes`. So a store that is away never fills the node's disk.
+//! The command reports to every replica each second. The node keeps the [records](crate::backup_stores) of the stores,
+//! also on disk. And it keeps the log that isn't stored yet, for a minute after the last report and within
+//! `reserved_log_bytes`. So a store that is away never fills the node's disk.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 use replicator_replication::majority::ReservedLog;
 use replicator_storage::{NodeDir, StorageError};
-use replicator_types::{DiskId, LogIndex};
+use replicator_types::{DiskId, LogIndex, codec};
 
 use super::NodeImages;
+use crate::backup_stores::{BackupStores, StoreRecord, TooManyStores};
 
-/// How far the note on disk may lag behind the reports.
-const NOTE_PERIOD_US: u64 = 60_000_000;
+/// How far the note on disk may lag behind a backup's progress. Other news is written at once.
+const NOTE_DELAY: Duration = Duration::from_secs(10);
 
 /// Id of the reservation that keeps the whole log after a restart, until `backup follow` reports how much it needs.
 const EXPECTED_READER: DiskId = DiskId(0);
@@ -24,76 +28,85 @@ const EXPECTED_READER: DiskId = DiskId(0);
 pub(super) struct ContinuousBackup {
     /// The log that each command still needs. These reservations can't displace those of peers and other tools.
     pub(super) reserved: ReservedLog,
-    times: Mutex<BackupTimes>,
+    stores: Mutex<BackupStores>,
+    /// Whether a task will write the note within [`NOTE_DELAY`].
+    is_note_scheduled: AtomicBool,
     /// Locked while the note is written.
     writing: tokio::sync::Mutex<()>,
 }
 
-struct BackupTimes {
-    /// See [`NodeImages::backup_complete_us`].
-    complete_us: Option<i64>,
-    /// The value of `complete_us` that was last passed to the disk.
-    noted_us: Option<i64>,
-}
-
 impl ContinuousBackup {
     pub(super) fn open(dir: &NodeDir) -> Self {
-        let noted_us = dir.continuous_backup_us();
-        let times = Mutex::new(BackupTimes { complete_us: noted_us, noted_us });
-        let reserved = ReservedLog::default();
-        if noted_us.is_some() {
+        let unknown = || Some(BackupStores::expecting(Some(dir.continuous_backup_us()?).filter(|us| *us > 0)));
+        let noted = dir.backup_stores().and_then(|encoded| codec::decode(&encoded).ok());
+        let (stores, reserved) = (noted.or_else(unknown).unwrap_or_default(), ReservedLog::default());
+        if stores.expected().next().is_some() {
             reserved.renew(EXPECTED_READER, LogIndex(0), Instant::now());
         }
-        Self { reserved, times, writing: tokio::sync::Mutex::default() }
+        Self { reserved, stores: stores.into(), is_note_scheduled: false.into(), writing: ().into() }
     }
 
-    fn times(&self) -> MutexGuard<'_, BackupTimes> {
-        self.times.lock().unwrap_or_else(PoisonError::into_inner)
+    fn stores(&self) -> MutexGuard<'_, BackupStores> {
+        self.stores.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl NodeImages {
-    /// Returns the time before which all acknowledged writes are in the store, in microseconds since 1970. 0 if the
-    /// backup has never been complete, and None if there is no continuous backup.
-    pub fn backup_complete_us(&self) -> Option<i64> {
-        self.backup.times().complete_us
+    /// Returns what this replica remembers of the stores of continuous backups.
+    pub fn backup_stores(&self) -> BackupStores {
+        self.backup.stores().clone()
     }
 
     /// Records that the command `reader` needs the log after `stored`, and that its store was complete `age` ago.
-    pub fn record_backup_report(self: &Arc<Self>, reader: u64, stored: LogIndex, age: Option<Duration>) {
+    ///
+    /// # Errors
+    /// If the store is new, and the node remembers too many.
+    pub fn record_backup_report(
+        self: &Arc<Self>,
+        reader: u64,
+        stored: LogIndex,
+        record: StoreRecord,
+        age: Option<Duration>,
+    ) -> Result<(), TooManyStores> {
         self.backup.reserved.cancel(EXPECTED_READER);
         self.backup.reserved.renew(DiskId(reader), stored, Instant::now());
-        let now_us = self.environment.clock.now_us();
-        let reported_us = age.map_or(0, |age| now_us.saturating_sub(age.as_micros().try_into().unwrap_or(i64::MAX)));
-        let mut times = self.backup.times();
-        // A second command may be further behind. A time in the future is from before the clock was set back.
-        let complete_us = times.complete_us.filter(|known_us| *known_us <= now_us).unwrap_or(0).max(reported_us);
-        times.complete_us = Some(complete_us);
-        if times.noted_us.is_none_or(|noted_us| noted_us.abs_diff(complete_us) >= NOTE_PERIOD_US) {
-            times.noted_us = times.complete_us;
-            let images = self.clone();
+        let (mut stores, name) = (self.backup.stores(), record.name.clone());
+        let news = |stores: &BackupStores| {
+            stores.get(&name).map(|it| (it.record.terms.revision, it.record.faults.len(), it.complete_us.is_some()))
+        };
+        let before = news(&stores);
+        stores.report(record, age, self.environment.clock.now_us())?;
+        let is_urgent = news(&stores) != before;
+        if is_urgent || !self.backup.is_note_scheduled.swap(true, Ordering::Relaxed) {
+            let images = Arc::downgrade(self);
             self.runtime.spawn(async move {
+                tokio::time::sleep(if is_urgent { Duration::ZERO } else { NOTE_DELAY }).await;
+                let Some(images) = images.upgrade() else { return };
+                images.backup.is_note_scheduled.fetch_and(is_urgent, Ordering::Relaxed);
                 if let Err(error) = images.write_backup_note().await {
-                    tracing::warn!(%error, "can't note the age of the continuous backup");
+                    tracing::warn!(%error, "can't note the state of the continuous backup");
                 }
             });
         }
+        Ok(())
     }
 
-    /// Stops reporting the age of the continuous backup, until a command reports again. Durable on return.
+    /// Applies an operator's `change` to the records of the stores. Durable on return.
     ///
     /// # Errors
     /// If the note can't be written.
-    pub async fn forget_backup(&self) -> Result<(), StorageError> {
-        *self.backup.times() = BackupTimes { complete_us: None, noted_us: None };
-        self.backup.reserved.clear();
+    pub async fn change_backup_stores(&self, change: impl FnOnce(&mut BackupStores)) -> Result<(), StorageError> {
+        change(&mut self.backup.stores());
+        if self.backup.stores().expected().next().is_none() {
+            self.backup.reserved.clear();
+        }
         self.write_backup_note().await
     }
 
     async fn write_backup_note(&self) -> Result<(), StorageError> {
         let _writing = self.backup.writing.lock().await;
-        let (dir, complete_us) = (self.folder.dir.clone(), self.backup_complete_us());
-        let written = self.runtime.spawn_blocking(move || dir.set_continuous_backup_us(complete_us));
+        let (dir, encoded) = (self.folder.dir.clone(), codec::encode(&self.backup_stores()));
+        let written = self.runtime.spawn_blocking(move || dir.set_backup_stores(encoded));
         written.await.unwrap_or(Ok(())) // Fails only when the node ends.
     }
 }

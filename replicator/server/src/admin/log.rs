@@ -5,12 +5,14 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use replicator_machine::engine_fingerprint;
-use replicator_node::{LogReading, Node, ReadLogError};
+use replicator_node::{LogReading, Node, ReadLogError, backup_stores::StoreRecord};
 use replicator_proto::replicator::v1 as pb;
-use replicator_types::{ClusterId, Lineage, LogIndex};
+use replicator_types::{ClusterId, Lineage, LogIndex, codec};
 use tonic::Status;
 
 use super::{Answers, refused};
+
+const STORE_RECORD_BYTES_MAX: usize = 48 << 10;
 
 pub(super) fn read(node: &Node, from: LogIndex) -> Result<Answers<pb::ReadLogResponse>, Status> {
     node.read_log(from).map(batches).map_err(log_unreadable)
@@ -47,7 +49,9 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
     };
     let digests = node.trusted_digests(stored, stored).map_err(refused)?;
     if is_history(status.cluster, &report.cluster_id, report.lineage) {
-        node.images.record_backup_report(report.reader_id, stored, report.age_ms.map(Duration::from_millis));
+        let record = if report.store.is_empty() { StoreRecord::default() } else { decode_store(&report.store)? };
+        let age = report.age_ms.map(Duration::from_millis);
+        node.images.record_backup_report(report.reader_id, stored, record, age).map_err(refused)?;
     }
     let replicas =
         status.members.into_iter().filter(|(member, _)| !member.witness && !member.client_address.is_empty());
@@ -62,7 +66,16 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
         erasure_log_index: status.applied.last_erasure.index.0,
         engine: status.applied.awaited_engine.unwrap_or_else(engine_fingerprint),
         replica_addresses: replicas.map(|(member, _)| member.client_address).collect(),
+        stores: codec::encode(&node.images.backup_stores()).into(),
+        lineages: status.applied.lineages.iter().map(|lineage| lineage.0).collect(),
     })
+}
+
+pub(super) fn decode_store(encoded: &[u8]) -> Result<StoreRecord, Status> {
+    if encoded.len() > STORE_RECORD_BYTES_MAX {
+        return Err(Status::invalid_argument(format!("the record of a store exceeds {STORE_RECORD_BYTES_MAX} bytes")));
+    }
+    codec::decode(encoded).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 fn is_history(own: Option<(ClusterId, Lineage)>, cluster_id: &[u8], lineage: u64) -> bool {

@@ -7,7 +7,9 @@
 //! these descriptions, so each must make sense alone, and name the metric's labels in backticks.
 
 use replicator_environment::{CertificateUse, ConnectionSlots};
-use replicator_node::{Activity, MachineLoad, MethodLoad, Node, NodeCondition, NodeStatus};
+use replicator_node::{
+    Activity, MachineLoad, MethodLoad, Node, NodeCondition, NodeStatus, backup_stores::RememberedStore,
+};
 use replicator_replication::{Images as _, ReplicaRole};
 
 use super::text::MetricsText;
@@ -124,11 +126,33 @@ fn write_images(page: &mut MetricsText, node: &Node) {
     let saved_us = node.images.last_backup_us().unwrap_or_default();
     let help = "When this node's state was last saved to a file, since 1970. 0: never.";
     page.gauge("saved_snapshot_timestamp_seconds", help, seconds(saved_us));
-    let help = "When the continuous backup last had all acknowledged writes, since 1970. 0: never. -1: there is none.";
-    page.gauge("backup_timestamp_seconds", help, node.images.backup_complete_us().map_or(-1.0, seconds));
+    write_backups(page, node);
     let received = node.restarting.start_report().fetched.map_or(0, |fetched| fetched.bytes.0);
     let help = "What this node has received of the last image that it needed from another node.";
     page.gauge("image_received_bytes", help, received as f64);
+}
+
+fn write_backups(page: &mut MetricsText, node: &Node) {
+    let stores = node.images.backup_stores();
+    let newest_us = stores.expected().map(|store| store.complete_us.unwrap_or(0)).max();
+    let help = "When any continuous backup last had all acknowledged writes, since 1970. 0: never. -1: there is none.";
+    page.gauge("backup_timestamp_seconds", help, newest_us.map_or(-1.0, seconds));
+    let mut by_store = |name, help, value: &dyn Fn(&RememberedStore) -> Option<f64>| {
+        let values = stores.expected().filter_map(|store| Some((store.record.name.as_str(), value(store)?)));
+        page.by_label((name, "gauge"), help, "store", values);
+    };
+    let help = "When each `store` last had all acknowledged writes, since 1970. 0: never.";
+    by_store("backup_store_timestamp_seconds", help, &|store| Some(seconds(store.complete_us.unwrap_or(0))));
+    let help = "The oldest time of this cluster's history that each `store` can restore, since 1970.";
+    by_store("backup_store_first_timestamp_seconds", help, &|store| Some(seconds(store.record.span?.first_us)));
+    let help = "The time between two uploads to each `store`.";
+    by_store("backup_store_interval_seconds", help, &|store| Some(store.record.interval.as_secs_f64()));
+    page.head("backup_store_fault", "gauge", "1 for each `kind` of fault that a `store` has. `status` explains it.");
+    for store in stores.expected() {
+        for kind in store.faults(node.environment.clock.now_us()).into_keys() {
+            page.sample("backup_store_fault", &[("store", &store.record.name), ("kind", kind.name())], 1.0);
+        }
+    }
 }
 
 fn write_module(page: &mut MetricsText, status: &NodeStatus) {

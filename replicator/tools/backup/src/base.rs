@@ -24,6 +24,8 @@ pub(crate) struct Base {
     /// The numbers of the parts that exist.
     pub(crate) parts: BTreeSet<u32>,
     pub(crate) bytes: u64,
+    /// The number of a part that is archived.
+    pub(crate) archived_part: Option<u32>,
 }
 
 impl Base {

@@ -1,8 +1,14 @@
 //! What the names of a history's objects say: which states can be restored, and which objects are missing.
+//!
+//! A history begins at its oldest whole base. It makes no difference whether pruning, a lifecycle rule or an archive has
+//! taken the older objects, or some of them. Only the cluster knows whether they should be there.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::Range,
+};
 
-use futures::{StreamExt as _, TryStreamExt as _};
 use replicator_machine::engine_fingerprint;
 use replicator_terminal::date_time;
 use serde::Serialize;
@@ -11,6 +17,7 @@ use crate::{
     BackupError, HistoryId, Store,
     base::Base,
     names::{BaseName, Gap, ObjectName, PieceName, engine_id},
+    store::{IS_ARCHIVED, Listed},
 };
 
 /// The state after a log entry.
@@ -45,6 +52,10 @@ pub struct Span {
 }
 
 impl Span {
+    pub(crate) fn includes(&self, index: u64) -> bool {
+        (self.first.log_index..=self.last.log_index).contains(&index)
+    }
+
     /// Adds the states from a base until `last` to the spans of older bases.
     pub(crate) fn add(spans: &mut Vec<Self>, base: BaseName, last: Moment) {
         let needs_other_engine = base.engine != engine_id(&engine_fingerprint());
@@ -70,11 +81,14 @@ pub struct Fault {
 pub struct Catalog {
     pub history: HistoryId,
     /// Paths of files that are no objects of a backup. Nothing reads or deletes them.
-    pub strangers: Vec<String>,
+    pub strangers: BTreeSet<String>,
     pub(crate) bases: BTreeMap<BaseName, Base>,
-    pub(crate) gaps: Vec<Gap>,
-    /// The pieces with their sizes, ordered by their first entries.
+    pub(crate) gaps: BTreeSet<Gap>,
+    /// The pieces that can be read, with their sizes, ordered by their first entries.
     pub(crate) pieces: Vec<(PieceName, u64)>,
+    archived_pieces: BTreeMap<PieceName, u64>,
+    /// Those of `gaps` that are archived. They still count, as their names say everything.
+    archived_gaps: BTreeSet<Gap>,
 }
 
 impl Catalog {
@@ -83,83 +97,88 @@ impl Catalog {
     /// # Errors
     /// If the store fails.
     pub async fn read(store: &Store, history: HistoryId) -> Result<Self, BackupError> {
-        // A writer stores a base, then its gap, then the next piece. The opposite order never sees one without the other.
-        let mut catalog = Self { history, ..Self::default() };
-        catalog.list_log(store, 0).await?;
-        catalog.list_bases(store).await?;
+        let mut catalog = Self::empty(history);
+        catalog.refresh(store, 0).await?;
         Ok(catalog)
+    }
+
+    pub(crate) fn empty(history: HistoryId) -> Self {
+        Self { history, ..Self::default() }
     }
 
     /// Lists only the bases and gaps. The log may have a million pieces.
     pub(crate) async fn without_log(store: &Store, history: HistoryId) -> Result<Self, BackupError> {
-        let mut catalog = Self { history, ..Self::default() };
+        let mut catalog = Self::empty(history);
         catalog.list_bases(store).await?;
         Ok(catalog)
     }
 
+    /// Lists the bases and gaps again, and the pieces that end at the entry `from` or later.
+    pub(crate) async fn refresh(&mut self, store: &Store, from: u64) -> Result<(), BackupError> {
+        self.pieces.retain(|(piece, _)| piece.last < from);
+        self.archived_pieces.retain(|piece, _| piece.last < from);
+        // A writer stores a base, then its gap, then the next piece. The opposite order never sees one without the other.
+        self.list_log(store, from).await?;
+        self.list_bases(store).await
+    }
+
     async fn list_bases(&mut self, store: &Store) -> Result<(), BackupError> {
-        for kind in ["gap", "base"] {
-            let mut objects = store.list(self.history, kind, 0);
-            while let Some(listed) = objects.try_next().await? {
-                match listed {
-                    Ok((ObjectName::Part(name, part), bytes)) => {
-                        let base = self.bases.entry(name).or_insert(Base { name, parts: [].into(), bytes: 0 });
-                        base.parts.insert(part);
-                        base.bytes += bytes;
-                    }
-                    Ok((ObjectName::Gap(gap), _)) => self.gaps.push(gap),
-                    Ok((ObjectName::Piece(_), _)) => {}
-                    Err(path) => self.strangers.push(path),
-                }
-            }
-        }
-        self.gaps.sort();
-        Ok(())
+        (self.bases, self.gaps, self.archived_gaps) = Default::default();
+        self.list(store, "gap", 0, u64::MAX).await?;
+        self.list(store, "base", 0, u64::MAX).await
     }
 
     /// Adds the pieces that end at the entry `from` or later.
     pub(crate) async fn list_log(&mut self, store: &Store, from: u64) -> Result<(), BackupError> {
-        self.list_pieces(store, from, u64::MAX).await?;
+        self.list(store, "log", from, u64::MAX).await?;
         // A folder is listed in no order. Of two pieces that are written meanwhile, only the later one may appear.
-        let hole = self.pieces.windows(2).find(|pair| pair[0].0.last + 1 < pair[1].0.first).map(|pair| pair[0].0.last);
+        let holes = self.pieces.windows(2).filter(|pair| pair[0].0.last + 1 < pair[1].0.first);
+        let hole = holes.filter(|pair| pair[1].0.first > from).map(|pair| pair[0].0.last.max(from)).next();
         match hole.zip(self.pieces.last()) {
-            Some((hole, (newest, _))) => self.list_pieces(store, hole, newest.first).await,
+            Some((hole, (newest, _))) => self.list(store, "log", hole, newest.first).await,
             None => Ok(()),
         }
     }
 
-    async fn list_pieces(&mut self, store: &Store, from: u64, first_max: u64) -> Result<(), BackupError> {
-        let (mut objects, known) = (store.list(self.history, "log", from), self.pieces.len());
-        while let Some(listed) = objects.next().await {
-            match listed? {
-                Ok((ObjectName::Piece(name), bytes))
-                    if name.first <= first_max && self.pieces[..known].binary_search(&(name, bytes)).is_err() =>
-                {
-                    self.pieces.push((name, bytes));
-                }
-                Err(path) if known == 0 => self.strangers.push(path),
-                _ => {}
-            }
-        }
-        self.pieces.sort_unstable();
+    /// Adds the objects of one `kind` from the index `from` on, except for pieces that begin after `first_max`.
+    pub(crate) async fn list(
+        &mut self,
+        store: &Store,
+        kind: &str,
+        from: u64,
+        first_max: u64,
+    ) -> Result<(), BackupError> {
+        store.list(self.history, kind, from, |listed| self.add(&listed, first_max)).await?;
+        self.pieces.sort();
+        self.pieces.dedup_by_key(|(piece, _)| *piece);
         Ok(())
     }
 
-    /// Checks that the store's key is the one that this history was written with.
-    pub(crate) async fn check_key(&self, store: &Store) -> Result<(), BackupError> {
-        let parts = self.bases.values().filter_map(|base| Some(ObjectName::Part(base.name, *base.parts.last()?)));
-        for name in self.gaps.iter().copied().map(ObjectName::Gap).chain(parts).collect::<Vec<_>>() {
-            match store.get(self.history, name).await {
-                Err(BackupError::Damaged(_)) => {}
-                result => return result.map(drop),
+    fn add(&mut self, &Listed { ref name, bytes, is_archived }: &Listed, first_max: u64) {
+        match ObjectName::parse(name) {
+            Some(ObjectName::Part(name, part)) => {
+                let unlisted = Base { name, parts: [].into(), bytes: 0, archived_part: None };
+                let base = self.bases.entry(name).or_insert(unlisted);
+                base.bytes += if base.parts.insert(part) { bytes } else { 0 };
+                base.archived_part = base.archived_part.or(is_archived.then_some(part));
             }
+            // Release 0.6 marked the beginning with a gap from 0, which would hide holes in a copy that never deletes.
+            Some(ObjectName::Gap(Gap { first: 0, .. })) => {}
+            Some(ObjectName::Gap(gap)) => {
+                self.gaps.insert(gap);
+                self.archived_gaps.extend(is_archived.then_some(gap));
+            }
+            Some(ObjectName::Piece(piece)) if piece.first > first_max => {}
+            Some(ObjectName::Piece(piece)) if is_archived => drop(self.archived_pieces.insert(piece, bytes)),
+            Some(ObjectName::Piece(piece)) => self.pieces.push((piece, bytes)),
+            None => drop(self.strangers.insert(format!("{}/{name}", self.history))),
         }
-        Ok(())
     }
 
-    /// Returns the bases that have all their parts, oldest first.
+    /// Returns the bases whose parts can all be read, oldest first.
     pub(crate) fn complete_bases(&self) -> Vec<BaseName> {
-        self.bases.values().filter(|base| base.missing_part().is_none()).map(|base| base.name).collect()
+        let is_whole = |base: &&Base| base.missing_part().is_none() && base.archived_part.is_none();
+        self.bases.values().filter(is_whole).map(|base| base.name).collect()
     }
 
     /// Returns the pieces that have entries after `after`, and begin by `until`.
@@ -178,31 +197,64 @@ impl Catalog {
 
     /// Returns the index of the newest state that the store has had, whether or not it can still be restored.
     pub(crate) fn last_index(&self) -> u64 {
-        let bases = self.bases.values().filter(|base| base.is_finished()).map(|base| base.name.index);
-        self.ranges().map(|(_, last)| last).chain(bases).max().unwrap_or(0)
+        self.gaps.iter().map(|gap| gap.last).chain(self.last_moment().map(|last| last.log_index)).max().unwrap_or(0)
+    }
+
+    /// Returns the newest state of any piece or finished base.
+    pub(crate) fn last_moment(&self) -> Option<Moment> {
+        let bases = self.bases.values().filter(|base| base.is_finished()).map(|base| base.name.moment());
+        self.all_pieces().map(PieceName::moment).chain(bases).max_by_key(|moment| moment.log_index)
+    }
+
+    fn all_pieces(&self) -> impl Iterator<Item = PieceName> {
+        self.pieces.iter().map(|(piece, _)| piece).chain(self.archived_pieces.keys()).copied()
     }
 
     /// Returns the first and the last index of each piece and gap.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (u64, u64)> {
-        let pieces = self.pieces.iter().map(|(piece, _)| (piece.first, piece.last));
-        pieces.chain(self.gaps.iter().map(|gap| (gap.first, gap.last)))
+        self.all_pieces()
+            .map(|piece| (piece.first, piece.last))
+            .chain(self.gaps.iter().map(|gap| (gap.first, gap.last)))
     }
 
-    /// Returns the index of the base before which the store is pruned, or is being pruned.
-    pub(crate) fn floor(&self) -> u64 {
-        self.gaps
-            .iter()
-            .filter(|gap| gap.first == 0 && self.has_base_after(**gap))
-            .map(|gap| gap.last)
-            .max()
-            .unwrap_or(0)
+    /// Returns the index at which the history begins: that of its oldest whole base, or 0 if it has none.
+    pub(crate) fn first_index(&self) -> u64 {
+        self.complete_bases().first().map_or(0, |base| base.index)
+    }
+
+    /// Returns the archived pieces, and one part of each archived base.
+    fn archived(&self) -> impl Iterator<Item = ObjectName> {
+        let parts = self.bases.values().filter_map(|base| Some(ObjectName::Part(base.name, base.archived_part?)));
+        parts.chain(self.archived_pieces.keys().copied().map(ObjectName::Piece))
+    }
+
+    /// Whether an object is archived, or belongs to a base that is.
+    pub(crate) fn is_archived(&self, name: ObjectName) -> bool {
+        match name {
+            ObjectName::Part(base, _) => self.bases.get(&base).is_some_and(|base| base.archived_part.is_some()),
+            ObjectName::Piece(piece) => self.archived_pieces.contains_key(&piece),
+            ObjectName::Gap(gap) => self.archived_gaps.contains(&gap),
+        }
+    }
+
+    /// Whether some objects can be read only after the provider has thawed them.
+    #[must_use]
+    pub fn has_archived(&self) -> bool {
+        self.archived().next().is_some()
+    }
+
+    /// Names the oldest archived object that matters for the states in `indexes`.
+    pub(crate) fn find_archived(&self, indexes: Range<u64>) -> Option<Fault> {
+        let within = self.archived().filter(|name| indexes.contains(&name.needed_until()));
+        let name = within.min_by_key(|name| name.needed_until())?;
+        Some(self.fault(name.needed_until(), &format!("{name} {IS_ARCHIVED}")))
     }
 
     /// Returns the names of all objects.
     pub(crate) fn names(&self) -> impl Iterator<Item = ObjectName> {
         let parts =
             self.bases.values().flat_map(|base| base.parts.iter().map(|part| ObjectName::Part(base.name, *part)));
-        let pieces = self.pieces.iter().map(|(piece, _)| ObjectName::Piece(*piece));
+        let pieces = self.all_pieces().map(ObjectName::Piece);
         parts.chain(pieces).chain(self.gaps.iter().copied().map(ObjectName::Gap))
     }
 
@@ -214,7 +266,8 @@ impl Catalog {
     /// Returns the size of all bases and pieces.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.bases.values().map(|base| base.bytes).chain(self.pieces.iter().map(|(_, bytes)| *bytes)).sum()
+        let pieces = self.pieces.iter().map(|(_, bytes)| bytes).chain(self.archived_pieces.values());
+        self.bases.values().map(|base| &base.bytes).chain(pieces).sum()
     }
 
     /// Returns the periods that can be restored, oldest first. Names don't show damage, nor where an engine was upgraded.
@@ -223,54 +276,46 @@ impl Catalog {
         let (bases, mut spans) = (self.complete_bases(), Vec::new());
         for (number, base) in bases.iter().enumerate() {
             let last = self.last_piece_after(base.index, bases.get(number + 1).map_or(u64::MAX, |next| next.index));
-            let last = last.map(|piece| Moment { log_index: piece.last, time_us: piece.time_us });
+            let last = last.map(PieceName::moment);
             Span::add(&mut spans, *base, last.unwrap_or(base.moment()));
         }
         spans
     }
 
-    /// Names the objects that the store must have had, and no longer lists.
+    /// Names the objects that are missing since the history's beginning, or archived although its newest state needs them.
     #[must_use]
     pub fn missing(&self) -> Vec<Fault> {
-        self.missing_after(None)
+        let end = self.spans().last().map(|span| span.last.log_index);
+        let mut faults = if end.is_some() { self.missing_after(self.first_index()) } else { self.missing_bases() };
+        if end < self.last_moment().map(|last| last.log_index) {
+            faults.extend(self.find_archived(end.unwrap_or(0)..u64::MAX));
+            if faults.is_empty() {
+                faults.push(self.fault(0, "base/* is missing: no base is left before the log"));
+            }
+        }
+        faults
     }
 
-    /// Like [`Self::missing`], if the log was listed only from the base at `base_index` on.
-    pub(crate) fn missing_after(&self, base_index: Option<u64>) -> Vec<Fault> {
+    /// Names the objects that are missing from the base at `base_index` on.
+    pub(crate) fn missing_after(&self, base_index: u64) -> Vec<Fault> {
         let mut faults = self.missing_bases();
-        let mut add = |needed_until, what: String| faults.push(self.fault(needed_until, &what));
-        let (mut ranges, mut next) = (Vec::from_iter(self.ranges()), base_index.map_or(0, |index| index + 1));
+        let (mut ranges, mut next) = (Vec::from_iter(self.ranges()), base_index + 1);
         ranges.sort_unstable();
         for (first, last) in ranges {
             if first > next {
-                let (end, kind) = (first - 1, if next == 0 { "gap" } else { "log" });
-                add(
-                    end.saturating_sub(1),
-                    format!("{kind}/{end:020}-* is missing: no object covers the entries {next} to {end}"),
-                );
+                let end = first - 1;
+                let what = format!("log/{end:020}-* is missing: no object covers the entries {next} to {end}");
+                faults.push(self.fault(end - 1, &what));
             }
             next = next.max(last + 1);
         }
-        let floor = self.floor().max(base_index.unwrap_or(0));
-        faults.retain(|fault| fault.needed_until >= floor);
+        faults.retain(|fault| fault.needed_until >= base_index);
         faults.sort();
         faults
     }
 
-    /// Looks for a missing object between the base at `base_index` and the entry `last`.
-    pub(crate) async fn find_loss(
-        store: &Store,
-        history: HistoryId,
-        base_index: u64,
-        last: u64,
-    ) -> Result<Option<Fault>, BackupError> {
-        let mut catalog = Self::without_log(store, history).await?;
-        catalog.list_log(store, base_index).await?;
-        Ok(catalog.missing_after(Some(base_index)).into_iter().find(|fault| fault.needed_until <= last))
-    }
-
     /// Names the missing parts of finished bases, and the missing bases of gaps.
-    pub(crate) fn missing_bases(&self) -> Vec<Fault> {
+    fn missing_bases(&self) -> Vec<Fault> {
         let parts = self.bases.values().filter(|base| base.is_finished()).filter_map(Base::missing_part);
         let gaps = self.gaps.iter().filter(|gap| !self.has_base_after(**gap));
         let parts = parts.map(|part| self.fault(part.needed_until(), &format!("{part} is missing")));

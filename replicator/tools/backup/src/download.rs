@@ -16,7 +16,7 @@ use crate::{
     BackupError, Catalog, Fault, HistoryId, Moment, Store,
     error::fault_of,
     names::{BaseName, ObjectName, engine_id},
-    piece::{Piece, time_after},
+    piece::{Piece, find_difference, time_after},
 };
 
 /// How many pieces are downloaded at once. Most are small, so the store's latency limits the rate.
@@ -51,6 +51,8 @@ impl Goal {
 pub struct Download {
     /// Has the cluster's digests, and may go on after `end`.
     pub history: DownloadedHistory,
+    /// The history in the store that was read.
+    pub source: HistoryId,
     pub origin: SavedOrigin,
     /// The last state that the goal includes.
     pub end: Moment,
@@ -87,7 +89,6 @@ pub async fn download(
     progress: Progress<'_>,
 ) -> anyhow::Result<Download> {
     let mut catalog = Catalog::without_log(store, history).await?;
-    catalog.check_key(store).await?;
     let (bases, mut faults) = (catalog.complete_bases(), Vec::new());
     for base in bases.iter().rev().filter(|base| goal.includes(base.moment())) {
         catalog.list_log(store, base.index).await?;
@@ -101,13 +102,12 @@ pub async fn download(
             Err(message) => faults.push(Fault { needed_until: base.index, message }),
         }
     }
-    let first_whole = bases.first().map_or(u64::MAX, |base| base.index);
-    faults.extend(
-        catalog
-            .missing_bases()
-            .into_iter()
-            .filter(|fault| (catalog.floor()..first_whole).contains(&fault.needed_until)),
-    );
+    if bases.is_empty() {
+        catalog.list_log(store, 0).await?;
+        faults = catalog.missing();
+    }
+    let wanted = catalog.bases.keys().rfind(|base| goal.includes(base.moment()));
+    faults.extend(wanted.and_then(|base| catalog.find_archived(base.index..base.index + 1)));
     let later = match bases.iter().find(|base| !goal.includes(base.moment())) {
         Some(base) => format!("the backup begins later, at {}", base.moment()),
         None => format!("{store} has no whole base, so nothing can be restored"),
@@ -144,11 +144,13 @@ impl Download {
             done += bytes;
             progress(done, total);
         };
-        let mut download = Self::begin(base, base.get(store, history, &mut received).await?)?;
+        let mut download = Self::begin(history, base, base.get(store, history, &mut received).await?)?;
         let at_once = (BYTES_AT_ONCE * pieces.len() as u64 / log_bytes.max(1)).clamp(1, PIECES_AT_ONCE_MAX) as usize;
         let get =
             |(name, bytes)| store.get(history, ObjectName::Piece(name)).map(move |content| (name, bytes, content));
         let mut contents = stream::iter(catalog.pieces_within(base.index, u64::MAX)).map(get).buffered(at_once);
+        // The entries of the piece that has reached furthest. Pieces come by their first entries, so it has all overlaps.
+        let mut furthest = Vec::new();
         while let Some((name, bytes, content)) = contents.next().await {
             if download.is_upgraded || name.first > until && download.next_digest().is_some() {
                 break;
@@ -157,7 +159,18 @@ impl Download {
             download.read.push(object);
             match fault_of(content.and_then(|content| Piece::decode(history, name, &content)))? {
                 Ok(_) if name.first > download.last.log_index + 1 => break,
-                Ok(piece) => download.append(piece, goal, base.engine)?,
+                Ok(piece) => {
+                    if let Some(index) = find_difference(&furthest, &piece.entries) {
+                        let why =
+                            format!("has another entry {index} than a second piece: two clusters have written here");
+                        download.end_before(index, format!("{history}/{object} {why}"));
+                        break;
+                    }
+                    if name.last > download.last.log_index {
+                        furthest.clone_from(&piece.entries);
+                    }
+                    download.append(piece, goal, base.engine)?;
+                }
                 Err(message) => download.faults.push(Fault { needed_until: object.needed_until(), message }),
             }
             received(bytes);
@@ -165,13 +178,14 @@ impl Download {
         Ok(download)
     }
 
-    fn begin(base: BaseName, saved: SavedSnapshot) -> Result<Self, OfflineError> {
+    fn begin(source: HistoryId, base: BaseName, saved: SavedSnapshot) -> Result<Self, OfflineError> {
         let (origin, digest) = (saved.head().origin.clone(), Digest(base.digest));
         let mut history = DownloadedHistory::after(InMemoryHistory::from_saved_snapshot(saved)?)?;
         history.add_digest(RecordedDigest { index: LogIndex(base.index), digest, checkpoint: None });
         let end = base.moment();
         Ok(Self {
             history,
+            source,
             origin,
             end,
             faults: Vec::new(),
@@ -224,6 +238,15 @@ impl Download {
         self.history.append(&entries)
     }
 
+    /// Takes back the states from the entry `index` on, except for the base, because of the fault `message`.
+    fn end_before(&mut self, index: u64, message: String) {
+        self.recorded.truncate(self.recorded.partition_point(|moment| moment.log_index < index).max(1));
+        if self.end.log_index + 1 >= index {
+            (self.end, self.next_us) = (self.recorded[self.recorded.len() - 1], None);
+        }
+        self.faults.push(Fault { needed_until: self.end.log_index, message });
+    }
+
     /// Returns the index of the first digest that covers `end`. None if the replica no longer had one.
     #[must_use]
     pub fn next_digest(&self) -> Option<u64> {
@@ -272,11 +295,11 @@ impl Download {
         let unreached = end.log_index..next_base.map_or(u64::MAX, |next| next.index);
         let damaged = self.faults.iter().filter(|fault| fault.needed_until >= end.log_index).cloned();
         let missing =
-            catalog.missing_after(Some(base.index)).into_iter().filter(|fault| unreached.contains(&fault.needed_until));
+            catalog.missing_after(base.index).into_iter().filter(|fault| unreached.contains(&fault.needed_until));
         let explain = |why: &str| {
             format!("{wanted} can't be restored: {why}. The last time before it that can be restored is {end}")
         };
-        Err(match (damaged.min().or(missing.min()), next_base) {
+        Err(match (damaged.min().or(missing.min()).or_else(|| catalog.find_archived(unreached.clone())), next_base) {
             (Some(fault), _) => BackupError::Damaged(explain(&fault.message)),
             (None, _) if is_time_unknown => BackupError::Usage(explain("the cluster's clock was ahead then")),
             (None, _) if self.is_upgraded => {

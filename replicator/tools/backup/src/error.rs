@@ -1,6 +1,6 @@
 //! The errors on which callers act differently.
 
-use std::error::Error;
+use std::{error::Error, iter};
 
 /// Why a store can't be used as asked.
 #[derive(Debug, thiserror::Error)]
@@ -43,4 +43,9 @@ pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
         (None, Some(cause)) => describe(cause),
         (None, None) => error.to_string(),
     }
+}
+
+/// Whether `error` or one of its causes is an `E`.
+pub(crate) fn has_cause<E: Error + 'static>(error: &(dyn Error + 'static)) -> bool {
+    iter::successors(Some(error), |error| (*error).source()).any(|cause| cause.is::<E>())
 }

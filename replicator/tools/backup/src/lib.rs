@@ -4,18 +4,23 @@
 //! [`follow`] writes them, outside of the nodes. A [`Catalog`] reads from their names what can be restored. [`download`]
 //! makes a history for the offline engine, whose replay must reproduce the digests, and [`verify`] replays everything.
 //!
-//! *Invariant:* no object is ever changed, and there is no index, lock or conditional write. The committed entries of a
-//! history never differ, so pieces may overlap. That makes a crash or a second writer harmless.
+//! *Invariant:* no object is ever changed, and there is no index, lock or conditional write. Pieces may overlap, which
+//! makes a crash or a second writer harmless. A writer whose cluster has other entries begins a new history.
 //!
-//! *Invariant:* every entry before the last piece is in a piece, or in a *gap*: an object that says that these entries
-//! are absent on purpose. A gap ends at a base. So a lost object can be told from a pruned one.
+//! *Invariant:* every entry from the oldest whole base to the last piece is in a piece, or in a *gap*: an object that says
+//! that these entries were never stored. A gap ends at a base. So the store shows a loss in its middle, and the
+//! [cluster's record](replicator_node::backup_stores) shows one at either end.
 
 mod base;
 mod catalog;
 mod download;
 mod envelope;
 mod error;
+mod folder;
 mod follow;
+mod histories;
+mod label;
+mod location;
 mod names;
 mod piece;
 mod prune;
@@ -30,7 +35,8 @@ pub use self::{
     catalog::{Catalog, Fault, Moment, Span},
     download::{Download, Goal, Progress, download},
     error::BackupError,
-    follow::{Notes, follow},
+    follow::{Keep, Notes, Settings, follow},
+    histories::{Outline, check_key},
     names::HistoryId,
     store::{Access, Store},
     transfers::{download_module, download_snapshot},

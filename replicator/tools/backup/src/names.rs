@@ -5,7 +5,10 @@ use std::fmt;
 use replicator_types::{ClusterId, Lineage};
 use ring::digest::{SHA256, digest};
 
+use crate::Moment;
+
 /// One history of one cluster. Each has its own folder in a store, so a restored cluster can't spoil its backup.
+/// A clone has the id and lineage of its original, so a fork gets a random `lineage` here.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HistoryId {
     pub cluster: ClusterId,
@@ -48,6 +51,13 @@ pub(crate) struct PieceName {
     pub(crate) last: u64,
     /// Log time after the last entry.
     pub(crate) time_us: i64,
+}
+
+impl PieceName {
+    /// Returns the state after the last entry.
+    pub(crate) const fn moment(self) -> Moment {
+        Moment { log_index: self.last, time_us: self.time_us }
+    }
 }
 
 /// Says that the entries from `first` to `last` are absent on purpose, and that there is a base at `last`.

@@ -56,6 +56,13 @@ impl Piece {
     }
 }
 
+/// Returns the first index at which two runs of consecutive entries both have an entry, but not the same.
+pub(crate) fn find_difference(one: &[HistoryEntry], other: &[HistoryEntry]) -> Option<u64> {
+    let first = one.first()?.position.index.max(other.first()?.position.index);
+    let [one, other] = [one, other].map(|run| &run[run.partition_point(|entry| entry.position.index < first)..]);
+    one.iter().zip(other).find(|(one, other)| one != other).map(|(entry, _)| entry.position.index.0)
+}
+
 /// Returns the log time after an entry, as a machine computes it from the time before.
 pub(crate) fn time_after(before_us: i64, entry: Option<&Entry>) -> i64 {
     match entry {

@@ -2,28 +2,38 @@
 
 use std::{
     error::Error,
-    fmt, fs, io, iter,
+    fmt, fs, io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, TryStreamExt as _, future::ready, stream};
+use futures::{StreamExt as _, stream};
 use object_store::{
     ObjectStore, ObjectStoreExt as _, local::LocalFileSystem, path::Path as ObjectPath, prefix::PrefixStore,
 };
 use replicator_environment::Environment;
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    BackupError, HistoryId,
+    BackupError, HistoryId, Notes,
     envelope::{self, Key},
-    error::describe,
-    names::ObjectName,
+    error::{describe, has_cause},
+    folder,
+    location::{Location, unusable},
     s3,
 };
 
+/// How long a patient reader repeats one request.
+const PATIENCE: Duration = Duration::from_hours(1);
+/// How long a patient reader waits for the store's first answer.
+const FIRST_PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
 /// More than any object or its content has: a full piece, one more entry, and a module.
 pub(crate) const OBJECT_BYTES_MAX: usize = 64 << 20;
+/// Follows the name of an archived object in a message.
+pub(crate) const IS_ARCHIVED: &str = "is archived, and must be thawed with the provider's tools first";
 
 /// The secrets for a store.
 #[derive(Debug, Clone, Default)]
@@ -40,14 +50,22 @@ pub struct Access {
 #[derive(Clone)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
-    /// The URL or the path, as the operator has given it.
+    /// The URL or the absolute path, in one spelling for all that an operator may use.
     location: String,
     folder: Option<PathBuf>,
     key: Option<Arc<Key>>,
+    /// Gets the failures of a patient reader. None if requests aren't repeated.
+    retry_notes: Option<Notes>,
 }
 
-/// An object with its size, or the path of something that is no object of a backup.
-pub(crate) type Listed = Result<(ObjectName, u64), String>;
+/// An object in a listing.
+pub(crate) struct Listed {
+    /// The path below the history's folder.
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    /// Whether the provider must thaw the object before it can be read.
+    pub(crate) is_archived: bool,
+}
 
 impl Store {
     /// Whether `location` means a store, and not a saved snapshot or a node's folder.
@@ -58,36 +76,49 @@ impl Store {
             || fs::read_dir(location).is_ok_and(|all| all.flatten().any(is_history))
     }
 
-    /// Opens `s3://BUCKET/PATH` or a folder. Sends no request yet.
+    /// Opens `s3://BUCKET/PATH` or a folder. Sends no request yet, and creates nothing.
     ///
     /// # Errors
     /// If the location or the secrets can't be used.
-    pub fn open(location: &Path, access: &Access, creates_folder: bool) -> Result<Self, BackupError> {
+    pub fn open(location: &Path, access: &Access, may_be_missing: bool) -> Result<Self, BackupError> {
         let key = access.key_file.as_deref().map(Key::read).transpose()?.map(Arc::new);
-        let text = location.to_string_lossy();
-        let unusable = |why: String| BackupError::Usage(format!("can't use {text} as a store: {why}"));
-        let folder = match text.split_once("://").map(|(scheme, rest)| (scheme.trim().to_ascii_lowercase(), rest)) {
-            Some((scheme, rest)) if scheme == "s3" => {
-                let (bucket, path) = rest.trim().split_once('/').unwrap_or((rest.trim(), ""));
-                if bucket.is_empty() || !bucket.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)) {
-                    return Err(unusable(
-                        "the name of a bucket must follow s3://; AWS_ENDPOINT_URL names the server".into(),
-                    ));
-                }
-                let path = ObjectPath::parse(path).map_err(|error| unusable(error.to_string()))?;
-                let objects = Arc::new(PrefixStore::new(s3::connect(bucket, access)?, path));
-                return Ok(Self { objects, location: text.into_owned(), folder: None, key });
+        let place = Location::parse(location)?;
+        let name = place.to_string();
+        match place {
+            Location::Bucket(bucket, path) => {
+                Ok(Self { key, ..Self::with_objects(PrefixStore::new(s3::connect(&bucket, access)?, path), name) })
             }
-            Some((scheme, rest)) if scheme == "file" => Path::new(rest),
-            // A mistyped URL must not become a folder on this machine.
-            None if !text.to_ascii_lowercase().starts_with("s3:") && !text.is_empty() => location,
-            _ => return Err(unusable("write s3://BUCKET/PATH or a folder; AWS_ENDPOINT_URL names the server".into())),
-        };
-        let created = if creates_folder { fs::create_dir_all(folder) } else { Ok(()) };
-        created.and_then(|()| fs::read_dir(folder)).map_err(|error| unusable(error.to_string()))?;
-        let files = LocalFileSystem::new_with_prefix(folder).map_err(|error| unusable(describe(&error)))?;
-        let (objects, folder) = (Arc::new(files.with_fsync(true)), Some(folder.to_owned()));
-        Ok(Self { objects, location: text.into_owned(), folder, key })
+            Location::Folder(folder) => {
+                if !may_be_missing {
+                    fs::read_dir(&folder).map_err(|error| unusable(location, error))?;
+                }
+                let prefix = ObjectPath::from_absolute_path(&folder).map_err(|error| unusable(location, error))?;
+                let files = PrefixStore::new(LocalFileSystem::new().with_fsync(true), prefix);
+                Ok(Self { key, folder: Some(folder), ..Self::with_objects(files, name) })
+            }
+        }
+    }
+
+    /// Returns the one spelling of `location` by which a cluster remembers its store.
+    ///
+    /// # Errors
+    /// If `location` is neither a bucket nor a folder.
+    pub fn name_of(location: &Path) -> Result<String, BackupError> {
+        Location::parse(location).map(|place| place.to_string())
+    }
+
+    pub(crate) fn with_objects(objects: impl ObjectStore, location: String) -> Self {
+        Self { objects: Arc::new(objects), location, folder: None, key: None, retry_notes: None }
+    }
+
+    /// Repeats reads and listings while the provider fails, so that a bad minute doesn't end a long restore.
+    #[must_use]
+    pub fn patient(self, notes: Notes) -> Self {
+        Self { retry_notes: Some(notes).filter(|_| !self.is_folder()), ..self }
+    }
+
+    pub(crate) const fn is_folder(&self) -> bool {
+        self.folder.is_some()
     }
 
     /// Lists the histories that have a folder in the store.
@@ -95,92 +126,164 @@ impl Store {
     /// # Errors
     /// If the store fails.
     pub async fn histories(&self) -> Result<Vec<HistoryId>, BackupError> {
-        let listed = self.objects.list_with_delimiter(None).await.map_err(|error| self.failed("list", &error))?;
+        let mut failing_since = None;
+        let listed = loop {
+            match self.objects.list_with_delimiter(None).await {
+                Ok(listed) => break listed,
+                // This is a command's first request, so a lasting failure may well mean a wrong endpoint.
+                Err(error) if failing_since.is_some_and(|since: Instant| since.elapsed() >= FIRST_PATIENCE) => {
+                    return Err(self.failed("list", &error));
+                }
+                Err(error) => self.wait_to_retry(self.failed("list", &error), &mut failing_since).await?,
+            }
+        };
         let mut histories =
             Vec::from_iter(listed.common_prefixes.iter().filter_map(|path| HistoryId::parse(path.as_ref())));
         histories.sort();
         Ok(histories)
     }
 
-    /// Lists the objects of one `kind` (`base`, `gap` or `log`) whose last index is at least `from`, in any order.
-    pub(crate) fn list(
+    /// Lists the objects of one `kind` whose last index is at least `from`, in any order, and some perhaps twice.
+    pub(crate) async fn list(
         &self,
         history: HistoryId,
         kind: &str,
         from: u64,
-    ) -> impl Stream<Item = Result<Listed, BackupError>> + Unpin {
-        let prefix = ObjectPath::from(format!("{history}/{kind}"));
-        let listed = match from {
-            0 => self.objects.list(Some(&prefix)),
-            _ => self.objects.list_with_offset(Some(&prefix), &format!("{prefix}/{from:020}").into()),
+        mut each: impl FnMut(Listed),
+    ) -> Result<(), BackupError> {
+        let offset = if from == 0 { String::new() } else { format!("{from:020}") };
+        if let Some(folder) = self.folder_of(history) {
+            return folder::list(&folder, kind, &offset, each).await.map_err(|error| self.failed("list", &error));
+        }
+        let prefix = path_of(history, kind);
+        let list_after = |after: Option<&ObjectPath>| match after {
+            Some(after) => self.objects.list_with_offset(Some(&prefix), after),
+            None => self.objects.list(Some(&prefix)),
         };
-        listed.map_err(|error| self.failed("list", &error)).map_ok(|object| {
-            let name = object.location.as_ref().split_once('/').and_then(|(_, name)| ObjectName::parse(name));
-            name.map(|name| (name, object.size)).ok_or_else(|| object.location.to_string())
-        })
+        let start = (from > 0).then(|| ObjectPath::from(format!("{prefix}/{offset}")));
+        let (mut objects, mut last) = (list_after(start.as_ref()), start.clone());
+        let (mut is_sorted, mut failing_since) = (true, None);
+        while let Some(object) = objects.next().await {
+            match object {
+                Ok(object) => {
+                    let name = object.location.as_ref().split_once('/').map_or("", |(_, name)| name).to_owned();
+                    let is_archived = object.e_tag.as_deref() == Some(s3::ARCHIVED_TAG);
+                    each(Listed { name, bytes: object.size, is_archived });
+                    is_sorted &= last.as_ref() < Some(&object.location);
+                    last = Some(object.location);
+                }
+                Err(error) => {
+                    self.wait_to_retry(self.failed("list", &error), &mut failing_since).await?;
+                    // S3 lists in order, except for directory buckets.
+                    objects = list_after(if is_sorted { last.as_ref() } else { start.as_ref() });
+                }
+            }
+        }
+        Ok(())
     }
 
-    /// Stores an object, whole or not at all. Durable on return.
-    pub(crate) async fn put(&self, history: HistoryId, name: ObjectName, content: &[u8]) -> Result<(), BackupError> {
-        let path = path_of(history, name);
+    /// Prepares the store for a new history. Only this creates a store's folder, so a mount point stays empty.
+    pub(crate) async fn create_folder(&self, history: HistoryId) -> Result<(), BackupError> {
+        self.in_folder(history, "write to", folder::create).await
+    }
+
+    /// Removes the folder of a history, as far as it is empty.
+    pub(crate) async fn remove_folder(&self, history: HistoryId) -> Result<(), BackupError> {
+        let remove = |folder: &Path| {
+            for kind in ["base", "log", "gap", "label", ""] {
+                let _ = fs::remove_dir(folder.join(kind)); // A folder with somebody else's files stays.
+            }
+            Ok(())
+        };
+        self.in_folder(history, "delete from", remove).await
+    }
+
+    /// Stores an object, whole or not at all. Durable on return. A missing folder is [`BackupError::Damaged`].
+    pub(crate) async fn put(&self, history: HistoryId, name: impl ToString, content: &[u8]) -> Result<(), BackupError> {
+        let path = path_of(history, &name.to_string());
+        let is_missing = self.in_folder(history, "write to", |folder| Ok(!fs::exists(folder)?)).await?;
+        if is_missing {
+            return Err(BackupError::Damaged(format!("can't write to {self}: the folder {history} is gone")));
+        }
         let object = envelope::seal(path.as_ref(), content, self.key.as_deref(), Environment::real().random());
         self.objects.put(&path, object.into()).await.map(drop).map_err(|error| self.failed("write to", &error))
     }
 
     /// Returns the checked content of an object.
-    pub(crate) async fn get(&self, history: HistoryId, name: ObjectName) -> Result<Bytes, BackupError> {
-        let path = path_of(history, name);
+    pub(crate) async fn get(&self, history: HistoryId, name: impl ToString) -> Result<Bytes, BackupError> {
+        let (path, mut failing_since) = (path_of(history, &name.to_string()), None);
+        loop {
+            match self.get_once(&path).await {
+                Err(error) => self.wait_to_retry(error, &mut failing_since).await?,
+                content => return content,
+            }
+        }
+    }
+
+    async fn get_once(&self, path: &ObjectPath) -> Result<Bytes, BackupError> {
         let failed = |error| match error {
             object_store::Error::NotFound { .. } => BackupError::Damaged(format!("{path} is missing")),
+            error if has_cause::<s3::Archived>(&error) => BackupError::Damaged(format!("{path} {IS_ARCHIVED}")),
             error => self.failed(&format!("read {path} from"), &error),
         };
-        let object = self.objects.get(&path).await.map_err(failed)?;
+        let object = self.objects.get(path).await.map_err(failed)?;
         if object.meta.size > OBJECT_BYTES_MAX as u64 {
             return Err(BackupError::Damaged(format!("{path} is larger than any object of a backup")));
         }
         envelope::open(path.as_ref(), object.bytes().await.map_err(failed)?, self.key.as_deref())
     }
 
-    pub(crate) async fn has(&self, history: HistoryId, name: ObjectName) -> Result<bool, BackupError> {
-        match self.objects.head(&path_of(history, name)).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
-            Err(error) => Err(self.failed("read from", &error)),
-        }
-    }
-
-    /// Deletes the objects of one `kind` that no state from the base at `floor` on needs.
-    pub(crate) async fn delete_before(&self, history: HistoryId, kind: &str, floor: u64) -> Result<(), BackupError> {
-        let is_old = move |name: &ObjectName| name.needed_until() < floor;
-        let old = self
-            .list(history, kind, 0)
-            .try_filter_map(|listed| ready(Ok(listed.ok().map(|(name, _)| name).filter(is_old))));
-        let mut batches = old.try_chunks(1_000);
-        while let Some(batch) = batches.try_next().await.map_err(|error| error.1)? {
-            let mut deleted =
-                self.objects.delete_stream(stream::iter(batch).map(move |name| Ok(path_of(history, name))).boxed());
-            while let Some(result) = deleted.next().await {
-                match result {
-                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {} // A second command may prune too.
-                    Err(error) => return Err(self.failed("delete from", &error)),
-                }
+    /// Deletes the objects of one `kind` whose names `is_old` selects, the oldest first.
+    pub(crate) async fn delete(
+        &self,
+        history: HistoryId,
+        kind: &'static str,
+        is_old: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> Result<(), BackupError> {
+        let mut old = Vec::new();
+        self.list(history, kind, 0, |listed| old.extend(Some(listed.name).filter(|name| is_old(name)))).await?;
+        old.sort_unstable();
+        let paths = stream::iter(old).map(move |name| Ok(path_of(history, &name)));
+        let mut deleted = self.objects.delete_stream(paths.boxed());
+        while let Some(result) = deleted.next().await {
+            match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {} // A second command may prune too.
+                Err(error) => return Err(self.failed("delete from", &error)),
             }
         }
-        let (Some(folder), kind) =
-            (self.folder.as_ref().map(|folder| folder.join(history.to_string())), kind.to_owned())
-        else {
-            return Ok(());
-        };
-        let removed = tokio::task::spawn_blocking(move || remove_unfinished_files(&folder, &kind, is_old)).await;
-        removed.unwrap_or(Ok(())).map_err(|error| self.failed("delete from", &error))
+        self.in_folder(history, "delete from", move |folder| folder::remove_unfinished(folder, kind, is_old)).await
+    }
+
+    fn folder_of(&self, history: HistoryId) -> Option<PathBuf> {
+        self.folder.as_ref().map(|folder| folder.join(history.to_string()))
+    }
+
+    /// Runs `work` with the folder of `history`. For a bucket, returns the default.
+    async fn in_folder<T: Default + Send + 'static>(
+        &self,
+        history: HistoryId,
+        action: &str,
+        work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let Some(folder) = self.folder_of(history) else { return Ok(T::default()) };
+        let done = tokio::task::spawn_blocking(move || work(&folder)).await;
+        done.unwrap_or_else(|error| Err(error.into())).map_err(|error| self.failed(action, &error))
+    }
+
+    /// Pauses if the request that has failed with `error` is to be repeated, and otherwise returns the error.
+    async fn wait_to_retry(&self, error: BackupError, failing_since: &mut Option<Instant>) -> Result<(), BackupError> {
+        let (BackupError::Unavailable(why), Some(notes)) = (&error, &self.retry_notes) else { return Err(error) };
+        if failing_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE {
+            return Err(error);
+        }
+        notes(&format!("{why}; trying again"));
+        sleep(RETRY_PERIOD).await;
+        Ok(())
     }
 
     fn failed(&self, action: &str, error: &(dyn Error + 'static)) -> BackupError {
         let message = format!("can't {action} {self}: {}", describe(error));
-        match iter::successors(Some(error), |error| (*error).source()).any(|cause| cause.is::<s3::Refusal>()) {
-            true => BackupError::Refused(message),
-            false => BackupError::Unavailable(message),
-        }
+        if has_cause::<s3::Refusal>(error) { BackupError::Refused(message) } else { BackupError::Unavailable(message) }
     }
 }
 
@@ -190,17 +293,6 @@ impl fmt::Display for Store {
     }
 }
 
-fn path_of(history: HistoryId, name: ObjectName) -> ObjectPath {
+fn path_of(history: HistoryId, name: &str) -> ObjectPath {
     format!("{history}/{name}").into()
-}
-
-/// Removes the files `NAME#1` that a killed writer leaves in a folder. `object_store` neither lists nor deletes them.
-fn remove_unfinished_files(history: &Path, kind: &str, is_old: impl Fn(&ObjectName) -> bool) -> io::Result<()> {
-    for entry in fs::read_dir(history.join(kind)).into_iter().flatten().flatten() {
-        let name = format!("{kind}/{}", entry.file_name().to_string_lossy());
-        if name.split_once('#').and_then(|(name, _)| ObjectName::parse(name)).is_some_and(|name| is_old(&name)) {
-            fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
 }

@@ -13,7 +13,7 @@ use tonic::{Status, transport::Channel};
 
 use crate::Progress;
 
-pub(crate) type Admin = AdminServiceClient<Channel>;
+type Admin = AdminServiceClient<Channel>;
 
 /// Downloads a module from one node.
 ///

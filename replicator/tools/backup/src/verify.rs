@@ -1,7 +1,7 @@
 //! Proves that a backup gives the states that the cluster had.
 //!
-//! Every object is read. The log is replayed from each base to the next one. The replay must reproduce each stored
-//! digest, and end with exactly the state of the next base.
+//! Every object since the history's beginning is read, unless it is archived. The log is replayed from each base to the
+//! next one. The replay must reproduce each stored digest, and end with exactly the state of the next base.
 
 use std::collections::BTreeSet;
 
@@ -29,9 +29,8 @@ pub struct Verdict {
 /// Verifies the objects in `catalog`. Blocks its thread while it replays.
 ///
 /// # Errors
-/// If the store or this machine fails, or the key is wrong. Damage is part of the verdict.
+/// If the store or this machine fails. Damage is part of the verdict.
 pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) -> anyhow::Result<Verdict> {
-    catalog.check_key(store).await?;
     let (history, bases, total) = (catalog.history, catalog.complete_bases(), catalog.bytes());
     let mut verdict = Verdict { faults: catalog.missing().into_iter().collect(), ..Verdict::default() };
     let (mut read, mut ends, mut done) = (Vec::new(), Vec::new(), 0);
@@ -70,7 +69,9 @@ pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) ->
         next = Some((base, base_hash));
     }
     read.sort_unstable();
-    let unread = catalog.names().filter(|name| read.binary_search(name).is_err());
+    let first_index = catalog.first_index();
+    let is_due = |name: &ObjectName| name.needed_until() >= first_index && !catalog.is_archived(*name);
+    let unread = catalog.names().filter(|name| is_due(name) && read.binary_search(name).is_err());
     let mut checked = stream::iter(unread)
         .map(|name| store.get(history, name).map(move |content| (name, content.map(drop))))
         .buffered(8);
@@ -80,9 +81,9 @@ pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) ->
             .extend(fault_of(result)?.err().map(|message| Fault { needed_until: name.needed_until(), message }));
     }
     // Objects may have been pruned meanwhile.
-    let floor = Catalog::without_log(store, history).await?.floor();
-    verdict.faults.retain(|fault| fault.needed_until >= floor);
-    ends.retain(|(base, _)| base.index >= floor);
+    let first_index = Catalog::without_log(store, history).await?.first_index();
+    verdict.faults.retain(|fault| fault.needed_until >= first_index);
+    ends.retain(|(base, _)| base.index >= first_index);
     ends.into_iter().rev().for_each(|(base, end)| Span::add(&mut verdict.spans, base, end));
     Ok(verdict)
 }

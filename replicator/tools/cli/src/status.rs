@@ -106,6 +106,7 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     };
     let mut json = problems::problems_json(&nodes);
     json["nodes"] = nodes.iter().map(named).collect();
+    json["backup_stores"] = json!(backup::health::stores(answers(&nodes).map(|(_, status)| status)));
     if let Some(verdict) = &verdict {
         json["verified"] = verdict.json();
     }
@@ -230,7 +231,7 @@ fn text(nodes: &[NodeSurvey]) -> String {
         .chain(chain::lines(nodes))
         .chain(placement_lines(answers(nodes).map(|(_, status)| status)))
         .chain(answers(nodes).flat_map(|(_, status)| work_lines(status)))
-        .chain(backup::describe_age(nodes))
+        .chain(backup::health::lines(&backup::health::stores(answers(nodes).map(|(_, status)| status))))
         .chain(describe_fetches(nodes))
         .chain(describe_held_upgrade(nodes))
         .chain(describe_blocked_upgrade(nodes))

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     ClusterArgs, Failure,
+    backup::health,
     output::{self, Format},
     run_until_signal,
     status::{self, NodeSurvey},
@@ -156,6 +157,7 @@ impl Sample {
             "elapsed_ms": u64::try_from(self.since.as_millis()).unwrap_or(u64::MAX),
             "primary_node_id": self.primary(),
             "write_refusal": self.write_refusal,
+            "backup_stores": health::stores(self.answers()),
             "nodes": nodes,
         })
     }
@@ -199,7 +201,8 @@ impl Sample {
                 }
             }
         }
-        let work: String = self.answers().flat_map(status::work_lines).map(|line| line + "\n").collect();
+        let backups = health::lines(&health::stores(self.answers()));
+        let work: String = self.answers().flat_map(status::work_lines).chain(backups).map(|line| line + "\n").collect();
         let placement: String = status::placement_lines(self.answers()).into_iter().map(|line| line + "\n").collect();
         let refusal = self.write_refusal.iter().map(|why| format!("{yellow}no writes:{yellow:#} {why}\n"));
         let refusal = refusal.collect::<String>();

@@ -26,6 +26,8 @@ def serve(request, respond):
 
 
 def call(method, path, body="", headers=None, status=200):
+    # moto checks no signature, but hides objects from anonymous requests.
+    headers = {"Authorization": "test", **(headers or {})}
     response = s3.test_client().open(f"/backups{path}", method=method, data=body, headers=headers)
     assert response.status_code == status, (response.status, response.text)
 

@@ -1,23 +1,22 @@
 //! Reads the next piece of the log from a replica.
 
-use std::{cell::Cell, time::Duration};
+use std::time::Duration;
 
 use anyhow::bail;
-use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use replicator_client::proto as pb;
 use replicator_machine::{Command, Entry};
 use replicator_offline::{HistoryEntry, RecordedDigest};
 use replicator_types::{Digest, LogIndex, ModuleHash, Position};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::{sync::Notify, time::timeout};
 use tonic::{Code, Status};
 
-use super::Offers;
+use super::{Offers, Tail, cluster::LogBatches};
 use crate::{
-    HistoryId, Moment, download_module,
+    Moment,
     error::describe,
     names::PieceName,
-    piece::{Piece, time_after},
-    transfers::Admin,
+    piece::{Piece, find_difference, time_after},
 };
 
 /// A piece ends once its entries take this much memory.
@@ -37,55 +36,109 @@ pub(super) struct NewEntries {
     pub(super) is_cut: bool,
 }
 
-/// Reads the entries `after` a state from the first replica that gives them. None if they or their module are gone.
-pub(super) async fn read_from_any(offers: &Offers, after: Moment) -> anyhow::Result<Option<NewEntries>> {
-    let (mut failures, mut is_gone) = (Vec::new(), false);
-    let heard_at = Cell::new(Instant::now());
-    let mut replicas = offers.all.iter().filter(|offer| offer.log.applied_log_index > after.log_index);
+/// What the replicas have after the store's tail.
+pub(super) enum Reading {
+    Entries(NewEntries),
+    /// No replica has the next entries, or their module.
+    Purged,
+    /// The replica's log doesn't lead to the tail.
+    OtherLog,
+}
+
+/// Reads the entries after `tail` from the first replica that gives them.
+pub(super) async fn read_from_any(offers: &Offers, tail: &Tail) -> anyhow::Result<Reading> {
+    if offers.applied() <= tail.end.log_index {
+        return Ok(Reading::Entries(NewEntries::after(tail.end)));
+    }
+    let heard = Notify::new();
+    let read = ask_any(offers, tail.end.log_index + 1, &heard, |node| read(offers, node, tail, &heard).boxed());
+    Ok(read.await?.unwrap_or(Reading::Purged))
+}
+
+/// Reads the few entries from `first` to `last`. None if no replica has them.
+pub(super) async fn read_entries(offers: &Offers, first: u64, last: u64) -> anyhow::Result<Option<Vec<HistoryEntry>>> {
+    let read = |node| async move {
+        let (mut batches, mut entries) = (offers.cluster.read_log(node, offers.history, first).await?, Vec::new());
+        while first + entries.len() as u64 <= last {
+            let batch = next_batch(&mut batches).await?.ok_or_else(|| Status::unavailable("the log ends early"))?;
+            entries.extend(batch.entries.into_iter().take_while(|logged| logged.log_index <= last).map(entry_of));
+        }
+        Ok(entries)
+    };
+    ask_any(offers, last, &Notify::new(), |node| read(node).boxed()).await
+}
+
+/// Runs `read` at the replicas that have applied the entry `index`, until one succeeds. A further replica is asked
+/// whenever nothing is `heard` for a while. None if no replica has what is wanted.
+async fn ask_any<'a, T>(
+    offers: &'a Offers,
+    index: u64,
+    heard: &Notify,
+    read: impl Fn(&'a str) -> BoxFuture<'a, Result<T, Status>>,
+) -> anyhow::Result<Option<T>> {
+    let (mut failures, mut is_gone, mut is_silent) = (Vec::new(), false, false);
+    let mut replicas = offers.all[..offers.all.partition_point(|offer| offer.log.applied_log_index >= index)].iter();
     let mut reads = FuturesUnordered::new();
     loop {
-        if reads.is_empty() || heard_at.get().elapsed() >= HEDGE_AFTER {
-            heard_at.set(Instant::now());
-            reads.extend(replicas.next().map(|offer| {
-                read(offer.admin.clone(), offers.history, after, &heard_at).map(move |result| (offer, result))
-            }));
+        if (std::mem::take(&mut is_silent) || reads.is_empty())
+            && let Some(offer) = replicas.next()
+        {
+            let reading = read(&offer.endpoint);
+            reads.push(async move { (offer, reading.await) });
         }
-        let Ok(next) = timeout_at(heard_at.get() + HEDGE_AFTER, reads.next()).await else { continue };
-        let Some((offer, result)) = next else { break };
-        match result {
-            Ok(entries) => return Ok(Some(entries)),
-            Err(status) if matches!(status.code(), Code::OutOfRange | Code::NotFound) => is_gone = true,
-            Err(status) => failures.push(format!("{}: {}", offer.endpoint, describe(&status))),
+        tokio::select! {
+            biased;
+            next = reads.next() => match next {
+                None => break,
+                Some((_, Ok(entries))) => return Ok(Some(entries)),
+                Some((_, Err(status))) if matches!(status.code(), Code::OutOfRange | Code::NotFound) => is_gone = true,
+                Some((offer, Err(status))) => failures.push(format!("{}: {}", offer.endpoint, describe(&status))),
+            },
+            waited = timeout(HEDGE_AFTER, heard.notified()) => is_silent = waited.is_err(),
         }
     }
     if !is_gone && !failures.is_empty() {
         bail!("can't read the log from {}", failures.join("; "));
     }
-    Ok((!is_gone).then(|| NewEntries::after(after)))
+    Ok(None)
 }
 
-/// Reads from one replica, and sets `heard_at` whenever entries arrive.
-async fn read(
-    mut admin: Admin,
-    history: HistoryId,
-    after: Moment,
-    heard_at: &Cell<Instant>,
-) -> Result<NewEntries, Status> {
-    let mut new = NewEntries::after(after);
-    let (cluster_id, lineage) = (history.cluster.0.to_vec().into(), history.lineage.0);
-    let request = pb::ReadBackupLogRequest { cluster_id, lineage, from_log_index: new.name.first };
-    let mut batches = admin.read_backup_log(request).await?.into_inner();
+async fn next_batch(batches: &mut LogBatches) -> Result<Option<pb::ReadLogResponse>, Status> {
+    timeout(BATCH_MAX, batches.next()).await.map_err(|_| Status::unavailable("no entries in time"))?.transpose()
+}
+
+fn entry_of(logged: pb::LoggedEntry) -> HistoryEntry {
+    let position = Position::new(logged.epoch, logged.log_index);
+    HistoryEntry { position, entry: (!logged.own).then_some(logged.entry) }
+}
+
+/// Reads from one replica, and tells `heard` whenever entries arrive. Begins at the tail's anchor if the replica still
+/// has that, so the new entries are known to continue the stored ones.
+async fn read(offers: &Offers, node: &str, tail: &Tail, heard: &Notify) -> Result<Reading, Status> {
+    let mut new = NewEntries::after(tail.end);
+    let read_from = |index| offers.cluster.read_log(node, offers.history, index);
+    let mut batches = match read_from(new.name.first - tail.anchor.0.len() as u64).await {
+        Err(status) if status.code() == Code::OutOfRange => read_from(new.name.first).await?,
+        batches => batches?,
+    };
     let (mut bytes, mut activated) = (0, None::<ModuleHash>);
     while !new.is_cut {
-        let batch =
-            timeout(BATCH_MAX, batches.message()).await.map_err(|_| Status::unavailable("no entries in time"))?;
+        let batch = match next_batch(&mut batches).await {
+            // Perhaps only the anchor was purged, which the next attempt shows.
+            Err(status) if status.code() == Code::OutOfRange => Err(Status::unavailable(status.message())),
+            batch => batch,
+        };
         let Some(batch) = batch? else { break };
-        heard_at.set(Instant::now());
-        for logged in batch.entries {
-            if logged.log_index != new.name.last + 1 {
+        heard.notify_one();
+        let entries = Vec::from_iter(batch.entries.into_iter().map(entry_of));
+        if find_difference(&tail.anchor.0, &entries).is_some() {
+            return Ok(Reading::OtherLog);
+        }
+        for logged in entries.into_iter().filter(|logged| logged.position.index.0 > tail.end.log_index) {
+            if logged.position.index.0 != new.name.last + 1 {
                 return Err(Status::internal("the node sent entries out of order"));
             }
-            let encoded = (!logged.own).then_some(logged.entry);
+            let encoded = &logged.entry;
             // An entry of a newer release is stored without being understood.
             let entry = encoded.as_ref().and_then(|encoded| Entry::decode(encoded).ok());
             match entry.as_ref().map(|entry| &entry.command) {
@@ -99,12 +152,11 @@ async fn read(
             }
             new.name.time_us = time_after(new.name.time_us, entry.as_ref());
             bytes += size_of::<HistoryEntry>() + encoded.as_ref().map_or(0, |encoded| encoded.len());
-            new.piece
-                .entries
-                .push(HistoryEntry { position: Position::new(logged.epoch, logged.log_index), entry: encoded });
-            new.name.last = logged.log_index;
+            new.piece.entries.push(logged);
+            new.name.last += 1;
         }
-        new.piece.digests.extend(batch.digests.iter().filter(|at| at.log_index <= new.name.last).map(|at| {
+        let indexes = new.name.first..=new.name.last;
+        new.piece.digests.extend(batch.digests.iter().filter(|at| indexes.contains(&at.log_index)).map(|at| {
             RecordedDigest {
                 index: LogIndex(at.log_index),
                 digest: Digest(at.digest),
@@ -115,9 +167,9 @@ async fn read(
     }
     drop(batches);
     if let Some(hash) = activated {
-        new.piece.module = Some(download_module(&mut admin, &hash.0).await?);
+        new.piece.module = Some(offers.cluster.read_module(node, hash).await?);
     }
-    Ok(new)
+    Ok(Reading::Entries(new))
 }
 
 impl NewEntries {

@@ -1,8 +1,10 @@
-//! Finds the place at which a follower continues, and checks that store and cluster still agree on it.
+//! The place at which a follower continues a history.
 
-use futures::{StreamExt as _, TryStreamExt as _, future::ready, stream};
-
-use super::{Offers, Uploader};
+use super::{
+    Job, Offers,
+    comparing::{Anchor, Intrusion, find_intrusion},
+    reading::read_entries,
+};
 use crate::{
     BackupError, Catalog, HistoryId, Moment, Store,
     names::{BaseName, ObjectName, PieceName},
@@ -10,12 +12,14 @@ use crate::{
 };
 
 /// The end of the stored log.
+#[derive(Clone)]
 pub(super) struct Tail {
+    pub(super) history: HistoryId,
     pub(super) end: Moment,
     /// The running digest at `end`, if the last piece has it.
     pub(super) digest: Option<u64>,
-    /// Whether the cluster was compared with the store since this tail was found.
-    is_confirmed: bool,
+    /// The last entries up to `end`, as far as the store or a replica has them.
+    pub(super) anchor: Anchor,
     /// The newest base. The log may not have reached it yet.
     pub(super) base: BaseName,
     pub(super) base_bytes: u64,
@@ -23,52 +27,56 @@ pub(super) struct Tail {
     pub(super) log_bytes: u64,
     /// An index from which on the store must be shown to have an intact base.
     pub(super) wanted_base: Option<u64>,
-    /// The newest piece, and all others since the last call of [`Self::check_in_store`].
-    unchecked: Vec<ObjectName>,
 }
 
 impl Tail {
-    /// Follows the pieces from the newest base that the log has reached. Stops before a missing piece or a damaged last
-    /// one, so that these entries are uploaded again. None if the log hasn't begun.
-    pub(super) async fn find(uploader: &Uploader, catalog: &mut Catalog) -> Result<Option<Self>, BackupError> {
-        let (store, bases) = (&uploader.store, catalog.complete_bases());
+    /// Follows the pieces from the newest base that the log has reached, or else from the oldest one. Stops before a
+    /// missing piece or a damaged last one, so that these entries are uploaded again. None if there is no whole base.
+    pub(super) async fn find(job: &Job, catalog: &mut Catalog, offers: &Offers) -> anyhow::Result<Option<Self>> {
+        let (store, history, bases) = (&job.store, catalog.history, catalog.complete_bases());
         let Some(&newest) = bases.last() else { return Ok(None) };
-        for base in bases.into_iter().rev() {
+        let mut base = newest;
+        for older in bases.into_iter().rev() {
+            base = older;
             catalog.list_log(store, base.index).await?;
-            if !catalog.ranges().any(|(first, last)| first <= base.index + 1 && base.index <= last) {
-                continue;
+            if catalog.ranges().any(|(first, last)| first <= base.index + 1 && base.index <= last) {
+                break;
             }
-            let log_bytes = catalog.pieces_within(newest.index, u64::MAX).map(|(_, bytes)| bytes).sum();
-            let base_bytes = catalog.bases[&newest].bytes;
-            let mut tail = Self {
-                end: base.moment(),
-                digest: Some(base.digest),
-                is_confirmed: false,
-                base: newest,
-                base_bytes,
-                log_bytes,
-                wanted_base: Some(newest.index),
-                unchecked: Vec::new(),
-            };
-            while let Some(name) = catalog.last_piece_after(base.index, u64::MAX) {
-                match Piece::get(store, catalog.history, name).await {
-                    Err(BackupError::Damaged(fault)) => uploader.note(&fault),
-                    piece => {
-                        tail.advance(name, piece?.last_digest(), 0);
-                        break;
-                    }
-                }
-                catalog.pieces.retain(|(piece, _)| *piece != name);
-            }
-            return Ok(Some(tail));
         }
-        Ok(None)
+        let end = loop {
+            let Some(name) = catalog.last_piece_after(base.index, u64::MAX) else { break base.moment() };
+            match Piece::get(store, history, name).await {
+                Err(BackupError::Damaged(fault)) => job.ledger.note(&fault),
+                piece => break piece.map(|_| name.moment())?,
+            }
+            catalog.pieces.retain(|(piece, _)| *piece != name);
+        };
+        let (mut anchor, digest) = Anchor::read(store, catalog, end.log_index).await?;
+        if anchor.0.is_empty() {
+            let offers = offers.ask_about(end.log_index).await?;
+            anchor.0 = read_entries(&offers, end.log_index, end.log_index).await?.unwrap_or_default();
+        }
+        Ok(Some(Self {
+            history,
+            end,
+            digest: digest.or((end.log_index == base.index).then_some(base.digest)),
+            anchor,
+            base: newest,
+            base_bytes: catalog.bases[&newest].bytes,
+            log_bytes: catalog.pieces_within(newest.index, u64::MAX).map(|(_, bytes)| bytes).sum(),
+            wanted_base: Some(newest.index),
+        }))
     }
 
-    pub(super) fn advance(&mut self, piece: PieceName, digest: Option<u64>, bytes: u64) {
-        (self.end, self.digest) = (Moment { log_index: piece.last, time_us: piece.time_us }, digest);
-        self.log_bytes += bytes;
-        self.unchecked.push(ObjectName::Piece(piece));
+    /// Uploads the next piece, and moves behind it.
+    pub(super) async fn append(&mut self, store: &Store, name: PieceName, piece: Piece) -> Result<(), BackupError> {
+        let mut anchor = self.anchor.clone();
+        anchor.extend(&piece.entries);
+        let (digest, content) = (piece.last_digest(), piece.encode());
+        store.put(self.history, ObjectName::Piece(name), &content).await?;
+        (self.end, self.digest, self.anchor) = (name.moment(), digest, anchor);
+        self.log_bytes += content.len() as u64;
+        Ok(())
     }
 
     pub(super) fn set_base(&mut self, base: BaseName, bytes: u64) {
@@ -78,29 +86,13 @@ impl Tail {
         }
     }
 
-    /// Returns whether the base and the latest pieces still exist. A folder may have been emptied, or unmounted a while.
-    pub(super) async fn check_in_store(&mut self, store: &Store, history: HistoryId) -> Result<bool, BackupError> {
-        self.unchecked.retain(|piece| piece.needed_until() >= self.base.index); // Older ones may be pruned.
-        let names = stream::iter(self.unchecked.iter().copied().chain([self.base.last_part()]));
-        let has_all = names.map(|name| store.has(history, name)).buffer_unordered(32).try_all(ready).await?;
-        self.unchecked.drain(..self.unchecked.len().saturating_sub(1));
-        Ok(has_all)
-    }
-
-    /// Returns true if the cluster has other entries than the store, as after a machine was set back to an old copy of
-    /// its disk. If the digests to tell are missing, asks for a new base, which is right in either case.
-    pub(super) fn detect_fork(&mut self, offers: &Offers) -> bool {
-        if offers.applied() < self.end.log_index {
-            return false;
-        }
-        let theirs = Vec::from_iter(offers.all.iter().filter_map(|offer| offer.log.stored_digest));
-        match self.digest {
-            Some(ours) if !theirs.is_empty() && !theirs.contains(&ours) => return true,
-            Some(_) if !theirs.is_empty() => {}
-            None if self.is_confirmed => {}
-            _ => (self.wanted_base, self.digest) = (Some(offers.applied()), None),
-        }
-        self.is_confirmed = true;
-        false
+    /// Whether a copy of the cluster has continued the history after this tail.
+    pub(super) async fn is_taken(&self, store: &Store, offers: &Offers) -> anyhow::Result<bool> {
+        let (mut log, mut bases, from) =
+            (Catalog::empty(self.history), Catalog::empty(self.history), self.end.log_index + 1);
+        tokio::try_join!(log.list(store, "log", from, u64::MAX), bases.list(store, "base", from, u64::MAX))?;
+        let pieces = Vec::from_iter(log.pieces.iter().map(|(piece, _)| *piece));
+        let found = find_intrusion(store, self.history, offers, &bases.complete_bases(), &pieces).await?;
+        Ok(matches!(found, Some(Intrusion::Fork)))
     }
 }

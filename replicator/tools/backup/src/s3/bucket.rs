@@ -1,7 +1,5 @@
 //! Adds what `object_store` lacks: the checksum of uploads that Object Lock needs, and marks for archived objects.
 
-use std::{error::Error, iter};
-
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -24,6 +22,7 @@ use super::{
     listing::{ListedObject, find_archived, mark_archived},
     transport::Transport,
 };
+use crate::error::has_cause;
 
 /// How many archived objects are tried at once, to find the thawed ones.
 const PROBES_AT_ONCE: usize = 32;
@@ -110,8 +109,4 @@ impl BucketService {
         }
         self.transport.send(request).await
     }
-}
-
-pub(super) fn has_cause<T: Error + 'static>(error: &(dyn Error + 'static)) -> bool {
-    iter::successors(Some(error), |error| (*error).source()).any(|cause| cause.is::<T>())
 }

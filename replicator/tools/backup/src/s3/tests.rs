@@ -7,7 +7,8 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::{bucket::has_cause, *};
+use super::*;
+use crate::error::has_cause;
 
 /// Connects to a new server with the header `Server: {name}`. `answer` gets the head of each request, and returns a
 /// status and a body.

@@ -4,11 +4,14 @@ use std::path::PathBuf;
 
 use anyhow::anyhow;
 use clap::Args;
-use replicator_backup::{Catalog, Span, Verdict};
+use replicator_backup::{Catalog, HistoryId, Outline, Span, Verdict};
 use serde_json::{Value, json};
 
-use super::store::ReadStoreArgs;
-use crate::{Failure, Output, output};
+use super::{
+    store::{NameArgs, ReadStoreArgs},
+    terms::report_verification,
+};
+use crate::{ClusterArgs, Failure, Output, output};
 
 #[derive(Debug, Args)]
 pub struct ContentsArgs {
@@ -21,32 +24,66 @@ pub struct ContentsArgs {
     output: Output,
 }
 
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    #[command(flatten)]
+    contents: ContentsArgs,
+    /// Client addresses of nodes that get the result, so that `status` and the alerts show a failure
+    #[arg(long, env = "REPLICATOR_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',')]
+    endpoints: Vec<String>,
+    /// Your certificate, if these nodes require one
+    #[arg(long, env = "REPLICATOR_TLS", value_name = "PATH")]
+    tls: Option<PathBuf>,
+    #[command(flatten)]
+    name: NameArgs,
+}
+
 pub(super) async fn list(args: &ContentsArgs) -> Result<(), Failure> {
-    let (store, histories) = args.reading.open(&args.store).await?;
+    let (store, histories) = args.reading.open(&args.store, false, args.output.output).await?;
     let (mut json, mut text) = (Vec::new(), String::new());
-    for history in histories {
+    for &history in &histories {
         let catalog = Catalog::read(&store, history).await?;
+        let parent = Outline::of(&store, &catalog).await?.parent();
         let (spans, faults) =
             (catalog.spans(), Vec::from_iter(catalog.missing().into_iter().map(|fault| fault.message)));
-        json.push(history_json(&catalog, &spans, &faults));
-        text += &history_text(&catalog, &spans, &faults);
+        json.push(history_json(&catalog, parent, &spans, &faults));
+        text += &history_text(&catalog, parent, &spans, &faults);
     }
     output::print(args.output.output, json!({ "histories": json }), || text)
 }
 
-pub(super) async fn verify(args: &ContentsArgs) -> Result<(), Failure> {
-    let (store, histories) = args.reading.open(&args.store).await?;
+pub(super) async fn verify(VerifyArgs { contents, endpoints, tls, name }: VerifyArgs) -> Result<(), Failure> {
+    let verified = verify_histories(&contents).await;
+    let passed = match &verified {
+        // A mistake in the arguments says nothing about the store, and one sound history nothing about the others.
+        Err(Failure::Usage(_)) => None,
+        Ok(histories) => (!contents.reading.is_partial()).then_some(Ok(&histories[..])),
+        Err(Failure::Damage(error) | Failure::Failed(error)) => Some(Err(format!("{error:#}"))),
+    };
+    let cluster = ClusterArgs { endpoints, tls, output: contents.output };
+    if let Some(passed) = passed.filter(|_| cluster.endpoints().next().is_some())
+        && let Err(error) = report_verification(&cluster, &name.of(&contents.store)?, passed).await
+    {
+        output::print_remark(cluster.format(), &format!("the cluster isn't told of the result: {error:#}"));
+    }
+    verified.map(drop)
+}
+
+/// Verifies the selected histories, and returns them if they pass.
+async fn verify_histories(args: &ContentsArgs) -> Result<Vec<HistoryId>, Failure> {
+    let (store, histories) = args.reading.open(&args.store, true, args.output.output).await?;
     let (mut json, mut text, mut damage, mut newest) = (Vec::new(), String::new(), None, Vec::new());
-    for history in histories {
+    for &history in &histories {
         let catalog = Catalog::read(&store, history).await?;
+        let parent = Outline::of(&store, &catalog).await?.parent();
         let Verdict { spans, faults, replayed_entries, compared_digests } =
             replicator_backup::verify(&store, &catalog, &output::byte_bar("verifying")).await?;
         let faults = Vec::from_iter(faults.into_iter().map(|fault| fault.message));
-        let mut described = history_json(&catalog, &spans, &faults);
+        let mut described = history_json(&catalog, parent, &spans, &faults);
         (described["replayed_entries"], described["compared_digests"]) =
             (replayed_entries.into(), compared_digests.into());
         json.push(described);
-        text += &history_text(&catalog, &spans, &faults);
+        text += &history_text(&catalog, parent, &spans, &faults);
         text += &format!("  replayed {replayed_entries} entries; {compared_digests} digests equal the cluster's\n");
         newest.extend(spans.last().copied());
         damage = damage.or(faults.first().map(|fault| match spans.last() {
@@ -61,14 +98,16 @@ pub(super) async fn verify(args: &ContentsArgs) -> Result<(), Failure> {
         (_, Some(span)) if span.needs_other_engine => {
             Err(anyhow!("the newest state wasn't replayed: it needs a program with another wasm engine").into())
         }
-        _ => Ok(()),
+        _ => Ok(histories),
     }
 }
 
-fn history_json(catalog: &Catalog, spans: &[Span], faults: &[String]) -> Value {
+fn history_json(catalog: &Catalog, parent: Option<HistoryId>, spans: &[Span], faults: &[String]) -> Value {
     json!({
         "cluster_id": catalog.history.cluster.to_string(),
         "lineage": catalog.history.lineage.to_string(),
+        "parent": parent.map(|parent| parent.to_string()),
+        "has_archived_objects": catalog.has_archived(),
         "objects": catalog.object_count(),
         "bytes": catalog.bytes(),
         "restorable": spans,
@@ -77,9 +116,13 @@ fn history_json(catalog: &Catalog, spans: &[Span], faults: &[String]) -> Value {
     })
 }
 
-fn history_text(catalog: &Catalog, spans: &[Span], faults: &[String]) -> String {
+fn history_text(catalog: &Catalog, parent: Option<HistoryId>, spans: &[Span], faults: &[String]) -> String {
     let (objects, bytes) = (output::count(catalog.object_count(), "object"), output::bytes(catalog.bytes()));
     let mut text = format!("{}: {objects}, {bytes}\n", catalog.history);
+    text.extend(parent.map(|parent| format!("  parent      {parent}\n")));
+    if catalog.has_archived() {
+        text += "  archived    further times need objects that the provider must thaw first\n";
+    }
     for (number, Span { first, last, needs_other_engine }) in spans.iter().enumerate() {
         let is_gap = |before: &&Span| {
             before.last.log_index + u64::from(before.needs_other_engine != *needs_other_engine) < first.log_index

@@ -1,27 +1,20 @@
 //! `replicator backup`: the commands of a continuous backup. `replicator-backup` does their work.
 
 mod contents;
+pub(crate) mod health;
 mod restore;
 pub(crate) mod store;
+mod terms;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use anyhow::anyhow;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, builder::BoolishValueParser};
 use futures::future::pending;
-use replicator_backup::Store;
-use replicator_proto::replicator::v1 as pb;
+use replicator_backup::{Keep, Settings, Store};
 use replicator_storage::restrict_umask;
-use serde_json::json;
 
-use self::store::AccessArgs;
-use crate::{
-    ClusterArgs, Failure, output, run_until_signal,
-    status::{NodeSurvey, answers},
-};
-
-/// From this age on, `status` warns of the backup. The alert has the same limit.
-const OLD: Duration = Duration::from_mins(5);
+use self::store::{AccessArgs, NameArgs};
+use crate::{ClusterArgs, Failure, output, run_until_signal};
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
@@ -30,11 +23,13 @@ pub enum BackupCommand {
     /// Show which times can be restored from a store, and any gap
     List(contents::ContentsArgs),
     /// Read and replay a whole store, and compare it with the digests that the cluster had; exit code 3 for damage
-    Verify(contents::ContentsArgs),
+    Verify(contents::VerifyArgs),
     /// Create the first node of a new cluster from a store
     Restore(Box<restore::RestoreArgs>),
-    /// Stop showing the backup's age in `status` and the metrics, after you have ended `follow` for good
-    Forget(ClusterArgs),
+    /// Go on in spite of the faults that `status` shows: lost times, a second history, or a much shorter --keep
+    Accept(terms::TermsArgs),
+    /// Stop expecting a backup in a store, after you have ended its `follow` for good
+    Forget(terms::TermsArgs),
 }
 
 #[derive(Debug, Args)]
@@ -46,8 +41,16 @@ pub struct FollowArgs {
     #[arg(value_name = "STORE", env = "REPLICATOR_BACKUP_STORE")]
     store: PathBuf,
     /// Delete what is only needed to restore older times than this, such as 14d. Default: delete nothing
-    #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_KEEP", value_parser = replicator_terminal::duration)]
-    keep: Option<Duration>,
+    #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_KEEP")]
+    keep: Option<Keep>,
+    /// Delete nothing, and expect the times before --keep to go in another way, such as by a lifecycle rule
+    #[arg(long, env = "REPLICATOR_BACKUP_NO_PRUNE", value_parser = BoolishValueParser::new(), requires = "keep")]
+    no_prune: bool,
+    /// The time between two uploads, from 1s to 1h. If all nodes are lost, so are the writes of this time
+    #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_INTERVAL", value_parser = interval, default_value = "1s")]
+    interval: Duration,
+    #[command(flatten)]
+    name: NameArgs,
     #[command(flatten)]
     access: AccessArgs,
     #[command(flatten)]
@@ -59,39 +62,26 @@ pub(super) async fn run(command: BackupCommand) -> Result<(), Failure> {
     match command {
         BackupCommand::Follow(args) => follow(args).await,
         BackupCommand::List(args) => contents::list(&args).await,
-        BackupCommand::Verify(args) => contents::verify(&args).await,
+        BackupCommand::Verify(args) => contents::verify(args).await,
         BackupCommand::Restore(args) => restore::run(&args).await,
-        BackupCommand::Forget(cluster) => forget(&cluster).await,
+        BackupCommand::Accept(args) => terms::accept(&args).await,
+        BackupCommand::Forget(args) => terms::forget(&args).await,
     }
 }
 
-async fn follow(FollowArgs { store, keep, access, cluster }: FollowArgs) -> Result<(), Failure> {
+async fn follow(args: FollowArgs) -> Result<(), Failure> {
+    let FollowArgs { store, keep, no_prune, interval, name, access, cluster } = args;
     let (client, format) = (cluster.client()?, cluster.format());
+    let settings = Settings { name: name.of(&store)?, keep: keep.unwrap_or_default(), prunes: !no_prune, interval };
     let store = Store::open(&store, &access.secrets(), true)?;
     let notes = Arc::new(move |note: &str| output::print_remark(format, note));
-    Ok(replicator_backup::follow(client, store, keep, notes, run_until_signal(pending::<()>())).await?)
+    Ok(replicator_backup::follow(client, store, settings, notes, run_until_signal(pending::<()>())).await?)
 }
 
-async fn forget(cluster: &ClusterArgs) -> Result<(), Failure> {
-    let (client, nodes) = cluster.survey().await?;
-    let mut told = Vec::new();
-    for (endpoint, status) in answers(&nodes).filter(|(_, status)| status.backup.is_some()) {
-        client.admin(endpoint).await?.forget_backup(pb::ForgetBackupRequest {}).await?;
-        told.push(&status.node_id);
-    }
-    if let Some(silent) = nodes.iter().find(|node| node.status.is_err()) {
-        return Err(anyhow!("{} doesn't answer; repeat the command when it is back", silent.endpoint).into());
-    }
-    cluster.print(json!({ "node_ids": told }), || "no node expects a continuous backup now".to_owned())
-}
-
-/// Describes the age of the continuous backup for `status`, by the newest report. None if there is no such backup.
-pub(crate) fn describe_age(nodes: &[NodeSurvey]) -> Option<String> {
-    let reports = answers(nodes).filter_map(|(_, status)| status.backup);
-    let advice = "see whether `replicator backup follow` runs, and what it prints";
-    Some(match reports.map(|report| report.age_ms.map_or(Duration::MAX, Duration::from_millis)).min()? {
-        Duration::MAX => format!("backup: not complete yet; {advice}"),
-        age if age >= OLD => format!("backup: {} min old; {advice}", age.as_secs() / 60),
-        age => format!("backup: {} s old", age.as_secs()),
-    })
+fn interval(text: &str) -> Result<Duration, String> {
+    let is_allowed = |time: &Duration| (Duration::from_secs(1)..=Duration::from_hours(1)).contains(time);
+    replicator_terminal::seconds(text)
+        .ok()
+        .filter(is_allowed)
+        .ok_or("expected a time from 1s to 1h, such as 1min".into())
 }

@@ -5,8 +5,10 @@ use std::{fs::File, os::fd::AsRawFd as _, path::PathBuf};
 use anyhow::anyhow;
 use clap::Args;
 use replicator_backup::Goal;
+use replicator_node::backup_stores::BackupStores;
 use replicator_offline::OfflineError;
-use replicator_types::LogIndex;
+use replicator_storage::NodeDir;
+use replicator_types::{LogIndex, codec};
 
 use super::store::ReadStoreArgs;
 use crate::{
@@ -38,7 +40,8 @@ pub struct RestoreArgs {
 pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let (config, format) = (args.node.config_of_blank_node()?, args.node.output.output);
     let download = args.reading.download(&args.store, args.until.map_or(Goal::Newest, Goal::Time), format).await?;
-    output::print_remark(format, &format!("replaying until {}", download.end));
+    let source = download.source;
+    output::print_remark(format, &format!("replaying {source} until {}", download.end));
     // Returning drops the folder, which deletes the unencrypted state.
     let scratch = tempfile::tempdir().map_err(OfflineError::Scratch)?;
     let file = scratch.path().join("state.snapshot");
@@ -46,7 +49,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         let file = file.clone();
         move || {
             let (last, origin) = (LogIndex(download.end.log_index), &download.origin);
-            save_at(&download.history, last, (&origin.node, &origin.mode), &file, format)
+            save_at(&download.history, last, (source.cluster, &origin.node, &origin.mode), &file, format)
         }
     });
     let restoring = async {
@@ -60,7 +63,14 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         let nameless = File::open(&file).map_err(OfflineError::Scratch)?;
         drop(scratch);
         let file = PathBuf::from(format!("/dev/fd/{}", nameless.as_raw_fd()));
-        args.node.restore(&config, &file, !config.fetch_hosts.is_empty()).await
+        args.node.restore(&config, &file, true).await
     };
-    run_until_signal(restoring).await?
+    run_until_signal(restoring).await??;
+    let expected = codec::encode(&BackupStores::restored_from(source.to_string()));
+    NodeDir::open(&config.data_dir, config.name.as_str())?.set_backup_stores(expected)?;
+    output::print_remark(
+        format,
+        "the new cluster has no backup until `replicator backup follow` runs with its addresses",
+    );
+    Ok(())
 }

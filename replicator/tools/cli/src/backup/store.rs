@@ -1,14 +1,36 @@
 //! The flags with which commands open a store, and choose one of its histories.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
 
 use clap::Args;
-use replicator_backup::{Access, Catalog, Download, Goal, HistoryId, Store};
+use replicator_backup::{Access, BackupError, Download, Goal, HistoryId, Notes, Outline, Store, check_key};
 
 use crate::{
     Failure,
     output::{self, Format},
 };
+
+/// How often a reader says that it repeats requests.
+const REMINDER_PERIOD: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+pub(super) struct NameArgs {
+    /// The store's name in `status` and the metrics, if its path doesn't tell it from another store. Default: the path
+    #[arg(long, value_name = "NAME", env = "REPLICATOR_BACKUP_NAME")]
+    name: Option<String>,
+}
+
+impl NameArgs {
+    /// Returns the name by which the cluster remembers the store at `location`.
+    pub(super) fn of(&self, location: &Path) -> Result<String, BackupError> {
+        let given = self.name.as_deref().map(str::trim).filter(|name| !name.is_empty());
+        given.map_or_else(|| Store::name_of(location), |name| Ok(name.to_owned()))
+    }
+}
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct AccessArgs {
@@ -40,9 +62,20 @@ pub(crate) struct ReadStoreArgs {
 }
 
 impl ReadStoreArgs {
-    /// Opens a store, and returns the histories that the flags select. There is at least one.
-    pub(super) async fn open(&self, location: &Path) -> Result<(Store, Vec<HistoryId>), Failure> {
-        let store = Store::open(location, &self.access.secrets(), false)?;
+    /// Whether the flags select only some of a store's histories.
+    pub(super) const fn is_partial(&self) -> bool {
+        self.lineage.is_some()
+    }
+
+    /// Opens a store, checks the key, and returns the histories that the flags select. There is at least one. Unless the
+    /// command `needs_key`, a key that isn't given is only mentioned.
+    pub(super) async fn open(
+        &self,
+        location: &Path,
+        needs_key: bool,
+        format: Format,
+    ) -> Result<(Store, Vec<HistoryId>), Failure> {
+        let store = Store::open(location, &self.access.secrets(), false)?.patient(reminders(format));
         let mut histories = store.histories().await?;
         let wanted = self.lineage.as_deref().unwrap_or_default().trim().to_ascii_lowercase();
         if histories.is_empty() {
@@ -56,20 +89,23 @@ impl ReadStoreArgs {
                 "{store} has no history {wanted}; `replicator backup list` shows them"
             )));
         }
+        for history in &histories {
+            match check_key(&store, *history).await {
+                Err(BackupError::Key(_)) if !needs_key && self.access.key_file.is_none() => {
+                    output::print_remark(format, &format!("{history} is encrypted; give --key-file to check your key"));
+                }
+                checked => checked?,
+            }
+        }
         Ok((store, histories))
     }
 
     /// Downloads what the state at `goal` needs, with a progress bar.
     pub(crate) async fn download(&self, location: &Path, goal: Goal, format: Format) -> Result<Download, Failure> {
-        let (store, histories) = self.open(location).await?;
-        let [history] = histories[..] else {
-            let mut choices = format!("{store} has several histories; choose one with --lineage:");
-            for history in histories {
-                let end =
-                    Catalog::read(&store, history).await?.spans().pop().map(|span| format!("ends at {}", span.last));
-                choices += &format!("\n  {history} {}", end.as_deref().unwrap_or("has nothing to restore"));
-            }
-            return Err(Failure::Usage(choices));
+        let (store, histories) = self.open(location, true, format).await?;
+        let history = match histories[..] {
+            [only] => only,
+            _ => choose_history(&store, &histories, goal, format).await?,
         };
         let download = replicator_backup::download(&store, history, goal, &output::byte_bar("downloading")).await?;
         for fault in &download.faults {
@@ -89,4 +125,34 @@ impl ReadStoreArgs {
         }
         Ok(download)
     }
+}
+
+/// Chooses among several histories and says which one, or fails with the choices.
+async fn choose_history(store: &Store, all: &[HistoryId], goal: Goal, format: Format) -> Result<HistoryId, Failure> {
+    let mut outlines = Vec::new();
+    for history in all {
+        outlines.push(Outline::read(store, *history).await?);
+    }
+    let Some(chosen) = Outline::choose(&outlines, goal) else {
+        let choices = String::from_iter(outlines.iter().map(|outline| format!("\n  {outline}")));
+        return Err(Failure::Usage(format!(
+            "{store} has several histories, and none has clearly replaced the others; choose one with --lineage:{choices}\n\
+             To look into one, run `replicator sql` or `export` with --from and --lineage"
+        )));
+    };
+    let count = all.len();
+    output::print_remark(format, &format!("of {count} histories, this one is taken: {chosen}"));
+    Ok(chosen.history)
+}
+
+/// Prints some of the notes of a patient reader, whose many requests may all fail together.
+fn reminders(format: Format) -> Notes {
+    let printed_at = Mutex::new(None::<Instant>);
+    Arc::new(move |note| {
+        let mut printed_at = printed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if printed_at.is_none_or(|at| at.elapsed() >= REMINDER_PERIOD) {
+            *printed_at = Some(Instant::now());
+            output::print_remark(format, note);
+        }
+    })
 }

@@ -112,7 +112,13 @@ impl LossCheck {
         let status = &self.replica.status;
         let file = std::path::absolute(folder)?.join(format!("{}-{last}.snapshot", output::hex(&status.cluster_id)));
         let new = NewFile::begin(&file, Some(true))?;
-        save_at(&self.history, last, (&status.node_id, &status.mode), &new.scratch, Format::Json)?;
+        save_at(
+            &self.history,
+            last,
+            (status.cluster_id[..].try_into()?, &status.node_id, &status.mode),
+            &new.scratch,
+            Format::Json,
+        )?;
         new.finish()?;
         if last < before {
             let text = format!("the saved state lacks entries {} to {before}, which couldn't be read", last.0 + 1);

@@ -141,7 +141,7 @@ fn from_log(folder: &Path, until_us: i64, file: &Path, format: Format) -> Result
     history.notes().iter().for_each(|note| output::print_remark(format, note));
     let meta = history.meta();
     let mode = meta.mode.map(|mode| mode.to_string()).unwrap_or_default();
-    let saved = until::save(&history, until_us, (&meta.node, &mode), file, format);
+    let saved = until::save(&history, until_us, (meta.cluster.unwrap_or_default().0, &meta.node, &mode), file, format);
     saved.map_err(|failure| until::explain(until_us, name_node(&meta.node, failure)))
 }
 
@@ -159,7 +159,8 @@ async fn from_cluster(args: &SaveArgs, file: &Path) -> Result<(SavedSnapshotHead
         }
         Some(until_us) => {
             let history = Replica::at(&client, node.endpoint, node.status, format).download(Reach::Farthest).await?;
-            let origin = (node.status.node_id.as_str(), node.status.mode.as_str());
+            let origin =
+                (node.status.cluster_id[..].try_into()?, node.status.node_id.as_str(), node.status.mode.as_str());
             Ok((until::save(&history, until_us, origin, file, format)?, None))
         }
     });

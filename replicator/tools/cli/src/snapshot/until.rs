@@ -10,7 +10,7 @@ use replicator_storage::{
     ImageInfo, ImageStoreOptions, NodeDir, SavedOrigin, SavedSnapshotHead, SavedSnapshotSource, SavedSnapshotWriter,
     StorageError,
 };
-use replicator_types::LogIndex;
+use replicator_types::{ClusterId, LogIndex};
 use time::{Date, Month, PrimitiveDateTime, Time, UtcOffset};
 
 use super::save::copy;
@@ -48,14 +48,14 @@ fn parse(text: &str) -> Option<i64> {
     i64::try_from(at.assume_offset(offset).unix_timestamp_nanos() / 1_000).ok()
 }
 
-/// Saves the state that `history` had at `time_us` to `file`. `origin` is the name and the mode of its node.
+/// Saves the state that `history` had at `time_us` to `file`. `origin` is the cluster, name and mode of its node.
 ///
 /// # Errors
 /// [`Failure::Usage`] if the history doesn't reach back to that time, or ends before it.
 pub(super) fn save(
     history: &dyn History,
     time_us: i64,
-    origin: (&str, &str),
+    origin: (ClusterId, &str, &str),
     file: &Path,
     format: Format,
 ) -> Result<SavedSnapshotHead, Failure> {
@@ -75,7 +75,7 @@ pub(super) fn save(
 pub(crate) fn save_at(
     history: &dyn History,
     last: LogIndex,
-    (node, mode): (&str, &str),
+    (cluster, node, mode): (ClusterId, &str, &str),
     file: &Path,
     format: Format,
 ) -> Result<SavedSnapshotHead, Failure> {
@@ -90,7 +90,7 @@ pub(crate) fn save_at(
             saved_us: Environment::real().clock.now_us(),
         };
         let created_us = replay.machine().time().map_or(0, |time| time.now_us);
-        write(replay.machine(), history, created_us, origin, file)
+        write(replay.machine(), history, cluster, created_us, origin, file)
     })
 }
 
@@ -119,12 +119,12 @@ pub(super) fn explain(time_us: i64, failure: Failure) -> Failure {
 fn write(
     machine: &mut Machine,
     history: &dyn History,
+    cluster: ClusterId,
     created_us: i64,
     origin: SavedOrigin,
     file: &Path,
 ) -> Result<SavedSnapshotHead, Failure> {
-    let (Some(cluster), Some(&lineage)) = (machine.genesis().map(|genesis| genesis.cluster), machine.lineages().last())
-    else {
+    let Some(&lineage) = machine.lineages().last() else {
         return Err(anyhow!("the cluster didn't exist yet at that time").into());
     };
     let active = machine.active_module().unwrap_or_default();

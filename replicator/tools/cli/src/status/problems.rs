@@ -4,6 +4,7 @@ use replicator_proto::replicator::v1::StatusResponse;
 use serde_json::{Value, json};
 
 use super::{NodeSurvey, answers, describe_mixed_clusters, names, why_no_writes};
+use crate::backup::health;
 
 /// Returns a node's faults. An older release doesn't tell advice apart, so all that it reports counts.
 fn faults(status: &StatusResponse) -> &[String] {
@@ -32,6 +33,8 @@ pub(super) fn problems_json(nodes: &[NodeSurvey]) -> Value {
             Err(error) => found.push(problem(names.get(endpoint), &format!("{endpoint} is unreachable: {error}"))),
         }
     }
+    let stores = health::stores(answers(nodes).map(|(_, status)| status));
+    found.extend(health::faults(&stores).map(|fault| problem(None, &fault)));
     let mut advice = Vec::new();
     for (_, status) in answers(nodes) {
         advice.extend(status.advice.iter().map(|text| problem(Some(&status.node_id), text)));

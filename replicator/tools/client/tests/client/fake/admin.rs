@@ -184,6 +184,13 @@ impl server::AdminService for Node {
         Err(Status::unimplemented("the fake has no backup"))
     }
 
+    async fn change_backup_store(
+        &self,
+        _: Request<pb::ChangeBackupStoreRequest>,
+    ) -> Result<Response<pb::ChangeBackupStoreResponse>, Status> {
+        Err(Status::unimplemented("the fake has no backup"))
+    }
+
     async fn forget_backup(
         &self,
         _: Request<pb::ForgetBackupRequest>,

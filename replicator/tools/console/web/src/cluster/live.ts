@@ -6,7 +6,7 @@ import { changeFaults, type FaultChange, type Faults, loadFaults, run } from "..
 import { agree, type Agreement } from "./agreement";
 import { ChangeLog, type ClusterEvent } from "./changes";
 import type { Rate } from "./rates";
-import type { Sample } from "./status";
+import type { BackupStore, Sample } from "./status";
 
 /** Seconds between two samples. A failover takes less than one. */
 const PERIOD_S = "0.5";
@@ -20,6 +20,7 @@ const RETRY_MS = 1_000;
 const EVENTS_MAX = 50;
 
 export const cluster = signal<Agreement>();
+export const backups = signal<BackupStore[]>([]);
 export const rates = signal<Rate[]>([]);
 /** The newest event is the first. */
 export const events = signal<ClusterEvent[]>([]);
@@ -71,6 +72,7 @@ function take(sample: Sample, time: number, periodMs: number) {
   }
   addEvents(changes.take(now));
   cluster.value = now;
+  backups.value = sample.backup_stores ?? [];
   trouble.value = "";
 }
 

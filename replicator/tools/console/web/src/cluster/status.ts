@@ -81,11 +81,25 @@ export interface SilentNode {
   error: string;
 }
 
+/** A store of a continuous backup. */
+export interface BackupStore {
+  /** Empty if a backup is expected, and its store isn't known. */
+  name: string;
+  /** The oldest and the newest time that the store holds, in microseconds since 1970. */
+  first_time_us: number | null;
+  last_time_us: number | null;
+  gaps: number;
+  /** How long ago the store had all acknowledged writes. Null if it has never had them. */
+  age_ms: number | null;
+  faults: { kind: string; message: string }[];
+}
+
 export interface Sample {
   /** Time since the command has started. */
   elapsed_ms: number;
   /** Why the cluster takes no writes. */
   write_refusal?: string | null;
+  backup_stores?: BackupStore[];
   nodes: (NodeStatus | SilentNode)[];
 }
 

@@ -1,9 +1,11 @@
 import { advise } from "./advice";
 import type { Agreement } from "./agreement";
+import { adviseOnBackups } from "./backups";
+import { backups } from "./live";
 
 /** What needs attention, and what to do about it. */
 export function Troubles({ now }: { now: Agreement }) {
-  const advice = advise(now);
+  const advice = [...advise(now), ...adviseOnBackups(backups.value)];
   return (
     <section class={advice.some(({ isAlarm }) => isAlarm) ? "advice troubles" : "advice"} aria-label="What to do">
       <h2>What to do</h2>

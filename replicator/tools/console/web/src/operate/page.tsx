@@ -1,7 +1,8 @@
 import { useState } from "preact/hooks";
 
 import { fileUrl } from "../api";
-import { cluster } from "../cluster/live";
+import { describeBackup } from "../cluster/backups";
+import { backups, cluster } from "../cluster/live";
 import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
 import { count, when } from "../view/units";
@@ -34,6 +35,18 @@ function Snapshots() {
   return (
     <section aria-label="Backups">
       <h2>Backups</h2>
+      {backups.value.length > 0 && (
+        <ul class="list">
+          {backups.value.map((store) => (
+            <li key={store.name}>
+              <div class="grows">
+                {store.name || "Continuous backup"} <small>{describeBackup(store)}</small>
+                {store.faults.map(({ kind, message }) => <p key={kind} class="error">{message}</p>)}
+              </div>
+            </li>
+          ))}
+        </ul>
+      )}
       <p class="hint">A saved snapshot has the whole state. <code>replicator snapshot restore</code> makes a new cluster of it.</p>
       <button type="button" onClick={save}>
         Save a backup…

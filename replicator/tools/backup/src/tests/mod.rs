@@ -1,6 +1,15 @@
 //! Damages and prunes a small store in a folder. Whatever is then restored must be what the original machine had.
 
-use std::{fs, path::PathBuf, sync::Arc};
+mod accidents;
+mod bucket;
+mod following;
+mod world;
+
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{Arc, LazyLock},
+};
 
 use bytes::Bytes;
 use replicator_machine::{Command, Entry, Genesis, Limits, Machine, engine_fingerprint};
@@ -22,7 +31,37 @@ const LAST: u64 = 18;
 const BASES: [u64; 3] = [2, 5, 14];
 /// Two of the pieces overlap, and one reaches across a base.
 const PIECES: [(u64, u64); 7] = [(3, 3), (4, 6), (7, 8), (7, 9), (10, 10), (15, 16), (17, LAST)];
+/// The first gap is the mark that release 0.6 wrote at the beginning.
 const GAPS: [Gap; 2] = [Gap { first: 0, last: 2 }, Gap { first: 11, last: 14 }];
+
+static GUEST: LazyLock<Bytes> =
+    LazyLock::new(|| wat::parse_str(include_str!("../../../../machine/tests/machine/guest.wat")).unwrap().into());
+
+fn genesis(HistoryId { cluster, lineage }: HistoryId) -> Genesis {
+    Genesis {
+        cluster,
+        lineage,
+        module: Modules::default().add(GUEST.clone()),
+        app_config: Bytes::new(),
+        limits: Limits { request_bytes: 100, memory_pages: 8, ..Limits::default() },
+        engine: engine_fingerprint(),
+    }
+}
+
+fn new_machine() -> Machine {
+    let mut modules = Modules::default();
+    modules.add(GUEST.clone());
+    Machine::new(Arc::new(modules))
+}
+
+/// Returns the index and the hash of the restored state.
+async fn restore(store: &Store, history: HistoryId, goal: Goal) -> anyhow::Result<(u64, Digest)> {
+    let download = download(store, history, goal, &|_, _| {}).await?;
+    let end = LogIndex(download.end.log_index);
+    let mut replay = Replay::begin(&download.history, end, download.history.modules())?;
+    replay.run_to(end, &mut |_| {})?;
+    Ok((end.0, replay.machine().state_hash()))
+}
 
 const fn time_of(index: u64) -> i64 {
     1_000 * index as i64
@@ -46,20 +85,11 @@ impl Backup {
         let mut times = Vec::new();
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path(), &Access::default(), false).unwrap();
-        let guest = Bytes::from(wat::parse_str(include_str!("../../../machine/tests/machine/guest.wat")).unwrap());
-        let mut modules = Modules::default();
-        let genesis = Genesis {
-            cluster: HISTORY.cluster,
-            lineage: HISTORY.lineage,
-            module: modules.add(guest.clone()),
-            app_config: Bytes::new(),
-            limits: Limits { request_bytes: 100, memory_pages: 8, ..Limits::default() },
-            engine: engine_fingerprint(),
-        };
-        let (mut machine, mut log, mut states) = (Machine::new(Arc::new(modules)), Vec::new(), Vec::new());
+        let (mut machine, mut log, mut states) = (new_machine(), Vec::new(), Vec::new());
+        store.create_folder(HISTORY).await.unwrap();
         for index in 0..=LAST {
             let command = match index {
-                0 => Command::Genesis(Box::new(genesis.clone())),
+                0 => Command::Genesis(Box::new(genesis(HISTORY))),
                 _ if index % 2 == 0 => Command::Tick,
                 _ => Command::OpenSession { ttl_us: 0 },
             };
@@ -73,7 +103,7 @@ impl Backup {
             log.push((HistoryEntry { position, entry: Some(entry.encode().into()) }, recorded));
             states.push(machine.state_hash());
             if BASES.contains(&index) {
-                put_base(&store, &mut machine, &guest).await;
+                put_base(&store, &mut machine, index).await;
             }
         }
         for (first, last) in PIECES {
@@ -105,12 +135,9 @@ impl Backup {
 
     /// Returns the index of the restored state, which must be that of the original machine.
     async fn restore(&self, goal: Goal) -> anyhow::Result<u64> {
-        let download = download(&self.store, HISTORY, goal, &|_, _| {}).await?;
-        let end = LogIndex(download.end.log_index);
-        let mut replay = Replay::begin(&download.history, end, download.history.modules())?;
-        replay.run_to(end, &mut |_| {})?;
-        assert_eq!(replay.machine().state_hash(), self.states[end.0 as usize]);
-        Ok(end.0)
+        let (index, state) = restore(&self.store, HISTORY, goal).await?;
+        assert_eq!(state, self.states[index as usize]);
+        Ok(index)
     }
 
     /// Verifies the store, and checks that exactly the times of the verdict can be restored.
@@ -126,21 +153,20 @@ impl Backup {
     }
 }
 
-/// Stores the state of `machine` as a base of two parts.
-async fn put_base(store: &Store, machine: &mut Machine, module: &[u8]) {
+fn saved_snapshot(machine: &mut Machine, history: HistoryId) -> Vec<u8> {
     let (folder, image) = (tempfile::tempdir().unwrap(), machine.image().unwrap());
-    let (dir, index) = (NodeDir::open(folder.path(), "n1").unwrap(), image.position().index.0);
+    let dir = NodeDir::open(folder.path(), "n1").unwrap();
     let info = ImageInfo {
         position: image.position(),
-        lineage: HISTORY.lineage,
-        cluster: HISTORY.cluster,
+        lineage: history.lineage,
+        cluster: history.cluster,
         module: image.module(),
         engine: engine_fingerprint(),
         digest: image.digest().0.into(),
         extra: Vec::new(),
         created_us: 0,
     };
-    dir.modules().unwrap().put(module).unwrap();
+    dir.modules().unwrap().put(&GUEST).unwrap();
     let mut writer = dir.snapshots("snapshots", ImageStoreOptions::default()).unwrap().begin(info).unwrap();
     image.write_to(&mut writer).unwrap();
     writer.finish().unwrap();
@@ -149,6 +175,12 @@ async fn put_base(store: &Store, machine: &mut Machine, module: &[u8]) {
     while (file.len() as u64) < source.bytes() {
         file.extend(source.read_at(file.len() as u64, 1 << 20).unwrap().bytes);
     }
+    file
+}
+
+/// Stores the state of `machine`, which has applied the entry `index`, as a base of two parts.
+async fn put_base(store: &Store, machine: &mut Machine, index: u64) {
+    let file = saved_snapshot(machine, HISTORY);
     let base = BaseName {
         index,
         time_us: time_of(index),
@@ -201,7 +233,9 @@ async fn each_deleted_cut_changed_or_foreign_object_is_noticed() {
         let (verdict, spans) = backup.verify(&format!("deleted {name}")).await;
         // Nothing refers to the newest piece, so without it the store is as it was a moment earlier.
         let end = if matches!(name, ObjectName::Piece(piece) if piece.last == LAST) { 16 } else { LAST };
-        assert!(!verdict.faults.is_empty() || spans == [(2, 10), (14, end)], "{name}: {spans:?}");
+        // Without its oldest base, the store is as after pruning. The cluster's record shows both losses.
+        let first = if matches!(name, ObjectName::Part(base, _) if base.index == 2) { 5 } else { 2 };
+        assert!(!verdict.faults.is_empty() || spans == [(first, 10), (14, end)], "{name}: {spans:?}");
         match backup.restore(Goal::Newest).await {
             Ok(index) => assert_eq!(index, end),
             Err(error) => assert!(error.to_string().contains("is missing"), "{name}: {error}"),
@@ -239,11 +273,27 @@ async fn state_without_a_digest_is_checked_by_the_next_one() {
 }
 
 #[tokio::test]
-async fn store_that_takes_no_upload_is_pruned_all_the_same() {
+async fn mark_of_release_0_6_hides_no_loss_in_a_copy_that_never_deletes() {
     let backup = Backup::new(|_| {}).await;
-    fs::create_dir(backup.path(ObjectName::Gap(Gap { first: 0, last: 14 }))).unwrap();
-    prune(&backup.store, HISTORY, time_of(14), false).await.unwrap_err();
-    assert_eq!((backup.catalog().await.bases.len(), backup.restore(Goal::Newest).await.unwrap()), (1, LAST));
+    backup.store.put(HISTORY, ObjectName::Gap(Gap { first: 0, last: 14 }), &[]).await.unwrap();
+    fs::remove_file(backup.path(ObjectName::Piece(PieceName { first: 3, last: 3, time_us: time_of(3) }))).unwrap();
+    assert!(backup.verify("copy").await.0.faults.first().unwrap().message.contains("entries 3 to 3"));
+}
+
+#[tokio::test]
+async fn overlapping_pieces_of_two_clusters_are_a_fault() {
+    let other = Entry { time_us: time_of(8), seed: Seed([4; 16]), command: Command::Tick };
+    let backup = Backup::new(|piece| {
+        if let [_, entry, _] = &mut piece.entries[..]
+            && entry.position.index.0 == 8
+        {
+            entry.entry = Some(other.encode().into());
+        }
+    })
+    .await;
+    let (verdict, spans) = backup.verify("mixed").await;
+    assert!(verdict.faults.first().unwrap().message.contains("two clusters"));
+    assert_eq!(spans, [(2, 7), (14, LAST)]);
 }
 
 #[tokio::test]
@@ -252,7 +302,7 @@ async fn pruning_keeps_exactly_what_the_kept_times_need() {
     let unfinished = format!("{}#1", backup.path(backup.catalog().await.names().next().unwrap()).display());
     fs::write(&unfinished, "orders").unwrap();
     for (since, kept, objects) in
-        [(4, &[(2, 10), (14, LAST)][..], 15), (13, &[(5, 10), (14, LAST)], 12), (99, &[(14, LAST)], 6)]
+        [(4, &[(2, 10), (14, LAST)][..], 14), (13, &[(5, 10), (14, LAST)], 11), (99, &[(14, LAST)], 5)]
     {
         prune(&backup.store, HISTORY, time_of(since), false).await.unwrap();
         let (verdict, spans) = backup.verify("pruned").await;
@@ -272,11 +322,10 @@ async fn nothing_is_pruned_in_favour_of_a_damaged_base() {
 #[tokio::test]
 async fn interrupted_pruning_is_no_fault_and_is_finished_later() {
     let backup = Backup::new(|_| {}).await;
-    backup.store.put(HISTORY, ObjectName::Gap(Gap { first: 0, last: 14 }), &[]).await.unwrap();
-    backup.store.delete_before(HISTORY, "base", 14).await.unwrap();
+    backup.store.delete(HISTORY, "base", |name| ObjectName::parse(name).unwrap().needed_until() < 14).await.unwrap();
     assert!(backup.verify("half pruned").await.0.faults.is_empty());
-    prune(&backup.store, HISTORY, time_of(14), false).await.unwrap();
-    assert_eq!(backup.catalog().await.object_count(), 6);
+    prune(&backup.store, HISTORY, time_of(14), true).await.unwrap();
+    assert_eq!(backup.catalog().await.object_count(), 5);
 }
 
 #[tokio::test]
@@ -299,10 +348,9 @@ async fn foreign_names_are_reported_and_hide_no_loss() {
     let stranger = ObjectName::Piece(PieceName { first: 90, last: 99, time_us: time_of(99) });
     fs::write(backup.path(stranger), "junk").unwrap();
     assert!(backup.restore(Goal::Newest).await.unwrap_err().to_string().contains(&stranger.to_string()));
-    assert_eq!(Catalog::find_loss(&backup.store, HISTORY, 14, LAST).await.unwrap(), None);
     let piece = ObjectName::Piece(PieceName { first: 15, last: 16, time_us: time_of(16) });
     fs::remove_file(backup.path(piece)).unwrap();
-    assert!(Catalog::find_loss(&backup.store, HISTORY, 14, LAST).await.unwrap().unwrap().message.contains("15 to 16"));
+    assert!(backup.catalog().await.missing()[0].message.contains("15 to 16"));
     for name in [piece, ObjectName::Gap(Gap { first: 0, last: 99 })] {
         fs::write(backup.path(name), "junk").unwrap();
     }
@@ -315,7 +363,7 @@ async fn piece_of_a_stalled_writer_is_swept_later() {
     prune(&backup.store, HISTORY, time_of(14), false).await.unwrap();
     backup.store.put(HISTORY, ObjectName::Piece(PieceName { first: 3, last: 4, time_us: 0 }), b"erased").await.unwrap();
     prune(&backup.store, HISTORY, time_of(14), true).await.unwrap();
-    assert_eq!(backup.catalog().await.object_count(), 6);
+    assert_eq!(backup.catalog().await.object_count(), 5);
 }
 
 async fn backup_with_undated(undated: u64) -> Backup {

@@ -1,0 +1,189 @@
+//! What a cluster remembers of the stores of its continuous backups.
+//!
+//! A store can't show what it has lost: the mount point of a missing disk looks like a new store. So each replica keeps
+//! a [`StoreRecord`], and `replicator backup follow` compares the store with it. For example, if the record says that
+//! the backup reaches entry 900 and the folder is empty, `follow` writes nothing and reports a fault.
+//!
+//! The records aren't in the log, which they would keep busy for ever. Each second, `follow` takes the greatest
+//! [`Terms`] that any replica has, and sends them to all. So a replica that is new, or was down, soon has them too.
+
+mod record;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use replicator_types::codec::Format;
+use serde::{Deserialize, Serialize};
+
+pub use self::record::{Consent, FaultKind, StoreFault, StoreRecord, StoredSpan, Terms};
+
+/// How much older than its interval a backup may be. The alert `ReplicatorBackupBehind` has the same limit.
+const DELAY_MAX: Duration = Duration::from_mins(5);
+const STORES_MAX: usize = 64;
+
+/// The stores that one replica remembers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupStores {
+    by_name: BTreeMap<String, RememberedStore>,
+    /// The history from which `backup restore` has created this replica's folder.
+    pub source: Option<String>,
+}
+
+impl Format for BackupStores {
+    const WHAT: &'static str = "list of backups' stores";
+}
+
+/// The record of a store, and the age of its backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RememberedStore {
+    pub record: StoreRecord,
+    /// When the store last had all acknowledged writes, in microseconds since 1970 by the replica's clock.
+    pub complete_us: Option<i64>,
+    /// Whether the operator has ended this backup. The revision stays, so that no late report brings old terms back.
+    is_forgotten: bool,
+}
+
+/// A replica remembers no further store.
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster remembers {STORES_MAX} stores already; `replicator backup forget NAME` removes one")]
+pub struct TooManyStores;
+
+impl BackupStores {
+    /// Expects a backup in an unknown store, which was last complete at `complete_us`.
+    #[must_use]
+    pub fn expecting(complete_us: Option<i64>) -> Self {
+        let unknown = RememberedStore { complete_us, ..RememberedStore::default() };
+        Self { by_name: [(String::new(), unknown)].into(), source: None }
+    }
+
+    /// Expects a first backup of a cluster that was restored from the history `source`.
+    #[must_use]
+    pub fn restored_from(source: String) -> Self {
+        Self { source: Some(source), ..Self::expecting(None) }
+    }
+
+    /// Iterates over the stores in which a backup is expected.
+    pub fn expected(&self) -> impl Iterator<Item = &RememberedStore> {
+        self.by_name.values().filter(|store| !store.is_forgotten)
+    }
+
+    /// Returns a store, even a forgotten one.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&RememberedStore> {
+        self.by_name.get(name)
+    }
+
+    /// Takes a report of `backup follow`, whose store was complete `age` ago. A report under old terms is ignored.
+    ///
+    /// # Errors
+    /// If the store is new, and the list is full.
+    pub fn report(&mut self, report: StoreRecord, age: Option<Duration>, now_us: i64) -> Result<(), TooManyStores> {
+        if self.by_name.get(&report.name).is_none_or(|store| store.is_forgotten) {
+            // The unknown store has a name now. If a command of release 0.6 still runs, it reports again.
+            self.by_name.remove("");
+            if self.by_name.len() >= STORES_MAX {
+                self.by_name.retain(|_, store| !store.is_forgotten);
+            }
+            if self.by_name.len() >= STORES_MAX {
+                return Err(TooManyStores);
+            }
+        }
+        let store = self.by_name.entry(report.name.clone()).or_default();
+        store.adopt(&report.terms);
+        if report.terms == store.record.terms {
+            report.span.into_iter().for_each(|span| store.record.extend(span));
+            store.record = StoreRecord { span: store.record.span, ..report };
+            let reported_us = age.map(|age| now_us.saturating_sub(age.as_micros().try_into().unwrap_or(i64::MAX)));
+            // A second command may be further behind. A time in the future is from before the clock was set back.
+            store.complete_us = store.complete_us.filter(|known_us| *known_us <= now_us).max(reported_us);
+            store.is_forgotten = false;
+        }
+        Ok(())
+    }
+
+    /// Takes the terms of `amended` if its store is known, and they are greater than the known ones.
+    pub fn amend(&mut self, amended: &StoreRecord) {
+        if let Some(store) = self.by_name.get_mut(&amended.name) {
+            store.adopt(&amended.terms);
+        }
+    }
+
+    /// Expects nothing more of the store `name`, or of all stores. A `backup follow` that still runs begins anew.
+    pub fn forget(&mut self, name: Option<&str>) {
+        for (name, store) in self.by_name.iter_mut().filter(|(known, _)| name.is_none_or(|name| name == *known)) {
+            let terms = Terms { revision: store.record.terms.revision.saturating_add(1), ..Terms::default() };
+            let record = StoreRecord { name: name.clone(), terms, ..StoreRecord::default() };
+            *store = RememberedStore { record, complete_us: None, is_forgotten: true };
+        }
+    }
+}
+
+impl RememberedStore {
+    fn adopt(&mut self, terms: &Terms) {
+        let is_other_history = terms.history != self.record.terms.history;
+        if self.record.adopt(terms) && is_other_history {
+            self.complete_us = None;
+        }
+    }
+
+    /// Returns how long ago the store had all acknowledged writes. None if it has never had them.
+    #[must_use]
+    pub fn age(&self, now_us: i64) -> Option<Duration> {
+        self.complete_us.map(|complete_us| Duration::from_micros(now_us.abs_diff(complete_us)))
+    }
+
+    /// Returns the messages of all faults. `status`, the console and the metrics show exactly these.
+    #[must_use]
+    pub fn faults(&self, now_us: i64) -> BTreeMap<FaultKind, String> {
+        let StoreRecord { terms, interval, faults, .. } = &self.record;
+        let mut faults = BTreeMap::from_iter(faults.iter().map(|(kind, fault)| (*kind, fault.message.clone())));
+        if let Some(why) = &terms.failed_verification {
+            faults.insert(FaultKind::Verify, format!("the last `replicator backup verify` has failed: {why}"));
+        }
+        let behind = match self.age(now_us) {
+            None => "this cluster has no backup yet",
+            Some(age) if age >= interval.saturating_add(DELAY_MAX) => "the backup has stopped, or can't keep up",
+            Some(_) => return faults,
+        };
+        let advice = "see whether `replicator backup follow` runs, and what it prints";
+        faults.insert(FaultKind::Behind, format!("{behind}; {advice}"));
+        faults
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(name: &str, revision: u64) -> StoreRecord {
+        StoreRecord { name: name.into(), terms: Terms { revision, ..Terms::default() }, ..StoreRecord::default() }
+    }
+
+    fn faulty(stores: &BackupStores, now_s: i64) -> Vec<&str> {
+        let faulty = stores.expected().filter(|store| !store.faults(now_s * 1_000_000).is_empty());
+        faulty.map(|store| store.record.name.as_str()).collect()
+    }
+
+    #[test]
+    fn each_store_ages_by_itself_and_by_its_interval() {
+        let mut stores = BackupStores::expecting(None);
+        assert_eq!(faulty(&stores, 0), [""]);
+        let slow = StoreRecord { interval: Duration::from_mins(10), ..record("slow", 1) };
+        for report in [record("dead", 1), slow] {
+            stores.report(report, Some(Duration::ZERO), 0).unwrap();
+        }
+        stores.report(record("", 0), Some(Duration::ZERO), 800_000_000).unwrap();
+        assert_eq!(faulty(&stores, 800), ["dead"]);
+        assert_eq!(faulty(&stores, 900), ["dead", "slow"]);
+    }
+
+    #[test]
+    fn late_report_does_not_bring_a_forgotten_store_back() {
+        let mut stores = BackupStores::default();
+        ["a", "b"].into_iter().for_each(|name| stores.report(record(name, 3), None, 0).unwrap());
+        stores.forget(Some("a"));
+        stores.report(record("a", 3), None, 0).unwrap();
+        assert_eq!(faulty(&stores, 0), ["b"]);
+        stores.report(record("a", 4), None, 0).unwrap();
+        assert_eq!(faulty(&stores, 0), ["a", "b"]);
+    }
+}

@@ -1,0 +1,73 @@
+//! What a store in a folder needs beyond `object_store`, which reads, writes and deletes its files.
+
+use std::{
+    fs::{self, File, ReadDir},
+    io::{self, ErrorKind},
+    path::Path,
+};
+
+use tokio::task::spawn_blocking;
+
+use crate::store::Listed;
+
+/// How many files one blocking task looks at.
+const CHUNK: usize = 4096;
+
+/// Creates a folder and its parents. Durable on return.
+pub(crate) fn create(folder: &Path) -> io::Result<()> {
+    let missing = folder.ancestors().take_while(|path| !path.exists()).count();
+    fs::create_dir_all(folder)?;
+    folder.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+}
+
+/// Lists the files in `history`/`kind` whose names come after `offset`. `object_store` would make a URL of each path
+/// first, which is too slow for finding the last few of a million.
+pub(crate) async fn list(history: &Path, kind: &str, offset: &str, mut each: impl FnMut(Listed)) -> io::Result<()> {
+    let folder = history.join(kind);
+    let mut unread = unless_missing(spawn_blocking(|| fs::read_dir(folder)).await?)?;
+    while let Some(entries) = unread {
+        let (kind, offset, listed) = (kind.to_owned(), offset.to_owned(), &mut Vec::new());
+        (*listed, unread) = spawn_blocking(move || read_chunk(entries, &kind, &offset)).await??;
+        listed.drain(..).for_each(&mut each);
+    }
+    Ok(())
+}
+
+/// Lists the next files, and returns `entries` unless they have ended.
+fn read_chunk(mut entries: ReadDir, kind: &str, offset: &str) -> io::Result<(Vec<Listed>, Option<ReadDir>)> {
+    let mut listed = Vec::new();
+    for _ in 0..CHUNK {
+        let Some(entry) = entries.next().transpose()? else { return Ok((listed, None)) };
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        if *name > *offset
+            && unfinished(&name).is_none()
+            && let Some(file) = unless_missing(fs::metadata(entry.path()))?.filter(fs::Metadata::is_file)
+        {
+            listed.push(Listed { name: format!("{kind}/{name}"), bytes: file.len(), is_archived: false });
+        }
+    }
+    Ok((listed, Some(entries)))
+}
+
+/// Removes the unfinished files of the objects in `history`/`kind` that `is_old` selects.
+pub(crate) fn remove_unfinished(history: &Path, kind: &str, is_old: impl Fn(&str) -> bool) -> io::Result<()> {
+    for entry in fs::read_dir(history.join(kind)).into_iter().flatten().flatten() {
+        if unfinished(&entry.file_name().to_string_lossy()).is_some_and(|name| is_old(&format!("{kind}/{name}"))) {
+            unless_missing(fs::remove_file(entry.path()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns NAME for a file `NAME#1`, which `object_store` renames when it is whole. A killed writer leaves it behind.
+fn unfinished(file: &str) -> Option<&str> {
+    file.rsplit_once('#').filter(|(_, number)| number.parse::<u64>().is_ok()).map(|(name, _)| name)
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

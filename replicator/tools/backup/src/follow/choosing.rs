@@ -1,0 +1,149 @@
+//! Decides which history of the store a cluster continues, and begins a new one if it can continue none.
+//!
+//! A history is continued only if its end is known to be this cluster's. Anything else begins a new one, which costs a
+//! base and spoils nothing. So after a restore, a recovery or the start of a clone, the old history stays as it was.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use replicator_node::backup_stores::{Consent, FaultKind, Terms};
+use replicator_types::Lineage;
+
+use super::{
+    Job, Offers,
+    comparing::{Likeness, compare_end},
+};
+use crate::{BackupError, Catalog, HistoryId, Store, check_key, label::Label};
+
+/// A history of the store, and its label.
+type Labelled = (HistoryId, Option<Label>);
+
+/// Returns the history to write to, with the label that it should have, and puts it into the terms. `taken` is one that
+/// a copy of the cluster has written to. None if the store has lost its backup, and the operator must decide.
+pub(super) async fn choose_history(
+    job: &Job,
+    offers: &Offers,
+    taken: Option<HistoryId>,
+) -> anyhow::Result<Option<(HistoryId, Label)>> {
+    let (Job { store, ledger, .. }, remembered) = (job, job.ledger.history());
+    if let Some(history) = remembered
+        && is_empty(store, history).await?
+    {
+        let message = format!(
+            "{store} no longer has the backup {history}, so nothing is written to it. Is its disk mounted? \
+             `replicator backup accept` begins a new backup there. A second store with the same path needs its own --name"
+        );
+        ledger.raise(FaultKind::Loss, &message, Some(Consent::BeginAnew));
+        return Ok(None);
+    }
+    let family = list_family(store, offers).await?;
+    let is_same_lineage = ledger.terms().history.is_some_and(|(_, lineage)| lineage == offers.history.lineage);
+    let is_candidate = |it: &Labelled| match is_same_lineage {
+        true => Some(it.0) == remembered,
+        false => it.0.cluster == offers.history.cluster && lineage_of(it) == offers.history.lineage,
+    };
+    let candidates = Vec::from_iter(family.iter().copied().filter(is_candidate));
+    let (mut rivals, mut own) = (BTreeSet::new(), None);
+    for &(history, label) in &candidates {
+        match if Some(history) == taken { Likeness::Other } else { judge(job, history, offers).await? } {
+            Likeness::Same => {
+                own = Some((history, label));
+                break;
+            }
+            Likeness::Other => drop(rivals.insert(history)),
+            _ => {}
+        }
+    }
+    let forked = candidates.first().copied().filter(|_| own.is_none());
+    let parent = forked.or_else(|| find_source(&family, offers, remembered));
+    let history = match (own, forked) {
+        (Some((history, _)), _) => history,
+        (None, Some(_)) => {
+            HistoryId { lineage: Lineage(u64::from_le_bytes(job.environment.random())), ..offers.history }
+        }
+        (None, None) => offers.history,
+    };
+    // A `--keep` that has been in force for this data needs no confirmation, nor does one for an empty store.
+    let inherited = own.or(parent).and_then(|(_, label)| label).map(Label::keep);
+    let keep = ledger.terms().keep.or(if family.is_empty() { job.settings.keep.time() } else { inherited });
+    let new_label = Label {
+        written_us: offers.now_us(),
+        began_us: offers.now_us(),
+        lineage: offers.history.lineage,
+        root: offers.root(),
+        keep_ms: keep.and_then(|keep| keep.as_millis().try_into().ok()),
+        is_disputed: !rivals.is_empty(),
+        parent: parent.map(|(parent, _)| parent),
+    };
+    let label = match own {
+        Some((_, Some(label))) => label,
+        Some((_, None)) => {
+            let oldest = Catalog::without_log(store, history).await?.bases.into_keys().next();
+            // The time 0 has the audit write this label at once.
+            Label { written_us: 0, began_us: oldest.map_or(new_label.began_us, |base| base.time_us), ..new_label }
+        }
+        None => new_label,
+    };
+    if is_empty(store, history).await? {
+        store.create_folder(history).await?;
+        store.put(history, new_label, &[]).await?;
+    }
+    if let Some((parent, _)) = forked {
+        let why = if rivals.is_empty() { "can't tell whether it has" } else { "doesn't have" };
+        ledger.note(&format!("the cluster {why} the last entries of {parent}, so a new history begins"));
+    }
+    if Some(history) != remembered {
+        // The operator has made a restore or a recovery, and so knows of the histories before it.
+        let known = if is_same_lineage { candidates } else { family }.into_iter().map(|(other, _)| other);
+        let known = known.filter(|other| *other != history && !rivals.contains(other));
+        ledger.amend(|terms: &mut Terms| {
+            terms.history = Some((history.to_string(), offers.history.lineage));
+            (terms.first_index, terms.keep) = (None, keep);
+            terms.other_histories.extend(known.map(|other| other.to_string()));
+        });
+        ledger.resolve(FaultKind::Loss);
+    }
+    Ok(Some((history, label)))
+}
+
+/// Whether a history has neither a label nor any part of a base. Pieces alone restore nothing.
+pub(super) async fn is_empty(store: &Store, history: HistoryId) -> Result<bool, BackupError> {
+    Ok(Label::read(store, history).await?.is_none() && Catalog::without_log(store, history).await?.bases.is_empty())
+}
+
+/// Lists the histories that go back to the same first cluster as this one, the youngest first.
+async fn list_family(store: &Store, offers: &Offers) -> Result<Vec<Labelled>, BackupError> {
+    let mut family = Vec::new();
+    for history in store.histories().await? {
+        // All histories count, so that a restored cluster isn't backed up without encryption by mistake.
+        check_key(store, history).await?;
+        let label = Label::read(store, history).await?;
+        family.extend(offers.is_related_to(history, label).then_some((history, label)));
+    }
+    family.sort_by_key(|(_, label)| Reverse(label.map(|label| label.began_us)));
+    Ok(family)
+}
+
+fn lineage_of((history, label): &Labelled) -> Lineage {
+    label.map_or(history.lineage, |label| label.lineage)
+}
+
+/// Finds the history from which the cluster was restored or recovered. Forks have the same lineage, so among them the
+/// cluster must remember which one it was.
+fn find_source(family: &[Labelled], offers: &Offers, remembered: Option<HistoryId>) -> Option<Labelled> {
+    let of_lineage = |lineage: &u64| Vec::from_iter(family.iter().copied().filter(|it| lineage_of(it).0 == *lineage));
+    let earlier = offers.best().lineages.iter().rev().filter(|lineage| **lineage != offers.history.lineage.0);
+    let sources = earlier.map(of_lineage).find(|sources| !sources.is_empty())?;
+    let restored = offers.all.iter().find_map(|offer| HistoryId::parse(offer.stores.source.as_ref()?));
+    let named = |name| sources.iter().find(|(history, _)| Some(*history) == name);
+    named(restored).or(named(remembered)).or(sources.first().filter(|_| sources.len() == 1)).copied()
+}
+
+/// Compares the end of a history with the cluster's log, or else with what the cluster remembers of the store.
+async fn judge(job: &Job, history: HistoryId, offers: &Offers) -> anyhow::Result<Likeness> {
+    let Some((end, likeness)) = compare_end(&job.store, history, offers).await? else { return Ok(Likeness::Same) };
+    let is_own = match job.ledger.last_stored().filter(|_| job.ledger.history() == Some(history)) {
+        Some(last) => end == last || end.log_index < last.log_index && end.time_us <= last.time_us,
+        None => likeness == Likeness::SameDigest, // Release 0.6 has remembered nothing.
+    };
+    Ok(if is_own && likeness != Likeness::Other { Likeness::Same } else { likeness })
+}

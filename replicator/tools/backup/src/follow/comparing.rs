@@ -1,0 +1,209 @@
+//! Tells whether objects in a store are this cluster's, or those of a copy of it.
+//!
+//! A clone has the id and the lineage of its original. It may even have the same epochs and running digests, as those
+//! cover answers and not requests. But the primary gives each entry a time and a random seed. So two logs that have the
+//! same such entry at one index are equal up to there. The last one of these entries is a log's [`Anchor`].
+
+use anyhow::bail;
+use replicator_machine::Entry;
+use replicator_offline::HistoryEntry;
+
+use super::{Offers, reading::read_entries};
+use crate::{
+    BackupError, Catalog, HistoryId, Moment, Store,
+    names::{BaseName, PieceName},
+    piece::{Piece, find_difference},
+};
+
+/// The last entry of a log that has a seed, and the replication's own entries after it.
+#[derive(Clone, Default)]
+pub(super) struct Anchor(pub(super) Vec<HistoryEntry>);
+
+impl Anchor {
+    /// Moves the anchor to the end of `entries`, which follow it.
+    pub(super) fn extend(&mut self, entries: &[HistoryEntry]) {
+        match entries.iter().rposition(|logged| logged.entry.is_some()) {
+            Some(seeded) => self.0 = entries[seeded..].to_vec(),
+            None => self.0.extend_from_slice(entries),
+        }
+    }
+
+    /// Reads the anchor of the stored log up to the entry `last`, and the digest there if a piece ends with it. The
+    /// anchor is incomplete where no intact piece has the entries.
+    pub(super) async fn read(store: &Store, catalog: &Catalog, last: u64) -> Result<(Self, Option<u64>), BackupError> {
+        let (mut anchor, mut digest) = (Self::default(), None);
+        for (name, _) in catalog.pieces.iter().rev() {
+            let wanted = last.saturating_sub(anchor.0.len() as u64);
+            if anchor.is_seeded() {
+                break;
+            }
+            if (name.first..=name.last).contains(&wanted) {
+                let piece = match Piece::get(store, catalog.history, *name).await {
+                    Err(BackupError::Damaged(_)) => continue,
+                    piece => piece?,
+                };
+                digest = digest.or(piece.last_digest().filter(|_| name.last == last));
+                let later = std::mem::take(&mut anchor);
+                anchor.extend(&piece.entries[..=(wanted - name.first) as usize]);
+                anchor.extend(&later.0);
+            }
+        }
+        Ok((anchor, digest))
+    }
+
+    fn is_seeded(&self) -> bool {
+        self.0.first().is_some_and(|logged| logged.entry.is_some())
+    }
+
+    /// Compares the stored log, which has this anchor and `digest` at the entry `last`, with the cluster's.
+    pub(super) async fn compare(&self, offers: &Offers, last: u64, digest: Option<u64>) -> anyhow::Result<Likeness> {
+        let (offers, by_digest) = compare_digest(offers, last, digest).await?;
+        let Some(first) = self.0.first().filter(|_| by_digest > Likeness::Ahead) else { return Ok(by_digest) };
+        Ok(match read_entries(&offers, first.position.index.0, last).await? {
+            Some(theirs) if find_difference(&self.0, &theirs).is_some() => Likeness::Other,
+            Some(_) if self.is_seeded() => Likeness::Same,
+            _ => by_digest,
+        })
+    }
+}
+
+/// What is known of a stored state, from the worst to the best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Likeness {
+    /// The cluster has never had this state.
+    Other,
+    /// The replicas that answer haven't come that far, but another one may have.
+    Ahead,
+    /// No replica has the entry or its digest any more.
+    Unknown,
+    /// The running digest is the cluster's, which a clone's may be too.
+    SameDigest,
+    Same,
+}
+
+impl Likeness {
+    /// Fails if only a replica that doesn't answer can judge the state at `index`.
+    pub(super) fn decided(self, index: u64) -> anyhow::Result<Self> {
+        if self == Self::Ahead {
+            bail!("the store has the entries up to {index}, and the replicas that answer have fewer");
+        }
+        Ok(self)
+    }
+}
+
+/// Asks the replicas for their digest at `index`, and returns their fresh offers too.
+async fn compare_digest(offers: &Offers, index: u64, digest: Option<u64>) -> anyhow::Result<(Offers, Likeness)> {
+    let offers = offers.ask_about(index).await?;
+    let likeness = match offers.has_digest(index, digest) {
+        _ if offers.never_had(index) => Likeness::Other,
+        _ if offers.applied() < index => Likeness::Ahead,
+        Some(true) => Likeness::SameDigest,
+        Some(false) => Likeness::Other,
+        None => Likeness::Unknown,
+    };
+    Ok((offers, likeness))
+}
+
+/// Compares a base by its name. Its log time is that of its last entry, unless the primary's clock was behind.
+async fn compare_base(offers: &Offers, base: BaseName) -> anyhow::Result<Likeness> {
+    let (offers, by_digest) = compare_digest(offers, base.index, Some(base.digest)).await?;
+    if by_digest <= Likeness::Ahead {
+        return Ok(by_digest);
+    }
+    let theirs = read_entries(&offers, base.index, base.index).await?.unwrap_or_default();
+    Ok(match theirs.first().and_then(|logged| Entry::decode(logged.entry.as_ref()?).ok()) {
+        Some(entry) if entry.time_us == base.time_us => Likeness::Same,
+        Some(entry) if entry.time_us > base.time_us => Likeness::Other,
+        Some(entry) if entry.time_us > 0 => Likeness::Unknown,
+        _ => by_digest,
+    })
+}
+
+/// Compares the newest intact object of a history with the cluster. None if the history has no such object.
+pub(super) async fn compare_end(
+    store: &Store,
+    history: HistoryId,
+    offers: &Offers,
+) -> anyhow::Result<Option<(Moment, Likeness)>> {
+    let mut catalog = Catalog::without_log(store, history).await?;
+    let mut bases = Vec::from_iter(catalog.bases.values().filter(|base| base.is_finished()).map(|base| base.name));
+    while let Some(base) = bases.last().filter(|base| base.index > offers.applied()) {
+        match store.get(history, base.last_part()).await {
+            Err(BackupError::Damaged(_)) if !catalog.is_archived(base.last_part()) => bases.pop(),
+            Ok(_) | Err(BackupError::Damaged(_)) => break,
+            Err(error) => return Err(error.into()),
+        };
+    }
+    let base_index = bases.last().map_or(0, |base| base.index);
+    catalog.list_log(store, base_index.min(offers.applied())).await?;
+    let mut ends = Vec::from_iter(catalog.pieces.iter().map(|(piece, _)| piece.moment()));
+    ends.sort_by_key(|end| end.log_index);
+    let (end, likeness) = loop {
+        let Some(end) = ends.pop_if(|end| end.log_index >= base_index) else {
+            let Some(&base) = bases.last() else { return Ok(None) };
+            break (base.moment(), compare_base(offers, base).await?);
+        };
+        let (anchor, digest) = Anchor::read(store, &catalog, end.log_index).await?;
+        if !anchor.0.is_empty() {
+            break (end, anchor.compare(offers, end.log_index, digest).await?);
+        }
+    };
+    if likeness == Likeness::Ahead {
+        let (anchor, digest) = Anchor::read(store, &catalog, offers.applied()).await?;
+        if anchor.compare(offers, offers.applied(), digest).await? == Likeness::Other {
+            return Ok(Some((end, Likeness::Other)));
+        }
+    }
+    Ok(Some((end, likeness.decided(end.log_index)?)))
+}
+
+/// What a follower has found among the objects of other writers.
+pub(super) enum Intrusion {
+    /// A copy of the cluster has written to the history.
+    Fork,
+    /// A file has the name of an object, and isn't one. The text names it.
+    Junk(String),
+}
+
+/// How many of the oldest and of the newest pieces of other writers are compared at a time.
+const SAMPLES: usize = 4;
+
+/// Compares `bases` and `pieces`, which somebody else may have written, with the cluster.
+pub(super) async fn find_intrusion(
+    store: &Store,
+    history: HistoryId,
+    offers: &Offers,
+    bases: &[BaseName],
+    pieces: &[PieceName],
+) -> anyhow::Result<Option<Intrusion>> {
+    let mut junk = None;
+    for base in bases {
+        if compare_base(offers, *base).await? == Likeness::Other {
+            match store.get(history, base.last_part()).await {
+                Err(BackupError::Damaged(fault)) => junk = Some(fault),
+                read => return Ok(read.map(|_| Some(Intrusion::Fork))?),
+            }
+        }
+    }
+    let (oldest, rest) = pieces.split_at(pieces.len().min(SAMPLES));
+    for name in [oldest, &rest[rest.len().saturating_sub(SAMPLES)..]].concat() {
+        let piece = match Piece::get(store, history, name).await {
+            Err(BackupError::Damaged(fault)) => {
+                junk = Some(fault);
+                continue;
+            }
+            piece => piece?,
+        };
+        // If the piece's end is ahead of the replicas that answer, an earlier entry may still tell.
+        for last in [name.last, offers.applied().clamp(name.first, name.last)] {
+            let mut anchor = Anchor::default();
+            anchor.extend(&piece.entries[..=(last - name.first) as usize]);
+            match anchor.compare(offers, last, piece.last_digest().filter(|_| last == name.last)).await? {
+                Likeness::Other => return Ok(Some(Intrusion::Fork)),
+                Likeness::Ahead => {}
+                _ => break,
+            }
+        }
+    }
+    Ok(junk.map(Intrusion::Junk))
+}

@@ -1,0 +1,141 @@
+//! The follower's copy of the store's [record](replicator_node::backup_stores), which each poll sends to the replicas.
+//!
+//! All tasks put their faults here. So whatever the command's log says is wrong, `status` says too.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use replicator_node::backup_stores::{Consent, FaultKind, StoreFault, StoreRecord, StoredSpan, Terms};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+
+use super::{Notes, Offers, Settings};
+use crate::{HistoryId, Moment};
+
+/// How often a lasting fault is mentioned in the log.
+const REMINDER_PERIOD: Duration = Duration::from_mins(1);
+/// A longer message is cut, as it may quote a server's whole answer.
+const MESSAGE_CHARS_MAX: usize = 1_000;
+
+pub(super) struct Ledger {
+    record: watch::Sender<StoreRecord>,
+    notes: Notes,
+    /// When each fault was last mentioned in the log.
+    noted_at: Mutex<BTreeMap<FaultKind, Instant>>,
+}
+
+impl Ledger {
+    pub(super) fn new(settings: &Settings, notes: Notes) -> Self {
+        let record = StoreRecord { name: settings.name.clone(), interval: settings.interval, ..StoreRecord::default() };
+        Self { record: watch::Sender::new(record), notes, noted_at: Mutex::default() }
+    }
+
+    pub(super) fn record(&self) -> StoreRecord {
+        self.record.borrow().clone()
+    }
+
+    pub(super) fn terms(&self) -> Terms {
+        self.record.borrow().terms.clone()
+    }
+
+    /// Returns the history that the terms name.
+    pub(super) fn history(&self) -> Option<HistoryId> {
+        HistoryId::parse(&self.record.borrow().terms.history.as_ref()?.0)
+    }
+
+    /// Returns the newest state that the store is known to have had.
+    pub(super) fn last_stored(&self) -> Option<Moment> {
+        self.record.borrow().span.map(|span| Moment { log_index: span.last_index, time_us: span.last_us })
+    }
+
+    /// Takes what the replicas remember. Faults that take a while to find again outlast a restart of the command.
+    pub(super) fn hear(&self, offers: &Offers) {
+        use FaultKind::{Foreign, Keep, Loss, Prune};
+        self.record.send_modify(|own| {
+            let is_first = own.terms.revision == 0;
+            let remembered = offers.all.iter().filter_map(|offer| Some(&offer.stores.get(&own.name)?.record));
+            let newest = remembered.max_by_key(|it| (&it.terms, it.span.map(|span| span.last_index)));
+            let Some(newest) = newest else { return };
+            if own.adopt(&newest.terms) && is_first {
+                let faults = newest.faults.clone().into_iter();
+                own.faults.extend(faults.filter(|(kind, _)| matches!(kind, Foreign | Keep | Loss | Prune)));
+            }
+            if let Some(heard) = newest.span.filter(|_| newest.terms.history == own.terms.history) {
+                let StoredSpan { first_us, gaps, .. } = own.span.unwrap_or(heard);
+                own.extend(StoredSpan { first_us, gaps, ..heard });
+            }
+        });
+    }
+
+    /// Forgets the record, because the endpoints lead to an unrelated cluster now.
+    pub(super) fn clear(&self) {
+        self.record.send_modify(|own| (own.terms, own.span, own.faults) = Default::default());
+    }
+
+    pub(super) fn amend(&self, change: impl FnOnce(&mut Terms)) {
+        self.record.send_if_modified(|own| {
+            let mut terms = own.terms.clone();
+            terms.amend(change) && own.adopt(&terms)
+        });
+    }
+
+    /// Moves the beginning that the terms demand of `history` up to `index`.
+    pub(super) fn begin_at(&self, history: HistoryId, index: u64) {
+        self.amend(|terms| {
+            if terms.history.as_ref().is_some_and(|(name, _)| *name == history.to_string()) {
+                terms.first_index = terms.first_index.max(Some(index));
+            }
+        });
+    }
+
+    /// Waits for `period`, or until the terms differ from `seen`, as after `backup accept`.
+    pub(super) async fn wait(&self, period: Duration, seen: &Terms) {
+        drop(timeout(period, self.record.subscribe().wait_for(|own| own.terms != *seen)).await);
+    }
+
+    /// Records that the store has the state `last`.
+    pub(super) fn record_end(&self, last: Moment) {
+        self.record.send_modify(|own| {
+            let (first_us, gaps) = own.span.map_or((last.time_us, 0), |span| (span.first_us, span.gaps));
+            own.extend(StoredSpan { first_us, gaps, last_us: last.time_us, last_index: last.log_index });
+        });
+    }
+
+    /// Records the oldest state that can be restored, and the number of gaps after it.
+    pub(super) fn record_beginning(&self, first: Moment, gaps: u32) {
+        let first_us = first.time_us;
+        self.record.send_modify(|own| own.span = own.span.map(|span| StoredSpan { first_us, gaps, ..span }));
+    }
+
+    pub(super) fn has_fault(&self, kind: FaultKind) -> bool {
+        self.record.borrow().faults.contains_key(&kind)
+    }
+
+    /// Records a fault. With a `consent`, the operator can accept it.
+    pub(super) fn raise(&self, kind: FaultKind, message: &str, consent: Option<Consent>) {
+        let mut noted_at = self.noted_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if noted_at.get(&kind).is_none_or(|at| at.elapsed() >= REMINDER_PERIOD) {
+            noted_at.insert(kind, Instant::now());
+            self.note(message);
+        }
+        let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
+        self.record.send_modify(|own| drop(own.faults.insert(kind, StoreFault { message, consent })));
+    }
+
+    /// Ends a fault, if there is one.
+    pub(super) fn resolve(&self, kind: FaultKind) {
+        self.record.send_if_modified(|own| own.faults.remove(&kind).is_some());
+        if self.noted_at.lock().unwrap_or_else(PoisonError::into_inner).remove(&kind).is_some() {
+            self.note(&format!("the fault `{}` has ended", kind.name()));
+        }
+    }
+
+    pub(super) fn note(&self, text: &str) {
+        (self.notes)(text);
+    }
+}

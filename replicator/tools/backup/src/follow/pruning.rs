@@ -1,0 +1,173 @@
+//! Decides what `--keep` deletes, in a task beside the uploads. It runs while those fail too, which may make room.
+//!
+//! Nothing is deleted by a `--keep` that may be a mistake. Of the cluster's own history, the times before `--keep` go.
+//! Another history of the same data goes as a whole, once it has been over for that long. That of an unrelated cluster
+//! stays.
+
+use std::{str::FromStr, sync::Arc, time::Duration};
+
+use replicator_node::backup_stores::{Consent, FaultKind, Terms};
+use replicator_terminal::{duration, utc};
+
+use super::{Job, Offers, PERIOD};
+use crate::{
+    BackupError, Catalog, HistoryId, Outline,
+    label::Label,
+    prune::{delete_history, prune},
+};
+
+/// How long a history that has run beside this one must be silent, at least. Its labels may be two minutes apart.
+const RIVAL_SILENCE_MIN: Duration = Duration::from_mins(5);
+
+/// How far back times stay restorable.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Keep {
+    #[default]
+    Everything,
+    For(Duration),
+    /// A text with the unit `m`, which means minutes in our other settings, and months in restic and Borg.
+    Ambiguous(String),
+}
+
+impl FromStr for Keep {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let time = duration(text).map_err(|_| "expected a time such as 90min, 12h, 14d or 8w; a month is 30d")?;
+        let has_bare_m = text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "m");
+        Ok(if has_bare_m { Self::Ambiguous(text.trim().to_owned()) } else { Self::For(time) })
+    }
+}
+
+impl Keep {
+    /// Returns the time in the form of [`Terms::keep`].
+    pub(super) const fn time(&self) -> Option<Duration> {
+        match self {
+            Self::Everything => Some(Duration::MAX),
+            Self::For(time) => Some(*time),
+            Self::Ambiguous(_) => None,
+        }
+    }
+}
+
+/// Returns the time that is `age` earlier than `time_us`.
+pub(super) fn before(time_us: i64, age: Duration) -> i64 {
+    time_us.saturating_sub(age.as_micros().try_into().unwrap_or(i64::MAX))
+}
+
+/// Prunes the store of `history` for ever.
+pub(super) async fn keep_pruning(job: Arc<Job>, offers: Offers, history: HistoryId, label: Label) {
+    let ledger = &job.ledger;
+    let keep = match &job.settings.keep {
+        Keep::For(keep) => *keep,
+        Keep::Everything => {
+            ledger.amend(|terms| terms.keep = Some(Duration::MAX));
+            return [FaultKind::Keep, FaultKind::Prune].into_iter().for_each(|kind| ledger.resolve(kind));
+        }
+        Keep::Ambiguous(text) => {
+            let advice = "Write 30d for a month, or 1min for a minute";
+            let message = format!("nothing is pruned, as the m of --keep {text} may mean minutes or months. {advice}");
+            ledger.resolve(FaultKind::Prune);
+            return ledger.raise(FaultKind::Keep, &message, None);
+        }
+    };
+    let mut pruner = Pruner { job: &job, offers, history, label, keep, sweeps_log: true };
+    loop {
+        let (terms, mut period) = (ledger.terms(), (keep / 4).clamp(PERIOD, Duration::from_hours(1)));
+        match pruner.round(&terms).await {
+            Ok(()) => ledger.resolve(FaultKind::Prune),
+            Err(error) => {
+                ledger.raise(FaultKind::Prune, &format!("pruning is put off: {error}"), None);
+                if matches!(error, BackupError::Unavailable(_)) {
+                    period = period.min(Duration::from_mins(5));
+                }
+                pruner.sweeps_log = true;
+            }
+        }
+        ledger.wait(period, &terms).await;
+    }
+}
+
+struct Pruner<'a> {
+    job: &'a Job,
+    offers: Offers,
+    history: HistoryId,
+    label: Label,
+    keep: Duration,
+    /// Whether an earlier attempt may have left old pieces behind.
+    sweeps_log: bool,
+}
+
+impl Pruner<'_> {
+    async fn round(&mut self, terms: &Terms) -> Result<(), BackupError> {
+        let Job { store, ledger, settings, environment } = self.job;
+        // One clock that is ahead must not delete anything early.
+        let now_us = environment.clock.now_us().min(self.offers.now_us());
+        let (since_us, relatives) = (before(now_us, self.keep), self.list_relatives(terms).await?);
+        let bases = Catalog::without_log(store, self.history).await?.bases.into_values();
+        let bases = Vec::from_iter(bases.filter(|base| base.is_finished()).map(|base| base.name));
+        // Without a base, the store may be away, and nothing can be said about it.
+        let Some(newest) = bases.last() else { return Ok(()) };
+        let oldest_us = relatives.iter().filter_map(|it| Some(it.first?.time_us)).fold(bases[0].time_us, i64::min);
+        if self.keep < terms.keep.unwrap_or(Duration::MAX) && oldest_us < before(since_us, self.keep) {
+            let message = format!(
+                "nothing is pruned, as the new --keep would give up most of the store: the times from {} to {}. \
+                 Correct it, or confirm it with `replicator backup accept`",
+                utc(oldest_us),
+                utc(since_us)
+            );
+            ledger.raise(FaultKind::Keep, &message, Some(Consent::Keep(self.keep)));
+            return Ok(());
+        }
+        // Of two commands with different values, the one that has started last sets the terms.
+        if self.sweeps_log {
+            ledger.amend(|terms| terms.keep = Some(self.keep));
+        }
+        ledger.resolve(FaultKind::Keep);
+        let sweeps_log = std::mem::take(&mut self.sweeps_log);
+        if !settings.prunes {
+            return Ok(());
+        }
+        if let Some(first) = prune(store, self.history, since_us, sweeps_log).await? {
+            ledger.note(&format!("pruned: the backup now begins at {first}"));
+            ledger.begin_at(self.history, first.log_index);
+        }
+        let is_in_doubt = [FaultKind::Loss, FaultKind::Foreign].into_iter().any(|kind| ledger.has_fault(kind));
+        for other in relatives {
+            if !is_in_doubt && self.is_over(&other, now_us) {
+                newest.check(store, self.history).await?;
+                delete_history(store, other.history).await?;
+                ledger.note(&format!("pruned: the earlier history {} is deleted", other.history));
+                ledger.amend(|terms| _ = terms.other_histories.remove(&other.history.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the other histories of the same data that the terms know of.
+    async fn list_relatives(&self, terms: &Terms) -> Result<Vec<Outline>, BackupError> {
+        let (store, mut relatives) = (&self.job.store, Vec::new());
+        for other in store.histories().await? {
+            if other == self.history || !terms.other_histories.contains(&other.to_string()) {
+                continue;
+            }
+            if self.offers.is_related_to(other, Label::read(store, other).await?) {
+                relatives.push(Outline::read(store, other).await?);
+            } else if self.sweeps_log {
+                self.job.ledger.note(&format!("--keep leaves {other} alone, as it may be another cluster's backup"));
+            }
+        }
+        Ok(relatives)
+    }
+
+    /// Whether the history `other` has been over for long enough to be deleted.
+    fn is_over(&self, other: &Outline, now_us: i64) -> bool {
+        if other.seen_us() <= self.label.began_us {
+            // The time counts from the restore, which may have been late, or to the wrong time.
+            return self.label.began_us <= before(now_us, self.keep);
+        }
+        // This cluster may be the clone, so the other one's `--keep` holds too.
+        let its_keep = other.label.map_or(Duration::MAX, Label::keep);
+        other.seen_us() <= before(now_us, self.keep.max(its_keep).max(RIVAL_SILENCE_MIN))
+    }
+}

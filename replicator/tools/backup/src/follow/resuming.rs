@@ -1,0 +1,124 @@
+//! Gives a follower its tail: at its start, after a doubt, and when no replica has the next entries any more.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use replicator_node::backup_stores::FaultKind;
+use tokio::{task::JoinSet, time::sleep};
+
+use super::{
+    Audit, Doubt, Follower, Next, Offers, PERIOD, RESERVATION_MAX, Report, Tail, audit::describe_lost_end,
+    choosing::choose_history, pruning::keep_pruning,
+};
+use crate::{
+    BackupError, Catalog, HistoryId,
+    names::{Gap, ObjectName},
+};
+
+impl Follower {
+    /// Drops the tail, so that the next step looks for it again.
+    pub(super) fn leave_tail(&mut self, doubt: &Doubt) -> Next {
+        let history = self.tail.take().map(|(tail, _)| tail.history);
+        match doubt {
+            Doubt::Lost => self.job.ledger.note("objects have left the store, so it is read again"),
+            Doubt::Forked => {
+                self.taken = history;
+                self.leave_history();
+            }
+        }
+        Next::AtOnce
+    }
+
+    /// Ends all work on the current history.
+    pub(super) fn leave_history(&mut self) {
+        (self.tail, self.pruning, self.awaited, self.report.complete_at) = (None, None, None, None);
+        self.bases.abandon();
+    }
+
+    /// Finds the tail in the store. If there is none, or it is no further than `lost_after`, after which no replica has
+    /// the log, continues at a later base.
+    pub(super) async fn resume(&mut self, offers: &Offers, mut lost_after: Option<u64>) -> anyhow::Result<Next> {
+        let (job, ledger) = (self.job.clone(), &self.job.clone().ledger);
+        (self.tail, self.caught_up_at) = (None, None);
+        self.bases.abandon();
+        ledger.resolve(FaultKind::Audit);
+        if ledger.history().is_none() {
+            // The replicas that have answered so far may be new, and know nothing of the store.
+            let all = self.replicas.poll(self.report, true).await?;
+            ensure!(all.history == offers.history, "the cluster has begun another history");
+        }
+        let Some((history, label)) = choose_history(&job, offers, self.taken).await? else { return Ok(Next::Blocked) };
+        self.taken = None;
+        if self.pruning.as_ref().is_none_or(|(pruned, _)| *pruned != history) {
+            self.leave_history();
+            ledger.note(&format!("backing up {history} to {}", job.store));
+            let pruning = JoinSet::from_iter([keep_pruning(job.clone(), offers.clone(), history, label)]);
+            (self.pruning, lost_after) = (Some((history, pruning)), None);
+        }
+        let remembered = ledger.last_stored();
+        loop {
+            let mut catalog = self.list_bases(history, offers).await?;
+            let (tail, bases) = (Tail::find(&job, &mut catalog, offers).await?, catalog.complete_bases());
+            let end = tail.as_ref().map(|tail| tail.end.log_index);
+            if let Some(last) = remembered.filter(|last| Some(last.log_index) > end) {
+                ledger.raise(FaultKind::Loss, &describe_lost_end(last), None);
+            }
+            if let Some(tail) = tail.filter(|_| end > lost_after) {
+                ledger.record_end(tail.end);
+                if remembered.is_none() {
+                    ledger.note(&format!("the backup begins at {}", bases[0].moment()));
+                    ledger.record_beginning(bases[0].moment(), 0);
+                    ledger.begin_at(history, bases[0].index);
+                }
+                let audit = Audit::start(job.clone(), offers, &tail, label, bases);
+                (self.report.stored, self.tail) = (tail.end.log_index, Some((tail, audit)));
+                return Ok(Next::AtOnce);
+            }
+            let next = end.map_or(0, |end| end + 1);
+            let Some(base) = bases.into_iter().find(|base| base.index >= next) else {
+                lost_after = end;
+                self.upload_base(history, offers, next).await?;
+                continue;
+            };
+            // The gap leaves out the entries that the store has lost, so that their loss stays visible.
+            let first = next.max(remembered.map_or(0, |last| last.log_index + 1)).min(base.index);
+            job.store.put(history, ObjectName::Gap(Gap { first, last: base.index }), &[]).await?;
+            let base = base.moment();
+            ledger.note(&format!(
+                "no replica can continue the stored log at entry {next}, so the backup has a gap until {base}"
+            ));
+        }
+    }
+
+    /// Lists the bases and gaps, without foreign objects whose names would send the follower ahead of the cluster.
+    async fn list_bases(&self, history: HistoryId, offers: &Offers) -> Result<Catalog, BackupError> {
+        let mut catalog = Catalog::without_log(&self.job.store, history).await?;
+        for base in catalog.complete_bases().into_iter().filter(|base| base.index > offers.applied()) {
+            if let Err(BackupError::Damaged(fault)) = self.job.store.get(history, base.last_part()).await {
+                self.job.ledger.note(&fault);
+                catalog.bases.remove(&base);
+            }
+        }
+        Ok(catalog)
+    }
+
+    /// Uploads a base with at least the entry `index_min`. Meanwhile the replicas keep the log after it, unless it fails.
+    async fn upload_base(&mut self, history: HistoryId, offers: &Offers, index_min: u64) -> anyhow::Result<()> {
+        let keep_reporting = async {
+            let mut failing = Duration::ZERO;
+            loop {
+                failing = if self.job.ledger.has_fault(FaultKind::Base) { failing + PERIOD } else { Duration::ZERO };
+                let stored = if failing < RESERVATION_MAX { offers.applied() } else { self.replicas.applied };
+                // Without the reservation, another gap may follow.
+                let _ = self.replicas.poll(Report { stored, ..self.report }, false).await;
+                ensure!(self.job.ledger.history() == Some(history), "the backup has moved to another history");
+                sleep(PERIOD).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            moved = keep_reporting => moved,
+            uploaded = self.bases.upload_now(history, offers, index_min) => uploaded,
+        }
+    }
+}

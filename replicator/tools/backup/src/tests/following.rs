@@ -1,0 +1,142 @@
+//! What a follower deletes, refuses and reports, one accident at a time.
+
+use std::{sync::Arc, time::Duration};
+
+use object_store::ObjectStoreExt as _;
+use replicator_node::backup_stores::FaultKind::{Behind, Foreign, Keep, Loss, Prune};
+use tokio::time::sleep;
+
+use super::{
+    restore,
+    world::{Server, World, settings},
+};
+use crate::{Catalog, Goal, Settings};
+
+/// Backs up a server for about five minutes, with a base after each of the entries 0 to 3.
+async fn backed_up(keep: &str) -> (World, Server) {
+    let world = World::new(1);
+    let mut server = world.new_server().await;
+    refollow(&world, &mut server, settings(keep)).await;
+    for _ in 0..3 {
+        server.erase().await;
+        world.settle().await;
+    }
+    assert_eq!(server.faults(), []);
+    (world, server)
+}
+
+async fn refollow(world: &World, server: &mut Server, settings: Settings) {
+    server.unfollow();
+    server.follow(settings);
+    world.settle().await;
+}
+
+async fn catalog(world: &World, server: &Server) -> Catalog {
+    Catalog::read(&world.store, server.history().unwrap()).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn bare_m_prunes_nothing_and_a_much_shorter_keep_waits_for_the_operator() {
+    let (world, mut server) = backed_up("14d").await;
+    for keep in ["1m", "1 m 1s", "1min"] {
+        server.accept();
+        server.write().await;
+        refollow(&world, &mut server, settings(keep)).await;
+        assert_eq!((server.faults(), catalog(&world, &server).await.first_index()), (vec![Keep], 0), "{keep}");
+        assert!(server.is_restorable().await);
+    }
+    server.accept();
+    world.settle().await;
+    assert_eq!((server.faults(), catalog(&world, &server).await.first_index()), (vec![], 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slightly_shorter_keep_needs_no_consent_and_a_failing_prune_is_a_fault() {
+    let (world, mut server) = backed_up("14d").await;
+    world.bucket.0.lock().unwrap().refuses_deletes = true;
+    refollow(&world, &mut server, settings("4min")).await;
+    assert_eq!(server.faults(), [Prune]);
+    world.bucket.0.lock().unwrap().refuses_deletes = false;
+    world.settle().await;
+    assert_eq!((server.faults(), catalog(&world, &server).await.first_index()), (vec![], 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_beginning_is_a_fault_unless_keep_allows_it() {
+    let (world, mut server) = backed_up("").await;
+    world.bucket.delete(&world.bucket.paths().await[0]).await.unwrap();
+    world.settle().await;
+    assert_eq!(server.faults(), [Loss]);
+    refollow(&world, &mut server, Settings { prunes: false, ..settings("3min") }).await;
+    assert_eq!((server.faults(), catalog(&world, &server).await.first_index()), (vec![], 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_takes_the_younger_history_and_keep_deletes_the_older_one() {
+    let (world, server) = backed_up("6min").await;
+    let (old, disk) = (server.history().unwrap(), server.disk().clone());
+    drop(server);
+    sleep(Duration::from_hours(1)).await;
+    let mut restored = world.restore(&disk, 1, old).await;
+    assert_eq!(restored.faults(), [Behind]);
+    refollow(&world, &mut restored, settings("6min")).await;
+    assert_eq!((restored.faults(), world.choose(Goal::Newest).await), (vec![], restored.history()));
+    assert_eq!(world.choose(Goal::Time(disk.log[3].entry.time_us)).await, Some(old));
+    sleep(Duration::from_mins(7)).await;
+    assert_eq!(world.store.histories().await.unwrap(), [restored.history().unwrap()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_keep_spares_the_histories_of_an_idle_original_and_of_a_stranger() {
+    let (world, original) = backed_up("14d").await;
+    let disk = original.disk().clone();
+    let (mut stranger, mut drill) =
+        (world.new_server().await, world.restore(&disk, 3, original.history().unwrap()).await);
+    refollow(&world, &mut stranger, settings("1min")).await;
+    stranger.unfollow();
+    refollow(&world, &mut drill, settings("1min")).await;
+    assert_eq!((original.faults(), drill.faults()), (vec![Foreign], vec![Foreign, Keep]));
+    drill.accept();
+    sleep(Duration::from_mins(10)).await;
+    assert_eq!((drill.faults(), catalog(&world, &original).await.first_index()), (vec![], 0));
+    assert!(original.is_restorable().await && stranger.is_restorable().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clone_that_writes_first_does_not_spoil_the_backup_of_its_idle_original() {
+    let (world, mut original) = backed_up("").await;
+    let mut clone = world.boot(original.disk().clone());
+    clone.write().await;
+    clone.follow(settings(""));
+    sleep(Duration::from_secs(1)).await;
+    original.write().await;
+    world.settle().await;
+    assert!(original.is_restorable().await && clone.is_restorable().await);
+    assert_eq!(
+        (original.faults(), clone.faults(), world.choose(Goal::Newest).await),
+        (vec![Foreign], vec![Foreign], None)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn interval_limits_the_number_of_pieces() {
+    let (world, mut server) = backed_up("").await;
+    refollow(&world, &mut server, Settings { interval: Duration::from_mins(1), ..settings("") }).await;
+    for _ in 0..100 {
+        server.write().await;
+        sleep(Duration::from_secs(1)).await;
+    }
+    world.settle().await;
+    assert_eq!(catalog(&world, &server).await.pieces_within(3, u64::MAX).count(), 3);
+    assert!(server.is_restorable().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn patient_restore_outlasts_ten_minutes_of_failures() {
+    let (world, mut server) = backed_up("").await;
+    server.unfollow();
+    world.bucket.0.lock().unwrap().failures = 600;
+    assert!(!server.is_restorable().await);
+    let patient = world.store.clone().patient(Arc::new(|_| {}));
+    assert_eq!(restore(&patient, server.history().unwrap(), Goal::Newest).await.unwrap().0, 3);
+}

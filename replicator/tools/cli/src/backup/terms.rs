@@ -1,0 +1,143 @@
+//! Changes what the cluster expects of its stores: `replicator backup accept` and `forget`, and the result of `verify`.
+
+use std::{collections::BTreeMap, path::Path};
+
+use anyhow::{anyhow, ensure};
+use clap::Args;
+use replicator_backup::{HistoryId, Store};
+use replicator_client::Client;
+use replicator_node::backup_stores::{BackupStores, Consent, StoreRecord};
+use replicator_proto::replicator::v1::{self as pb, change_backup_store_request::Change};
+use replicator_types::codec;
+use serde_json::json;
+
+use crate::{
+    ClusterArgs, Failure,
+    output::escape,
+    status::{NodeSurvey, answers},
+};
+
+/// The cluster keeps this much of the reason why a verification has failed.
+const REASON_CHARS_MAX: usize = 1_000;
+
+#[derive(Debug, Args)]
+pub struct TermsArgs {
+    /// The store, as `replicator status` names it. Default: all stores
+    #[arg(value_name = "STORE")]
+    store: Option<String>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// The nodes of a cluster, and the newest record of each store that they remember.
+struct Remembered {
+    client: Client,
+    nodes: Vec<NodeSurvey>,
+    records: BTreeMap<String, StoreRecord>,
+}
+
+impl Remembered {
+    async fn ask(cluster: &ClusterArgs) -> anyhow::Result<Self> {
+        let (client, nodes) = cluster.survey().await?;
+        ensure!(answers(&nodes).next().is_some(), "none of the endpoints answers");
+        let (mut all, mut failure) = (Vec::new(), None);
+        for (endpoint, _) in answers(&nodes).filter(|(_, status)| !status.backup_stores.is_empty()) {
+            match client.admin(endpoint).await?.report_backup(pb::ReportBackupRequest::default()).await {
+                Ok(answer) => all.extend(codec::decode::<BackupStores>(&answer.get_ref().stores)?.expected().cloned()),
+                Err(status) => failure = Some(status),
+            }
+        }
+        failure.filter(|_| all.is_empty()).map_or(Ok(()), Err)?;
+        all.sort_by_key(|store| (store.record.terms.clone(), store.complete_us, store.record.faults.len()));
+        let records = all.into_iter().map(|store| (store.record.name.clone(), store.record)).collect();
+        Ok(Self { client, nodes, records })
+    }
+
+    /// Finds a store by its name, or by another spelling of its path.
+    fn find(&self, name: &str) -> Result<&StoreRecord, String> {
+        let by_path = || self.records.get(&Store::name_of(Path::new(name)).ok()?);
+        self.records.get(name).or_else(by_path).ok_or_else(|| {
+            format!("the cluster has no backup in a store named {name}; `replicator status` shows the names")
+        })
+    }
+
+    /// Sends `change` to the replicas that remember any store. `backup follow` tells those that don't answer now.
+    async fn send(&self, change: Change) -> anyhow::Result<()> {
+        for (endpoint, _) in answers(&self.nodes).filter(|(_, status)| !status.backup_stores.is_empty()) {
+            let request = pb::ChangeBackupStoreRequest { change: Some(change.clone()) };
+            self.client.admin(endpoint).await?.change_backup_store(request).await?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn accept(TermsArgs { store, cluster }: &TermsArgs) -> Result<(), Failure> {
+    let remembered = Remembered::ask(cluster).await?;
+    let records = match store {
+        Some(name) => vec![remembered.find(name).map_err(Failure::Usage)?.clone()],
+        None => remembered.records.values().cloned().collect(),
+    };
+    let (mut json, mut text) = (Vec::new(), String::new());
+    for mut record in records {
+        let consents = record.accept();
+        if !consents.is_empty() {
+            remembered.send(Change::Accepted(codec::encode(&record).into())).await?;
+        }
+        for what in consents.into_iter().map(describe) {
+            text += &format!("{}: {what}\n", escape(&record.name));
+            json.push(json!({ "store": record.name, "change": what }));
+        }
+    }
+    if json.is_empty() {
+        return Err(anyhow!("there is no fault that can be accepted; `replicator status` shows what is wrong").into());
+    }
+    cluster.print(json!({ "accepted": json }), || text)
+}
+
+fn describe(consent: Consent) -> String {
+    match consent {
+        Consent::BeginAnew => "a new backup begins".to_owned(),
+        Consent::BeginAt(index) => format!("the lost times before entry {index} are given up"),
+        Consent::Histories(histories) => format!("{} may be in the store", Vec::from_iter(histories).join(", ")),
+        Consent::Keep(_) => "the shorter --keep is in force".to_owned(),
+    }
+}
+
+pub(super) async fn forget(TermsArgs { store, cluster }: &TermsArgs) -> Result<(), Failure> {
+    let (nodes, place) = if let Some(name) = store {
+        let remembered = Remembered::ask(cluster).await?;
+        let name = remembered.find(name).map_err(Failure::Usage)?.name.clone();
+        remembered.send(Change::Forgotten(name.clone())).await?;
+        (remembered.nodes, format!(" in {}", escape(&name)))
+    } else {
+        let (client, nodes) = cluster.survey().await?;
+        for (endpoint, _) in answers(&nodes).filter(|(_, status)| status.backup.is_some()) {
+            client.admin(endpoint).await?.forget_backup(pb::ForgetBackupRequest {}).await?;
+        }
+        (nodes, String::new())
+    };
+    if let Some(silent) = nodes.iter().find(|node| node.status.is_err()) {
+        return Err(anyhow!("{} doesn't answer; repeat the command when it is back", silent.endpoint).into());
+    }
+    let told = answers(&nodes).filter(|(_, status)| status.backup.is_some()).map(|(_, status)| &status.node_id);
+    let json = json!({ "node_ids": Vec::from_iter(told) });
+    cluster.print(json, || format!("no node expects a continuous backup{place} now"))
+}
+
+/// Tells the cluster the result of a verification of the store `name`. `passed` has the histories that were verified.
+pub(super) async fn report_verification(
+    cluster: &ClusterArgs,
+    name: &str,
+    passed: Result<&[HistoryId], String>,
+) -> anyhow::Result<()> {
+    let remembered = Remembered::ask(cluster).await?;
+    let mut record = remembered.find(name).map_err(anyhow::Error::msg)?.clone();
+    if let (Ok(verified), Some((own, _))) = (&passed, &record.terms.history) {
+        ensure!(verified.iter().any(|history| history.to_string() == *own), "its history {own} wasn't verified");
+    }
+    let reason = passed.err().map(|why| why.chars().take(REASON_CHARS_MAX).collect());
+    if record.terms.amend(|terms| terms.failed_verification = reason) {
+        remembered.send(Change::Verified(codec::encode(&record).into())).await?;
+    }
+    Ok(())
+}
