@@ -175,6 +175,11 @@ impl Catalog {
         }
     }
 
+    /// Forgets the pieces without any bytes, as a crash or a full disk may leave them, so that a follower sees a loss.
+    pub(crate) fn forget_empty_pieces(&mut self) {
+        self.pieces.retain(|(_, bytes)| *bytes > 0);
+    }
+
     /// Returns the bases whose parts can all be read, oldest first.
     pub(crate) fn complete_bases(&self) -> Vec<BaseName> {
         let is_whole = |base: &&Base| base.missing_part().is_none() && base.archived_part.is_none();

@@ -142,6 +142,7 @@ impl Auditor {
         self.compared_until = end;
         self.progress.send_modify(|progress| progress.written.retain(|piece| piece.last > end));
 
+        self.catalog.forget_empty_pieces();
         let spans = self.catalog.spans();
         // Meanwhile, the tail may have moved on, and its old place may have been pruned.
         let (has_end, first_index) = (spans.iter().any(|span| span.includes(end)), self.catalog.first_index());

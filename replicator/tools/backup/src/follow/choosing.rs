@@ -55,12 +55,12 @@ pub(super) async fn choose_history(
     }
     let forked = candidates.first().copied().filter(|_| own.is_none());
     let parent = forked.or_else(|| find_source(&family, offers, remembered));
-    let history = match (own, forked) {
-        (Some((history, _)), _) => history,
-        (None, Some(_)) => {
-            HistoryId { lineage: Lineage(u64::from_le_bytes(job.environment.random())), ..offers.history }
-        }
-        (None, None) => offers.history,
+    // A backup that begins anew gets a new name too, as the store with the old one may come back.
+    let begins_anew = remembered.is_none() && ledger.terms().revision > 0;
+    let history = match own {
+        Some((history, _)) => history,
+        None if forked.is_none() && !begins_anew => offers.history,
+        None => HistoryId { lineage: Lineage(u64::from_le_bytes(job.environment.random())), ..offers.history },
     };
     // A `--keep` that has been in force for this data needs no confirmation, nor does one for an empty store.
     let inherited = own.or(parent).and_then(|(_, label)| label).map(Label::keep);

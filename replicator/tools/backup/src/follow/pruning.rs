@@ -109,13 +109,15 @@ impl Pruner<'_> {
         // Without a base, the store may be away, and nothing can be said about it.
         let Some(newest) = bases.last() else { return Ok(()) };
         let oldest_us = relatives.iter().filter_map(|it| Some(it.first?.time_us)).fold(bases[0].time_us, i64::min);
-        if self.keep < terms.keep.unwrap_or(Duration::MAX) && oldest_us < before(since_us, self.keep) {
-            let message = format!(
-                "nothing is pruned, as the new --keep would give up most of the store: the times from {} to {}. \
-                 Correct it, or confirm it with `replicator backup accept`",
-                utc(oldest_us),
-                utc(since_us)
-            );
+        let kept_longer = relatives.iter().find(|other| other.label.is_some_and(|label| label.keep() > self.keep));
+        let given_up = if oldest_us < before(since_us, self.keep) {
+            Some(format!("most of the store: the times from {} to {}", utc(oldest_us), utc(since_us)))
+        } else {
+            kept_longer.map(|other| format!("the history {} earlier than its own --keep", other.history))
+        };
+        if let Some(what) = given_up.filter(|_| self.keep < terms.keep.unwrap_or(Duration::MAX)) {
+            let advice = "Correct it, or confirm it with `replicator backup accept`";
+            let message = format!("nothing is pruned, as the new --keep would give up {what}. {advice}");
             ledger.raise(FaultKind::Keep, &message, Some(Consent::Keep(self.keep)));
             return Ok(());
         }

@@ -140,3 +140,42 @@ async fn patient_restore_outlasts_ten_minutes_of_failures() {
     let patient = world.store.clone().patient(Arc::new(|_| {}));
     assert_eq!(restore(&patient, server.history().unwrap(), Goal::Newest).await.unwrap().0, 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn emptied_piece_is_stored_again() {
+    let (world, mut server) = backed_up("").await;
+    for _ in 0..2 {
+        server.write().await;
+        world.settle().await;
+    }
+    let paths = world.bucket.paths().await;
+    world.bucket.put(&paths[paths.len() - 2], "".into()).await.unwrap();
+    assert!(!server.is_restorable().await);
+    world.settle().await;
+    assert!(server.is_restorable().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_began_in_the_mount_point_does_not_write_into_the_returning_history() {
+    let (world, mut server) = backed_up("").await;
+    let (old, disk) = (server.history().unwrap(), std::mem::take(&mut *world.bucket.0.lock().unwrap()));
+    world.settle().await;
+    server.accept();
+    server.write().await;
+    world.settle().await;
+    *world.bucket.0.lock().unwrap() = disk;
+    server.write().await;
+    world.settle().await;
+    assert_eq!((server.faults(), restore(&world.store, old, Goal::Newest).await.unwrap().0), (vec![Loss], 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_copy_with_a_shorter_keep_does_not_delete_its_parent_unasked() {
+    let (world, mut original) = backed_up("14d").await;
+    original.unfollow();
+    let (old, disk) = (original.history().unwrap(), original.disk().clone());
+    let mut copy = world.restore(&disk, 3, old).await;
+    copy.follow(settings("5min"));
+    sleep(Duration::from_mins(8)).await;
+    assert_eq!((copy.faults(), original.is_restorable().await), (vec![Keep], true));
+}
