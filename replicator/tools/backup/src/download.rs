@@ -306,9 +306,7 @@ impl Download {
                 BackupError::Usage(explain("the wasm engine was upgraded, and no base follows at once"))
             }
             (None, Some(next)) => BackupError::Usage(explain(&format!("the backup has a gap until {}", next.moment()))),
-            (None, None) => {
-                BackupError::Usage(explain("the backup ends earlier, so name no time to get its newest state"))
-            }
+            (None, None) => BackupError::Usage(explain("the backup ends earlier")),
         })
     }
 }

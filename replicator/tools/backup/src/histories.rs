@@ -46,7 +46,9 @@ impl Outline {
         self.label?.parent
     }
 
-    fn began_us(&self) -> i64 {
+    /// Returns when the history began, in microseconds since 1970.
+    #[must_use]
+    pub fn began_us(&self) -> i64 {
         self.label.map(|label| label.began_us).or(self.first.or(self.last).map(|it| it.time_us)).unwrap_or(0)
     }
 
@@ -58,8 +60,9 @@ impl Outline {
     /// Returns the history that has the state at `goal`. None if that is for a person to say.
     #[must_use]
     pub fn choose(all: &[Self], goal: Goal) -> Option<&Self> {
-        // A history whose first base isn't stored yet has nothing to choose.
-        let mut candidates = Vec::from_iter(all.iter().filter(|outline| outline.last.is_some()));
+        // A history with only a label may have lost its objects, so an older one is never taken in its place.
+        let mut candidates =
+            Vec::from_iter(all.iter().filter(|outline| outline.last.is_some() || outline.label.is_some()));
         candidates.sort_by_key(|outline| outline.began_us());
         let (youngest, older) = candidates.split_last()?;
         if !older.iter().all(|other| youngest.is_related_to(other, all)) {
@@ -77,7 +80,7 @@ impl Outline {
             }
         };
         let (chosen, earlier) = candidates[..count].split_last()?;
-        let is_settled = chosen.label.is_some_and(|label| !label.is_disputed);
+        let is_settled = chosen.last.is_some() && chosen.label.is_some_and(|label| !label.is_disputed);
         earlier.iter().all(|other| is_settled && other.seen_us() <= chosen.began_us()).then_some(chosen)
     }
 

@@ -178,4 +178,6 @@ async fn restored_copy_with_a_shorter_keep_does_not_delete_its_parent_unasked() 
     copy.follow(settings("5min"));
     sleep(Duration::from_mins(8)).await;
     assert_eq!((copy.faults(), original.is_restorable().await), (vec![Keep], true));
+    world.store.delete(copy.history().unwrap(), "base", |_| true).await.unwrap();
+    assert_eq!(world.choose(Goal::Newest).await, None, "the parent is taken in place of a lost history");
 }

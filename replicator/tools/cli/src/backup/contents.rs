@@ -75,7 +75,8 @@ async fn verify_histories(args: &ContentsArgs) -> Result<Vec<HistoryId>, Failure
     let (mut json, mut text, mut damage, mut newest) = (Vec::new(), String::new(), None, Vec::new());
     for &history in &histories {
         let catalog = Catalog::read(&store, history).await?;
-        let parent = Outline::of(&store, &catalog).await?.parent();
+        let outline = Outline::of(&store, &catalog).await?;
+        let parent = outline.parent();
         let Verdict { spans, faults, replayed_entries, compared_digests } =
             replicator_backup::verify(&store, &catalog, &output::byte_bar("verifying")).await?;
         let faults = Vec::from_iter(faults.into_iter().map(|fault| fault.message));
@@ -85,17 +86,19 @@ async fn verify_histories(args: &ContentsArgs) -> Result<Vec<HistoryId>, Failure
         json.push(described);
         text += &history_text(&catalog, parent, &spans, &faults);
         text += &format!("  replayed {replayed_entries} entries; {compared_digests} digests equal the cluster's\n");
-        newest.extend(spans.last().copied());
+        newest.push((outline, spans.last().copied()));
         damage = damage.or(faults.first().map(|fault| match spans.last() {
             Some(span) => anyhow!("{fault}. The last time that can be restored is {}", span.last),
             None => anyhow!("{fault}. Nothing can be restored"),
         }));
     }
     output::print(args.output.output, json!({ "histories": json }), || text)?;
-    match (damage, newest.into_iter().max_by_key(|span| span.last.time_us)) {
+    match (damage, newest.into_iter().max_by_key(|(outline, _)| outline.began_us())) {
         (Some(damage), _) => Err(Failure::Damage(damage)),
-        (_, None) => Err(anyhow!("{store} has no whole base, so nothing can be restored").into()),
-        (_, Some(span)) if span.needs_other_engine => {
+        (_, Some((Outline { history, .. }, None))) => {
+            Err(anyhow!("{store} has no whole base of its newest history {history}, so that can't be restored").into())
+        }
+        (_, Some((_, Some(span)))) if span.needs_other_engine => {
             Err(anyhow!("the newest state wasn't replayed: it needs a program with another wasm engine").into())
         }
         _ => Ok(histories),
