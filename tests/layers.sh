@@ -62,7 +62,7 @@ fi
 # it reads is binary, written by a program, or typed at a terminal. `read_to_string` is never right for such text.
 reads_no_text='^replicator/(input|storage|environment|tools/(cluster|codegen|console|laboratory))/'
 reads_no_text+='|/cli/src/(backup/restore|code_cache|init|new_file|node|recover|import/sqlite|module/(build|losses)|replay/source)[.]rs'
-reads_no_text+='|/(terminal/src/private_file|launcher/src/local_cluster|typescript/src/engine)[.]rs'
+reads_no_text+='|/(terminal/src/private_file|launcher/src/local_cluster|typescript/src/engine|backup/src/folder)[.]rs'
 reads_no_text+='|^statemachine/chat/cli/src/(device|files|state|talk/(login|terminal))[.]rs'
 reads_no_text+='|/migration_files[.]rs' # Drizzle writes its journal.
 decoded_later='/cli/src/import/mod[.]rs'
@@ -83,7 +83,7 @@ if [ -n "$undecoded" ]; then
 fi
 # The components of the node crate, lowest layer first. Each may import only earlier ones. lib.rs, start.rs and
 # status.rs combine them, and may import all.
-node_components="config folder changes error replica writes addresses clocks repair shelf quarantine apply requests fetches images
+node_components="backup_stores config folder changes error replica writes addresses clocks repair shelf quarantine apply requests fetches images
   modules comparison identity founding full_disk stewardship restart recovery"
 upward=$(git ls-files 'replicator/node/src/*.rs' | grep -v 'tests\.rs$' | xargs awk -v components="$node_components" '
   BEGIN { count = split(components, order); for (i = 1; i <= count; i++) layer[order[i]] = i }
