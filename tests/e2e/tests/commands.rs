@@ -239,6 +239,17 @@ fn metrics_include_everything_that_alert_rules_need() {
         };
         let kept = cluster.replicator(&["metrics", "-o", "json"]).await?.exits(0)?.json()?;
         ensure!(kept["nodes"][0]["series"]["replicator_ready"].is_array(), "{kept}");
+        // The metrics of stores have samples only with a backup, and a bare `m` gives that a fault.
+        let store = s.dir().join("store").display().to_string();
+        let follow = ["backup", "follow", &store, "--keep", "1m"];
+        let has_fault = async || {
+            ensure!(get(&address, "/metrics").await?.contains("kind=\"keep\"} 1"), "it has none");
+            Ok(())
+        };
+        tokio::select! {
+            ended = cluster.replicator(&follow) => anyhow::bail!("the backup has ended: {}", ended?.stderr),
+            waited = wait_until("the backup has a fault", has_fault) => waited?,
+        }
         let before = get(&address, "/metrics").await?;
         cluster.client()?.open_session(None).await?.execute("add x 1").await?;
         let told = get(&address, "/metrics").await?;
