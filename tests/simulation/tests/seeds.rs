@@ -46,7 +46,8 @@ fn stories_of_majority_mode_match_their_recorded_results() {
 /// In seed 673267019 a learner needs an image in an attempt. In seed 673521323 a successor loses contact during a transfer.
 /// In seed 700850479 a chain that is too short needs a learner whose link was cut before.
 /// In seed 714565097 a far successor has only just started. In seed 714876182 the disk of a primary hangs, and
-/// only its follower reaches the third node.
+/// only its follower reaches the third node. In seed 859426268 a coordinator is removed while the others are cut apart.
+/// In seed 872344213 a stuck coordinator with a fast clock can hand over only to a node with a slow disk.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
@@ -72,6 +73,8 @@ fn seeds_that_once_found_a_fault_find_none() {
         "700850479",
         "714565097",
         "714876182",
+        "859426268",
+        "872344213",
     ] {
         let output = simulate(&["--seed", seed]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));

@@ -52,25 +52,26 @@ impl Successor {
 }
 
 impl Majority {
-    /// Transfers leadership. Returns when the voter was asked to take over.
+    /// Transfers leadership. Returns when the voter was asked to take over. The voter may store nothing for `grace`
+    /// longer than usual.
     ///
     /// # Errors
     /// If this replica isn't the leader, or the voter can't lead. Nothing has changed then.
-    pub(super) async fn hand_over(&self, to: DiskId) -> Result<(), ChangeError> {
+    pub(crate) async fn hand_over(&self, to: DiskId, grace: Duration) -> Result<(), ChangeError> {
         let (began, mut last_round) = (Instant::now(), Duration::MAX);
         self.raft.trigger().heartbeat().await.map_err(|_| ChangeError::Stopping)?;
         // Entries that arrive during one round are left for the next. Writes wait for the last round, so it must be
         // short.
-        while last_round > self.stall_max(to) {
+        while last_round > self.stall_max(to) + grace {
             let round_began = Instant::now();
-            self.catch_up(to, began).await?;
+            self.catch_up(to, began, grace).await?;
             if round_began.elapsed() >= last_round {
                 return Err(ChangeError::Refused("it stores entries more slowly than they arrive".into()));
             }
             last_round = round_began.elapsed();
         }
         let _held_back = self.proposing.write().await;
-        self.catch_up(to, began).await?;
+        self.catch_up(to, began, grace).await?;
         let term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
         self.raft.trigger().transfer_leader(to).await.map_err(|_| ChangeError::Stopping)?;
         if !is_planted("endless-transfer") {
@@ -84,7 +85,7 @@ impl Majority {
     }
 
     /// Waits until the voter has answered a heartbeat since `began`, and has all entries that were proposed so far.
-    async fn catch_up(&self, to: DiskId, began: Instant) -> Result<(), ChangeError> {
+    async fn catch_up(&self, to: DiskId, began: Instant, grace: Duration) -> Result<(), ChangeError> {
         let last = self.raft.with_raft_state(|state| state.log_ids.last().map(|id| id.index)).await;
         let entries = last.map_err(|_| ChangeError::Stopping)?.map_or(0, |last| last + 1);
         let (mut metrics, mut least_lack, mut progressed) = (self.raft.metrics(), u64::MAX, Instant::now());
@@ -106,7 +107,7 @@ impl Majority {
                 is_in_contact: self.links.followers.is_in_contact(to),
                 has_answered: self.links.followers.has_answered(to, began),
                 lacks,
-                is_stalled: progressed.elapsed() > self.stall_max(to),
+                is_stalled: progressed.elapsed() > self.stall_max(to) + grace,
             };
             if successor.has_caught_up().map_err(ChangeError::Refused)? {
                 return Ok(());

@@ -464,7 +464,7 @@ impl Strategy for Majority {
                 // election.
                 return if self.raft.is_leader() { Ok(()) } else { Err(ChangeError::NotPrimary) };
             }
-            self.hand_over(to).await
+            self.hand_over(to, Duration::ZERO).await
         }
         .boxed()
     }

@@ -7,13 +7,15 @@ use replicator_chain::{CoordinatorPhase, Measurements};
 use replicator_types::DiskId;
 
 use super::{Driver, DriverParts};
-use crate::{Member, Strategy as _};
+use crate::Member;
 
 /// Ticks between the first two attempts to transfer the configuration group's leadership to a witness. Doubles each
 /// time, because a witness with a slow disk needs seconds to take over, and another attempt would interrupt it.
 /// Measured round trips and flushes are added.
 pub(super) const TRANSFER_TICKS: u64 = 20;
 const TRANSFER_TICKS_MAX: u64 = 200;
+/// How much longer than usual a stuck coordinator waits for its successor's disk, at most.
+const GRACE_TICKS_MAX: u64 = 1_200;
 /// For this long after a replica's death, other nodes may still report that they reach it.
 const REPORT_LAG_TICKS: u64 = 3 * Measurements::PERIOD_TICKS;
 
@@ -46,9 +48,11 @@ impl Driver {
             return;
         }
         self.next_transfer = (self.ticks + wait + allowance, (2 * wait).min(TRANSFER_TICKS_MAX));
-        let group = self.parts.group.clone();
+        // A stuck chain may depend on this transfer. Each attempt then waits longer, so that no disk is too slow for all.
+        let grace_ticks = if is_changing { self.worse_connected_ticks.min(GRACE_TICKS_MAX) } else { 0 };
+        let (group, grace) = (self.parts.group.clone(), self.parts.tick * grace_ticks as u32);
         self.transfer = Some(tokio::spawn(async move {
-            if let Err(error) = group.transfer(disk).await {
+            if let Err(error) = group.hand_over(disk, grace).await {
                 tracing::debug!(%error, "the configuration group's leader stays for now");
             }
         }));
