@@ -55,9 +55,19 @@ function Snapshots() {
   );
 }
 
+/** A request to another server, as `replicator fetches` lists it. */
+interface Fetch {
+  fetch_id: string;
+  method: string;
+  url: string;
+  body: string;
+  timer_call: string | null;
+  failure: string;
+}
+
 function Users() {
   const [user, setUser] = useState("");
-  const fetches = useAnswer<{ fetches: { fetch_id: string; method: string; url: string; failure: string }[] }>(["fetches"]);
+  const fetches = useAnswer<{ fetches: Fetch[] }>(["fetches"]);
   const pending = fetches.value?.fetches ?? [];
   return (
     <section aria-label="Users and requests to other servers">
@@ -76,10 +86,10 @@ function Users() {
         <>
           <h3>Requests to other servers without an answer</h3>
           <ul class="list">
-            {pending.map(({ fetch_id: id, method, url, failure }) => (
+            {pending.map(({ fetch_id: id, method, url, body, timer_call: call, failure }) => (
               <li key={id}>
                 <span class="grows">
-                  {method} {url} <small>{failure}</small>
+                  {method} {url} <small>{[call, body, failure].filter(Boolean).join(" · ")}</small>
                 </span>
                 <button type="button" onClick={() => propose({ title: "Give the request up", command: ["fetches", "--give-up", id], text: "The module gets an error as the answer.", isDangerous: true, done: fetches.reload })}>
                   Give up…
