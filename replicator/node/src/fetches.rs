@@ -87,7 +87,8 @@ impl FetchQueue {
 
     /// Lets the primary send the held requests. Returns false if requests weren't held.
     ///
-    /// Marks the requests first, so that any later primary keeps those that its configuration doesn't allow.
+    /// Each request first gets [`FetchMark::HELD`] in the log. A primary whose configuration doesn't allow a request with
+    /// that mark leaves it pending, instead of failing it.
     pub async fn release(&self) -> Result<bool, NodeError> {
         self.catch_up().await?;
         // Only a cluster that holds requests is known to have the feature level for this command.

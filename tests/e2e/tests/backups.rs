@@ -296,7 +296,19 @@ fn restarted_node_remembers_a_failed_verification_and_a_store_whose_disk_is_miss
         cluster.replicator(&["backup", "forget", &format!("{}/", store.location)]).await?.exits(0)?;
         ensure!(cluster.status(0).await?.backup.is_none(), "the node still expects a backup");
         expect_restored(&store, &mut cluster, &[], 1).await?;
-        wait_for_fault(&cluster, "behind").await
+        wait_for_fault(&cluster, "behind").await?;
+
+        // The restored node knows the store's name, and the loss of its new history isn't hidden by the old one.
+        let old = fs::read_dir(&store.location)?.next().context("no history")??.path();
+        ensure!(cluster.status(0).await?.backup_stores[0].name == store.location, "the store isn't expected");
+        follow = store.follow(&cluster, &[])?;
+        wait_backed_up(&cluster).await?;
+        follow.kill().await?;
+        let new = fs::read_dir(&store.location)?.flatten().find(|it| it.path() != old).context("no new history")?;
+        for kind in fs::read_dir(new.path())?.flatten().filter(|kind| kind.file_name() != "label") {
+            fs::remove_dir_all(kind.path())?;
+        }
+        store.run("verify", &[]).await?.exits(1)?.complains_of(&["newest history"]).map(drop)
     });
 }
 
@@ -400,7 +412,10 @@ fn encrypted_store_is_exported_pruned_and_watched() {
         store.wait_for_note("pruned").await?;
         export(&["--at", &between]).await?.exits(2)?.complains_of(&["begins later"])?;
         ensure!(export(&[]).await?.exits(0)?.stdout == now, "pruning has changed the newest state");
-        store.run("verify", &["--key-file", &key]).await?.exits(0)?;
+        for (key, code, fault) in [(&wrong_key, 2, "verify"), (&key, 0, "")] {
+            store.run("verify", &["--key-file", key, "--endpoints", &cluster.endpoints()[0]]).await?.exits(code)?;
+            wait_for_fault(&cluster, fault).await?;
+        }
 
         follow.kill().await?;
         let died_at = Instant::now();

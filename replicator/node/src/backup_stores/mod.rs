@@ -4,14 +4,15 @@
 //! a [`StoreRecord`], and `replicator backup follow` compares the store with it. For example, if the record says that
 //! the backup reaches entry 900 and the folder is empty, `follow` writes nothing and reports a fault.
 //!
-//! The records aren't in the log, which they would keep busy for ever. Each second, `follow` takes the greatest
-//! [`Terms`] that any replica has, and sends them to all. So a replica that is new, or was down, soon has them too.
+//! The records aren't in the log, because each upload would then cause an entry, and that another upload. Each second,
+//! `follow` takes the greatest [`Terms`] that any replica has, and sends them to all. So a replica that is new, or was
+//! down, soon has them too. A restored cluster learns of its stores from the [`StoreHistories`] in its backup.
 
 mod record;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use replicator_types::codec::Format;
+use replicator_types::{Lineage, codec::Format};
 use serde::{Deserialize, Serialize};
 
 pub use self::record::{Consent, FaultKind, StoreFault, StoreRecord, StoredSpan, Terms};
@@ -19,6 +20,8 @@ pub use self::record::{Consent, FaultKind, StoreFault, StoreRecord, StoredSpan, 
 /// How much older than its interval a backup may be. The alert `ReplicatorBackupBehind` has the same limit.
 const DELAY_MAX: Duration = Duration::from_mins(5);
 const STORES_MAX: usize = 64;
+/// For how many microseconds the faults of one `backup follow` count beside the later reports of another one.
+const REPORT_LIFETIME_US: u64 = 3_000_000;
 
 /// The stores that one replica remembers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +35,14 @@ impl Format for BackupStores {
     const WHAT: &'static str = "list of backups' stores";
 }
 
+/// The [`Terms::history`] of each of a cluster's stores, by the store's name. Each store has a copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreHistories(pub BTreeMap<String, (String, Lineage)>);
+
+impl Format for StoreHistories {
+    const WHAT: &'static str = "list of stores and their histories";
+}
+
 /// The record of a store, and the age of its backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RememberedStore {
@@ -40,6 +51,9 @@ pub struct RememberedStore {
     pub complete_us: Option<i64>,
     /// Whether the operator has ended this backup. The revision stays, so that no late report brings old terms back.
     is_forgotten: bool,
+    /// For each of the record's faults, the id of the command that has reported it last, and the time of that report.
+    #[serde(skip)]
+    reporters: BTreeMap<FaultKind, (u64, i64)>,
 }
 
 /// A replica remembers no further store.
@@ -55,10 +69,16 @@ impl BackupStores {
         Self { by_name: [(String::new(), unknown)].into(), source: None }
     }
 
-    /// Expects a first backup of a cluster that was restored from the history `source`.
+    /// Expects a cluster that was restored from the history `source` to be backed up to the `stores` of the old one.
     #[must_use]
-    pub fn restored_from(source: String) -> Self {
-        Self { source: Some(source), ..Self::expecting(None) }
+    pub fn restored_from(source: String, stores: StoreHistories) -> Self {
+        let mut restored = if stores.0.is_empty() { Self::expecting(None) } else { Self::default() };
+        for (name, history) in stores.0 {
+            let terms = Terms { revision: 1, history: Some(history), ..Terms::default() };
+            let store = restored.by_name.entry(name.clone()).or_default();
+            store.record = StoreRecord { name, terms, ..StoreRecord::default() };
+        }
+        Self { source: Some(source), ..restored }
     }
 
     /// Iterates over the stores in which a backup is expected.
@@ -72,11 +92,18 @@ impl BackupStores {
         self.by_name.get(name)
     }
 
-    /// Takes a report of `backup follow`, whose store was complete `age` ago. A report under old terms is ignored.
+    /// Takes a report of the `backup follow` with the id `reporter`, whose store was complete `age` ago. A report under
+    /// old terms is ignored.
     ///
     /// # Errors
     /// If the store is new, and the list is full.
-    pub fn report(&mut self, report: StoreRecord, age: Option<Duration>, now_us: i64) -> Result<(), TooManyStores> {
+    pub fn report(
+        &mut self,
+        reporter: u64,
+        mut report: StoreRecord,
+        age: Option<Duration>,
+        now_us: i64,
+    ) -> Result<(), TooManyStores> {
         if self.by_name.get(&report.name).is_none_or(|store| store.is_forgotten) {
             // The unknown store has a name now. If a command of release 0.6 still runs, it reports again.
             self.by_name.remove("");
@@ -90,6 +117,12 @@ impl BackupStores {
         let store = self.by_name.entry(report.name.clone()).or_default();
         store.adopt(&report.terms);
         if report.terms == store.record.terms {
+            // Of two commands, the one that works must not hide the faults of the other.
+            store.reporters.retain(|_, (id, at_us)| *id != reporter && now_us.abs_diff(*at_us) < REPORT_LIFETIME_US);
+            store.reporters.extend(report.faults.keys().map(|kind| (*kind, (reporter, now_us))));
+            for (kind, fault) in store.record.faults.iter().filter(|(kind, _)| store.reporters.contains_key(kind)) {
+                report.faults.entry(*kind).or_insert_with(|| fault.clone());
+            }
             report.span.into_iter().for_each(|span| store.record.extend(span));
             store.record = StoreRecord { span: store.record.span, ..report };
             let reported_us = age.map(|age| now_us.saturating_sub(age.as_micros().try_into().unwrap_or(i64::MAX)));
@@ -112,7 +145,7 @@ impl BackupStores {
         for (name, store) in self.by_name.iter_mut().filter(|(known, _)| name.is_none_or(|name| name == *known)) {
             let terms = Terms { revision: store.record.terms.revision.saturating_add(1), ..Terms::default() };
             let record = StoreRecord { name: name.clone(), terms, ..StoreRecord::default() };
-            *store = RememberedStore { record, complete_us: None, is_forgotten: true };
+            *store = RememberedStore { record, is_forgotten: true, ..RememberedStore::default() };
         }
     }
 }
@@ -144,7 +177,8 @@ impl RememberedStore {
             Some(age) if age >= interval.saturating_add(DELAY_MAX) => "the backup has stopped, or can't keep up",
             Some(_) => return faults,
         };
-        let advice = "see whether `replicator backup follow` runs, and what it prints";
+        let advice = "see whether `replicator backup follow` runs, and what it prints. If this cluster isn't to use the \
+                      store, run `replicator backup forget STORE`";
         faults.insert(FaultKind::Behind, format!("{behind}; {advice}"));
         faults
     }
@@ -169,21 +203,31 @@ mod tests {
         assert_eq!(faulty(&stores, 0), [""]);
         let slow = StoreRecord { interval: Duration::from_mins(10), ..record("slow", 1) };
         for report in [record("dead", 1), slow] {
-            stores.report(report, Some(Duration::ZERO), 0).unwrap();
+            stores.report(1, report, Some(Duration::ZERO), 0).unwrap();
         }
-        stores.report(record("", 0), Some(Duration::ZERO), 800_000_000).unwrap();
+        stores.report(1, record("", 0), Some(Duration::ZERO), 800_000_000).unwrap();
         assert_eq!(faulty(&stores, 800), ["dead"]);
         assert_eq!(faulty(&stores, 900), ["dead", "slow"]);
     }
 
     #[test]
+    fn working_command_hides_the_fault_of_a_second_one_only_when_that_has_ended() {
+        let (mut stores, fault) = (BackupStores::default(), StoreFault { message: String::new(), consent: None });
+        stores.report(1, StoreRecord { faults: [(FaultKind::Loss, fault)].into(), ..record("a", 1) }, None, 0).unwrap();
+        for (now_s, expected) in [(1, &["a"][..]), (2, &["a"]), (3, &[])] {
+            stores.report(2, record("a", 1), Some(Duration::ZERO), now_s * 1_000_000).unwrap();
+            assert_eq!(faulty(&stores, now_s), expected);
+        }
+    }
+
+    #[test]
     fn late_report_does_not_bring_a_forgotten_store_back() {
         let mut stores = BackupStores::default();
-        ["a", "b"].into_iter().for_each(|name| stores.report(record(name, 3), None, 0).unwrap());
+        ["a", "b"].into_iter().for_each(|name| stores.report(1, record(name, 3), None, 0).unwrap());
         stores.forget(Some("a"));
-        stores.report(record("a", 3), None, 0).unwrap();
+        stores.report(1, record("a", 3), None, 0).unwrap();
         assert_eq!(faulty(&stores, 0), ["b"]);
-        stores.report(record("a", 4), None, 0).unwrap();
+        stores.report(1, record("a", 4), None, 0).unwrap();
         assert_eq!(faulty(&stores, 0), ["a", "b"]);
     }
 }

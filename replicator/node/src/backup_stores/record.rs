@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 /// What a cluster expects of a store, and what `backup follow` has last found there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreRecord {
-    /// The store's path or URL, unless the operator has named it. Empty for a store that is expected but unknown: after
-    /// a restore, or if `backup follow` is of release 0.6.
+    /// The store's path or URL, unless the operator has named it. Empty for a store that is expected but unknown,
+    /// because its `backup follow` is of release 0.6.
     pub name: String,
     pub terms: Terms,
     /// The times that the store holds. None until it has a base of the current history.
@@ -36,6 +36,8 @@ pub struct Terms {
     pub history: Option<(String, Lineage)>,
     /// The states from this log index on must be restorable, unless they are older than `keep`.
     pub first_index: Option<u64>,
+    /// The first and last index of each hole that the operator has accepted, until `follow` has stored a gap for it.
+    pub accepted_holes: Vec<(u64, u64)>,
     /// The `--keep` that is in force, which is [`Duration::MAX`] without that flag. None if it isn't known yet.
     pub keep: Option<Duration>,
     /// The other histories that may be in the store.
@@ -124,6 +126,8 @@ pub enum Consent {
     BeginAnew,
     /// Gives up the states before this log index.
     BeginAt(u64),
+    /// Gives up the states in these [holes](Terms::accepted_holes).
+    Holes(Vec<(u64, u64)>),
     /// Allows these histories in the store.
     Histories(BTreeSet<String>),
     /// Puts this `--keep` in force.
@@ -157,6 +161,7 @@ impl StoreRecord {
                         (terms.history, terms.first_index, terms.failed_verification) = (None, None, None);
                     }
                     Consent::BeginAt(index) => terms.first_index = Some(index),
+                    Consent::Holes(holes) => terms.accepted_holes = holes,
                     Consent::Histories(histories) => terms.other_histories.extend(histories),
                     Consent::Keep(keep) => terms.keep = Some(keep),
                 }

@@ -75,7 +75,7 @@ impl NodeImages {
             stores.get(&name).map(|it| (it.record.terms.revision, it.record.faults.len(), it.complete_us.is_some()))
         };
         let before = news(&stores);
-        stores.report(record, age, self.environment.clock.now_us())?;
+        stores.report(reader, record, age, self.environment.clock.now_us())?;
         let is_urgent = news(&stores) != before;
         if is_urgent || !self.backup.is_note_scheduled.swap(true, Ordering::Relaxed) {
             let images = Arc::downgrade(self);

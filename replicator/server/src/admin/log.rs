@@ -48,6 +48,8 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
         return Err(refused("this node has no state: it is a witness, blank, or starting"));
     };
     let digests = node.trusted_digests(stored, stored).map_err(refused)?;
+    // The command must see what the node remembers by itself, to notice that its disk was set back.
+    let stores = codec::encode(&node.images.backup_stores()).into();
     if is_history(status.cluster, &report.cluster_id, report.lineage) {
         let record = if report.store.is_empty() { StoreRecord::default() } else { decode_store(&report.store)? };
         let age = report.age_ms.map(Duration::from_millis);
@@ -66,7 +68,7 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
         erasure_log_index: status.applied.last_erasure.index.0,
         engine: status.applied.awaited_engine.unwrap_or_else(engine_fingerprint),
         replica_addresses: replicas.map(|(member, _)| member.client_address).collect(),
-        stores: codec::encode(&node.images.backup_stores()).into(),
+        stores,
         lineages: status.applied.lineages.iter().map(|lineage| lineage.0).collect(),
     })
 }

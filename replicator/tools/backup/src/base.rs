@@ -26,6 +26,8 @@ pub(crate) struct Base {
     pub(crate) bytes: u64,
     /// The number of a part that is archived.
     pub(crate) archived_part: Option<u32>,
+    /// The number of a part that has no bytes, as a crash or a full disk may leave it.
+    pub(crate) empty_part: Option<u32>,
 }
 
 impl Base {
@@ -33,8 +35,10 @@ impl Base {
         self.parts.contains(&self.name.parts)
     }
 
+    /// Returns a part that is missing or empty.
     pub(crate) fn missing_part(&self) -> Option<ObjectName> {
-        (1..=self.name.parts).find(|part| !self.parts.contains(part)).map(|part| ObjectName::Part(self.name, part))
+        let missing = (1..=self.name.parts).find(|part| !self.parts.contains(part));
+        missing.or(self.empty_part).map(|part| ObjectName::Part(self.name, part))
     }
 }
 

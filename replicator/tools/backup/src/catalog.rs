@@ -86,6 +86,8 @@ pub struct Catalog {
     pub(crate) gaps: BTreeSet<Gap>,
     /// The pieces that can be read, with their sizes, ordered by their first entries.
     pub(crate) pieces: Vec<(PieceName, u64)>,
+    /// The pieces without any bytes, as a crash or a full disk may leave them.
+    pub(crate) empty_pieces: BTreeSet<PieceName>,
     archived_pieces: BTreeMap<PieceName, u64>,
     /// Those of `gaps` that are archived. They still count, as their names say everything.
     archived_gaps: BTreeSet<Gap>,
@@ -116,6 +118,7 @@ impl Catalog {
     /// Lists the bases and gaps again, and the pieces that end at the entry `from` or later.
     pub(crate) async fn refresh(&mut self, store: &Store, from: u64) -> Result<(), BackupError> {
         self.pieces.retain(|(piece, _)| piece.last < from);
+        self.empty_pieces.retain(|piece| piece.last < from);
         self.archived_pieces.retain(|piece, _| piece.last < from);
         // A writer stores a base, then its gap, then the next piece. The opposite order never sees one without the other.
         self.list_log(store, from).await?;
@@ -157,9 +160,10 @@ impl Catalog {
     fn add(&mut self, &Listed { ref name, bytes, is_archived }: &Listed, first_max: u64) {
         match ObjectName::parse(name) {
             Some(ObjectName::Part(name, part)) => {
-                let unlisted = Base { name, parts: [].into(), bytes: 0, archived_part: None };
+                let unlisted = Base { name, parts: [].into(), bytes: 0, archived_part: None, empty_part: None };
                 let base = self.bases.entry(name).or_insert(unlisted);
                 base.bytes += if base.parts.insert(part) { bytes } else { 0 };
+                base.empty_part = base.empty_part.or((bytes == 0).then_some(part));
                 base.archived_part = base.archived_part.or(is_archived.then_some(part));
             }
             // Release 0.6 marked the beginning with a gap from 0, which would hide holes in a copy that never deletes.
@@ -169,15 +173,16 @@ impl Catalog {
                 self.archived_gaps.extend(is_archived.then_some(gap));
             }
             Some(ObjectName::Piece(piece)) if piece.first > first_max => {}
+            Some(ObjectName::Piece(piece)) if bytes == 0 => drop(self.empty_pieces.insert(piece)),
             Some(ObjectName::Piece(piece)) if is_archived => drop(self.archived_pieces.insert(piece, bytes)),
             Some(ObjectName::Piece(piece)) => self.pieces.push((piece, bytes)),
             None => drop(self.strangers.insert(format!("{}/{name}", self.history))),
         }
     }
 
-    /// Forgets the pieces without any bytes, as a crash or a full disk may leave them, so that a follower sees a loss.
-    pub(crate) fn forget_empty_pieces(&mut self) {
-        self.pieces.retain(|(_, bytes)| *bytes > 0);
+    /// Returns the bases whose upload has ended, whether or not they can still be read, oldest first.
+    pub(crate) fn finished_bases(&self) -> Vec<BaseName> {
+        self.bases.values().filter(|base| base.is_finished()).map(|base| base.name).collect()
     }
 
     /// Returns the bases whose parts can all be read, oldest first.
@@ -207,8 +212,8 @@ impl Catalog {
 
     /// Returns the newest state of any piece or finished base.
     pub(crate) fn last_moment(&self) -> Option<Moment> {
-        let bases = self.bases.values().filter(|base| base.is_finished()).map(|base| base.name.moment());
-        self.all_pieces().map(PieceName::moment).chain(bases).max_by_key(|moment| moment.log_index)
+        let pieces = self.all_pieces().chain(self.empty_pieces.iter().copied()).map(PieceName::moment);
+        pieces.chain(self.finished_bases().into_iter().map(BaseName::moment)).max_by_key(|moment| moment.log_index)
     }
 
     fn all_pieces(&self) -> impl Iterator<Item = PieceName> {
@@ -305,11 +310,16 @@ impl Catalog {
     pub(crate) fn missing_after(&self, base_index: u64) -> Vec<Fault> {
         let mut faults = self.missing_bases();
         let (mut ranges, mut next) = (Vec::from_iter(self.ranges()), base_index + 1);
+        // Empty pieces at the end of the log are a hole too.
+        ranges.extend(self.empty_pieces.iter().map(|piece| (piece.last + 1, piece.last)));
         ranges.sort_unstable();
         for (first, last) in ranges {
             if first > next {
                 let end = first - 1;
-                let what = format!("log/{end:020}-* is missing: no object covers the entries {next} to {end}");
+                let what = match self.empty_pieces.iter().find(|piece| piece.last == end) {
+                    Some(piece) => format!("{} is empty", ObjectName::Piece(*piece)),
+                    None => format!("log/{end:020}-* is missing: no object covers the entries {next} to {end}"),
+                };
                 faults.push(self.fault(end - 1, &what));
             }
             next = next.max(last + 1);
@@ -319,18 +329,18 @@ impl Catalog {
         faults
     }
 
-    /// Names the missing parts of finished bases, and the missing bases of gaps.
+    /// Names the missing parts of finished bases, and the missing bases of gaps, unless a gap has given them up.
     fn missing_bases(&self) -> Vec<Fault> {
         let parts = self.bases.values().filter(|base| base.is_finished()).filter_map(Base::missing_part);
-        let gaps = self.gaps.iter().filter(|gap| !self.has_base_after(**gap));
-        let parts = parts.map(|part| self.fault(part.needed_until(), &format!("{part} is missing")));
-        parts
-            .chain(
-                gaps.map(|gap| {
-                    self.fault(gap.last, &format!("base/{:020}-* is missing, or its last part is", gap.last))
-                }),
-            )
-            .collect()
+        let parts = parts.map(|part| self.fault(part.needed_until(), &format!("{part} is missing or empty")));
+        let lost = self.gaps.iter().filter(|gap| !self.has_base_after(**gap)).map(|gap| gap.last);
+        let lost = lost.map(|index| self.fault(index, &format!("base/{index:020}-* is missing, or its last part is")));
+        parts.chain(lost).filter(|fault| !self.is_in_gap(fault.needed_until)).collect()
+    }
+
+    /// Whether the state after the entry `index` is absent on purpose.
+    pub(crate) fn is_in_gap(&self, index: u64) -> bool {
+        self.gaps.iter().any(|gap| (gap.first..gap.last).contains(&index))
     }
 
     fn has_base_after(&self, gap: Gap) -> bool {

@@ -1,11 +1,12 @@
 //! The label of a history: where it comes from, and when its cluster was last seen running.
 //!
-//! A label is an empty object whose name says everything, so it can be read without a key, and when it is archived.
-//! `follow` writes a new one at least daily, so a lifecycle rule never takes the last one.
+//! A label's name says all that, so it can be read without a key, and when it is archived. Its content lists the
+//! cluster's stores. `follow` writes a new label at least daily, so a lifecycle rule never takes the last one.
 
 use std::{fmt, time::Duration};
 
-use replicator_types::Lineage;
+use replicator_node::backup_stores::StoreHistories;
+use replicator_types::{Lineage, codec};
 
 use crate::{BackupError, HistoryId, Store};
 
@@ -52,6 +53,23 @@ impl Label {
     /// Returns the writer's `--keep`, which is [`Duration::MAX`] if it keeps everything.
     pub(crate) fn keep(self) -> Duration {
         self.keep_ms.map_or(Duration::MAX, Duration::from_millis)
+    }
+
+    /// Returns the label with the `--keep` that is in force, if one is.
+    pub(crate) fn keeping(self, keep: Option<Duration>) -> Self {
+        Self { keep_ms: keep.and_then(|keep| keep.as_millis().try_into().ok()), ..self }
+    }
+}
+
+/// Returns the stores that the cluster of `history` had last. Empty if the newest label is missing or can't be read.
+///
+/// # Errors
+/// If the store fails.
+pub async fn read_stores(store: &Store, history: HistoryId) -> Result<StoreHistories, BackupError> {
+    let Some(label) = Label::read(store, history).await? else { return Ok(StoreHistories::default()) };
+    match store.get(history, label).await {
+        Err(BackupError::Damaged(_)) => Ok(StoreHistories::default()),
+        content => Ok(codec::decode(&content?).unwrap_or_default()),
     }
 }
 

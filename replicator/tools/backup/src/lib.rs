@@ -8,8 +8,8 @@
 //! makes a crash or a second writer harmless. A writer whose cluster has other entries begins a new history.
 //!
 //! *Invariant:* every entry from the oldest whole base to the last piece is in a piece, or in a *gap*: an object that says
-//! that these entries were never stored. A gap ends at a base. So the store shows a loss in its middle, and the
-//! [cluster's record](replicator_node::backup_stores) shows one at either end.
+//! that these entries were never stored, or given up. A gap ends at a base. So the store shows a loss in its middle, and
+//! the [cluster's record](replicator_node::backup_stores) shows one at either end.
 
 mod base;
 mod catalog;
@@ -37,6 +37,7 @@ pub use self::{
     error::BackupError,
     follow::{Keep, Notes, Settings, follow},
     histories::{Outline, check_key},
+    label::read_stores,
     names::HistoryId,
     store::{Access, Store},
     transfers::{download_module, download_snapshot},

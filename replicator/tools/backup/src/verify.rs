@@ -70,7 +70,9 @@ pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) ->
     }
     read.sort_unstable();
     let first_index = catalog.first_index();
-    let is_due = |name: &ObjectName| name.needed_until() >= first_index && !catalog.is_archived(*name);
+    let is_due = |name: &ObjectName| {
+        name.needed_until() >= first_index && !catalog.is_in_gap(name.needed_until()) && !catalog.is_archived(*name)
+    };
     let unread = catalog.names().filter(|name| is_due(name) && read.binary_search(name).is_err());
     let mut checked = stream::iter(unread)
         .map(|name| store.get(history, name).map(move |content| (name, content.map(drop))))

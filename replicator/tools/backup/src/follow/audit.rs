@@ -5,19 +5,22 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use replicator_node::backup_stores::{Consent, FaultKind, Terms};
+use replicator_node::backup_stores::{Consent, FaultKind, StoreHistories, Terms};
+use replicator_types::codec;
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use super::{
     IDLE_PERIOD, Job, Offers, Tail,
     choosing::is_empty,
     comparing::{Intrusion, Likeness, find_intrusion},
+    losses::find_loss,
     pruning::before,
 };
 use crate::{
-    BackupError, Catalog, HistoryId, Moment, Span,
+    BackupError, Catalog, HistoryId,
     label::Label,
-    names::{BaseName, PieceName},
+    names::{BaseName, Gap, ObjectName, PieceName},
+    read_stores,
 };
 
 /// The time between two rounds. A bucket without new uploads is listed only after [`IDLE_PERIOD`].
@@ -58,6 +61,7 @@ impl Audit {
             progress: progress.clone(),
             catalog: Catalog::empty(tail.history),
             label,
+            labelled_stores: None,
             compared_until: tail.end.log_index,
             compared_bases: bases,
             others: BTreeSet::new(),
@@ -86,6 +90,8 @@ struct Auditor {
     catalog: Catalog,
     /// The history's newest label.
     label: Label,
+    /// The content of the newest label. None until it was read.
+    labelled_stores: Option<StoreHistories>,
     /// The pieces that end at this index or earlier are known to be the cluster's.
     compared_until: u64,
     compared_bases: Vec<BaseName>,
@@ -127,10 +133,11 @@ impl Auditor {
             return Ok(Some(Doubt::Forked));
         }
         self.list(&tail).await?;
-        let (bases, written) = (self.catalog.complete_bases(), self.progress.borrow().written.clone());
+        let (bases, written) = (self.catalog.finished_bases(), self.progress.borrow().written.clone());
         let new_bases = Vec::from_iter(bases.iter().copied().filter(|base| !self.compared_bases.contains(base)));
         let pieces = self.catalog.pieces_within(self.compared_until, u64::MAX).map(|(piece, _)| piece);
-        let pieces = Vec::from_iter(pieces.filter(|piece| !written.contains(piece)));
+        let emptied = self.catalog.empty_pieces.iter().copied().filter(|piece| piece.last > self.compared_until);
+        let pieces = Vec::from_iter(pieces.chain(emptied).filter(|piece| !written.contains(piece)));
         let junk = match find_intrusion(&job.store, tail.history, &offers, &new_bases, &pieces).await? {
             Some(Intrusion::Fork) => return Ok(Some(Doubt::Forked)),
             Some(Intrusion::Junk(fault)) => Some(fault),
@@ -142,7 +149,6 @@ impl Auditor {
         self.compared_until = end;
         self.progress.send_modify(|progress| progress.written.retain(|piece| piece.last > end));
 
-        self.catalog.forget_empty_pieces();
         let spans = self.catalog.spans();
         // Meanwhile, the tail may have moved on, and its old place may have been pruned.
         let (has_end, first_index) = (spans.iter().any(|span| span.includes(end)), self.catalog.first_index());
@@ -151,6 +157,7 @@ impl Auditor {
         }
         let gaps = spans.windows(2).filter(|pair| pair[0].last.log_index + 1 < pair[1].first.log_index).count();
         job.ledger.record_beginning(spans[0].first, gaps as u32);
+        self.store_accepted_holes(terms).await?;
         match find_loss(&self.catalog, &spans, terms, remembered, offers.now_us()) {
             Some((message, consent)) => job.ledger.raise(FaultKind::Loss, &message, consent),
             None => {
@@ -160,6 +167,16 @@ impl Auditor {
         }
         self.check_others(terms, &offers, junk).await?;
         Ok(None)
+    }
+
+    /// Stores a gap for each hole that the operator has accepted, so that `list` and `verify` accept it too.
+    async fn store_accepted_holes(&mut self, terms: &Terms) -> Result<(), BackupError> {
+        for &(first, last) in &terms.accepted_holes {
+            self.job.store.put(self.catalog.history, ObjectName::Gap(Gap { first, last }), &[]).await?;
+            self.catalog.gaps.insert(Gap { first, last });
+            self.job.ledger.amend(|terms| terms.accepted_holes.retain(|hole| *hole != (first, last)));
+        }
+        Ok(())
     }
 
     /// Brings the catalog up to date.
@@ -201,55 +218,27 @@ impl Auditor {
             Some(junk) => ledger.raise(FaultKind::Foreign, &format!("{junk}; delete that object"), None),
             None => ledger.resolve(FaultKind::Foreign),
         }
-        let keep_ms = terms.keep.and_then(|keep| keep.as_millis().try_into().ok());
-        let label = Label { keep_ms, is_disputed: !foreign.is_empty(), root: offers.root(), ..self.label };
-        let period = (label.keep() / 4).clamp(IDLE_PERIOD, Duration::from_hours(24));
         // A restore learns from a new label that this history is alive beside a new one, even without writes.
-        if label != self.label || !others.is_subset(&self.others) || label.written_us < before(offers.now_us(), period)
-        {
-            let label = Label { written_us: offers.now_us().max(label.written_us.saturating_add(1)), ..label };
-            store.put(own, label, &[]).await?;
-            self.label = label;
-        }
+        let label = Label { is_disputed: !foreign.is_empty(), root: offers.root(), ..self.label }.keeping(terms.keep);
+        self.relabel(label, offers, !others.is_subset(&self.others)).await?;
         self.others = others;
         Ok(())
     }
-}
 
-/// Finds the newest states that `terms` demand, and that `spans` lack. `last` is the newest state that was stored.
-/// Returns the fault's message, and how an operator can accept it.
-fn find_loss(
-    catalog: &Catalog,
-    spans: &[Span],
-    terms: &Terms,
-    last: Moment,
-    now_us: i64,
-) -> Option<(String, Option<Consent>)> {
-    if spans.iter().all(|span| span.last.log_index < last.log_index) {
-        return Some((describe_lost_end(last), None));
-    }
-    let kept_since_us = before(now_us, terms.keep.unwrap_or(Duration::MAX));
-    let is_demanded_before =
-        |next: Moment| terms.first_index.is_some_and(|first| first < next.log_index) && next.time_us > kept_since_us;
-    let is_hole = |end: Moment, next: Moment| {
-        let is_gap = catalog.gaps.iter().any(|gap| gap.first <= end.log_index + 1 && gap.last >= next.log_index);
-        end.log_index + 1 < next.log_index && end.log_index < last.log_index && !is_gap
-    };
-    let mut breaks = spans.windows(2).map(|pair| (pair[0].last, pair[1].first));
-    let (next, what) = match breaks.rfind(|(end, next)| is_hole(*end, *next) && is_demanded_before(*next)) {
-        Some((end, next)) => (next, format!("the store can no longer restore the times between {end} and {next}")),
-        None => {
-            let first = Some(spans.first()?.first).filter(|first| is_demanded_before(*first))?;
-            let advice =
-                "If a lifecycle rule has taken them, give `follow` a shorter --keep than the rule, and --no-prune";
-            (first, format!("the store can no longer restore the times before {first}. {advice}"))
+    /// Writes `label` if it `is_due`, or if the stored one is different or old.
+    async fn relabel(&mut self, label: Label, offers: &Offers, is_due: bool) -> Result<(), BackupError> {
+        let (store, history) = (&self.job.store, self.catalog.history);
+        if self.labelled_stores.is_none() {
+            self.labelled_stores = Some(read_stores(store, history).await?);
         }
-    };
-    let message = format!("{what}. Put the objects back, or give these times up with `replicator backup accept`");
-    Some((message, Some(Consent::BeginAt(next.log_index))))
-}
-
-/// Describes a store that ends before `last`, the newest state that it has had.
-pub(super) fn describe_lost_end(last: Moment) -> String {
-    format!("the store has lost its newest state, of {last}; `follow` stores again what the nodes still have")
+        let stores = self.job.store_histories(offers, history);
+        let is_changed = label != self.label || self.labelled_stores.as_ref() != Some(&stores);
+        let period = (label.keep() / 4).clamp(IDLE_PERIOD, Duration::from_hours(24));
+        if is_due || is_changed || label.written_us < before(offers.now_us(), period) {
+            let label = Label { written_us: offers.now_us().max(label.written_us.saturating_add(1)), ..label };
+            store.put(history, label, &codec::encode(&stores)).await?;
+            (self.label, self.labelled_stores) = (label, Some(stores));
+        }
+        Ok(())
+    }
 }

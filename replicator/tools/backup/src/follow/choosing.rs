@@ -6,13 +6,13 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use replicator_node::backup_stores::{Consent, FaultKind, Terms};
-use replicator_types::Lineage;
+use replicator_types::{Lineage, codec};
 
 use super::{
-    Job, Offers,
+    Job, Offers, check_keys,
     comparing::{Likeness, compare_end},
 };
-use crate::{BackupError, Catalog, HistoryId, Store, check_key, label::Label};
+use crate::{BackupError, Catalog, HistoryId, Moment, Store, label::Label};
 
 /// A history of the store, and its label.
 type Labelled = (HistoryId, Option<Label>);
@@ -42,17 +42,7 @@ pub(super) async fn choose_history(
         false => it.0.cluster == offers.history.cluster && lineage_of(it) == offers.history.lineage,
     };
     let candidates = Vec::from_iter(family.iter().copied().filter(is_candidate));
-    let (mut rivals, mut own) = (BTreeSet::new(), None);
-    for &(history, label) in &candidates {
-        match if Some(history) == taken { Likeness::Other } else { judge(job, history, offers).await? } {
-            Likeness::Same => {
-                own = Some((history, label));
-                break;
-            }
-            Likeness::Other => drop(rivals.insert(history)),
-            _ => {}
-        }
-    }
+    let (own, rivals) = find_own(job, offers, &candidates, taken).await?;
     let forked = candidates.first().copied().filter(|_| own.is_none());
     let parent = forked.or_else(|| find_source(&family, offers, remembered));
     // A backup that begins anew gets a new name too, as the store with the old one may come back.
@@ -65,27 +55,16 @@ pub(super) async fn choose_history(
     // A `--keep` that has been in force for this data needs no confirmation, nor does one for an empty store.
     let inherited = own.or(parent).and_then(|(_, label)| label).map(Label::keep);
     let keep = ledger.terms().keep.or(if family.is_empty() { job.settings.keep.time() } else { inherited });
-    let new_label = Label {
-        written_us: offers.now_us(),
-        began_us: offers.now_us(),
-        lineage: offers.history.lineage,
-        root: offers.root(),
-        keep_ms: keep.and_then(|keep| keep.as_millis().try_into().ok()),
-        is_disputed: !rivals.is_empty(),
-        parent: parent.map(|(parent, _)| parent),
-    };
     let label = match own {
         Some((_, Some(label))) => label,
-        Some((_, None)) => {
-            let oldest = Catalog::without_log(store, history).await?.bases.into_keys().next();
-            // The time 0 has the audit write this label at once.
-            Label { written_us: 0, began_us: oldest.map_or(new_label.began_us, |base| base.time_us), ..new_label }
+        _ => {
+            let (is_disputed, parent) = (!rivals.is_empty(), parent.map(|(parent, _)| parent));
+            Label { is_disputed, parent, ..first_label(store, history, offers).await? }.keeping(keep)
         }
-        None => new_label,
     };
     if is_empty(store, history).await? {
         store.create_folder(history).await?;
-        store.put(history, new_label, &[]).await?;
+        store.put(history, label, &codec::encode(&job.store_histories(offers, history))).await?;
     }
     if let Some((parent, _)) = forked {
         let why = if rivals.is_empty() { "can't tell whether it has" } else { "doesn't have" };
@@ -97,12 +76,44 @@ pub(super) async fn choose_history(
         let known = known.filter(|other| *other != history && !rivals.contains(other));
         ledger.amend(|terms: &mut Terms| {
             terms.history = Some((history.to_string(), offers.history.lineage));
-            (terms.first_index, terms.keep) = (None, keep);
+            (terms.first_index, terms.accepted_holes, terms.keep) = (None, Vec::new(), keep);
             terms.other_histories.extend(known.map(|other| other.to_string()));
         });
         ledger.resolve(FaultKind::Loss);
     }
     Ok(Some((history, label)))
+}
+
+/// Returns the first of `candidates` that the cluster can continue, and those before it that have other entries.
+async fn find_own(
+    job: &Job,
+    offers: &Offers,
+    candidates: &[Labelled],
+    taken: Option<HistoryId>,
+) -> anyhow::Result<(Option<Labelled>, BTreeSet<HistoryId>)> {
+    let mut rivals = BTreeSet::new();
+    for &(history, label) in candidates {
+        match if Some(history) == taken { Likeness::Other } else { judge(job, history, offers).await? } {
+            Likeness::Same => return Ok((Some((history, label)), rivals)),
+            Likeness::Other => drop(rivals.insert(history)),
+            _ => {}
+        }
+    }
+    Ok((None, rivals))
+}
+
+/// Returns a label for a history that has none: a new one, or one of release 0.6, which began with its oldest base.
+async fn first_label(store: &Store, history: HistoryId, offers: &Offers) -> Result<Label, BackupError> {
+    let (oldest, now_us) = (Catalog::without_log(store, history).await?.bases.into_keys().next(), offers.now_us());
+    Ok(Label {
+        written_us: now_us,
+        began_us: oldest.map_or(now_us, |base| base.time_us),
+        lineage: offers.history.lineage,
+        root: offers.root(),
+        keep_ms: None,
+        is_disputed: false,
+        parent: None,
+    })
 }
 
 /// Whether a history has neither a label nor any part of a base. Pieces alone restore nothing.
@@ -113,9 +124,7 @@ pub(super) async fn is_empty(store: &Store, history: HistoryId) -> Result<bool, 
 /// Lists the histories that go back to the same first cluster as this one, the youngest first.
 async fn list_family(store: &Store, offers: &Offers) -> Result<Vec<Labelled>, BackupError> {
     let mut family = Vec::new();
-    for history in store.histories().await? {
-        // All histories count, so that a restored cluster isn't backed up without encryption by mistake.
-        check_key(store, history).await?;
+    for history in check_keys(store).await? {
         let label = Label::read(store, history).await?;
         family.extend(offers.is_related_to(history, label).then_some((history, label)));
     }
@@ -141,9 +150,11 @@ fn find_source(family: &[Labelled], offers: &Offers, remembered: Option<HistoryI
 /// Compares the end of a history with the cluster's log, or else with what the cluster remembers of the store.
 async fn judge(job: &Job, history: HistoryId, offers: &Offers) -> anyhow::Result<Likeness> {
     let Some((end, likeness)) = compare_end(&job.store, history, offers).await? else { return Ok(Likeness::Same) };
-    let is_own = match job.ledger.last_stored().filter(|_| job.ledger.history() == Some(history)) {
-        Some(last) => end == last || end.log_index < last.log_index && end.time_us <= last.time_us,
-        None => likeness == Likeness::SameDigest, // Release 0.6 has remembered nothing.
+    let is_own = if job.ledger.last_stored().is_some() && job.ledger.history() == Some(history) {
+        let includes_end = |last: Moment| end == last || end.log_index < last.log_index && end.time_us <= last.time_us;
+        job.ledger.last_vouched().is_some_and(includes_end)
+    } else {
+        likeness == Likeness::SameDigest // Release 0.6 has remembered nothing.
     };
     Ok(if is_own && likeness != Likeness::Other { Likeness::Same } else { likeness })
 }

@@ -72,7 +72,7 @@ impl Anchor {
 pub(super) enum Likeness {
     /// The cluster has never had this state.
     Other,
-    /// The replicas that answer haven't come that far, but another one may have.
+    /// The state is later than the logs of the replicas that answer. Another replica may have it.
     Ahead,
     /// No replica has the entry or its digest any more.
     Unknown,
@@ -119,21 +119,34 @@ async fn compare_base(offers: &Offers, base: BaseName) -> anyhow::Result<Likenes
     })
 }
 
+/// Lists the bases and gaps, without junk whose name would send a follower ahead of the cluster. The audit reports that.
+pub(super) async fn list_bases(store: &Store, history: HistoryId, offers: &Offers) -> Result<Catalog, BackupError> {
+    let mut catalog = Catalog::without_log(store, history).await?;
+    for base in catalog.finished_bases().into_iter().rev().take_while(|base| base.index > offers.applied()) {
+        if catalog.is_archived(base.last_part()) || find_junk(store, history, base).await?.is_none() {
+            break;
+        }
+        catalog.bases.remove(&base);
+    }
+    Ok(catalog)
+}
+
+/// Says why the last part of `base` is no object of a backup. None if it is one.
+async fn find_junk(store: &Store, history: HistoryId, base: BaseName) -> Result<Option<String>, BackupError> {
+    match store.get(history, base.last_part()).await {
+        Err(BackupError::Damaged(fault)) => Ok(Some(fault)),
+        read => read.map(|_| None),
+    }
+}
+
 /// Compares the newest intact object of a history with the cluster. None if the history has no such object.
 pub(super) async fn compare_end(
     store: &Store,
     history: HistoryId,
     offers: &Offers,
 ) -> anyhow::Result<Option<(Moment, Likeness)>> {
-    let mut catalog = Catalog::without_log(store, history).await?;
-    let mut bases = Vec::from_iter(catalog.bases.values().filter(|base| base.is_finished()).map(|base| base.name));
-    while let Some(base) = bases.last().filter(|base| base.index > offers.applied()) {
-        match store.get(history, base.last_part()).await {
-            Err(BackupError::Damaged(_)) if !catalog.is_archived(base.last_part()) => bases.pop(),
-            Ok(_) | Err(BackupError::Damaged(_)) => break,
-            Err(error) => return Err(error.into()),
-        };
-    }
+    let mut catalog = list_bases(store, history, offers).await?;
+    let bases = catalog.finished_bases();
     let base_index = bases.last().map_or(0, |base| base.index);
     catalog.list_log(store, base_index.min(offers.applied())).await?;
     let mut ends = Vec::from_iter(catalog.pieces.iter().map(|(piece, _)| piece.moment()));
@@ -179,9 +192,9 @@ pub(super) async fn find_intrusion(
     let mut junk = None;
     for base in bases {
         if compare_base(offers, *base).await? == Likeness::Other {
-            match store.get(history, base.last_part()).await {
-                Err(BackupError::Damaged(fault)) => junk = Some(fault),
-                read => return Ok(read.map(|_| Some(Intrusion::Fork))?),
+            junk = find_junk(store, history, *base).await?;
+            if junk.is_none() {
+                return Ok(Some(Intrusion::Fork));
             }
         }
     }

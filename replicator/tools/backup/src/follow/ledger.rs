@@ -4,7 +4,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -27,12 +30,22 @@ pub(super) struct Ledger {
     notes: Notes,
     /// When each fault was last mentioned in the log.
     noted_at: Mutex<BTreeMap<FaultKind, Instant>>,
+    /// The history, and the index of its end, that the replicas have remembered in the last poll.
+    heard_end: Mutex<Option<(String, u64)>>,
+    /// Whether the replicas have forgotten an end since the last upload, as they do when their disks are set back.
+    was_forgotten: AtomicBool,
 }
 
 impl Ledger {
     pub(super) fn new(settings: &Settings, notes: Notes) -> Self {
         let record = StoreRecord { name: settings.name.clone(), interval: settings.interval, ..StoreRecord::default() };
-        Self { record: watch::Sender::new(record), notes, noted_at: Mutex::default() }
+        Self {
+            record: watch::Sender::new(record),
+            notes,
+            noted_at: Mutex::default(),
+            heard_end: Mutex::default(),
+            was_forgotten: false.into(),
+        }
     }
 
     pub(super) fn record(&self) -> StoreRecord {
@@ -53,13 +66,17 @@ impl Ledger {
         self.record.borrow().span.map(|span| Moment { log_index: span.last_index, time_us: span.last_us })
     }
 
+    /// Returns [`Self::last_stored`], unless the replicas may only know it because this follower has told them again.
+    pub(super) fn last_vouched(&self) -> Option<Moment> {
+        self.last_stored().filter(|_| !self.was_forgotten.load(Relaxed))
+    }
+
     /// Takes what the replicas remember. Faults that take a while to find again outlast a restart of the command.
     pub(super) fn hear(&self, offers: &Offers) {
         use FaultKind::{Foreign, Keep, Loss, Prune};
         self.record.send_modify(|own| {
-            let is_first = own.terms.revision == 0;
-            let remembered = offers.all.iter().filter_map(|offer| Some(&offer.stores.get(&own.name)?.record));
-            let newest = remembered.max_by_key(|it| (&it.terms, it.span.map(|span| span.last_index)));
+            let (is_first, newest) = (own.terms.revision == 0, offers.record_of(&own.name));
+            self.hear_end(&own.terms, newest);
             let Some(newest) = newest else { return };
             if own.adopt(&newest.terms) && is_first {
                 let faults = newest.faults.clone().into_iter();
@@ -70,6 +87,18 @@ impl Ledger {
                 own.extend(StoredSpan { first_us, gaps, ..heard });
             }
         });
+    }
+
+    /// Notices if the replicas' `record` has less of the history in `terms` than in the last poll.
+    fn hear_end(&self, terms: &Terms, record: Option<&StoreRecord>) {
+        let end = record.and_then(|it| Some((it.terms.history.clone()?.0, it.span?.last_index)));
+        let own_index = |end: &Option<(String, u64)>| {
+            let ((history, index), (own, _)) = end.as_ref().zip(terms.history.as_ref())?;
+            (history == own).then_some(*index)
+        };
+        let mut heard_end = self.heard_end.lock().unwrap_or_else(PoisonError::into_inner);
+        self.was_forgotten.fetch_or(own_index(&end) < own_index(&heard_end), Relaxed);
+        *heard_end = end;
     }
 
     /// Forgets the record, because the endpoints lead to an unrelated cluster now.
@@ -98,8 +127,9 @@ impl Ledger {
         drop(timeout(period, self.record.subscribe().wait_for(|own| own.terms != *seen)).await);
     }
 
-    /// Records that the store has the state `last`.
+    /// Records that the store has the state `last`, which is known to be the cluster's.
     pub(super) fn record_end(&self, last: Moment) {
+        self.was_forgotten.store(false, Relaxed);
         self.record.send_modify(|own| {
             let (first_us, gaps) = own.span.map_or((last.time_us, 0), |span| (span.first_us, span.gaps));
             own.extend(StoredSpan { first_us, gaps, last_us: last.time_us, last_index: last.log_index });

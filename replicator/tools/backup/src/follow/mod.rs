@@ -13,6 +13,7 @@ mod choosing;
 mod cluster;
 mod comparing;
 mod ledger;
+mod losses;
 mod pruning;
 mod reading;
 mod replicas;
@@ -24,7 +25,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::ensure;
 use replicator_client::Client;
 use replicator_environment::Environment;
-use replicator_node::backup_stores::FaultKind;
+use replicator_node::backup_stores::{FaultKind, StoreHistories};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until, timeout},
@@ -49,8 +50,6 @@ use crate::{BackupError, HistoryId, Store, check_key, names::engine_id};
 const PERIOD: Duration = Duration::from_secs(1);
 /// The time between two pieces without writes, as providers charge for each upload.
 const IDLE_PERIOD: Duration = Duration::from_mins(1);
-/// How long the replicas keep their logs for a store that fails. Afterwards they purge them as usual.
-const RESERVATION_MAX: Duration = Duration::from_mins(1);
 /// No copy of a machine boots and uploads this quickly. So a tail with a younger entry can't have been continued by one.
 const CLONING_MIN: Duration = Duration::from_millis(2_500);
 /// How long the last upload may take when the follower is stopped.
@@ -93,6 +92,16 @@ struct Job {
     environment: Environment,
 }
 
+impl Job {
+    /// Lists the cluster's stores, for a label of `history`.
+    fn store_histories(&self, offers: &Offers, history: HistoryId) -> StoreHistories {
+        let names = offers.all.iter().flat_map(|offer| offer.stores.expected()).map(|store| &store.record.name);
+        let remembered = names.filter_map(|name| Some((name.clone(), offers.record_of(name)?.terms.history.clone()?)));
+        let own = (self.settings.name.clone(), (history.to_string(), offers.history.lineage));
+        StoreHistories(remembered.chain([own]).collect())
+    }
+}
+
 /// When the next step is due.
 #[derive(PartialEq)]
 enum Next {
@@ -120,6 +129,8 @@ pub(crate) struct Follower {
     caught_up_at: Option<Instant>,
     /// Since when the store has taken nothing.
     failing_since: Option<Instant>,
+    /// When the store was last found without its backup, and the revision of the terms then.
+    blocked: Option<(Instant, u64)>,
 }
 
 impl Follower {
@@ -142,6 +153,7 @@ impl Follower {
             awaited: None,
             caught_up_at: None,
             failing_since: None,
+            blocked: None,
         }
     }
 
@@ -165,7 +177,7 @@ impl Follower {
     async fn run(&mut self) -> anyhow::Error {
         // Wrong settings end the command at once, even while no node answers.
         match check_keys(&self.job.store).await {
-            Ok(()) | Err(BackupError::Unavailable(_)) => {}
+            Ok(_) | Err(BackupError::Unavailable(_)) => {}
             Err(error) => return error.into(),
         }
         loop {
@@ -184,9 +196,7 @@ impl Follower {
 
     /// Reports to the replicas, and uploads at most one piece. The future may be dropped at any point.
     async fn step(&mut self, is_last: bool) -> anyhow::Result<Next> {
-        let reserves = self.failing_since.is_none_or(|since| since.elapsed() < RESERVATION_MAX);
-        let report =
-            Report { stored: if reserves { self.report.stored } else { self.replicas.applied }, ..self.report };
+        let report = self.replicas.limit_reservation(self.report, self.failing_since);
         let offers = self.replicas.poll(report, false).await?;
         if offers.history != self.report.history {
             self.leave_history();
@@ -274,9 +284,11 @@ impl Follower {
     }
 }
 
-async fn check_keys(store: &Store) -> Result<(), BackupError> {
-    for history in store.histories().await? {
-        check_key(store, history).await?;
+/// Lists the histories, and checks the key of each, so that a restored cluster isn't backed up unencrypted by mistake.
+async fn check_keys(store: &Store) -> Result<Vec<HistoryId>, BackupError> {
+    let histories = store.histories().await?;
+    for history in &histories {
+        check_key(store, *history).await?;
     }
-    Ok(())
+    Ok(histories)
 }

@@ -13,6 +13,7 @@ use super::{Job, Offers, PERIOD};
 use crate::{
     BackupError, Catalog, HistoryId, Outline,
     label::Label,
+    names::BaseName,
     prune::{delete_history, prune},
 };
 
@@ -71,7 +72,7 @@ pub(super) async fn keep_pruning(job: Arc<Job>, offers: Offers, history: History
             return ledger.raise(FaultKind::Keep, &message, None);
         }
     };
-    let mut pruner = Pruner { job: &job, offers, history, label, keep, sweeps_log: true };
+    let mut pruner = Pruner { job: &job, offers, history, label, keep, is_in_force: false, sweeps_log: true };
     loop {
         let (terms, mut period) = (ledger.terms(), (keep / 4).clamp(PERIOD, Duration::from_hours(1)));
         match pruner.round(&terms).await {
@@ -94,6 +95,8 @@ struct Pruner<'a> {
     history: HistoryId,
     label: Label,
     keep: Duration,
+    /// Whether this pruner has put `keep` into the terms.
+    is_in_force: bool,
     /// Whether an earlier attempt may have left old pieces behind.
     sweeps_log: bool,
 }
@@ -101,13 +104,13 @@ struct Pruner<'a> {
 impl Pruner<'_> {
     async fn round(&mut self, terms: &Terms) -> Result<(), BackupError> {
         let Job { store, ledger, settings, environment } = self.job;
-        // One clock that is ahead must not delete anything early.
+        // Take the earlier of this computer's and a node's time, so that one wrong clock deletes nothing early.
         let now_us = environment.clock.now_us().min(self.offers.now_us());
         let (since_us, relatives) = (before(now_us, self.keep), self.list_relatives(terms).await?);
-        let bases = Catalog::without_log(store, self.history).await?.bases.into_values();
-        let bases = Vec::from_iter(bases.filter(|base| base.is_finished()).map(|base| base.name));
+        let catalog = Catalog::without_log(store, self.history).await?;
         // Without a base, the store may be away, and nothing can be said about it.
-        let Some(newest) = bases.last() else { return Ok(()) };
+        let Some(newest) = catalog.complete_bases().pop() else { return Ok(()) };
+        let bases = catalog.finished_bases();
         let oldest_us = relatives.iter().filter_map(|it| Some(it.first?.time_us)).fold(bases[0].time_us, i64::min);
         let kept_longer = relatives.iter().find(|other| other.label.is_some_and(|label| label.keep() > self.keep));
         let given_up = if oldest_us < before(since_us, self.keep) {
@@ -122,7 +125,7 @@ impl Pruner<'_> {
             return Ok(());
         }
         // Of two commands with different values, the one that has started last sets the terms.
-        if self.sweeps_log {
+        if !std::mem::replace(&mut self.is_in_force, true) {
             ledger.amend(|terms| terms.keep = Some(self.keep));
         }
         ledger.resolve(FaultKind::Keep);
@@ -134,14 +137,21 @@ impl Pruner<'_> {
             ledger.note(&format!("pruned: the backup now begins at {first}"));
             ledger.begin_at(self.history, first.log_index);
         }
-        let is_in_doubt = [FaultKind::Loss, FaultKind::Foreign].into_iter().any(|kind| ledger.has_fault(kind));
-        for other in relatives {
-            if !is_in_doubt && self.is_over(&other, now_us) {
-                newest.check(store, self.history).await?;
-                delete_history(store, other.history).await?;
-                ledger.note(&format!("pruned: the earlier history {} is deleted", other.history));
-                ledger.amend(|terms| _ = terms.other_histories.remove(&other.history.to_string()));
-            }
+        let ended = relatives.iter().filter(|other| self.is_over(other, &relatives, now_us));
+        self.delete_histories(ended.map(|other| other.history).collect(), newest).await
+    }
+
+    /// Deletes `histories`, provided that the cluster's own one has no loss or rival, and its `newest` base is intact.
+    async fn delete_histories(&self, histories: Vec<HistoryId>, newest: BaseName) -> Result<(), BackupError> {
+        let Job { store, ledger, .. } = self.job;
+        if histories.is_empty() || ledger.has_fault(FaultKind::Loss) || ledger.has_fault(FaultKind::Foreign) {
+            return Ok(());
+        }
+        newest.check(store, self.history).await?;
+        for history in histories {
+            delete_history(store, history).await?;
+            ledger.note(&format!("pruned: the earlier history {history} is deleted"));
+            ledger.amend(|terms| _ = terms.other_histories.remove(&history.to_string()));
         }
         Ok(())
     }
@@ -155,7 +165,7 @@ impl Pruner<'_> {
             }
             if self.offers.is_related_to(other, Label::read(store, other).await?) {
                 relatives.push(Outline::read(store, other).await?);
-            } else if self.sweeps_log {
+            } else if !self.is_in_force {
                 self.job.ledger.note(&format!("--keep leaves {other} alone, as it may be another cluster's backup"));
             }
         }
@@ -163,12 +173,14 @@ impl Pruner<'_> {
     }
 
     /// Whether the history `other` has been over for long enough to be deleted.
-    fn is_over(&self, other: &Outline, now_us: i64) -> bool {
+    fn is_over(&self, other: &Outline, relatives: &[Outline], now_us: i64) -> bool {
         if other.seen_us() <= self.label.began_us {
-            // The time counts from the restore, which may have been late, or to the wrong time.
-            return self.label.began_us <= before(now_us, self.keep);
+            // The time counts from the last restore of `other`, which may have been late, or to the wrong time.
+            let labels = relatives.iter().filter_map(|relative| relative.label).chain([self.label]);
+            let heirs = labels.filter(|label| label.parent == Some(other.history) && label.began_us >= other.seen_us());
+            return heirs.map(|heir| heir.began_us).max().unwrap_or(self.label.began_us) <= before(now_us, self.keep);
         }
-        // This cluster may be the clone, so the other one's `--keep` holds too.
+        // This cluster may be the clone, so the `--keep` with which `other` was written holds too.
         let its_keep = other.label.map_or(Duration::MAX, Label::keep);
         other.seen_us() <= before(now_us, self.keep.max(its_keep).max(RIVAL_SILENCE_MIN))
     }

@@ -8,7 +8,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 use anyhow::bail;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use replicator_client::proto as pb;
-use replicator_node::backup_stores::BackupStores;
+use replicator_node::backup_stores::{BackupStores, StoreRecord};
 use replicator_types::{Lineage, codec};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -19,6 +19,8 @@ use crate::{HistoryId, error::describe, label::Label};
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// How long a poll waits for the other replicas once it has a useful answer.
 const STRAGGLERS_MAX: Duration = Duration::from_millis(100);
+/// How long the replicas keep their logs for a store that fails. Afterwards they purge them as usual.
+const RESERVATION_MAX: Duration = Duration::from_mins(1);
 
 /// The progress of the backup.
 #[derive(Clone, Copy, Default)]
@@ -36,7 +38,7 @@ pub(super) struct Report {
 pub(super) struct Offer {
     pub(super) endpoint: String,
     pub(super) log: pb::ReportBackupResponse,
-    /// The stores that the replica remembers.
+    /// The stores that the replica has remembered before the report.
     pub(super) stores: BackupStores,
     history: HistoryId,
 }
@@ -88,6 +90,12 @@ impl Offers {
         history.cluster == self.history.cluster
             || label.is_some_and(|label| label.root == self.root())
             || self.all.iter().any(|offer| offer.log.lineages.contains(&history.lineage.0))
+    }
+
+    /// Returns the newest record that any replica has of the store `name`.
+    pub(super) fn record_of(&self, name: &str) -> Option<&StoreRecord> {
+        let records = self.all.iter().filter_map(|offer| Some(&offer.stores.get(name)?.record));
+        records.max_by_key(|record| (&record.terms, record.span.map(|span| span.last_index)))
     }
 
     /// Whether all replicas are ready, and none has the entry `index`.
@@ -165,13 +173,19 @@ pub(super) struct Replicas {
     /// How long a poll waits after an answer that isn't useful. It grows while none is, as the ready replicas may be far.
     patience: Duration,
     /// The highest applied index in the last poll.
-    pub(super) applied: u64,
+    applied: u64,
 }
 
 impl Replicas {
     pub(super) fn new(cluster: Arc<dyn Cluster>, job: Arc<Job>) -> Self {
         let (reader_id, configured) = (u64::from_le_bytes(job.environment.random()), cluster.endpoints());
         Self { cluster, job, configured, members: Vec::new(), reader_id, patience: super::PERIOD, applied: 0 }
+    }
+
+    /// Changes `report` so that the replicas keep no log for a store that has been failing for too long.
+    pub(super) fn limit_reservation(&self, report: Report, failing_since: Option<Instant>) -> Report {
+        let reserves = failing_since.is_none_or(|since| since.elapsed() < RESERVATION_MAX);
+        Report { stored: if reserves { report.stored } else { self.applied }, ..report }
     }
 
     /// Sends `report` and the ledger to all replicas, and puts what they remember into the ledger. The offers are of

@@ -4,16 +4,22 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use replicator_node::backup_stores::FaultKind;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 
 use super::{
-    Audit, Doubt, Follower, Next, Offers, PERIOD, RESERVATION_MAX, Report, Tail, audit::describe_lost_end,
-    choosing::choose_history, pruning::keep_pruning,
+    Audit, Doubt, Follower, Next, Offers, PERIOD, Report, Tail, choosing::choose_history, comparing::list_bases,
+    losses::describe_lost_end, pruning::keep_pruning,
 };
 use crate::{
-    BackupError, Catalog, HistoryId,
+    HistoryId,
     names::{Gap, ObjectName},
 };
+
+/// How often a bucket that has lost its backup is listed again. Providers charge for each listing.
+const BLOCKED_PERIOD: Duration = Duration::from_secs(10);
 
 impl Follower {
     /// Drops the tail, so that the next step looks for it again.
@@ -39,6 +45,10 @@ impl Follower {
     /// the log, continues at a later base.
     pub(super) async fn resume(&mut self, offers: &Offers, mut lost_after: Option<u64>) -> anyhow::Result<Next> {
         let (job, ledger) = (self.job.clone(), &self.job.clone().ledger);
+        let revision = ledger.terms().revision;
+        if self.blocked.is_some_and(|(at, then)| then == revision && at.elapsed() < BLOCKED_PERIOD) {
+            return Ok(Next::Blocked);
+        }
         (self.tail, self.caught_up_at) = (None, None);
         self.bases.abandon();
         ledger.resolve(FaultKind::Audit);
@@ -47,7 +57,10 @@ impl Follower {
             let all = self.replicas.poll(self.report, true).await?;
             ensure!(all.history == offers.history, "the cluster has begun another history");
         }
-        let Some((history, label)) = choose_history(&job, offers, self.taken).await? else { return Ok(Next::Blocked) };
+        let Some((history, label)) = choose_history(&job, offers, self.taken).await? else {
+            self.blocked = (!job.store.is_folder()).then(|| (Instant::now(), revision));
+            return Ok(Next::Blocked);
+        };
         self.taken = None;
         if self.pruning.as_ref().is_none_or(|(pruned, _)| *pruned != history) {
             self.leave_history();
@@ -57,7 +70,7 @@ impl Follower {
         }
         let remembered = ledger.last_stored();
         loop {
-            let mut catalog = self.list_bases(history, offers).await?;
+            let mut catalog = list_bases(&job.store, history, offers).await?;
             let (tail, bases) = (Tail::find(&job, &mut catalog, offers).await?, catalog.complete_bases());
             let end = tail.as_ref().map(|tail| tail.end.log_index);
             if let Some(last) = remembered.filter(|last| Some(last.log_index) > end) {
@@ -90,27 +103,16 @@ impl Follower {
         }
     }
 
-    /// Lists the bases and gaps, without foreign objects whose names would send the follower ahead of the cluster.
-    async fn list_bases(&self, history: HistoryId, offers: &Offers) -> Result<Catalog, BackupError> {
-        let mut catalog = Catalog::without_log(&self.job.store, history).await?;
-        for base in catalog.complete_bases().into_iter().filter(|base| base.index > offers.applied()) {
-            if let Err(BackupError::Damaged(fault)) = self.job.store.get(history, base.last_part()).await {
-                self.job.ledger.note(&fault);
-                catalog.bases.remove(&base);
-            }
-        }
-        Ok(catalog)
-    }
-
     /// Uploads a base with at least the entry `index_min`. Meanwhile the replicas keep the log after it, unless it fails.
     async fn upload_base(&mut self, history: HistoryId, offers: &Offers, index_min: u64) -> anyhow::Result<()> {
         let keep_reporting = async {
-            let mut failing = Duration::ZERO;
+            let mut failing_since = None;
             loop {
-                failing = if self.job.ledger.has_fault(FaultKind::Base) { failing + PERIOD } else { Duration::ZERO };
-                let stored = if failing < RESERVATION_MAX { offers.applied() } else { self.replicas.applied };
+                let is_failing = self.job.ledger.has_fault(FaultKind::Base);
+                failing_since = is_failing.then(|| failing_since.unwrap_or_else(Instant::now));
+                let report = Report { stored: offers.applied(), ..self.report };
                 // Without the reservation, another gap may follow.
-                let _ = self.replicas.poll(Report { stored, ..self.report }, false).await;
+                let _ = self.replicas.poll(self.replicas.limit_reservation(report, failing_since), false).await;
                 ensure!(self.job.ledger.history() == Some(history), "the backup has moved to another history");
                 sleep(PERIOD).await;
             }

@@ -39,7 +39,6 @@ impl Tail {
         for older in bases.into_iter().rev() {
             base = older;
             catalog.list_log(store, base.index).await?;
-            catalog.forget_empty_pieces();
             if catalog.ranges().any(|(first, last)| first <= base.index + 1 && base.index <= last) {
                 break;
             }

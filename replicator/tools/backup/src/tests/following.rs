@@ -10,7 +10,7 @@ use super::{
     restore,
     world::{Server, World, settings},
 };
-use crate::{Catalog, Goal, Settings};
+use crate::{Catalog, Goal, Settings, names::ObjectName, verify};
 
 /// Backs up a server for about five minutes, with a base after each of the entries 0 to 3.
 async fn backed_up(keep: &str) -> (World, Server) {
@@ -180,4 +180,79 @@ async fn restored_copy_with_a_shorter_keep_does_not_delete_its_parent_unasked() 
     assert_eq!((copy.faults(), original.is_restorable().await), (vec![Keep], true));
     world.store.delete(copy.history().unwrap(), "base", |_| true).await.unwrap();
     assert_eq!(world.choose(Goal::Newest).await, None, "the parent is taken in place of a lost history");
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_cluster_misses_each_store_of_the_old_one_and_writes_to_no_mount_point() {
+    let ((world, mut server), second) = (backed_up("").await, World::new(2));
+    let second_settings = Settings { name: "second".to_owned(), ..settings("") };
+    server.store = second.store.clone();
+    server.follow(second_settings.clone());
+    world.settle().await;
+    let (old, disk) = (server.history().unwrap(), server.disk().clone());
+    drop(server);
+    let mut restored = world.restore(&disk, 3, old).await;
+    refollow(&world, &mut restored, settings("")).await;
+    assert_eq!(restored.faults(), [Behind]);
+    let unmounted = std::mem::take(&mut *second.bucket.0.lock().unwrap());
+    restored.store = second.store.clone();
+    restored.follow(second_settings);
+    world.settle().await;
+    assert_eq!((restored.faults(), second.bucket.paths().await), (vec![Loss, Behind], vec![]));
+    *second.bucket.0.lock().unwrap() = unmounted;
+    world.settle().await;
+    assert_eq!(restored.faults(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn accepted_hole_passes_verify_and_earlier_times_are_still_watched() {
+    let (world, mut server) = backed_up("").await;
+    server.write().await;
+    world.settle().await;
+    server.erase().await;
+    world.settle().await;
+    let piece = ObjectName::Piece(catalog(&world, &server).await.last_piece_after(3, 4).unwrap()).to_string();
+    world.store.delete(server.history().unwrap(), "log", move |name| name == piece).await.unwrap();
+    world.settle().await;
+    assert_eq!(server.faults(), [Loss]);
+    server.accept();
+    world.settle().await;
+    let verdict = verify(&world.store, &catalog(&world, &server).await, &|_, _| {}).await.unwrap();
+    assert_eq!((server.faults(), verdict.faults.len(), verdict.spans.len()), (vec![], 0, 2));
+    world.bucket.delete(&world.bucket.paths().await[0]).await.unwrap();
+    world.settle().await;
+    assert_eq!(server.faults(), [Loss]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_that_is_set_back_beneath_its_follower_begins_a_history_although_its_log_is_purged() {
+    let (world, mut server) = backed_up("").await;
+    let (old, mut copy) = (server.history(), world.boot(server.disk().clone()));
+    server.write().await;
+    world.settle().await;
+    for _ in 0..3 {
+        copy.write().await;
+    }
+    copy.disk().purge();
+    server.set_back(copy.disk().clone());
+    world.settle().await;
+    assert!(server.history() != old && server.is_restorable().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_restore_and_an_archived_base_do_not_delay_the_deletion_of_the_first_history() {
+    let (world, mut server) = backed_up("6min").await;
+    let first = server.history().unwrap();
+    for _ in 0..2 {
+        let (old, disk) = (server.history().unwrap(), server.disk().clone());
+        server = world.restore(&disk, disk.last_index(), old).await;
+        refollow(&world, &mut server, settings("6min")).await;
+        server.erase().await;
+        world.settle().await;
+    }
+    let newest = catalog(&world, &server).await.complete_bases().pop().unwrap().last_part();
+    world.bucket.0.lock().unwrap().archived.insert(format!("{}/{newest}", server.history().unwrap()).into());
+    sleep(Duration::from_mins(2)).await;
+    let histories = world.store.histories().await.unwrap();
+    assert_eq!((server.faults(), histories.len(), histories.contains(&first)), (vec![], 2, false));
 }

@@ -229,6 +229,13 @@ async fn each_deleted_cut_changed_or_foreign_object_is_noticed() {
                 Err(error) => assert!(error.to_string().contains(&name.to_string()), "{name}: {error}"),
             }
         }
+        fs::write(&path, "").unwrap();
+        let (verdict, _) = backup.verify(&format!("emptied {name}")).await;
+        assert_eq!(verdict.spans, backup.catalog().await.spans(), "`list` trusts the empty {name}");
+        match backup.restore(Goal::Newest).await {
+            Ok(index) => assert_eq!(index, LAST),
+            Err(error) => assert!(error.to_string().contains(&name.to_string()), "{name}: {error}"),
+        }
         fs::remove_file(&path).unwrap();
         let (verdict, spans) = backup.verify(&format!("deleted {name}")).await;
         // Nothing refers to the newest piece, so without it the store is as it was a moment earlier.
@@ -314,8 +321,11 @@ async fn pruning_keeps_exactly_what_the_kept_times_need() {
 #[tokio::test]
 async fn nothing_is_pruned_in_favour_of_a_damaged_base() {
     let backup = Backup::new(|_| {}).await;
-    fs::write(backup.path(backup.catalog().await.complete_bases()[1].last_part()), "").unwrap();
+    let base = backup.path(backup.catalog().await.complete_bases()[1].last_part());
+    fs::write(&base, "cut").unwrap();
     prune(&backup.store, HISTORY, time_of(8), false).await.unwrap_err();
+    fs::write(&base, "").unwrap();
+    assert_eq!(prune(&backup.store, HISTORY, time_of(8), false).await.unwrap(), None);
     assert_eq!(backup.restore(Goal::Index(8)).await.unwrap(), 8);
 }
 

@@ -29,6 +29,7 @@ use super::{bucket::Bucket, genesis, new_machine, restore, saved_snapshot};
 use crate::{
     Goal, HistoryId, Keep, Outline, Settings, Store,
     follow::{Cluster, Follower, LogBatches},
+    read_stores,
     transfers::open_nameless,
 };
 
@@ -104,8 +105,8 @@ impl World {
     /// Starts a new cluster with the state that `old` had after the entry `index`, as if restored from `source`.
     pub(super) async fn restore(&self, old: &Disk, index: u64, source: HistoryId) -> Server {
         let (history, log) = (self.new_history(), old.log[..=index as usize].to_vec());
-        let (stores, lineages) =
-            (BackupStores::restored_from(source.to_string()), [&old.lineages[..], &[history.lineage.0]].concat());
+        let stores = BackupStores::restored_from(source.to_string(), read_stores(&self.store, source).await.unwrap());
+        let lineages = [&old.lineages[..], &[history.lineage.0]].concat();
         let mut server = self.boot(Disk { history, lineages, log, first_kept: index + 1, erased_at: 0, stores });
         server.apply(Command::Recover { replaces: old.history.lineage, lineage: history.lineage }).await;
         server
@@ -173,8 +174,14 @@ impl Cluster for Node {
 
     async fn report(&self, _: &str, report: pb::ReportBackupRequest) -> anyhow::Result<pb::ReportBackupResponse> {
         let (mut disk, time_us) = (self.disk.lock().unwrap(), self.environment.clock.now_us());
+        let stores = codec::encode(&disk.stores).into();
         if report.lineage == disk.history.lineage.0 {
-            disk.stores.report(codec::decode(&report.store)?, report.age_ms.map(Duration::from_millis), time_us)?;
+            disk.stores.report(
+                report.reader_id,
+                codec::decode(&report.store)?,
+                report.age_ms.map(Duration::from_millis),
+                time_us,
+            )?;
         }
         let stored = disk.log.get(report.stored_log_index as usize);
         Ok(pb::ReportBackupResponse {
@@ -188,7 +195,7 @@ impl Cluster for Node {
             engine: engine_fingerprint(),
             replica_addresses: self.endpoints(),
             time_us,
-            stores: codec::encode(&disk.stores).into(),
+            stores,
             lineages: disk.lineages.clone(),
         })
     }
@@ -221,7 +228,8 @@ impl Cluster for Node {
 pub(super) struct Server {
     node: Arc<Node>,
     machine: Machine,
-    store: Store,
+    /// The store of the next follower.
+    pub(super) store: Store,
     pub(super) followers: JoinSet<()>,
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::anyhow;
 use clap::Args;
-use replicator_backup::{Catalog, HistoryId, Outline, Span, Verdict};
+use replicator_backup::{Catalog, HistoryId, Outline, Span, Store, Verdict};
 use serde_json::{Value, json};
 
 use super::{
@@ -41,9 +41,8 @@ pub struct VerifyArgs {
 pub(super) async fn list(args: &ContentsArgs) -> Result<(), Failure> {
     let (store, histories) = args.reading.open(&args.store, false, args.output.output).await?;
     let (mut json, mut text) = (Vec::new(), String::new());
-    for &history in &histories {
-        let catalog = Catalog::read(&store, history).await?;
-        let parent = Outline::of(&store, &catalog).await?.parent();
+    for (outline, catalog) in read_oldest_first(&store, &histories).await? {
+        let parent = outline.parent();
         let (spans, faults) =
             (catalog.spans(), Vec::from_iter(catalog.missing().into_iter().map(|fault| fault.message)));
         json.push(history_json(&catalog, parent, &spans, &faults));
@@ -55,8 +54,8 @@ pub(super) async fn list(args: &ContentsArgs) -> Result<(), Failure> {
 pub(super) async fn verify(VerifyArgs { contents, endpoints, tls, name }: VerifyArgs) -> Result<(), Failure> {
     let verified = verify_histories(&contents).await;
     let passed = match &verified {
-        // A mistake in the arguments says nothing about the store, and one sound history nothing about the others.
-        Err(Failure::Usage(_)) => None,
+        // A mistyped `--lineage` says nothing about the store, and one sound history nothing about the others.
+        Err(Failure::Usage(why)) => (!contents.reading.is_partial()).then(|| Err(why.clone())),
         Ok(histories) => (!contents.reading.is_partial()).then_some(Ok(&histories[..])),
         Err(Failure::Damage(error) | Failure::Failed(error)) => Some(Err(format!("{error:#}"))),
     };
@@ -72,10 +71,8 @@ pub(super) async fn verify(VerifyArgs { contents, endpoints, tls, name }: Verify
 /// Verifies the selected histories, and returns them if they pass.
 async fn verify_histories(args: &ContentsArgs) -> Result<Vec<HistoryId>, Failure> {
     let (store, histories) = args.reading.open(&args.store, true, args.output.output).await?;
-    let (mut json, mut text, mut damage, mut newest) = (Vec::new(), String::new(), None, Vec::new());
-    for &history in &histories {
-        let catalog = Catalog::read(&store, history).await?;
-        let outline = Outline::of(&store, &catalog).await?;
+    let (mut json, mut text, mut damage, mut newest) = (Vec::new(), String::new(), None, None);
+    for (outline, catalog) in read_oldest_first(&store, &histories).await? {
         let parent = outline.parent();
         let Verdict { spans, faults, replayed_entries, compared_digests } =
             replicator_backup::verify(&store, &catalog, &output::byte_bar("verifying")).await?;
@@ -86,14 +83,14 @@ async fn verify_histories(args: &ContentsArgs) -> Result<Vec<HistoryId>, Failure
         json.push(described);
         text += &history_text(&catalog, parent, &spans, &faults);
         text += &format!("  replayed {replayed_entries} entries; {compared_digests} digests equal the cluster's\n");
-        newest.push((outline, spans.last().copied()));
+        newest = Some((outline, spans.last().copied()));
         damage = damage.or(faults.first().map(|fault| match spans.last() {
             Some(span) => anyhow!("{fault}. The last time that can be restored is {}", span.last),
             None => anyhow!("{fault}. Nothing can be restored"),
         }));
     }
     output::print(args.output.output, json!({ "histories": json }), || text)?;
-    match (damage, newest.into_iter().max_by_key(|(outline, _)| outline.began_us())) {
+    match (damage, newest) {
         (Some(damage), _) => Err(Failure::Damage(damage)),
         (_, Some((Outline { history, .. }, None))) => {
             Err(anyhow!("{store} has no whole base of its newest history {history}, so that can't be restored").into())
@@ -103,6 +100,16 @@ async fn verify_histories(args: &ContentsArgs) -> Result<Vec<HistoryId>, Failure
         }
         _ => Ok(histories),
     }
+}
+
+async fn read_oldest_first(store: &Store, histories: &[HistoryId]) -> Result<Vec<(Outline, Catalog)>, Failure> {
+    let mut all = Vec::new();
+    for &history in histories {
+        let catalog = Catalog::read(store, history).await?;
+        all.push((Outline::of(store, &catalog).await?, catalog));
+    }
+    all.sort_by_key(|(outline, _)| outline.began_us());
+    Ok(all)
 }
 
 fn history_json(catalog: &Catalog, parent: Option<HistoryId>, spans: &[Span], faults: &[String]) -> Value {

@@ -103,28 +103,38 @@ impl ReadStoreArgs {
     /// Downloads what the state at `goal` needs, with a progress bar.
     pub(crate) async fn download(&self, location: &Path, goal: Goal, format: Format) -> Result<Download, Failure> {
         let (store, histories) = self.open(location, true, format).await?;
-        let history = match histories[..] {
-            [only] => only,
-            _ => choose_history(&store, &histories, goal, format).await?,
-        };
-        let download = replicator_backup::download(&store, history, goal, &output::byte_bar("downloading")).await?;
-        for fault in &download.faults {
-            output::print_remark(format, &format!("{}; this state doesn't need it", fault.message));
-        }
-        if download.next_digest().is_none() {
-            output::print_remark(
-                format,
-                "the store has no digest for its last entries, so only their checksums are verified",
-            );
-        }
-        if download.omits_unstamped {
-            output::print_remark(
-                format,
-                "the next entries are left out: their time is unknown, as the nodes' clocks hadn't agreed on one",
-            );
-        }
-        Ok(download)
+        download(&store, &histories, goal, format).await
     }
+}
+
+/// Downloads what the state at `goal` needs from one of `histories`, with a progress bar.
+pub(super) async fn download(
+    store: &Store,
+    histories: &[HistoryId],
+    goal: Goal,
+    format: Format,
+) -> Result<Download, Failure> {
+    let history = match histories {
+        [only] => *only,
+        _ => choose_history(store, histories, goal, format).await?,
+    };
+    let download = replicator_backup::download(store, history, goal, &output::byte_bar("downloading")).await?;
+    for fault in &download.faults {
+        output::print_remark(format, &format!("{}; this state doesn't need it", fault.message));
+    }
+    if download.next_digest().is_none() {
+        output::print_remark(
+            format,
+            "the store has no digest for its last entries, so only their checksums are verified",
+        );
+    }
+    if download.omits_unstamped {
+        output::print_remark(
+            format,
+            "the next entries are left out: their time is unknown, as the nodes' clocks hadn't agreed on one",
+        );
+    }
+    Ok(download)
 }
 
 /// Chooses among several histories and says which one, or fails with the choices.

@@ -98,6 +98,7 @@ fn describe(consent: Consent) -> String {
     match consent {
         Consent::BeginAnew => "a new backup begins".to_owned(),
         Consent::BeginAt(index) => format!("the lost times before entry {index} are given up"),
+        Consent::Holes(_) => "the lost times are given up, and become a gap".to_owned(),
         Consent::Histories(histories) => format!("{} may be in the store", Vec::from_iter(histories).join(", ")),
         Consent::Keep(_) => "the shorter --keep is in force".to_owned(),
     }
