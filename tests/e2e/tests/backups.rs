@@ -312,6 +312,29 @@ fn restarted_node_remembers_a_failed_verification_and_a_store_whose_disk_is_miss
     });
 }
 
+#[test]
+#[ignore = "a further case: make test-all"]
+fn replica_learns_of_a_store_whose_follower_is_dead_and_forget_heeds_the_variable() {
+    scenario(async |s| {
+        let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(3, &module("counter")).await?);
+        let _follow = store.follow(&cluster, &[])?;
+        wait_backed_up(&cluster).await?;
+        let (second, endpoints) = (s.dir().join("second").display().to_string(), cluster.endpoints().join(","));
+        let mut follow = store.command(&["backup", "follow", &second, "--endpoints", &endpoints]).spawn()?;
+        cluster.wait_status(0, "two stores", |status| status.backup_stores.len() == 2).await?;
+        follow.kill().await?;
+        cluster[2].kill()?;
+        fs::remove_file(cluster[2].data_dir.join("backup-stores"))?;
+        cluster.restart(2).await?;
+        cluster.wait_status(2, "two stores", |status| status.backup_stores.len() == 2).await?;
+        let forget = ["backup", "forget", "--endpoints", &endpoints];
+        run(&replicator(), forget, &[("REPLICATOR_BACKUP_STORE", &second)]).await?.exits(0)?;
+        let left = cluster.status(0).await?.backup_stores;
+        ensure!(left.len() == 1 && left[0].name == store.location, "{left:?}");
+        Ok(())
+    });
+}
+
 async fn set_cluster_back(s: &Scenario, has_pieces: bool) -> Result<()> {
     let (store, mut cluster) = store_and_counter(s, Kind::Folder).await?;
     let copy = s.dir().join("copy");

@@ -143,7 +143,8 @@ impl BackupStores {
     /// Expects nothing more of the store `name`, or of all stores. A `backup follow` that still runs begins anew.
     pub fn forget(&mut self, name: Option<&str>) {
         for (name, store) in self.by_name.iter_mut().filter(|(known, _)| name.is_none_or(|name| name == *known)) {
-            let terms = Terms { revision: store.record.terms.revision.saturating_add(1), ..Terms::default() };
+            let Terms { revision, failed_verification, .. } = store.record.terms.clone();
+            let terms = Terms { revision: revision.saturating_add(1), failed_verification, ..Terms::default() };
             let record = StoreRecord { name: name.clone(), terms, ..StoreRecord::default() };
             *store = RememberedStore { record, is_forgotten: true, ..RememberedStore::default() };
         }
@@ -167,9 +168,9 @@ impl RememberedStore {
     /// Returns the messages of all faults. `status`, the console and the metrics show exactly these.
     #[must_use]
     pub fn faults(&self, now_us: i64) -> BTreeMap<FaultKind, String> {
-        let StoreRecord { terms, interval, faults, .. } = &self.record;
+        let StoreRecord { name, terms, interval, faults, .. } = &self.record;
         let mut faults = BTreeMap::from_iter(faults.iter().map(|(kind, fault)| (*kind, fault.message.clone())));
-        if let Some(why) = &terms.failed_verification {
+        if let Some((_, why)) = &terms.failed_verification {
             faults.insert(FaultKind::Verify, format!("the last `replicator backup verify` has failed: {why}"));
         }
         let behind = match self.age(now_us) {
@@ -177,8 +178,13 @@ impl RememberedStore {
             Some(age) if age >= interval.saturating_add(DELAY_MAX) => "the backup has stopped, or can't keep up",
             Some(_) => return faults,
         };
-        let advice = "see whether `replicator backup follow` runs, and what it prints. If this cluster isn't to use the \
-                      store, run `replicator backup forget STORE`";
+        let advice = if name.is_empty() {
+            "see whether `replicator backup follow` runs. If a newer one has replaced that of release 0.6, run \
+             `replicator backup forget ''`"
+        } else {
+            "see whether `replicator backup follow` runs, and what it prints. If this cluster isn't to use the store, \
+             run `replicator backup forget STORE`"
+        };
         faults.insert(FaultKind::Behind, format!("{behind}; {advice}"));
         faults
     }

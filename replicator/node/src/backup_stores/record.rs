@@ -42,11 +42,17 @@ pub struct Terms {
     pub keep: Option<Duration>,
     /// The other histories that may be in the store.
     pub other_histories: BTreeSet<String>,
-    /// Why the last `backup verify` has failed. None if it has passed, or never run.
-    pub failed_verification: Option<String>,
+    /// The revision under which the last `backup verify` has failed, and why. Only one that passes ends this, or a new
+    /// backup in an empty store.
+    pub failed_verification: Option<(u64, String)>,
 }
 
 impl Terms {
+    /// Records the result of a `backup verify`. Returns whether the terms change, as they do with each failure.
+    pub fn record_verification(&mut self, failure: Option<String>) -> bool {
+        self.amend(|terms| terms.failed_verification = failure.map(|why| (terms.revision, why)))
+    }
+
     /// Applies `change`, and begins a new revision if the terms differ then. Returns whether they do.
     pub fn amend(&mut self, change: impl FnOnce(&mut Self)) -> bool {
         let before = self.clone();
@@ -157,9 +163,7 @@ impl StoreRecord {
         self.terms.amend(|terms| {
             for consent in consents.iter().cloned() {
                 match consent {
-                    Consent::BeginAnew => {
-                        (terms.history, terms.first_index, terms.failed_verification) = (None, None, None);
-                    }
+                    Consent::BeginAnew => (terms.history, terms.first_index) = (None, None),
                     Consent::BeginAt(index) => terms.first_index = Some(index),
                     Consent::Holes(holes) => terms.accepted_holes = holes,
                     Consent::Histories(histories) => terms.other_histories.extend(histories),

@@ -48,7 +48,7 @@ pub(super) struct Bases {
     backoff: Duration,
     upload_not_before: Instant,
     /// The last failed verification that has led to a new base.
-    failed_verification: Option<String>,
+    failed_verification: Option<(u64, String)>,
 }
 
 impl Bases {

@@ -71,12 +71,14 @@ pub(super) async fn choose_history(
         ledger.note(&format!("the cluster {why} the last entries of {parent}, so a new history begins"));
     }
     if Some(history) != remembered {
+        let is_store_new = family.is_empty();
         // The operator has made a restore or a recovery, and so knows of the histories before it.
         let known = if is_same_lineage { candidates } else { family }.into_iter().map(|(other, _)| other);
         let known = known.filter(|other| *other != history && !rivals.contains(other));
         ledger.amend(|terms: &mut Terms| {
             terms.history = Some((history.to_string(), offers.history.lineage));
             (terms.first_index, terms.accepted_holes, terms.keep) = (None, Vec::new(), keep);
+            terms.failed_verification.take_if(|_| is_store_new);
             terms.other_histories.extend(known.map(|other| other.to_string()));
         });
         ledger.resolve(FaultKind::Loss);

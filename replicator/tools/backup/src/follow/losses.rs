@@ -30,7 +30,10 @@ pub(super) fn find_loss(
         |next: Moment| terms.first_index.is_some_and(|first| first < next.log_index) && next.time_us > kept_since_us;
     let is_hole = |end: Moment, next: Moment| {
         let is_gap = catalog.gaps.iter().any(|gap| gap.first <= end.log_index + 1 && gap.last >= next.log_index);
-        end.log_index + 1 < next.log_index && end.log_index < last.log_index && !is_gap
+        // A base alone doesn't show that the state before it lasted until its time.
+        let is_linked = || catalog.ranges().any(|(first, last)| (first..=last).contains(&next.log_index));
+        let lacks_entries = end.log_index + 1 < next.log_index || end.log_index < next.log_index && !is_linked();
+        lacks_entries && end.log_index < last.log_index && !is_gap
     };
     let breaks = spans.windows(2).map(|pair| (pair[0].last, pair[1].first));
     let holes = breaks.rev().filter(|(end, next)| is_hole(*end, *next) && is_demanded_before(*next));

@@ -205,7 +205,7 @@ impl Replicas {
             true => STRAGGLERS_MAX,
             false => self.patience,
         };
-        let (offers, failures) = Offers::collect(self.cluster.clone(), endpoints, request, patience).await;
+        let (offers, failures) = Offers::collect(self.cluster.clone(), endpoints, request.clone(), patience).await;
         let history = self.choose_history(report.history, &offers.all)?;
         let is_ready = offers.all.iter().any(|offer| offer.history == history && offer.log.ready);
         self.patience = if is_ready { 2 * STRAGGLERS_MAX } else { ANSWER_MAX.min(2 * self.patience) };
@@ -218,7 +218,24 @@ impl Replicas {
             self.job.ledger.clear();
         }
         self.job.ledger.hear(&offers);
+        self.pass_on_other_stores(&offers, &request);
         Ok(offers)
+    }
+
+    /// Tells new replicas of the cluster's other stores, so that they miss one whose own follower doesn't run.
+    fn pass_on_other_stores(&self, offers: &Offers, report: &pb::ReportBackupRequest) {
+        for known in offers.all.iter().flat_map(|offer| offer.stores.expected()) {
+            let (record, name) = (&known.record, &known.record.name);
+            if name.is_empty() || *name == self.job.settings.name || offers.record_of(name) != Some(record) {
+                continue;
+            }
+            // A node of release 0.6 sends no list of stores, and would take the age for that of this follower's store.
+            for new in offers.all.iter().filter(|it| !it.log.stores.is_empty() && it.stores.get(name).is_none()) {
+                let age_ms = known.age(offers.now_us()).map(|age| age.as_millis() as u64);
+                let report = pb::ReportBackupRequest { store: codec::encode(record).into(), age_ms, ..report.clone() };
+                tokio::spawn(ask(self.cluster.clone(), new.endpoint.clone(), report));
+            }
+        }
     }
 
     /// Returns the history of the ready nodes among the operator's endpoints, or else the `current` one.

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use object_store::ObjectStoreExt as _;
-use replicator_node::backup_stores::FaultKind::{Behind, Foreign, Keep, Loss, Prune};
+use replicator_node::backup_stores::FaultKind::{Behind, Foreign, Keep, Loss, Prune, Verify};
 use tokio::time::sleep;
 
 use super::{
@@ -211,14 +211,18 @@ async fn accepted_hole_passes_verify_and_earlier_times_are_still_watched() {
     world.settle().await;
     server.erase().await;
     world.settle().await;
-    let piece = ObjectName::Piece(catalog(&world, &server).await.last_piece_after(3, 4).unwrap()).to_string();
-    world.store.delete(server.history().unwrap(), "log", move |name| name == piece).await.unwrap();
-    world.settle().await;
-    assert_eq!(server.faults(), [Loss]);
-    server.accept();
-    world.settle().await;
+    // The piece of entry 2 ends at a base, so only the times before that base are lost with it.
+    for lost in [2, 4] {
+        let piece = catalog(&world, &server).await.last_piece_after(lost - 1, lost).unwrap();
+        let piece = ObjectName::Piece(piece).to_string();
+        world.store.delete(server.history().unwrap(), "log", move |name| name == piece).await.unwrap();
+        world.settle().await;
+        assert_eq!(server.faults(), [Loss]);
+        server.accept();
+        world.settle().await;
+    }
     let verdict = verify(&world.store, &catalog(&world, &server).await, &|_, _| {}).await.unwrap();
-    assert_eq!((server.faults(), verdict.faults.len(), verdict.spans.len()), (vec![], 0, 2));
+    assert_eq!((server.faults(), verdict.faults.len(), verdict.spans.len()), (vec![], 0, 3));
     world.bucket.delete(&world.bucket.paths().await[0]).await.unwrap();
     world.settle().await;
     assert_eq!(server.faults(), [Loss]);
@@ -255,4 +259,24 @@ async fn second_restore_and_an_archived_base_do_not_delay_the_deletion_of_the_fi
     sleep(Duration::from_mins(2)).await;
     let histories = world.store.histories().await.unwrap();
     assert_eq!((server.faults(), histories.len(), histories.contains(&first)), (vec![], 2, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_failed_verification_gets_a_base_and_outlasts_forget() {
+    let (world, mut server) = backed_up("").await;
+    for forgets in [false, false, true] {
+        for _ in 0..2 {
+            server.write().await;
+            world.settle().await;
+        }
+        let paths = world.bucket.paths().await;
+        world.bucket.put(&paths[paths.len() - 2], "changed".into()).await.unwrap();
+        assert!(!server.is_restorable().await);
+        server.fail_verification();
+        if forgets {
+            server.disk().stores.forget(None);
+        }
+        world.settle().await;
+        assert_eq!((server.faults(), server.is_restorable().await), (vec![Verify], true));
+    }
 }

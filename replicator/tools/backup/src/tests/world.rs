@@ -298,6 +298,14 @@ impl Server {
         }
     }
 
+    /// Does what a failed `replicator backup verify` does.
+    pub(super) fn fail_verification(&self) {
+        let stores = &mut self.disk().stores;
+        let mut record = stores.get(NAME).unwrap().record.clone();
+        record.terms.record_verification(Some("an old object is damaged".to_owned()));
+        stores.amend(&record);
+    }
+
     /// Whether the newest state of the server's history in the store is the server's own.
     pub(super) async fn is_restorable(&self) -> bool {
         let Some(history) = self.history() else { return false };

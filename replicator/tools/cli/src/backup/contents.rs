@@ -84,14 +84,18 @@ async fn verify_histories(args: &ContentsArgs) -> Result<Vec<HistoryId>, Failure
         text += &history_text(&catalog, parent, &spans, &faults);
         text += &format!("  replayed {replayed_entries} entries; {compared_digests} digests equal the cluster's\n");
         newest = Some((outline, spans.last().copied()));
-        damage = damage.or(faults.first().map(|fault| match spans.last() {
-            Some(span) => anyhow!("{fault}. The last time that can be restored is {}", span.last),
-            None => anyhow!("{fault}. Nothing can be restored"),
-        }));
+        if let Some(fault) = faults.first() {
+            let last = spans.last().map(|span| format!("The last time that can be restored is {}", span.last));
+            damage = Some((outline.history, fault.clone(), last.unwrap_or("Nothing can be restored".to_owned())));
+        }
     }
     output::print(args.output.output, json!({ "histories": json }), || text)?;
     match (damage, newest) {
-        (Some(damage), _) => Err(Failure::Damage(damage)),
+        (Some((damaged, fault, _)), Some((newest, Some(_)))) if damaged != newest.history => {
+            let advice = "To give up the damaged times, delete that history's folder, or its bases before the object";
+            Err(Failure::Damage(anyhow!("{fault}. The newest history, {}, is intact. {advice}", newest.history)))
+        }
+        (Some((_, fault, rest)), _) => Err(Failure::Damage(anyhow!("{fault}. {rest}"))),
         (_, Some((Outline { history, .. }, None))) => {
             Err(anyhow!("{store} has no whole base of its newest history {history}, so that can't be restored").into())
         }

@@ -1,6 +1,6 @@
 //! Changes what the cluster expects of its stores: `replicator backup accept` and `forget`, and the result of `verify`.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, env, path::Path};
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
@@ -22,7 +22,7 @@ const REASON_CHARS_MAX: usize = 1_000;
 
 #[derive(Debug, Args)]
 pub struct TermsArgs {
-    /// The store, as `replicator status` names it. Default: all stores
+    /// The store, as `replicator status` names it. Default: that of `follow`'s variables, or else all stores
     #[arg(value_name = "STORE")]
     store: Option<String>,
     #[command(flatten)]
@@ -61,6 +61,14 @@ impl Remembered {
         })
     }
 
+    /// Returns the store that is `given`, or else the one among several that the variables name. None means all stores.
+    fn select(&self, given: Option<&String>) -> Result<Option<&StoreRecord>, Failure> {
+        let variables = ["REPLICATOR_BACKUP_NAME", "REPLICATOR_BACKUP_STORE"].into_iter().flat_map(env::var);
+        let default = variables.map(|name| name.trim().to_owned()).find(|name| !name.is_empty());
+        let name = given.cloned().or(default.filter(|_| self.records.len() > 1));
+        name.map(|name| self.find(&name).map_err(Failure::Usage)).transpose()
+    }
+
     /// Sends `change` to the replicas that remember any store. `backup follow` tells those that don't answer now.
     async fn send(&self, change: Change) -> anyhow::Result<()> {
         for (endpoint, _) in answers(&self.nodes).filter(|(_, status)| !status.backup_stores.is_empty()) {
@@ -73,8 +81,8 @@ impl Remembered {
 
 pub(super) async fn accept(TermsArgs { store, cluster }: &TermsArgs) -> Result<(), Failure> {
     let remembered = Remembered::ask(cluster).await?;
-    let records = match store {
-        Some(name) => vec![remembered.find(name).map_err(Failure::Usage)?.clone()],
+    let records = match remembered.select(store.as_ref())? {
+        Some(record) => vec![record.clone()],
         None => remembered.records.values().cloned().collect(),
     };
     let (mut json, mut text) = (Vec::new(), String::new());
@@ -105,22 +113,21 @@ fn describe(consent: Consent) -> String {
 }
 
 pub(super) async fn forget(TermsArgs { store, cluster }: &TermsArgs) -> Result<(), Failure> {
-    let (nodes, place) = if let Some(name) = store {
-        let remembered = Remembered::ask(cluster).await?;
-        let name = remembered.find(name).map_err(Failure::Usage)?.name.clone();
+    let remembered = Remembered::ask(cluster).await?;
+    let Remembered { client, nodes, .. } = &remembered;
+    let place = if let Some(StoreRecord { name, .. }) = remembered.select(store.as_ref())? {
         remembered.send(Change::Forgotten(name.clone())).await?;
-        (remembered.nodes, format!(" in {}", escape(&name)))
+        format!(" in {}", if name.is_empty() { "an unnamed store".to_owned() } else { escape(name) })
     } else {
-        let (client, nodes) = cluster.survey().await?;
-        for (endpoint, _) in answers(&nodes).filter(|(_, status)| status.backup.is_some()) {
+        for (endpoint, _) in answers(nodes).filter(|(_, status)| status.backup.is_some()) {
             client.admin(endpoint).await?.forget_backup(pb::ForgetBackupRequest {}).await?;
         }
-        (nodes, String::new())
+        String::new()
     };
     if let Some(silent) = nodes.iter().find(|node| node.status.is_err()) {
         return Err(anyhow!("{} doesn't answer; repeat the command when it is back", silent.endpoint).into());
     }
-    let told = answers(&nodes).filter(|(_, status)| status.backup.is_some()).map(|(_, status)| &status.node_id);
+    let told = answers(nodes).filter(|(_, status)| status.backup.is_some()).map(|(_, status)| &status.node_id);
     let json = json!({ "node_ids": Vec::from_iter(told) });
     cluster.print(json, || format!("no node expects a continuous backup{place} now"))
 }
@@ -137,7 +144,7 @@ pub(super) async fn report_verification(
         ensure!(verified.iter().any(|history| history.to_string() == *own), "its history {own} wasn't verified");
     }
     let reason = passed.err().map(|why| why.chars().take(REASON_CHARS_MAX).collect());
-    if record.terms.amend(|terms| terms.failed_verification = reason) {
+    if record.terms.record_verification(reason) {
         remembered.send(Change::Verified(codec::encode(&record).into())).await?;
     }
     Ok(())
