@@ -210,7 +210,9 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn timer(&mut self, entry: &Entry, output: &mut Output) {
-        let Some(timer) = self.framework.timers.next_due(entry.time_us) else { return };
+        let Some(timer) = self.framework.timers.next_due(entry.time_us) else {
+            return self.tables.step_backfill(entry, output);
+        };
         self.in_transaction(entry, |this| {
             if let Some(call) = this.run_timer(timer, entry, output) {
                 output.reply(describe(&call).as_bytes());
@@ -220,7 +222,9 @@ impl<S: Service> StateMachine for Hosted<S> {
 
     fn timer_failed(&mut self, entry: &Entry, reason: &str, output: &mut Output) {
         let timers = &mut self.framework.timers;
-        let Some(timer) = timers.next_due(entry.time_us) else { return };
+        let Some(timer) = timers.next_due(entry.time_us) else {
+            return self.tables.fail_backfill(entry, reason, output);
+        };
         let Some(failed) = timers.take(timer, entry.time_us) else { return };
         let description = describe(&failed.call);
         output.log(&format!("a timer failed: {description}: {reason}"));

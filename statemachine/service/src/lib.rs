@@ -147,7 +147,7 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     const SCHEMA: u32;
     /// Numbers of the earlier formats from which the state can be converted.
     const MIGRATES_FROM: &'static [u32];
-    /// Whether the service has timers.
+    /// Whether the service has timers, or migrations that run in steps.
     const TIMERS: bool;
     /// The names of the timers' methods, each with the names of its arguments. None if they aren't known.
     #[doc(hidden)]

@@ -29,6 +29,10 @@ impl Tables {
         false
     }
 
+    pub(crate) fn step_backfill(&mut self, _: &Entry, _: &mut Output) {}
+
+    pub(crate) fn fail_backfill(&mut self, _: &Entry, _: &str, _: &mut Output) {}
+
     pub(crate) fn answer_operator(&self, _: &Entry, _: &[u8], _: &mut Output) -> bool {
         false
     }

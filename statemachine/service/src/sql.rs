@@ -42,7 +42,9 @@
 //! anything else: its body doesn't use `self`, or the state has no fields. Other queries are evaluated after every log
 //! entry, unless they name what they read of the fields by [`depends_on`](crate::depends_on).
 
+mod backfill_timer;
 mod backfills;
+mod bookkeeping;
 mod call;
 mod columns;
 mod compatibility;
@@ -50,6 +52,7 @@ mod database;
 mod dependencies;
 mod erasure;
 mod error;
+mod file_history;
 mod full_text;
 mod functions;
 mod hidden_table;
@@ -72,10 +75,11 @@ mod query;
 mod row_import;
 mod rows;
 mod rules;
+mod runner;
 mod scans;
 mod schema;
+mod schema_facts;
 mod script;
-mod script_transaction;
 mod statements;
 mod statistics;
 mod step_conflicts;
@@ -101,6 +105,7 @@ pub use self::{
     columns::{RowUse, find_column, is_similar, json_text},
     dependencies::follow_tables,
     functions::{changes, last_insert_rowid},
+    migration_text::has_steps,
     rules::lock_workflow_tables,
     statements::with_statement,
     tables::plan_setup,

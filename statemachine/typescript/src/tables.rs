@@ -43,6 +43,10 @@ impl Statement {
 }
 
 impl Tables {
+    pub(crate) fn has_steps(&self) -> bool {
+        self.migrations.iter().any(|file| service::sql::has_steps(&file.sql))
+    }
+
     /// Drops the statements that can't be prepared in advance.
     pub(crate) fn without_fragments(mut self) -> Self {
         self.statements.retain(Statement::has_only_values);

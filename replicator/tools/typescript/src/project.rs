@@ -201,6 +201,7 @@ mod tests {
                 "0_a/up.sql 2024-01-02-120000-0000_b/up.sql 2024-01-02-120000-0001_c/up.sql 2024-02-01-090000_d/up.sql",
                 "0_a/down.sql",
             ),
+            ("0001_a.sql 0002_b.sql 0002_c.sql 0003_d.sql", "README"),
             ("0000_calm_otter.sql", "meta/_journal.json meta/0000_snapshot.json"),
         ] {
             let names =

@@ -40,7 +40,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     let (methods, state) = (methods(item)?, &*item.self_ty);
     let Arguments { app, schema, migrations, events, web, accounts, tables } = arguments;
     let web = web.as_ref().map(web::section).transpose()?;
-    let tables = tables.as_ref().map(tables::definition).transpose()?;
+    let (tables, has_steps) = tables.as_ref().map(tables::definition).transpose()?.unzip();
     let table_exports = tables.is_some().then(|| tables::exports(state));
     let arm = |method| arm(method, tables.is_some());
     let mut accepted: Vec<u32> = migrations.iter().map(|(schema, _)| *schema).collect();
@@ -61,6 +61,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
         let (text, arguments) = (method.text(), method.arguments.iter().map(|(name, _)| methods::unraw(name)));
         quote!((#text, &[#(#arguments),*]))
     });
+    let needs_ticks = ticks || has_steps == Some(true);
     let convert_timer = ticks.then(|| {
         quote! {
             fn convert_timer(call: &str) -> ::core::option::Option<::std::string::String> {
@@ -98,7 +99,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
             const VERSION: &'static str = ::core::env!("CARGO_PKG_VERSION");
             const SCHEMA: u32 = #schema;
             const MIGRATES_FROM: &'static [u32] = &[#(#accepted),*];
-            const TIMERS: bool = #ticks;
+            const TIMERS: bool = #needs_ticks;
             const TIMER_METHODS: ::core::option::Option<&'static [(&'static str, &'static [&'static str])]> =
                 ::core::option::Option::Some(&[#(#timer_methods),*]);
 

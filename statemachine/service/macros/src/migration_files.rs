@@ -40,6 +40,17 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<MigrationFile>, String> {
         let unnumbered = || format!("the migration {name} needs a number, as in 001_orders.sql");
         found.push((version(&name).ok_or_else(unnumbered)?, name));
     }
+    // D1 numbers its files like 0007_a.sql, but knows them by their names. So two branches may add the same number.
+    let prefixes = Vec::from_iter(found.iter().filter_map(|(_, name)| Some(name.split_once('_')?.0.to_owned())));
+    for (version, name) in &mut found {
+        let prefix = format!("{:04}", version[0]);
+        if prefix.len() == 4
+            && name.starts_with(&format!("{prefix}_"))
+            && prefixes.iter().filter(|it| **it == prefix).count() > 1
+        {
+            version.extend(name.bytes().map(i64::from));
+        }
+    }
     found.sort();
     check_journal(folder, &Vec::from_iter(found.iter().map(|(_, name)| name.as_str())))?;
     if let Some([(_, one), (_, other)]) = found.windows(2).find(|pair| pair[0].0 == pair[1].0) {

@@ -12,12 +12,14 @@ use crate::{
 };
 
 /// Generates the constant `TABLES`. The compiler builds the module again when one of the files changes. It can't watch
-/// the folder for new ones: that takes a build script.
-pub(crate) fn definition(folder: &LitStr) -> Result<Tokens> {
+/// the folder for new ones: that takes a build script. Also returns whether a file may have the mark for steps.
+pub(crate) fn definition(folder: &LitStr) -> Result<(Tokens, bool)> {
     let path = Path::new(&env::var("CARGO_MANIFEST_DIR").unwrap_or_default()).join(folder.value());
     let migrations = list(&path).map_err(|why| Error::new(folder.span(), why))?;
+    let mut has_steps = false;
     let migrations = migrations.iter().map(|MigrationFile { number, name, path }| {
         let sql = read_text(path).map_err(|why| Error::new(folder.span(), format!("can't read {name}: {why}")))?;
+        has_steps |= sql.to_ascii_lowercase().lines().any(|line| line.contains("replicator") && line.contains("steps"));
         let path = path.display().to_string();
         Ok(quote!({
             const _: &[u8] = ::core::include_bytes!(#path);
@@ -25,10 +27,11 @@ pub(crate) fn definition(folder: &LitStr) -> Result<Tokens> {
         }))
     });
     let migrations = migrations.collect::<Result<Vec<_>>>()?;
-    Ok(quote! {
+    let constant = quote! {
         const TABLES: ::core::option::Option<fn() -> ::service::sql::Definition> =
             ::core::option::Option::Some(|| ::service::sql::Definition::embedded(&[#(#migrations),*]));
-    })
+    };
+    Ok((constant, has_steps))
 }
 
 /// Generates the exports that ask for the fuel of the migrations, and name the statement in which fuel has run out.
@@ -73,7 +76,7 @@ mod tests {
 
     #[test]
     fn migration_in_utf16_is_decoded() {
-        let code = definition(&syn::parse_quote!("../tests/migrations/utf16")).unwrap().to_string();
+        let code = definition(&syn::parse_quote!("../tests/migrations/utf16")).unwrap().0.to_string();
         assert!(code.contains(r#""create table städte (name text);\r\n""#), "{code}");
     }
 

@@ -4,8 +4,8 @@
 //! the operator's tool, and changes of the schema that would alter its result can be refused. The table exists only
 //! meanwhile.
 //!
-//! A swap makes the first steps of its migrations, which is enough for small tables, and the operator's tool asks for
-//! the others. After a rollback, the statements of the withdrawn migrations rest.
+//! A swap makes the first steps of its migrations, which is enough for small tables, and a
+//! [timer](super::backfill_timer) makes the others. The steps of an operator's statement are requests of the tool.
 
 use rusqlite::Connection;
 use serde_json::Value as Json;
@@ -24,7 +24,7 @@ use crate::context::json;
 
 /// How many steps a swap makes for its last migration, besides the last step of each statement.
 pub(super) const STEPS_IN_SWAP: usize = 2;
-const STEP_ROWS: u32 = 2_000;
+pub(super) const STEP_ROWS: u32 = 2_000;
 
 /// A row's rowid is its negated `id`. A dump or a `vacuum` of an exported file numbers the rowids anew, here as in other
 /// tables, and so an import sees that the rowids in `after` no longer mean the same rows.
@@ -47,11 +47,18 @@ pub(super) struct Backfill {
     after: Option<String>,
 }
 
-/// Adds a statement, which is at `place` in the migration with this `number`. Returns what it will do.
-pub(super) fn add(database: &Database, number: u64, place: &str, sql: &str) -> Result<Seen> {
-    let connection = &*database.connection;
+/// Adds the statements in steps of a migration that is listed with this `number`. Returns what each will do.
+pub(super) fn add_all(connection: &Connection, number: u64, migration: &Migration) -> Result<Vec<Seen>> {
+    let text = MigrationText::of(migration).in_steps;
+    let added = script::statements(&text).map(|(start, sql)| {
+        let place = format!("{}:{}", migration.name, 1 + text[..start].matches('\n').count());
+        add(connection, number, &place, sql).map_err(|error| error.at(place))
+    });
+    added.collect()
+}
+
+fn add(connection: &Connection, number: u64, place: &str, sql: &str) -> Result<Seen> {
     let stepped = Stepped::new(connection, sql)?;
-    check_resting(connection, number, (sql, &stepped.seen))?;
     let (target, primary) = (&stepped.table, schema::primary_key(connection, &stepped.table)?);
     let may_add_keys = |earlier: &Backfill| {
         let seen = earlier.seen(connection);
@@ -78,8 +85,9 @@ fn all(connection: &Connection) -> Result<Vec<Backfill>> {
 }
 
 impl Backfill {
-    fn migration<'m>(&self, own: &'m [Migration]) -> Option<&'m Migration> {
-        own.iter().find(|migration| Some(migration.number as i64) == self.number)
+    /// Counts the rows that the statement has yet to visit.
+    pub(super) fn count_left(&self, connection: &Connection) -> Result<i64> {
+        Stepped::new(connection, &self.sql)?.count_left(connection, self.after.as_deref())
     }
 
     fn seen(&self, connection: &Connection) -> Seen {
@@ -89,17 +97,15 @@ impl Backfill {
     /// Returns an error that says `what` of this statement, and how to finish it or give it up.
     fn obstacle(&self, what: &str) -> Error {
         let finish = match self.number {
-            Some(_) => "`replicator sql --write --resume` while its version is active",
-            None => "repeating its command with `--in-steps --resume`",
+            Some(_) => "wait for it with `replicator sql --write --resume`",
+            None => "finish it by repeating its command with `--in-steps --resume`",
         };
         let Self { place, id, .. } = self;
-        Error::new(format!(
-            "{place} {what}: finish it by {finish}, or give it up by `delete from rsm_backfills where id = {id}`"
-        ))
+        Error::new(format!("{place} {what}: {finish}, or give it up by `delete from rsm_backfills where id = {id}`"))
     }
 
     /// Makes the next step, and notes where the one after it begins.
-    fn step(&self, database: &Database, rows: u32, losses: Losses) -> Result<Progress> {
+    pub(super) fn step(&self, database: &Database, rows: u32, losses: Losses) -> Result<Progress> {
         let Self { id, place, sql, after, .. } = self;
         let connection = &*database.connection;
         let values = serde_json::from_str(&self.parameters).map_err(|error| Error::new(error.to_string()))?;
@@ -114,23 +120,25 @@ impl Backfill {
         })?;
         match &progress.after {
             Some(after) => _ = connection.execute("update rsm_backfills set after = ? where id = ?", (after, id))?,
-            None => self.remove(connection)?,
+            None => remove(connection, "id", *id)?,
         }
         Ok(progress)
     }
-
-    fn remove(&self, connection: &Connection) -> Result<()> {
-        match all(connection)?.len() {
-            1 => connection.execute("drop table rsm_backfills", []),
-            _ => connection.execute("delete from rsm_backfills where id = ?", [self.id]),
-        }?;
-        Ok(())
-    }
 }
 
-/// Returns the unfinished statements of the `own` migrations.
-pub(super) fn unfinished(connection: &Connection, own: &[Migration]) -> Result<Vec<Backfill>> {
-    Ok(all(connection)?.into_iter().filter(|backfill| backfill.migration(own).is_some()).collect())
+/// Removes the statements with this `value` in a `column`, and the table with the last one.
+pub(super) fn remove(connection: &Connection, column: &str, value: i64) -> Result<()> {
+    let delete = || connection.execute(&format!("delete from rsm_backfills where {column} = ?"), [value]);
+    let count = all(connection)?.len();
+    if count > 0 && delete()? == count {
+        connection.execute("drop table rsm_backfills", [])?;
+    }
+    Ok(())
+}
+
+/// Returns the unfinished statements of migrations.
+pub(super) fn unfinished(connection: &Connection) -> Result<Vec<Backfill>> {
+    Ok(all(connection)?.into_iter().filter(|backfill| backfill.number.is_some()).collect())
 }
 
 fn of_operators(connection: &Connection) -> Result<Vec<Backfill>> {
@@ -149,21 +157,10 @@ pub(super) fn check_operators_finished(connection: &Connection) -> Result<()> {
         .map_or(Ok(()), |it| Err(it.obstacle("is unfinished in this database, so no migration can run")))
 }
 
-/// Fails if a statement of the migration with this `number` changes or copies rows, and would overtake a resting statement.
-pub(super) fn check_resting(connection: &Connection, number: u64, (sql, seen): (&str, &Seen)) -> Result<()> {
-    let copies_rows = script::outer_tokens(sql).take(3).any(|(_, word)| word.eq_ignore_ascii_case("table"))
-        && script::has_word(sql, "select");
-    if (seen.changes_schema || seen.target.is_none()) && !copies_rows {
-        return Ok(());
-    }
-    let mut resting = all(connection)?.into_iter().filter(|it| it.number != Some(number as i64));
-    resting.try_for_each(|other| check_apart(connection, (sql, seen), &other))
-}
-
 /// Fails if the file of an unfinished statement no longer has it.
 pub(super) fn check_unedited(connection: &Connection, own: &[Migration]) -> Result<()> {
     let is_edited = |backfill: &&Backfill| {
-        let text = backfill.migration(own).map(MigrationText::of);
+        let text = own.iter().find(|it| Some(it.number as i64) == backfill.number).map(MigrationText::of);
         text.is_some_and(|text| script::statements(&text.in_steps).all(|(_, sql)| sql.trim() != backfill.sql.trim()))
     };
     all(connection)?.iter().find(is_edited).map_or(Ok(()), |it| Err(it.obstacle("is unfinished, and was edited")))
@@ -199,9 +196,9 @@ pub(super) fn check_schema_change(connection: &Connection, sql: &str, seen: &See
     Ok(())
 }
 
-/// Makes a step of the first unfinished statement of the `own` migrations, if there is one.
-pub(super) fn step(database: &Database, own: &[Migration], rows: u32, losses: Losses) -> Result<Progress> {
-    let unfinished = unfinished(&database.connection, own)?;
+/// Makes a step of the first unfinished statement of the migrations, if there is one.
+pub(super) fn step(database: &Database, rows: u32, losses: Losses) -> Result<Progress> {
+    let unfinished = unfinished(&database.connection)?;
     unfinished.first().map_or_else(|| Ok(Progress::default()), |first| first.step(database, rows, losses))
 }
 
@@ -226,7 +223,7 @@ pub(super) fn step_for_operator(
     database.begin()?;
     for other in &others {
         if is_same(other) && !script::has_word(sql, "update") {
-            other.remove(connection)?; // A `delete` simply begins again.
+            remove(connection, "id", other.id)?; // A `delete` simply begins again.
         } else {
             check_apart(connection, (sql, &stepped.seen), other)?;
         }
@@ -261,10 +258,10 @@ fn check_apart(connection: &Connection, (sql, new): (&str, &Seen), unfinished: &
 }
 
 /// Makes up to `steps` steps between two migrations. They have foreign keys, like the steps after the swap.
-pub(super) fn advance(database: &Database, own: &[Migration], mut steps: usize) -> Result<()> {
-    while steps > 0 && !unfinished(&database.connection, own)?.is_empty() {
-        database.execute_own("pragma foreign_keys = on")?;
-        steps -= usize::from(step(database, own, STEP_ROWS, Losses::default())?.after.is_some());
+pub(super) fn advance(database: &Database, mut steps: usize) -> Result<()> {
+    while steps > 0 && !unfinished(&database.connection)?.is_empty() {
+        database.set_foreign_keys(true)?;
+        steps -= usize::from(step(database, STEP_ROWS, Losses::default())?.after.is_some());
         database.commit()?;
     }
     Ok(())

@@ -37,6 +37,8 @@ pub(super) struct Call {
     pub(super) has_changed_schema: Cell<bool>,
     /// Whether SQLite has needed a part of the journal that was dropped. Only the host can undo the call then.
     pub(super) has_lost_journal: Cell<bool>,
+    /// Whether a script may go back to a savepoint, and so needs the whole journal.
+    pub(super) keeps_journal: Cell<bool>,
     /// The error after which the transaction must not be committed.
     pub(super) fatal_error: RefCell<Option<Error>>,
 }
@@ -54,6 +56,7 @@ thread_local! {
             denial: Cell::new(None),
             has_changed_schema: Cell::new(false),
             has_lost_journal: Cell::new(false),
+keeps_journal: Cell::new(false),
             fatal_error: RefCell::new(None),
         }
     };
@@ -90,6 +93,7 @@ impl Scope {
             call.author.set(Author::Application);
             call.has_changed_schema.set(false);
             call.has_lost_journal.set(false);
+            call.keeps_journal.set(false);
             *call.fatal_error.borrow_mut() = None;
         });
         Self(())

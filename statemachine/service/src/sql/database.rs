@@ -176,7 +176,13 @@ impl Database {
         }
         let compact = File::default();
         vfs::open_next(&compact);
-        self.execute_own("vacuum into 'compact'").map(|()| compact)
+        self.execute_own("vacuum into 'compact'").map(|()| compact).map_err(|error| match error.lacks_memory {
+            true => Error::new(
+                "the module's memory is full, as vacuum needs room for a copy of all rows: raise `replicator limits \
+                 --memory-pages`. New rows use the room of deleted ones even without a vacuum",
+            ),
+            false => error,
+        })
     }
 
     /// Runs statements of the application, whose errors it may handle. Notes if the transaction can't go on after them.

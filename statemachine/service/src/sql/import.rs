@@ -4,21 +4,23 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     mem,
-    rc::Rc,
 };
 
 use serde::Deserialize;
-use serde_json::json;
 
 use super::{
     Error, Result, call,
     database::Database,
-    dependencies, hidden_table, migrations,
+    dependencies,
+    file_history::{self, MigrationName},
+    hidden_table,
+    migrations::{self, MigrateOptions},
     operator::ok,
     pages::Pages,
     row_import::ImportProgress,
     rules,
     schema::{self, quoted},
+    schema_facts::{FactReader, SchemaFacts},
     statistics, stream,
     tables::Store,
     vfs::File,
@@ -50,18 +52,13 @@ pub(super) struct Stage {
 pub(super) struct FileImport {
     id: String,
     bytes: u64,
-    /// The last migration whose schema the file has.
+    /// The last migration that the file has had, if the operator has named it.
     applied: Option<MigrationName>,
     /// Whether the rows of the current database may be lost.
     #[serde(default)]
     replace: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum MigrationName {
-    Number(u64),
-    Beginning(String),
+    /// Earlier tools don't give this, and don't expect migrations to cascade. So the default is to refuse.
+    refuse_losses: Option<bool>,
 }
 
 impl Staging {
@@ -125,42 +122,33 @@ pub(super) fn once(
 }
 
 /// Makes the staged file the database.
-pub(super) fn file(store: &mut Store, FileImport { id, bytes, applied, replace }: FileImport) -> Result<String> {
+pub(super) fn file(
+    store: &mut Store,
+    FileImport { id, bytes, applied, replace, refuse_losses }: FileImport,
+) -> Result<String> {
     once(store, &id, bytes, |store, file| {
         stream::check_format(&file)?;
         check_no_run_waits(store)?;
+        let (own, fresh) = (store.definition.written_migrations(), Database::open(File::default())?);
+        let (mut reader, mut schemas) = (FactReader::default(), vec![SchemaFacts::new()]);
+        let mut read = || reader.read(&fresh.connection).map(|schema| schemas.push(schema));
+        migrations::migrate(&fresh, own, MigrateOptions { after_each: Some(&mut read), ..MigrateOptions::default() })?;
         if !replace {
-            check_unused(store)?;
+            check_unused(store, &fresh)?;
         }
-        let mut migrations = store.definition.migrations.iter();
-        let last = match applied {
-            None => None,
-            Some(MigrationName::Number(last)) => migrations.rposition(|migration| migration.number <= last),
-            Some(MigrationName::Beginning(last)) => {
-                let is_named = |rest: &str| !rest.starts_with(char::is_alphanumeric);
-                let found = migrations.position(|migration| migration.name.strip_prefix(&last).is_some_and(is_named));
-                Some(found.ok_or_else(|| Error::new(format!("the module has no migration {last}")))?)
-            }
-        };
-        let old_tables = schema::names(&store.database().connection)?;
-        store.replace(file, last.map_or(0, |last| last + 1))?;
-        let lost = &old_tables - &schema::names(&store.database().connection)?;
-        if !lost.is_empty()
-            && let Some(table) = schema::names(&fresh_database(store)?.connection)?.intersection(&lost).next()
-        {
+        let (file, chosen) = (File::new(file.into()), applied.map(|name| name.point(&store.definition.migrations)));
+        let chosen = chosen.transpose()?.map(|point| point.min(own.len()));
+        let history = file_history::find(&Database::open(file.clone())?.connection, own, &schemas, chosen)?;
+        let needed = &schema::names(&store.database().connection)? & &schema::names(&fresh.connection)?;
+        call::select(None); // This closes the connection to the file.
+        let (assumed, refuses_losses) = (history.assumed, refuse_losses.unwrap_or(true));
+        store.replace(file.take(), MigrateOptions { assumed, refuses_losses, after_each: None })?;
+        if let Some(table) = needed.difference(&schema::names(&store.database().connection)?).next() {
             return Err(Error::new(format!("the file lacks {table}, which the module's migrations create")));
         }
         statistics::update_all(store.database())?;
-        Ok(ok(&json!({})))
+        Ok(ok(&history))
     })
-}
-
-/// Returns the database of a new cluster.
-fn fresh_database(store: &Store) -> Result<Rc<Database>> {
-    let fresh = Database::open(File::default())?;
-    migrations::migrate(&fresh, store.definition.written_migrations(), 0)?;
-    call::select(Some(store.database().clone()));
-    Ok(fresh)
 }
 
 /// Checks that no run of a workflow is waiting. It would vanish with its tables, perhaps in the middle of a payment.
@@ -178,9 +166,8 @@ fn check_no_run_waits(store: &Store) -> Result<()> {
     Ok(())
 }
 
-/// Checks that no table has more rows than after the migrations.
-fn check_unused(store: &Store) -> Result<()> {
-    let fresh = fresh_database(store)?;
+/// Checks that no table has more rows than in the `fresh` database of a new cluster.
+fn check_unused(store: &Store, fresh: &Database) -> Result<()> {
     let (mut seeded, connection) = (BTreeMap::new(), &store.database().connection);
     for table in schema::tables(&fresh.connection)?.into_iter().filter(|table| table.kind != "view") {
         let count = format!("select count(*) from {}", quoted(&table.name));

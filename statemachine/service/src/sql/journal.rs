@@ -1,7 +1,8 @@
 //! SQLite's rollback journal, of which only the end is kept.
 //!
 //! The host undoes whole requests, so the journal only serves to undo the last statement. A complete one would need as
-//! much memory as a request deletes, and so nothing large could be deleted from a full memory.
+//! much memory as a request deletes, and so nothing large could be deleted from a full memory. Only a script with
+//! `rollback to` gets a complete one.
 
 use super::{
     call::CALL,
@@ -15,6 +16,7 @@ const KEPT_BYTES: u64 = 1 << 20;
 pub(super) struct Journal {
     ring: Pages,
     len: u64,
+    is_complete: bool,
 }
 
 impl Journal {
@@ -24,7 +26,10 @@ impl Journal {
 
     /// Appends `bytes`, or begins anew if `offset` is 0. Without syncs, SQLite writes nowhere else.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), MemoryFull> {
-        let (start, first_bytes) = place(offset, bytes.len());
+        if offset == 0 {
+            self.is_complete = CALL.with(|call| call.keeps_journal.get());
+        }
+        let (start, first_bytes) = self.place(offset, bytes.len());
         self.ring.write(start, &bytes[..first_bytes])?;
         if first_bytes < bytes.len() {
             self.ring.write(0, &bytes[first_bytes..])?;
@@ -38,19 +43,19 @@ impl Journal {
     /// Dropped bytes read as a page number beyond the database, which SQLite skips. So it still reports why the
     /// statement has failed, and not an I/O error.
     pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> usize {
-        if offset + KEPT_BYTES < self.len {
+        if !self.is_complete && offset + KEPT_BYTES < self.len {
             CALL.with(|call| call.has_lost_journal.set(true));
             buffer.fill(0xff);
             return buffer.len();
         }
         let len = self.len.saturating_sub(offset).min(buffer.len() as u64) as usize;
-        let (start, first_bytes) = place(offset, len);
+        let (start, first_bytes) = self.place(offset, len);
         self.ring.read(start, &mut buffer[..first_bytes]) + self.ring.read(0, &mut buffer[first_bytes..len])
     }
-}
 
-/// Returns where a range begins in the ring, and how many of its bytes come before the ring's end.
-fn place(offset: u64, len: usize) -> (usize, usize) {
-    let start = (offset % KEPT_BYTES) as usize;
-    (start, len.min(KEPT_BYTES as usize - start))
+    /// Returns where a range begins in the ring, and how many of its bytes come before the ring's end.
+    fn place(&self, offset: u64, len: usize) -> (usize, usize) {
+        let start = (offset % KEPT_BYTES) as usize;
+        if self.is_complete { (offset as usize, len) } else { (start, len.min(KEPT_BYTES as usize - start)) }
+    }
 }

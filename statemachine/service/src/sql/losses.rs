@@ -1,9 +1,9 @@
-//! Finds what an operator's statements take from tables that they don't name, by foreign keys or triggers.
+//! Finds what statements take from tables that they don't name, by foreign keys or triggers.
 //!
 //! The authorizer tells which tables a statement may change. Their rows are counted before and after it. A loss refuses
 //! the request, so that the tool can name it first, and then send the request again.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, mem};
 
 use rusqlite::Connection;
 use serde_json::json;
@@ -22,6 +22,8 @@ pub(super) struct Losses {
     is_watched: bool,
     /// How many rows each table has lost, or how many values one of its columns.
     counts: BTreeMap<(String, Option<String>), i64>,
+    /// Descriptions of the losses of the scripts that have ended.
+    lost: Vec<String>,
     /// Whether the operator hasn't asked for the deletion or update that has caused a loss, as with `drop table`.
     is_unasked: bool,
 }
@@ -38,7 +40,7 @@ impl Losses {
         (sql, seen): (&str, &Seen),
         run: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
-        if !self.is_watched {
+        if !self.is_watched || seen.deleted.is_empty() && seen.updated.is_empty() {
             return run();
         }
         let words = Vec::from_iter(script::outer_tokens(sql).map(|(_, word)| word.to_ascii_lowercase()));
@@ -64,18 +66,23 @@ impl Losses {
         Ok(result)
     }
 
-    /// Refuses the request if a table that still exists has lost something.
-    pub(super) fn check(self, connection: &Connection) -> Result<()> {
-        let mut lost = Vec::new();
-        for ((table, column), count) in self.counts {
+    /// Ends a script: what the tables that still exist have lost is described, with this `suffix`.
+    pub(super) fn end_script(&mut self, connection: &Connection, suffix: &str) -> Result<()> {
+        for ((table, column), count) in mem::take(&mut self.counts) {
             let plural = if count == 1 { "" } else { "s" };
-            lost.extend(schema::is_ordinary(connection, &table)?.then(|| match column {
-                None => format!("{count} row{plural} of {table}"),
-                Some(column) => format!("{count} value{plural} of {table}.{column}"),
+            self.lost.extend(schema::is_ordinary(connection, &table)?.then(|| match column {
+                None => format!("{count} row{plural} of {table}{suffix}"),
+                Some(column) => format!("{count} value{plural} of {table}.{column}{suffix}"),
             }));
         }
-        if !lost.is_empty() {
-            let message = Error::new(format!("foreign keys or triggers also remove {}", lost.join(", ")));
+        Ok(())
+    }
+
+    /// Refuses the request if a table has lost something.
+    pub(super) fn check(&mut self, connection: &Connection) -> Result<()> {
+        self.end_script(connection, "")?;
+        if !self.lost.is_empty() {
+            let message = Error::new(format!("foreign keys or triggers also remove {}", self.lost.join(", ")));
             refuse(&json!({ "message": shortened(&message), "is_unasked": self.is_unasked }));
         }
         Ok(())

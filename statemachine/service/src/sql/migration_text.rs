@@ -22,12 +22,22 @@ pub(super) struct MigrationText {
     unknown_mark: Option<String>,
 }
 
+/// Whether a migration has statements that run in steps. Its module then needs the host's calls of timers.
+#[must_use]
+pub fn has_steps(migration: &str) -> bool {
+    script::tokens(&MigrationText::parse(migration).in_steps).next().is_some()
+}
+
 impl MigrationText {
     pub(super) fn of(migration: &Migration) -> Self {
+        Self::parse(&migration.sql)
+    }
+
+    fn parse(sql: &str) -> Self {
         const UP: usize = 0;
         const IN_STEPS: usize = 1;
         const DOWN: usize = 2;
-        let whole = migration.sql.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let whole = sql.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
         let (mut parts, mut part, mut start, mut uses_environment) = (<[String; 3]>::default(), UP, 0, false);
         let (mut replaced, mut unknown_mark) = (Vec::new(), None);
         let mut append = |part: usize, text: &str, end: &str| {
@@ -69,6 +79,14 @@ impl MigrationText {
     /// Whether no statement would run.
     pub(super) fn is_empty(&self) -> bool {
         script::tokens(&self.up).chain(script::tokens(&self.in_steps)).next().is_none()
+    }
+
+    /// Whether a statement may write, move or drop values.
+    pub(super) fn may_change_rows(&self) -> bool {
+        script::statements(&self.up).chain(script::statements(&self.in_steps)).any(|(_, sql)| {
+            script::begins_with(sql, &["insert", "replace", "update", "delete", "with", "alter"])
+                || script::begins_with(sql, &["drop"]) && script::has_word(sql, "table")
+        })
     }
 
     /// Fails if the file's tool would replace placeholders in it, or if it has an unknown mark.

@@ -1,9 +1,9 @@
 //! Brings a database to the schema of a module. The table `rsm_migrations` lists the migrations that it has had.
 //!
-//! Migrations run without foreign keys, as in `sqlite3`: otherwise the rebuild of a table would delete the rows that
-//! refer to it. [`Orphans`] checks them at the end.
+//! Each migration begins without foreign keys, as in `sqlite3`: otherwise the rebuild of a table would delete the rows
+//! that refer to it. [`Orphans`] checks the keys.
 
-use rusqlite::{Connection, Statement, config::DbConfig, params};
+use rusqlite::{Connection, ToSql, config::DbConfig, params};
 
 use super::{
     Error, Migration, Result, backfills, call,
@@ -11,10 +11,11 @@ use super::{
     database::Database,
     full_text,
     migration_text::MigrationText,
-    missing_modules,
+    operator::bind,
     orphans::Orphans,
-    rules::{Author, Seen},
-    script, statistics,
+    rules::Author,
+    runner::{Prepared, Runner, run_to_end},
+    statistics,
 };
 
 /// `breaks` says why versions without the migration can't use the database any more. It is null if they can.
@@ -23,6 +24,17 @@ const CREATE: &str = "create table if not exists rsm_migrations (
 )";
 /// The value of `breaks` for a migration that has run elsewhere.
 const ASSUMED: &str = "was applied before an import";
+/// Follows the `name` of a migration that the active version lacks. Earlier SDKs couldn't write a further column.
+const WITHDRAWN: &str = " (withdrawn)";
+
+/// How an import runs migrations. A swap has the default.
+#[derive(Default)]
+pub(super) struct MigrateOptions<'a> {
+    /// How many of the first migrations are only listed as applied.
+    pub(super) assumed: usize,
+    pub(super) refuses_losses: bool,
+    pub(super) after_each: Option<&'a mut dyn FnMut() -> Result<()>>,
+}
 
 /// A migration that the database has had.
 pub(super) struct Applied {
@@ -31,40 +43,67 @@ pub(super) struct Applied {
     checksum: String,
     breaks: Option<String>,
     /// The migration's place among those of the module, if it has it.
-    place: Option<usize>,
+    pub(super) place: Option<usize>,
+    /// Whether the last version has lacked the migration.
+    is_withdrawn: bool,
 }
 
-/// Runs the migrations that the database lacks. The first `assumed` ones are only listed as applied. After an error,
-/// the database must be dropped.
-pub(super) fn migrate(database: &Database, migrations: &[Migration], assumed: usize) -> Result<()> {
+/// Runs the migrations that the database lacks. After an error, the database must be dropped.
+pub(super) fn migrate(database: &Database, migrations: &[Migration], mut options: MigrateOptions<'_>) -> Result<()> {
     let connection = &*database.connection;
     database.execute_own(CREATE)?;
     backfills::check_unedited(connection, migrations)?;
-    let due = find_due(&applied(connection, migrations)?, migrations)?;
-    let (Some(&first), Some(&last)) = (due.first(), due.last()) else { return Ok(()) };
+    let applied = applied(connection, migrations)?;
+    let due = find_due(&applied, migrations)?;
+    let has_restarted = follow_rollbacks(connection, &applied, migrations)?;
+    if due.is_empty() && !has_restarted {
+        return Ok(());
+    }
     backfills::check_operators_finished(connection)?;
-    let mut orphans = Orphans::new(connection)?;
+    let mut runner = Runner::new(database, Some(Orphans::new(connection)?), options.refuses_losses);
+    // A later migration may still mend the keys. This is the first one since which they are broken, and their fault.
+    let mut broken = None;
     for place in due {
         let (migration, text) = (&migrations[place], MigrationText::of(&migrations[place]));
         let named = |error: Error| error.at(&migration.name);
-        backfills::advance(database, migrations, usize::MAX)?; // A migration may depend on all earlier ones.
-        database.execute_own("pragma foreign_keys = off")?;
+        backfills::advance(database, usize::MAX)?; // A migration may depend on all earlier ones.
+        database.set_foreign_keys(false)?;
         database.begin().map_err(named)?;
-        let run = || run(database, migration, &text, &mut orphans);
-        let breaks = if place < assumed { Some(ASSUMED.into()) } else { call::written_by(Author::Script, run)? };
+        let breaks = if place < options.assumed { Some(ASSUMED.into()) } else { run(&mut runner, migration, &text)? };
         let row = params![migration.number as i64, migration.name, text.checksum(), breaks];
-        let list = || connection.execute("replace into rsm_migrations values (?, ?, ?, ?)", row).map_err(Error::from);
-        call::written_by(Author::Framework, list).map_err(named)?;
+        write_list(connection, "replace into rsm_migrations values (?, ?, ?, ?)", row).map_err(named)?;
         full_text::delete_words_securely(connection).map_err(named)?;
         database.commit().map_err(named)?;
+        let fault = runner.find_orphan().transpose();
+        broken = fault.map(|fault| (broken.map_or(&migration.name, |(first, _)| first), fault));
+        options.after_each.iter_mut().try_for_each(|after_each| after_each())?;
     }
-    let [first, last] = [first, last].map(|place| &migrations[place].name);
-    let named = |error: Error| if first == last { error.at(last) } else { error.at(format_args!("{first} to {last}")) };
-    if let Some(orphan) = orphans.find_new(connection).map_err(named)? {
-        return Err(named(Error::new(format!("{} (migrations don't cascade)", Error::from(orphan)))));
+    if let Some((name, fault)) = broken {
+        let orphan = Error::from(fault.map_err(|error| error.at(name))?);
+        return Err(Error::new(format!("{name}: {orphan} (migrations cascade only after `pragma foreign_keys = on`)")));
     }
-    backfills::advance(database, migrations, backfills::STEPS_IN_SWAP)?;
+    runner.losses.check(connection)?;
+    backfills::advance(database, backfills::STEPS_IN_SWAP)?;
     statistics::update_all(database)
+}
+
+/// Drops the backfills of the migrations that this version lacks. Begins anew those of the migrations that the last
+/// version has lacked, as it may have written rows of the old kind. Returns whether a backfill has begun.
+fn follow_rollbacks(connection: &Connection, applied: &[Applied], migrations: &[Migration]) -> Result<bool> {
+    let mut has_begun = false;
+    for Applied { number, name, place, .. } in applied.iter().filter(|it| it.is_withdrawn != it.place.is_none()) {
+        backfills::remove(connection, "number", *number as i64)?;
+        if let Some(place) = *place {
+            has_begun |= !backfills::add_all(connection, *number, &migrations[place])?.is_empty();
+        }
+        let row = params![name, if place.is_none() { WITHDRAWN } else { "" }, *number as i64];
+        write_list(connection, "update rsm_migrations set name = ? || ? where number = ?", row)?;
+    }
+    Ok(has_begun)
+}
+
+fn write_list(connection: &Connection, sql: &str, values: &[&dyn ToSql]) -> Result<usize> {
+    Ok(call::written_by(Author::Framework, || connection.execute(sql, values))?)
 }
 
 /// Returns the migrations that the database has had, in the order of the module's `migrations`.
@@ -72,10 +111,11 @@ pub(super) fn applied(connection: &Connection, migrations: &[Migration]) -> Resu
     let mut rows = connection.prepare("select number, name, checksum, breaks from rsm_migrations")?;
     let rows = rows.query_and_then([], |row| {
         let (number, name): (_, String) = (row.get::<_, i64>(0)? as u64, row.get(1)?);
-        // Earlier SDKs took a name that begins with a date for the number of its year.
+        let (is_withdrawn, name) = (name.ends_with(WITHDRAWN), name.trim_end_matches(WITHDRAWN).to_owned());
+        // A file's number changes when another file gets the same. And earlier SDKs took a date's year for the number.
         let by_name = || migrations.iter().position(|own| own.name == name);
         let place = migrations.iter().position(|own| own.number == number).or_else(by_name);
-        Ok(Applied { number, name, checksum: row.get(2)?, breaks: row.get(3)?, place })
+        Ok(Applied { number, name, checksum: row.get(2)?, breaks: row.get(3)?, place, is_withdrawn })
     })?;
     let mut applied: Vec<Applied> = rows.collect::<Result<_>>()?;
     applied.sort_by_key(|applied| (applied.place.unwrap_or(usize::MAX), applied.number));
@@ -119,52 +159,21 @@ fn find_due(applied: &[Applied], migrations: &[Migration]) -> Result<Vec<usize>>
 }
 
 /// Runs a migration. Returns why earlier versions can't use the database any more, if they can't.
-fn run(
-    database: &Database,
-    Migration { number, name, .. }: &Migration,
-    text: &MigrationText,
-    orphans: &mut Orphans,
-) -> Result<Option<String>> {
-    let connection = &*database.connection;
-    let place = |text: &str, at| format!("{name}:{}", 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count());
+fn run(runner: &mut Runner<'_>, migration: &Migration, text: &MigrationText) -> Result<Option<String>> {
+    let (database, connection, name) = (runner.database, &*runner.database.connection, &migration.name);
     text.check(name).map_err(|error| error.at(name))?;
     let mut compatibility = Compatibility::new(connection)?;
-    for (start, sql) in script::statements(&text.up).filter(|(_, sql)| !database.puts_off(sql)) {
-        let (prepared, seen) = Seen::during(|| prepare(connection, sql));
-        let offset = match &prepared {
-            Err(rusqlite::Error::SqlInputError { offset, .. }) => usize::try_from(*offset).unwrap_or_default(),
-            _ => 0,
-        };
-        let result = match prepared {
-            Ok(mut statement) => database.guard(|| {
-                backfills::check_schema_change(connection, sql, &seen)?;
-                backfills::check_resting(connection, *number, (sql, &seen))?;
-                orphans.expect(connection, sql, &seen)?;
-                compatibility.expect(connection, &seen)?;
-                run_to_end(&mut statement)
-            }),
-            Err(error) => missing_modules::retry_drop(connection, sql, error.into(), || Ok(())),
-        };
-        result.map_err(|error| error.at(place(&text.up, start + offset)))?;
-    }
+    // The libraries with which applications have run their migrations take texts in double quotes.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true)?;
+    let ran = runner.run(&text.up, &mut |Prepared { mut statement, seen, .. }| {
+        compatibility.expect(connection, seen)?;
+        database.guard(|| bind(&mut statement, &[]).and_then(|()| run_to_end(&mut statement)))
+    });
+    ran.map_err(|(line, error)| error.at(format_args!("{name}:{line}")))?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
-    for (start, sql) in script::statements(&text.in_steps) {
-        let place = place(&text.in_steps, start);
-        compatibility
-            .expect(connection, &backfills::add(database, *number, &place, sql).map_err(|error| error.at(&place))?)?;
+    runner.losses.end_script(connection, &format!(" in {name}"))?;
+    for seen in backfills::add_all(connection, migration.number, migration)? {
+        compatibility.expect(connection, &seen)?;
     }
     compatibility.find_break(connection)
-}
-
-/// Prepares a statement, in which a text may be in double quotes, as SQLite allows by default. But not beside `select`:
-/// the rebuild of a table would fill a misspelt column with its name.
-fn prepare<'c>(connection: &'c Connection, sql: &str) -> rusqlite::Result<Statement<'c>> {
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, !script::has_word(sql, "select"))?;
-    connection.prepare(sql)
-}
-
-fn run_to_end(statement: &mut Statement<'_>) -> Result<()> {
-    let mut rows = statement.query([])?;
-    while rows.next()?.is_some() {}
-    Ok(())
 }

@@ -12,6 +12,7 @@ use rusqlite::{Connection, ffi};
 
 use super::{
     Error, Result,
+    database::Database,
     schema::{self, VirtualTable, quoted},
     script,
 };
@@ -46,24 +47,19 @@ impl Content {
 }
 
 /// Runs the statement `sql` again, if it is a `drop` that has failed with `error` for lack of a module. Otherwise
-/// returns `error`. `begin` starts the transaction. After an error, the call must be undone.
+/// returns `error`. After an error, the call must be undone.
 ///
 /// The shadow tables of FTS3 and FTS4 are dropped too. Those of other modules stay, as their names aren't known.
 #[cold]
-pub(super) fn retry_drop(
-    connection: &Connection,
-    sql: &str,
-    error: Error,
-    begin: impl FnOnce() -> Result<()>,
-) -> Result<()> {
-    if !script::tokens(sql).next().is_some_and(|(_, word)| word.eq_ignore_ascii_case("drop")) {
+pub(super) fn retry_drop(database: &Database, sql: &str, error: Error) -> Result<()> {
+    if !script::begins_with(sql, &["drop"]) {
         return Err(error);
     }
     let Some(Ok(module)) = error.to_string().strip_prefix("no such module: ").map(CString::new) else {
         return Err(error);
     };
-    begin()?;
-    let mut indexes = Vec::new();
+    database.begin()?;
+    let (connection, mut indexes) = (&*database.connection, Vec::new());
     for table in schema::virtual_tables(connection)? {
         indexes.extend(Content::of(connection, &table)?.map(|content| (table.name, content)));
     }

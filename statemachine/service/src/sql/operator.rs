@@ -40,7 +40,11 @@ enum OperatorCall {
     #[serde(rename = "$step")]
     Step(Step),
     #[serde(rename = "$migrations")]
-    Migrations {},
+    Migrations {
+        /// Whether to count the rows that the first unfinished statement has yet to visit.
+        #[serde(default)]
+        counts: bool,
+    },
 }
 
 #[derive(Deserialize)]
@@ -84,6 +88,7 @@ fn try_execute(store: &mut Store, request: &[u8]) -> Result<String> {
         (other, _) => read_or_write(store, other),
     }?;
     store.commit()?;
+    store.backfill_timer.wake();
     store.database().statements.check_fit(|fault| known_faults.iter().any(|known| known.at == fault.at))?;
     Ok(answer)
 }
@@ -92,10 +97,10 @@ fn make_step(store: &mut Store, Step { id, sql, parameters, resumes, rows, refus
     if let Some(answer) = store.staging.answer_to(&id) {
         return Ok(answer.clone());
     }
-    let (database, own, losses) = (store.database(), &store.definition.migrations, Losses::new(refuse_losses));
+    let (database, losses) = (store.database(), Losses::new(refuse_losses));
     let progress = match sql {
         Some(sql) => backfills::step_for_operator(database, (&sql, parameters), resumes, rows, losses),
-        None => backfills::step(database, own, rows, losses),
+        None => backfills::step(database, rows, losses),
     }?;
     Ok(store.staging.keep_answer(&id, ok(&progress)))
 }
@@ -121,20 +126,23 @@ fn parse(request: &[u8]) -> Result<(OperatorCall, &[u8])> {
 fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
     let (database, own) = (store.database(), &store.definition.migrations);
     let (connection, statements) = (&*database.connection, &store.definition.statements);
-    let describe_migrations = || -> Result<Json> {
+    let describe_migrations = |counts: bool| -> Result<Json> {
+        let unfinished = backfills::unfinished(connection)?;
         let applied = migrations::applied(connection, own)?;
         Ok(json!({
             "migrations": Vec::from_iter(applied.iter().map(|applied| &applied.name)),
             "warnings": Vec::from_iter(applied.iter().filter_map(|applied| applied.warning(own))),
             "interrupted": backfills::describe_interrupted(connection)?,
-            "unfinished": Vec::from_iter(backfills::unfinished(connection, own)?.into_iter().map(|it| it.place)),
+            "unfinished": Vec::from_iter(unfinished.iter().map(|it| &it.place)),
+            "rows_left": unfinished.first().filter(|_| counts).and_then(|it| it.count_left(connection).ok()),
+            "timer": store.backfill_timer,
         }))
     };
     match call {
         OperatorCall::Sql(script) => script.run(database),
-        OperatorCall::Migrations {} => Ok(ok(&describe_migrations()?)),
+        OperatorCall::Migrations { counts } => Ok(ok(&describe_migrations(counts)?)),
         OperatorCall::Tables {} => {
-            let mut answer = describe_migrations()?;
+            let mut answer = describe_migrations(false)?;
             answer["tables"] = json!(schema::tables(connection)?);
             answer["statements"] = json!(statements.len());
             answer["faults"] = json!(*database.statements.faults.borrow());

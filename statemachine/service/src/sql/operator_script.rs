@@ -8,18 +8,15 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 
 use super::{
-    Error, Result, backfills,
+    Result,
     call::{self, CALL},
     database::Database,
     dependencies,
     json::{Cell, parameters},
-    losses::Losses,
-    missing_modules,
     operator::bind,
     orphans::Orphans,
-    rules::{Author, Seen},
+    runner::{Prepared, Runner, foreign_keys_setting},
     script,
-    script_transaction::{ScriptTransaction, foreign_keys_setting},
     statements::check_parameter_count,
     statistics,
 };
@@ -56,8 +53,8 @@ impl Script {
     pub(super) fn run(mut self, database: &Database) -> Result<String> {
         let values = parameters(self.parameters.take().unwrap_or_default())?;
         let ScriptResult { columns, rows, is_cut, changes } = match call::is_query() {
-            true => self.run_each(database, &values, None)?,
-            false => call::written_by(Author::Script, || self.write(database, &values))?,
+            true => self.run_each(&mut Runner::new(database, None, false), &values)?,
+            false => self.write(database, &values)?,
         };
         let (columns, rows) = (json(&columns), String::from_utf8(rows).expect("JSON is UTF-8"));
         Ok(format!(r#"{{"ok":{{"columns":{columns},"rows":[{rows}],"changes":{changes},"is_cut":{is_cut}}}}}"#))
@@ -68,10 +65,12 @@ impl Script {
             || script::statements(&self.sql).map(|(_, sql)| sql).filter(|sql| script::begins_with(sql, &["pragma"]));
         // Turning `defer_foreign_keys` off makes SQLite forget the violations so far.
         let evades_keys = |sql| foreign_keys_setting(sql) == Some(false) || script::has_word(sql, "defer_foreign_keys");
-        let mut orphans = pragmas().any(evades_keys).then(|| Orphans::new(&database.connection)).transpose()?;
+        let orphans = pragmas().any(evades_keys).then(|| Orphans::new(&database.connection)).transpose()?;
         database.begin()?;
-        let result = self.run_each(database, values, orphans.as_mut())?;
-        if let Some(orphan) = orphans.map(|orphans| orphans.find_new(&database.connection)).transpose()?.flatten() {
+        let mut runner = Runner::new(database, orphans, self.refuse_losses);
+        let result = self.run_each(&mut runner, values)?;
+        runner.losses.check(&database.connection)?;
+        if let Some(orphan) = runner.find_orphan()? {
             return Err(orphan.into());
         }
         if result.changes >= statistics::ROWS_MIN as u64 || pragmas().any(|sql| script::has_word(sql, "optimize")) {
@@ -80,29 +79,10 @@ impl Script {
         Ok(result)
     }
 
-    fn run_each(
-        &self,
-        database: &Database,
-        values: &[Value],
-        mut orphans: Option<&mut Orphans>,
-    ) -> Result<ScriptResult> {
-        let (mut result, mut used, mut losses) = (ScriptResult::default(), 0, Losses::new(self.refuse_losses));
-        let (connection, limit) = (&*database.connection, self.limit.unwrap_or(u64::MAX));
-        let mut transaction = ScriptTransaction::default();
-        for (_, sql) in script::statements(&self.sql).filter(|(_, sql)| !database.puts_off(sql)) {
-            transaction.follow(sql);
-            let (mut statement, seen) = match Seen::during(|| connection.prepare(sql)) {
-                (Ok(statement), seen) => (statement, seen),
-                (Err(error), _) => {
-                    missing_modules::retry_drop(connection, sql, error.into(), || database.begin())?;
-                    continue;
-                }
-            };
-            // `sqlite3` ignores the pragma within a transaction, but has foreign keys off unless they were turned on.
-            if let Some(are_on) = foreign_keys_setting(sql).filter(|are_on| !(*are_on && transaction.is_open())) {
-                database.set_foreign_keys(are_on)?;
-            }
-            backfills::check_schema_change(connection, sql, &seen)?;
+    fn run_each(&self, runner: &mut Runner<'_>, values: &[Value]) -> Result<ScriptResult> {
+        let (mut result, mut used) = (ScriptResult::default(), 0);
+        let (database, limit) = (runner.database, self.limit.unwrap_or(u64::MAX));
+        let ran = runner.run(&self.sql, &mut |Prepared { mut statement, .. }| {
             let is_explain = statement.is_explain() != 0;
             if !is_explain && (!statement.readonly() || CALL.with(|call| call.has_changed_schema.get())) {
                 database.begin()?;
@@ -112,16 +92,12 @@ impl Script {
             check_parameter_count(end, end.min(values.len()))?;
             bind(&mut statement, &values[used..end])?;
             used = end;
-            orphans.iter_mut().try_for_each(|orphans| orphans.expect(connection, sql, &seen))?;
-            let run = || database.count_changes(|| read_rows(&mut statement, limit, &mut result));
-            let changes = losses.during(connection, (sql, &seen), run)?;
-            result.changes += changes;
-        }
+            result.changes += database.count_changes(|| read_rows(&mut statement, limit, &mut result))?;
+            Ok(())
+        });
+        ran.map_err(|(_, error)| error)?;
         check_parameter_count(used, values.len())?;
-        if transaction.is_open() {
-            return Err(Error::new("the statements end within a transaction, so nothing was changed: add `commit`"));
-        }
-        losses.check(connection).map(|()| result)
+        runner.check_committed().map(|()| result)
     }
 }
 

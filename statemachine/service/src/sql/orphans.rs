@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter, types::Value};
 
 use super::{
     Error, Result,
+    database::Database,
     rules::Seen,
     schema::{self, quoted},
     script,
@@ -20,6 +21,8 @@ use super::{
 pub(super) struct Orphans {
     /// The tables from before the change.
     old_tables: BTreeSet<String>,
+    /// The tables at the last check that has found no orphan, and those that were touched since.
+    checked: BTreeSet<String>,
     touched: BTreeSet<String>,
     /// The tables whose orphans are in `keys`.
     listed: BTreeSet<String>,
@@ -33,14 +36,18 @@ pub(super) struct Orphan {
     pub(super) table: String,
     pub(super) rowid: Option<i64>,
     parent: String,
+    /// The columns of the foreign key.
+    columns: Vec<String>,
     /// The values of the foreign key as SQL. Empty for a table without rowids.
     key: String,
 }
 
 impl From<Orphan> for Error {
-    fn from(Orphan { table, rowid, parent, key }: Orphan) -> Self {
+    fn from(Orphan { table, rowid, parent, columns, key }: Orphan) -> Self {
         let row = rowid.map_or_else(|| "a row".to_owned(), |rowid| format!("the row {rowid}"));
-        let key = if key.is_empty() { key } else { format!(" with the key {key}") };
+        let key = if key.is_empty() { key } else { format!(" with the key {key}") }
+            + ", by its column "
+            + &columns.join(", ");
         Self::new(format!("FOREIGN KEY constraint failed: {row} of {table} refers to no row of {parent}{key}"))
     }
 }
@@ -48,7 +55,8 @@ impl From<Orphan> for Error {
 impl Orphans {
     pub(super) fn new(connection: &Connection) -> Result<Self> {
         let (touched, listed, keys, mismatches) = Default::default();
-        Ok(Self { old_tables: schema::names(connection)?, touched, listed, keys, mismatches })
+        let old_tables = schema::names(connection)?;
+        Ok(Self { checked: old_tables.clone(), old_tables, touched, listed, keys, mismatches })
     }
 
     /// Call this before the statement `sql` runs.
@@ -83,15 +91,18 @@ impl Orphans {
     }
 
     /// Returns an orphan that the change has made, if there is one.
-    pub(super) fn find_new(mut self, connection: &Connection) -> Result<Option<Orphan>> {
+    pub(super) fn find_new(&mut self, connection: &Connection) -> Result<Option<Orphan>> {
         let tables = schema::names(connection)?;
-        self.touched.extend(tables.difference(&self.old_tables).cloned());
+        self.touched.extend(tables.difference(&self.checked).cloned());
+        if self.touched.is_empty() {
+            return Ok(None);
+        }
         // A table that doesn't exist both before and after may have been renamed, so its name doesn't count.
         let lasting =
             |name: &str| self.old_tables.get(&name.to_ascii_lowercase()).filter(|name| tables.contains(*name));
         let mut old = BTreeMap::<_, u64>::new();
-        for ([table, parent, key], count) in self.keys {
-            *old.entry((lasting(&table), lasting(&parent), key)).or_default() += count;
+        for ([table, parent, key], count) in &self.keys {
+            *old.entry((lasting(table), lasting(parent), key.clone())).or_default() += count;
         }
         for table in related(connection, |name| self.touched.contains(name))? {
             let if_new = |orphan: Orphan| match old.get_mut(&(
@@ -111,8 +122,33 @@ impl Orphans {
                 found => return found,
             }
         }
+        (self.checked, self.touched) = (tables, BTreeSet::new());
         Ok(None)
     }
+}
+
+/// Finds the foreign key for which SQLite has refused an `insert` with these `values`. Inserts the row for that, so the
+/// call must be undone. Unlike [`Orphans`], this reads no other row of the `table`.
+pub(super) fn explain(database: &Database, (insert, table): (&str, &str), values: &[Value]) -> Result<Orphan> {
+    let connection = &*database.connection;
+    let cases = r#"select format(
+            'when %s and not exists (select 1 from "%w" as rsm_parent where %s) then json_array(%d, %Q, %s)',
+            group_concat(own || ' not null', ' and '), parent,
+            group_concat(format('rsm_parent."%w" = +%s', other, own), ' and '),
+            id, parent, group_concat(format('quote(%s)', own), ' || '', '' || '))
+        from (select id, "table" as parent, format('"%w"."%w"', ?1, "from") as own,
+            ifnull("to", (select name from pragma_table_info("table") where pk = seq + 1)) as other
+            from pragma_foreign_key_list(?1)) group by id"#;
+    let insert = format!("{insert} returning case {} end", schema::texts(connection, cases, [table])?.join(" "));
+    database.set_foreign_keys(false)?;
+    let found = schema::texts(connection, &insert, params_from_iter(values))?.concat();
+    let (key_id, parent, key) = serde_json::from_str(&found).map_err(|error| Error::new(error.to_string()))?;
+    Ok(Orphan { table: table.to_owned(), rowid: None, parent, columns: key_columns(connection, table, key_id)?, key })
+}
+
+fn key_columns(connection: &Connection, table: &str, key_id: i64) -> Result<Vec<String>> {
+    let select = r#"select "from" from pragma_foreign_key_list(?) where id = ? order by seq"#;
+    schema::texts(connection, select, (table, key_id))
 }
 
 /// Whether a foreign key can't be checked at all, because its parent lacks a unique index.
@@ -137,16 +173,15 @@ fn find(
     while let Some(row) = rows.next()? {
         let (rowid, parent, key_id): (Option<i64>, _, i64) = (row.get(1)?, row.get(2)?, row.get(3)?);
         if rowid.is_some() && !selects.contains_key(&key_id) {
-            let columns = "select \"from\" from pragma_foreign_key_list(?) where id = ? order by seq";
-            let values = schema::literals(&schema::texts(connection, columns, (table, key_id))?);
+            let values = schema::literals(&key_columns(connection, table, key_id)?);
             let select = format!("select {values} from main.{} where _rowid_ = ?", quoted(table));
             selects.insert(key_id, connection.prepare(&select)?);
         }
         let key = selects.get_mut(&key_id).map(|select| select.query_row([rowid], |row| row.get::<_, String>(0)));
         // A rebuild may change the type of a key, so its quotes don't count.
         let key = key.transpose()?.unwrap_or_default().replace('\'', "");
-        if let Some(chosen) = choose(Orphan { table: table.to_owned(), rowid, parent, key }) {
-            return Ok(Some(chosen));
+        if let Some(chosen) = choose(Orphan { table: table.to_owned(), rowid, parent, columns: Vec::new(), key }) {
+            return Ok(Some(Orphan { columns: key_columns(connection, table, key_id)?, ..chosen }));
         }
     }
     Ok(None)

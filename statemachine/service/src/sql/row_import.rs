@@ -1,29 +1,29 @@
-//! Imports staged rows into a table, in one of three ways.
+//! Imports staged rows into tables, in one of three ways.
 //!
-//! - *One request* inserts them all.
+//! - *One request* inserts them all. Only this way takes several files, and dumps.
 //! - *Steps* fill a [hidden table](super::hidden_table), and a last request makes all rows appear at once.
 //! - *Batches* insert into the table itself. That works with triggers too, but isn't atomic.
 
-use std::mem;
+use std::{collections::BTreeSet, mem};
 
-use rusqlite::{Connection, Statement};
+use rusqlite::{Connection, types::Value};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    Error, Result, backfills,
+    Error, ErrorKind, Result, backfills,
     database::Database,
     dependencies,
     hidden_table::{self, HiddenTable},
     import::once,
     json::parameters,
-    losses::Losses,
     operator::{bind, ok, refuse, shortened},
     operator_script::Script,
-    orphans::Orphans,
+    orphans::{self, Orphan},
     pages::Pages,
     rules::Seen,
-    schema::{self, quoted},
+    runner::{Prepared, Runner, run_to_end},
+    schema::quoted,
     script, statistics,
     tables::Store,
 };
@@ -31,6 +31,8 @@ use super::{
 /// How much of the staged lines is read at a time, and at most in one step.
 const BLOCK_BYTES: usize = 64 << 10;
 const STEP_BYTES_MAX: usize = 2 << 20;
+/// Stands for the rowid of a line in which no `insert` begins.
+const NO_ROWID: i64 = i64::MIN;
 
 #[derive(Deserialize)]
 pub(super) struct RowImport {
@@ -39,7 +41,11 @@ pub(super) struct RowImport {
     /// Statements to run before the first row.
     before: Option<String>,
     /// The statement to run for each row.
+    #[serde(default)]
     sql: String,
+    /// The parts of the staged data, instead of `sql`.
+    #[serde(default)]
+    files: Vec<StagedFile>,
     /// Whether the rows replace those of the table. The rows that refer to them stay.
     #[serde(default)]
     replace: bool,
@@ -50,6 +56,14 @@ pub(super) struct RowImport {
     rows: u32,
 }
 
+#[derive(Deserialize)]
+struct StagedFile {
+    /// The statement to run for each line. None for a dump, whose lines have statements.
+    sql: Option<String>,
+    /// The offset after the file's last line feed.
+    end: usize,
+}
+
 /// How far an import has come.
 #[derive(Default)]
 pub(super) struct ImportProgress {
@@ -57,6 +71,8 @@ pub(super) struct ImportProgress {
     offset: usize,
     /// The rowid of each inserted line, by which an orphan's line is found.
     rowids: Vec<i64>,
+    /// Each table that has got rows, with the index in `rowids` from which on it has.
+    tables: Vec<(String, usize)>,
     changes: u64,
     pub(super) hidden: Option<HiddenTable>,
 }
@@ -68,24 +84,33 @@ pub(super) fn finish(store: &mut Store, import: &RowImport) -> Result<String> {
         if let Some(before) = &import.before {
             Script::of(before).run(&database)?;
         }
-        let (connection, table) = (&*database.connection, target(&database.connection, &import.sql)?.0);
-        import.replace.then(|| backfills::check_unused(connection, &table)).transpose()?;
-        // Deferred keys would do for a table that refers to itself, but SQLite then scans it for each row.
-        let refers_to_itself = schema::foreign_keys(connection)?.contains(&(table.clone(), table.clone()));
-        let checks_at_end = import.replace || refers_to_itself || progress.hidden.is_some();
-        let mut orphans = checks_at_end.then(|| database.suspend_foreign_keys()).transpose()?;
+        let (connection, only) =
+            (&*database.connection, [StagedFile { sql: Some(import.sql.clone()), end: lines.len() }]);
+        let files = if import.files.is_empty() { &only[..] } else { &import.files };
+        let inserts = files.iter().filter_map(|file| file.sql.as_ref());
+        let tables = inserts.map(|sql| Ok(target(connection, sql)?.0)).collect::<Result<Vec<_>>>()?;
+        let replaced = if import.replace { &tables[..] } else { &[] };
+        replaced.iter().try_for_each(|table| backfills::check_unused(connection, table))?;
+        // The check at the end reads whole tables. SQLite spares that if it can check each row at once.
+        let is_plain = import.files.is_empty() && !import.replace && progress.hidden.is_none();
+        let checks_at_end = !is_plain || may_precede_parents(connection, &tables[0])?;
+        let orphans = checks_at_end.then(|| database.suspend_foreign_keys()).transpose()?;
+        let mut runner = Runner::new(&database, orphans, import.refuse_losses);
         database.begin()?;
         match progress.hidden.take() {
             Some(_) if progress.offset < lines.len() => return Err(Error::new("the import needs further steps")),
             Some(hidden) => {
-                orphans.iter_mut().try_for_each(|orphans| orphans.touch(connection, &table))?;
+                runner
+                    .orphans
+                    .iter_mut()
+                    .zip(&tables)
+                    .try_for_each(|(orphans, table)| orphans.touch(connection, table))?;
                 hidden.take_place(&database).unwrap_or_else(|why| refuse_steps(&why));
             }
-            None => progress.insert_all(&database, import, &mut lines, orphans.as_mut())?,
+            None => progress.insert_all(&mut runner, files, replaced, &mut lines)?,
         }
-        if let Some(orphan) = orphans.map(|orphans| orphans.find_new(connection)).transpose()?.flatten() {
-            let is_own = |rowid: &i64| orphan.table == table && Some(*rowid) == orphan.rowid;
-            if let Some(line) = progress.rowids.iter().position(is_own) {
+        if let Some(orphan) = runner.find_orphan()? {
+            if let Some(line) = progress.find_line(&orphan) {
                 refuse_row(line, &orphan.into());
             }
             let advice = "add the missing row, or first delete what refers to it";
@@ -101,17 +126,17 @@ pub(super) fn step(store: &mut Store, import: &RowImport, is_batch: bool) -> Res
     let database = store.database().clone();
     let (connection, (lines, progress)) = (&*database.connection, store.staging.open(&import.id, import.bytes)?);
     let (table, seen) = target(connection, &import.sql)?;
+    let (end, rows) = (progress.offset + STEP_BYTES_MAX, import.rows.max(1));
     database.begin()?;
     if is_batch {
         dependencies::announce_anything();
-        let mut losses = Losses::new(import.refuse_losses);
-        let insert = || progress.insert(&database, (&import.sql, &table), lines, Some(import.rows));
-        losses.during(connection, (&import.sql, &seen), insert)?;
-        losses.check(connection)?;
+        let mut runner = Runner::new(&database, None, import.refuse_losses);
+        runner.watch((&import.sql, &seen), || progress.insert(&database, (&import.sql, &table), lines, (end, rows)))?;
+        runner.losses.check(connection)?;
     } else if progress.prepare_step(&database, import, (&table, &seen)).unwrap_or_else(|why| refuse_steps(&why)) {
         let name = script::tokens(&import.sql).nth(2).map_or(0, |(at, name)| at + name.len());
         let sql = format!("insert into {} {}", hidden_table::NAME, &import.sql[name..]);
-        progress.insert(&database, (&sql, &table), lines, Some(import.rows))?;
+        progress.insert(&database, (&sql, &table), lines, (end, rows))?;
     }
     Ok(ok(&json!({ "rows": progress.rowids.len() })))
 }
@@ -131,35 +156,84 @@ impl ImportProgress {
 
     fn insert_all(
         &mut self,
-        database: &Database,
-        import: &RowImport,
+        runner: &mut Runner<'_>,
+        files: &[StagedFile],
+        replaced: &[String],
         lines: &mut Pages,
-        orphans: Option<&mut Orphans>,
     ) -> Result<()> {
-        let (connection, mut losses) = (&*database.connection, Losses::new(import.refuse_losses));
-        let table = target(connection, &import.sql)?.0;
-        let delete = import.replace.then(|| delete_all(&table));
-        let prepare = || delete.iter().chain([&import.sql]).try_for_each(|sql| connection.prepare(sql).map(drop));
-        let (prepared, seen) = Seen::during(prepare);
-        prepared?;
-        orphans.into_iter().try_for_each(|orphans| orphans.expect(connection, &import.sql, &seen))?;
-        losses.during(connection, (&import.sql, &seen), || {
-            delete.iter().try_for_each(|delete| connection.execute_batch(delete))?;
-            self.insert(database, (&import.sql, &table), lines, None)
-        })?;
-        losses.check(connection)
+        let (database, connection) = (runner.database, &*runner.database.connection);
+        // Triggers may put back what they have removed, so a table's deletion and insertion are watched as one.
+        let mut full = BTreeSet::from_iter(replaced);
+        for StagedFile { sql, end } in files {
+            let Some(sql) = sql else {
+                self.run_dump(runner, lines, *end)?;
+                continue;
+            };
+            let table = target(connection, sql)?.0;
+            let delete = full.remove(&table).then(|| delete_all(&table));
+            let (prepared, seen) =
+                Seen::during(|| delete.iter().chain([sql]).try_for_each(|sql| connection.prepare(sql).map(drop)));
+            prepared?;
+            runner.watch((sql, &seen), || {
+                delete.iter().try_for_each(|delete| connection.execute_batch(delete))?;
+                self.insert(database, (sql, &table), lines, (*end, u32::MAX))
+            })?;
+        }
+        runner.losses.check(connection)
     }
 
-    /// Runs `sql` for the next `rows` lines, or for all. Frees the memory of these lines.
+    /// Runs the statements up to the offset `end`, which may only add rows.
+    fn run_dump(&mut self, runner: &mut Runner<'_>, lines: &mut Pages, end: usize) -> Result<()> {
+        let mut text = vec![0; end.min(lines.len()).saturating_sub(self.offset)];
+        self.offset += lines.read(self.offset, &mut text);
+        lines.free_before(self.offset);
+        let text = String::from_utf8(text).map_err(|error| Error::new(error.to_string()))?;
+        let (database, earlier) = (runner.database, self.rowids.len());
+        self.rowids.resize(earlier + text.lines().count(), NO_ROWID);
+        let ran = runner.run(&text, &mut |Prepared { mut statement, sql, seen, line }| {
+            bind(&mut statement, &[])?;
+            let changes = database.count_changes(|| run_to_end(&mut statement))?;
+            let table = seen.target.as_ref().filter(|_| changes > 0);
+            let changes_old_rows = table.is_some_and(|table| !seen.inserted.contains(table));
+            if changes_old_rows || script::begins_with(sql, &["create", "alter", "drop"]) {
+                return Err(Error::new("a dump without a schema may only add rows: use `replicator sql --write`"));
+            }
+            if let Some(table) = table {
+                self.note_table(table, earlier + line - 1);
+                self.rowids[earlier + line - 1] = database.connection.last_insert_rowid();
+                self.changes += changes;
+            }
+            Ok(())
+        });
+        ran.unwrap_or_else(|(line, error)| refuse_row(earlier + line - 1, &error));
+        runner.check_committed().unwrap_or_else(|error| refuse_row(self.rowids.len() - 1, &error));
+        database.set_foreign_keys(false)
+    }
+
+    fn note_table(&mut self, table: &str, line: usize) {
+        if self.tables.last().is_none_or(|(last, _)| last != table) {
+            self.tables.push((table.to_owned(), line));
+        }
+    }
+
+    /// Returns the index of the line that has inserted an orphan.
+    fn find_line(&self, orphan: &Orphan) -> Option<usize> {
+        let table_at = |line| self.tables.iter().rfind(|(_, first)| *first <= line).map(|(table, _)| table);
+        (0..self.rowids.len())
+            .find(|&line| Some(self.rowids[line]) == orphan.rowid && table_at(line) == Some(&orphan.table))
+    }
+
+    /// Runs `sql` for up to `rows` lines that begin before the offset `end`. Frees the memory of these lines.
     fn insert(
         &mut self,
         database: &Database,
         (sql, table): (&str, &str),
         lines: &mut Pages,
-        rows: Option<u32>,
+        (end, rows): (usize, u32),
     ) -> Result<()> {
         let (mut statement, mut block) = (database.connection.prepare(sql)?, vec![0; BLOCK_BYTES]);
-        let end = rows.map(|rows| (self.rowids.len() + rows.max(1) as usize, self.offset + STEP_BYTES_MAX));
+        let earlier = self.rowids.len();
+        self.note_table(table, earlier);
         while self.offset < lines.len() {
             lines.free_before(self.offset);
             let len = lines.read(self.offset, &mut block);
@@ -169,10 +243,15 @@ impl ImportProgress {
                 continue;
             };
             for line in block[..whole].split_inclusive(|byte| *byte == b'\n') {
-                if end.is_some_and(|(rows, offset)| self.rowids.len() >= rows || self.offset >= offset) {
+                if self.rowids.len() - earlier >= rows as usize || self.offset >= end {
                     return Ok(());
                 }
-                self.changes += database.count_changes(|| insert_row(&mut statement, line)).unwrap_or_else(|error| {
+                let insert = || bind(&mut statement, &values(line)?).and_then(|()| run_to_end(&mut statement));
+                self.changes += database.count_changes(insert).unwrap_or_else(|mut error| {
+                    if error.kind() == ErrorKind::ForeignKey {
+                        let orphan = values(line).and_then(|values| orphans::explain(database, (sql, table), &values));
+                        error = orphan.map_or(error, Error::from);
+                    }
                     if let Some(Err(why)) = self.hidden.as_ref().map(|hidden| hidden.check_copy(&database.connection)) {
                         refuse_steps(&why); // The row may only collide with one that is gone.
                     }
@@ -196,12 +275,15 @@ fn delete_all(table: &str) -> String {
     format!("delete from {}", quoted(table))
 }
 
-fn insert_row(statement: &mut Statement<'_>, line: &[u8]) -> Result<()> {
-    let values = serde_json::from_slice(line).map_err(|error| Error::new(error.to_string()))?;
-    bind(statement, &parameters(values)?)?;
-    let mut rows = statement.raw_query();
-    while rows.next()?.is_some() {}
-    Ok(())
+/// Whether a table refers to itself or has deferred keys. SQLite would scan it for each row, or name no line.
+fn may_precede_parents(connection: &Connection, table: &str) -> Result<bool> {
+    let select = r#"select 1 from sqlite_schema, pragma_foreign_key_list(?1)
+        where lower(name) = ?1 and (lower("table") = ?1 or sql like '%initially%deferred%')"#;
+    Ok(connection.prepare(select)?.exists([table])?)
+}
+
+fn values(line: &[u8]) -> Result<Vec<Value>> {
+    parameters(serde_json::from_slice(line).map_err(|error| Error::new(error.to_string()))?)
 }
 
 fn refuse_row(earlier_rows: usize, error: &Error) -> ! {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{Result, script};
 
 /// The condition for a `name` that is the application's, and neither SQLite's nor this crate's.
-const IS_OWN: &str =
+pub(super) const IS_OWN: &str =
     "name not like 'sqlite!_%' escape '!' and name not in ('rsm_migrations', 'rsm_backfills', 'rsm_import')";
 
 /// A table or view of the application, as `$tables` describes it.

@@ -1,9 +1,9 @@
-//! Runs a large `update` or `delete` in steps, each of which is a request of its own.
+//! Runs a large `update` or `delete` in steps, each of which is a call of its own.
 //!
 //! A step gets the next range of the table's keys as a further condition. So each row is visited once, and no step reads
 //! more than its range. The last range ends at the key that was the highest when the statement was given.
 
-use rusqlite::{Connection, OptionalExtension as _, types::Value};
+use rusqlite::{Connection, OptionalExtension as _, StatementStatus, types::Value};
 use serde::Serialize;
 
 use super::{
@@ -41,6 +41,9 @@ pub(super) struct Progress {
     pub(super) after: Option<String>,
     /// How many rows all steps will visit. Only the first step tells that.
     pub(super) total: Option<i64>,
+    /// How many instructions SQLite has executed for the step.
+    #[serde(skip)]
+    pub(super) instructions: u64,
 }
 
 impl<'a> Stepped<'a> {
@@ -98,8 +101,7 @@ impl<'a> Stepped<'a> {
         let connection = &*database.connection;
         database.begin()?;
         dependencies::announce_anything();
-        let after = after.map_or_else(|| self.start(connection), |after| Ok(after.to_owned()))?;
-        let [from, to]: [String; 2] = serde_json::from_str(&after).map_err(|error| Error::new(error.to_string()))?;
+        let [from, to] = self.bounds(connection, after)?;
         let total = (from == FROM_START).then(|| schema::count_rows(connection, &self.table)).transpose()?;
         let (range, after) = self.next_range(connection, [from, to], rows)?;
         let mut statement = connection.prepare(&format!("{} {range}", self.head))?;
@@ -109,7 +111,20 @@ impl<'a> Stepped<'a> {
             let is_orphan = error.to_string().contains("FOREIGN KEY");
             if is_orphan { Error::new(format!("{error} (foreign keys must hold after each step)")) } else { error }
         })?;
-        losses.check(connection).map(|()| Progress { changes, after, total })
+        let instructions = u64::from(statement.get_status(StatementStatus::VmStep) as u32);
+        losses.check(connection).map(|()| Progress { changes, after, total, instructions })
+    }
+
+    pub(super) fn count_left(&self, connection: &Connection, after: Option<&str>) -> Result<i64> {
+        let [from, to] = self.bounds(connection, after)?;
+        let count = format!("select count(*) from {} as {} where {from} and {to}", quoted(&self.table), self.alias);
+        Ok(connection.query_row(&count, [], |row| row.get(0))?)
+    }
+
+    /// Returns the two conditions for the keys that are left.
+    fn bounds(&self, connection: &Connection, after: Option<&str>) -> Result<[String; 2]> {
+        let after = after.map_or_else(|| self.start(connection), |after| Ok(after.to_owned()))?;
+        serde_json::from_str(&after).map_err(|error| Error::new(error.to_string()))
     }
 
     /// Returns the condition for the next range, and [`Progress::after`].

@@ -6,11 +6,14 @@ use statemachine::{Context as Entry, Output, RecordReader};
 
 use super::{
     Definition, Result,
+    backfill_timer::BackfillTimer,
     call::{self, CALL, Scope},
     database::{self, Database, trap_without_memory},
     dependencies, full_text, hidden_table,
     import::Staging,
-    in_place, migrations, operator,
+    in_place,
+    migrations::{self, MigrateOptions},
+    operator,
     pages::Pages,
     statements::Fault,
     statistics, stream,
@@ -27,6 +30,7 @@ pub(super) struct Store {
     database: Option<Rc<Database>>,
     coming: stream::Reader,
     pub(super) staging: Staging,
+    pub(super) backfill_timer: BackfillTimer,
 }
 
 thread_local! {
@@ -48,7 +52,7 @@ pub fn plan_setup(is_swap: i32, migrations: usize) -> i32 {
 #[cold]
 pub(super) fn create_scratch_database() -> Option<Rc<Database>> {
     let mut store = Store::new(SCRATCH.take()?());
-    store.replace(Pages::default(), 0).unwrap_or_else(|error| panic!("{error}"));
+    store.replace(Pages::default(), MigrateOptions::default()).unwrap_or_else(|error| panic!("{error}"));
     store.database
 }
 
@@ -64,7 +68,7 @@ impl Tables {
             SCRATCH.set(None);
             return Ok((Self(Some(store)), state?));
         }
-        store.replace(Pages::default(), 0)?;
+        store.replace(Pages::default(), MigrateOptions::default())?;
         // The build has no configuration, so it can learn of wrong statements only here. `begin` may create tables.
         let fit = store.check_fit(|fault| fault.error.starts_with("no such table"));
         let state = begin().map_err(|why| fit.map_or_else(|unfit| format!("{unfit}; and {why}"), |()| why.clone()))?;
@@ -114,6 +118,25 @@ impl Tables {
         true
     }
 
+    /// Makes a step of a backfill, if one is due. Call this for a timer when the service has none that is due.
+    pub(crate) fn step_backfill(&mut self, entry: &Entry, output: &mut Output) {
+        let Some(store) = self.0.as_mut().filter(|store| store.backfill_timer.is_due(entry.time_us)) else { return };
+        let (_scope, database) = (store.select(Scope::of_entry(entry)), store.database().clone());
+        let step = store.backfill_timer.step(&database, entry.time_us);
+        drop(database); // The commit may replace the connection.
+        match step.and_then(|place| store.commit().map(|()| place)) {
+            Ok(place) => place.iter().for_each(|place| output.reply(place.as_bytes())),
+            Err(error) => statemachine::refuse(&operator::shortened(&error)),
+        }
+    }
+
+    /// Notes that the host has undone [`step_backfill`](Self::step_backfill).
+    pub(crate) fn fail_backfill(&mut self, entry: &Entry, reason: &str, output: &mut Output) {
+        if self.0.as_mut().is_some_and(|store| store.backfill_timer.fail(reason, entry.time_us)) {
+            output.log(&format!("a backfill failed: {reason}"));
+        }
+    }
+
     /// Answers a query of the user `operator:sql`. Returns false for other users.
     pub(crate) fn answer_operator(&self, entry: &Entry, query: &[u8], output: &mut Output) -> bool {
         let Some(store) = self.0.as_ref().filter(|_| operator::is_caller(entry)) else { return false };
@@ -152,7 +175,7 @@ impl Tables {
         let Some(store) = &mut self.0 else { return convert() };
         let _scope = Scope::of_setup();
         let file = mem::take(&mut store.coming).finish()?;
-        store.replace(file, 0)?;
+        store.replace(file, MigrateOptions::default())?;
         let state = convert()?;
         store.commit()?;
         store.check_fit(|_| false)?;
@@ -162,7 +185,8 @@ impl Tables {
 
 impl Store {
     fn new(definition: Definition) -> Self {
-        Self { definition, database: None, coming: stream::Reader::default(), staging: Staging::default() }
+        let (coming, staging, backfill_timer) = Default::default();
+        Self { definition, database: None, coming, staging, backfill_timer }
     }
 
     fn check_fit(&self, is_excused: impl Fn(&Fault) -> bool) -> Result<()> {
@@ -178,13 +202,12 @@ impl Store {
         scope
     }
 
-    /// Makes `file` the database, and runs the migrations that it lacks, except for the first `assumed` ones. After an
-    /// error, the call must be undone.
-    pub(super) fn replace(&mut self, file: Pages, assumed: usize) -> Result<()> {
+    /// Makes `file` the database, and runs the migrations that it lacks. After an error, the call must be undone.
+    pub(super) fn replace(&mut self, file: Pages, options: MigrateOptions<'_>) -> Result<()> {
         self.disconnect();
         let database = Database::open(File::new(file.into()))?;
         database.execute_own(hidden_table::DROP)?;
-        migrations::migrate(&database, self.definition.written_migrations(), assumed)?;
+        migrations::migrate(&database, self.definition.written_migrations(), options)?;
         let file = database.file_for_next_connection()?;
         drop(database);
         self.connect(file)

@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize, de::MapAccess};
-use serde_json::json;
+use serde_json::{Value, json};
 use service::{
     Context, Interface, Saved, Service, service, sql,
     sql::{Definition, Migration, RowUse, StatementText},
@@ -31,7 +31,7 @@ impl Service for Versioned {
     const VERSION: &'static str = "1";
     const SCHEMA: u32 = 1;
     const MIGRATES_FROM: &'static [u32] = &[];
-    const TIMERS: bool = false;
+    const TIMERS: bool = true;
     const TABLES: Option<fn() -> Definition> = Some(|| {
         let migration =
             |(number, sql): (u64, String)| Migration { number, name: format!("{number}.sql"), sql: sql.into() };
@@ -72,7 +72,7 @@ impl Service for Versioned {
     fn describe(_: &mut Interface) {}
 }
 
-const FIRST: &str = "create table parent (id integer primary key, name text);
+pub(crate) const FIRST: &str = "create table parent (id integer primary key, name text);
     create table child (parent integer references parent on delete cascade);\n";
 
 /// Returns the first version, with some rows.
@@ -83,12 +83,12 @@ pub(crate) fn first() -> Machine<Versioned> {
     machine
 }
 
-fn swap(machine: Machine<Versioned>, migrations: &[&str]) -> Result<Machine<Versioned>, String> {
+pub(crate) fn swap(machine: Machine<Versioned>, migrations: &[&str]) -> Result<Machine<Versioned>, String> {
     MIGRATIONS.set(crate::tables::texts(migrations));
     machine.swap()
 }
 
-fn refusal(machine: Machine<Versioned>, migrations: &[&str]) -> String {
+pub(crate) fn refusal(machine: Machine<Versioned>, migrations: &[&str]) -> String {
     swap(machine, migrations).err().expect("the swap is refused")
 }
 
@@ -280,8 +280,7 @@ fn backfill_outlasts_swaps_and_ends_before_the_next_migration() {
     let backfill = "alter table parent add n default 0;\n-- replicator: in steps\nupdate parent set n = n + 1;";
     let mut machine = first();
     machine.write(&format!("{} insert into parent select i + 2, 'x' from n", crate::tables::numbers(4_498))).unwrap();
-    machine = swap(swap(machine, &[FIRST, backfill]).unwrap(), &[FIRST]).unwrap();
-    assert_eq!(machine.operate(true, br#"{"$step": {"id": "withdrawn", "rows": 9}}"#).unwrap()["changes"], 0);
+    machine = swap(machine, &[FIRST, backfill]).unwrap();
     assert!(machine.write("drop table parent").unwrap_err().contains("2.sql:3 is still changing parent"));
     assert!(step(&mut machine, "b", "update parent set n = ?", false).unwrap_err().contains("uses parent too"));
     machine = swap(machine, &[FIRST, backfill]).unwrap();
@@ -432,21 +431,51 @@ fn backfill_visits_the_rows_that_an_earlier_one_adds() {
     assert_eq!(swap(first(), &[FIRST, &file]).unwrap().rows("select n from log"), json!([[2]]));
 }
 
-#[test]
-fn migration_neither_rebuilds_nor_changes_the_table_of_a_resting_backfill() {
-    let in_steps = format!("{IN_STEPS}update child set parent = 2");
-    for (hotfix, why) in [
-        ("drop table child", "is still changing child"),
-        ("update child set parent = 2", "uses child too"),
-        (&in_steps, "uses child too"),
-        ("create table copy as select * from child", "uses child too"),
-    ] {
-        let mut machine = first();
-        machine.write(&format!("{} insert into child select 1 from n", crate::tables::numbers(4_000))).unwrap();
-        let backfill = format!("alter table child add x;\n{IN_STEPS}update child set x = 1");
-        machine = swap(machine, &[FIRST, &backfill]).unwrap();
-        assert!(refusal(machine, &[FIRST, ABSENT, hotfix]).contains(why), "{hotfix}");
+/// Ticks once a second, and then returns the answer to `$migrations`.
+pub(crate) fn tick(machine: &mut Machine<Versioned>, seconds: u32) -> Value {
+    for _ in 0..seconds {
+        machine.0.advance(1_000_000);
+        _ = machine.0.tick();
     }
+    machine.operate(false, br#"{"$migrations": {"counts": true}}"#).unwrap()
+}
+
+const FILL: &str = "alter table child add x check (x < 2);\n-- replicator: in steps
+    update child set x = parent where x is null";
+
+fn filling(rows: u32) -> Machine<Versioned> {
+    let mut machine = first();
+    machine.write(&format!("{} insert into child select 1 from n", crate::tables::numbers(rows - 1))).unwrap();
+    swap(machine, &[FIRST, FILL]).unwrap()
+}
+
+#[test]
+fn timer_makes_some_steps_in_each_tick_and_tells_why_it_makes_none() {
+    let mut machine = filling(50_000);
+    assert_eq!(tick(&mut machine, 0)["rows_left"], 46_000);
+    assert!((1..46_000).contains(&tick(&mut machine, 1)["rows_left"].as_u64().unwrap()));
+    machine.write("update child set parent = 2 where rowid = 49999").unwrap();
+    assert!(
+        tick(&mut machine, 5)["timer"]["failure"].as_str().unwrap().starts_with("2.sql:3: CHECK constraint failed")
+    );
+    machine.write("update child set parent = 1 where parent = 2").unwrap();
+    assert_eq!(tick(&mut machine, 1)["unfinished"], json!([]));
+    assert_eq!(machine.rows("select sum(x) from child"), json!([[50_000]]));
+}
+
+#[test]
+fn rollback_drops_a_backfill_and_frees_its_table() {
+    let hotfix = "create table new as select * from child order by rowid desc;
+        drop table child; alter table new rename to child";
+    let mut machine = swap(filling(4_100), &[FIRST, ABSENT, hotfix]).unwrap();
+    assert_eq!(tick(&mut machine, 1)["migrations"], json!(["1.sql", "3.sql", "2.sql"]));
+    assert_eq!(machine.rows("select sum(x) from child"), json!([[4_000]]));
+    machine = swap(machine, &[FIRST, FILL, hotfix]).unwrap();
+    tick(&mut machine, 1);
+    machine.write("insert into child values (1, null)").unwrap();
+    machine = swap(machine, &[FIRST, FILL, hotfix]).unwrap();
+    tick(&mut machine, 1);
+    assert_eq!(machine.rows("select sum(x) from child"), json!([[4_100]]), "only a rollback repeats a backfill");
 }
 
 #[test]

@@ -2,11 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 mod erasure;
+mod imports;
 mod judge;
 mod live;
 mod migrations;
 mod operator;
 mod plans;
+mod scripts;
 mod state;
 mod transactions;
 mod trap_site;

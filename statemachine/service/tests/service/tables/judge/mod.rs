@@ -1,6 +1,7 @@
 //! Lets plain SQLite judge a service. Both get a random schema and the same random changes. Each change must succeed in
 //! both or in neither, and afterwards both must have the same rows. `SEEDS=0..10000` runs other seeds.
 
+mod histories;
 mod random_sql;
 
 use serde_json::{Value, json};
@@ -25,18 +26,16 @@ struct Pair {
     story: String,
 }
 
-#[test]
-fn service_has_the_rows_of_plain_sqlite() {
+fn seeds() -> std::ops::Range<u64> {
     let seeds = std::env::var("SEEDS").unwrap_or_else(|_| "0..12".into());
     let (first, end) = seeds.split_once("..").unwrap();
-    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        let mut random = RandomSql::new(seed);
-        let schema = random.schema();
-        MIGRATIONS.set(vec![schema.clone()]);
-        let (service, story) = (Machine::new(), format!("SEEDS={seed}..{}\n{schema}\n", seed + 1));
-        let plain = Connection::open_in_memory().unwrap();
-        plain.execute_batch(&schema).unwrap();
-        let mut pair = Pair { service, plain, migrations: vec![schema], random, story };
+    first.parse().unwrap()..end.parse().unwrap()
+}
+
+#[test]
+fn service_has_the_rows_of_plain_sqlite() {
+    for seed in seeds() {
+        let mut pair = Pair::new(seed);
         for step in 0..20 {
             let table = pair.random.below(3);
             match pair.random.below(if step < 5 { 1 } else { 14 }) {
@@ -54,6 +53,16 @@ fn service_has_the_rows_of_plain_sqlite() {
 }
 
 impl Pair {
+    fn new(seed: u64) -> Self {
+        let mut random = RandomSql::new(seed);
+        let schema = random.schema();
+        MIGRATIONS.set(vec![schema.clone()]);
+        let (service, story) = (Machine::new(), format!("SEEDS={seed}..{}\n{schema}\n", seed + 1));
+        let plain = Connection::open_in_memory().unwrap();
+        plain.execute_batch(&schema).unwrap();
+        Self { service, plain, migrations: vec![schema], random, story }
+    }
+
     fn plain_rows(&self, sql: &str) -> Option<Value> {
         let mut select = self.plain.prepare(sql).ok()?;
         let count = select.column_count();
@@ -64,7 +73,8 @@ impl Pair {
     }
 
     fn compare(&mut self) {
-        let names = "select name from sqlite_schema where type in ('table', 'view') and name not glob 'f?_*' and name not glob 'rsm_*' order by 1";
+        let names = "select name from sqlite_schema where type in ('table', 'view') and name not glob 'f?_*'
+            and name not glob 'rsm_*' and name not glob 'sqlite_stat?' order by 1";
         let mut selects = vec![names.to_owned(), "pragma foreign_key_check".to_owned()];
         for name in self.plain_rows(names).unwrap().as_array().unwrap().iter().map(|row| row[0].as_str().unwrap()) {
             match &name[..1] {
@@ -116,17 +126,27 @@ impl Pair {
     }
 
     fn migrate(&mut self) {
-        let up = self.random.migration() + &self.random.migration();
-        let file = format!("-- +goose Up\n{up}\n-- +goose Down\ndelete from t2;");
+        let (has_keys, table) = (self.random.below(4) == 0, self.random.below(3));
+        let up = if has_keys {
+            self.random.statement(table) + ";"
+        } else {
+            self.random.migration() + &self.random.migration()
+        };
+        let script = if has_keys {
+            format!("pragma foreign_keys = on; begin; {up} commit; pragma foreign_keys = off;")
+        } else {
+            up.clone()
+        };
+        let file = format!("-- +goose Up\n{script}\n-- +goose Down\ndelete from t2;");
         let result = self.swap([&self.migrations[..], std::slice::from_ref(&file)].concat());
         // Each version must be able to begin a new cluster too.
         let empty = Connection::open_in_memory().unwrap();
         let earlier = String::from_iter(self.migrations.iter().filter_map(|file| file.split("-- +goose Down").next()));
-        let ran = empty.execute_batch(&format!("pragma foreign_keys = off; {earlier} {up}"));
+        let ran = empty.execute_batch(&format!("pragma foreign_keys = off; {earlier} {script}"));
         if ran.is_err() || empty.prepare("pragma foreign_key_check").unwrap().exists([]).unwrap() {
             return assert!(result.is_err(), "{}{up}", self.story);
         }
-        self.judge(&up, false, &result);
+        self.judge(&up, has_keys, &result);
         self.migrations.extend(result.ok().map(|()| file));
     }
 

@@ -1,0 +1,180 @@
+//! Runs a script as `sqlite3` would: a migration, an operator's statements, or a dump of rows.
+//!
+//! The whole script is one transaction of the framework, so SQLite doesn't run its `begin` and `commit`. The runner
+//! follows them, because they decide whether `pragma foreign_keys` counts. For example, the deletion in `pragma
+//! foreign_keys = on; begin; pragma foreign_keys = off; delete from parent; commit` cascades.
+
+use rusqlite::{Connection, Statement, config::DbConfig};
+
+use super::{
+    Error, Result, backfills,
+    call::{self, CALL},
+    database::Database,
+    losses::Losses,
+    missing_modules,
+    orphans::{Orphan, Orphans},
+    rules::{Author, Seen},
+    schema, script,
+};
+
+/// Runs the scripts of one change, and collects what the caller checks at its end.
+pub(super) struct Runner<'a> {
+    pub(super) database: &'a Database,
+    /// None if SQLite checks all foreign keys itself.
+    pub(super) orphans: Option<Orphans>,
+    pub(super) losses: Losses,
+    transaction: ScriptTransaction,
+}
+
+/// A statement of a script that is ready to run.
+pub(super) struct Prepared<'a> {
+    pub(super) statement: Statement<'a>,
+    pub(super) sql: &'a str,
+    pub(super) seen: &'a Seen,
+    /// The line in which the statement begins, from 1.
+    pub(super) line: usize,
+}
+
+type Execute<'a> = &'a mut dyn FnMut(Prepared<'_>) -> Result<()>;
+
+impl<'a> Runner<'a> {
+    pub(super) fn new(database: &'a Database, orphans: Option<Orphans>, refuses_losses: bool) -> Self {
+        Self { database, orphans, losses: Losses::new(refuses_losses), transaction: ScriptTransaction::default() }
+    }
+
+    /// Prepares each statement, and lets `execute` run it. An error comes with its line.
+    pub(super) fn run(&mut self, text: &str, execute: Execute<'_>) -> Result<(), (usize, Error)> {
+        self.transaction = ScriptTransaction::default();
+        let author = if call::is_query() { Author::Application } else { Author::Script };
+        let may_undo = !call::is_query() && script::has_word(text, "rollback");
+        CALL.with(|call| call.keeps_journal.set(may_undo));
+        let (database, mut line, mut counted) = (self.database, 1, 0);
+        for (start, sql) in script::statements(text).filter(|(_, sql)| !database.puts_off(sql)) {
+            (line, counted) = (line + text[counted..start].matches('\n').count(), start);
+            call::written_by(author, || match Seen::during(|| prepare(&database.connection, sql)) {
+                (Ok(statement), seen) => {
+                    self.run_one(Prepared { statement, sql, seen: &seen, line }, execute).map_err(|error| (line, error))
+                }
+                (Err(error), _) if is_made_by_sqlite(sql, &error) => Ok(()),
+                (Err(error), _) => {
+                    let offset = if let rusqlite::Error::SqlInputError { offset, .. } = error { offset } else { 0 };
+                    let line = line + sql.get(..offset as usize).unwrap_or_default().matches('\n').count();
+                    missing_modules::retry_drop(database, sql, error.into()).map_err(|error| (line, error))
+                }
+            })?;
+        }
+        // Replacing the connection frees its journal.
+        CALL.with(|call| call.has_changed_schema.set(call.keeps_journal.take() || call.has_changed_schema.get()));
+        Ok(())
+    }
+
+    fn run_one(&mut self, prepared: Prepared<'_>, execute: Execute<'_>) -> Result<()> {
+        let (connection, sql, seen) = (&*self.database.connection, prepared.sql, prepared.seen);
+        if let Some(are_on) = self.transaction.follow(sql) {
+            self.database.set_foreign_keys(are_on)?;
+        }
+        backfills::check_schema_change(connection, sql, seen)?;
+        self.watch((sql, seen), || execute(prepared))
+    }
+
+    /// Lets `run` execute the statement `sql`, and notes its losses and the tables that may get orphans.
+    pub(super) fn watch(&mut self, (sql, seen): (&str, &Seen), run: impl FnOnce() -> Result<()>) -> Result<()> {
+        let connection = &*self.database.connection;
+        self.orphans.iter_mut().try_for_each(|orphans| orphans.expect(connection, sql, seen))?;
+        self.losses.during(connection, (sql, seen), run)
+    }
+
+    /// Fails if `sqlite3` would discard the end of the last script. Migrations are exempt: their tools commit for them.
+    pub(super) fn check_committed(&self) -> Result<()> {
+        match self.transaction.is_open() {
+            true => Err(Error::new("the statements end within a transaction, so nothing was changed: add `commit`")),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns an orphan that the change has made so far, if there is one.
+    pub(super) fn find_orphan(&mut self) -> Result<Option<Orphan>> {
+        self.orphans.as_mut().map_or(Ok(None), |orphans| orphans.find_new(&self.database.connection))
+    }
+}
+
+pub(super) fn run_to_end(statement: &mut Statement<'_>) -> Result<()> {
+    let mut rows = statement.raw_query();
+    while rows.next()?.is_some() {}
+    Ok(())
+}
+
+/// Prepares a statement. Even if the connection takes texts in double quotes, a whole column of a `select … from` is
+/// never one: the rebuild of a table would fill a misspelt column with its name.
+fn prepare<'c>(connection: &'c Connection, sql: &str) -> rusqlite::Result<Statement<'c>> {
+    if connection.db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML)? && script::has_word(sql, "from") {
+        let outer = script::outer_tokens(sql).skip_while(|(_, token)| !token.eq_ignore_ascii_case("select"));
+        let mut strict = sql.to_owned();
+        for &[(_, before), (at, token), (_, after)] in Vec::from_iter(outer).array_windows().rev() {
+            let is_whole = script::begins_with(before, &["select", "distinct", ","])
+                && script::begins_with(after, &[",", "as", "from"]);
+            if is_whole && token.starts_with('"') {
+                strict
+                    .replace_range(at..at + token.len(), &format!("`{}`", schema::unquoted(token).replace('`', "``")));
+            }
+        }
+        (strict != sql).then(|| connection.prepare(&strict)).transpose()?;
+    }
+    connection.prepare(sql)
+}
+
+/// Whether a statement has failed because SQLite creates its table itself. The output of `.schema` has such statements.
+fn is_made_by_sqlite(sql: &str, error: &rusqlite::Error) -> bool {
+    error.to_string().strip_prefix("object name reserved for internal use: ").is_some_and(|name| {
+        let is_shadow = !name.starts_with("sqlite_") && sql.starts_with("CREATE TABLE IF NOT EXISTS");
+        is_shadow || name.starts_with("sqlite_sequence") || name.starts_with("sqlite_stat")
+    })
+}
+
+/// The transaction that `sqlite3` would have open after the statements so far.
+#[derive(Default)]
+struct ScriptTransaction {
+    has_begun: bool,
+    /// Whether `sqlite3` would have foreign keys on. It begins without them.
+    has_keys: bool,
+    /// The names of the open savepoints, in lower case. A savepoint outside of `begin` opens a transaction too.
+    savepoints: Vec<String>,
+}
+
+impl ScriptTransaction {
+    /// Returns whether foreign keys are on from now on, if the statement sets them.
+    fn follow(&mut self, sql: &str) -> Option<bool> {
+        let words = words_if_begins_with(sql, &["begin", "commit", "end", "savepoint", "release", "rollback"]);
+        let named = self.savepoints.iter().rposition(|name| Some(name) == words.last());
+        match (words.first().map(String::as_str), named) {
+            (Some("begin"), _) => self.has_begun = true,
+            (Some("commit" | "end"), _) => (self.has_begun, self.savepoints) = (false, Vec::new()),
+            (Some("savepoint"), _) => self.savepoints.extend(words.last().cloned()),
+            (Some("release"), Some(at)) => self.savepoints.truncate(at),
+            (Some("rollback"), Some(at)) => self.savepoints.truncate(at + 1),
+            _ => {}
+        }
+        // Within a transaction, the pragma can only confirm what `sqlite3` has.
+        self.has_keys = foreign_keys_setting(sql).filter(|are_on| !self.is_open() || *are_on == self.has_keys)?;
+        Some(self.has_keys)
+    }
+
+    fn is_open(&self) -> bool {
+        self.has_begun || !self.savepoints.is_empty()
+    }
+}
+
+/// Returns whether a statement turns foreign keys on or off. None if it is no `pragma foreign_keys` with a value.
+pub(super) fn foreign_keys_setting(sql: &str) -> Option<bool> {
+    let words = words_if_begins_with(sql, &["pragma"]);
+    let sign = words.iter().position(|word| word == "=" || word == "(").filter(|at| words[at - 1] == "foreign_keys")?;
+    let value = words[sign + 1..].iter().find(|word| *word != "+")?;
+    // SQLite takes each other value for "off".
+    Some(["on", "yes", "true"].contains(&&**value) || value.bytes().take_while(u8::is_ascii_digit).any(|it| it != b'0'))
+}
+
+/// Returns the tokens of a statement in lower case and without quotes, or none unless it begins with one of `verbs`.
+fn words_if_begins_with(sql: &str, verbs: &[&str]) -> Vec<String> {
+    let sql = if script::begins_with(sql, verbs) { sql } else { "" };
+    script::tokens(sql).map(|(_, token)| schema::unquoted(token).to_ascii_lowercase()).collect()
+}

@@ -1,0 +1,76 @@
+//! Tests the rules of `sqlite3` that migrations share with operators' scripts.
+
+use serde_json::json;
+use service::sql::rusqlite::Connection;
+
+use crate::tables::{
+    migrations::{FIRST, first, refusal, swap},
+    numbers,
+};
+
+#[test]
+fn migration_and_script_cascade_where_plain_sqlite_does() {
+    let renew = "delete from parent where id = 1; insert into parent values (1, 'b');";
+    for script in [
+        "ON DO",
+        "ON OFF DO",
+        "begin; ON DO commit",
+        "ON begin; OFF DO commit",
+        "ON begin; commit; OFF DO",
+        "savepoint s; ON release s; DO",
+    ] {
+        let script = script
+            .replace("ON", "pragma foreign_keys = on;")
+            .replace("OFF", "pragma foreign_keys = 0;")
+            .replace("DO", renew);
+        let (plain, mut written, count) =
+            (Connection::open_in_memory().unwrap(), first(), "select count(*) from child");
+        let rows = "insert into parent values (1, 'a'); insert into child values (1);";
+        plain.execute_batch(&format!("{FIRST} {rows} pragma foreign_keys = off; {script}")).unwrap();
+        let expected = json!([[plain.query_row(count, [], |row| row.get::<_, i64>(0)).unwrap()]]);
+        written.write(&format!("pragma foreign_keys = off; {script}")).unwrap();
+        assert_eq!(written.rows(count), expected, "{script}");
+        // The second file begins without keys again.
+        assert_eq!(swap(first(), &[FIRST, &script, renew]).unwrap().rows(count), expected, "{script}");
+    }
+}
+
+#[test]
+fn orphan_is_blamed_on_its_migration_unless_a_later_one_mends_it() {
+    let (rename, delete) = ("update parent set name = 'b'", "delete from parent");
+    assert!(refusal(first(), &[FIRST, rename, delete, rename]).starts_with("3.sql: FOREIGN KEY"));
+    swap(first(), &[FIRST, delete, "delete from child"]).unwrap();
+}
+
+#[test]
+fn migration_takes_texts_in_double_quotes_but_copies_no_misspelt_column() {
+    let texts = r#"insert into parent select "id" + 2, iif(id = 1, "x", "y") from parent where name = "a""#;
+    assert_eq!(
+        swap(first(), &[FIRST, texts]).unwrap().rows("select name from parent where id > 2"),
+        json!([["x"], ["y"]])
+    );
+    assert!(
+        refusal(first(), &[FIRST, r#"create table t as select "id", "nme" from parent"#])
+            .contains("no such column: nme")
+    );
+    assert!(first().write(r#"delete from parent where "nme" != 'a'"#).unwrap_err().contains("no such column"));
+}
+
+#[test]
+fn output_of_dot_schema_is_a_migration() {
+    let schema = "CREATE TABLE t (id integer primary key autoincrement); CREATE TABLE sqlite_sequence(name,seq);
+        CREATE TABLE sqlite_stat1(tbl,idx,stat); CREATE VIRTUAL TABLE f using fts5 (a);
+        CREATE TABLE IF NOT EXISTS 'f_data'(id INTEGER PRIMARY KEY, block BLOB);";
+    swap(first(), &[FIRST, schema]).unwrap().write("insert into t default values; insert into f values ('a')").unwrap();
+}
+
+#[test]
+fn savepoint_undoes_more_than_the_ordinary_journal_holds() {
+    let (mut machine, undone) = (first(), "savepoint s; update parent set name = 'b'; rollback to s; release s");
+    machine.write(&format!("{} insert into parent select i + 2, zeroblob(3000) from n", numbers(600))).unwrap();
+    machine.write(undone).unwrap();
+    assert_eq!(
+        swap(machine, &[FIRST, undone]).unwrap().rows("select sum(length(name)) from parent"),
+        json!([[1_800_002]])
+    );
+}
