@@ -68,6 +68,18 @@ fn csv_is_imported_completely_or_not_at_all_and_exported_again() {
         ensure!(found == json!([["Zoë", "007", 1], ["Ann", "8001", 0]]), "{found}");
         let exported = cluster.replicator(&["export", "people"]).await?.exits(0)?.stdout;
         ensure!(exported.lines().count() == 2 && exported.contains("\"007\""), "{exported}");
+
+        sql(&cluster, &["--write", "create table pets (name text, owner integer references people)"])
+            .await?
+            .exits(0)?;
+        s.file("rows.sql", "INSERT INTO people (id, name) VALUES (7, 'Bob');")?;
+        s.file("pets.csv", "name,owner\nRex,7\nTom,8\n")?;
+        let both = ["import", &path(s, "pets.csv"), &path(s, "rows.sql")];
+        cluster.replicator(&both).await?.exits(1)?.complains_of(&["pets.csv, line 3", "of people", "column owner"])?;
+        s.file("pets.csv", "name,owner\nRex,7\n")?;
+        cluster.replicator(&both).await?.exits(0)?;
+        let found = rows(&cluster, &["select people.name from pets join people on id = owner"]).await?;
+        ensure!(found == json!([["Bob"]]), "{found}");
         Ok(())
     });
 }

@@ -1,5 +1,6 @@
 //! `replicator status`: shows the state of all nodes in a table.
 
+mod backfills;
 mod clusters;
 mod finding;
 mod outage;
@@ -110,13 +111,14 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     if let Some(verdict) = &verdict {
         json["verified"] = verdict.json();
     }
+    let backfills = backfills::lines(&args.cluster, &nodes).await;
+    json["backfills"] = json!(backfills);
     let silent = nodes.len() - answers(&nodes).count();
+    let text = backfills.iter().fold(text(&nodes), |text, line| format!("{text}backfill: {}\n", output::escape(line)));
     args.cluster.print(json, || match &verdict {
-        Some(verdict @ ReplicaComparison::Equal { .. }) if silent == 0 => format!("{}{verdict}", text(&nodes)),
-        Some(verdict @ ReplicaComparison::Equal { .. }) => {
-            format!("{}{verdict}; {silent} did not answer", text(&nodes))
-        }
-        _ => text(&nodes),
+        Some(verdict @ ReplicaComparison::Equal { .. }) if silent == 0 => format!("{text}{verdict}"),
+        Some(verdict @ ReplicaComparison::Equal { .. }) => format!("{text}{verdict}; {silent} did not answer"),
+        _ => text,
     })?;
     match verdict {
         Some(ReplicaComparison::Differ(what)) => Err(Failure::Damage(anyhow!("the replicas differ: {what}"))),

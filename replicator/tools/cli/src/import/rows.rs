@@ -61,7 +61,8 @@ impl RowSender<'_> {
     /// Imports the rows of the file `name`, and returns the last log index.
     pub(super) async fn send(mut self, upload: Upload<'_>, name: &str) -> anyhow::Result<u64> {
         if self.replaces {
-            self.check_children().await.with_context(|| format!("nothing was imported from {name}"))?;
+            let checked = self.rows.check_children(&mut self.writer, self.table).await;
+            checked.with_context(|| format!("nothing was imported from {name}"))?;
         }
         let imported = self.import(&upload).await;
         let lines = &self.rows.lines;
@@ -132,14 +133,15 @@ impl RowSender<'_> {
         }
         Ok(())
     }
+}
 
+impl Rows {
     /// Fails if the rows that refer to the table wouldn't keep their parents when it is replaced.
-    async fn check_children(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn check_children(&self, writer: &mut TableWriter<'_>, table: &str) -> anyhow::Result<()> {
         let keys = r#"select object.name, "from", ifnull(parent.name, ''), on_delete, iif(pk, 'key', '')
             from sqlite_schema as object, pragma_foreign_key_list(object.name)
             left join pragma_table_info(?1) as parent on ifnull(parent.name = "to" collate nocase, pk = seq + 1)
             where object.type = 'table' and object.name != ?1 and "table" = ?1 collate nocase"#;
-        let (table, writer) = (self.table, &mut self.writer);
         for [child, from, to, on_delete, kind] in writer.tables.texts(keys, &[table]).await?.as_chunks().0 {
             let any = format!("select 'a row' from {} where {} not null limit 1", quoted(child), quoted(from));
             if writer.tables.texts(&any, &[]).await?.is_empty() {
@@ -147,7 +149,7 @@ impl RowSender<'_> {
             }
             if writer.knows_steps {
                 let risk = format!("so the rows of {child} could get other parents");
-                match self.rows.columns.iter().find(|(name, _)| name == to) {
+                match self.columns.iter().find(|(name, _)| name == to) {
                     Some((_, Some(line))) => ensure!(kind != "key", "line {line} has no {to}, {risk}"),
                     found => ensure!(found.is_some() || to.is_empty(), "it lacks the column {to}, {risk}"),
                 }

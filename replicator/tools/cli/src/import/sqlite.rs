@@ -10,7 +10,9 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use replicator_offline::quoted;
-use rusqlite::{Connection, config::DbConfig, limits::Limit, params_from_iter};
+use rusqlite::{
+    Batch, Connection, config::DbConfig, fallible_iterator::FallibleIterator as _, limits::Limit, params_from_iter,
+};
 
 use crate::export::journals_of;
 
@@ -26,6 +28,22 @@ pub(super) fn normalise(file: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> 
     convert(&copy, scratch)
 }
 
+/// Whether a dump uses a table before it has created any.
+pub(super) fn has_only_rows(dump: &str) -> bool {
+    let run_until_first_table = || -> rusqlite::Result<()> {
+        let empty = Connection::open_in_memory()?;
+        empty.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
+        let mut statements = Batch::new(&empty, dump);
+        while !empty.prepare("select 1 from sqlite_schema")?.exists([])?
+            && let Some(mut statement) = statements.next()?
+        {
+            statement.exists([])?;
+        }
+        Ok(())
+    };
+    run_until_first_table().is_err_and(|error| error.to_string().starts_with("no such table"))
+}
+
 /// Like [`normalise`], for the database that the statements of a dump create.
 pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u8>> {
     ensure!(!dump.contains('\0'), "it has a zero byte");
@@ -34,10 +52,13 @@ pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u
     let source = Connection::open(&copy)?;
     source.execute_batch("pragma foreign_keys = off; pragma synchronous = off; pragma journal_mode = memory")?;
     source.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?; // The statements must open no other file.
+    // `.schema` prints a table that only SQLite may create. From the first row on, that line could be part of a text.
+    let (schema, rows) = dump.split_at(dump.find("\nINSERT INTO ").unwrap_or(dump.len()));
+    let dump = schema.replacen("\nCREATE TABLE sqlite_sequence(name,seq);", "\n", 1) + rows + "\0";
     // SQLite copies the rest of the text for each statement, unless the text ends with a zero byte.
-    source.execute_batch(&format!("{dump}\0")).map_err(|error| match error {
+    source.execute_batch(&dump).map_err(|error| match error {
         rusqlite::Error::SqlInputError { msg, sql, offset, .. } => {
-            let before = dump.bytes().take(dump.len() + 1 - sql.len() + usize::try_from(offset).unwrap_or(0));
+            let before = dump.bytes().take(dump.len() - sql.len() + usize::try_from(offset).unwrap_or(0));
             anyhow!("line {}: {msg:.300}", 1 + before.filter(|byte| *byte == b'\n').count())
         }
         other => other.into(),
@@ -333,6 +354,11 @@ mod tests {
         };
         let dump = "BEGIN TRANSACTION;\nCREATE TABLE t (id primary key, boss references t, up as (ceil(id)));\n";
         assert_eq!(flaws(&format!("{dump}COMMIT;")), "");
+        assert_eq!(flaws(&format!("{dump}CREATE TABLE sqlite_sequence(name,seq);\nCOMMIT;")), "");
+        assert_eq!(
+            ["BEGIN;", dump].map(|start| has_only_rows(&format!("{start}INSERT INTO u VALUES (1)"))),
+            [true, false]
+        );
         for (end, expected) in [
             ("", "a part is missing"),
             ("\nINSRT", "line 4: "),

@@ -4,6 +4,7 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use replicator_machine::limits::Limit;
 use replicator_proto::replicator::v1 as pb;
+use serde_json::Value;
 
 use crate::{
     ClusterArgs, Failure, output, run_until_signal,
@@ -70,8 +71,17 @@ impl<'a> Upload<'a> {
         Ok(run_until_signal(writer.execute(call, effort)).await.context(OutcomeUnknown)??.1)
     }
 
+    /// Stages the data, and imports it by one request of any length. Returns the module's answer, and its log index.
+    pub(super) async fn import_at_once(self, writer: &mut TableWriter<'_>, call: Call) -> anyhow::Result<(Value, u64)> {
+        let imported = match self.stage(writer).await {
+            Ok(()) => run_until_signal(writer.execute(call, Effort::Unknown)).await.context(OutcomeUnknown).flatten(),
+            Err(error) => Err(error),
+        };
+        self.end(writer, imported).await
+    }
+
     /// Frees the staged data if the import has failed.
-    pub(super) async fn end(self, writer: &mut TableWriter<'_>, imported: anyhow::Result<u64>) -> anyhow::Result<u64> {
+    pub(super) async fn end<T>(self, writer: &mut TableWriter<'_>, imported: anyhow::Result<T>) -> anyhow::Result<T> {
         if imported.as_ref().is_err_and(|error| !error.is::<OutcomeUnknown>()) {
             // If this fails, the next import or swap frees the data.
             let end = Call::Stage { id: self.id(), offset: 0, is_end: true };

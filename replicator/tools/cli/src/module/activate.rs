@@ -160,7 +160,7 @@ impl SwitchArgs {
         announce_pause(self.cluster.format(), rehearsal.pause, self.max_pause)
     }
 
-    /// Passes on what the active module says about its migrations, and finishes those that run in steps.
+    /// Passes on what the active module says about its migrations, and waits for those that run in steps.
     async fn finish_migrations(&self) -> anyhow::Result<()> {
         let args = WriteArgs { yes: self.yes, max_pause: None };
         let mut writer = match TableWriter::connect(&self.cluster, None, &args).await {

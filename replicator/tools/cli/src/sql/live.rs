@@ -9,7 +9,7 @@ use replicator_proto::replicator::v1::{self as pb, ErrorReason};
 use serde_json::Value;
 use tonic::{Code, Request, Status};
 
-use super::protocol::{Call, Refusal, ResultSet, check_has_tables, read_answer};
+use super::protocol::{Call, Migrations, Refusal, ResultSet, check_has_tables, read_answer};
 use crate::{ClusterArgs, Failure, module::nodes::Admin, snapshot::online::choose, status::find_nodes};
 
 /// How long one attempt may take. The module's fuel normally ends it long before.
@@ -58,6 +58,12 @@ impl LiveTables {
 
     pub(crate) async fn query(&mut self, request: Bytes) -> anyhow::Result<(Value, u64)> {
         self.call(CallKind::Query, SQL_OPERATOR, request).await
+    }
+
+    /// Asks for the migrations. If it `counts`, the module reads the rows that a backfill has yet to visit.
+    pub(crate) async fn migrations(&mut self, counts: bool) -> anyhow::Result<(Migrations, u64)> {
+        let (answer, log_index) = self.query(Call::Migrations { counts }.encode()).await?;
+        Ok((serde_json::from_value(answer)?, log_index))
     }
 
     /// Executes a request that the module recognises if it is repeated.
@@ -134,7 +140,7 @@ async fn attempt(mut admin: Admin, kind: CallKind, user: &str, request: Bytes) -
     Ok((answer.response, answer.log_index))
 }
 
-fn reason(status: &Status) -> Option<ErrorReason> {
+pub(super) fn reason(status: &Status) -> Option<ErrorReason> {
     pb::Error::of(status).map(|error| error.reason())
 }
 

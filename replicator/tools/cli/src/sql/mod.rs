@@ -16,6 +16,7 @@ use bytes::Bytes;
 use clap::Args;
 use replicator_machine::{QueryOutcome, precompile};
 use replicator_offline::{OfflineError, Replay, check::SQL_OPERATOR, client_response};
+use replicator_proto::replicator::v1::ErrorReason;
 use replicator_terminal::decode;
 use replicator_types::User;
 use serde_json::{Number, Value, json};
@@ -60,7 +61,7 @@ pub struct SqlArgs {
     /// Run one update or delete in many requests, so that others don't wait. They see it half done meanwhile
     #[arg(long, requires = "write", conflicts_with = "max_pause")]
     in_steps: bool,
-    /// Go on with an interrupted --in-steps. Without a statement: finish the migrations that run in steps
+    /// Go on with an interrupted --in-steps. Without a statement: wait for the migrations that run in steps
     #[arg(long, requires = "write", conflicts_with = "max_pause")]
     resume: bool,
     #[command(flatten)]
@@ -201,6 +202,9 @@ fn add_advice(failure: Failure) -> Failure {
         }
         Some(Refusal::AnswerTooLarge) => {
             "Ask for less, for example with --limit. `replicator export` writes tables of any size"
+        }
+        _ if error.downcast_ref().and_then(live::reason) == Some(ErrorReason::RequestTooLarge) => {
+            "`replicator import` takes a file of `insert` statements of any size"
         }
         _ => return Failure::Failed(error),
     };

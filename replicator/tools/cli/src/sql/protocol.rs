@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::Failure;
+use crate::{Failure, output};
 
 /// A query or request of the user `operator:sql`. The SQL comes first, because `log changes` shows only a request's beginning.
 #[derive(Debug, Serialize)]
@@ -24,7 +24,7 @@ pub(crate) enum Call {
     #[serde(rename = "$step")]
     Step { sql: Option<String>, parameters: Vec<Value>, id: String, resumes: bool, rows: u32, refuse_losses: bool },
     #[serde(rename = "$migrations")]
-    Migrations {},
+    Migrations { counts: bool },
     #[serde(rename = "$tables")]
     Tables {},
     /// Appends the bytes after the request's first line to the module's staging buffer.
@@ -37,7 +37,7 @@ pub(crate) enum Call {
     },
     /// Makes the staged file the database.
     #[serde(rename = "$import_file")]
-    ImportFile { id: String, bytes: usize, applied: Option<Value>, replace: bool },
+    ImportFile { id: String, bytes: usize, applied: Option<Value>, replace: bool, refuse_losses: bool },
     #[serde(rename = "$import_rows")]
     ImportRows(RowImport),
     #[serde(rename = "$import_step")]
@@ -52,6 +52,9 @@ pub(crate) struct RowImport {
     pub(crate) before: Option<String>,
     pub(crate) replace: bool,
     pub(crate) sql: String,
+    /// The parts of the staged data, instead of `sql`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) files: Vec<StagedFile>,
     pub(crate) id: String,
     pub(crate) bytes: usize,
     /// The size of a step or batch.
@@ -59,11 +62,21 @@ pub(crate) struct RowImport {
     pub(crate) refuse_losses: bool,
 }
 
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct StagedFile {
+    /// The statement for each line. None for a dump, whose lines have statements.
+    pub(crate) sql: Option<String>,
+    /// The offset after the file's last line feed.
+    pub(crate) end: usize,
+}
+
 impl Call {
     /// Sets whether the module refuses the call if other tables would lose rows.
     pub(super) const fn refuse_losses(&mut self, refuses: bool) {
         match self {
-            Self::Sql { refuse_losses, .. } | Self::Step { refuse_losses, .. } => *refuse_losses = refuses,
+            Self::Sql { refuse_losses, .. }
+            | Self::Step { refuse_losses, .. }
+            | Self::ImportFile { refuse_losses, .. } => *refuse_losses = refuses,
             Self::ImportRows(import) | Self::ImportBatch(import) => import.refuse_losses = refuses,
             _ => {}
         }
@@ -94,6 +107,28 @@ pub(crate) struct Schema {
     pub(crate) migrations: Migrations,
 }
 
+/// The answer to [`Call::ImportFile`].
+#[derive(Debug, Deserialize)]
+pub(crate) struct FileHistory {
+    applied: Vec<String>,
+    listed_in: Option<String>,
+    extra: Vec<String>,
+}
+
+impl FileHistory {
+    /// Returns lines for the operator, each after a line feed.
+    pub(crate) fn describe(&self) -> String {
+        let last = self.applied.last().map(|last| format!(", up to {last}")).unwrap_or_default();
+        let source = self.listed_in.as_ref().map_or("schema".to_owned(), |table| format!("table {table}"));
+        let count = output::count(self.applied.len(), "migration");
+        let mut lines = vec![format!("the file has had {count}{last}, which agrees with its {source}")];
+        if !self.extra.is_empty() {
+            lines.push(format!("it keeps what no migration creates: {}", self.extra.join(", ")));
+        }
+        lines.iter().fold(String::new(), |text, line| format!("{text}\n{}", output::escape(line)))
+    }
+}
+
 /// The answer to [`Call::Migrations`].
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -105,6 +140,19 @@ pub(crate) struct Migrations {
     pub(crate) unfinished: Vec<String>,
     /// One message for each interrupted `sql --in-steps`, which says how to finish or abandon it.
     interrupted: Vec<String>,
+    /// How many rows the first unfinished statement has yet to visit, if they were counted.
+    pub(super) rows_left: Option<u64>,
+    /// None if the module's SDK is too old to make the steps itself.
+    pub(super) timer: Option<BackfillTimer>,
+}
+
+/// What the module's own steps have done since its last swap.
+#[derive(Debug, Deserialize)]
+pub(super) struct BackfillTimer {
+    pub(super) visited: u64,
+    pub(super) changes: u64,
+    /// Why the last step has failed.
+    pub(super) failure: Option<String>,
 }
 
 impl Migrations {
@@ -114,9 +162,20 @@ impl Migrations {
     }
 
     /// Returns a note on each statement that has changed only some of its rows so far.
-    pub(super) fn unfinished_notes(&self) -> impl Iterator<Item = String> {
-        let note = |place| format!("{place} is unfinished: `replicator sql --write --resume` goes on");
-        self.unfinished.iter().map(note).chain(self.interrupted.iter().cloned())
+    pub(crate) fn unfinished_notes(&self) -> impl Iterator<Item = String> {
+        let left = self.rows_left.map(|rows| format!(", with {} left", output::count(rows as usize, "row")));
+        let note = move |(index, place)| match self.timer.as_ref().map(|timer| &timer.failure) {
+            None => format!("{place} is unfinished: `replicator sql --write --resume` goes on"),
+            Some(_) if index > 0 => format!("{place} is unfinished, and waits for its turn"),
+            Some(Some(failure)) => {
+                format!(
+                    "{place} is unfinished, as its next step fails: {}",
+                    failure.trim_start_matches(&format!("{place}: "))
+                )
+            }
+            Some(None) => format!("{place} is unfinished, and runs in steps{}", left.as_deref().unwrap_or_default()),
+        };
+        self.unfinished.iter().enumerate().map(note).chain(self.interrupted.iter().cloned())
     }
 }
 

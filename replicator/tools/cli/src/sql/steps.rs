@@ -1,4 +1,9 @@
 //! Asks a module for the steps of a large statement, one after the other, so that other requests run between them.
+//!
+//! A module makes the steps of its migrations itself, so commands only watch those. They ask for the steps if none
+//! come, as with a module of an earlier SDK, or with very rare ticks.
+
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use replicator_offline::check::STEP_ROWS;
@@ -6,12 +11,15 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    protocol::{Call, Migrations, Refusal},
+    protocol::{BackfillTimer, Call, Migrations, Refusal},
     writer::{TableWriter, new_id},
 };
 use crate::{output, run_until_signal};
 
 pub(crate) const ROWS_BAR: &str = "{prefix} {wide_bar} {pos}/{len} rows";
+const WATCH_PERIOD: Duration = Duration::from_millis(200);
+/// How long a command waits for the module's next step.
+const STEP_WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]
 struct Progress {
@@ -70,25 +78,52 @@ impl TableWriter<'_> {
 
     /// Names the statements that the last change has met half done. Prints nothing if the module can't tell.
     pub(super) async fn print_unfinished(&mut self) {
-        let answer = self.tables.query(Call::Migrations {}.encode()).await.ok();
-        let migrations: Migrations = answer.and_then(|(it, _)| serde_json::from_value(it).ok()).unwrap_or_default();
+        let (migrations, _) = self.tables.migrations(false).await.unwrap_or_default();
         migrations.unfinished_notes().for_each(|note| output::print_remark(self.cluster.format(), &note));
     }
 
-    /// Finishes the statements of migrations that run in steps, and then prints the module's warnings about its
+    /// Waits for the statements of migrations that run in steps, and then prints the module's warnings about its
     /// migrations. Returns the number of changed rows, and the last log index.
     pub(crate) async fn finish_migrations(&mut self) -> anyhow::Result<(u64, u64)> {
         let mut changes = 0;
         loop {
-            let (answer, log_index) = self.tables.query(Call::Migrations {}.encode()).await?;
-            let migrations: Migrations = serde_json::from_value(answer)?;
+            let (migrations, log_index) = self.tables.migrations(true).await?;
             let Some(place) = migrations.unfinished.first() else {
                 migrations.notes().for_each(|note| output::print_remark(self.cluster.format(), &note));
                 return Ok((changes, log_index));
             };
             output::print_remark(self.cluster.format(), &format!("{place} runs in steps, while the service goes on"));
-            let finished = self.run_in_steps(None, &[], true).await;
-            changes += finished.context("a migration is unfinished, until `replicator sql --write --resume`")?.0;
+            if let Some(timer) = &migrations.timer {
+                let watched = run_until_signal(self.watch(&migrations, timer)).await.flatten();
+                let (changed, has_ended) =
+                    watched.context("a migration goes on in steps, which `replicator status` shows")?;
+                changes += changed;
+                if has_ended {
+                    continue;
+                }
+            }
+            let until = if migrations.timer.is_some() { "" } else { ", until `replicator sql --write --resume`" };
+            changes += self.run_in_steps(None, &[], true).await.context(format!("a migration is unfinished{until}"))?.0;
+        }
+    }
+
+    /// Watches the first unfinished statement while the module makes steps. Returns the number of rows that these have
+    /// changed, and whether the statement has ended.
+    async fn watch(&mut self, before: &Migrations, start: &BackfillTimer) -> anyhow::Result<(u64, bool)> {
+        let bar = output::bar("changing", before.rows_left.unwrap_or_default(), ROWS_BAR);
+        let (mut visited, mut last_step) = (start.visited, Instant::now());
+        loop {
+            tokio::time::sleep(WATCH_PERIOD).await;
+            let (now, _) = self.tables.migrations(false).await?;
+            let Some(timer) = now.timer else { return Ok((0, false)) };
+            if timer.visited != visited {
+                bar.inc(timer.visited.saturating_sub(visited));
+                (visited, last_step) = (timer.visited, Instant::now());
+            }
+            let has_ended = now.unfinished != before.unfinished;
+            if has_ended || timer.failure.is_some() || last_step.elapsed() > STEP_WAIT_MAX {
+                return Ok((timer.changes.saturating_sub(start.changes), has_ended));
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::{
     live::LiveTables,
-    protocol::{Call, Migrations, Refusal, read_answer},
+    protocol::{Call, Refusal, read_answer},
 };
 use crate::{
     ClusterArgs, Failure,
@@ -52,6 +52,8 @@ pub(crate) struct TableWriter<'a> {
     pub(crate) tables: LiveTables,
     /// Whether the module's SDK is new enough to know steps, losses and long requests.
     pub(crate) knows_steps: bool,
+    /// Whether the module's SDK is new enough to take several files, and to check the migrations of a SQLite file.
+    pub(crate) knows_files: bool,
     /// Whether a statement in steps was unfinished when the command began.
     pub(super) has_unfinished: bool,
     refuses_losses: bool,
@@ -64,14 +66,16 @@ impl<'a> TableWriter<'a> {
         args: &'a WriteArgs,
     ) -> Result<Self, Failure> {
         let mut tables = LiveTables::connect(cluster, node).await?;
-        let migrations: Option<Migrations> = match tables.query(Call::Migrations {}.encode()).await {
-            Ok((answer, _)) => Some(serde_json::from_value(answer)?),
+        let migrations = match tables.migrations(false).await {
+            Ok((migrations, _)) => Some(migrations),
             Err(error) if matches!(error.downcast_ref(), Some(Refusal::Sql(_))) => None,
             Err(error) => return Err(error.into()),
         };
+        let knows_files = migrations.as_ref().is_some_and(|it| it.timer.is_some());
         let (knows_steps, has_unfinished) =
             (migrations.is_some(), migrations.is_some_and(|it| it.unfinished_notes().next().is_some()));
-        let writer = Self { cluster, args, tables, knows_steps, has_unfinished, refuses_losses: knows_steps };
+        let writer =
+            Self { cluster, args, tables, knows_steps, knows_files, has_unfinished, refuses_losses: knows_steps };
         args.max_pause.map(|_| writer.require("--max-pause")).transpose()?;
         Ok(writer)
     }
