@@ -1,7 +1,7 @@
 //! Makes the steps of the migrations' [backfills](super::backfills), whenever no timer of the service is due.
 //!
 //! Requests wait while a tick runs, and a module can't measure time. So the steps come in *rounds* with a limited
-//! number of SQLite's instructions: a simple update gets about ten steps in a round, and one with triggers perhaps a
+//! number of SQLite's instructions: a simple update gets about six steps in a round, and one with triggers perhaps a
 //! single one. Only `rsm_backfills` is saved. After a swap the timer begins afresh, and finds its work there.
 
 use serde::Serialize;
@@ -14,7 +14,7 @@ use super::{
 };
 
 /// A round ends with the step that reaches this many instructions.
-const ROUND_INSTRUCTIONS: u64 = 400_000;
+const ROUND_INSTRUCTIONS: u64 = 150_000;
 /// The least time between two rounds. Timers run at each tick, but also after each answer to a fetch.
 const ROUND_PAUSE_US: u64 = 250_000;
 /// The time after which a failed step is tried again.
