@@ -65,7 +65,7 @@ reads_no_text+='|/cli/src/(backup/restore|code_cache|init|new_file|node|recover|
 reads_no_text+='|/(terminal/src/private_file|launcher/src/local_cluster|typescript/src/engine|backup/src/folder)[.]rs'
 reads_no_text+='|^statemachine/chat/cli/src/(device|files|state|talk/(login|terminal))[.]rs'
 reads_no_text+='|/migration_files[.]rs' # Drizzle writes its journal.
-decoded_later='/cli/src/import/mod[.]rs'
+decoded_later='/cli/src/import/input[.]rs'
 undecoded=$(git ls-files 'replicator/*.rs' 'statemachine/chat/cli/*.rs' 'statemachine/service/macros/*.rs' |
   grep -vE "tests|/benches/|$reads_no_text|$decoded_later" | xargs awk '
   FNR == 1 { tested = 0 }
