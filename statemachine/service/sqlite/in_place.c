@@ -8,24 +8,12 @@
  * 3. If a commit would only tidy up, the transaction stays open for the next request.
  *
  * No public interface allows 1, as the B-tree gives cached pages other numbers. So this file uses private functions.
- * Each macro tells a function's definition from its calls by the first token of the arguments. */
+ * in_place.patch makes SQLite call it, and `make judge` tests both with SQLite's own assertions. */
 
 struct PgHdr;
+static int is_in_place(struct PgHdr *page);
 static int read_in_place(struct PgHdr *page);
-#define readDbPage(...) READ_##__VA_ARGS__)
-#define READ_PgHdr original_read(PgHdr
-#define READ_pPg read_in_place(pPg
-
 static int journal_if_needed(struct PgHdr *page);
-#define pagerAddPageToRollbackJournal(...) JOURNAL_##__VA_ARGS__)
-#define JOURNAL_PgHdr original_journal(PgHdr
-#define JOURNAL_pPg journal_if_needed(pPg
-
-/* `balance_nonroot` has a loop that swaps the numbers of sibling pages, so that a disk can read them in order. A page
- * in place must keep its number, so each swap is skipped at its first step. */
-#define sqlite3PagerRekey(...) REKEY_##__VA_ARGS__)
-#define REKEY_DbPage original_rekey(DbPage
-#define REKEY_apNew continue; original_rekey(apNew
 
 #include "sqlite3.c"
 
@@ -50,7 +38,7 @@ static int read_in_place(PgHdr *page) {
   if (page->pgno > 1 && USEFETCH(pager) && !pager->tempFile && !btree_of(pager)->autoVacuum) {
     sqlite3OsFetch(pager->fd, offset_of(page), pager->pageSize, &address);
   }
-  if (!address) return original_read(page);
+  if (!address) return readDbPage(page);
   page->pData = address;
   return SQLITE_OK;
 }
@@ -60,7 +48,7 @@ static int read_in_place(PgHdr *page) {
 static int journal_if_needed(PgHdr *page) {
   Pager *pager = page->pPager;
   int is_skipped = module_skips_journal && pager->nSavepoint == 0 && !btree_of(pager)->db->autoCommit;
-  return is_skipped ? sqlite3BitvecSet(pager->pInJournal, page->pgno) : original_journal(page);
+  return is_skipped ? sqlite3BitvecSet(pager->pInJournal, page->pgno) : pagerAddPageToRollbackJournal(page);
 }
 
 /* Puts the changes of the open transaction into the file, unless they need a commit. Returns whether it has done so.

@@ -71,6 +71,22 @@ static int compare_bytes(const void *left, const void *right, size_t n) {
 /* Never called: `src/sql` installs a replacement. */
 #define localtime(time) ((struct tm *)0)
 
+#ifdef SQLITE_DEBUG
+/* SQLite's assertions come with traces, which a module can't print. */
+#include <stdio.h>
+#undef stdout
+#undef stderr
+#define stdout ((FILE *)0)
+#define stderr ((FILE *)0)
+#define printf(...) ((void)0)
+#define fprintf(...) ((void)0)
+#define fflush(file) ((void)0)
+#define fwrite(...) ((void)0)
+/* tests/modules/judge defines this function. */
+_Noreturn void module_assertion_failed(const char *condition, const char *file, int line, const char *function);
+#define __assert_fail module_assertion_failed
+#endif
+
 #include "in_place.c"
 
 int sqlite3_os_init(void) { return SQLITE_OK; }
