@@ -13,7 +13,7 @@ WASM := wasm32-unknown-unknown
 # `sessionless` or `sql` of `service` have lists of their own.
 PLAIN_MODULES := echo counter tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb
 SESSIONLESS_MODULES := hall workload mailer
-TABLE_MODULES := shop-tables bank journal-tables
+TABLE_MODULES := shop-tables bank journal-tables judge
 # The chat modules that the program `replicator` embeds.
 EMBEDDED_DIR := replicator/tools/dev/generated
 WASM_DIR := $(TARGET_DIR)/$(WASM)/release
@@ -65,7 +65,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots generate embed-chat sqlite engine licenses reference build simulation demo test end-to-end-tests other-tests test-all test-proxies package test-upgrade torture faults sim fuzz api-docs manual check check-format-and-layers verify fix bench clean
+.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots generate embed-chat sqlite engine licenses reference build simulation demo test end-to-end-tests other-tests test-all test-proxies package test-upgrade torture faults sim fuzz judge api-docs manual check check-format-and-layers verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -188,6 +188,15 @@ sim: simulation $(if $(NODES),modules) ## Simulate clusters with random seeds fo
 
 fuzz: ## Test random and damaged modules and output lists: SECONDS=60 for each. SEED=, TARGET=loader and CASE= repeat a case
 	@FUZZ_SECONDS=$(SECONDS_EACH) FUZZ_SEED=$(GIVEN_SEED) FUZZ_TARGET=$(TARGET) FUZZ_CASE=$(CASE) $(CARGO) test --locked --release --workspace --test fuzz -- --nocapture
+
+judge: MODULES_DIR := $(TARGET_DIR)/judge
+judge: target ## Compare a module's SQLite, built with its assertions, with Python's: SEED=1-10 for more rounds. Needs the tools of `make sqlite`
+	statemachine/service/sqlite/build.sh $(MODULES_DIR) -DSQLITE_DEBUG -O1
+	@touch tests/modules/judge/src/lib.rs # Cargo doesn't know that the C library is new.
+	@$(call build_modules,judge,rustc,-- -L native=$(abspath $(MODULES_DIR)))
+	@grep -qF 'is_in_place(p)' $(MODULES_DIR)/judge.wasm || { echo "the module lacks SQLite's assertions"; exit 1; }
+	$(DEV) --bins
+	JUDGE_MODULE=$(abspath $(MODULES_DIR))/judge.wasm JUDGE_SEEDS=$(SEED) $(CARGO) test --locked --workspace --test end_to_end -- --ignored random_statements_in_rust
 
 api-docs: ## Build the API documentation of the SDK, `service` and the Rust client into target/doc
 	$(call timed,docs,RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features -p statemachine -p service -p replicator-client)

@@ -5,6 +5,7 @@
 mod workflows;
 
 use std::{
+    env,
     fs::{self, File},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
@@ -222,16 +223,31 @@ fn engine_passes_its_own_tests() {
 #[ignore = "needs other languages: make test-all"]
 fn random_statements_have_the_same_outcomes_as_in_plain_sqlite() {
     scenario(async |s| {
-        const SEED: &str = "1";
         s.may_take(4);
         let app = Folder(source().join("tests/e2e/tests/typescript/judge"));
         let module = s.dir().join("judge.wasm");
         app.run(&format!("module build app.ts --out {}", module.display())).await?.exits(0)?;
-        let cluster = s.cluster(1, &module).await?;
-        let mut judge = Command::from(command_with(&python()?, [app.0.join("judge.py"), replicator()], &[]));
-        judge.arg(&cluster[0].client_address).arg(SEED).arg(s.next_version(&module)?).arg(&module);
-        run_command(judge, STEP_MAX).await?.exits(0).map(drop)
+        run_judge(s, &module).await
     });
+}
+
+/// `make judge` runs this test with a module that has SQLite's assertions.
+#[test]
+#[ignore = "needs other languages: make test-all"]
+fn random_statements_in_rust_have_the_same_outcomes_as_in_plain_sqlite() {
+    scenario(async |s| {
+        s.may_take(4);
+        run_judge(s, &env::var_os("JUDGE_MODULE").map_or_else(|| replicator_tests::module("judge"), PathBuf::from))
+            .await
+    });
+}
+
+async fn run_judge(s: &Scenario, module: &Path) -> Result<()> {
+    let (cluster, script) = (s.cluster(1, module).await?, source().join("tests/e2e/tests/typescript/judge/judge.py"));
+    let seeds = env::var("JUDGE_SEEDS").unwrap_or_else(|_| "1".to_owned());
+    let mut judge = Command::from(command_with(&python()?, [script, replicator()], &[]));
+    judge.arg(&cluster[0].client_address).arg(seeds).arg(s.next_version(module)?).arg(module);
+    run_command(judge, STEP_MAX).await?.exits(0).map(drop)
 }
 
 #[test]

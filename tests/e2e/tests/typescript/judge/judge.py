@@ -1,9 +1,13 @@
-"""Compares the SQLite of a module with Python's, by random requests to app.ts.
+"""Compares the SQLite of a module with Python's, by random requests to app.ts or to tests/modules/judge.
 
 A module changes its pages in place, mostly without a journal or a commit (statemachine/service/sqlite/in_place.c).
 Native tests link a plain SQLite, so they can't see the faults of that.
 
-Usage: judge.py REPLICATOR ADDRESS SEED MODULE...    Each module is activated after a round of requests.
+`SELECT => BODY` is a loop: BODY runs for each row, with the row's first value in place of `@`. The module in Rust runs
+it within `for_each`, while the cursor of SELECT is open.
+
+Usage: judge.py REPLICATOR ADDRESS SEED[-LAST_SEED] MODULE...    Each module is activated after a round of requests.
+Each seed goes on with the tables of the seed before it.
 """
 
 import http.client
@@ -14,9 +18,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-REQUESTS_PER_ROUND = 100
+REQUESTS_PER_ROUND = 110
 SCHEMA = (Path(__file__).parent / "migrations/001_tables.sql").read_text()
 SMALL_WRITE = "update tally set n = n + 1 where id = 0"
+LIMITS = ["--apply-fuel", "300000000", "--memory-pages", "512"]
+ENDLESS = "with recursive endless(i) as (select 1000 union all select i + 1 from endless)"
 SHORT_READS = [
     "select * from tally order by id",
     "select count(*), sum(n), sum(code), sum(length(body)) from item",
@@ -28,6 +34,8 @@ SHORT_READS = [
 FULL_READS = [
     "pragma integrity_check",
     "select rtreecheck('box')",
+    "select type, name from sqlite_schema where name like 'extra%' order by name",
+    "select * from extra order by id",
     "select id, n from wide order by id",
     "select rowid, body from word order by rowid",
     *(f"select * from {table} order by 1, 2" for table in ["tally", "item", "link", "pair", "box"]),
@@ -63,21 +71,57 @@ def random_statement(rng):
         f"insert into box select i + 1, i, {other + 40} {numbers}",
         f"delete from box where id - 1 {span}",
     ]
-    return rng.choice(rng.choice([small, small, large]))
+    # A body changes no row that its loop has yet to visit, but it splits and frees the pages under the loop's cursor.
+    items = f"select id, length(body) from item not indexed where id {span} order by id"
+    loops = [
+        f"{items} => update item set body = {body} where id = @",
+        f"{items} => delete from item where id between @ - 2 and @",
+        f"{items} => update or {conflict} item set n = (id + {n}) % 95, body = {body} where id between @ - 1 and @",
+        f"select id, n from wide where id {span} order by id => update wide set n = nullif(id, {other}) where id = @",
+        f"select i, 0 {numbers} => insert or {conflict} into pair values (@, {body}, (@ + {n}) % 95)",
+        f"select i, 0 {numbers} => select count(*), sum(length(body)) from item where id <= @",
+    ]
+    definitions = [
+        f"create table extra as select i as id, {body} as body {numbers}",
+        "drop table extra",
+        f"alter table extra add column n default {n}",
+        "alter table extra drop column body",
+        "create unique index extra_by_rest on extra (id % 10)",
+        "create index extra_by_body on item (body)",
+        "drop index extra_by_body",
+        "create trigger extra_counted after insert on link begin update tally set n = n + 1 where id = 1; end",
+        "drop trigger extra_counted",
+    ]
+    return rng.choice(rng.choices([small, large, loops, definitions], [20, 10, 2, 1])[0])
+
+
+def exhausting_statements(rng):
+    """Returns statements that change pages and then reach a limit, each under a word of the node's answer."""
+    endless_count = f"iif(id = {rng.randrange(160)}, ({ENDLESS} select count(*) from endless), 1)"
+    endless_rows = f"select i, 0, zeroblob({rng.randrange(20_000, 200_000)}) from endless"
+    return {
+        "computing time": f"update wide set n = n + {endless_count}",
+        "memory": f"{ENDLESS} insert or {rng.choice(['abort', 'fail'])} into wide {endless_rows}",
+    }
 
 
 class Plain:
     """The methods of app.ts, with Python's SQLite."""
 
     def __init__(self):
-        self.connection = sqlite3.connect(":memory:", isolation_level=None)
+        self.connection = sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)
         self.connection.executescript(f"pragma foreign_keys = on; {SCHEMA}")
 
     def outcome(self, statement):
+        outer, _, body = statement.partition(" => ")
         try:
-            return [list(row) for row in self.connection.execute(statement)]
-        except sqlite3.IntegrityError as error:
+            rows = [list(row) for row in self.connection.execute(outer)]
+        except (sqlite3.IntegrityError, sqlite3.OperationalError) as error:
+            assert isinstance(error, sqlite3.IntegrityError) or "extra" in statement, (statement, error)
             return str(error)
+        if not body:
+            return rows
+        return [[*row, self.outcome(body.replace("@", str(row[0])))] for row in rows if self.connection.in_transaction]
 
     def call(self, method, statements):
         """Returns the outcome of each statement, or None if the call is undone."""
@@ -96,10 +140,13 @@ class Module:
         self.program, self.address = program, address
         self.connection = http.client.HTTPConnection(address)
 
-    def call(self, method, statements):
+    def send(self, method, statements):
         kind = "query" if method == "read" else "call"
         self.connection.request("POST", f"/v1/{kind}/{method}", json.dumps({"statements": statements}).encode())
-        answer = json.load(self.connection.getresponse())
+        return json.load(self.connection.getresponse())
+
+    def call(self, method, statements):
+        answer = self.send(method, statements)
         assert "failed" not in answer, (answer, statements)
         return json.loads(answer["ok"]) if "ok" in answer else None
 
@@ -120,23 +167,40 @@ def run_round(rng, plain, module):
         statements = [random_statement(rng) for _ in range(rng.choice([1, 1, 2, 4, 8]))]
         compare(plain, module, "refuse" if rng.random() < 0.05 else "write", statements)
         compare(plain, module, "read", FULL_READS if count % 50 == 0 else rng.sample(SHORT_READS, 2))
+    for limit, statement in exhausting_statements(rng).items():
+        compare(plain, module, "write", [SMALL_WRITE])
+        answer = module.send("write", [SMALL_WRITE, statement])
+        assert limit in str(answer.get("failed")), (answer, statement)
+        compare(plain, module, "read", FULL_READS)
     # A page skips the journal. Then a statement writes it before and after it leaves the cache, and fails.
     compare(plain, module, "write", [SMALL_WRITE, "update wide set n = nullif(id, 159)", *SHORT_READS])
     # The swap or the script after the round finds an open transaction.
     compare(plain, module, "write", [SMALL_WRITE])
 
 
-def main(program, address, seed, *versions):
-    rng, plain, module = random.Random(seed), Plain(), Module(program, address)
+def run_seed(rng, plain, module, versions):
     for version in versions:
         run_round(rng, plain, module)
         module.command("module", "activate", "--skip-check", version)
         compare(plain, module, "read", FULL_READS)
     run_round(rng, plain, module)
-    script = "update tally set n = -n; savepoint s; update wide set n = 0; rollback to s; release s"
-    plain.connection.executescript(script)
-    module.command("sql", "--write", script)
+    savepoint = "update tally set n = -n; savepoint s; update wide set n = 0; rollback to s; release s"
+    for script in [savepoint, "vacuum"]:
+        plain.connection.executescript(script)
+        module.command("sql", "--write", script)
+        compare(plain, module, "read", FULL_READS)
+        compare(plain, module, "write", [random_statement(rng) for _ in range(8)])
+        compare(plain, module, "write", [SMALL_WRITE])
     compare(plain, module, "read", FULL_READS)
+
+
+def main(program, address, seeds, *versions):
+    plain, module = Plain(), Module(program, address)
+    module.command("limits", *LIMITS)
+    first, _, last = seeds.partition("-")
+    for seed in range(int(first), int(last or first) + 1):
+        print(f"seed {seed}", flush=True)
+        run_seed(random.Random(seed), plain, module, versions)
 
 
 if __name__ == "__main__":
