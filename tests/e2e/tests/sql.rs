@@ -80,6 +80,15 @@ fn csv_is_imported_completely_or_not_at_all_and_exported_again() {
         cluster.replicator(&both).await?.exits(0)?;
         let found = rows(&cluster, &["select people.name from pets join people on id = owner"]).await?;
         ensure!(found == json!([["Bob"]]), "{found}");
+
+        let odd = "create table odd (k uuid, b blob, n int, v); insert into odd values (x'09', 'cafe', 1.5, '7')";
+        sql(&cluster, &["--write", odd]).await?.exits(0)?;
+        for format in ["csv", "jsonl"] {
+            let printed = sql(&cluster, &["select * from odd", "--format", format]).await?.exits(0)?.stdout;
+            cluster.replicator(&["import", &s.file("odd", printed)?.display().to_string()]).await?.exits(0)?;
+        }
+        let found = rows(&cluster, &["select count(*) from odd group by k, b, n, v"]).await?;
+        ensure!(found == json!([[4]]), "an import of printed rows has changed them: {found}");
         Ok(())
     });
 }

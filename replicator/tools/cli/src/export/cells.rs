@@ -1,108 +1,97 @@
-//! Converts the values of a table to cells, from which `import` gets the same values again.
+//! Converts the values of a table or a query to cells, from which `import` gets the same values again.
 //!
 //! An import goes by a column's declared type, but SQLite can store any value in any column. So a value that the type
 //! doesn't suggest is marked: by a tag in JSON lines, and by the means of [`CsvWriter`](super::CsvWriter) in CSV.
 
-use rusqlite::types::ValueRef;
 use serde_json::{Value, json};
 
 use super::{RowFormat, RowWriter, csv::CsvStyle};
-use crate::{
-    import::csv::{ColumnReader, CsvOptions, Dialect, Field, FieldType},
-    output::hex,
-    sql::protocol::Column,
-};
+use crate::import::csv::{ColumnReader, DecimalMark, Dialect, Field, FieldType, Removal};
 
 pub(super) struct CellWriter<'a> {
     /// None for JSON lines.
     style: Option<CsvStyle>,
     reader: ColumnReader<'a>,
-    is_only_column: bool,
+    /// None for an expression. Its numbers and texts are written as in columns of their own types.
+    field_type: Option<FieldType>,
+    /// The dialect that an import will find.
+    dialect: Dialect,
     /// Whether an import wouldn't get one of the values so far.
     pub(super) is_inexact: bool,
 }
 
 impl<'a> CellWriter<'a> {
     /// `width` is the number of columns. A file of one column has no separator that would suggest its decimal mark.
-    pub(super) fn new(column: &'a Column, width: usize, writer: RowWriter, options: &'a CsvOptions) -> Self {
-        let (style, separator) =
-            (writer.csv_style(true), (width > 1).then_some(if writer.has_semicolons { ';' } else { ',' }));
-        let reader =
-            ColumnReader::new(column, Dialect { separator, is_plain: style.is_plain, has_empty_texts: true }, options);
+    pub(super) fn new(reader: ColumnReader<'a>, is_expression: bool, width: usize, writer: RowWriter) -> Self {
+        let (style, separator) = (writer.csv_style(true), Some(if writer.has_semicolons { ';' } else { ',' }));
+        let dialect = Dialect {
+            separator: separator.filter(|_| width > 1),
+            decimal: DecimalMark::usual_with(separator),
+            removals: Vec::from_iter((!style.is_plain).then_some(Removal::Marks)),
+            quotes_all: false,
+        };
         Self {
             style: (writer.format != RowFormat::Jsonl).then_some(style),
+            field_type: (!is_expression).then_some(reader.field_type),
             reader,
-            is_only_column: width == 1,
+            dialect,
             is_inexact: false,
         }
     }
 
-    pub(super) fn cell(&mut self, value: ValueRef<'_>) -> Value {
+    /// Converts null, a number, a string, `{"blob": HEX}` or `{"real": "inf"}`.
+    pub(super) fn cell(&mut self, value: Value) -> Value {
         use FieldType::{Blob, Integer, Numeric, Real, Text};
-        let exact = match value {
-            ValueRef::Null => {
+        let (is_plain, is_alone) = (self.style.is_some_and(|style| style.is_plain), self.dialect.separator.is_none());
+        let (blob, infinity) = (value["blob"].as_str(), value["real"].as_str());
+        match (&value, self.field_type, self.style) {
+            (Value::Null, ..) => {
                 // An import leaves out empty lines, unless it is told that the file is plain.
-                self.is_inexact |= self.is_only_column && self.style.is_some_and(|style| style.is_plain);
-                return Value::Null;
+                self.is_inexact |= is_alone && is_plain;
+                value
             }
-            ValueRef::Integer(integer) => integer.into(),
-            ValueRef::Real(real) if real.is_finite() => real.into(),
-            ValueRef::Real(infinity) => json!({ "real": infinity.to_string() }),
-            ValueRef::Text(text) => {
-                self.is_inexact |= str::from_utf8(text).is_err();
-                String::from_utf8_lossy(text).into()
+            (Value::String(_), None | Some(Text), _) => value,
+            (Value::Number(number), None | Some(Integer | Numeric), _) if !number.is_f64() => value,
+            (Value::Number(number), None | Some(Real | Numeric), Some(style))
+                if is_alone && !is_plain && number.is_f64() =>
+            {
+                let text = style.field(&value).0.into_owned();
+                // 1.2340 can't be taken for 1234.
+                let padded = text.find('e').map_or_else(|| format!("{text}0"), |_| text.replace('e', "0e"));
+                let is_ambiguous = matches!(DecimalMark::readings(&text), [Some(point), Some(comma)] if point != comma);
+                if is_ambiguous { json!({ "verbatim": padded }) } else { value }
             }
-            ValueRef::Blob(bytes) => json!({ "blob": hex(bytes) }),
-        };
-        match (value, self.reader.field_type, self.style) {
-            (ValueRef::Integer(_), Integer | Numeric, _) | (ValueRef::Text(_), Text, _) => exact,
-            (ValueRef::Real(real), Real | Numeric, Some(style)) if self.is_only_column && real.is_finite() => {
-                let (text, is_quoted) = style.field(&exact);
-                let padded = json!({ "verbatim": format!("{text}0") }); // 1.2340 can't be taken for 1234.
-                if self.reader.read(&Field { text, is_quoted }).is_ok() { exact } else { padded }
-            }
-            (ValueRef::Real(real), Real | Numeric, _) => {
-                if real.is_finite() {
-                    exact
-                } else {
-                    real.to_string().into()
-                }
-            }
-            (ValueRef::Blob(bytes), Blob, None | Some(CsvStyle { is_plain: false, .. })) => hex(bytes).into(),
-            (_, _, Some(style)) => self.csv_cell(style, &exact),
-            (ValueRef::Text(_), Blob, _) | (ValueRef::Text(b"inf" | b"-inf"), Real | Numeric, _) => {
-                json!({ "$text": exact })
-            }
-            (ValueRef::Blob(bytes), ..) => json!({ "$blob": hex(bytes) }),
-            (ValueRef::Real(real), ..) if real.is_infinite() => json!({ "$real": real.to_string() }),
-            _ => exact,
+            (Value::Number(_), None | Some(Real | Numeric), _) => value,
+            (_, None | Some(Real | Numeric), _) if infinity.is_some() => infinity.into(),
+            (_, Some(Blob), _) if blob.is_some() && !is_plain => blob.into(),
+            (_, _, Some(style)) => self.csv_cell(style, &value),
+            (Value::String(_), Some(Blob), _) => json!({ "$text": value }),
+            (_, Some(Real | Numeric), _) if value == "inf" || value == "-inf" => json!({ "$text": value }),
+            _ if blob.is_some() => json!({ "$blob": blob }),
+            _ if infinity.is_some() => json!({ "$real": infinity }),
+            _ => value,
         }
     }
 
-    /// Returns the simplest cell that is read as `exact`.
+    /// Returns the simplest cell that the import's own reader takes for `exact`.
     fn csv_cell(&mut self, style: CsvStyle, exact: &Value) -> Value {
-        // An import takes a text such as `1,5` for a number even after an apostrophe.
-        if let Some(text) = exact.as_str().filter(|text| self.reader.may_read_as_number(text)) {
-            self.is_inexact |= style.is_plain;
-            return if style.is_plain {
-                json!({ "text": text })
-            } else {
-                json!({ "verbatim": format!("=\"\"&\"{text}\"") })
-            };
-        }
-        let blob = exact["blob"].as_str().map(|digits| format!("\\x{digits}").into());
-        let bare = blob.unwrap_or_else(|| exact.get("real").unwrap_or(exact).clone());
         let is_exact = |cell: &Value| {
             let (text, is_quoted) = style.field(cell);
-            self.reader.read(&Field { text, is_quoted }).is_ok_and(|read| read == *exact)
+            self.reader.read(&Field { text, is_quoted }, &self.dialect).is_ok_and(|read| read == *exact)
         };
+        let blob = exact["blob"].as_str().map(|digits| format!("\\x{digits}").into());
+        let bare = blob.unwrap_or_else(|| exact.get("real").unwrap_or(exact).clone());
         if is_exact(&bare) {
             return bare;
         }
-        let marked = match exact {
+        let mut marked = match exact {
             Value::String(text) => json!({ "text": text }),
             _ => json!({ "formula": bare.as_str().map_or_else(|| bare.to_string(), str::to_owned) }),
         };
+        // An import takes `1,5` for a number even after an apostrophe. A quote would end the text within a formula.
+        if let Some(text) = exact.as_str().filter(|text| !is_exact(&marked) && !style.is_plain && !text.contains('"')) {
+            marked = json!({ "verbatim": format!("=\"\"&\"{text}\"") });
+        }
         self.is_inexact |= !is_exact(&marked);
         marked
     }

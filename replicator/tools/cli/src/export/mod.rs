@@ -28,7 +28,7 @@ pub use self::csv::CsvWriter;
 use self::row_set::{RowSet, field_sets, names, select};
 pub(crate) use self::{
     csv::would_be_interpreted,
-    rows::{COLLECTION, RowFormat, RowWriter},
+    rows::{COLLECTION, RowFormat, RowWriter, inexact_remark},
     state::StateArgs,
 };
 use crate::{
@@ -290,9 +290,7 @@ async fn write(
         let each = |one: &RowSet| {
             let [columns, inexact] = one.write(writer, &mut out, &bar).context("can't write the rows")?;
             for column in inexact {
-                let text =
-                    format!("{}.{column} has values that an import of this file would change or refuse", one.name());
-                output::print_remark(format, &(text + "; a SQLite file keeps all values"));
+                output::print_remark(format, &inexact_remark(&format!("{}.{column}", one.name())));
             }
             Ok(describe(one, columns))
         };

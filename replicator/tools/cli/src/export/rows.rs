@@ -8,8 +8,12 @@ use replicator_offline::{Collection, Packed};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{CsvWriter, csv::CsvStyle};
-use crate::Failure;
+use super::{CsvWriter, cells::CellWriter, csv::CsvStyle};
+use crate::{
+    Failure,
+    import::csv::{ColumnReader, CsvOptions},
+    sql::protocol::Column,
+};
 
 /// Name of the field that says in which collection a row is.
 pub(crate) const COLLECTION: &str = "$collection";
@@ -80,14 +84,24 @@ impl RowWriter {
         Ok(table.columns.clone())
     }
 
-    /// Writes the rows of a table, or the result of SQL.
+    /// Writes the rows of a table, or the result of SQL. `types` has the declared type of each column that is no
+    /// expression. Returns the columns with values that an import of the file would change or refuse.
     pub(crate) fn write_table(
         self,
         name: &str,
         columns: &[String],
-        mut rows: impl Iterator<Item = io::Result<Vec<Value>>>,
+        types: &[Option<String>],
+        rows: impl Iterator<Item = io::Result<Vec<Value>>>,
         out: impl Write,
-    ) -> io::Result<()> {
+    ) -> io::Result<Vec<String>> {
+        let (options, type_at) = (CsvOptions::default(), |at: usize| types.get(at).cloned().flatten());
+        let typed = |at| Column { declared_type: type_at(at).unwrap_or_default(), ..Column::default() };
+        let typed = Vec::from_iter((0..columns.len()).map(typed));
+        let mut writers = Vec::from_iter(typed.iter().enumerate().map(|(at, column)| {
+            CellWriter::new(ColumnReader::new(column, &options), type_at(at).is_none(), columns.len(), self)
+        }));
+        let mut cells = |row: Vec<Value>| Vec::from_iter(row.into_iter().zip(&mut writers).map(|(it, to)| to.cell(it)));
+        let mut rows = rows.map(|row| row.map(&mut cells));
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
         match self.format {
             RowFormat::Csv | RowFormat::PlainCsv => {
@@ -99,7 +113,8 @@ impl RowWriter {
                 self.write_lines::<Value>(name, columns, rows, &mut out)?;
             }
         }
-        out.flush()
+        out.flush()?;
+        Ok(columns.iter().zip(writers).filter(|(_, writer)| writer.is_inexact).map(|(name, _)| name.clone()).collect())
     }
 
     fn write_lines<T: Serialize>(
@@ -127,4 +142,9 @@ impl RowWriter {
         }
         Ok(())
     }
+}
+
+/// Returns the remark on a column that [`RowWriter::write_table`] has returned.
+pub(crate) fn inexact_remark(column: &str) -> String {
+    format!("{column} has values that an import of this file would change or refuse; a SQLite file keeps all values")
 }

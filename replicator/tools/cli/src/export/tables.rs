@@ -1,6 +1,7 @@
 //! Reads the tables of a module's database, for exports.
 
 use std::{
+    collections::BTreeSet,
     io::{self, Write},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -8,10 +9,11 @@ use std::{
 use anyhow::Context as _;
 use indicatif::ProgressBar;
 use replicator_offline::{IS_CONTENTLESS, quoted};
-use rusqlite::{Connection, OpenFlags, Row};
+use rusqlite::{Connection, OpenFlags, Row, types::ValueRef};
+use serde_json::{Value, json};
 
-use super::{RowWriter, cells::CellWriter};
-use crate::{import::csv::CsvOptions, sql::protocol::Column};
+use super::RowWriter;
+use crate::output::hex;
 
 /// Lists the application's own tables: no views, and none that SQLite or the SDK keep for themselves.
 const OWN_TABLES: &str = "select name from pragma_table_list where schema = 'main' and type in ('table', 'virtual') \
@@ -52,25 +54,31 @@ impl SqlTable {
     pub(super) fn write(&self, writer: RowWriter, out: impl Write, bar: &ProgressBar) -> io::Result<Vec<String>> {
         let connection = lock(&self.connection);
         let mut statement = connection.prepare(&select_all(&self.name)).map_err(io::Error::other)?;
-        let column = |it: rusqlite::Column<'_>| Column {
-            declared_type: it.decl_type().unwrap_or_default().into(),
-            ..Column::default()
+        let types = Vec::from_iter(statement.columns().map(|it| Some(it.decl_type().unwrap_or_default().to_owned())));
+        let mut inexact = BTreeSet::new();
+        let mut value = |cell: ValueRef<'_>, column: &String| match cell {
+            ValueRef::Null => Value::Null,
+            ValueRef::Integer(integer) => integer.into(),
+            ValueRef::Real(real) if real.is_finite() => real.into(),
+            ValueRef::Real(infinity) => json!({ "real": infinity.to_string() }),
+            ValueRef::Text(text) => {
+                inexact.extend(str::from_utf8(text).is_err().then(|| column.clone()));
+                String::from_utf8_lossy(text).into()
+            }
+            ValueRef::Blob(bytes) => json!({ "blob": hex(bytes) }),
         };
-        let (columns, options) = (Vec::from_iter(statement.columns().map(column)), CsvOptions::default());
-        let mut cells =
-            Vec::from_iter(columns.iter().map(|column| CellWriter::new(column, columns.len(), writer, &options)));
-        let values =
-            |row: &Row<'_>| cells.iter_mut().enumerate().map(|(at, cells)| Ok(cells.cell(row.get_ref(at)?))).collect();
+        let values = |row: &Row<'_>| {
+            self.columns.iter().enumerate().map(|(at, name)| Ok(value(row.get_ref(at)?, name))).collect()
+        };
         let rows = statement.query_map([], values).map_err(io::Error::other)?;
         let rows = rows.inspect(|_| bar.inc(1)).map(|row| row.map_err(io::Error::other));
-        writer.write_table(&self.name, &self.columns, rows, out)?;
-        let inexact =
-            self.columns.iter().zip(cells).filter(|(_, cells)| cells.is_inexact).map(|(name, _)| name.clone());
+        let unmarked = writer.write_table(&self.name, &self.columns, &types, rows, out)?;
+        inexact.extend(unmarked);
         // A full-text table has no column for the rowid, by which it refers to other rows.
         let is_full_text =
             "select 1 from sqlite_schema where name = ? and type = 'table' and not rootpage and sql like '%fts%'";
         let is_full_text = connection.query_row(is_full_text, [&self.name], |_| Ok(())).is_ok();
-        Ok(inexact.chain((is_full_text && self.rows > 0).then(|| "rowid".to_owned())).collect())
+        Ok(inexact.into_iter().chain((is_full_text && self.rows > 0).then(|| "rowid".to_owned())).collect())
     }
 }
 
@@ -84,13 +92,16 @@ fn select_all(table: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Deserializer, Value, json};
+    use serde_json::Deserializer;
 
     use super::*;
     use crate::{
         export::RowFormat,
-        import::{csv, json_lines},
-        sql::protocol::Table,
+        import::{
+            csv::{self, CsvOptions},
+            json_lines,
+        },
+        sql::protocol::{Column, Table},
     };
 
     #[test]
@@ -169,9 +180,9 @@ mod tests {
 
     #[test]
     fn import_gets_each_value_of_each_type_unless_the_export_says_otherwise() {
-        let values = "null|''|' a '|'4711'|'007'|'=1'|'''-'|'ff'|'inf'|'NULL'|'Total'|'\\x00'|'31.12.2026'|'2026-12-27 20:00:00+00'|x''|x'00ff'|10|20261227|1.234|-9e999|-9223372036854775807";
+        let values = "null|''|' a '|'4711'|'007'|'=1'|'''-'|'ff'|'inf'|'NULL'|'Total'|'\\x00'|'31.12.2026'|'2026-12-27 20:00:00+00'|'0012'|'0x12'|' 12 '|'-inf'|'t'|'1,234'|'=\"1\"'|1.234e30|2.0|x'0012'|x''|x'00ff'|10|20261227|1.234|-9e999|-9223372036854775807";
         let mut inexact = Vec::new();
-        for kind in ["", "text", "integer", "real", "blob", "uuid", "datetime"] {
+        for kind in ["", "text", "integer", "real", "blob", "uuid", "datetime", "numeric"] {
             for value in values.split('|') {
                 let mut source = Connection::open_in_memory().unwrap();
                 source

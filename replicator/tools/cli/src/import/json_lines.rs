@@ -1,66 +1,131 @@
-//! Reads the JSON lines that `export` writes: an object for each row, with the same columns in each.
+//! Reads JSON lines: an object for each row. A column whose key is missing gets its default, as in an `insert`.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
 use anyhow::{Context as _, ensure};
-use replicator_offline::quoted;
 use serde_json::{Value, json, value::RawValue};
 
 use super::{
-    csv::{FieldType, blob, dates, find_name},
+    csv::{FieldType, blob, dates, default_of, find_name, insert_into},
     rows::Rows,
     surrogates::replace_halves,
 };
-use crate::{export::COLLECTION, sql::protocol::Table};
+use crate::{
+    export::COLLECTION,
+    sql::protocol::{Column, Table},
+};
 
 /// Reads the rows for `table`, without the `skipped` columns, and without the lines that name another collection.
 pub(crate) fn read(text: &str, table: &Table, skipped: &[String]) -> anyhow::Result<Rows> {
-    let names = Vec::from_iter(table.columns.iter().map(|column| column.name.as_str()));
-    let skipped = Vec::from_iter(skipped.iter().map(String::as_str));
-    let (mut rows, mut columns, mut foreign) = (Rows { header_line: 1, ..Rows::default() }, Vec::new(), 0);
-    let mut halved = None;
-    for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
-        let text = replace_halves(text.as_bytes());
-        halved = halved.or(matches!(text, Cow::Owned(_)).then_some(line));
-        let mut object: BTreeMap<String, &RawValue> =
-            serde_json::from_slice(&text).with_context(|| format!("line {line} is no JSON object"))?;
-        if object.remove(COLLECTION).is_some_and(|collection| !parse(collection).is_ok_and(|name| name == table.name)) {
-            foreign += 1;
-            continue;
-        }
-        object.retain(|key, _| skipped.is_empty() || find_name(&skipped, key).is_none());
-        for key in object.keys().filter(|_| rows.lines.is_empty()) {
-            let unknown = || format!("line {line}: {} has no column {key:?}: give --skip-column {key:?}", table.name);
-            let at = find_name(&names, key).with_context(unknown)?;
-            ensure!(columns.iter().all(|(_, other, _)| *other != at), "line {line} has the column {key:?} twice");
-            rows.columns.push((names[at].to_owned(), None));
-            columns.push((key.clone(), at, FieldType::of(&table.columns[at].declared_type)));
-        }
-        let is_alike = object.len() == columns.len() && columns.iter().all(|(key, ..)| object.contains_key(key));
-        ensure!(is_alike, "line {line} has other columns than the first one: write null for a missing value");
-        let values = columns.iter().map(|(key, _, field_type)| {
-            convert(object[key], *field_type).with_context(|| format!("line {line}: column {key}"))
+    let skipped = skipped.iter().map(String::as_str).collect();
+    let mut layout = Layout { table, skipped, keys: BTreeMap::new(), columns: Vec::new(), defaulted: Vec::new() };
+    // The first line mostly shows the whole layout. If later lines add to it, all are read again.
+    layout.read_lines(text, 1)?;
+    let (size, rows) = (layout.size(), layout.read_lines(text, usize::MAX)?);
+    if layout.size() == size { Ok(rows) } else { layout.read_lines(text, usize::MAX) }
+}
+
+/// The parameters of the `insert`, as far as the lines have shown them: a value for each of `columns`, then for each
+/// of `defaulted` whether its key is missing.
+struct Layout<'a> {
+    table: &'a Table,
+    skipped: Vec<&'a str>,
+    /// The position in `columns` for each key.
+    keys: BTreeMap<String, usize>,
+    columns: Vec<(&'a Column, FieldType)>,
+    /// Positions of the columns that have a default, and that some line lacks.
+    defaulted: Vec<usize>,
+}
+
+impl Layout<'_> {
+    const fn size(&self) -> usize {
+        self.columns.len() + self.defaulted.len()
+    }
+
+    fn begin_rows(&self) -> Rows {
+        let values = self.columns.iter().enumerate().map(|(at, (column, _))| {
+            let value = match self.defaulted.iter().position(|it| *it == at).zip(default_of(column)) {
+                Some((flag, default)) => format!("iif(?{}, {default}, ?{})", self.columns.len() + flag + 1, at + 1),
+                None => format!("?{}", at + 1),
+            };
+            (*column, value)
         });
-        let values = values.collect::<Result<Vec<_>, _>>()?;
-        for ((key, ..), value) in columns.iter().zip(&values).filter(|(column, _)| column.2 == FieldType::Date) {
-            if rows.remarks.is_empty()
-                && value.as_str().is_some_and(|text| !dates::read(text, &[]).is_ok_and(|read| read == text))
-            {
-                rows.remarks
-                    .push(format!("line {line}: column {key} is kept as it is, but SQLite can't read it as a date"));
+        insert_into(self.table, values)
+    }
+
+    fn read_lines(&mut self, text: &str, rows_max: usize) -> anyhow::Result<Rows> {
+        let (mut rows, mut foreign, mut halved, mut doubts) = (self.begin_rows(), 0, None, BTreeMap::new());
+        let table = &self.table.name;
+        for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
+            let text = replace_halves(text.as_bytes());
+            halved = halved.or(matches!(text, Cow::Owned(_)).then_some(line));
+            let mut object: BTreeMap<String, &RawValue> =
+                serde_json::from_slice(&text).with_context(|| format!("line {line} is no JSON object"))?;
+            if object.remove(COLLECTION).is_some_and(|collection| !parse(collection).is_ok_and(|name| name == *table)) {
+                foreign += 1;
+                continue;
+            }
+            object.retain(|key, _| self.skipped.is_empty() || find_name(&self.skipped, key).is_none());
+            let values = self.read_row(&object, rows.lines.is_empty()).with_context(|| format!("line {line}"))?;
+            for ((Column { name, .. }, field_type), value) in self.columns.iter().copied().zip(&values) {
+                if let Some(kind) = value.as_str().and_then(|text| unmet_kind(text, field_type)) {
+                    doubts.entry(name).or_insert_with(|| {
+                        format!("line {line}: column {name} is kept as it is, but SQLite can't read it as a {kind}")
+                    });
+                }
+            }
+            rows.push(line, &values);
+            if rows.lines.len() == rows_max {
+                break;
             }
         }
-        rows.push(line, &values);
+        ensure!(foreign == 0 || !rows.lines.is_empty(), "it has only rows of other collections than {table}");
+        rows.remarks.extend(doubts.into_values());
+        rows.remarks.extend((foreign > 0).then(|| format!("{foreign} lines of other collections are left out")));
+        rows.remarks.extend(halved.map(|line| format!("half an emoji, as in line {line}, becomes U+FFFD")));
+        Ok(rows)
     }
-    ensure!(foreign == 0 || !rows.lines.is_empty(), "it has only rows of other collections than {}", table.name);
-    rows.remarks.extend((foreign > 0).then(|| format!("{foreign} lines of other collections are left out")));
-    rows.remarks.extend(halved.map(|line| format!("half an emoji, as in line {line}, becomes U+FFFD")));
-    let listed = Vec::from_iter(columns.iter().map(|(_, at, _)| quoted(names[*at]))).join(", ");
-    rows.insert = match vec!["?"; columns.len()].join(", ") {
-        values if values.is_empty() => format!("insert into {} default values", quoted(&table.name)),
-        values => format!("insert into {} ({listed}) values ({values})", quoted(&table.name)),
-    };
-    Ok(rows)
+
+    fn read_row(&mut self, object: &BTreeMap<String, &RawValue>, is_first: bool) -> anyhow::Result<Vec<Value>> {
+        let (known, mut values) = (self.columns.len(), vec![None; self.columns.len()]);
+        for (key, raw) in object {
+            let at = self.keys.get(key).copied().map_or_else(|| self.add_key(key), Ok)?;
+            let value = convert(raw, self.columns[at].1).with_context(|| format!("column {key}"))?;
+            values.resize(self.columns.len(), None);
+            ensure!(values[at].replace(value).is_none(), "it has the column {key:?} twice");
+        }
+        for (at, (column, _)) in self.columns.iter().enumerate() {
+            let is_ever_missing = values[at].is_none() || at >= known && !is_first;
+            if is_ever_missing && column.default.is_some() && !self.defaulted.contains(&at) {
+                self.defaulted.push(at);
+            }
+        }
+        let flags = Vec::from_iter(self.defaulted.iter().map(|at| Value::from(values[*at].is_none())));
+        Ok(values.into_iter().map(Option::unwrap_or_default).chain(flags).collect())
+    }
+
+    /// Finds the column for a new key, and returns its position in `columns`.
+    fn add_key(&mut self, key: &str) -> anyhow::Result<usize> {
+        let Table { name, columns, .. } = self.table;
+        let found = find_name(&Vec::from_iter(columns.iter().map(|column| column.name.as_str())), key);
+        let column =
+            &columns[found.with_context(|| format!("{name} has no column {key:?}: give --skip-column {key:?}"))?];
+        let at = self.columns.iter().position(|(other, _)| other.name == column.name).unwrap_or_else(|| {
+            self.columns.push((column, FieldType::of(&column.declared_type)));
+            self.columns.len() - 1
+        });
+        self.keys.insert(key.to_owned(), at);
+        Ok(at)
+    }
+}
+
+/// Returns the kind of value that a column is meant for, if SQLite can't read `text` as one.
+fn unmet_kind(text: &str, field_type: FieldType) -> Option<&'static str> {
+    match field_type {
+        FieldType::Date if !dates::read(text, &[]).is_ok_and(|read| read == text) => Some("date"),
+        _ if field_type.is_numeric() && !text.trim_ascii().parse().is_ok_and(f64::is_finite) => Some("number"),
+        _ => None,
+    }
 }
 
 fn parse(raw: &RawValue) -> serde_json::Result<Value> {
@@ -101,6 +166,19 @@ mod tests {
         let rows = read("{\"a\": \"\\ud83d\\ude00\"}\n{\"a\": \"x\\ud83d\"}", &table.unwrap(), &[]).unwrap();
         assert_eq!(str::from_utf8(&rows.values), Ok("[\"😀\"]\n[\"x\u{fffd}\"]\n"));
         assert_eq!(rows.remarks, ["half an emoji, as in line 2, becomes U+FFFD"]);
+    }
+
+    #[test]
+    fn missing_key_gets_the_default_and_text_among_numbers_is_named() {
+        let column = |name, default| json!({ "name": name, "type": "int", "not_null": false, "default": default });
+        let columns = [column("a", Some("7")), column("b", Some("8")), column("c", None)];
+        let table = serde_json::from_value(json!({ "name": "t", "sql": "", "indexes": [], "columns": columns }));
+        let lines = [r#"{"a": "1"}"#, r#"{"A": null, "c": "n/a"}"#, r#"{"b": 2}"#];
+        let rows = read(&lines.join("\n"), &table.unwrap(), &[]).unwrap();
+        assert_eq!(rows.insert, r#"insert into "t" ("a", "c", "b") values (iif(?4, (7), ?1), ?2, iif(?5, (8), ?3))"#);
+        let values = [r#"["1",null,null,false,true]"#, r#"[null,"n/a",null,false,true]"#, "[null,null,2,true,false]"];
+        assert_eq!(Vec::from_iter(str::from_utf8(&rows.values).unwrap().lines()), values);
+        assert_eq!(rows.remarks, ["line 2: column c is kept as it is, but SQLite can't read it as a number"]);
     }
 
     #[test]

@@ -98,7 +98,11 @@ pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
 impl SqlArgs {
     async fn run(&self, parameters: Vec<Value>) -> Result<(ResultSet, u64), Failure> {
         if !self.in_steps && !self.resume {
-            let call = Call::Sql { sql: self.text()?, parameters, limit: self.limit, refuse_losses: false };
+            let sql = self.text()?;
+            let call = Call::Sql { sql: sql.clone(), parameters, limit: self.limit, refuse_losses: false };
+            if self.format.is_some() || self.semicolons {
+                return self.send_for_file(call, &sql).await;
+            }
             let (result, log_index) = self.send(call).await?;
             return Ok((serde_json::from_value(result)?, log_index));
         }
@@ -132,7 +136,7 @@ impl SqlArgs {
     async fn send(&self, call: Call) -> Result<(Value, u64), Failure> {
         let request = call.encode();
         if !self.state.is_live() {
-            let (answer, moment) = self.state.rebuild(&self.cluster, move |replay| query(replay, &request)).await?;
+            let (answer, moment) = self.state.rebuild(&self.cluster, move |mut it| query(&mut it, &request)).await?;
             return Ok((answer, moment["log_index"].as_u64().unwrap_or_default()));
         }
         if self.write {
@@ -146,12 +150,28 @@ impl SqlArgs {
         Ok(LiveTables::connect(&self.cluster, self.state.node()).await?.query(request).await?)
     }
 
+    /// Like [`Self::send`], but also finds the types of the result's columns, by which a file's values are written.
+    async fn send_for_file(&self, call: Call, sql: &str) -> Result<(ResultSet, u64), Failure> {
+        let describe = Call::Tables {}.encode();
+        let (schema, (answer, log_index)) = if self.state.is_live() {
+            let (schema, _) = LiveTables::connect(&self.cluster, self.state.node()).await?.query(describe).await?;
+            (schema, self.send(call).await?)
+        } else {
+            let ask = move |mut it: Replay<'_>| Ok((query(&mut it, &describe)?, query(&mut it, &call.encode())?));
+            let ((schema, answer), moment) = self.state.rebuild(&self.cluster, ask).await?;
+            (schema, (answer, moment["log_index"].as_u64().unwrap_or_default()))
+        };
+        let result: ResultSet = serde_json::from_value(answer)?;
+        let types = print::declared_types(&serde_json::from_value(schema)?, sql, &result.columns)?;
+        Ok((ResultSet { types, ..result }, log_index))
+    }
+
     fn print(&self, result: ResultSet, writer: Option<RowWriter>, log_index: u64) -> Result<(), Failure> {
         let (output, is_cut, rows) = (self.cluster.format(), result.is_cut, result.rows.len());
         let changed = self.write.then(|| print::changes(result.changes, log_index));
         match writer {
             Some(writer) => {
-                print::rows(result, writer)?;
+                print::rows(result, writer, output)?;
                 changed.inspect(|changed| output::print_remark(output, changed));
             }
             None if output == Format::Json => {
@@ -178,7 +198,7 @@ pub(crate) fn plain_number(text: &str) -> Option<Value> {
 }
 
 /// Answers a query from a rebuilt state.
-fn query(mut replay: Replay<'_>, request: &Bytes) -> Result<Value, Failure> {
+fn query(replay: &mut Replay<'_>, request: &Bytes) -> Result<Value, Failure> {
     let hash = replay.machine().active_module().ok_or(OfflineError::Empty)?;
     let module = replay.modules().module(&hash).ok_or(OfflineError::NoModule(hash))?;
     check_has_tables(&precompile(&module)?.interface()?)?;

@@ -2,12 +2,13 @@
 
 use std::io::{self, IsTerminal as _};
 
+use rusqlite::{Batch, Connection, fallible_iterator::FallibleIterator as _};
 use serde_json::Value;
 
 use super::protocol::{ResultSet, Schema};
 use crate::{
-    export::{RowFormat, RowWriter},
-    output::{self, EscapingStdout},
+    export::{RowWriter, inexact_remark},
+    output::{self, EscapingStdout, Format},
 };
 
 /// Formats rows for people. Empty if no statement has columns.
@@ -41,19 +42,42 @@ pub(super) fn changes(changes: u64, log_index: u64) -> String {
 }
 
 /// Prints rows as `replicator export` does.
-pub(super) fn rows(ResultSet { columns, rows, .. }: ResultSet, writer: RowWriter) -> io::Result<()> {
-    let plain = |value| match value {
-        Value::Object(tagged) if writer.format == RowFormat::PlainCsv && tagged.contains_key("blob") => {
-            format!("\\x{}", tagged["blob"].as_str().unwrap_or_default()).into()
-        }
-        Value::Object(tagged) => tagged.into_values().next().unwrap_or_default(),
-        other => other,
+pub(super) fn rows(
+    ResultSet { columns, rows, types, .. }: ResultSet,
+    writer: RowWriter,
+    format: Format,
+) -> io::Result<()> {
+    let (columns, rows) = (distinct(columns), rows.into_iter().map(Ok));
+    let inexact = match io::stdout().is_terminal() {
+        true => writer.write_table("", &columns, &types, rows, EscapingStdout::default()),
+        false => writer.write_table("", &columns, &types, rows, io::stdout()),
     };
-    let rows = rows.into_iter().map(|row| Ok(row.into_iter().map(plain).collect()));
-    match io::stdout().is_terminal() {
-        true => writer.write_table("", &distinct(columns), rows, EscapingStdout::default()),
-        false => writer.write_table("", &distinct(columns), rows, io::stdout()),
+    inexact?.iter().for_each(|column| output::print_remark(format, &inexact_remark(column)));
+    if types.len() < columns.len() {
+        output::print_remark(format, "the types of these columns are unknown, so an import may change their values");
     }
+    Ok(())
+}
+
+/// Returns the declared types of the `columns` that `sql` has returned, with None for an expression. A module doesn't
+/// tell them, so this prepares the statements on an empty copy of its schema. Empty if that fails.
+pub(super) fn declared_types(schema: &Schema, sql: &str, columns: &[String]) -> rusqlite::Result<Vec<Option<String>>> {
+    let connection = Connection::open_in_memory()?;
+    let definitions = schema.tables.iter().flat_map(|table| [&table.sql].into_iter().chain(&table.indexes));
+    for definition in definitions.filter(|definition| definition.starts_with("CREATE ")) {
+        _ = connection.execute(definition, []); // A failure matters only to the statements that use this table.
+    }
+    // SQLite reports no type for a column that was declared without one, as for an expression.
+    let stored = || schema.tables.iter().filter(|it| !it.sql.starts_with("CREATE VIEW")).flat_map(|it| &it.columns);
+    let untyped = |name: &str| stored().any(|it| it.name == name && it.declared_type.is_empty()).then(String::new);
+    let (mut statements, mut types) = (Batch::new(&connection, sql), Vec::new());
+    while let Ok(Some(statement)) = statements.next() {
+        if statement.column_names().eq(columns) {
+            types =
+                statement.columns().map(|it| it.decl_type().map(String::from).or_else(|| untyped(it.name()))).collect();
+        }
+    }
+    Ok(types)
 }
 
 /// Numbers repeated names, as in `id`, `id:2`. Readers would keep only one of the columns with the same name.
@@ -96,6 +120,17 @@ mod tests {
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         let first = ["-9223372036854775808", r"a\n\u001b[31m\tb"];
         assert_eq!(lines, [["n", r"a\nb"], first, ["NULL", "x'00ff'"], ["2.0", "-inf"]]);
+    }
+
+    #[test]
+    fn columns_of_a_result_have_the_types_of_their_sources() {
+        let columns = json!([{ "name": "v", "type": "", "not_null": false, "default": null }]);
+        let table =
+            json!({ "name": "t", "sql": "CREATE TABLE t (k uuid, n int, v)", "indexes": [], "columns": columns });
+        let schema = serde_json::from_value(json!({ "tables": [table] })).unwrap();
+        let sql = "select 1; select k as id, avg(n) as n, v from t where n > ?; delete from t";
+        let types = declared_types(&schema, sql, &["id", "n", "v"].map(String::from)).unwrap();
+        assert_eq!(types, [Some("uuid".to_owned()), None, Some(String::new())]);
     }
 
     #[test]

@@ -97,6 +97,9 @@ pub(crate) struct ResultSet {
     pub(super) changes: u64,
     /// Whether rows were left out.
     pub(super) is_cut: bool,
+    /// The declared type of each column, which the command adds if it prints the rows as a file.
+    #[serde(skip)]
+    pub(super) types: Vec<Option<String>>,
 }
 
 /// The answer to [`Call::Tables`].

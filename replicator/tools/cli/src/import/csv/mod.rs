@@ -1,14 +1,13 @@
 //! Reads CSV files as people save them, into rows for a table.
 //!
 //! The table's columns guide the reading: their names show the header and the separator, and their types say what each
-//! field must be. A field that can be read in two ways is an error that names its line.
-//!
-//! A *plain* file is one that a program has written, such as PostgreSQL: its fields are taken exactly as they are. Other
-//! files may have been through a spreadsheet or an editor, which add spaces, marks and empty rows.
+//! field must be. The file gets one [`Dialect`] for all its fields. `docs/reference/csv.md` has the rules.
 
 pub(super) mod dates;
+mod dialect;
 mod fields;
 mod header;
+mod insert;
 mod numbers;
 mod records;
 #[cfg(test)]
@@ -18,18 +17,19 @@ use std::borrow::Cow;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
-use replicator_offline::quoted;
 use replicator_terminal::decode;
 use serde_json::Value;
 
-use self::{
-    fields::without_text_mark,
-    numbers::DecimalMark,
-    records::{Record, Records},
-};
 pub(crate) use self::{
-    fields::{ColumnReader, Dialect, FieldType, blob, needs_quotes},
+    dialect::{Dialect, Removal},
+    fields::{ColumnReader, FieldType, blob, needs_quotes},
+    insert::{default_of, insert_into},
+    numbers::DecimalMark,
     records::Field,
+};
+use self::{
+    header::{Header, declared_separator},
+    records::{Record, Records},
 };
 use super::rows::Rows;
 use crate::{export::RowFormat, output::count, sql::protocol::Table};
@@ -45,6 +45,12 @@ pub(crate) struct CsvOptions {
     /// How the rows are written. Default: as the file's first line suggests
     #[arg(long, value_enum)]
     pub(super) format: Option<RowFormat>,
+    /// The character between the fields of a CSV file, or `tab`. Default: the one between the names of the header
+    #[arg(long, value_name = "CHARACTER", value_parser = |text: &str| text.replace("tab", "\t").parse::<char>())]
+    separator: Option<char>,
+    /// What isn't data in a CSV file. Default: as --format says, or as the header shows
+    #[arg(long, value_enum, value_name = "WHAT,…", value_delimiter = ',')]
+    remove: Vec<Removal>,
     /// The word that stands for null without quotes, such as '\N' or NULL. With '', no word does
     #[arg(long, value_name = "WORD", allow_hyphen_values = true)]
     null: Option<String>,
@@ -63,7 +69,7 @@ pub(crate) struct CsvOptions {
     /// The encoding of a CSV file that isn't in Unicode
     #[arg(long, value_enum, ignore_case = true)]
     encoding: Option<Encoding>,
-    /// The line of the header, from 1. All lines above it are left out. Default: the line that names the most columns
+    /// The line of the header, from 1. All lines above it are left out. Default: the first line of column names
     #[arg(long, value_name = "N")]
     header_line: Option<usize>,
     /// Leave out this column of a CSV file
@@ -75,6 +81,8 @@ impl CsvOptions {
     /// Whether an option is only for CSV.
     pub(super) const fn needs_csv(&self) -> bool {
         self.header_line.is_some()
+            || self.separator.is_some()
+            || !self.remove.is_empty()
             || self.null.is_some()
             || self.decimal.is_some()
             || !self.date_format.is_empty()
@@ -91,67 +99,21 @@ enum Encoding {
 
 pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::Result<Rows> {
     let text = decode_file(file, options)?;
-    let (header, mut records) = header::find(&text, table, options.header_line)?;
-    let is_declared_plain = options.format == Some(RowFormat::PlainCsv);
-    let is_plain = is_declared_plain || options.format.is_none() && header.line == 1 && header::seems_plain(file);
-    let has_empty_texts = is_declared_plain || !header::quotes_nulls(&header, records.clone());
-    records.keeps_spaces = is_plain || options.null.as_deref() == Some("\\N");
-    let mut layout =
-        Layout::of(&header, Dialect { separator: records.separator, is_plain, has_empty_texts }, table, options)?;
-    let may_be_row = |record: &Record<'_>| options.header_line.is_none() && layout.fits(record);
-    let titles = header::check_titles(Records::new(&text, records.separator), &header, may_be_row)?;
-    let may_be_null = layout.readers.iter().all(|(_, it)| !it.column.not_null && !it.column.is_key);
-    let (width, has_rows_of_nulls) = (layout.width, is_declared_plain || is_plain && may_be_null && layout.width > 1);
-    let texts = layout.readers.iter().filter(|(_, reader)| reader.is_textual()).map(|(position, _)| *position);
-    let texts: Vec<usize> = texts.collect();
-    // A program writes spaces only for a text. Other blank lines are an editor's, and must not become rows of nulls.
-    let is_row = |record: &Record<'_>| {
-        let mut spaces = record.fields.iter().enumerate().filter(|(_, field)| !field.text.is_empty()).peekable();
-        !record.is_blank(has_empty_texts)
-            || record.fields.len() == width
-                && if spaces.peek().is_some() {
-                    is_plain && spaces.all(|(at, _)| texts.contains(&at))
-                } else {
-                    has_rows_of_nulls
-                }
-    };
-    let mut rows = Rows { insert: layout.insert(table), header_line: header.line, ..Rows::default() };
-    rows.remarks.extend(titles);
-    rows.columns.extend(layout.readers.iter().map(|(_, reader)| (reader.column.name.clone(), None)));
-    if may_be_null
-        && !has_rows_of_nulls
-        && let Some(Record { line, .. }) = records.clone().flatten().find(|it| it.fields.len() == width && !is_row(it))
-    {
-        rows.remarks
-            .push(format!("empty lines, such as line {line}, are left out; --format plain-csv takes them as rows"));
-    }
-    if !is_plain && options.format.is_none() {
-        // Our exports begin with a byte order mark, and mean their apostrophes as marks.
-        let expects_marks = file.starts_with("\u{feff}".as_bytes());
-        rows.remarks.extend(layout.find_changed_text(records.clone(), expects_marks).map(|line| {
-            format!("spaces and marks around texts are removed, as in line {line}; --format plain-csv keeps them")
-        }));
-    }
+    let header = Header::find(&text, table, options)?;
+    let columns = header.columns.iter().map(|(at, column)| (*at, ColumnReader::new(column, options))).collect();
+    let mut reader = RowReader { dialect: Dialect::of(file, &header, options), header, columns, options };
+    reader.dialect.decimal = Some(options.decimal.map_or_else(|| reader.find_decimal_mark(), Ok)?);
+    let values = reader.header.columns.iter().map(|(_, column)| {
+        let default = default_of(column).filter(|_| column.not_null);
+        (*column, default.map_or_else(|| "?".to_owned(), |default| format!("coalesce(?, {default})")))
+    });
+    let mut rows = Rows { header_line: reader.header.names.line, ..insert_into(table, values) };
+    rows.remarks.push(format!("read as {}", reader.dialect.flags(rows.header_line, options)));
+    rows.remarks.extend(reader.check_titles(&text)?);
     if options.date_format.iter().any(|format| format.contains("%y") || format.contains("%D")) {
         rows.remarks.push("years of two digits are taken as 1969 to 2068".to_owned());
     }
-    let records = records.filter(|record| record.as_ref().map_or(true, is_row));
-    layout.find_marks(records.clone().flatten(), options.decimal);
-    let mut records = records.peekable();
-    let mut is_guess_untold = is_plain && !is_declared_plain;
-    while let Some(record) = records.next().transpose()? {
-        if is_guess_untold && (record.is_blank(has_empty_texts) || record.fields.iter().any(Field::has_bare_spaces)) {
-            let kept = "spaces around texts and rows of nulls are kept";
-            rows.remarks.push(format!("{kept}, as in line {}; --format csv removes them", record.line));
-            is_guess_untold = false;
-        }
-        let values = if records.peek().is_none() && !is_declared_plain { check_is_no_total(&record) } else { Ok(()) };
-        rows.push(
-            record.line,
-            &values.and_then(|()| layout.read(&record)).with_context(|| format!("line {}", record.line))?,
-        );
-    }
-    rows.remarks.extend(layout.readers.into_iter().filter_map(|(_, reader)| reader.remark.into_inner()));
+    reader.read_into(&mut rows)?;
     Ok(rows)
 }
 
@@ -180,117 +142,127 @@ pub(super) fn find_name(names: &[&str], wanted: &str) -> Option<usize> {
     equal.or_else(|| names.iter().position(|name| fold(name) == folded))
 }
 
-fn column_names(table: &Table) -> Vec<&str> {
-    table.columns.iter().map(|column| column.name.as_str()).collect()
+struct RowReader<'a> {
+    header: Header<'a>,
+    dialect: Dialect,
+    /// The reader of each column, with the position of its field.
+    columns: Vec<(usize, ColumnReader<'a>)>,
+    options: &'a CsvOptions,
 }
 
-/// Refuses a last row that seems to hold the sums of a report.
-fn check_is_no_total(record: &Record<'_>) -> anyhow::Result<()> {
-    let Some(first) = record.fields.iter().find(|field| !field.text.is_empty()) else { return Ok(()) };
-    ensure!(
-        first.is_quoted || !is_total(&first.text),
-        "this seems to be a row of totals: remove it, or put {:?} in quotes",
-        first.text
-    );
-    Ok(())
-}
-
-fn is_total(text: &str) -> bool {
-    TOTALS.iter().any(|word| word.eq_ignore_ascii_case(text.trim_end_matches(':')))
-}
-
-/// What each field of a record is for.
-struct Layout<'a> {
-    /// The columns to fill, each with the position of its field.
-    readers: Vec<(usize, ColumnReader<'a>)>,
-    /// Positions of the fields that the operator has left out.
-    skipped: Vec<usize>,
-    /// Number of fields up to the last one that has a name.
-    width: usize,
-}
-
-impl<'a> Layout<'a> {
-    fn of(header: &Record<'_>, dialect: Dialect, table: &'a Table, options: &'a CsvOptions) -> anyhow::Result<Self> {
-        let (names, line) = (column_names(table), header.line);
-        let skipped_names: Vec<&str> = options.skip_column.iter().map(String::as_str).collect();
-        for name in options.date_column.iter().chain(&options.as_is) {
-            ensure!(find_name(&names, name).is_some(), "{} has no column {name:?}", table.name);
+impl RowReader<'_> {
+    /// Returns the decimal mark of the first number that has only one reading, or else the separator's. The separator
+    /// vouches only for fractions, and other numbers never turn such a fraction into thousands.
+    fn find_decimal_mark(&self) -> anyhow::Result<DecimalMark> {
+        let (usual, mut shown, mut usual_fraction, mut undecided) = (self.dialect.decimal, None, None, None);
+        let mut shown_as_is = None;
+        for Record { line, fields } in self.header.rows.clone().flatten() {
+            for (at, reader) in &self.columns {
+                let Some(text) = fields.get(*at).and_then(|field| reader.number_with_mark(field)) else { continue };
+                match DecimalMark::readings(text) {
+                    [Some(_), None] if reader.is_as_is => shown_as_is = Some(DecimalMark::Point),
+                    _ if reader.is_as_is => {}
+                    [Some(_), None] => shown = shown.or(Some(DecimalMark::Point)),
+                    [None, Some(_)] => shown = shown.or(Some(DecimalMark::Comma)),
+                    [Some(point), Some(comma)] if point != comma => {
+                        let is_fraction = reader.field_type != FieldType::Integer
+                            && usual.is_some_and(|mark| text.contains(mark.character()));
+                        let first = if is_fraction { &mut usual_fraction } else { &mut undecided };
+                        first.get_or_insert_with(|| {
+                            format!("line {line}: {} can mean {point} or {comma}", reader.describe(&fields[*at]))
+                        });
+                    }
+                    _ => {}
+                }
+            }
+            if let Some(mark) = shown.filter(|_| shown == usual) {
+                return Ok(mark);
+            }
         }
-        let mut layout = Self { readers: Vec::new(), skipped: Vec::new(), width: 0 };
-        for (position, field) in header.fields.iter().enumerate() {
-            let (name, _) = without_text_mark(&field.text);
-            if find_name(&skipped_names, name).is_some() {
-                layout.skipped.push(position);
-            } else if name.is_empty() {
+        let shown = shown.or(shown_as_is.filter(|_| undecided.is_some()));
+        match if shown.is_some() { usual_fraction } else { undecided } {
+            Some(ambiguity) => bail!("{ambiguity}: give --decimal point or --decimal comma"),
+            None => Ok(shown.or(usual).unwrap_or(DecimalMark::Point)),
+        }
+    }
+
+    /// Returns a remark on the lines above the header. Fails if one may be a row: it fits the types of the columns, and
+    /// fills more than one, or it begins with a number below another line that names a column. In a file of one column,
+    /// only an empty line sets a title apart.
+    fn check_titles(&self, text: &str) -> anyhow::Result<Option<String>> {
+        let line = self.header.names.line;
+        let records = Records::new(text, self.dialect.separator).skip(declared_separator(text).is_some().into());
+        let titles = Vec::from_iter(records.flatten().take_while(|it| it.line < line).filter(|it| !it.is_blank()));
+        for title @ Record { line: row, fields } in titles.iter().filter(|_| self.options.header_line.is_none()) {
+            let is_full = if self.header.width() == 1 { row + 1 == line } else { title.filled().count() > 1 };
+            let is_number = fields[0].text.split([';', ',']).next().is_some_and(|it| it.parse::<u64>().is_ok());
+            let fits = self.columns.iter().all(|(at, reader)| fields.get(*at).is_some_and(|it| reader.fits(it)));
+            ensure!(
+                !(is_full && fits || self.header.rival_line.is_some_and(|rival| rival < *row) && is_number),
+                "line {row} seems to be a row, but the header is in line {line}: move it below, or give \
+                 --header-line {line}"
+            );
+        }
+        let (first, lines) = (titles.iter().flat_map(Record::filled).next(), count(titles.len(), "line"));
+        Ok(first.map(|first| format!("left out: {lines} above the header, beginning with \"{first:.60}\"")))
+    }
+
+    fn read_into(&self, rows: &mut Rows) -> anyhow::Result<()> {
+        let (mut doubts, mut empty_line, mut last) = (vec![None; self.columns.len()], None, None);
+        for record in self.header.rows.clone() {
+            let record = record?;
+            let line = record.line;
+            if !self.is_row(&record) {
+                empty_line = empty_line.or((record.fields.len() == self.header.width()).then_some(line));
                 continue;
-            } else if let Some(found) = find_name(&names, name) {
-                let is_new = layout.readers.iter().all(|(_, reader)| reader.column.name != names[found]);
-                ensure!(is_new, "line {line}: the header has the column {name:?} twice");
-                layout.readers.push((position, ColumnReader::new(&table.columns[found], dialect, options)));
+            }
+            rows.push(line, &self.read_row(&record).with_context(|| format!("line {line}"))?);
+            for ((at, reader), doubt) in self.columns.iter().zip(&mut doubts).filter(|(_, doubt)| doubt.is_none()) {
+                let field = &record.fields[*at];
+                let remark = |flag| format!("line {line}: {} stays a text; see {flag}", reader.describe(field));
+                *doubt = reader.flag_for_doubt(field, &self.dialect).map(remark);
+            }
+            last = Some(record);
+        }
+        rows.remarks.extend(doubts.into_iter().flatten());
+        let empty_line = empty_line.filter(|_| self.header.allows_null_rows());
+        rows.remarks.extend(empty_line.map(|line| format!("empty rows, such as line {line}, are left out")));
+        let is_total = |text: &str| TOTALS.contains(&text.to_lowercase().trim_end_matches(':'));
+        let total = last.filter(|last| last.filled().next().is_some_and(is_total));
+        rows.remarks.extend(total.map(|it| format!("line {} is imported as a row, but may hold totals", it.line)));
+        Ok(())
+    }
+
+    /// Whether a record is data. Spaces are a value only in a column of texts.
+    fn is_row(&self, record @ Record { fields, .. }: &Record<'_>) -> bool {
+        let keeps = |removal| !self.dialect.removes(removal);
+        let has_empty_texts = !self.dialect.quotes_all || fields.len() == 1 || keeps(Removal::EmptyRows);
+        if !record.is_blank() || has_empty_texts && fields.iter().any(|field| field.is_quoted) {
+            return true;
+        }
+        fields.len() == self.header.width()
+            && if fields.iter().any(Field::has_bare_spaces) {
+                keeps(Removal::Spaces)
+                    && self.columns.iter().all(|(at, it)| it.is_textual || fields[*at].text.is_empty())
             } else {
-                let (table, names) = (&table.name, names.join(", "));
-                bail!(
-                    "line {line}: {table} has no column {name:?}, only {names}. Rename it, or give --skip-column {name:?}"
-                );
+                keeps(Removal::EmptyRows)
             }
-            layout.width = position + 1;
+    }
+
+    fn read_row(&self, Record { fields, .. }: &Record<'_>) -> anyhow::Result<Vec<Value>> {
+        let (width, known) = (self.header.width(), &self.header.known);
+        ensure!(fields.len() >= width, "it has {}, and the header {width}", count(fields.len(), "field"));
+        let mut unnamed = (0..fields.len()).filter(|at| fields.len() > known.len() && !known.contains(at));
+        if let Some(at) = unnamed.find(|at| !fields[*at].trimmed().is_empty()) {
+            let advice = match at < width {
+                true => "name its column, or give --skip-column \"\"",
+                false => "put fields that contain the separator in quotes",
+            };
+            bail!("field {}, {:?}, has no name in the header: {advice}", at + 1, format!("{:.60}", fields[at].text));
         }
-        ensure!(!layout.readers.is_empty(), "all columns are left out");
-        Ok(layout)
-    }
-
-    /// Sets the decimal mark of each column: the `given` one, or the one that its numbers show, or the one on which the
-    /// other columns agree.
-    fn find_marks<'r>(&mut self, records: impl Iterator<Item = Record<'r>>, given: Option<DecimalMark>) {
-        for record in records.take_while(|_| given.is_none()) {
-            for (position, reader) in &mut self.readers {
-                record.fields.get(*position).inspect(|field| reader.learn_mark(field));
-            }
-        }
-        let mut shown = self.readers.iter().filter_map(|(_, reader)| reader.mark);
-        let common = given.or(shown.next().filter(|first| shown.all(|other| other == *first)));
-        self.readers.iter_mut().for_each(|(_, reader)| reader.mark = reader.mark.or(common));
-    }
-
-    /// Returns the first line with a text that only a plain file would keep as it is.
-    fn find_changed_text(&self, mut records: Records<'_>, expects_marks: bool) -> Option<usize> {
-        let keeps_spaces = std::mem::replace(&mut records.keeps_spaces, true);
-        let has_change = |record: &Record<'_>| {
-            let texts = self.readers.iter().filter(|(_, reader)| reader.is_textual());
-            texts.filter_map(|(at, reader)| Some((record.fields.get(*at)?, reader))).any(|(field, reader)| {
-                !keeps_spaces && field.has_bare_spaces() || !expects_marks && reader.finds_mark(&field.text)
-            })
-        };
-        records.flatten().filter(|record| !record.is_blank(false)).find(has_change).map(|record| record.line)
-    }
-
-    fn insert(&self, table: &Table) -> String {
-        let (names, values): (Vec<_>, Vec<_>) =
-            self.readers.iter().map(|(_, reader)| (quoted(&reader.column.name), reader.placeholder())).unzip();
-        format!("insert into {} ({}) values ({})", quoted(&table.name), names.join(", "), values.join(", "))
-    }
-
-    /// Whether a record has a valid field for each column.
-    fn fits(&self, Record { fields, .. }: &Record<'_>) -> bool {
-        self.readers.iter().all(|(position, reader)| fields.get(*position).is_some_and(|field| reader.fits(field)))
-    }
-
-    fn read(&self, Record { fields, .. }: &Record<'_>) -> anyhow::Result<Vec<Value>> {
-        ensure!(fields.len() >= self.width, "it has {}, and the header {}", count(fields.len(), "field"), self.width);
-        let mut readers = self.readers.iter().peekable();
-        let mut values = Vec::with_capacity(self.readers.len());
-        for (position, field) in fields.iter().enumerate() {
-            let shown = || format!("{:?}", format!("{:.60}", field.text));
-            if let Some((_, reader)) = readers.next_if(|(wanted, _)| *wanted == position) {
-                let name = &reader.column.name;
-                values.push(reader.read(field).map_err(|why| anyhow!("column {name}: {} {why}", shown()))?);
-            } else if !field.text.is_empty() && !self.skipped.contains(&position) {
-                let advice = match position < self.width {
-                    true => "name its column, or give --skip-column \"\"",
-                    false => "put fields that contain the separator in quotes",
-                };
-                bail!("field {}, {}, has no name in the header: {advice}", position + 1, shown());
-            }
+        let mut values = Vec::with_capacity(self.columns.len());
+        for (field, reader) in self.columns.iter().map(|(at, reader)| (&fields[*at], reader)) {
+            values.push(reader.read(field, &self.dialect).map_err(|why| anyhow!("{} {why}", reader.describe(field)))?);
         }
         Ok(values)
     }

@@ -1,12 +1,16 @@
 //! Reads numbers with a decimal point or comma, and with separators between thousands.
 
+use anyhow::{Context as _, ensure};
 use clap::ValueEnum;
+use serde_json::{Number, Value, json};
+
+use super::dialect::value_name;
 
 /// Separate thousands with either decimal mark: spaces of several widths, and the Swiss apostrophe.
 const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum DecimalMark {
+pub(crate) enum DecimalMark {
     /// 1,234.5
     Point,
     /// 1.234,5
@@ -14,17 +18,13 @@ pub(super) enum DecimalMark {
 }
 
 impl DecimalMark {
-    /// Returns the only mark with which `text` is a number. None for `12`, `1,234` and text.
-    pub(super) fn shown_by(text: &str) -> Option<Self> {
-        match (Self::Point.read(text), Self::Comma.read(text)) {
-            (Some(_), None) => Some(Self::Point),
-            (None, Some(_)) => Some(Self::Comma),
-            _ => None,
-        }
+    /// Returns the number that `text` is with a decimal point, and the one with a decimal comma.
+    pub(crate) fn readings(text: &str) -> [Option<String>; 2] {
+        [Self::Point.read(text), Self::Comma.read(text)]
     }
 
     /// Returns the mark that programs write together with this separator of fields.
-    pub(super) const fn usual_with(separator: Option<char>) -> Option<Self> {
+    pub(crate) const fn usual_with(separator: Option<char>) -> Option<Self> {
         match separator {
             Some(',') => Some(Self::Point),
             Some(';') => Some(Self::Comma),
@@ -39,15 +39,41 @@ impl DecimalMark {
         }
     }
 
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Point => "point",
-            Self::Comma => "comma",
+    pub(super) fn integer(self, text: &str) -> anyhow::Result<Value> {
+        if let Ok(integer) = text.parse::<i64>() {
+            return Ok(integer.into());
         }
+        if let Some(truth) = ["false", "true", "f", "t"].iter().position(|word| text.eq_ignore_ascii_case(word)) {
+            return Ok((truth % 2).into());
+        }
+        let number = self.number(text)?;
+        ensure!(!number.contains(['e', 'E']), "may have lost digits in a spreadsheet: write all of its digits");
+        let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));
+        ensure!(fraction.bytes().all(|digit| digit == b'0'), "is no whole number");
+        Ok(whole.parse::<i64>().ok().context("doesn't fit into 64 bits")?.into())
+    }
+
+    pub(super) fn real(self, text: &str) -> anyhow::Result<Value> {
+        if matches!(text.strip_prefix('-').unwrap_or(text), "inf" | "Inf" | "Infinity" | "9.0e+999") {
+            return Ok(json!({ "real": if text.starts_with('-') { "-inf" } else { "inf" } }));
+        }
+        let number = self.number(text)?;
+        let real = || Number::from_f64(number.parse().ok()?);
+        Ok(number.parse::<i64>().ok().map(Number::from).or_else(real).context("is too large")?.into())
+    }
+
+    fn number(self, text: &str) -> anyhow::Result<String> {
+        self.read(text).with_context(|| match Self::readings(text) {
+            [None, None] => "is no number".to_owned(),
+            _ => format!(
+                "doesn't fit the decimal {} of the file: correct it, or name a column with decimal points by --as-is",
+                value_name(&self)
+            ),
+        })
     }
 
     /// Rewrites a number as Rust reads it, such as `-1234.5e3`. None if `text` is no number with this mark.
-    pub(super) fn read(self, text: &str) -> Option<String> {
+    fn read(self, text: &str) -> Option<String> {
         let (sign, unsigned) = match text.strip_prefix(['-', '−']) {
             Some(unsigned) => ("-", unsigned),
             None => ("", text.strip_prefix('+').unwrap_or(text)),

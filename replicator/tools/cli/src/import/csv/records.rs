@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use anyhow::bail;
 
-/// A field without its quotes. If it had none, the spaces around it are removed, except in a plain file.
+/// A field without its quotes.
 #[derive(Debug)]
 pub(crate) struct Field<'a> {
     pub(crate) text: Cow<'a, str>,
@@ -14,9 +14,13 @@ pub(crate) struct Field<'a> {
 }
 
 impl Field<'_> {
-    /// Whether the field begins or ends with spaces that no quotes protect.
+    /// Returns the text without the spaces around it, unless quotes protect them.
+    pub(super) fn trimmed(&self) -> &str {
+        if self.is_quoted { &self.text } else { self.text.trim() }
+    }
+
     pub(super) fn has_bare_spaces(&self) -> bool {
-        !self.is_quoted && self.text.trim().len() < self.text.len()
+        self.trimmed().len() < self.text.len()
     }
 }
 
@@ -28,12 +32,13 @@ pub(super) struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// Whether the record is an empty line, or has only empty fields. A lone `""` is a row of one column.
-    pub(super) fn is_blank(&self, has_empty_texts: bool) -> bool {
-        let is_text = |field: &Field<'_>| {
-            field.is_quoted && (has_empty_texts || self.fields.len() == 1 || !field.text.is_empty())
-        };
-        self.fields.iter().all(|field| field.text.trim().is_empty() && !is_text(field))
+    /// Returns the fields that have more than bare spaces.
+    pub(super) fn filled(&self) -> impl Iterator<Item = &str> {
+        self.fields.iter().map(Field::trimmed).filter(|text| !text.is_empty())
+    }
+
+    pub(super) fn is_blank(&self) -> bool {
+        self.filled().next().is_none()
     }
 }
 
@@ -45,12 +50,11 @@ pub(super) struct Records<'a> {
     line: usize,
     /// The character between fields. None if each record has only one field.
     pub(super) separator: Option<char>,
-    pub(super) keeps_spaces: bool,
 }
 
 impl<'a> Records<'a> {
     pub(super) const fn new(text: &'a str, separator: Option<char>) -> Self {
-        Self { rest: text, line: 1, separator, keeps_spaces: false }
+        Self { rest: text, line: 1, separator }
     }
 
     fn is_field_end(&self, c: char) -> bool {
@@ -72,10 +76,7 @@ impl<'a> Records<'a> {
         loop {
             let start = self.rest;
             self.skip_spaces();
-            if self.keeps_spaces && !self.rest.starts_with('"') {
-                self.rest = start;
-            }
-            fields.push(if self.rest.starts_with('"') { self.read_quoted()? } else { self.read_plain() });
+            fields.push(if self.rest.starts_with('"') { self.read_quoted()? } else { self.read_bare(start) });
             match self.separator.and_then(|separator| self.rest.strip_prefix(separator)) {
                 Some(rest) => self.rest = rest,
                 None => return Ok(fields),
@@ -83,10 +84,10 @@ impl<'a> Records<'a> {
         }
     }
 
-    fn read_plain(&mut self) -> Field<'a> {
-        let (text, rest) = self.rest.split_at(self.rest.find(|c| self.is_field_end(c)).unwrap_or(self.rest.len()));
+    fn read_bare(&mut self, start: &'a str) -> Field<'a> {
+        let (text, rest) = start.split_at(start.find(|c| self.is_field_end(c)).unwrap_or(start.len()));
         self.rest = rest;
-        Field { text: if self.keeps_spaces { text } else { text.trim_end() }.into(), is_quoted: false }
+        Field { text: text.into(), is_quoted: false }
     }
 
     fn read_quoted(&mut self) -> anyhow::Result<Field<'a>> {

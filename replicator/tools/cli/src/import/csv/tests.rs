@@ -25,6 +25,11 @@ fn read_with(file: impl AsRef<[u8]>, options: &CsvOptions) -> Result<Value, Stri
     Ok(serde_json::Deserializer::from_slice(&rows.values).into_iter::<Value>().map(Result::unwrap).collect())
 }
 
+fn parse(flags: &str) -> CsvOptions {
+    let command = CsvOptions::augment_args(clap::Command::new("import").no_binary_name(true));
+    clap::FromArgMatches::from_arg_matches(&command.get_matches_from(flags.replace('\'', "").split(' '))).unwrap()
+}
+
 fn read(file: impl AsRef<[u8]>) -> Result<Value, String> {
     read_with(file, &CsvOptions::default())
 }
@@ -36,8 +41,8 @@ fn each_way_of_saving_gives_the_same_rows() {
     for file in [
         plain,
         "\u{feff}ID, First Name, Price,\r\n1, \"Zoë, B\" ,\"1,234.5\",\r\n  \r\n2.0, 007 ,1.234,\r\n,,,\r\n",
-        "\"Prices\" of 2026\rId;Export 7\r\rid;first_name;price\r1;Zoë, B;1.234,5\r2;'007;1,234\r",
-        "id\tfirst-name\tprice\n1\tZoë, B\t1\u{a0}234,50\n2\t=\"007\"\t1234E-3\n",
+        "\u{feff}\"Prices\" of 2026\rId;Export 7\r\rid;first_name;price\r1;Zoë, B;1.234,5\r2;'007;1,234\r",
+        "\u{feff}id\tfirst-name\tprice\n1\tZoë, B\t1\u{a0}234,50\n2\t=\"007\"\t1234E-3\n",
         "sep=:\nid:first_name:price\n1:Zoë, B:1234.5\n2:007:1.234\n",
     ] {
         assert_eq!(read(file), expected, "{file}");
@@ -60,15 +65,13 @@ fn options_settle_what_a_file_leaves_open() {
 }
 
 #[test]
-fn decimal_mark_comes_from_the_column_then_the_file_then_the_separator() {
-    assert_eq!(read("price;total\n1.234;1.234\n0.5;0,5"), Ok(json!([[1.234, 1234], [0.5, 0.5]])));
+fn decimal_mark_comes_from_the_numbers_then_the_separator() {
+    assert_eq!(read("price;total\n1.234;1.234\n1;0,5"), Ok(json!([[1234, 1234], [1, 0.5]])));
     assert_eq!(read("id,price\n1.000,\"0,5\""), Ok(json!([[1000, 0.5]])));
     assert_eq!(read("price;id\n'-1.234,5;'-3"), Ok(json!([[-1234.5, -3]])), "guarded against formulas");
     assert_eq!(read("id;price\r\n\"=\"\"1.5\"\"\";\"1,234\""), Ok(json!([[1.5, 1.234]])), "an export");
     assert_eq!(read("id,price\r\n=\"\"&\"1.234.567\",1.234"), Ok(json!([["1.234.567", 1.234]])), "an export");
     assert_eq!(read("id;price\n1;'-12,50\n2;'-1.250"), Ok(json!([[1, -12.5], [2, -1250]])));
-    assert_eq!(read("id;price\n1;=\"12.50\"\n2;=\"1,250\""), Ok(json!([[1, 12.5], [2, 1250]])), "marked as text");
-    assert_eq!(read("id;price\n1;'1,250\n2;'1,234.50"), Ok(json!([[1, 1250], [2, 1234.5]])), "marked as text");
     assert_eq!(read("id;price\n1;=\"12,50\"\n2;=\"1.250\""), Ok(json!([[1, 12.5], [2, 1250]])), "marked as text");
     assert_eq!(read("id;price\ntrue;1,234"), Ok(json!([[1, 1.234]])));
 }
@@ -86,6 +89,10 @@ fn bad_row_is_named_by_its_line() {
         ("total,price\n\"1,5\",1.234", "line 2: column price: \"1.234\" can mean"),
         ("total,price\r\n+49.171.123,1.234", "line 2: column price: \"1.234\" can mean"),
         ("total,price\r\n\"1,5\",'-1.234", "line 2: column price: \"'-1.234\" can mean"),
+        ("price;total\n1.234;1.234\n0.5;0,5", "line 3: column total: \"0,5\" doesn't fit the decimal point"),
+        ("total,price\n192.168.100.200,1.5", "line 2: column price: \"1.5\" doesn't fit the decimal comma"),
+        ("id;price\n1;=\"12.50\"\n2;=\"1,250\"", "can mean 1250 or 1.250"),
+        ("id;price\n1;'1,250\n2;'1,234.50", "can mean 1250 or 1.250"),
         ("id\n1.5", "no whole number"),
         ("id\n9223372036854775808", "64 bits"),
         ("id\n1.23457E+11", "lost digits"),
@@ -97,11 +104,10 @@ fn bad_row_is_named_by_its_line() {
         ("id,price\n1", "line 2: it has 1 field, and the header 2"),
         ("id,tag\n1,\"a\n2,b\n", "line 2: a quote is never closed"),
         ("id,tag\n1,\"a\n2,\"b\"\n", "line 2: a quoted field goes on"),
-        ("tag,price\na,1\nTotal,1\n", "line 3: this seems to be a row of totals"),
-        ("id,tag\n1,a\nid,tag,price\n2,b,3", "lines 1 and 3 are both headers"),
-        ("id\n1\n2\nid,tag\n3,a", "lines 1 and 4 are both headers"),
-        ("id,note\n1,x\n\nid,tag\n3,a", "lines 1 and 4 are both headers"),
-        ("id;note\n\n1;x\nid,tag\n3,a", "lines 1 and 4 are both headers"),
+        ("id,tag\n1,a\nid,tag,price\n2,b,3", "line 3: field 3"),
+        ("id\n1\n2\nid,tag\n3,a", "give --header-line 4"),
+        ("id,note\n1,x\n\nid,tag\n3,a", "give --header-line 4"),
+        ("id;note\n\n1;x\nid,tag\n3,a", "give --header-line 4"),
         ("1,a\n2,b\nid,tag\n3,c", "line 1 seems to be a row, but the header is in line 3"),
         ("ann\nbob\ntag\nzoe", "line 2 seems to be a row"),
         ("NULL,a\nid,tag\n3,c", "line 1 seems to be a row"),
@@ -121,13 +127,14 @@ fn empty_field_is_null_unless_the_column_requires_a_value() {
     assert_eq!(read(file), Ok(json!([[1, null, "", null], [null, "", "x", 3]])));
     let rows = super::read(file.as_bytes(), &table(), &CsvOptions::default()).unwrap();
     assert!(rows.insert.ends_with("\"stock\") values (?, ?, ?, coalesce(?, (5)))"), "{}", rows.insert);
-    assert_eq!(read("\"id\",\"first_name\"\n\"1\",\"\""), Ok(json!([[1, null]])));
+    assert_eq!(read("\"id\",\"first_name\"\n\"1\",\"\""), Ok(json!([[1, ""]])));
     assert_eq!(read("first_name\n'Tis; 1,5\0\n"), Ok(json!([["'Tis; 1,5\0"]])));
 }
 
 #[test]
 fn export_is_imported_unchanged() {
     let columns = ["id", "first_name", "price", "born", "extra"].map(String::from);
+    let types = ["integer", "text", "real", "date", ""].map(|it| Some(it.to_owned()));
     let texts = ["", " a ", "007", "=1+1", "'a", "''", "=\"7\"", "a,\"b\";\r\nc", "\t", "1,5", "-"];
     let mut rows: Vec<_> = texts.iter().map(|text| json!([i64::MIN, text, 1.234, "2024-01-31", text])).collect();
     rows.extend([json!([1, null, -1.5e300, null, 1.5]), json!([2, "x", null, 1_700_000_000, i64::MAX])]);
@@ -135,7 +142,7 @@ fn export_is_imported_unchanged() {
         let (writer, mut file) =
             (RowWriter { format: RowFormat::Csv, has_semicolons, names_collection: false }, Vec::new());
         writer
-            .write_table("", &columns, rows.iter().map(|row| Ok(row.as_array().unwrap().clone())), &mut file)
+            .write_table("", &columns, &types, rows.iter().map(|row| Ok(row.as_array().unwrap().clone())), &mut file)
             .unwrap();
         assert_eq!(read(file), Ok(json!(rows)));
     }
@@ -169,20 +176,44 @@ fn doubtful_date_or_null_is_refused_with_the_flag_that_helps() {
 }
 
 #[test]
-fn each_guess_that_changes_a_value_is_named() {
-    let remarks = |file: &str, options| super::read(file.as_bytes(), &table(), &options).unwrap().remarks.concat();
+fn printed_flags_select_the_same_dialect() {
+    for (file, flags) in [
+        ("id,tag\n1, a", "--separator ',' --header-line 1 --decimal point --remove empty-rows"),
+        ("id,price\n,\n2.000,\"1,5\"", "--separator ',' --header-line 1 --decimal comma --remove nothing"),
+        ("\ntag; price\n a; 1,234", "--separator ';' --header-line 2 --decimal comma --remove spaces,empty-rows"),
+        ("\u{feff}tag\tid\n'007\t1", "--separator tab --header-line 1 --decimal point --remove marks,empty-rows"),
+        ("tag\na,b", "--header-line 1 --decimal point --remove empty-rows"),
+    ] {
+        let remarks = super::read(file.as_bytes(), &table(), &CsvOptions::default()).unwrap().remarks;
+        assert_eq!(remarks[0], format!("read as {flags}"));
+        assert_eq!(read_with(file, &parse(flags)), read(file));
+    }
+}
+
+#[test]
+fn line_ends_and_separators_change_no_text() {
+    for (separator, end) in [(",", "\n"), (",", "\r\n"), (";", "\n"), ("\t", "\r")] {
+        let file = "tag,first_name,extra\n a ,=\"7\",'4711\nTotal,'007,\"\"".replace(',', separator).replace('\n', end);
+        assert_eq!(read(&file), Ok(json!([[" a ", "=\"7\"", "'4711"], ["Total", "'007", ""]])));
+        assert_eq!(read_with(&file, &parse("--format csv")), Ok(json!([["a", "7", "4711"], ["Total", "007", ""]])));
+    }
+}
+
+#[test]
+fn blob_may_have_a_prefix() {
+    assert_eq!(read("photo\n0x151C\n\\x151c\n151C"), Ok(json!(vec![[json!({ "blob": "151c" })]; 3])));
+}
+
+#[test]
+fn each_doubt_is_named() {
+    let remarks = |file: &str, options| super::read(file.as_bytes(), &table(), &options).unwrap().remarks[1..].concat();
     for (file, expected) in [
         ("first_name,price\r\n,\r\na,1\r\n", "such as line 2, are left out"),
-        ("first_name,price\r\n\"'007\",1\r\n", "around texts are removed, as in line 2"),
-        ("first_name;price\na; 1\n b;1\n", "around texts are removed, as in line 3"),
-        ("total\tprice\n+49.171.123\t1.234", "price: 1.234 is taken as 1234"),
-        ("\u{feff}first_name\r\n \r\n a", "around texts are removed, as in line 3"),
-        ("extra\r\n'4711", "around texts are removed, as in line 2"),
-        ("price;id\n52.5200;12.000", "id: 12.000 is taken as the fraction 12.000"),
-        ("price;total\n52.5200;12.500", "total: 12.500 is taken as the fraction 12.500"),
-        ("id|price\n1|1.234\n2|1,5", "price: 1.234 is taken as 1234"),
-        ("id,price\n2.000,\"1,5\"", "id: 2.000 is taken as 2000"),
-        ("total,price\n192.168.100.200,1.5", "total: 192.168.100.200 is taken as 192168100200"),
+        ("first_name,price\r\n\"'007\",1\r\n", "line 2: column first_name: \"'007\" stays a text; see --remove marks"),
+        ("first_name;price\na; 1\n b;1\n", "line 3: column first_name: \" b\" stays a text; see --remove spaces"),
+        ("extra\r\n'4711", "see --remove marks,empty-rows"),
+        ("tag\nNA", "see --null"),
+        ("tag,price\na,1\nTotal,1\n", "line 3 is imported as a row, but may hold totals"),
     ] {
         assert!(remarks(file, CsvOptions::default()).contains(expected), "{file}");
     }
@@ -192,7 +223,8 @@ fn each_guess_that_changes_a_value_is_named() {
     assert_eq!(remarks("tag\tid\n a\t\\N", CsvOptions { null: Some("\\N".into()), ..CsvOptions::default() }), "");
     let as_is = CsvOptions { as_is: vec!["price".into()], ..CsvOptions::default() };
     assert_eq!(read_with("price,id\n12.50,\"1,250\"", &as_is), Ok(json!([["12.50", 1250]])));
-    assert!(remarks("price;id\n12,50;1", as_is).contains("12,50 stays a text"));
+    assert_eq!(read_with("price;total\n52.52;1,5", &as_is), Ok(json!([["52.52", 1.5]])));
+    assert!(remarks("price;id\n12,50;1", as_is).contains("\"12,50\" stays a text"));
 }
 
 #[test]
@@ -233,20 +265,21 @@ fn titles_above_the_header_are_skipped() {
     assert!(read(file).unwrap_err().contains("give --header-line 3"));
     assert_eq!(read_with(file, &options), Ok(json!([["a", "b"]])));
     let remarks = super::read(file, &table(), &options).unwrap().remarks;
-    assert_eq!(remarks, ["left out: 2 lines above the header, beginning with \"Tag\""]);
+    assert_eq!(remarks[1..], ["left out: 2 lines above the header, beginning with \"Tag\""]);
 }
 
 #[test]
-fn empty_text_in_quotes_is_null_only_if_the_writer_quotes_nulls() {
+fn empty_text_in_quotes_is_null_only_by_a_flag() {
     for (file, value) in [
         ("\"first name\"\n\"\"\n\"Zoë\"\n\"O'Hara\"\n", json!("")), // sqlite3
         ("\"first_name\",\"id\"\n\"\",\"1\"\n,\"2\"\n", json!("")),
         ("\"first name\"\n\"\"\n\"Ann\"\n", json!(null)),
         ("\"first_name\",\"id\"\n\"\",1\n", json!(null)),
     ] {
-        assert_eq!(read(file).unwrap()[0][0], value, "{file}");
+        assert_eq!(read(file).unwrap()[0][0], "", "{file}");
+        assert_eq!(read_with(file, &parse("--format csv")).unwrap()[0][0], value, "{file}");
         let remarks = super::read(file.as_bytes(), &table(), &CsvOptions::default()).unwrap().remarks;
-        assert_eq!(remarks.concat().contains("\"\" is taken as null"), value.is_null(), "{file}");
+        assert_eq!(remarks.concat().contains("--remove empty-texts"), value.is_null(), "{file}");
     }
 }
 
