@@ -26,7 +26,7 @@ pub(crate) enum Removal {
     Marks,
     /// Rows without any value
     EmptyRows,
-    /// Read "" like an empty field
+    /// Read "" as null, where a column allows that
     EmptyTexts,
 }
 
@@ -61,7 +61,7 @@ impl Dialect {
             _ if !options.remove.is_empty() => all.map(|removal| options.remove.contains(&removal)),
             Some(RowFormat::Csv) => [options.null.as_deref() != Some("\\N"), true, true, quotes_all],
             Some(_) => [false; 4],
-            None => [has_spaces, has_marks, !has_null_rows, false],
+            None => [has_spaces, has_marks, !has_null_rows, quotes_all],
         };
         let removals = all.into_iter().zip(chosen).filter_map(|(it, is_chosen)| is_chosen.then_some(it)).collect();
         let decimal = DecimalMark::usual_with(separator.or(is_from_database.then_some(',')));

@@ -98,7 +98,8 @@ impl<'a> ColumnReader<'a> {
         let after_apostrophe = written.strip_prefix('\'').filter(|_| has_marks);
         // Where everything has quotes, `""` is no empty blob.
         let heeds_quotes = self.is_textual || !dialect.quotes_all || dialect.removals.is_empty();
-        let may_be_empty = is_quoted && heeds_quotes && !dialect.removes(Removal::EmptyTexts)
+        let keeps_empty = !dialect.removes(Removal::EmptyTexts) || self.column.not_null && self.is_textual;
+        let may_be_empty = is_quoted && heeds_quotes && keeps_empty
             || self.column.not_null && self.column.default.is_none()
             || self.is_textual && self.options.null.as_ref().is_some_and(|word| !word.is_empty());
         match self.field_type {
@@ -174,7 +175,6 @@ impl<'a> ColumnReader<'a> {
             _ if !field.is_quoted && null.is_none() && !self.is_as_is && NULL_WORDS.contains(&text) => {
                 return Some("--null".into());
             }
-            "" if dialect.quotes_all => Removal::EmptyTexts,
             _ if field.has_bare_spaces() && null.as_deref() != Some("\\N") => Removal::Spaces,
             _ if without_text_mark(text).1 => Removal::Marks,
             _ if self.field_type == FieldType::Any => {

@@ -127,7 +127,13 @@ fn empty_field_is_null_unless_the_column_requires_a_value() {
     assert_eq!(read(file), Ok(json!([[1, null, "", null], [null, "", "x", 3]])));
     let rows = super::read(file.as_bytes(), &table(), &CsvOptions::default()).unwrap();
     assert!(rows.insert.ends_with("\"stock\") values (?, ?, ?, coalesce(?, (5)))"), "{}", rows.insert);
-    assert_eq!(read("\"id\",\"first_name\"\n\"1\",\"\""), Ok(json!([[1, ""]])));
+    assert_eq!(read("\"id\",\"first_name\"\n\"1\",\"\""), Ok(json!([[1, null]])));
+    let mut with_default = table();
+    with_default.columns.iter_mut().for_each(|column| column.default = Some("'none'".to_owned()));
+    let tag = with_default.columns.iter().find(|column| column.name == "tag").unwrap();
+    let dialect = Dialect { removals: vec![Removal::EmptyTexts], quotes_all: true, ..Dialect::default() };
+    let empty = Field { text: "".into(), is_quoted: true };
+    assert_eq!(ColumnReader::new(tag, &CsvOptions::default()).read(&empty, &dialect).unwrap(), "");
     assert_eq!(read("first_name\n'Tis; 1,5\0\n"), Ok(json!([["'Tis; 1,5\0"]])));
 }
 
@@ -269,17 +275,17 @@ fn titles_above_the_header_are_skipped() {
 }
 
 #[test]
-fn empty_text_in_quotes_is_null_only_by_a_flag() {
+fn empty_text_in_quotes_is_null_only_where_every_text_is_quoted() {
     for (file, value) in [
         ("\"first name\"\n\"\"\n\"Zoë\"\n\"O'Hara\"\n", json!("")), // sqlite3
         ("\"first_name\",\"id\"\n\"\",\"1\"\n,\"2\"\n", json!("")),
         ("\"first name\"\n\"\"\n\"Ann\"\n", json!(null)),
         ("\"first_name\",\"id\"\n\"\",1\n", json!(null)),
     ] {
-        assert_eq!(read(file).unwrap()[0][0], "", "{file}");
-        assert_eq!(read_with(file, &parse("--format csv")).unwrap()[0][0], value, "{file}");
+        assert_eq!(read_with(file, &parse("--remove nothing")).unwrap()[0][0], "", "{file}");
+        assert_eq!(read(file).unwrap()[0][0], value, "{file}");
         let remarks = super::read(file.as_bytes(), &table(), &CsvOptions::default()).unwrap().remarks;
-        assert_eq!(remarks.concat().contains("--remove empty-texts"), value.is_null(), "{file}");
+        assert_eq!(remarks.concat().contains("empty-texts"), value.is_null(), "{file}");
     }
 }
 
