@@ -57,6 +57,21 @@ pub(super) fn add_all(connection: &Connection, number: u64, migration: &Migratio
     added.collect()
 }
 
+/// Adds the statements in steps of a migration that has run before. Returns whether it has any.
+pub(super) fn add_again(connection: &Connection, number: u64, migration: &Migration) -> Result<bool> {
+    let added = add_all(connection, number, migration)?;
+    for Backfill { sql, place, .. } in all(connection)?.iter().filter(|it| it.number == Some(number as i64)) {
+        if !Stepped::new(connection, sql)?.can_skip_finished() {
+            return Err(Error::new(format!(
+                "{place} begins anew after the rollback, and would change its finished rows again: give it a condition \
+                 on a column that it sets, such as `where cents is null`, and add the line `-- replicator: replaces {}`",
+                MigrationText::of(migration).checksum().trim_end_matches(" up")
+            )));
+        }
+    }
+    Ok(!added.is_empty())
+}
+
 fn add(connection: &Connection, number: u64, place: &str, sql: &str) -> Result<Seen> {
     let stepped = Stepped::new(connection, sql)?;
     let (target, primary) = (&stepped.table, schema::primary_key(connection, &stepped.table)?);

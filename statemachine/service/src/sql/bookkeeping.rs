@@ -3,6 +3,7 @@
 //! For example, the versions 1 and 2 in goose's `goose_db_version` stand for `001_a.sql` and `002_b.sql`.
 
 use rusqlite::Connection;
+use sha2::{Digest as _, Sha256};
 
 use super::Migration;
 
@@ -13,7 +14,7 @@ enum Entries {
     Each,
     /// The version of the last migration.
     Last,
-    /// A hash of each migration, in their order.
+    /// The SHA-256 of each migration's file, in their order.
     Hashes,
 }
 
@@ -46,11 +47,19 @@ pub(super) fn read(file: &Connection, migrations: &[Migration]) -> Vec<Bookkeepi
     let mut found = Vec::from_iter(TABLES.iter().filter_map(|&(table, entry, success, rows, kind)| {
         let select = format!("select format('%s', {entry}), ({success}) is true from {table} where {rows}");
         let mut select = file.prepare(&select).ok()?;
-        let entries: Vec<_> = select.query_map([], |row| row.try_into()).and_then(Iterator::collect).ok()?;
-        (!entries.is_empty()).then(|| Bookkeeping { table, count: count(&entries, kind, migrations) })
+        let entries: Vec<(String, bool)> =
+            select.query_map([], |row| row.try_into()).and_then(Iterator::collect).ok()?;
+        // After files were edited or squashed, their hashes tell nothing.
+        let mut hashes = entries.iter().zip(migrations).map(|((hash, _), file)| (hash, sha256(&file.sql)));
+        let is_outdated = matches!(kind, Entries::Hashes) && hashes.any(|(listed, own)| *listed != own);
+        (!entries.is_empty() && !is_outdated).then(|| Bookkeeping { table, count: count(&entries, kind, migrations) })
     }));
     found.dedup_by_key(|found| found.table);
     found
+}
+
+fn sha256(text: &str) -> String {
+    Vec::from_iter(Sha256::digest(text).iter().map(|byte| format!("{byte:02x}"))).concat()
 }
 
 fn count(entries: &[(String, bool)], kind: Entries, migrations: &[Migration]) -> Result<usize, String> {

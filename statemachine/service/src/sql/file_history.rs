@@ -80,8 +80,8 @@ pub(super) fn find(
         let all = differences(&schema, &schemas[point]);
         let more = if all.len() > NAMED_MAX { format!("; and {} more", all.len() - NAMED_MAX) } else { String::new() };
         return Err(Error::new(format!(
-            "the file fits no point of the module's migrations, so change it, or import only its rows. Compared with \
-             the schema after {}, {}{more}",
+            "the file fits no point of the module's migrations, so change it, or import its tables as CSV. \
+             Compared with the schema after {}, {}{more}",
             last_name(migrations, point),
             all[..all.len().min(NAMED_MAX)].join("; ")
         )));

@@ -94,7 +94,7 @@ fn follow_rollbacks(connection: &Connection, applied: &[Applied], migrations: &[
     for Applied { number, name, place, .. } in applied.iter().filter(|it| it.is_withdrawn != it.place.is_none()) {
         backfills::remove(connection, "number", *number as i64)?;
         if let Some(place) = *place {
-            has_begun |= !backfills::add_all(connection, *number, &migrations[place])?.is_empty();
+            has_begun |= backfills::add_again(connection, *number, &migrations[place])?;
         }
         let row = params![name, if place.is_none() { WITHDRAWN } else { "" }, *number as i64];
         write_list(connection, "update rsm_migrations set name = ? || ? where number = ?", row)?;

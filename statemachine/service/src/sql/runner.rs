@@ -4,6 +4,8 @@
 //! follows them, because they decide whether `pragma foreign_keys` counts. For example, the deletion in `pragma
 //! foreign_keys = on; begin; pragma foreign_keys = off; delete from parent; commit` cascades.
 
+use std::collections::BTreeMap;
+
 use rusqlite::{Connection, Statement, config::DbConfig};
 
 use super::{
@@ -104,29 +106,45 @@ pub(super) fn run_to_end(statement: &mut Statement<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Prepares a statement. Even if the connection takes texts in double quotes, a whole column of a `select … from` is
-/// never one: the rebuild of a table would fill a misspelt column with its name.
+/// Prepares a statement. Even if the connection takes texts in double quotes, [copied columns](copied_columns) are never
+/// texts: the rebuild of a table would fill a misspelt column with its name.
 fn prepare<'c>(connection: &'c Connection, sql: &str) -> rusqlite::Result<Statement<'c>> {
-    if connection.db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML)? && script::has_word(sql, "from") {
-        let outer = script::outer_tokens(sql).skip_while(|(_, token)| !token.eq_ignore_ascii_case("select"));
+    if connection.db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML)? && script::has_word(sql, "select") {
         let mut strict = sql.to_owned();
-        for &[(_, before), (at, token), (_, after)] in Vec::from_iter(outer).array_windows().rev() {
-            let is_whole = script::begins_with(before, &["select", "distinct", ","])
-                && script::begins_with(after, &[",", "as", "from"]);
-            if is_whole && token.starts_with('"') {
-                strict
-                    .replace_range(at..at + token.len(), &format!("`{}`", schema::unquoted(token).replace('`', "``")));
-            }
+        for (at, name) in copied_columns(sql).into_iter().rev().filter(|(_, name)| name.starts_with('"')) {
+            strict.replace_range(at..at + name.len(), &format!("`{}`", schema::unquoted(name).replace('`', "``")));
         }
         (strict != sql).then(|| connection.prepare(&strict)).transpose()?;
     }
     connection.prepare(sql)
 }
 
+/// Returns, by their offsets, the tokens that are a whole column of any `select … from`, or the first argument of
+/// `coalesce` or `ifnull`.
+fn copied_columns(sql: &str) -> BTreeMap<usize, &str> {
+    let mut copied = BTreeMap::new();
+    for &[(start, word), (_, next), argument] in Vec::from_iter(script::tokens(sql)).array_windows() {
+        if next == "(" && script::begins_with(word, &["coalesce", "ifnull"]) {
+            copied.extend([argument]);
+        } else if word.eq_ignore_ascii_case("select") {
+            let own = script::outer_tokens(&sql[start..]);
+            let own = Vec::from_iter(own.take_while(|(at, word)| *at == 0 || !word.eq_ignore_ascii_case("select")));
+            let from = own.iter().position(|(_, word)| word.eq_ignore_ascii_case("from")).unwrap_or(0);
+            for &[(_, before), (at, token), (_, after)] in own[..=from].array_windows() {
+                let is_whole = script::begins_with(before, &["select", "distinct", ","])
+                    && script::begins_with(after, &[",", "as", "from"]);
+                copied.extend(is_whole.then_some((start + at, token)));
+            }
+        }
+    }
+    copied
+}
+
 /// Whether a statement has failed because SQLite creates its table itself. The output of `.schema` has such statements.
 fn is_made_by_sqlite(sql: &str, error: &rusqlite::Error) -> bool {
     error.to_string().strip_prefix("object name reserved for internal use: ").is_some_and(|name| {
-        let is_shadow = !name.starts_with("sqlite_") && sql.starts_with("CREATE TABLE IF NOT EXISTS");
+        let is_shadow = !name.starts_with("sqlite_")
+            && ["CREATE TABLE IF NOT EXISTS", "CREATE TABLE '"].iter().any(|start| sql.starts_with(start));
         is_shadow || name.starts_with("sqlite_sequence") || name.starts_with("sqlite_stat")
     })
 }

@@ -12,9 +12,11 @@ use rusqlite::Connection;
 
 use super::{Result, schema, script};
 
-/// What SQLite's pragmas tell of the table `?1`. A foreign key to a primary key needn't name that key's columns.
+/// What SQLite's pragmas tell of the table `?1`. A foreign key to a primary key needn't name that key's columns, and
+/// `varchar(20)` is `text`, as SQLite ignores the length.
 const TABLE_FACTS: &str = r#"
-    select format('column %d "%w" %s', cid + 1, name, type) || iif("notnull", ' not null', '')
+    select format('column %d "%w" %s', cid + 1, name, iif(type like '%char%', 'text', type))
+        || iif("notnull", ' not null', '')
         || iif(lower(dflt_value) != 'null', ' default ' || dflt_value, '') from pragma_table_xinfo(?1)
     union all select 'primary key (' || group_concat(name order by pk) || ')' from pragma_table_info(?1)
         where pk having count(*)

@@ -52,7 +52,8 @@ impl<'a> Input<'a> {
         let is_comment = |line: &&str| line.is_empty() || line.starts_with("--") || line.starts_with("/*");
         let first = text.lines().find(|line| !is_comment(line)).map(|line| format!("{line:.30}").to_ascii_lowercase());
         let begins = |start: &&str| first.as_ref().is_some_and(|first| first.starts_with(start));
-        let has_statements = ["pragma ", "begin transaction;", "create table ", "insert into "].iter().any(begins);
+        let has_statements =
+            ["pragma ", "begin;", "begin transaction;", "create table ", "insert into "].iter().any(begins);
         options.format.is_none() && (has_statements || has_extension(self.file, &["sql"]))
     }
 

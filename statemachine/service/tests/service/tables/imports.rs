@@ -74,7 +74,13 @@ fn bookkeeping_decides_unless_it_is_in_doubt() {
         ("_sqlx_migrations", "version, success", "(1, 1), (2, 1)", "[[7]]"),
         ("_prisma_migrations", "migration_name, finished_at, rolled_back_at", "(1, 5, null), (2, null, 6)", "[[700]]"),
         ("__diesel_schema_migrations", "version", "('001')", "[[700]]"),
-        ("__drizzle_migrations", "hash", "('a'), ('b')", "[[7]]"),
+        (
+            "__drizzle_migrations",
+            "hash",
+            "('1c719c257475d15d78c79d1fed524021fee82f585b5089b2a9f503304244f1f6')",
+            "[[700]]",
+        ),
+        ("__drizzle_migrations", "hash", "('a'), ('b')", "--applied 1.sql or --applied 2.sql"),
         ("d1_migrations", "name", "('1.sql')", "[[700]]"),
         ("flyway_schema_history", "script, success", "('1.sql', 1)", "[[700]]"),
         ("goose_db_version", "id, version_id, is_applied", "(1, 0, 1), (2, 1, 1), (3, 2, 1), (4, 2, 0)", "[[700]]"),
@@ -94,7 +100,7 @@ fn bookkeeping_decides_unless_it_is_in_doubt() {
 
 #[test]
 fn schemas_differ_by_their_meaning_and_not_by_their_spelling() {
-    let respelt = r#"CREATE TABLE "Item" ([id] INTEGER, `price` INT NOT NULL, name TEXT DEFAULT NULL, -- a note
+    let respelt = r#"CREATE TABLE "Item" ([id] INTEGER, `price` INT NOT NULL, name VARCHAR(9) DEFAULT NULL, -- a note
         PRIMARY KEY (id), CONSTRAINT one UNIQUE (name), CHECK ("price">0)); create table other (a)"#;
     assert_eq!(prices(&SHOP, respelt, json!({ "applied": 1 })), "[[700]]");
     for (old, new, expected) in [

@@ -464,6 +464,16 @@ fn timer_makes_some_steps_in_each_tick_and_tells_why_it_makes_none() {
 }
 
 #[test]
+fn backfill_that_would_change_finished_rows_again_needs_a_condition_after_a_rollback() {
+    let file = format!("alter table parent add n default 0;\n{IN_STEPS}update parent set n = n + 1 where id > 0");
+    let rolled_back = || swap(swap(first(), &[FIRST, &file]).unwrap(), &[FIRST]).unwrap();
+    let why = refusal(rolled_back(), &[FIRST, &file]);
+    assert!(why.contains("would change its finished rows again"), "{why}");
+    let mended = format!("{}\n{file} and n = 0", why.rsplit('`').nth(1).unwrap());
+    assert_eq!(swap(rolled_back(), &[FIRST, &mended]).unwrap().rows("select n from parent"), json!([[1], [1]]));
+}
+
+#[test]
 fn rollback_drops_a_backfill_and_frees_its_table() {
     let hotfix = "create table new as select * from child order by rowid desc;
         drop table child; alter table new rename to child";

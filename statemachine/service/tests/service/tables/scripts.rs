@@ -49,10 +49,13 @@ fn migration_takes_texts_in_double_quotes_but_copies_no_misspelt_column() {
         swap(first(), &[FIRST, texts]).unwrap().rows("select name from parent where id > 2"),
         json!([["x"], ["y"]])
     );
-    assert!(
-        refusal(first(), &[FIRST, r#"create table t as select "id", "nme" from parent"#])
-            .contains("no such column: nme")
-    );
+    for misspelt in [
+        r#"create table t as select "id", "nme" from parent"#,
+        r#"create table t as select coalesce("nme", 0) from parent"#,
+        r#"update parent set name = (select "nme" from child)"#,
+    ] {
+        assert!(refusal(first(), &[FIRST, misspelt]).contains("no such column: nme"), "{misspelt}");
+    }
     assert!(first().write(r#"delete from parent where "nme" != 'a'"#).unwrap_err().contains("no such column"));
 }
 
@@ -60,7 +63,7 @@ fn migration_takes_texts_in_double_quotes_but_copies_no_misspelt_column() {
 fn output_of_dot_schema_is_a_migration() {
     let schema = "CREATE TABLE t (id integer primary key autoincrement); CREATE TABLE sqlite_sequence(name,seq);
         CREATE TABLE sqlite_stat1(tbl,idx,stat); CREATE VIRTUAL TABLE f using fts5 (a);
-        CREATE TABLE IF NOT EXISTS 'f_data'(id INTEGER PRIMARY KEY, block BLOB);";
+        CREATE TABLE IF NOT EXISTS 'f_data'(id INTEGER PRIMARY KEY, block BLOB); CREATE TABLE 'f_config'(k, v);";
     swap(first(), &[FIRST, schema]).unwrap().write("insert into t default values; insert into f values ('a')").unwrap();
 }
 
