@@ -89,6 +89,7 @@ impl Outline {
         let Some(Label { root, .. }) = self.label else { return false };
         let mut family = all.iter().filter(|outline| outline.label.is_some_and(|label| label.root == root));
         other.history.lineage == root
+            || other.history.cluster == self.history.cluster
             || family.any(|outline| outline.history == other.history || outline.parent() == Some(other.history))
     }
 }

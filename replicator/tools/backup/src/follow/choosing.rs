@@ -42,11 +42,12 @@ pub(super) async fn choose_history(
         false => it.0.cluster == offers.history.cluster && lineage_of(it) == offers.history.lineage,
     };
     let candidates = Vec::from_iter(family.iter().copied().filter(is_candidate));
-    let (own, rivals) = find_own(job, offers, &candidates, taken).await?;
+    // After `accept` or `forget`, the cluster no longer knows what is wrong with any stored history, so it continues
+    // none. The new one gets a new name even in an empty store, as the disk with the old one may come back.
+    let begins_anew = remembered.is_none() && ledger.terms().revision > 0;
+    let (own, rivals) = find_own(job, offers, if begins_anew { &[] } else { &candidates }, taken).await?;
     let forked = candidates.first().copied().filter(|_| own.is_none());
     let parent = forked.or_else(|| find_source(&family, offers, remembered));
-    // A backup that begins anew gets a new name too, as the store with the old one may come back.
-    let begins_anew = remembered.is_none() && ledger.terms().revision > 0;
     let history = match own {
         Some((history, _)) => history,
         None if forked.is_none() && !begins_anew => offers.history,
@@ -54,7 +55,8 @@ pub(super) async fn choose_history(
     };
     // A `--keep` that has been in force for this data needs no confirmation, nor does one for an empty store.
     let inherited = own.or(parent).and_then(|(_, label)| label).map(Label::keep);
-    let keep = ledger.terms().keep.or(if family.is_empty() { job.settings.keep.time() } else { inherited });
+    let in_force = ledger.terms().keep.filter(|_| !begins_anew);
+    let keep = in_force.or(if family.is_empty() { job.settings.keep.time() } else { inherited });
     let label = match own {
         Some((_, Some(label))) => label,
         _ => {
@@ -66,7 +68,7 @@ pub(super) async fn choose_history(
         store.create_folder(history).await?;
         store.put(history, label, &codec::encode(&job.store_histories(offers, history))).await?;
     }
-    if let Some((parent, _)) = forked {
+    if let Some((parent, _)) = forked.filter(|_| !begins_anew) {
         let why = if rivals.is_empty() { "can't tell whether it has" } else { "doesn't have" };
         ledger.note(&format!("the cluster {why} the last entries of {parent}, so a new history begins"));
     }

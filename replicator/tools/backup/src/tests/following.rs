@@ -156,10 +156,10 @@ async fn emptied_piece_is_stored_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backup_that_began_in_the_mount_point_does_not_write_into_the_returning_history() {
+async fn backup_that_began_in_the_mount_point_neither_continues_nor_prunes_the_returning_history() {
     let (world, mut server) = backed_up("").await;
     let (old, disk) = (server.history().unwrap(), std::mem::take(&mut *world.bucket.0.lock().unwrap()));
-    world.settle().await;
+    refollow(&world, &mut server, settings("30s")).await;
     server.accept();
     server.write().await;
     world.settle().await;
@@ -167,6 +167,11 @@ async fn backup_that_began_in_the_mount_point_does_not_write_into_the_returning_
     server.write().await;
     world.settle().await;
     assert_eq!((server.faults(), restore(&world.store, old, Goal::Newest).await.unwrap().0), (vec![Loss], 3));
+    server.accept();
+    world.settle().await;
+    let spans = Catalog::read(&world.store, old).await.unwrap().spans();
+    assert_eq!((server.faults(), spans[0].first.log_index, spans[0].last.log_index), (vec![Keep], 0, 3));
+    assert!(server.is_restorable().await && world.choose(Goal::Newest).await == server.history());
 }
 
 #[tokio::test(start_paused = true)]

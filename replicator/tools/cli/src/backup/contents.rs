@@ -92,8 +92,8 @@ async fn verify_histories(args: &ContentsArgs) -> Result<Vec<HistoryId>, Failure
     output::print(args.output.output, json!({ "histories": json }), || text)?;
     match (damage, newest) {
         (Some((damaged, fault, _)), Some((newest, Some(_)))) if damaged != newest.history => {
-            let advice = "To give up the damaged times, delete that history's folder, or its bases before the object";
-            Err(Failure::Damage(anyhow!("{fault}. The newest history, {}, is intact. {advice}", newest.history)))
+            let advice = format!("Put the object back, or give up all its times by deleting the folder {damaged}");
+            Err(Failure::Damage(anyhow!("{fault}. That is an earlier history, and the newest one is intact. {advice}")))
         }
         (Some((_, fault, rest)), _) => Err(Failure::Damage(anyhow!("{fault}. {rest}"))),
         (_, Some((Outline { history, .. }, None))) => {

@@ -61,11 +61,12 @@ impl Remembered {
         })
     }
 
-    /// Returns the store that is `given`, or else the one among several that the variables name. None means all stores.
+    /// Returns the store that is `given`, or else that of the variables. None means all stores. The variables can't
+    /// name a store of release 0.6, so they don't count if there is no other.
     fn select(&self, given: Option<&String>) -> Result<Option<&StoreRecord>, Failure> {
         let variables = ["REPLICATOR_BACKUP_NAME", "REPLICATOR_BACKUP_STORE"].into_iter().flat_map(env::var);
         let default = variables.map(|name| name.trim().to_owned()).find(|name| !name.is_empty());
-        let name = given.cloned().or(default.filter(|_| self.records.len() > 1));
+        let name = given.cloned().or(default.filter(|_| self.records.keys().any(|name| !name.is_empty())));
         name.map(|name| self.find(&name).map_err(Failure::Usage)).transpose()
     }
 
