@@ -26,6 +26,8 @@ const CREATE: &str = "create table if not exists rsm_migrations (
 const ASSUMED: &str = "was applied before an import";
 /// Follows the `name` of a migration that the active version lacks. Earlier SDKs couldn't write a further column.
 const WITHDRAWN: &str = " (withdrawn)";
+/// The line that Drizzle generates before the first rebuild of a table in a file.
+const DRIZZLE_REBUILD: &str = "PRAGMA foreign_keys=OFF;--> statement-breakpoint";
 
 /// How an import runs migrations. A swap has the default.
 #[derive(Default)]
@@ -165,7 +167,9 @@ fn run(runner: &mut Runner<'_>, migration: &Migration, text: &MigrationText) -> 
     let mut compatibility = Compatibility::new(connection)?;
     // The libraries with which applications have run their migrations take texts in double quotes.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true)?;
-    let ran = runner.run(&text.up, &mut |Prepared { mut statement, seen, .. }| {
+    // Drizzle turns the keys on between two rebuilds, and relies on its own transaction to make that pragma do nothing.
+    let begin = if text.up.contains(DRIZZLE_REBUILD) { "begin;" } else { "" };
+    let ran = runner.run(&format!("{begin}{}", text.up), &mut |Prepared { mut statement, seen, .. }| {
         compatibility.expect(connection, seen)?;
         database.guard(|| bind(&mut statement, &[]).and_then(|()| run_to_end(&mut statement)))
     });

@@ -36,6 +36,14 @@ fn migration_and_script_cascade_where_plain_sqlite_does() {
 }
 
 #[test]
+fn second_rebuild_in_a_file_of_drizzle_keeps_the_children() {
+    let file = "PRAGMA foreign_keys=OFF; PRAGMA foreign_keys=ON; create table new (id integer primary key, name text);
+        insert into new select * from parent; drop table parent; alter table new rename to parent;";
+    let file = file.replace(';', ";--> statement-breakpoint\n");
+    assert_eq!(swap(first(), &[FIRST, &file]).unwrap().rows("select count(*) from child"), json!([[1]]));
+}
+
+#[test]
 fn orphan_is_blamed_on_its_migration_unless_a_later_one_mends_it() {
     let (rename, delete) = ("update parent set name = 'b'", "delete from parent");
     assert!(refusal(first(), &[FIRST, rename, delete, rename]).starts_with("3.sql: FOREIGN KEY"));
