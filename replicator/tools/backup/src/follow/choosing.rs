@@ -45,12 +45,14 @@ pub(super) async fn choose_history(
     // After `accept` or `forget`, the cluster no longer knows what is wrong with any stored history, so it continues
     // none. The new one gets a new name even in an empty store, as the disk with the old one may come back.
     let begins_anew = remembered.is_none() && ledger.terms().revision > 0;
-    let (own, rivals) = find_own(job, offers, if begins_anew { &[] } else { &candidates }, taken).await?;
+    let fresh = if begins_anew { name_anew(offers.history, ledger.terms().revision) } else { offers.history };
+    let open = Vec::from_iter(candidates.iter().copied().filter(|(history, _)| !begins_anew || *history == fresh));
+    let (own, rivals) = find_own(job, offers, &open, taken).await?;
     let forked = candidates.first().copied().filter(|_| own.is_none());
     let parent = forked.or_else(|| find_source(&family, offers, remembered));
     let history = match own {
         Some((history, _)) => history,
-        None if forked.is_none() && !begins_anew => offers.history,
+        None if open.is_empty() => fresh,
         None => HistoryId { lineage: Lineage(u64::from_le_bytes(job.environment.random())), ..offers.history },
     };
     // A `--keep` that has been in force for this data needs no confirmation, nor does one for an empty store.
@@ -86,6 +88,11 @@ pub(super) async fn choose_history(
         ledger.resolve(FaultKind::Loss);
     }
     Ok(Some((history, label)))
+}
+
+/// Names the history that begins anew under a `revision` of the terms. Two followers of one store get the same name.
+fn name_anew(cluster: HistoryId, revision: u64) -> HistoryId {
+    HistoryId { lineage: Lineage(cluster.lineage.0.wrapping_add(revision)), ..cluster }
 }
 
 /// Returns the first of `candidates` that the cluster can continue, and those before it that have other entries.

@@ -285,3 +285,14 @@ async fn each_failed_verification_gets_a_base_and_outlasts_forget() {
         assert_eq!((server.faults(), server.is_restorable().await), (vec![Verify], true));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn two_followers_begin_one_history_after_forget() {
+    let (world, mut server) = backed_up("").await;
+    server.unfollow();
+    server.disk().stores.forget(None);
+    (0..2).for_each(|_| server.follow(settings("")));
+    world.settle().await;
+    assert_eq!((server.faults(), world.store.histories().await.unwrap().len()), (vec![], 2));
+    assert_eq!(world.choose(Goal::Newest).await, server.history());
+}
