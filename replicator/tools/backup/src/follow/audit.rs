@@ -13,6 +13,7 @@ use super::{
     IDLE_PERIOD, Job, Offers, Tail,
     choosing::is_empty,
     comparing::{Intrusion, Likeness, find_intrusion},
+    early_bases::join_early_bases,
     losses::find_loss,
     pruning::before,
 };
@@ -149,6 +150,7 @@ impl Auditor {
         self.compared_until = end;
         self.progress.send_modify(|progress| progress.written.retain(|piece| piece.last > end));
 
+        join_early_bases(&job, &mut self.catalog, &offers, terms.first_index.unwrap_or(0)).await?;
         let spans = self.catalog.spans();
         // Meanwhile, the tail may have moved on, and its old place may have been pruned.
         let (has_end, first_index) = (spans.iter().any(|span| span.includes(end)), self.catalog.first_index());

@@ -12,6 +12,7 @@ mod bases;
 mod choosing;
 mod cluster;
 mod comparing;
+mod early_bases;
 mod ledger;
 mod losses;
 mod pruning;

@@ -222,7 +222,7 @@ impl Replicas {
         Ok(offers)
     }
 
-    /// Tells new replicas of the cluster's other stores, so that they miss one whose own follower doesn't run.
+    /// Tells new replicas of the cluster's other stores, so that they report a store whose follower doesn't run.
     fn pass_on_other_stores(&self, offers: &Offers, report: &pb::ReportBackupRequest) {
         for known in offers.all.iter().flat_map(|offer| offer.stores.expected()) {
             let (record, name) = (&known.record, &known.record.name);

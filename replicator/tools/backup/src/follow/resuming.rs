@@ -11,10 +11,10 @@ use tokio::{
 
 use super::{
     Audit, Doubt, Follower, Next, Offers, PERIOD, Report, Tail, choosing::choose_history, comparing::list_bases,
-    losses::describe_lost_end, pruning::keep_pruning,
+    early_bases::join_early_bases, losses::describe_lost_end, pruning::keep_pruning,
 };
 use crate::{
-    HistoryId,
+    Catalog, HistoryId,
     names::{Gap, ObjectName},
 };
 
@@ -91,6 +91,11 @@ impl Follower {
             let Some(base) = bases.into_iter().find(|base| base.index >= next) else {
                 lost_after = end;
                 self.upload_base(history, offers, next).await?;
+                if end.is_none() && remembered.is_none() {
+                    let offers = self.replicas.poll(self.report, false).await?;
+                    ensure!(offers.history == self.report.history, "the cluster has begun another history");
+                    join_early_bases(&job, &mut Catalog::read(&job.store, history).await?, &offers, u64::MAX).await?;
+                }
                 continue;
             };
             // The gap leaves out the entries that the store has lost, so that their loss stays visible.

@@ -30,6 +30,12 @@ pub(super) struct Tail {
 }
 
 impl Tail {
+    /// Returns the place right after `base`, whatever the store has after that.
+    pub(super) fn at_base(history: HistoryId, base: BaseName) -> Self {
+        let (end, digest, anchor) = (base.moment(), Some(base.digest), Anchor::default());
+        Self { history, end, digest, anchor, base, base_bytes: 0, log_bytes: 0, wanted_base: None }
+    }
+
     /// Follows the pieces from the newest base that the log has reached, or else from the oldest one. Stops before a
     /// missing piece or a damaged last one, so that these entries are uploaded again. None if there is no whole base.
     pub(super) async fn find(job: &Job, catalog: &mut Catalog, offers: &Offers) -> anyhow::Result<Option<Self>> {

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeSet,
     fmt,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
@@ -24,6 +25,8 @@ pub(super) struct Contents {
     pub(super) refuses_deletes: bool,
     /// How many of the next reads and listings fail. A listing does so after its first object.
     pub(super) failures: u32,
+    /// How long the next upload of a base takes. It arrives even if its sender is killed meanwhile.
+    pub(super) next_base_takes: Option<Duration>,
 }
 
 impl Bucket {
@@ -55,6 +58,15 @@ impl fmt::Display for Bucket {
 impl ObjectStore for Bucket {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         self.0.lock().unwrap().archived.remove(path);
+        let delay = self.0.lock().unwrap().next_base_takes.take_if(|_| path.as_ref().contains("/base/"));
+        if let Some(delay) = delay {
+            let (objects, path) = (self.objects(), path.clone());
+            let upload = tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                objects.put_opts(&path, payload, options).await
+            });
+            return upload.await.unwrap();
+        }
         self.objects().put_opts(path, payload, options).await
     }
 

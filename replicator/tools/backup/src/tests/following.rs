@@ -296,3 +296,30 @@ async fn two_followers_begin_one_history_after_forget() {
     assert_eq!((server.faults(), world.store.histories().await.unwrap().len()), (vec![], 2));
     assert_eq!(world.choose(Goal::Newest).await, server.history());
 }
+
+#[tokio::test(start_paused = true)]
+async fn first_base_of_a_slower_follower_leaves_no_hole() {
+    for (is_killed, is_purged) in [(false, false), (true, false), (false, true), (true, true)] {
+        let world = World::new(1);
+        let mut server = world.new_server().await;
+        world.bucket.0.lock().unwrap().next_base_takes = Some(Duration::from_secs(15));
+        for _ in 0..2 {
+            if is_killed {
+                server.unfollow();
+            }
+            server.follow(settings(""));
+            for _ in 0..3 {
+                sleep(Duration::from_secs(1)).await;
+                server.write().await;
+            }
+        }
+        sleep(Duration::from_secs(2)).await;
+        if is_purged {
+            server.disk().purge();
+        }
+        world.settle().await;
+        let verdict = verify(&world.store, &catalog(&world, &server).await, &|_, _| {}).await.unwrap();
+        let found = (server.faults(), verdict.faults.len(), verdict.spans[0].first.log_index, verdict.spans.len());
+        assert_eq!(found, (vec![], 0, 0, 1 + usize::from(is_purged)), "killed: {is_killed}, purged: {is_purged}");
+    }
+}
