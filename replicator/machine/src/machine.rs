@@ -51,6 +51,7 @@ mod timers;
 pub use checkpoint::{CHECKPOINT_ENTRIES, is_checkpoint};
 use commands::load_active_module;
 pub use survey::{SURVEY_PAGE_BYTES, StateHashes, StatePartHashes};
+pub use timers::CostlyTimer;
 
 /// Looks up modules by their hash, usually in the node's module store.
 pub trait ModuleSource: Send + Sync {
@@ -83,6 +84,8 @@ struct State {
     pushes: RetainedPushes,
     /// Size of the pushes and log lines of the current entry's calls, other than for a request.
     output_bytes: u64,
+    /// Only for operators: neither images nor digests have it.
+    costly_timer: Option<CostlyTimer>,
     /// Points to the marker in the last image. While that image exists, no other one can be taken.
     image: Weak<()>,
 }
@@ -106,6 +109,7 @@ pub struct Stats {
     pub traps: u64,
     /// Number of the module's timers that keep failing. 0 if the module doesn't count them.
     pub failing_timers: u64,
+    pub costly_timer: Option<CostlyTimer>,
     /// The module's description of itself, as `key=value` words.
     pub module_description: String,
     /// The limits that application data can exhaust, with their current use.
@@ -290,6 +294,7 @@ impl Machine {
             memory_bytes: state.application.memory().len() as u64,
             traps: self.traps(),
             failing_timers: state.application.failing_timers(),
+            costly_timer: state.recent_costly_timer(),
             module_description: state.application.info().description.clone(),
             fullness: state.fullness().into(),
         })
@@ -356,8 +361,18 @@ impl Machine {
         let Head { position, digest, metadata, .. } = head;
         application.set_rules(metadata.rules());
         let (awaits_engine, image) = (false, Weak::new());
-        let state =
-            State { metadata, awaits_engine, application, sessions, logins, fetches, pushes, output_bytes: 0, image };
+        let state = State {
+            metadata,
+            awaits_engine,
+            application,
+            sessions,
+            logins,
+            fetches,
+            pushes,
+            output_bytes: 0,
+            costly_timer: None,
+            image,
+        };
         let digest = RunningDigest::after(digest);
         Ok(Self {
             modules,

@@ -39,6 +39,7 @@ impl State {
             awaits_engine: false,
             metadata,
             output_bytes: 0,
+            costly_timer: None,
             image: Weak::new(),
         })
     }

@@ -9,7 +9,7 @@ use replicator_module::{
     trap::Trap,
 };
 use replicator_runtime::{CallKind, Context, Halt};
-use replicator_types::{FetchId, Sequence, SessionId};
+use replicator_types::{FetchId, ModuleHash, Sequence, SessionId};
 
 use super::State;
 
@@ -21,7 +21,32 @@ const ROLLBACK_FUEL_DIVISOR: u64 = 1_000;
 /// Part of `apply_fuel` that a failed timer counts instead if its own fuel isn't known exactly.
 const INEXACT_FUEL_DIVISOR: u64 = 100;
 
+/// How long a costly timer is reported.
+const COSTLY_FOR_US: u64 = 86_400_000_000;
+
+/// A timer that has succeeded with more than half of its fuel. If its work grows, it will fail.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CostlyTimer {
+    /// The module's description of the timer. It may have users' data.
+    pub description: Bytes,
+    /// The share of `apply_fuel` that the timer has used.
+    pub percent: u64,
+    time_us: i64,
+    /// The active module and `apply_fuel` at that time.
+    conditions: (ModuleHash, u64),
+}
+
 impl State {
+    fn fuel_conditions(&self) -> (ModuleHash, u64) {
+        (self.metadata.history.active(), self.metadata.genesis.limits.apply_fuel)
+    }
+
+    /// Returns the last costly timer of the last day, unless the module or its fuel has changed since.
+    pub(super) fn recent_costly_timer(&self) -> Option<CostlyTimer> {
+        let timer = self.costly_timer.as_ref().filter(|timer| timer.conditions == self.fuel_conditions());
+        timer.filter(|timer| timer.time_us.abs_diff(self.metadata.time_us) < COSTLY_FOR_US).cloned()
+    }
+
     /// Runs the timers that are due. Stops when they have used as much fuel or output as a request may use.
     pub(super) fn run_timers(&mut self, context: Context, applied: &mut AppliedEntry) -> Result<(), Halt> {
         let fuel_max = self.metadata.genesis.limits.apply_fuel;
@@ -31,6 +56,11 @@ impl State {
             let fuel_before = self.application.fuel;
             match self.call_module(context, &Bytes::new(), applied)? {
                 Ok(timer) if timer.is_empty() => break, // no timer is due
+                Ok(description) if self.application.last_call_fuel > fuel_max / 2 => {
+                    let (percent, time_us) = (100 * self.application.last_call_fuel / fuel_max, context.time_us);
+                    self.costly_timer =
+                        Some(CostlyTimer { description, percent, time_us, conditions: self.fuel_conditions() });
+                }
                 Ok(_) => {}
                 Err(trap) => {
                     if !self.report_failed_timer(context, &trap, applied)? {

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use replicator_machine::{
-    CopyDuration, Erasure, Genesis, LogTime, LoginTable, ModuleSpan, Outcome, PendingFetches, RequestResult, TrapKind,
-    host_memory_limit,
+    CopyDuration, CostlyTimer, Erasure, Genesis, LogTime, LoginTable, ModuleSpan, Outcome, PendingFetches,
+    RequestResult, TrapKind, host_memory_limit,
     limits::{Fullness, Limits},
 };
 use replicator_types::{Digest, Lineage, LogIndex, ModuleHash, Position};
@@ -36,6 +36,7 @@ pub struct AppliedState {
     pub holds_fetches: bool,
     /// Number of the module's timers that keep failing.
     pub failing_timers: u64,
+    pub(crate) costly_timer: Option<CostlyTimer>,
     /// The size of the module's memory.
     pub memory_bytes: u64,
     /// Traps since this machine was created, without those in replayed entries.
@@ -202,6 +203,11 @@ impl ApplyLoop {
         state.holds_fetches = machine.holds_fetches();
         state.last_erasure = machine.last_erasure();
         state.failing_timers = stats.failing_timers;
+        if let Some(timer) = stats.costly_timer.as_ref().filter(|_| stats.costly_timer != state.costly_timer) {
+            let description = String::from_utf8_lossy(&timer.description).replace(char::is_control, " ");
+            tracing::warn!("a timer has used {} % of its fuel: {description:.300}", timer.percent);
+        }
+        state.costly_timer = stats.costly_timer;
         state.memory_bytes = stats.memory_bytes;
         state.traps = traps;
         state.fuel = machine.fuel();

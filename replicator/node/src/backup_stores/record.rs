@@ -42,8 +42,8 @@ pub struct Terms {
     pub keep: Option<Duration>,
     /// The other histories that may be in the store.
     pub other_histories: BTreeSet<String>,
-    /// The revision under which the last `backup verify` has failed, and why. Only one that passes ends this, or a new
-    /// backup in an empty store.
+    /// The revision under which the last `backup verify` has failed, and why. The failure stays until a verification
+    /// passes, or a new backup begins in an empty store.
     pub failed_verification: Option<(u64, String)>,
 }
 

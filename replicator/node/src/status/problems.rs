@@ -53,6 +53,14 @@ impl Node {
         advice.extend(fullness.iter().filter_map(|fullness| fullness.warning()));
         let memory = fullness.iter().find(|fullness| fullness.limit == Limit::MemoryPages);
         advice.extend(memory.and_then(|memory| short_of_memory(memory.used, free_host_memory)));
+        // Clients may read the status, so it doesn't have the timer's arguments.
+        advice.extend(status.applied.costly_timer.as_ref().map(|timer| {
+            format!(
+                "a timer or a workflow step has used {} % of its fuel, and the node's log names it; \
+                 split its work, or raise the fuel with `replicator limits --apply-fuel`",
+                timer.percent
+            )
+        }));
         advice.extend(explain_placement(&self.identity));
         advice
     }
