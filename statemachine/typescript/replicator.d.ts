@@ -169,13 +169,13 @@ declare module "replicator" {
     /** Returns false if the timer has already been called or cancelled. */
     cancel(timerId: string): boolean;
     /**
-     * Starts a run at the end of this transaction, and returns its id. If a run has this `id`, nothing happens, but the
-     * id of a cancelled run throws. A run that gives its own id begins anew when its function has returned.
+     * Starts a run after this transaction, and returns its id. While a run with this `id` is under way, nothing
+     * happens. A run that gives its own id begins anew when its function has returned.
      */
-    start<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>, options?: { id?: string }): string;
+    start<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>, options?: StartOptions): string;
     /** Sends a value to a run, which keeps it until its `waitFor`. Returns false if the run has ended. */
     signal<T>(runId: string, signal: Signal<T>, value: NoInfer<T>): boolean;
-    /** Makes a run and its children throw `Cancelled` where they sleep or wait. Returns false if the run has ended. */
+    /** Stops a run and its children, which then clean up. Returns false if the run has ended. */
     cancelRun(runId: string): boolean;
     readonly accounts: QueryContext["accounts"] & {
       /** Creates a one-time code for setting a new password. Refuses if the user has no account, or 3 valid codes. */
@@ -301,7 +301,14 @@ declare module "replicator" {
     readonly returns: Type<R>;
   }
 
-  /** What a workflow can do. `user` is the one who has started the run. */
+  export interface StartOptions {
+    /** Default: a random one. */
+    id?: string;
+    /** What happens if the run with this `id` has stopped: true starts another, and false nothing. Default: an error. */
+    again?: boolean;
+  }
+
+  /** What an outdated workflow can do. The module "replicator/workflows" has the current type. */
   export interface WorkflowContext extends Context {
     readonly runId: string;
     /** Whether somebody has cancelled the run, or its function has thrown while this branch was waiting. */
@@ -314,12 +321,13 @@ declare module "replicator" {
     run<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>): Promise<R>;
   }
 
-  /** Declares a function that can wait for `fetch`, time and signals. The code between two waits is one transaction. */
+  /** @deprecated A cancellation doesn't stop its requests. Import `workflow` from "replicator/workflows". */
   export function workflow<F extends Fields, R>(
     args: F,
     returns: Type<R>,
     run: (cx: WorkflowContext, args: Shape<F>) => Returned<NoInfer<R>>,
   ): Workflow<Shape<F>, R>;
+  /** @deprecated A cancellation doesn't stop its requests. Import `workflow` from "replicator/workflows". */
   export function workflow<F extends Fields>(
     args: F,
     run: (cx: WorkflowContext, args: Shape<F>) => void,
@@ -339,7 +347,7 @@ declare module "replicator" {
   /** Declares a kind of message to runs. Those that wait for their run are stored by `name`. */
   export function signal<T>(name: string, type: Type<T>): Signal<T>;
 
-  /** What the waits of a cancelled run throw. */
+  /** What `cx.run` throws if its child was cancelled. */
   export class Cancelled extends Error {}
 
   // Calls by nodes
@@ -417,4 +425,37 @@ declare module "replicator" {
 
   /** Declares the service. The tables are made by the numbered files in the folder `migrations`. */
   export function service<M extends Methods>(definition: Definition<M>): Definition<M>;
+}
+
+// The module "replicator/workflows": async functions whose waits outlast crashes and new versions.
+declare module "replicator/workflows" {
+  import type { Context, Fields, Shape, Signal, StartOptions, Type, Workflow } from "replicator";
+
+  export { Cancelled, signal, type Run, type Signal, type Workflow } from "replicator";
+
+  /** What a workflow can do. `user` is the one who has started the run. */
+  export interface WorkflowContext extends Context {
+    readonly runId: string;
+    sleep(ms: number): Promise<void>;
+    /** Returns the next value of a signal, or undefined after the timeout. */
+    waitFor<T>(signal: Signal<T>): Promise<T>;
+    waitFor<T>(signal: Signal<T>, options: { timeoutMs?: number }): Promise<T | undefined>;
+    /** Starts a child, which stops with this run. Returns its result, or throws its `Refusal` or `Cancelled`. */
+    run<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>, options?: StartOptions): Promise<R>;
+    /** Adds a clean-up for the case that the run is cancelled or refuses. The newest clean-up runs first. */
+    undo(action: () => unknown): void;
+    /** Adds a clean-up that runs however the run ends. Use it in place of `finally`. */
+    atEnd(action: () => unknown): void;
+  }
+
+  /** Declares a function that can wait for `fetch`, time and signals. The code between two waits is one transaction. */
+  export function workflow<F extends Fields, R>(
+    args: F,
+    returns: Type<R>,
+    run: (cx: WorkflowContext, args: Shape<F>) => NoInfer<R> | Promise<NoInfer<R>>,
+  ): Workflow<Shape<F>, R>;
+  export function workflow<F extends Fields>(
+    args: F,
+    run: (cx: WorkflowContext, args: Shape<F>) => void,
+  ): Workflow<Shape<F>, void>;
 }

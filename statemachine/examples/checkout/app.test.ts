@@ -7,18 +7,28 @@ async function ordered() {
   const ann = shop.as("ann");
   const order = await ann.buy({ email: "ann@example.org", card: "pm_card_visa" });
   const [payment] = await shop.fetches();
-  return { shop, payment, progress: () => ann.progress({ order }) };
+  return { shop, payment, cancel: () => ann.cancel({ order }), progress: () => ann.progress({ order }) };
 }
 
-test("a review is asked for three days after the payment", async () => {
+test("the ticket is sent an hour after the payment", async () => {
   const { shop, payment, progress } = await ordered();
   expect(payment.headers.authorization).toBe("Bearer {secret:stripe}");
   await payment.answer({ json: { id: "pi_1", status: "succeeded" } });
   await shop.swap();
-  await shop.advance({ days: 3 });
+  await shop.advance({ hours: 1 });
   const [mail] = await shop.fetches();
   await mail.answer({ json: { id: "1" } });
-  expect(await progress()).toEqual({ isOver: true, events: ["succeeded", "asked"] });
+  expect(await progress()).toEqual({ isOver: true, events: ["paid", "sent"] });
+});
+
+test("a cancellation during the payment leads to a refund", async () => {
+  const { shop, payment, cancel, progress } = await ordered();
+  await cancel();
+  await payment.answer({ json: { id: "pi_1", status: "succeeded" } });
+  const [refund] = await shop.fetches();
+  expect(refund.text()).toBe("payment_intent=pi_1");
+  await refund.answer({ json: { id: "re_1" } });
+  expect(await progress()).toEqual({ isOver: true, events: ["paid", "refunded"] });
 });
 
 test("a declined card ends the order", async () => {
@@ -35,5 +45,5 @@ test("a payment with an unknown result is sent again with its key", async () => 
   const [again] = await shop.fetches();
   expect(again.headers["idempotency-key"]).toBe(payment.headers["idempotency-key"]);
   await again.answer({ json: { id: "pi_1", status: "succeeded" } });
-  expect(await progress()).toEqual({ isOver: false, events: ["succeeded"] });
+  expect(await progress()).toEqual({ isOver: false, events: ["paid"] });
 });

@@ -1,11 +1,13 @@
-// A shop that takes a payment with Stripe's library, and asks for a review with Resend's three days later.
+// A shop that takes a payment with Stripe's library, and mails the ticket with Resend's an hour later. Until then the
+// buyer can cancel, and gets a refund.
 // docs/guide/workflows.md explains it. Run `npm install` here, and then `replicator test`.
 
-import { query, refuse, request, service, sql, t, workflow } from "replicator";
+import { query, refuse, request, service, sql, t } from "replicator";
+import { workflow } from "replicator/workflows";
 import { Resend } from "resend";
 import Stripe from "stripe";
 
-const DAY_MS = 86_400_000;
+const HOUR_MS = 3_600_000;
 const PRICE_CENTS = 1_900;
 const stripe = new Stripe("{secret:stripe}");
 const resend = new Resend("{secret:resend}");
@@ -16,28 +18,38 @@ function record(order: number, event: string, detail: string): void {
   sql`insert into history values (${order}, ${event}, ${detail})`.run();
 }
 
-const checkout = workflow({ order: t.int, card: t.string }, async (cx, { order, card }) => {
-  const { email, amount } = sql`select email, amount from orders where id = ${order}`.one(Order);
+/** Returns the payment's id, or refuses if the card is declined. */
+async function charge(order: number, amount: number, card: string): Promise<string> {
+  const payment = { amount, currency: "eur", payment_method: card, confirm: true, off_session: true };
   try {
-    const payment = await stripe.paymentIntents.create({
-      amount,
-      currency: "eur",
-      payment_method: card,
-      confirm: true,
-      off_session: true,
-      metadata: { order },
-    });
-    record(order, payment.status, payment.id);
+    return (await stripe.paymentIntents.create({ ...payment, metadata: { order } })).id;
   } catch (error) {
     const { StripeCardError, StripeInvalidRequestError } = Stripe.errors;
     if (!(error instanceof StripeCardError || error instanceof StripeInvalidRequestError)) throw error;
-    return record(order, "declined", error.message);
+    record(order, "declined", error.message);
+    return refuse(error.message);
   }
-  await cx.sleep(3 * DAY_MS);
-  const mail = { from: "shop@example.org", to: email, subject: `Order ${order}`, text: "How was it?" };
-  const { data, error } = await resend.emails.send(mail, { idempotencyKey: cx.runId });
-  record(order, error ? "not asked" : "asked", error ? error.message : data.id);
+}
+
+const checkout = workflow({ order: t.int, card: t.string }, async (cx, { order, card }) => {
+  const { email, amount } = sql`select email, amount from orders where id = ${order}`.one(Order);
+  const payment = await charge(order, amount, card);
+  cx.undo(async () => {
+    const refund = await stripe.refunds.create({ payment_intent: payment });
+    record(order, "refunded", refund.id);
+  });
+  record(order, "paid", payment);
+
+  await cx.sleep(HOUR_MS);
+  const mail = { from: "shop@example.org", to: email, subject: `Order ${order}`, text: "Here is your ticket." };
+  const { data, error } = await resend.emails.send(mail, { idempotencyKey: payment });
+  if (error) return refuse(error.message);
+  record(order, "sent", data.id);
 });
+
+function checkBuyer(order: number, user: string | null): void {
+  if (!sql`select 1 from orders where id = ${order} and buyer = ${user}`.first(t.int)) refuse("no such order");
+}
 
 const buy = request({ email: t.string.max(254), card: t.string.max(100) }, t.int, (cx, { email, card }) => {
   const buyer = cx.user ?? refuse("please log in");
@@ -46,12 +58,22 @@ const buy = request({ email: t.string.max(254), card: t.string.max(100) }, t.int
   return order;
 });
 
+const cancel = request({ order: t.int }, t.boolean, (cx, { order }) => {
+  checkBuyer(order, cx.user);
+  return cx.cancelRun(`order-${order}`);
+});
+
 const Progress = t.object({ isOver: t.boolean, events: t.list(t.string) });
 
 const progress = query({ order: t.int }, Progress, (cx, { order }) => {
-  if (!sql`select 1 from orders where id = ${order} and buyer = ${cx.user}`.first(t.int)) refuse("no such order");
+  checkBuyer(order, cx.user);
   const isOver = cx.findRun(checkout, `order-${order}`)?.status !== "waiting";
   return { isOver, events: sql`select event from history where order_id = ${order} order by rowid`.all(t.string) };
 });
 
-export default service({ app: "checkout", accounts: true, methods: { buy, progress }, workflows: { checkout } });
+export default service({
+  app: "checkout",
+  accounts: true,
+  methods: { buy, cancel, progress },
+  workflows: { checkout },
+});

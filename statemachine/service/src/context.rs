@@ -324,6 +324,12 @@ impl<'a> Context<'a> {
         self.timers().cancel(timer)
     }
 
+    /// Makes the failed timers due whose calls begin with `prefix`, rather than after their pauses.
+    #[doc(hidden)]
+    pub fn retry_failed_timers(&mut self, prefix: &str) {
+        self.timers().retry_failed(prefix);
+    }
+
     #[track_caller]
     fn timers(&mut self) -> &mut Timers {
         &mut self.framework.as_mut().expect("a query can't set or cancel timers").timers

@@ -271,6 +271,20 @@ impl Timers {
         }
     }
 
+    /// Makes the failed timers due whose calls begin with `prefix`.
+    pub(crate) fn retry_failed(&mut self, prefix: &str) {
+        for number in self.failures.numbers() {
+            let Some(details) = self.details.get_mut(&number) else { continue };
+            let timer = TimerId { due_us: details.due_us, number };
+            if self.calls.get(&timer).is_some_and(|call| call.starts_with(prefix))
+                && let Some(call) = self.calls.remove(&timer)
+            {
+                details.due_us = 0;
+                self.calls.insert(TimerId { due_us: 0, number }, call);
+            }
+        }
+    }
+
     /// Completes the restored timers. Ends the repeated ones that have none of the `methods`, if these are known. Makes
     /// all failed ones due, because another version of the module may run them without a failure.
     pub(crate) fn restored(&mut self, methods: Option<TimerMethods>) {

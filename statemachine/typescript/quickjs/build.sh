@@ -4,7 +4,9 @@ set -euo pipefail
 source=$1 out=$2 here=$(cd "$(dirname "$0")" && pwd)
 mkdir -p "$out"
 patch --quiet --fuzz 0 --output "$out/corrected-quickjs.c" "$source/quickjs/quickjs.c" "$here/corrections.patch"
-patch --quiet --fuzz 0 --no-backup-if-mismatch "$out/corrected-quickjs.c" "$here/marks.patch"
+for name in marks clean-up; do
+  patch --quiet --fuzz 0 --no-backup-if-mismatch "$out/corrected-quickjs.c" "$here/$name.patch"
+done
 flags=(
   --target=wasm32-unknown-unknown -O2 -w -mbulk-memory -msign-ext -mnontrapping-fptoint -fvisibility=hidden
   # The configuration of the crate's own build script. Its C library has no system calls.

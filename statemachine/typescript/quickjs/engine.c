@@ -1,5 +1,5 @@
 // QuickJS, and the few functions that need its private types. build.sh compiles this file with the source from the
-// crate rquickjs-sys, after applying corrections.patch and marks.patch to it.
+// crate rquickjs-sys, after applying the patches in this folder to it.
 
 #include "quickjs.h"
 
@@ -45,6 +45,7 @@ static void append_format(DynBuf *buffer, const char *format, ...);
 
 #include "collector.c"
 #include "effects.c"
+#include "promises.c"
 #include "variables.c"
 
 // src/loader.rs

@@ -16,6 +16,8 @@ export function createContext(timerNames, events) {
   /** @type {(timer: Declaration, args: unknown, role: "timer" | "answer") => string} */
   function callOf(timer, args, role) {
     const name = timerNames.get(timer);
+    if (timer?.role === "workflow")
+      throw new TypeError("a workflow is no timer: declare a timer() that calls cx.start() with the workflow");
     if (name === undefined) throw new TypeError("the timer must be among the `timers` of service()");
     if (timer.role !== role) {
       throw new TypeError(`${name} must be declared by ${role === "timer" ? "timer" : "onAnswer"}() for this`);

@@ -33,6 +33,7 @@
  * @property {(name: string) => boolean} freeName
  * @property {(user: string, validMs: number) => {code?: string, error?: string}} passwordCode
  * @property {(workflows: Named[], cx: object) => {functions: Named[], cx: object}} [declareWorkflows] workflows/index.js
+ * @property {import("./workflows/form.js").Form} [outdatedForm] workflows/outdated/index.js
  */
 
 /**

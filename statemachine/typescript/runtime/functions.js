@@ -11,6 +11,9 @@ import { asType, t } from "./types.js";
 
 /** A function of the service. It gets its name from `service()`. */
 export class Declaration {
+  /** The rules of a workflow. @type {import("./workflows/form.js").Form | undefined} */
+  form;
+
   /**
    * @param {string} role One of `Role` in src/definition.rs, or `workflow`.
    * @param {Fields} args
@@ -71,10 +74,14 @@ export function webhook(run, options = {}) {
 
 /** @type {(args: Fields, returns: unknown, run?: Run) => Declaration} */
 export function workflow(args, returns, run) {
-  // The build loads ./workflows only for this import, and before the packages that need its globals.
-  if (!engine.declareWorkflows) throw new TypeError('import it by name: import { workflow } from "replicator"');
-  return run ? new Declaration("workflow", args, returns, run) : new Declaration("workflow", args, t.void, returns);
+  // The build loads ./workflows/outdated only for this import, and before the packages that need its globals.
+  if (!engine.outdatedForm) throw new TypeError('import it by name: import { workflow } from "replicator/workflows"');
+  return declareWorkflow(engine.outdatedForm, args, returns, run);
 }
+
+/** @type {(form: Declaration["form"], args: Fields, returns: unknown, run: unknown) => Declaration} */
+export const declareWorkflow = (form, args, returns, run) =>
+  Object.assign(new Declaration("workflow", args, run ? returns : t.void, run ?? returns), { form });
 
 /** The types of signals, by their names. @type {Map<string, Type>} */
 export const signalTypes = new Map();

@@ -20,8 +20,8 @@ pub(crate) const RUNTIME: &str = "replicator:";
 /// Maximum number of calls that a description lists.
 const FRAMES_MAX: usize = 8;
 /// Advice that ends the "out of fuel" message if the call has executed a workflow's code.
-const IN_WORKFLOW: &str = "in a workflow. One call repeats the code of a run's past steps, and executes the first steps \
-    of new runs: move parts into children with cx.run(), and start fewer at once";
+const IN_WORKFLOW: &str = "in a workflow. Each step repeats the code of the run's past steps: \
+    move parts into children with cx.run(), and start fewer at once";
 
 /// A line of a stack trace.
 struct Frame<'a> {

@@ -33,6 +33,8 @@ unsafe extern "C" {
     pub fn engine_were_calls_harmless(listed: JSValue) -> bool;
     pub fn engine_call_alone(ctx: *mut JSContext, function: JSValue) -> JSValue;
     pub fn engine_mark(rt: *mut JSRuntime) -> *mut bool;
+    pub fn engine_followers(ctx: *mut JSContext, promise: JSValue) -> JSValue;
+    pub fn engine_set_cleaning_up(rt: *mut JSRuntime, is_cleaning_up: bool);
     pub fn engine_renew_arenas(rt: *mut JSRuntime);
     pub fn engine_collect(rt: *mut JSRuntime);
     pub fn engine_fix_heap(rt: *mut JSRuntime);

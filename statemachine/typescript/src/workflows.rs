@@ -7,11 +7,11 @@ use rand::{Rng as _, SeedableRng as _, rngs::ChaCha12Rng};
 
 use crate::{
     binding::{Arguments, add_functions},
-    call::with_context,
+    call::{with_context, with_entry},
     faults,
     js::{Result, Thrown, Value, context},
     literals,
-    quickjs::{engine_call_alone, engine_mark},
+    quickjs::{engine_call_alone, engine_followers, engine_mark, engine_set_cleaning_up},
     runtime,
 };
 
@@ -37,10 +37,21 @@ pub(crate) fn install(native: &Value) {
             (c"enterStretch", enter_stretch),
             (c"leaveStretch", |_| {
                 mark().set(false);
+                set_cleaning_up(false);
                 Ok(STRETCH.take().map(|stretch| stretch.drawn_bytes as f64).into())
             }),
             (c"mark", |_| Ok(mark().replace(true).into())),
             (c"isMarked", |_| Ok(mark().get().into())),
+            (c"enterCleanUp", |_| {
+                set_cleaning_up(true);
+                Ok(Value::UNDEFINED)
+            }),
+            // SAFETY: the context is valid, and the call only borrows its argument, which may be of any type.
+            (c"followers", |arguments| unsafe { Value::checked(engine_followers(context(), arguments.get(0).raw())) }),
+            (c"retryFailed", |arguments| {
+                let prefix = arguments.text(0)?;
+                with_entry("cancel runs", |cx| cx.retry_failed_timers(&prefix)).map(|()| Value::UNDEFINED)
+            }),
             (c"lockTables", |arguments| {
                 service::sql::lock_workflow_tables(arguments.get(0).is_true());
                 Ok(Value::UNDEFINED)
@@ -73,7 +84,13 @@ fn enter_stretch(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Value::UNDEFINED)
 }
 
-/// Returns QuickJS's flag that is set while a workflow's clean-up code runs (quickjs/marks.patch).
+/// Tells QuickJS whether a workflow's clean-ups are running (quickjs/clean-up.patch).
+fn set_cleaning_up(is_cleaning_up: bool) {
+    // SAFETY: the runtime is never freed.
+    unsafe { engine_set_cleaning_up(runtime::runtime(), is_cleaning_up) }
+}
+
+/// Returns QuickJS's flag that is set while an outdated workflow's clean-up code runs (quickjs/marks.patch).
 fn mark() -> &'static Cell<bool> {
     // SAFETY: the runtime is never freed, there is one thread, and a `Cell` has the layout of its content.
     unsafe { &*engine_mark(runtime::runtime()).cast() }

@@ -3,6 +3,7 @@
 mod backfills;
 mod clusters;
 mod finding;
+mod journals;
 mod outage;
 mod placement;
 mod problems;
@@ -115,6 +116,11 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     json["backfills"] = json!(backfills);
     let silent = nodes.len() - answers(&nodes).count();
     let text = backfills.iter().fold(text(&nodes), |text, line| format!("{text}backfill: {}\n", output::escape(line)));
+    let journals = journals::advice(&client, &nodes).await;
+    if let Some(advice) = json["advice"].as_array_mut() {
+        advice.extend(journals.iter().map(|message| json!({ "node_id": null, "message": message })));
+    }
+    let text = journals.iter().fold(text, |text, line| format!("{text}advice: {}\n", output::escape(line)));
     args.cluster.print(json, || match &verdict {
         Some(verdict @ ReplicaComparison::Equal { .. }) if silent == 0 => format!("{text}{verdict}"),
         Some(verdict @ ReplicaComparison::Equal { .. }) => format!("{text}{verdict}; {silent} did not answer"),

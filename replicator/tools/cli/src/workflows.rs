@@ -21,18 +21,18 @@ use crate::{
     timers,
 };
 
-const FUEL_ADVICE: &str = "A step shares its fuel with the replay of all earlier ones, and with the first steps of its \
-    children. Move parts into children with cx.run(), start fewer at once, or raise apply_fuel with `replicator limits`";
+const FUEL_ADVICE: &str = "A step shares its fuel with the replay of all earlier ones. \
+    Move parts into children with cx.run(), start fewer at once, or raise apply_fuel with `replicator limits`";
 
 #[derive(Debug, Args)]
 #[command(
     after_help = "Lists the runs that fail, then the other waiting ones, oldest first, and then those that have ended in the last day."
 )]
 pub struct WorkflowsArgs {
-    /// Show this run with its steps
+    /// Show this run with its steps, and with what it has left undone
     #[arg(long, value_name = "ID", group = "run")]
     show: Option<String>,
-    /// Cancel this run and its children: their waits throw, so that they can clean up
+    /// Cancel this run and its children: they stop, and then clean up
     #[arg(long, value_name = "ID", group = "run")]
     cancel: Option<String>,
     /// End this run without executing any of its code. If it has ended already, delete its result
@@ -58,6 +58,8 @@ struct Run {
     id: String,
     workflow: String,
     status: String,
+    /// `stopping` or `cleaning up`, once a waiting run has stopped.
+    phase: Option<String>,
     user: Option<String>,
     started_ms: i64,
     waits: Vec<String>,
@@ -66,6 +68,11 @@ struct Run {
     failure: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     steps: Vec<Step>,
+    /// How many steps precede those in `steps`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    omitted_steps: Option<u32>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    left_undone: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,14 +102,20 @@ pub(super) async fn run(WorkflowsArgs { show, cancel, end, limit, cluster }: Wor
         };
         let changed: bool =
             timers::read(&client.admin(endpoint).await?.execute_as(request).await?.into_inner().response)?;
-        let outcome = if changed { done } else { "was over already, or never existed" };
+        let shown = query::<Option<Run>>(&client, WORKFLOWS_USER, json!({ "$steps": { "id": id } })).await;
+        let outcome = match shown.ok().flatten().and_then(|run| run.phase).as_deref() {
+            _ if !changed => "was over already, or never existed",
+            Some("cleaning up") => "has stopped, and is cleaning up. Nothing cancels that, but --end gives it up",
+            _ => done,
+        };
         return cluster.print(json!({ "id": id, "changed": changed }), || format!("run {} {outcome}", escape(&id)));
     }
     let mut failures = list_failures(&client).await?;
     if let Some(id) = show {
         let run: Option<Run> = query(&client, WORKFLOWS_USER, json!({ "$steps": { "id": id } })).await?;
         let run = Run { failure: failures.remove(&id), ..run.with_context(|| format!("there is no run {id:?}"))? };
-        return cluster.print(json!(run), || runs_table(std::slice::from_ref(&run)) + &steps_table(&run.steps));
+        let undone = output::remarks(run.left_undone.iter().map(|note| ("note", escape(&format!("the run {note}")))));
+        return cluster.print(json!(run), || runs_table(std::slice::from_ref(&run)) + &steps_table(&run) + &undone);
     }
     let first = Vec::from_iter(failures.keys().take(limit.into()));
     let mut list: RunList =
@@ -140,18 +153,20 @@ async fn query<T: DeserializeOwned>(client: &Client, user: &str, query: Value) -
 
 fn runs_table(runs: &[Run]) -> String {
     let mut table = output::table(&["id", "workflow", "status", "started", "waits for, or result"]);
-    for Run { id, workflow, status, started_ms, waits, result, failure, .. } in runs {
-        let (status, detail) =
-            (if failure.is_some() { "failing" } else { status }, result.clone().unwrap_or_else(|| waits.join("; ")));
+    for Run { id, workflow, status, phase, started_ms, waits, result, failure, .. } in runs {
+        let (status, detail) = (
+            if failure.is_some() { "failing" } else { phase.as_ref().unwrap_or(status) },
+            result.clone().unwrap_or_else(|| waits.join("; ")),
+        );
         table.add_row([id, workflow, status, &output::utc(started_ms * 1_000), &detail].map(escape));
     }
     let failures = runs.iter().filter_map(|run| Some(("failure", escape(run.failure.as_ref()?))));
     output::table_text(&mut table) + &output::remarks(failures)
 }
 
-fn steps_table(steps: &[Step]) -> String {
+fn steps_table(Run { steps, omitted_steps, .. }: &Run) -> String {
     let mut table = output::table(&["step", "time", "after", "did"]);
-    for (number, Step { time_ms, after, calls }) in (1..).zip(steps) {
+    for (number, Step { time_ms, after, calls }) in (omitted_steps.unwrap_or(0) + 1..).zip(steps) {
         table.add_row([
             u32::to_string(&number),
             output::utc(time_ms * 1_000),

@@ -58,4 +58,4 @@ pub use state::{
     StateDifferences, Table, quoted,
 };
 pub use tally::Tally;
-pub use workflows::{StrandedRuns, WORKFLOWS_USER, has_workflows};
+pub use workflows::{ChangedRuns, StrandedRuns, WORKFLOWS_USER, has_workflows};

@@ -1,6 +1,8 @@
 //! Finds the waiting runs of workflows that a module can't continue. The module itself replays their journals, in
 //! queries of an operator (`docs/reference/guest-abi.md`).
 
+use std::collections::BTreeMap;
+
 use replicator_machine::{Machine, QueryOutcome, RequestResult, description::word};
 use replicator_types::User;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -20,12 +22,29 @@ pub fn has_workflows(description: &str) -> bool {
     word(description, "workflows") == Some("1")
 }
 
-/// The runs that a module can't continue.
+/// The runs that a module can't continue, or only with another past.
 #[derive(Debug, Default, Serialize)]
 pub struct StrandedRuns {
     pub count: usize,
     /// Run, step, line and reason of the first few.
     pub examples: Vec<String>,
+    /// The past requests and writes of the other runs that would have other values, as `WORKFLOW: FILE:LINE: CALL`.
+    pub changed_calls: BTreeMap<String, ChangedRuns>,
+}
+
+/// The runs that have made a call with other values than the module would.
+#[derive(Debug, Default, Serialize)]
+pub struct ChangedRuns {
+    pub count: usize,
+    /// The ids of the first few.
+    pub examples: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Change {
+    run: String,
+    workflow: String,
+    calls: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -33,6 +52,9 @@ struct Batch {
     /// The id of the last run. None if there was none.
     last: Option<String>,
     faults: Vec<String>,
+    /// Modules that were built with release 0.6 report none.
+    #[serde(default)]
+    changes: Vec<Change>,
 }
 
 impl StrandedRuns {
@@ -48,7 +70,15 @@ impl StrandedRuns {
             let workflow = run["workflow"].as_str().unwrap_or_default();
             format!("run {} of {workflow}: the module has no workflows", run["id"])
         });
-        Ok(Self { count, examples: examples.collect() })
+        Ok(Self { count, examples: examples.collect(), ..Self::default() })
+    }
+
+    fn add_change(&mut self, Change { run, workflow, calls }: &Change) {
+        for call in calls {
+            let runs = self.changed_calls.entry(format!("{workflow}: {call}")).or_default();
+            runs.count += 1;
+            runs.examples.extend((runs.count <= EXAMPLES_MAX).then(|| run.clone()));
+        }
     }
 
     /// Replays all waiting runs with the machine's module. None if that has no workflows.
@@ -60,7 +90,7 @@ impl StrandedRuns {
         loop {
             let query =
                 |replays: bool| json!({ "$check_runs": { "after": after, "limit": limit, "replays": replays } });
-            let Batch { last, faults } = match replay(machine, &query(true)) {
+            let Batch { last, faults, changes } = match replay(machine, &query(true)) {
                 // A trap, as for lack of fuel, ends the whole query. Smaller batches show whether one run is the cause.
                 Err(OfflineError::Runs(_)) if limit > 1 => {
                     limit = limit.div_ceil(4);
@@ -68,13 +98,14 @@ impl StrandedRuns {
                 }
                 Err(OfflineError::Runs(why)) => {
                     let Batch { last, .. } = ask(machine, &query(false))?;
-                    Batch { faults: vec![format!("run {}: {why}", json!(last))], last }
+                    Batch { faults: vec![format!("run {}: {why}", json!(last))], last, changes: Vec::new() }
                 }
                 batch => batch?,
             };
             stranded.count += faults.len();
             stranded.examples.extend(faults);
             stranded.examples.truncate(EXAMPLES_MAX);
+            changes.iter().for_each(|change| stranded.add_change(change));
             let Some(last) = last else { return Ok(Some(stranded)) };
             let FuelUse { used, limit: fuel } = FuelUse::of(machine.last_call_fuel(), machine);
             let has_room = used + used / limit as u64 <= fuel;

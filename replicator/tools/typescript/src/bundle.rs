@@ -8,6 +8,7 @@ mod graph;
 mod missing;
 #[cfg(test)]
 mod tests;
+mod workflows;
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -19,6 +20,7 @@ pub(crate) use self::missing::explain_missing;
 use self::{
     common_js::Facade,
     graph::{File, Graph, is_json},
+    workflows::Workflows,
 };
 use crate::compiler::{
     Compilation,
@@ -26,7 +28,9 @@ use crate::compiler::{
 };
 
 /// The modules of the runtime that scripts can import, and their names in the engine.
-const BUILT_IN: [(&str, &str); 2] = [("replicator", "replicator:/index.js"), (FOR_TESTS, "replicator:/test/index.js")];
+const BUILT_IN: [(&str, &str); 3] =
+    [("replicator", INDEX), ("replicator/workflows", workflows::MODULE), (FOR_TESTS, "replicator:/test/index.js")];
+const INDEX: &str = "replicator:/index.js";
 const FOR_TESTS: &str = "replicator/test";
 
 #[derive(Debug, Default)]
@@ -40,8 +44,7 @@ pub(crate) struct Bundle {
     pub(crate) statements: Vec<Value>,
     /// File and line of an import of the library for tests.
     pub(crate) test_import: Option<String>,
-    /// The author's calls of globals that only workflows have, as `FILE:LINE: NAME()`.
-    waiting_calls: Vec<String>,
+    pub(crate) workflows: Workflows,
     /// The first place at which each name is imported from each module: `(NAME, MODULE)` to `FILE:LINE`.
     imported: BTreeMap<(String, String), String>,
 }
@@ -76,20 +79,6 @@ impl Bundle {
         self.modules.iter().map(|module| json!({ "module": module })).chain(facades)
     }
 
-    /// Whether a file imports `workflow`. Other services are spared its code and its globals.
-    pub(crate) fn has_workflows(&self) -> bool {
-        self.imported.contains_key(&("workflow".to_owned(), BUILT_IN[0].1.to_owned()))
-    }
-
-    /// Warns of each `fetch` and `setTimeout` in a service without workflows. These calls pass the type check but throw,
-    /// and the author's `catch` would hide that.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let calls = self.waiting_calls.iter().filter(|_| !self.has_workflows());
-        calls
-            .map(|call| format!("{call} throws, as only a workflow() can wait. Use cx.fetch() or cx.after()"))
-            .collect()
-    }
-
     /// Rewords the engine's error for a name that a module doesn't export, as that doesn't say where the import is.
     pub(crate) fn locate_missing_export(&self, error: &str) -> Option<String> {
         let (name, module) = error.strip_prefix("SyntaxError: Could not find export '")?.split_once("' in module '")?;
@@ -115,10 +104,9 @@ impl Bundle {
             }
             let found = script.statements.iter();
             let at = |line| format!("{name}:{line}");
-            self.waiting_calls
-                .extend(script.waiting_calls.iter().map(|(call, line)| format!("{}: {call}()", at(*line))));
             self.statements.extend(found.map(|one| json!({ "sql": one.sql, "rows": one.rows, "at": at(one.line) })));
         }
+        self.workflows.add(name, script);
         let (source, lines) = (script.code.clone(), script.lines.clone());
         let (mut module, mut required) =
             (Module { name: name.clone(), source, lines, ..Module::default() }, BTreeMap::new());

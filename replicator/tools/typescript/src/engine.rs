@@ -112,8 +112,8 @@ impl Engine {
 
 impl Instance {
     pub(crate) fn register(&mut self, bundle: &Bundle) -> Result<()> {
-        if bundle.has_workflows() {
-            self.command::<Value>(&json!({ "run": format!("{RUNTIME_PREFIX}workflows/index.js") }))?;
+        for module in bundle.workflows.modules() {
+            self.command::<Value>(&json!({ "run": module }))?;
         }
         bundle.commands().try_for_each(|command| self.command(&command))
     }

@@ -77,8 +77,9 @@ impl Builder {
         if let Some(place) = &bundle.test_import {
             bail!("{place}: only tests can import replicator/test; run them with `replicator test`");
         }
+        let warnings = bundle.workflows.check()?;
         let mut instance = self.engine.start_runtime(false)?;
-        let logs = [instance.evaluate(&bundle)?, bundle.warnings()].concat();
+        let logs = [instance.evaluate(&bundle)?, warnings].concat();
         let finish = json!({ "finish": { "migrations": migrations, "statements": bundle.statements } });
         let Definition { app, web } = instance.command(&finish)?;
         let module = image::with_memory(self.engine.wasm(), instance.memory())?;

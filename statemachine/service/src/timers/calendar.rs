@@ -39,6 +39,11 @@ impl Schedule {
         if text.len() > BYTES_MAX {
             return Err(format!("a schedule of {} bytes; at most {BYTES_MAX}", text.len()));
         }
+        if text.contains('*') || text.trim_start().starts_with('@') {
+            return Err(format!(
+                "{text:?} has cron's syntax; write days, a time and a zone, such as \"Mon 09:00 UTC\""
+            ));
+        }
         let words: Vec<&str> = text.split_whitespace().collect();
         let [days @ .., time, zone] = &words[..] else {
             return Err(format!("{text:?} is no schedule; write a time and a zone, such as \"02:00 Europe/Berlin\""));
@@ -173,6 +178,7 @@ mod tests {
     fn error_names_the_wrong_part() {
         for (text, error) in [
             ("02:00", "is no schedule"),
+            ("0 9 * * 1", "has cron's syntax"),
             ("02:00 Berlin", "\"Berlin\" is no time zone"),
             ("24:00 UTC", "\"24:00\" is no time"),
             ("2 UTC", "\"2\" is no time"),

@@ -35,6 +35,10 @@ impl Failures {
         self.0.get(self.place(number).ok()?)
     }
 
+    pub(super) fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().map(|failure| failure.number)
+    }
+
     /// Counts a failure of a timer with the period `every_us`, which is 0 if it isn't repeated.
     pub(super) fn add(&mut self, number: u64, reason: &str, every_us: i64, is_step: bool) {
         let failure = match self.place(number) {

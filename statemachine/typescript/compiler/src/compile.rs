@@ -14,7 +14,7 @@ use swc_ecma_transforms_proposal::{decorator_2023_11::decorator_2023_11, decorat
 use swc_ecma_transforms_typescript::{Config, typescript};
 
 use crate::{
-    corrections, imports, names, print,
+    corrections, finalizers, imports, names, print,
     protocol::{ImportKind, Script, Settings, Source},
 };
 
@@ -51,10 +51,12 @@ pub(crate) fn compile(source: &Source) -> Result<Script, String> {
         let positions = SourceMap::default().new_source_file(FileName::Anon.into(), source.text.clone());
         let file = File { source, positions: &positions, unresolved: Mark::new(), top_level: Mark::new() };
         let program = parse(&file)?;
-        match source.settings.is_typescript {
+        let finalizers = if source.settings.is_in_package { Vec::new() } else { finalizers::find(&file, &program) };
+        let script = match source.settings.is_typescript {
             true => HELPERS.set(&Helpers::new(false), || compile_typescript(&file, program)),
             false => read_javascript(&file, program),
-        }
+        };
+        Ok(Script { finalizers, ..script? })
     })
 }
 

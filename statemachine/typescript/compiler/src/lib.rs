@@ -10,6 +10,7 @@ mod corrections;
 mod decorators;
 mod enums;
 mod fields;
+mod finalizers;
 mod host;
 mod imports;
 mod names;

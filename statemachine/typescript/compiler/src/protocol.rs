@@ -79,6 +79,18 @@ pub(crate) struct Script {
     pub(crate) waiting_calls: Vec<(String, usize)>,
     /// Empty for files of packages.
     pub(crate) statements: Vec<Statement>,
+    /// Empty for files of packages.
+    pub(crate) finalizers: Vec<Finalizer>,
+}
+
+/// Code that a stopped workflow would skip, and that the author hasn't marked as harmless.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Finalizer {
+    pub(crate) line: usize,
+    /// `finally` or `using`.
+    pub(crate) keyword: String,
+    /// The source of a function that does the same.
+    pub(crate) action: String,
 }
 
 /// An import whose specifier is a literal.

@@ -31,6 +31,7 @@ export function start(definition, { config, time, recording } = {}) {
   const configText = config === undefined ? "" : t.json.stringify(config);
   const service = startService({ app: definition.app, config: configText, time_ms: time?.getTime(), recording });
   let logins = 0;
+  const beginsRunsByTimers = Object.values(definition.workflows ?? {}).some((one) => !Object(one).form.beginInCall);
   /** @param {object | string} action */
   const act = (action) => ask({ act: { service, action } });
 
@@ -122,7 +123,10 @@ export function start(definition, { config, time, recording } = {}) {
       return Object(t.json.parse(await call({ user: "operator:workflows" }, body, true))).runs;
     },
 
-    fetches: async () => /** @type {{ id: string, request: number[] }[]} */ (await act("fetches")).map(toFetch),
+    async fetches() {
+      if (beginsRunsByTimers) await act({ advance: 0 });
+      return /** @type {{ id: string, request: number[] }[]} */ (await act("fetches")).map(toFetch);
+    },
 
     /** @type {TestService<Methods>["webhook"]} */
     async webhook(name, { method = "POST", query = {}, unsigned = false, ...content } = {}) {

@@ -2,19 +2,39 @@
 
 import { Cancelled, Refusal, checkOptions } from "../errors.js";
 import { t } from "../types.js";
-import { countUses } from "./combinators.js";
 import { wakeCall } from "./execution.js";
 import { hashOf } from "./hashes.js";
+import { CANCEL_MESSAGE, CHILD, send } from "./messages.js";
 import { native } from "./native.js";
-import { CANCEL_MESSAGE, CHILD, nameOf, send, start } from "./runs.js";
+import { formOf, nameOf, start, workflows } from "./runs.js";
 import { findRun, hasMessage } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
 /** @import { Execution, Wait } from "./execution.js" */
+/** @import { Form, StartOptions } from "./form.js" */
 /** @typedef {{name: string, type: import("../types.js").Type}} Signal */
 
 /** How much later a `waitFor` times out if its signal has come while nobody awaited it. */
 const POSTPONED_MS = 3_600_000;
+
+/** How many arguments the functions of `cx` take. @type {Record<string, number | undefined>} */
+const ARGUMENTS_MAX = {
+  ...{ id: 0, cancel: 1, emit: 3, after: 3, every: 3, at: 3, fetch: 3 },
+  ...{ start: 3, signal: 3, cancelRun: 1, findRun: 2, run: 3, sleep: 1, waitFor: 2, undo: 1, atEnd: 1 },
+};
+const EXECUTION = Symbol("execution");
+/** The properties of a run's `cx` in each form. @type {Map<Form, PropertyDescriptorMap>} */
+const runProperties = new Map();
+
+/** Makes a function of `cx` refuse further arguments. @type {(name: string, member: unknown) => unknown} */
+function withoutExtras(name, member) {
+  const max = ARGUMENTS_MAX[name];
+  if (max === undefined || typeof member !== "function") return member;
+  return (/** @type {unknown[]} */ ...args) => {
+    if (args.length > max) throw new TypeError(`cx.${name}() has got ${args.length} arguments, and takes only ${max}`);
+    return Reflect.apply(member, undefined, args);
+  };
+}
 
 /** @type {(signal: Signal) => Signal} */
 function asSignal(signal) {
@@ -26,17 +46,24 @@ function asSignal(signal) {
 const resultOf = (workflow, json) =>
   workflow.returns === t.void ? undefined : workflow.returns.parse(json ?? "null", "result");
 
-/** @type {(user: string | null, workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
+/** @type {(user: string | null, workflow: Declaration, args: unknown, options?: StartOptions) => string} */
 function startAs(user, workflow, args, options = {}) {
-  checkOptions("cx.start()", options, ["id"]);
-  return start(workflow, args, { id: options.id ?? native.id(), user });
+  formOf(workflow).checkStart("cx.start()", workflow, args, options);
+  return start(workflow, args, { id: options.id ?? native.id(), again: options.again, user });
 }
 
-/** @type {(execution: Execution, workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
+/** @type {(execution: Execution, workflow: Declaration, args: unknown, options?: StartOptions) => string} */
 function startFromRun(execution, workflow, args, options) {
   const { id, user } = execution.run;
-  if (options?.id !== id)
-    return execution.call("cx.start", hashOf([workflow, args, options]), () => startAs(user, workflow, args, options));
+  if (options?.id !== id) {
+    // A source that moves to the current form gains the option `again`, which doesn't change its past.
+    const hash = hashOf([workflow, args, options && { ...options, again: undefined }]);
+    return execution.call("cx.start", hash, () => startAs(user, workflow, args, options));
+  }
+  if (execution.form.isStrict) {
+    execution.form.checkStart("cx.start()", workflow, args, options);
+    if (options.again === false) throw new TypeError("a run that gives its own id begins anew: drop `again: false`");
+  }
   if (execution.step === 1)
     throw new TypeError(
       "a run begins anew only after a wait: await cx.sleep(0), or give its successor an id of its own",
@@ -68,10 +95,10 @@ function findFromRun(execution, workflow, id) {
   return describeRun(workflow, run);
 }
 
-/** @type {(plain: object) => object} */
+/** Returns the `cx` of the calls that aren't steps of runs. @type {(plain: object) => object} */
 export function withRuns(plain) {
   const more = {
-    /** @type {(workflow: Declaration, args: unknown, options?: {id?: string}) => string} */
+    /** @type {(workflow: Declaration, args: unknown, options?: StartOptions) => string} */
     start: (workflow, args, options) => startAs(native.user(), workflow, args, options),
     /** @type {(id: string, signal: Signal, value: unknown) => boolean} */
     signal: (id, signal, value) => send(id, asSignal(signal).name, signal.type.stringify(value)),
@@ -80,7 +107,12 @@ export function withRuns(plain) {
     /** @type {(workflow: Declaration, id: string) => object | null} */
     findRun: (workflow, id) => describeRun(workflow, readRun(workflow, id)),
   };
-  return Object.freeze(Object.defineProperties(more, Object.getOwnPropertyDescriptors(plain)));
+  const forms = [...new Set(workflows.values().map(formOf))];
+  if (!native.outdatedForm)
+    for (const [name, member] of Object.entries(more)) Reflect.set(more, name, withoutExtras(name, member));
+  const cx = Object.freeze(Object.defineProperties(more, Object.getOwnPropertyDescriptors(plain)));
+  for (const form of forms) runProperties.set(form, propertiesOfRun(cx, form));
+  return cx;
 }
 
 /**
@@ -96,7 +128,7 @@ function waitAtMost(execution, wait, ms) {
 /** @type {(execution: Execution, ms: number) => Promise<unknown>} */
 function sleep(execution, ms) {
   const { promise, resolve, reject } = Promise.withResolvers();
-  waitAtMost(execution, { label: "cx.sleep", end: resolve, interrupt: reject }, ms);
+  waitAtMost(execution, { kind: "sleep", label: "cx.sleep", end: resolve, interrupt: reject }, ms);
   return promise;
 }
 
@@ -105,9 +137,10 @@ function waitFor(execution, signal, options = {}) {
   checkOptions("the second argument of cx.waitFor()", options, ["timeoutMs"]);
   const [{ name, type }, { run }] = [asSignal(signal), execution];
   const { promise, resolve, reject } = Promise.withResolvers();
-  const takesSignal = countUses(promise);
+  const takesSignal = execution.form.watchSignal(execution, promise);
   /** @type {Wait} */
   const wait = {
+    kind: "signal",
     label: `cx.waitFor ${name}`,
     message: name,
     takesSignal,
@@ -123,33 +156,46 @@ function waitFor(execution, signal, options = {}) {
   return promise;
 }
 
-/** @type {(execution: Execution, workflow: Declaration, args: unknown) => Promise<unknown>} */
-function runChild(execution, workflow, args) {
-  return new Promise((resolve, reject) => {
-    const [name, { id: parent, user }] = [nameOf(workflow), execution.run];
-    const { stopping } = execution;
-    if (!stopping.admitChild(name, reject)) return;
-    const begin = () => start(workflow, args, { id: native.id(), user, parent });
-    const child = execution.call(`cx.start ${name}`, hashOf([workflow, args]), begin);
-    if (execution.hasChanged) throw execution.fail(`the code gives ${name} other arguments than the run did`);
-    /** @type {Wait["end"]} */
-    const end = (json) => {
+/**
+ * @typedef {object} Child
+ * @property {Declaration} workflow
+ * @property {unknown} args
+ * @property {() => string} begin Starts the run, and returns its id.
+ * @property {(result: unknown) => void} resolve
+ * @property {(refusal: Error) => void} reject
+ * @property {(error: Error) => void} onCancelled
+ */
+
+/** @type {(execution: Execution, child: Child) => void} */
+export function awaitChild(execution, { workflow, args, begin, resolve, reject, onCancelled }) {
+  const name = nameOf(workflow);
+  const id = execution.call(`cx.start ${name}`, hashOf([workflow, args]), begin);
+  if (execution.hasChanged) throw execution.fail(`the code gives ${name} other arguments than the run did`);
+  /** @type {Wait} */
+  const wait = {
+    kind: "child",
+    label: `cx.run ${id}`,
+    message: CHILD + id,
+    child: name,
+    hadEffect: (/** @type {string} */ json) => json.startsWith('["done"'),
+    end(json) {
       const [status, result] = JSON.parse(json);
       if (status === "done") resolve(resultOf(workflow, result));
       else if (status === "refused") reject(new Refusal(t.json.parse(result)));
-      else if (stopping.isCancelled) stopping.interruptAfterWork(reject);
-      else reject(new Cancelled());
-    };
-    const isWork = stopping.isCancelled || stopping.hasCleanUpBegun;
-    execution.wait({ label: `cx.run ${child}`, message: CHILD + child, child: name, end, isWork }, 0, () => null);
-  });
+      else onCancelled(new Cancelled());
+    },
+  };
+  execution.wait(wait, 0, () => null);
 }
 
-/**
- * Returns the function that makes the `cx` of a run from that of other calls.
- * @type {(cx: object) => (execution: Execution) => object}
- */
-export function contextOfRun(cx) {
+/** Returns the `cx` of a run. @type {(execution: Execution) => object} */
+export function createContext(execution) {
+  const cx = Object.defineProperties({}, runProperties.get(execution.form) ?? {});
+  return Object.defineProperty(cx, EXECUTION, { value: execution });
+}
+
+/** Derives the properties of a run's `cx` from that of other calls. @type {(cx: object, form: Form) => PropertyDescriptorMap} */
+function propertiesOfRun(cx, form) {
   /** @type {(execution: Execution, label: string, perform: (...args: never[]) => unknown) => unknown} */
   const journalled =
     (execution, label, perform) =>
@@ -162,13 +208,9 @@ export function contextOfRun(cx) {
     user: ({ run }) => run.user,
     caller: () => null,
     runId: ({ run }) => run.id,
-    isCancelled({ stopping }) {
-      if (stopping.isAborting) stopping.enterCleanUp();
-      return stopping.isAborting;
-    },
+    ...form.members,
     start: (execution) => startFromRun.bind(null, execution),
     findRun: (execution) => findFromRun.bind(null, execution),
-    run: (execution) => runChild.bind(null, execution),
     sleep: (execution) => sleep.bind(null, execution),
     waitFor: (execution) => waitFor.bind(null, execution),
     accounts(execution) {
@@ -180,16 +222,21 @@ export function contextOfRun(cx) {
   };
   for (const name of Object.keys(cx))
     members[name] ??= (execution) => journalled(execution, `cx.${name}`, Reflect.get(cx, name));
-  const EXECUTION = Symbol("execution");
   /** The members are own properties, so that `{ ...cx }` has them. @type {PropertyDescriptorMap} */
   const properties = {};
   for (const [name, read] of Object.entries(members)) {
     properties[name] = {
       enumerable: true,
       get() {
-        return read(Reflect.get(this, EXECUTION));
+        const member = read(Reflect.get(this, EXECUTION));
+        return form.isStrict ? withoutExtras(name, member) : member;
       },
     };
   }
-  return (execution) => Object.defineProperty(Object.defineProperties({}, properties), EXECUTION, { value: execution });
+  properties.isCancelled ??= {
+    get() {
+      throw new TypeError("there is no cx.isCancelled, as a cancelled run stops by itself. Clean up in cx.undo()");
+    },
+  };
+  return properties;
 }

@@ -10,7 +10,6 @@ import { Cancelled, Refusal } from "../errors.js";
 import { textOf } from "./migrated.js";
 import { native } from "./native.js";
 import { Replay } from "./replay.js";
-import { Stopping } from "./stopping.js";
 import { pack, packError, unpack, unpackError } from "./values.js";
 
 /**
@@ -24,21 +23,20 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {string} after `START`, `CANCEL`, or the id of the wait that has ended: `STEP.CALL`, both counted from 1.
  * @property {unknown} [value] The arguments, or what the wait has got.
  * @property {Call[]} calls
+ * @property {true} [isCancelled] Only in a first stretch that a cancellation has preceded.
  * @property {string} [seed] Only if the stretch has drawn random bytes, like the next.
  * @property {number} [drawn]
  */
 
 /**
  * @typedef {object} Wait
+ * @property {"read" | "write" | "child" | "sleep" | "signal" | "timeout" | "deadline"} kind A request reads if it is a
+ *   GET or a HEAD. A deadline is the timer of `AbortSignal.timeout`.
  * @property {string} label
  * @property {(value: never) => void} end Gets the event's value.
- * @property {(error: Error) => void} [interrupt] Only for waits that a cancellation ends.
- * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
- *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
- * @property {boolean} [isRequest] A cancellation waits for every request under way, so that its branch cleans up.
- * @property {boolean} [isKept] Whether the wait goes on after the function's end, although it is no work.
- * @property {boolean} [invitesRetry] Whether work has ended with an answer after which libraries pause and try again.
- * @property {boolean} [isInCleanUp] Whether its branch was cleaning up.
+ * @property {(error: Error) => void} [interrupt] Makes a sleep or a wait for a signal throw.
+ * @property {(value: never) => boolean} [hadEffect] Whether the event's value shows that something may have changed.
+ * @property {number} [delay] The milliseconds of a timeout.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
@@ -50,6 +48,8 @@ export const [START, CANCEL] = ["start", "cancel"];
 
 export const TOP_LEVEL_ADVICE =
   "A run must not depend on a top-level variable that changes, such as a cache, a limiter or the counter of a package";
+
+const [ROWS_MAX, JOURNAL_BYTES_MAX] = [10_000, 4 << 20];
 
 /** Matches the labels of calls that do no harm if they are made twice. */
 const HARMLESS = /^(cx\.(sleep|waitFor|findRun)|setTimeout|GET|HEAD|select|idempotency-key)\b/;
@@ -95,8 +95,6 @@ export class Execution {
   outcome;
   /** The number of the current stretch, from 1. */
   step = 0;
-  /** How many fetches the function has begun. */
-  fetches = 0;
   /** How many rows the function has read. Each statement counts as at least one. */
   rows = 0;
   /** When the idempotency keys of requests with unknown results were first sent. @type {Map<string, number>} */
@@ -105,15 +103,15 @@ export class Execution {
   timeouts = [];
   /** Null while the current stretch is a new one. @type {Replay | null} */
   replaying = null;
-  stopping = new Stopping(this);
-  /** The wait whose end has begun the current stretch. @type {Wait | undefined} */
-  lastWait;
   /** How the run begins anew when the function has returned. @type {{workflow: string, args: string} | undefined} */
   nextRound;
   /** The share of its limits that the journal takes. */
   journalShare = 0;
   /** Whether the last call had other arguments when it was recorded. */
   hasChanged = false;
+  /** While a version is checked: the past requests and writes that have other values. @type {Set<string> | undefined} */
+  changes;
+  #journalBytes = 0;
   /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */
   #replaced = new Set();
 
@@ -129,11 +127,15 @@ export class Execution {
   /**
    * @param {import("./tables.js").Run} run
    * @param {import("../functions.js").Declaration} workflow
+   * @param {import("./form.js").Form} form
    * @param {(execution: Execution) => object} createContext
    */
-  constructor(run, workflow, createContext) {
+  constructor(run, workflow, form, createContext) {
     this.run = run;
     this.workflow = workflow;
+    this.form = form;
+    /** @type {import("./form.js").StoppingRules} */
+    this.stopping = new form.Stopping(this);
     this.cx = createContext(this);
   }
 
@@ -152,7 +154,13 @@ export class Execution {
   }
 
   get isOver() {
-    return this.outcome !== undefined && !this.stopping.isWorking;
+    return this.stopping.isOver;
+  }
+
+  /** Counts a further stretch towards the journal's limits. @param {number} bytes */
+  countStretch(bytes) {
+    this.#journalBytes += bytes;
+    this.journalShare = Math.max(this.rows / ROWS_MAX, this.#journalBytes / JOURNAL_BYTES_MAX);
   }
 
   /** @param {Stretch} stretch */
@@ -169,7 +177,9 @@ export class Execution {
   advance(after, value) {
     this.replaying = null;
     const seed = native.id();
+    /** @type {Stretch} */
     const stretch = { time: Date.now(), after, value, calls: [] };
+    if (after === START && this.run.is_cancelled) stretch.isCancelled = true;
     firstRecords ??= { time: stretch.time, steps: new Set() };
     if (stretch.time === firstRecords.time) firstRecords.steps.add(`${this.step + 1} ${this.run.id}`);
     const drawn = this.#execute(stretch, seed);
@@ -177,21 +187,31 @@ export class Execution {
   }
 
   /** Returns how many random bytes the stretch has drawn. @type {(stretch: Stretch, seed: string) => number} */
-  #execute({ time, after, value, calls }, seed) {
+  #execute({ time, after, value, calls, isCancelled }, seed) {
     this.step++;
     this.#calls = calls;
     native.enterStretch(time, seed, this.replaying !== null);
     setCurrent(this);
-    this.#attempt(() => this.#deliver(after, value));
+    this.#attempt(() => this.#deliver(after, value, isCancelled === true));
     this.#attempt(native.runJobs);
-    if (this.outcome || this.stopping.isCancelled) this.#attempt(() => this.stopping.stopWaiting());
+    this.#attempt(() => this.stopping.endStretch());
     setCurrent(null);
+    this.reportUnhandled();
     const drawn = native.leaveStretch();
-    // As in Node.js, an error must have its handler when the jobs end. Otherwise half of a branch would take effect.
-    const errors = native.takeUnhandled();
-    if (!errors.every(isEnding)) this.fail(native.describeError(errors.find((error) => !isEnding(error))));
     if (this.#fault) throw this.fail("");
     return drawn;
+  }
+
+  /** As in Node.js, an error must have its handler when the jobs end. Otherwise half of a branch would take effect. */
+  reportUnhandled() {
+    const errors = native.takeUnhandled();
+    if (!errors.every(isEnding)) this.stopping.onError(errors.find((error) => !isEnding(error)));
+  }
+
+  /** Throws unless this execution's code is running. */
+  checkCurrent() {
+    if (current !== this)
+      throw (current ?? this).fail("a variable has passed `cx` or a promise from one run to another call");
   }
 
   /** @param {() => void} part */
@@ -200,26 +220,23 @@ export class Execution {
       // The function may store the stack of an error, so a replay must give the same one.
       native.callAlone(part);
     } catch (error) {
-      this.fail(native.describeError(error));
+      this.stopping.onError(error);
     }
   }
 
-  /** @type {(after: string, value: unknown) => void} */
-  #deliver(after, value) {
-    const wait = (this.lastWait = this.waits.get(after));
+  /** @type {(after: string, value: unknown, isCancelled: boolean) => void} */
+  #deliver(after, value, isCancelled) {
+    const wait = this.waits.get(after);
     if (after === START) {
-      const { run } = this.workflow;
-      const args = this.workflow.args.parse(String(value), "arguments");
-      (async () => Reflect.apply(run, undefined, [this.cx, args]))().then(
-        (value) => (this.outcome = { value }),
-        (error) => (isEnding(error) ? (this.outcome = { error }) : this.fail(native.describeError(error))),
-      );
+      const { run, args } = this.workflow;
+      const call = async () => Reflect.apply(run, undefined, [this.cx, args.parse(String(value), "arguments")]);
+      this.stopping.begin(call, isCancelled);
     } else if (after === CANCEL) {
       this.stopping.cancel();
     } else {
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
       this.waits.delete(after);
-      if (wait.isInCleanUp) this.stopping.enterCleanUp();
+      this.stopping.onWaitEnded(wait, value);
       wait.end(/** @type {never} */ (value));
     }
   }
@@ -235,8 +252,7 @@ export class Execution {
    * @returns {T}
    */
   call(label, hash, perform, formerLabel = label, formerHash = hash) {
-    if (current !== this)
-      throw (current ?? this).fail("a variable has passed `cx` or a promise from one run to another call");
+    this.checkCurrent();
     const position = this.replaying ? this.replaying.match(formerLabel, formerHash) : this.#calls.length;
     if (typeof position === "string") throw this.fail(position);
     this.#position = position;
@@ -244,6 +260,8 @@ export class Execution {
     this.hasChanged = recorded !== null && recorded[1] !== hash;
     if (recorded) {
       const { 1: oldHash, 2: result, 3: error } = recorded;
+      if (this.hasChanged && this.changes && (!HARMLESS.test(label) || /^(GET|HEAD) /.test(label)))
+        this.changes.add(`${native.location() ?? this.workflow.place}: ${label}`);
       if (this.hasChanged && !HARMLESS.test(label)) {
         if (this.#isSameCode) throw this.fail(`"${label}" gets other values than before. ${TOP_LEVEL_ADVICE}`);
         // A repetition may have the old text of a statement, or the new text with the old parameters.
@@ -272,19 +290,20 @@ export class Execution {
   }
 
   /**
-   * Begins a wait, and returns its id.
+   * Begins a wait, and returns its id. That is empty if the run has stopped.
    * @param {Wait} wait
    * @param {number} hash
    * @param {(call: string) => string | null} setTimer Sets the timer that ends the wait, and returns the timer's id.
    */
   wait(wait, hash, setTimer) {
+    if (!this.stopping.admits(wait.kind, wait.label)) return "";
     this.call(wait.label, hash, () => {
       const id = this.#lastId;
       this.run.waits[id] = { label: wait.label, message: wait.message, timer: setTimer(wakeCall(this.run, id)) };
       return null;
     });
     const id = this.#lastId;
-    if (this.stopping.isInCleanUp) wait.isInCleanUp = true;
+    this.stopping.onWaitBegun?.(wait);
     this.waits.set(id, wait);
     return id;
   }

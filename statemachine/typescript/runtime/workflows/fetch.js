@@ -70,8 +70,8 @@ function begin(execution, request, resolve, reject) {
   /** @type {import("./execution.js").Wait} */
   const wait = {
     label: `${method} ${url.split("?", 1)[0]}`,
-    isWork: !isRead || execution.stopping.isReadWork,
-    isRequest: true,
+    kind: isRead ? "read" : "write",
+    hadEffect: isRead ? undefined : hadEffect,
     take(isRepeated) {
       const bytes = native.answerBytes();
       // The timer of a pause has no answer.
@@ -91,7 +91,6 @@ function begin(execution, request, resolve, reject) {
     end(answer) {
       const { status, error, mayHaveArrived, headers, body } = answer;
       if (key && leavesDoubt(answer, true)) execution.doubts.set(key, firstSent);
-      wait.invitesRetry = wait.isWork && (!status || status >= 500 || [408, 409, 429].includes(status));
       if (status) {
         const response = new Response(unpack(body), { status }, true);
         response.url = url;
@@ -105,11 +104,13 @@ function begin(execution, request, resolve, reject) {
   };
   const id = execution.wait(wait, hash, send);
   const { hasChanged } = execution;
-  execution.fetches++;
   if (isRead) {
     signal?.addEventListener("abort", () => execution.abandon(id, "abort") && reject(signal.reason));
   }
 }
+
+/** @type {(answer: Answer) => boolean} */
+const hadEffect = ({ status, mayHaveArrived }) => (status ? status < 400 || status >= 500 : mayHaveArrived);
 
 /**
  * Whether the server may still act on a request, or may have acted.

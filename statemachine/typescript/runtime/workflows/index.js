@@ -3,19 +3,19 @@
 // A *run* is one execution of a workflow, and a *stretch* is its code between two waits. No promise is kept between
 // calls. Each wait is an ordinary timer or fetch. When that is due, the function starts anew and gets the recorded
 // results of its journal, which executes nothing (execution.js). Then one new stretch runs, in the timer's transaction
-// (runs.js). So a swap loses nothing, and a new version can be tried against all journals before it is activated
+// (activation.js). So a swap loses nothing, and a new version can be tried against all journals before it is activated
 // (operator.js).
 
 import { Declaration } from "../functions.js";
 import { define } from "../globals/missing.js";
 import { setTag } from "../globals/webidl.js";
 import { t } from "../types.js";
-import { watchCombinators } from "./combinators.js";
-import { contextOfRun, withRuns } from "./context.js";
+import { WAKE, wake } from "./activation.js";
+import { withRuns } from "./context.js";
 import { fetch } from "./fetch.js";
 import { native } from "./native.js";
 import { operatorFunctions } from "./operator.js";
-import { FORGET, WAKE, beginRuns, forgetEndedRuns, register, wake } from "./runs.js";
+import { FORGET, forgetEndedRuns, workflows } from "./runs.js";
 import { journalStatements } from "./statements.js";
 import { clearTimeout, setTimeout } from "./timeouts.js";
 import { AbortController, AbortSignal, CustomEvent, Event, EventTarget } from "./web/events.js";
@@ -30,12 +30,11 @@ for (const [name, value] of Object.entries({ ...classes, clearTimeout, fetch, pe
   define(globalThis, name, value);
 native.joinSchemes();
 journalStatements();
-watchCombinators();
 
-native.declareWorkflows = (workflows, plain) => {
+native.declareWorkflows = (named, plain) => {
   native.lockTables(true);
+  for (const [name, workflow] of named) workflows.set(name, workflow);
   const cx = withRuns(plain);
-  register(workflows, contextOfRun(cx));
   const functions = [...operatorFunctions];
   functions.push([FORGET, new Declaration("timer", {}, t.void, forgetEndedRuns)]);
   // Each workflow has a timer of its own, because the timers of a failing method run after all others.
@@ -44,4 +43,3 @@ native.declareWorkflows = (workflows, plain) => {
   }
   return { functions, cx };
 };
-Object.assign(native, { beginRuns });

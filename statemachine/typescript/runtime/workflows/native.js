@@ -6,6 +6,9 @@
  * @property {() => number} leaveStretch Returns how many random bytes were drawn.
  * @property {() => void} mark Marks the running branch. quickjs/marks.patch
  * @property {() => boolean} isMarked
+ * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups. quickjs/clean-up.patch
+ * @property {(promise: unknown) => Follower[]} followers quickjs/promises.c
+ * @property {(prefix: string) => void} retryFailed Makes the failed timers due whose calls begin with `prefix`.
  * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.
  * @property {(part: () => void) => void} callAlone Keeps the callers out of the stacks of errors.
  * @property {() => void} runJobs Runs the callbacks of promises until none is left.
@@ -19,6 +22,12 @@
  * @property {(record: unknown[][], type: unknown) => unknown[]} readRows
  * @property {(before: number, text: string) => number} hash
  * @property {() => void} collect Frees cycles, such as those of a function that waits for ever.
+ */
+
+/**
+ * What the value of a promise passes to. `next` is null if that promise is decided already. `held` is null unless a
+ * callback or an async function gets the value, and has the promises whose resolving functions that code can call.
+ * @typedef {[next: unknown, held: unknown[] | null]} Follower
  */
 
 /** @type {Native & import("../native.js").Native & import("../engine.js").Engine} */

@@ -3,28 +3,37 @@
 import { refuse } from "../errors.js";
 import { Declaration, signalTypes } from "../functions.js";
 import { asType, t } from "../types.js";
+import { Activation } from "./activation.js";
+import { START } from "./execution.js";
+import { CANCEL_MESSAGE, LARGE, NOTE, cancelChildren, readRows, send, store } from "./messages.js";
 import { native } from "./native.js";
-import { Activation, CANCEL_MESSAGE, cancelChildren, end, send } from "./runs.js";
+import { end, phaseOf, workflows } from "./runs.js";
 import { change, findRun, journalOf, select, selectRuns } from "./tables.js";
 
 /** @import { Stretch } from "./execution.js" */
 /** @import { Run } from "./tables.js" */
 
 const OPERATOR = "operator:workflows";
+/** How many of a run's steps are listed, from its end. */
+const STEPS_MAX = 1_000;
+/** How many changed calls are named for one run. */
+const CHANGES_MAX = 20;
 
 /** Keeps an answer below the limit on outputs. @type {(text: string, length?: number) => string} */
 const cut = (text, length = 100) => (text.length > length ? `${text.slice(0, length).toWellFormed()}…` : text);
 
-/** @type {(labels: string[], max: number) => string[]} */
-const some = (labels, max) => [
-  ...labels.slice(0, max).map((label) => cut(label)),
+/** @type {(labels: string[], max: number, length?: number) => string[]} */
+const some = (labels, max, length) => [
+  ...labels.slice(0, max).map((label) => cut(label, length)),
   ...(labels.length > max ? [`${labels.length - max} more`] : []),
 ];
 
 /** @type {(run: Run) => object} */
-function describe({ id, workflow, status, user, started_ms, waits, result }) {
+function describe(run) {
+  const { id, workflow, status, user, started_ms, waits, result } = run;
   const labels = Object.values(waits).map(({ label }) => label);
-  return { id, workflow, status, user, started_ms, waits: some(labels, 3), result: result && cut(result) };
+  const phase = phaseOf(run);
+  return { id, workflow, status, phase, user, started_ms, waits: some(labels, 3), result: result && cut(result) };
 }
 
 /** @type {(args: {limit: number, first?: string[]}) => object} */
@@ -42,18 +51,27 @@ function listRuns({ limit, first = [] }) {
 function listSteps({ id }) {
   /** @type {Stretch[]} */
   const journal = journalOf(id).map(({ stretch }) => JSON.parse(stretch));
-  const steps = journal.map(({ time, after, value, calls }) => {
+  const steps = journal.slice(-STEPS_MAX).map(({ time, after, value, calls }) => {
     const [[step, call], { status = "", error = "" }] = [after.split(".").map(Number), Object(value)];
     const event = `${journal[step - 1]?.calls[call - 1][0] ?? after} ${status}${error}`.trim();
     const labels = calls.map(([label]) => label);
     return { time_ms: time, after: cut(event, 200), calls: some(labels, 8) };
   });
   const run = findRun(id);
-  return run ? { ...describe(run), steps } : null;
+  const omitted_steps = journal.length - steps.length;
+  return run ? { ...describe(run), steps, omitted_steps, left_undone: readRows(id, NOTE) } : null;
 }
 
-/** Throws if a signal that waits for a run doesn't fit its declaration. @type {(run: Run) => void} */
-function checkSignals({ id, workflow }) {
+/** Returns the runs whose journals are more than half full, the fullest first. @type {(args: {limit: number}) => object} */
+function listLargeRuns({ limit }) {
+  const large = "select id, workflow, cast(value as integer) percent from rsm_messages cross join rsm_runs on id = run";
+  return select(`${large} where name = ? order by percent desc limit ?`, LARGE, limit);
+}
+
+/** Throws if a run's pending signals or arguments don't fit their declarations. @type {(run: Run) => void} */
+function checkPending({ id, workflow, waits }) {
+  const args = waits[START]?.args;
+  if (args) workflows.get(workflow)?.args.parse(args, `run ${JSON.stringify(id)} of ${workflow}: the arguments`);
   /** @type {{name: string, value: string}[]} */
   const messages = select("select name, value from rsm_messages where run = ?", id);
   for (const { name, value } of messages) {
@@ -67,16 +85,21 @@ function checkRuns({ after, limit, replays }) {
     selectRuns("id > ? and status = 'waiting' order by id limit ?", after, limit),
     /** @type {string[]} */ ([]),
   ];
+  const changes = [];
   for (const run of replays ? runs : []) {
     try {
-      new Activation(run, journalOf(run.id));
-      checkSignals(run);
+      /** @type {Set<string>} */
+      const calls = new Set();
+      new Activation(run, journalOf(run.id), calls);
+      checkPending(run);
+      if (calls.size > 0)
+        changes.push({ run: run.id, workflow: run.workflow, calls: some([...calls], CHANGES_MAX, 200) });
     } catch (error) {
       faults.push(cut(Object(error).message, 1_000));
     }
     native.collect();
   }
-  return { last: runs.at(-1)?.id ?? null, faults };
+  return { last: runs.at(-1)?.id ?? null, faults, changes };
 }
 
 /** @type {(args: {id: string}) => boolean} */
@@ -84,6 +107,7 @@ function endRun({ id }) {
   const run = findRun(id);
   if (run?.status === "waiting") {
     cancelChildren(run);
+    store(id, NOTE, "was ended by an operator, without any further clean-up");
     end(run, "cancelled", null);
   } else if (run) change("delete from rsm_runs where id = ?", id);
   return run !== undefined;
@@ -103,6 +127,7 @@ function forOperators(role, args, run) {
 export const operatorFunctions = Object.entries({
   $runs: forOperators("query", { limit: t.int, first: asType(t.list(t.string).optional()) }, listRuns),
   $steps: forOperators("query", { id: t.string }, listSteps),
+  $large_runs: forOperators("query", { limit: t.int }, listLargeRuns),
   $check_runs: forOperators("query", { after: t.string, limit: t.int, replays: t.boolean }, checkRuns),
   $cancel_run: forOperators("request", { id: t.string }, (/** @type {{id: string}} */ { id }) =>
     send(id, CANCEL_MESSAGE, ""),

@@ -15,9 +15,20 @@ import { native } from "./native.js";
  * @property {string | null} parent
  * @property {number} started_ms
  * @property {string | null} result The result or the refusal, as JSON.
- * @property {Record<string, {label: string, timer: string | null, message?: string}>} waits By the ids of the waits.
+ * @property {Record<string, StoredWait>} waits By the ids of the waits.
  * @property {0 | 1} is_cancelled Whether a cancellation was sent to the run.
  */
+
+/**
+ * @typedef {object} StoredWait
+ * @property {string} label
+ * @property {string | null} timer
+ * @property {string} [message] The name of the message that ends the wait.
+ * @property {Phase} [phase] Only if the run has stopped.
+ * @property {string} [args] The run's arguments, while it waits for its first step.
+ */
+
+/** @typedef {"stopping" | "cleaning up"} Phase */
 
 const SCHEMA = [
   `create table if not exists rsm_runs (id text primary key, workflow text not null, status text not null, user text,
@@ -84,3 +95,6 @@ export const journalOf = (id) =>
 /** Whether a message with this name waits for a run. @type {(id: string, name: string) => boolean} */
 export const hasMessage = (id, name) =>
   select("select 1 from rsm_messages where run = ? and name = ? limit 1", id, name).length > 0;
+
+/** @type {(id: string) => boolean} */
+export const hasMessages = (id) => select("select 1 from rsm_messages where run = ? limit 1", id).length > 0;

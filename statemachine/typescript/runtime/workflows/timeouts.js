@@ -1,4 +1,4 @@
-// `setTimeout` as a wait of the run. Libraries pause with it between attempts, so a cancellation doesn't end it.
+// `setTimeout` as a wait of the run. Libraries pause with it between their attempts.
 
 import { current, currentFor } from "./execution.js";
 import { native } from "./native.js";
@@ -16,12 +16,8 @@ export function setTimeout(callback, ms, ...args) {
   const execution = currentFor("setTimeout()", "cx.after()");
   if (typeof callback !== "function") throw new TypeError("the first argument of setTimeout() must be a function");
   const delay = asDelay(ms);
-  const isWork = execution.stopping.isPauseWork(delay);
-  const end = () => {
-    if (isWork) execution.stopping.countPause();
-    callback(...args);
-  };
-  return execution.timeouts.push(beginWait(execution, { label: "setTimeout", end, isWork }, delay));
+  const end = () => callback(...args);
+  return execution.timeouts.push(beginWait(execution, { kind: "timeout", label: "setTimeout", end, delay }, delay));
 }
 
 /**
@@ -30,7 +26,7 @@ export function setTimeout(callback, ms, ...args) {
  */
 export function setDeadline(abort, ms) {
   const execution = currentFor("AbortSignal.timeout()", "the timeoutMs of cx.fetch()");
-  beginWait(execution, { label: "setTimeout", end: abort, isKept: true }, asDelay(ms));
+  beginWait(execution, { kind: "deadline", label: "setTimeout", end: abort }, asDelay(ms));
 }
 
 /** @type {(timeout: number) => void} */

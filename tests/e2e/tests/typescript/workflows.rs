@@ -1,18 +1,14 @@
-//! Tests workflows: beside Node.js, across versions, and with vendors' libraries while primaries die.
+//! Tests both forms of workflows: beside Node.js, while they stop, and across versions.
 
-use std::{env, fs, os::unix::fs::symlink, path::Path, process::Stdio};
+mod checkout;
 
-use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{
-    Cluster, CommandOutput, Scenario, find_program, run, run_with, scenario, source, wait_until, wait_until_within,
-};
+use std::{env, fs, os::unix::fs::symlink, path::Path};
+
+use anyhow::{Result, ensure};
+use replicator_tests::{Cluster, CommandOutput, Scenario, find_program, run, scenario, source, wait_until};
 use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncBufReadExt as _, BufReader},
-    process::Command,
-};
 
-use super::{Folder, STEP_MAX};
+use super::Folder;
 
 fn setting(variable: &str, default: u64) -> Result<u64> {
     Ok(env::var(variable).map_or(Ok(default), |text| text.parse())?)
@@ -37,7 +33,8 @@ async fn json_of(cluster: &Cluster, line: &str) -> Result<Value> {
 fn waiting_run_outlasts_a_crash_and_executes_each_step_once() {
     scenario(async |s| {
         let app = Folder::new(s, "steps").await?;
-        let code = r#"import { request, service, signal, sql, t, workflow } from "replicator";
+        let code = r#"import { request, service, signal, sql, t } from "replicator";
+            import { workflow } from "replicator/workflows";
             const go = signal("go", t.int);
             const add = (amount: number) => sql`update counter set value = value + ${amount} returning value`.one(t.int);
             const job = workflow({}, t.int, async (cx) => {
@@ -68,16 +65,21 @@ fn waiting_run_outlasts_a_crash_and_executes_each_step_once() {
     });
 }
 
+/// Runs the tests in a folder, with the events that its `expected.mjs` records in Node.js.
+async fn run_tests(s: &Scenario, folder: &str) -> Result<()> {
+    let app = Folder::new(s, folder).await?;
+    fs::remove_file(app.0.join("app.test.ts"))?;
+    app.copy_in(folder).await?;
+    symlink(source().join("tests/tools/node_modules"), app.0.join("node_modules"))?;
+    let arguments = [app.0.join("expected.mjs").display().to_string(), setting("WORKFLOW_SEEDS", 20)?.to_string()];
+    app.write("expected.json", run(&find_program("node")?, arguments, &[]).await?.exits(0)?.stdout)?;
+    app.run("test").await?.exits(0).map(drop)
+}
+
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
-fn runs_behave_as_in_node_js() {
-    scenario(async |s| {
-        let app = Folder::new(s, "workflows").await?;
-        app.copy_in("workflows").await?;
-        let arguments = [app.0.join("expected.mjs").display().to_string(), setting("WORKFLOW_SEEDS", 20)?.to_string()];
-        app.write("expected.json", run(&find_program("node")?, arguments, &[]).await?.exits(0)?.stdout)?;
-        app.run("test").await?.exits(0).map(drop)
-    });
+fn outdated_runs_keep_their_rules() {
+    scenario(async |s| run_tests(s, "workflows").await);
 }
 
 #[test]
@@ -148,96 +150,56 @@ fn no_version_strands_a_run_unasked() {
     });
 }
 
-/// Copies the example, and runs its tests.
-async fn checkout(s: &Scenario) -> Result<Folder> {
-    let app = Folder::new(s, "checkout").await?;
-    fs::remove_file(app.0.join("migrations/001_counter.sql"))?;
-    for file in ["app.ts", "app.test.ts", "migrations/001_orders.sql"] {
-        fs::copy(source().join("statemachine/examples/checkout").join(file), app.0.join(file))?;
-    }
-    symlink(source().join("tests/tools/node_modules"), app.0.join("node_modules"))?;
-    app.check_types().await?;
-    app.run("test").await?.exits(0)?;
-    Ok(app)
-}
-
-/// Buys `count` times. Every tenth card will be declined.
-async fn buy(cluster: &Cluster, count: u64) -> Result<()> {
-    let card = |number| if number % 10 == 9 { "pm_card_chargeDeclined" } else { "pm_card_visa" };
-    let call = |number| json!({ "buy": { "email": "ann@example.org", "card": card(number) } }).to_string() + "\n";
-    let line = format!("call --stdin --user account:ann --endpoints {}", cluster.endpoints().join(","));
-    let calls: String = (0..count).map(call).collect();
-    run_with(&replicator_tests::replicator(), line.split(' '), &[], calls.as_bytes()).await?.exits(0).map(drop)
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn stopped_runs_begin_nothing_and_clean_up() {
+    scenario(async |s| run_tests(s, "stopping").await);
 }
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
-fn each_order_is_charged_once_through_kills_and_swaps() {
+fn run_outlasts_the_move_of_its_source_and_operators_see_its_changes_and_its_size() {
     scenario(async |s| {
-        let (app, orders) = (checkout(s).await?, setting("WORKFLOW_RUNS", 100)?.next_multiple_of(100));
-        let mut vendors = Command::new(find_program("node")?);
-        vendors.arg(source().join("tests/e2e/tests/typescript/vendors.mjs")).kill_on_drop(true);
-        let mut vendors = vendors.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let mut lines = BufReader::new(vendors.stdout.take().context("no output")?).lines();
-        let ports = lines.next_line().await?.context("the servers have ended")?;
-        let (stripe, resend) = ports.split_once(' ').context("no ports")?;
-        let (mut code, mut settings) = (app.read("app.ts")?.replace("3 * DAY_MS", "2_000"), String::new());
-        for (name, port, options) in [
-            ("stripe", stripe, json!({ "protocol": "http", "host": "127.0.0.1", "port": stripe })),
-            ("resend", resend, json!({ "baseUrl": format!("http://127.0.0.1:{resend}") })),
-        ] {
-            let (placeholder, file) = (format!("\"{{secret:{name}}}\""), s.file(name, format!("{name}-key"))?);
-            code = code.replace(&placeholder, &format!("{placeholder}, {options}"));
-            settings = format!("{settings}[[fetch_host]]\nhost = '127.0.0.1:{port}'\nsecret_files.{name} = {file:?}\n");
-        }
-        let first = build(&app, "first", &code).await?;
-        let second = build(&app, "second", &code.replace("How was it?", "Did you like it?")).await?;
-        let mut cluster = s.prepare_with(3, 0, &settings).await?;
-        cluster.start_all().await?;
-        cluster.init(Path::new(&first), &[]).await?;
+        let app = Folder::new(s, "moving").await?;
+        let code = r#"import { request, service, signal, sql, t } from "replicator"; import { workflow } from 'replicator';
+            const add = (amount: number) => sql`update counter set value = value + ${amount}`.run();
+            const go = signal("go", t.int);
+            const job = workflow({}, async (cx) => {
+              add(1900); /* undo */
+              await Promise.race([cx.waitFor(go), cx.sleep(1e9)]);
+              sql`with recursive n(a) as (select 1 union all select a + 1 from n limit 6000) select a from n`.all(t.int);
+              await cx.sleep(1e9);
+            });
+            const heavy = workflow({}, async (cx) => { for (;;) { for (let i = 0; i < 5e5; i++); await cx.sleep(0); } });
+            const begin = request({}, (cx) => void cx.start(job, {}, { id: "a" }));
+            const grow = request({}, (cx) => void [cx.signal("a", go, 1), cx.start(heavy, {})]);
+            export default service({ app: "moving", methods: { begin, grow }, workflows: { job, heavy } });"#;
+        let moved =
+            code.replace("'replicator'", "'replicator/workflows'").replace("/* undo */", "cx.undo(() => add(-7));");
+        let cluster = s.cluster(1, Path::new(&build(&app, "old", code).await?)).await?;
+        command(&cluster, "call begin").await?.exits(0)?;
+        let dearer = build(&app, "dearer", &moved.replace("1900", "2400")).await?;
+        let named = command(&cluster, &format!("module activate {dearer}")).await?.exits(0)?;
+        named.complains_of(&["job: app.ts:2: update counter, in 1 run: a", "changes the past"])?;
+        let activated = json_of(&cluster, &format!("module activate {}", build(&app, "moved", &moved).await?)).await?;
+        ensure!(activated["stranded_runs"]["changed_calls"] == json!({}), "{activated}");
 
-        let activate = format!("module activate {second}");
-        for change in [&activate, "module rollback", "erase", &activate, "workflows"] {
-            buy(&cluster, orders / 10).await?;
-            let primary = cluster.wait_primary().await?;
-            cluster[primary].kill()?;
-            cluster.restart(primary).await?;
-            cluster.wait_all_serve().await?;
-            buy(&cluster, orders / 10).await?;
-            command(&cluster, change).await?.exits(0)?;
-        }
-        wait_until_within(STEP_MAX, "all runs have ended", async || {
-            let runs = json_of(&cluster, "workflows --limit 1").await?;
-            ensure!(runs["total"] == orders && runs["waiting"] == 0, "{runs}");
-            Ok(())
-        })
-        .await?;
-
-        drop(vendors.stdin.take());
-        let report: Value = serde_json::from_str(&lines.next_line().await?.context("no report")?)?;
-        println!("answers of the servers: {}", report["statuses"]);
-        let paid = || (1..=orders).filter(|order| order % 10 != 0);
-        for (kind, prefix) in [("charges", ""), ("mails", "Order ")] {
-            let once: Value = paid().map(|order| (format!("{prefix}{order}"), 1)).collect();
-            ensure!(report[kind] == once, "{kind}: {}", report[kind]);
-        }
-        let right = "select 'right: ' || count(*) || '.' from orders where iif(id % 10, 'succeeded,asked', 'declined') \
-            = (select group_concat(event) from history where order_id = id)";
-        let rows = cluster.replicator(&["sql", right]).await?.exits(0)?.stdout;
-        ensure!(rows.contains(&format!("right: {orders}.")), "{rows}");
-        cluster.verify().await.map(drop)
+        let prints = async |line: &str, words: &str| {
+            wait_until(&format!("`{line}` prints {words:?}"), async || {
+                let text = command(&cluster, line).await?.stdout;
+                ensure!(text.contains(words), "{text}");
+                Ok(())
+            })
+            .await
+        };
+        ensure!(!command(&cluster, "status").await?.stdout.contains("of its fuel"));
+        command(&cluster, "call grow").await?.exits(0)?;
+        prints("status", r#"the journal of run "a" of job is 60 % full"#).await?;
+        prints("status", "% of its fuel").await?;
+        command(&cluster, "workflows --cancel a").await?.exits(0)?;
+        prints("workflows --show a", "the run has stopped during cx.sleep").await?;
+        let value = cluster.replicator(&["sql", "select value from counter"]).await?.exits(0)?.stdout;
+        ensure!(value.contains("1893") && !command(&cluster, "status").await?.stdout.contains("journal"), "{value}");
+        Ok(())
     });
-}
-
-#[test]
-fn code_in_the_guide_is_from_the_example() {
-    let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
-    let example =
-        ["app.ts", "app.test.ts"].map(|file| read(&format!("statemachine/examples/checkout/{file}"))).concat();
-    let page = read("docs/guide/workflows.md");
-    let blocks = Vec::from_iter(page.split("```").filter_map(|block| block.strip_prefix("ts\n")));
-    assert!(!blocks.is_empty());
-    for part in blocks.iter().flat_map(|block| block.split('…')) {
-        assert!(example.contains(part.trim()), "the example lacks: {part}");
-    }
 }

@@ -15,7 +15,7 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::{
-    losses::{LossCheck, announce_pause, confirm, losses_json, losses_text, stranded_text},
+    losses::{LossCheck, announce_pause, changed_past_text, confirm, losses_json, losses_text, stranded_text},
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
     quoted, store, upload,
 };
@@ -76,7 +76,7 @@ struct SwitchArgs {
     /// Only show which data would be lost, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Don't ask if data is lost
+    /// Don't ask if data is lost, or if the past of waiting runs changes
     #[arg(short, long)]
     yes: bool,
     /// Go on although waiting runs of workflows don't fit the module. They wait for a version that fits
@@ -144,8 +144,11 @@ impl SwitchArgs {
         Ok(self.check_runs(&check)?)
     }
 
-    /// Fails if the module can't continue all waiting runs, unless the operator accepts that.
+    /// Names what changes in the past of waiting runs. Fails if the module can't continue them all, unless the operator accepts that.
     fn check_runs(&self, LossCheck { rehearsal, .. }: &LossCheck) -> anyhow::Result<()> {
+        changed_past_text(&rehearsal.stranded)
+            .iter()
+            .for_each(|text| output::print_remark(self.cluster.format(), text));
         let Some(text) = stranded_text(&rehearsal.stranded) else { return Ok(()) };
         let advice = "Keep the old function under its name until its runs have ended, and give the new one another name. --strand-runs goes on anyway";
         anyhow::ensure!(self.strand_runs, "{text}\n{advice}");
@@ -196,6 +199,9 @@ impl SwitchArgs {
                 let losses = losses_text(&check.rehearsal.losses);
                 (format!("{} loses this data:\n{}", check.rehearsal.new.1, losses.trim_end()), Some(check))
             }
+            Ok(Some(check)) if !check.rehearsal.stranded.changed_calls.is_empty() => {
+                (format!("{} changes the past of waiting runs", check.rehearsal.new.1), Some(check))
+            }
             Ok(check) => return Ok(check),
             Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::Backfill(_))) => {
                 return Err(error.into());
@@ -229,6 +235,7 @@ impl SwitchArgs {
     async fn conclude(&self, done: pb::ActivateModuleResponse, mut check: Option<LossCheck>) -> Result<(), Failure> {
         let mut json = serde_json::to_value(&done)?;
         json["losses"] = check.as_ref().map(|check| losses_json(&check.rehearsal.losses)).into();
+        json["stranded_runs"] = serde_json::to_value(check.as_ref().map(|check| &check.rehearsal.stranded))?;
         json["saved_state"] = Value::Null;
         let mut remark = None;
         if let Some(check) = check.as_mut().filter(|check| !check.rehearsal.losses.list.is_empty()) {

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{
     differing_parts::DifferingParts,
-    losses::{losses_json, losses_text, stranded_text},
+    losses::{changed_past_text, losses_json, losses_text, stranded_text},
     online::{Reach, Replica},
 };
 use crate::{
@@ -156,7 +156,8 @@ pub(super) fn text(compared: &ModuleComparison, took: Duration) -> String {
         (_, true) => "data:    an activation would keep all of it\n".to_owned(),
         (_, false) => format!("data:    an activation would lose:\n{}", losses_text(&compared.losses)),
     };
-    let runs = stranded_text(&compared.stranded).map(|runs| format!("runs:    {runs}\n")).unwrap_or_default();
+    let runs = stranded_text(&compared.stranded).into_iter().chain(changed_past_text(&compared.stranded));
+    let runs: String = runs.map(|runs| format!("runs:    {runs}\n")).collect();
     let mut text = format!(
         "active:  {} ({})
 new:     {} ({})

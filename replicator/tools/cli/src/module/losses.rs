@@ -143,9 +143,26 @@ pub(super) fn losses_text(losses: &Losses) -> String {
 }
 
 /// Names the runs that a module can't continue. None if there are none.
-pub(super) fn stranded_text(StrandedRuns { count, examples }: &StrandedRuns) -> Option<String> {
+pub(super) fn stranded_text(StrandedRuns { count, examples, .. }: &StrandedRuns) -> Option<String> {
     let runs = output::count(*count, "waiting run");
     (*count > 0).then(|| format!("the module can't continue {runs}:\n  {}", examples.join("\n  ")))
+}
+
+/// Names the past requests and writes of waiting runs that have other values in a module. None if there are none.
+pub(super) fn changed_past_text(runs: &StrandedRuns) -> Option<String> {
+    let lines = runs.changed_calls.iter().map(|(call, runs)| {
+        let (count, more) =
+            (output::count(runs.count, "run"), if runs.count > runs.examples.len() { ", …" } else { "" });
+        format!("  {}\n", output::escape(&format!("{call}, in {count}: {}{more}", runs.examples.join(", "))))
+    });
+    let lines: String = lines.collect();
+    (!lines.is_empty()).then(|| {
+        format!(
+            "waiting runs have made these calls with other values than the module would:\n{lines}\
+             The calls aren't repeated, but the runs go on with the new values. To avoid that, keep the old function \
+             under its name until its runs have ended"
+        )
+    })
 }
 
 pub(super) fn losses_json(losses: &Losses) -> Value {

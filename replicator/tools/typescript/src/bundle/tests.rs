@@ -286,9 +286,43 @@ fn page_gets_javascript_for_its_typescript() {
 fn calls_that_wait_are_named_unless_the_service_has_workflows() {
     let source = "import 'a'; export const own = (fetch) => fetch();\nfetch('');\nsetTimeout(own);";
     let project = Files::new(&[("app/app.ts", source), ("node_modules/a/index.js", "fetch(process.env.NODE_ENV)")]);
-    let warnings = project.collect().unwrap().warnings();
+    let warnings = project.collect().unwrap().workflows.check().unwrap();
     let places = Vec::from_iter(warnings.iter().map(|warning| warning.split_once(" throws").unwrap().0));
     assert_eq!(places, ["app.ts:2: fetch()", "app.ts:3: setTimeout()"]);
-    project.write("app/app.ts", format!("export {{ workflow }} from 'replicator'; {source}"));
-    assert!(project.collect().unwrap().warnings().is_empty());
+    project.write("app/app.ts", format!("export {{ workflow }} from 'replicator/workflows'; {source}"));
+    assert!(project.collect().unwrap().workflows.check().unwrap().is_empty());
+}
+
+#[test]
+fn clean_up_that_a_stopped_run_would_skip_is_refused_unless_it_is_marked() {
+    let project = Files::new(&[("app/app.ts", ""), ("node_modules/a/index.js", "a().finally(b)")]);
+    let check = |from: &str, body: &str| {
+        project.write("app/app.ts", format!("export {{ workflow }} from '{from}'; import 'a'; import './own';"));
+        project.write("app/own.ts", format!("export async function* job() {{\n{body}\n}}"));
+        project.collect().unwrap().workflows.check().map_err(|error| error.to_string())
+    };
+    for (body, action) in [
+        ("try { await a() } finally { free() }", "async () => { free() }"),
+        ("try { a() } catch { await b() } finally { free() }", "async () => { free() }"),
+        ("try { for await (const b of a); } finally { free() }", "async () => { free() }"),
+        ("try { yield 1 } finally { free() }\na(); // harmless", "async () => { free() }"),
+        ("await a().finally(() => free())", "() => free()"),
+        ("await a?.finally(free)", "free"),
+        ("using lock = a(); await b()", "() => lock[Symbol.dispose]()"),
+        ("await using lock = a()", "() => lock[Symbol.asyncDispose]()"),
+    ] {
+        let error = check("replicator/workflows", body).unwrap_err();
+        assert!(error.starts_with("own.ts:2: ") && error.contains(&format!("cx.atEnd({action});")), "{error}");
+    }
+    for body in [
+        "try { await a() } finally { free() } // harmless",
+        "try { await a() } finally {\r\n  // Harmless: only a counter\r\n}",
+        "/* harmless */\nawait a().finally(free)",
+        "await a(); try { b(async () => await c()) } finally { free() }",
+        "using lock = await a(); b()",
+    ] {
+        assert_eq!(check("replicator/workflows", body), Ok(vec![]), "{body}");
+    }
+    let warnings = check("replicator", "await a().finally(free)").unwrap();
+    assert!(warnings.concat().starts_with("app.ts:1: this `workflow` is outdated"), "{warnings:?}");
 }

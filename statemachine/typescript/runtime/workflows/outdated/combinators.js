@@ -6,11 +6,12 @@
 // `Promise.all` drops all errors but the first. If that one ends the run, it would hide a fault in another branch's
 // clean-up, and half of that would take effect.
 
-import { define } from "../globals/missing.js";
-import { current, isEnding } from "./execution.js";
-import { native } from "./native.js";
+import { define } from "../../globals/missing.js";
+import { current, isEnding } from "../execution.js";
+import { native } from "../native.js";
+import { stoppingOf } from "./stopping.js";
 
-/** @import { Execution } from "./execution.js" */
+/** @import { Execution } from "../execution.js" */
 
 /** The property with a promise's uses. Each is a function that tells whether it still wants the value. */
 const USES = Symbol("uses");
@@ -87,7 +88,7 @@ function failAtLateErrors(execution, promises) {
   const check = (/** @type {Error | undefined} */ error) => {
     isFirstAnEnding ??= isEnding(error);
     const isRegular = isEnding(error) || isEnding(error?.cause) || error?.name === "AbortError";
-    if (isFirstAnEnding && execution.stopping.isAborting && !isRegular)
+    if (isFirstAnEnding && stoppingOf(execution).isAborting && !isRegular)
       execution.fail(`${native.describeError(error)}. Promise.all had failed already, so catch this in its branch`);
   };
   uncounted(() => promises.forEach((promise) => promise.catch(check)));
@@ -101,7 +102,7 @@ function failAtLateErrors(execution, promises) {
 function watchLosers(execution, promises, combine) {
   /** @type {(loser: Promise<unknown>, watchedFrom: number) => void} */
   const check = (loser, watchedFrom) => {
-    const { takesSignal, message } = execution.lastWait ?? {};
+    const { takesSignal, message } = stoppingOf(execution).lastWait ?? {};
     if (takesSignal && execution.step > watchedFrom && !usesOf(loser).some((isWanted) => isWanted()))
       execution.warn(`has given the signal ${message} to a function that has lost a race: race cx.waitFor() itself`);
   };
@@ -124,7 +125,7 @@ export function watchCombinators() {
     const builtIn = Reflect.get(Promise, name);
     /** @type {(this: unknown, values: Iterable<unknown>) => Promise<unknown>} */
     const combinator = function (values) {
-      if (!current || this !== Promise) return builtIn.call(this, values);
+      if (!current || current.form !== native.outdatedForm || this !== Promise) return builtIn.call(this, values);
       try {
         const items = [...values];
         const promises = uncounted(() => items.map((item) => Promise.resolve(item)));

@@ -7,11 +7,30 @@
 // branch, and promises pass the mark on to all code that follows from it (quickjs/marks.patch). The requests, pauses and
 // children that a marked branch begins are work, so a refund outlasts the function, and a sibling's pause doesn't.
 
-import { Cancelled } from "../errors.js";
-import { native } from "./native.js";
+import { Cancelled } from "../../errors.js";
+import { isEnding } from "../execution.js";
+import { cancelChildren } from "../messages.js";
+import { native } from "../native.js";
 
-/** @import { Execution } from "./execution.js" */
+/** @import { Execution } from "../execution.js" */
 
+/**
+ * @typedef {object} Marks
+ * @property {boolean} [isWork] Whether the run must neither end nor clean up before this wait: a request that may change
+ *   something, the pause before its next attempt, a child that is being cancelled, or a part of the clean-up.
+ * @property {boolean} [invitesRetry] Whether work has ended with an answer after which libraries pause and try again.
+ * @property {boolean} [isInCleanUp] Whether its branch was cleaning up.
+ */
+/** @typedef {import("../execution.js").Wait & Marks} Wait */
+
+/** @type {(wait: Wait) => boolean} */
+const isRequest = ({ kind }) => kind === "read" || kind === "write";
+
+/** @type {(execution: Execution) => Stopping} */
+export const stoppingOf = (execution) => /** @type {Stopping} */ (execution.stopping);
+
+/** With this many steps or requests, a journal counts as full for a cancellation. */
+const [FULL_STEPS, FULL_FETCHES] = [1_000, 200];
 const INTERRUPTIONS_MAX = 3;
 /** From this share of the journal's limits on, a cancellation keeps the rest for the clean-up. */
 const URGENT_SHARE = 0.6;
@@ -21,7 +40,13 @@ const [RETRY_PAUSE_MAX_MS, CLEAN_UP_PAUSE_MAX_MS, LATE_PAUSES_MAX] = [60_000, 3_
 export class Stopping {
   /** Whether any branch has begun to clean up. From then on, a further cancellation spares all children. */
   hasCleanUpBegun = false;
+  takesCancellation = true;
+  /** The wait whose end has begun the current stretch. @type {Wait | undefined} */
+  lastWait;
   #execution;
+  #fetches = 0;
+  /** How full the journal was before the current stretch, by its steps and requests. */
+  #countedShare = 0;
   #cancellations = 0;
   /** The waits that will throw `Cancelled` when no work is under way. @type {((error: Error) => void)[]} */
   #interrupted = [];
@@ -37,6 +62,62 @@ export class Stopping {
     this.#execution = execution;
   }
 
+  /** @returns {Map<string, Wait>} */
+  get #waits() {
+    return this.#execution.waits;
+  }
+
+  get isOver() {
+    return this.#execution.outcome !== undefined && !this.isWorking;
+  }
+
+  /** A run that is at a limit can still clean up after its cancellation. */
+  get journalRoom() {
+    return this.isCancelled ? 1.1 : 1;
+  }
+
+  /** @param {() => Promise<unknown>} call */
+  begin(call) {
+    call().then(
+      (value) => (this.#execution.outcome = { value }),
+      (error) => (isEnding(error) ? (this.#execution.outcome = { error }) : this.onError(error)),
+    );
+  }
+
+  admits() {
+    return true;
+  }
+
+  /** @param {Wait} wait */
+  onWaitBegun(wait) {
+    if (isRequest(wait)) {
+      this.#fetches++;
+      wait.isWork = wait.kind === "write" || this.isReadWork;
+    } else if (wait.kind === "timeout") wait.isWork = this.isPauseWork(wait.delay ?? 0);
+    else if (wait.kind === "child") wait.isWork = this.isCancelled || this.hasCleanUpBegun;
+    if (this.isInCleanUp) wait.isInCleanUp = true;
+  }
+
+  /** @type {(wait: Wait, value: unknown) => void} */
+  onWaitEnded(wait, value) {
+    this.lastWait = wait;
+    if (wait.isInCleanUp) this.enterCleanUp();
+    if (wait.isWork && wait.kind === "timeout") this.countPause();
+    if (!wait.isWork || !isRequest(wait)) return;
+    const { status } = Object(value);
+    wait.invitesRetry = !status || status >= 500 || [408, 409, 429].includes(status);
+  }
+
+  /** @param {unknown} error */
+  onError(error) {
+    this.#execution.fail(native.describeError(error));
+  }
+
+  endStretch() {
+    this.stopWaiting();
+    this.#countedShare = Math.max(this.#execution.step / FULL_STEPS, this.#fetches / FULL_FETCHES);
+  }
+
   get isCancelled() {
     return this.#cancellations > 0;
   }
@@ -48,7 +129,7 @@ export class Stopping {
   }
 
   get isWorking() {
-    const { waits } = this.#execution;
+    const waits = this.#waits;
     return waits.size > 0 && waits.values().some((wait) => wait.isWork);
   }
 
@@ -65,9 +146,11 @@ export class Stopping {
 
   /** Turns the requests and children that are under way into work, so that their branches can undo them. */
   cancel() {
+    if (!this.#execution.replaying && !this.hasCleanUpBegun) cancelChildren(this.#execution.run);
+    this.lastWait = undefined;
     this.#cancellations++;
-    for (const wait of this.#execution.waits.values()) {
-      if (wait.isRequest) wait.isWork = true;
+    for (const wait of this.#waits.values()) {
+      if (isRequest(wait)) wait.isWork = true;
       if (!wait.child || this.hasCleanUpBegun) continue;
       wait.isWork = true;
       if (!this.#stoppedWorkflows.includes(wait.child)) this.#stoppedWorkflows.push(wait.child);
@@ -76,7 +159,8 @@ export class Stopping {
 
   /** Whether a new GET is work. It may be a part of a refund, but also of an endless poll. */
   get isReadWork() {
-    const { outcome, journalShare } = this.#execution;
+    const { outcome } = this.#execution;
+    const journalShare = Math.max(this.#execution.journalShare, this.#countedShare);
     if (this.isInCleanUp) return !outcome || journalShare < 1;
     return this.#cancellations === 1 && this.#interruptions === 0 && !outcome && journalShare <= URGENT_SHARE;
   }
@@ -85,7 +169,7 @@ export class Stopping {
   isPauseWork(ms) {
     const isPause = this.isInCleanUp
       ? ms <= CLEAN_UP_PAUSE_MAX_MS
-      : ms <= RETRY_PAUSE_MAX_MS && this.#execution.lastWait?.invitesRetry === true;
+      : ms <= RETRY_PAUSE_MAX_MS && this.lastWait?.invitesRetry === true;
     return isPause && this.#latePauses < LATE_PAUSES_MAX;
   }
 
@@ -120,9 +204,9 @@ export class Stopping {
   stopWaiting() {
     const execution = this.#execution;
     while (this.isCancelled || execution.outcome) {
-      const { outcome, waits } = execution;
-      for (const [id, { label, interrupt, isWork, isKept, isInCleanUp }] of waits) {
-        const isDropped = outcome && !isWork && !isKept;
+      const [{ outcome }, waits] = [execution, this.#waits];
+      for (const [id, { label, interrupt, isWork, kind, isInCleanUp }] of waits) {
+        const isDropped = outcome && !isWork && kind !== "deadline";
         if (interrupt && isInCleanUp)
           execution.warn(`is stopping, so ${label} doesn't wait. A clean-up can pause with setTimeout`);
         if (interrupt) this.interruptAfterWork(interrupt);

@@ -9,6 +9,8 @@ interface Run {
   id: string;
   workflow: string;
   status: string;
+  phase: string | null;
+  omitted_steps?: number;
   started_ms: number;
   waits: string[];
   result: string | null;
@@ -22,7 +24,7 @@ export function Workflows() {
   const [shown, setShown] = useState<string>();
   if (!error && !value?.total) return null;
   const cancel = ({ id, workflow }: Run) =>
-    propose({ title: "Stop the workflow", command: ["workflows", `--cancel=${id}`], text: `The waits of this run of ${workflow} throw, so that it can clean up. Requests that have begun are still sent.`, isDangerous: true, done: reload });
+    propose({ title: "Stop the workflow", command: ["workflows", `--cancel=${id}`], text: `This run of ${workflow} is cancelled, and cleans up. Requests that have begun are still sent.`, isDangerous: true, done: reload });
   const end = ({ id, workflow }: Run) =>
     propose({ title: "End the workflow", command: ["workflows", `--end=${id}`], text: `This run of ${workflow} executes no more code, and so doesn't clean up.`, isDangerous: true, done: reload });
   const footnote = value && value.total > value.runs.length && <>{count(value.total - value.runs.length)} more aren't shown.</>;
@@ -31,7 +33,7 @@ export function Workflows() {
       {value?.runs.map((run) => (
         <li key={run.id}>
           <span class="grows">
-            {run.workflow} {cut(run.id, 60)} <span class={run.failure ? "tag bad" : "tag"}>{run.failure ? "failing" : run.status}</span>
+            {run.workflow} {cut(run.id, 60)} <span class={run.failure ? "tag bad" : "tag"}>{run.failure ? "failing" : (run.phase ?? run.status)}</span>
             <small>{[`started ${when(run.started_ms)}`, ...run.waits, run.result, run.failure].filter(Boolean).join(" · ")}</small>
             {shown === run.id && <Steps run={run} />}
           </span>
@@ -60,7 +62,7 @@ function Steps({ run }: { run: Run }) {
   const { value, error, isLoading, reload } = useAnswer<Run>(["workflows", `--show=${run.id}`]);
   // A refresh of the list makes a new `run`.
   useEffect(() => void (isLoading || reload()), [run]);
-  const lines = value?.steps?.map(({ time_ms, after, calls }, at) => `${at + 1}. ${when(time_ms)}, after ${after}: ${calls.join("; ")}`);
+  const lines = value?.steps?.map(({ time_ms, after, calls }, at) => `${(value.omitted_steps ?? 0) + at + 1}. ${when(time_ms)}, after ${after}: ${calls.join("; ")}`);
   return (
     <>
       {(lines ?? [error]).map((line) => (

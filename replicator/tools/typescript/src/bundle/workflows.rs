@@ -1,0 +1,68 @@
+//! Finds out which forms of `workflow` a service uses, and which of its code doesn't fit them.
+//!
+//! For example, a service that imports "replicator/workflows" gets that part of the runtime, and may have no `finally`
+//! around an `await`. A service without workflows is spared their code and their globals.
+
+use std::fmt::Write as _;
+
+use anyhow::{Result, ensure};
+
+use crate::compiler::protocol::{Finalizer, Script};
+
+/// The names of the two forms' modules in the engine.
+pub(super) const MODULE: &str = "replicator:/workflows/module.js";
+const OUTDATED_MODULE: &str = "replicator:/workflows/outdated/index.js";
+
+const OUTDATED: &str = "this `workflow` is outdated: a cancellation doesn't stop its requests, and its children \
+    outlive it. Import it from \"replicator/workflows\", and move the clean-up from `catch` to cx.undo(), and from \
+    `finally` to cx.atEnd(). Waiting runs go on. docs/reference/workflows.md has the steps";
+
+#[derive(Debug, Default)]
+pub(crate) struct Workflows {
+    has_current_form: bool,
+    /// File and line of the first import of `workflow` from "replicator".
+    outdated_import: Option<String>,
+    /// The author's calls of globals that only workflows have, as `FILE:LINE: NAME()`.
+    waiting_calls: Vec<String>,
+    /// A paragraph for each piece of the author's code that a stopped run would skip.
+    finalizers: String,
+}
+
+impl Workflows {
+    pub(super) fn add(&mut self, file: &str, script: &Script) {
+        for import in &script.imports {
+            self.has_current_form |= import.specifier == "replicator/workflows";
+            if import.specifier == "replicator" && import.names.iter().any(|name| name == "workflow") {
+                self.outdated_import.get_or_insert_with(|| format!("{file}:{}", import.line));
+            }
+        }
+        self.waiting_calls.extend(script.waiting_calls.iter().map(|(call, line)| format!("{file}:{line}: {call}()")));
+        for Finalizer { line, keyword, action } in &script.finalizers {
+            let _ = writeln!(
+                self.finalizers,
+                "{file}:{line}: a stopped run stays at its `await`, and would skip this `{keyword}`. \
+                 Write this before the wait instead:\n  cx.atEnd({action});"
+            );
+        }
+    }
+
+    /// Returns the modules of the runtime that must run before the packages, which may need their globals.
+    pub(crate) fn modules(&self) -> impl Iterator<Item = &'static str> {
+        let outdated = self.outdated_import.is_some().then_some(OUTDATED_MODULE);
+        self.has_current_form.then_some(MODULE).into_iter().chain(outdated)
+    }
+
+    /// Fails if a stopped run could lose a clean-up. Otherwise returns the warnings.
+    pub(crate) fn check(&self) -> Result<Vec<String>> {
+        ensure!(
+            !self.has_current_form || self.finalizers.is_empty(),
+            "{}If skipping it does no harm, or no such run gets there, put the comment `// harmless` on its line",
+            self.finalizers
+        );
+        // Without workflows, these calls pass the type check but throw, and the author's `catch` would hide that.
+        let calls = self.waiting_calls.iter().filter(|_| self.modules().next().is_none());
+        let calls =
+            calls.map(|call| format!("{call} throws, as only a workflow() can wait. Use cx.fetch() or cx.after()"));
+        Ok(calls.chain(self.outdated_import.iter().map(|place| format!("{place}: {OUTDATED}"))).collect())
+    }
+}

@@ -1,0 +1,198 @@
+// How a run stops: when it is cancelled, or when its function has ended.
+//
+// Vendors' libraries would take any exception for a failure, and try again. So a stopped run gets none: its new waits
+// just never end. For example, a checkout is cancelled during its payment:
+//
+// 1. It is *stopping*. The payment is under way, so its answer comes back, and the next line calls `cx.undo(refund)`.
+// 2. The code goes on to `await ship()`, and stays there. That request isn't sent.
+// 3. Now nothing is under way, so the run is *cleaning up*: `refund` runs, and may wait like any other code.
+
+import { Cancelled } from "../errors.js";
+import { t } from "../types.js";
+import { isEnding } from "./execution.js";
+import { NOTE, cancelChildren, store, unreadSignals } from "./messages.js";
+import { native } from "./native.js";
+
+/** @import { Execution, Wait } from "./execution.js" */
+
+const [NOTES_MAX, NOTE_LENGTH_MAX] = [20, 300];
+
+/** Whether a stopping run awaits this, as it may change something. @type {(wait: Wait) => boolean} */
+const isWork = ({ kind }) => kind === "write" || kind === "child";
+
+export class Stopping {
+  /** After its clean-ups, a run is stopping again. @type {"running" | import("./tables.js").Phase} */
+  phase = "running";
+  /** The promises of the function and of the clean-ups, which the run itself awaits. @type {Promise<unknown>[]} */
+  roots = [];
+  #execution;
+  #isCancelled = false;
+  #hasCleanUpBegun = false;
+  #hasCleanUpEnded = false;
+  /** The oldest first. @type {{isUndo: boolean, action: () => unknown}[]} */
+  #cleanUps = [];
+  /** The labels of the work that may have had an effect since the last clean-up was added. @type {string[]} */
+  #withoutUndo = [];
+  /** @type {string[]} */
+  #notes = [];
+
+  /** @param {Execution} execution */
+  constructor(execution) {
+    this.#execution = execution;
+  }
+
+  get isOver() {
+    return this.#hasCleanUpBegun && this.phase === "stopping" && this.#execution.waits.size === 0;
+  }
+
+  get takesCancellation() {
+    return !this.#isCancelled && !this.#hasCleanUpBegun;
+  }
+
+  get journalRoom() {
+    return this.phase === "running" ? 1 : Infinity;
+  }
+
+  get storedPhase() {
+    return this.#hasCleanUpBegun ? "cleaning up" : this.phase === "running" ? undefined : this.phase;
+  }
+
+  get #hasReturned() {
+    return "value" in Object(this.#execution.outcome);
+  }
+
+  /** @type {(call: () => Promise<unknown>, isCancelled: boolean) => void} */
+  begin(call, isCancelled) {
+    const execution = this.#execution;
+    const { returns } = execution.workflow;
+    if (isCancelled) this.cancel();
+    const result = call();
+    this.roots.push(result);
+    result.then(
+      (value) => {
+        // A result of the wrong type is an error like any other, so the run can still be cancelled.
+        if (returns !== t.void && !execution.nextRound) returns.stringify(value);
+        execution.outcome = { value };
+      },
+      (error) => (isEnding(error) ? (execution.outcome = { error }) : this.onError(error)),
+    );
+  }
+
+  cancel() {
+    this.#isCancelled = true;
+    this.#stop();
+  }
+
+  /** @type {(call: "cx.undo()" | "cx.atEnd()", action: unknown) => void} */
+  addCleanUp(call, action) {
+    this.#execution.checkCurrent();
+    if (typeof action !== "function") throw new TypeError(`${call} takes a function, such as () => refund(payment)`);
+    this.#cleanUps.push({ isUndo: call === "cx.undo()", action: () => action() });
+    this.#withoutUndo = [];
+  }
+
+  /** @type {(kind: Wait["kind"], label: string) => boolean} */
+  admits(kind, label) {
+    if (this.phase !== "stopping") return true;
+    // Libraries set a timeout beside each request.
+    if (kind !== "deadline" && (kind !== "timeout" || this.#hasCleanUpBegun)) this.#note(`has stopped before ${label}`);
+    return false;
+  }
+
+  /** @type {(wait: Wait, value: unknown) => void} */
+  onWaitEnded(wait, value) {
+    if (this.#hasCleanUpBegun) native.enterCleanUp();
+    else if (wait.hadEffect?.(/** @type {never} */ (value))) this.#withoutUndo.push(wait.label);
+  }
+
+  /** An error is a fault, but it can't keep a cancelled run from its clean-ups. @param {unknown} error */
+  onError(error) {
+    const description = native.describeError(error);
+    if (this.#hasCleanUpBegun) this.#execution.fail(description.replace(/^(\S+:\d+: )?/, "$1a clean-up has failed: "));
+    else if (this.#isCancelled) this.#note(`has thrown after its cancellation: ${description.split("\n", 1)[0]}`);
+    else this.#execution.fail(description);
+  }
+
+  endStretch() {
+    const execution = this.#execution;
+    if (execution.outcome) this.#stop();
+    while (this.phase === "stopping" || this.#hasCleanUpEnded) {
+      [this.phase, this.#hasCleanUpEnded] = ["stopping", false];
+      this.#dropIdleWaits();
+      if (execution.waits.size > 0) return;
+      if (!this.#hasCleanUpBegun) this.#conclude();
+      if (this.#cleanUps.length === 0) return this.#noteUnreadSignals();
+      this.#beginCleanUps();
+    }
+    if (this.phase === "cleaning up" && execution.waits.size === 0)
+      execution.fail("a clean-up waits for the stopped code, as for its promise, lock or limiter: give it its own");
+  }
+
+  #stop() {
+    if (this.phase !== "running") return;
+    this.phase = "stopping";
+    const { run, waits, replaying } = this.#execution;
+    if (waits.size === 0) return;
+    if (!replaying) cancelChildren(run);
+    for (const { child } of waits.values()) if (child) this.#note(`has cancelled a child of the workflow ${child}`);
+  }
+
+  /** Drops all waits but those for work. */
+  #dropIdleWaits() {
+    const { waits } = this.#execution;
+    if (waits.size === 0) return;
+    const isWorking = waits.values().some(isWork);
+    waits.forEach((wait, id) => {
+      if (isWork(wait)) return;
+      waits.delete(id);
+      const isDeadline = wait.kind === "deadline" || (wait.kind === "timeout" && isWorking);
+      if (!isDeadline) this.#note(`has stopped during ${wait.label}`, false);
+    });
+  }
+
+  /** Fixes the outcome, once the function can get no further. */
+  #conclude() {
+    const execution = this.#execution;
+    execution.reportUnhandled();
+    if (this.#isCancelled && execution.outcome && !execution.nextRound)
+      this.#note("has ended before its cancellation could stop it");
+    execution.outcome ??= { error: new Cancelled() };
+    if (!this.#hasReturned) for (const label of this.#withoutUndo) this.#note(`has no cx.undo() after ${label}`);
+    this.#hasCleanUpBegun = true;
+  }
+
+  #beginCleanUps() {
+    this.phase = "cleaning up";
+    // A clean-up may free a lock or abort a signal, which must not wake the stopped code.
+    native.enterCleanUp();
+    const all = this.#runCleanUps();
+    this.roots.push(all);
+    all.then(
+      () => (this.#hasCleanUpEnded = true),
+      (error) => this.onError(error),
+    );
+    native.runJobs();
+  }
+
+  async #runCleanUps() {
+    for (let next = this.#cleanUps.pop(); next; next = this.#cleanUps.pop())
+      if (!next.isUndo || !this.#hasReturned) await next.action();
+  }
+
+  #noteUnreadSignals() {
+    const { run, nextRound } = this.#execution;
+    if (nextRound && this.#hasReturned) return;
+    for (const name of unreadSignals(run.id)) this.#note(`has ended without taking the signal ${name}`, false);
+  }
+
+  /** Keeps a fact for `workflows --show`. @type {(text: string, isLogged?: boolean) => void} */
+  #note(text, isLogged = true) {
+    const line =
+      this.#notes.length < NOTES_MAX ? text.slice(0, NOTE_LENGTH_MAX).toWellFormed() : "has left more undone";
+    if (this.#notes.includes(text) || this.#notes.includes(line)) return;
+    this.#notes.push(line);
+    if (this.#execution.replaying) return;
+    store(this.#execution.run.id, NOTE, line);
+    if (isLogged) this.#execution.warn(line);
+  }
+}

@@ -1,0 +1,34 @@
+import { query, request, service, sql, t } from "replicator";
+import { workflow } from "replicator/workflows";
+
+import { note, number } from "./effects";
+import { jobs, reportIsDue } from "./jobs";
+import { program } from "./program.mjs";
+import { Script, scripted } from "./scripts";
+
+const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, depth }) => {
+  const waitFor = (timeoutMs) => cx.waitFor(number, { timeoutMs });
+  const run = (id, seed, depth) => cx.run(random, { seed, depth }, { id });
+  return program({ ...cx, now: Date.now, note, setTimeout, fetch, waitFor, run }, cx.runId, seed, depth);
+});
+
+export default service({
+  app: "stopping",
+  workflows: { ...jobs, random, scripted },
+  timers: { reportIsDue },
+  methods: {
+    begin: request({ ...Script, again: t.boolean.optional() }, (cx, { again, ...script }) => {
+      cx.start(scripted, script, { id: "it", again });
+    }),
+    begin_all: request({ names: t.list(t.string) }, (cx, { names }) => {
+      for (const name of names) cx.start(scripted, { name });
+    }),
+    begin_job: request({ job: t.string }, (cx, { job }) => void cx.start(jobs[job], {}, { id: "it" })),
+    begin_random: request({ seed: t.int }, (cx, { seed }) => void cx.start(random, { seed, depth: 4 }, { id: "it" })),
+    schedule: request({}, (cx) => void cx.at("00:00 UTC", reportIsDue, {})),
+    tell: request({ value: t.int }, t.boolean, (cx, { value }) => cx.signal("it", number, value)),
+    cancel: request({}, t.boolean, (cx) => cx.cancelRun("it")),
+    find: query({}, t.json, (cx) => cx.findRun(scripted, "it")),
+    notes: query({}, t.list(t.string), () => sql`select text from notes order by rowid`.all(t.string)),
+  },
+});

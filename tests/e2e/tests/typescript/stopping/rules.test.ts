@@ -1,0 +1,147 @@
+import { expect, start, test } from "replicator/test";
+
+import app from "./app";
+import { SERVER } from "./effects";
+import { mistakes, races } from "./scripts";
+
+async function begun(name: string, text?: string) {
+  const service = start(app);
+  const ann = service.anonymous;
+  await ann.begin({ name, text });
+  const pending = async () => (await service.fetches()).map(({ url }) => url.slice(SERVER.length));
+  async function answer(path: string, status = 200) {
+    expect(await pending()).toEqual([path]);
+    await (await service.fetches())[0].answer({ status });
+  }
+  return { service, ann, pending, answer };
+}
+
+test("a run that is cancelled before its first step sends nothing, and cleans up", async () => {
+  const { ann, pending } = await begun("paying");
+  await ann.cancel();
+  expect([await pending(), await ann.notes(), (await ann.find()).status]).toEqual([[], ["freed"], "cancelled"]);
+});
+
+test("a failing run is cancelled at once, and cleans up", async () => {
+  const { ann, answer } = await begun("paying");
+  await answer("pay");
+  await expect(answer("ship", 404)).rejects.toThrow("status 404");
+  await ann.cancel();
+  await answer("refund");
+  expect([await ann.notes(), (await ann.find()).status]).toEqual([["freed"], "cancelled"]);
+});
+
+test("the log says what a stopped run has left undone, and the tables forget it with the run", async () => {
+  const { service, ann, answer } = await begun("paying");
+  await answer("pay");
+  await ann.cancel();
+  await answer("ship");
+  await answer("refund");
+  expect(await service.logs()).toEqual([
+    `run "it" has stopped before POST ${SERVER}mail`,
+    `run "it" has no cx.undo() after POST ${SERVER}ship`,
+  ]);
+  expect(await service.sql`select * from rsm_messages`).toHaveLength(2);
+  await service.advance({ hours: 26 });
+  expect(await service.sql`select * from rsm_messages`).toEqual([]);
+});
+
+test("a distant descendant begins nothing while the cancellation is on its way", async () => {
+  const { service, ann, answer } = await begun("nested", "xxx");
+  const [payment] = await service.fetches();
+  await ann.cancel();
+  await payment.answer();
+  await answer("refund");
+  expect(await ann.find()).toMatchObject({ status: "cancelled" });
+});
+
+test("a child stops with a parent that has missed its deadline", async () => {
+  const { service, ann, answer } = await begun("deadline");
+  await service.advance({ seconds: 3 });
+  await answer("pay");
+  expect(await ann.find()).toMatchObject({ status: "waiting" });
+  await answer("refund");
+  expect(await ann.find()).toMatchObject({ status: "done" });
+});
+
+test("only cx.run of a cancelled child throws, and a started run outlasts its starter", async () => {
+  const { service, ann, pending } = await begun("partial");
+  expect([await pending(), (await ann.find()).result]).toEqual([[], "Cancelled"]);
+  expect((await service.runs())[0]).toMatchObject({ id: "other", status: "waiting" });
+});
+
+test("a clean-up that frees a lock doesn't wake the stopped code", async () => {
+  const { service, ann, answer } = await begun("locked");
+  await service.advance({ seconds: 1 });
+  await ann.cancel();
+  await service.advance({ seconds: 3 });
+  await answer("last");
+});
+
+test("the id of an ended run needs `again`", async () => {
+  const { ann, answer } = await begun("listening", "first");
+  await ann.begin({ name: "listening", text: "ignored", again: true });
+  await ann.tell({ value: 1 });
+  await answer("unlock");
+  await expect(ann.begin({ name: "listening" })).rejects.toThrow('the run "it" has ended. Say what its id means');
+  await ann.begin({ name: "listening", again: false });
+  expect(await ann.tell({ value: 2 })).toBe(false);
+  await ann.begin({ name: "listening", text: "second", again: true });
+  await ann.tell({ value: 3 });
+  await answer("unlock");
+  expect(await ann.notes()).toEqual(["first 1", "second 3"]);
+});
+
+for (const isCancelled of [false, true]) {
+  test(`a run that is started during a clean-up follows it, with its signals. Cancelled: ${isCancelled}`, async () => {
+    const { ann, answer, pending } = await begun("listening", "first");
+    await (isCancelled ? ann.cancel() : ann.tell({ value: 1 }).then(pending));
+    await ann.tell({ value: 2 });
+    await expect(ann.begin({ name: "listening" })).rejects.toThrow("has stopped");
+    await ann.begin({ name: "listening", text: "second", again: true });
+    await ann.tell({ value: 3 });
+    await answer("unlock");
+    await answer("unlock");
+    expect([(await ann.notes()).at(-1), (await ann.find()).status]).toEqual(["second 3", "done"]);
+  });
+}
+
+test("a first step that throws stops no other run", async () => {
+  const service = start(app);
+  await service.anonymous.begin_all({ names: ["paying", "unknown", "paying"] });
+  await expect(service.advance({ seconds: 1 })).rejects.toThrow("step 1");
+  expect(await service.fetches()).toHaveLength(2);
+});
+
+for (const way of Object.keys(races)) {
+  test(`a signal between two races is taken once: ${way}`, async () => {
+    const { service, ann, answer, pending } = await begun("racing", way);
+    await service.advance({ seconds: 2 });
+    await ann.tell({ value: 7 });
+    await service.advance({ seconds: 1 });
+    await service.swap();
+    await answer("remind");
+    await service.advance({ seconds: 1 });
+    if (way === "polled") await answer("remind").then(() => service.advance({ seconds: 1 }));
+    expect([await pending(), (await ann.find()).result]).toEqual([[], [7, null]]);
+  });
+}
+
+test("a listener that nobody awaits gets each signal", async () => {
+  const { service, ann } = await begun("pausing");
+  for (const value of [1, 2, 3]) await ann.tell({ value });
+  await service.advance({ seconds: 1 });
+  expect(await ann.notes()).toEqual(["1", "2", "3"]);
+});
+
+test("the number of requests has no limit of its own", async () => {
+  const { service, ann } = await begun("wide");
+  await (await service.fetches())[209].answer();
+  expect(await ann.find()).toMatchObject({ result: 200 });
+});
+
+for (const message of Object.keys(mistakes)) {
+  test(`a mistake is a fault: ${message}`, async () => {
+    await expect((await begun("mistaken", message)).pending()).rejects.toThrow(message);
+  });
+}

@@ -1,0 +1,110 @@
+// The workflows of rules.test.ts.
+
+import pLimit from "p-limit";
+import pTimeout from "p-timeout";
+import { refuse, t } from "replicator";
+import { type WorkflowContext, workflow } from "replicator/workflows";
+
+import { MINUTE_MS, SERVER, note, number, post } from "./effects";
+
+const nap = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+const child = (cx: WorkflowContext, name: string, text = "", options = {}) => cx.run(scripted, { name, text }, options);
+
+/** Ways to wait for a signal for at most a second. Each returns a function for one attempt. */
+export const races: Record<string, (next: () => Promise<number>) => () => Promise<unknown>> = {
+  plain: (next) => () => Promise.race([next(), nap(1_000)]),
+  helper: (next) => () => Promise.race([(async () => 0 + (await next()))(), nap(1_000)]),
+  nested: (next) => () => Promise.any([Promise.all([next().then(Number)]).then(([one]) => one), nap(1_000)]),
+  handled: (next) => () => {
+    const promise = next();
+    promise.catch(() => {});
+    return Promise.race([promise, nap(1_000)]);
+  },
+  reused(next) {
+    const once = (async () => next())();
+    return () => Promise.race([once, nap(1_000)]);
+  },
+  polled(next) {
+    const once = next();
+    return () => nap(1_000).then(() => Promise.race([once, undefined]));
+  },
+  generator(next) {
+    const values = async function* () {
+      yield await next();
+    };
+    return () => Promise.race([values().next(), nap(1_000)]).then((step) => step?.value);
+  },
+  byHand: (next) => () =>
+    new Promise((resolve) => {
+      const timeout = setTimeout(resolve, 1_000);
+      const finish = (value) => [clearTimeout(timeout), resolve(value)];
+      next().then((value) => finish(value));
+    }),
+  pTimeout: (next) => () => pTimeout(next(), { milliseconds: 1_000, message: false }),
+};
+
+export const mistakes: Record<string, (cx: WorkflowContext) => unknown> = {
+  "cx.sleep() has got 2 arguments": (cx) => cx.sleep(1, { signal: 1 }),
+  "has no option timeoutMs": (cx) => child(cx, "paying", "", { timeoutMs: 1 }),
+  "has no argument txet": (cx) => cx.start(scripted, { name: "paying", txet: "" }),
+  "needs an `id`": (cx) => cx.start(scripted, { name: "paying" }, { again: true }),
+  "cx.undo() takes a function": (cx) => cx.undo(Promise.resolve()),
+  "there is no cx.isCancelled": (cx) => cx.isCancelled,
+  "a workflow is no timer": (cx) => cx.every(1, scripted, {}),
+  'the run "it" hasn\'t ended': (cx) => child(cx, "paying", "", { id: "it" }),
+  "a clean-up has failed: Refusal": (cx) => cx.atEnd(() => refuse("no")),
+  "a clean-up waits for the stopped code"(cx) {
+    const limit = pLimit(1);
+    limit(() => cx.sleep(1));
+    cx.atEnd(() => limit(() => post("undo")));
+  },
+};
+
+const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = {
+  async paying(cx) {
+    cx.undo(() => note("freed"));
+    await post("pay");
+    cx.undo(() => post("refund"));
+    await post("ship");
+    await post("mail");
+  },
+  nested: (cx, depth) => (depth ? child(cx, "nested", depth.slice(1)) : child(cx, "paying")),
+  deadline: (cx) => Promise.race([child(cx, "paying"), cx.sleep(1_000)]),
+  async partial(cx) {
+    const result = child(cx, "paying", "", { id: "part" });
+    cx.start(scripted, { name: "listening" }, { id: "other" });
+    cx.cancelRun("part");
+    return result.catch((error) => error.name);
+  },
+  async locked(cx) {
+    const lock = Promise.withResolvers();
+    cx.atEnd(() => cx.sleep(1).then(() => post("last")));
+    cx.atEnd(lock.resolve);
+    await Promise.all([cx.sleep(MINUTE_MS), lock.promise.then(() => post("mail"))]);
+  },
+  async listening(cx, text) {
+    cx.atEnd(() => post("unlock"));
+    note(`${text} ${await cx.waitFor(number)}`);
+  },
+  async racing(cx, way) {
+    const attempt = races[way](() => cx.waitFor(number));
+    for (;;) {
+      const value = await attempt();
+      if (value) return [value, (await cx.waitFor(number, { timeoutMs: 0 })) ?? null];
+      await post("remind");
+    }
+  },
+  async pausing(cx) {
+    let resume;
+    const listen = async () => {
+      for (;;) resume(note(await cx.waitFor(number)));
+    };
+    await new Promise((resolve) => [(resume = resolve), listen()]);
+    await cx.sleep(MINUTE_MS);
+  },
+  wide: () => Promise.race(Array.from({ length: 210 }, () => fetch(SERVER))).then(({ status }) => status),
+  mistaken: (cx, which) => mistakes[which](cx),
+};
+
+export const Script = { name: t.string, text: t.string.optional() };
+export const scripted = workflow(Script, t.json, async (cx, { name, text }) => (await scripts[name](cx, text)) ?? null);
