@@ -72,6 +72,7 @@ mod orphans;
 mod pages;
 mod parameters;
 mod query;
+mod row_dump;
 mod row_import;
 mod rows;
 mod rules;

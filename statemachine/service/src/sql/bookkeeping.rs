@@ -42,6 +42,11 @@ pub(super) struct Bookkeeping {
     pub(super) count: Result<usize, String>,
 }
 
+/// Whether a tool or this crate lists migrations in a table with this name.
+pub(super) fn is_list(table: &str) -> bool {
+    table == "rsm_migrations" || TABLES.iter().any(|(name, ..)| *name == table)
+}
+
 /// Reads the known tables that have entries. A file has several if its application has changed its tool.
 pub(super) fn read(file: &Connection, migrations: &[Migration]) -> Vec<Bookkeeping> {
     let mut found = Vec::from_iter(TABLES.iter().filter_map(|&(table, entry, success, rows, kind)| {

@@ -21,6 +21,7 @@ use super::{
     operator_script::Script,
     orphans::{self, Orphan},
     pages::Pages,
+    row_dump,
     rules::Seen,
     runner::{Prepared, Runner, run_to_end},
     schema::quoted,
@@ -187,14 +188,17 @@ impl ImportProgress {
         let mut text = vec![0; end.min(lines.len()).saturating_sub(self.offset)];
         self.offset += lines.read(self.offset, &mut text);
         lines.free_before(self.offset);
-        let text = String::from_utf8(text).map_err(|error| Error::new(error.to_string()))?;
+        let dump = String::from_utf8(text).map_err(|error| Error::new(error.to_string()))?;
+        let (text, ending) = row_dump::adapt(&runner.database.connection, &dump)?;
+        drop(dump);
         let (database, earlier) = (runner.database, self.rowids.len());
         self.rowids.resize(earlier + text.lines().count(), NO_ROWID);
         let ran = runner.run(&text, &mut |Prepared { mut statement, sql, seen, line }| {
             bind(&mut statement, &[])?;
             let changes = database.count_changes(|| run_to_end(&mut statement))?;
             let table = seen.target.as_ref().filter(|_| changes > 0);
-            let changes_old_rows = table.is_some_and(|table| !seen.inserted.contains(table));
+            let changes_old_rows =
+                table.is_some_and(|table| !seen.inserted.contains(table) || row_dump::overwrites(sql, seen));
             if changes_old_rows || script::begins_with(sql, &["create", "alter", "drop"]) {
                 return Err(Error::new("a dump without a schema may only add rows: use `replicator sql --write`"));
             }
@@ -207,6 +211,7 @@ impl ImportProgress {
         });
         ran.unwrap_or_else(|(line, error)| refuse_row(earlier + line - 1, &error));
         runner.check_committed().unwrap_or_else(|error| refuse_row(self.rowids.len() - 1, &error));
+        ending.iter().try_for_each(|sql| database.connection.execute_batch(sql))?;
         database.set_foreign_keys(false)
     }
 

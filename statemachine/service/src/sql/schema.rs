@@ -96,6 +96,10 @@ pub(super) fn has_rowid(connection: &Connection, table: &str) -> bool {
     connection.prepare(&format!("select _rowid_ from {}", quoted(table))).is_ok()
 }
 
+pub(super) fn has_rows(connection: &Connection, table: &str) -> Result<bool> {
+    Ok(connection.prepare(&format!("select 1 from main.{}", quoted(table)))?.exists([])?)
+}
+
 pub(super) fn count_rows(connection: &Connection, table: &str) -> Result<i64> {
     Ok(connection.query_row(&format!("select count(*) from main.{}", quoted(table)), [], |row| row.get(0))?)
 }

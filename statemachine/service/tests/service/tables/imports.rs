@@ -143,6 +143,9 @@ fn files_are_one_change_whose_orphan_is_named() {
         ("\n", Err((1, "of store refers to no row of staff"))),
         ("begin;\ninsert into staff values (1, 1);\n", Err((3, "within a transaction"))),
         ("delete from store;\n", Err((2, "may only add rows"))),
+        ("insert or replace into store values (1, null);\n", Err((2, "may only add rows"))),
+        ("insert into store values (1, 1) on conflict do update set boss = null;\n", Err((2, "may only add rows"))),
+        ("insert into d1_migrations\nvalues (1);\nreplace into store values (1, 1);\n", Err((4, "may only add rows"))),
         ("drop table staff;\n", Err((2, "may only add rows"))),
     ] {
         let (mut machine, data) = (service(&[schema]), format!("[1,1]\n{dump}"));
@@ -166,4 +169,34 @@ fn files_are_one_change_whose_orphan_is_named() {
         let error = import(&mut machine, call, b"[1,null]\n[2,5]\n", fields).unwrap_err();
         assert!(error.contains(orphan) && error.contains("\"row\":2"), "{error}");
     }
+}
+
+#[test]
+fn single_file_may_have_a_child_before_its_parent() {
+    let mut machine = service(&["create table Staff (id integer primary key, boss references STAFF)"]);
+    import(&mut machine, "$import_rows", b"[1,2]\n[2,null]\n", json!({ "sql": "insert into staff values (?, ?)" }))
+        .unwrap();
+    assert_eq!(machine.rows("select count(*) from staff"), json!([[2]]));
+}
+
+#[test]
+fn dump_of_all_rows_keeps_counters_and_the_rowids_of_full_text_tables() {
+    let schema = "create table t (id integer primary key autoincrement, a);
+        create table other (id integer primary key autoincrement); insert into other values (3);
+        create virtual table f using fts5 (a); create virtual table e using fts5 (a, content = t);
+        create trigger g after insert on t begin insert into f (rowid, a) values (new.id, new.a); end";
+    let dump =
+        "INSERT INTO t VALUES(7,'tea'); INSERT INTO d1_migrations VALUES(1); INSERT INTO rsm_migrations VALUES(1);
+        INSERT INTO f VALUES('tea'); INSERT INTO f_content VALUES(7,'tea'); INSERT INTO f_config VALUES('version',4);
+        INSERT INTO e VALUES('tea'); INSERT INTO e_data VALUES(1,x'0101'); INSERT INTO e_config VALUES('version',4);
+        INSERT INTO sqlite_stat1 VALUES('t',NULL,'1');
+        PRAGMA writable_schema=ON; CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq); DELETE FROM sqlite_sequence;
+        INSERT INTO sqlite_sequence VALUES('t',9); PRAGMA writable_schema=OFF;\n";
+    let run =
+        |machine: &mut _| import(machine, "$import_rows", dump.as_bytes(), json!({ "files": [{ "end": dump.len() }] }));
+    let mut machine = service(&[schema]);
+    run(&mut machine).unwrap();
+    assert_eq!(machine.rows("select f.rowid, e.rowid from f('tea'), e('tea')"), json!([[7, 7]]));
+    assert_eq!(machine.rows("select * from sqlite_sequence order by name"), json!([["other", 3], ["t", 9]]));
+    assert!(run(&mut service(&[schema, "insert into f values ('old')"])).unwrap_err().contains("f has rows already"));
 }
