@@ -1,6 +1,6 @@
 //! `replicator status`: shows the state of all nodes in a table.
 
-mod backfills;
+pub(crate) mod backfills;
 mod clusters;
 mod finding;
 mod journals;
@@ -115,7 +115,7 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     let backfills = backfills::lines(&args.cluster, &nodes).await;
     json["backfills"] = json!(backfills);
     let silent = nodes.len() - answers(&nodes).count();
-    let text = backfills.iter().fold(text(&nodes), |text, line| format!("{text}backfill: {}\n", output::escape(line)));
+    let text = text(&nodes) + &backfills::text(&backfills);
     let journals = journals::advice(&client, &nodes).await;
     if let Some(advice) = json["advice"].as_array_mut() {
         advice.extend(journals.iter().map(|message| json!({ "node_id": null, "message": message })));

@@ -23,10 +23,10 @@ const NODE_MAX: Duration = Duration::from_secs(1);
 /// Shows the nodes every `period` until it is interrupted.
 pub(super) async fn run(cluster: &ClusterArgs, period: Duration) -> Result<(), Failure> {
     let client = cluster.client()?;
-    run_until_signal(watch(&client, period, cluster.output.output)).await.unwrap_or(Ok(()))
+    run_until_signal(watch(&client, period, cluster)).await.unwrap_or(Ok(()))
 }
 
-async fn watch(client: &Client, period: Duration, format: Format) -> Result<(), Failure> {
+async fn watch(client: &Client, period: Duration, cluster: &ClusterArgs) -> Result<(), Failure> {
     let began = Instant::now();
     let mut asked = client.endpoints();
     let mut surveyor = status::Surveyor::new(NODE_MAX);
@@ -38,8 +38,9 @@ async fn watch(client: &Client, period: Duration, format: Format) -> Result<(), 
         let nodes = surveyor.survey(client, &asked).await;
         // Keep asking every node that was ever seen, even if no other node names it any more.
         asked = nodes.iter().map(|node| node.endpoint.clone()).collect();
-        let sample = Sample::after(before.as_ref(), nodes, began);
-        match format {
+        let backfills = status::backfills::lines(cluster, &nodes).await;
+        let sample = Sample { backfills, ..Sample::after(before.as_ref(), nodes, began) };
+        match cluster.output.output {
             Format::Json => output::print_json_line(&sample.json())?,
             Format::Table => draw(&sample.text(), before.is_none())?,
         }
@@ -91,6 +92,8 @@ struct Sample {
     rows: Vec<Row>,
     /// Why the cluster takes no writes. None if it takes them.
     write_refusal: Option<String>,
+    /// A line for each unfinished statement in steps.
+    backfills: Vec<String>,
     /// The time since the command started.
     since: Duration,
 }
@@ -119,7 +122,7 @@ impl Sample {
         let mut rows: Vec<Row> = nodes.into_iter().map(row).collect();
         // A dead node keeps its place in the table.
         rows.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
-        Self { rows, write_refusal, since: at.duration_since(began) }
+        Self { rows, write_refusal, backfills: Vec::new(), since: at.duration_since(began) }
     }
 
     fn answers(&self) -> impl Iterator<Item = &StatusResponse> {
@@ -158,6 +161,7 @@ impl Sample {
             "primary_node_id": self.primary(),
             "write_refusal": self.write_refusal,
             "backup_stores": health::stores(self.answers()),
+            "backfills": self.backfills,
             "nodes": nodes,
         })
     }
@@ -203,6 +207,7 @@ impl Sample {
         }
         let backups = health::lines(&health::stores(self.answers()));
         let work: String = self.answers().flat_map(status::work_lines).chain(backups).map(|line| line + "\n").collect();
+        let work = work + &status::backfills::text(&self.backfills);
         let placement: String = status::placement_lines(self.answers()).into_iter().map(|line| line + "\n").collect();
         let refusal = self.write_refusal.iter().map(|why| format!("{yellow}no writes:{yellow:#} {why}\n"));
         let refusal = refusal.collect::<String>();
@@ -244,6 +249,13 @@ mod tests {
         let text = second.text();
         assert!(text.contains("1 of 2 nodes answer") && text.contains("b     unreachable"), "{text}");
         assert_eq!(second.json()["nodes"][1]["error"], "no answer in time");
+    }
+
+    #[test]
+    fn backfills_are_shown() {
+        let sample = Sample { backfills: vec!["2.sql:3".into()], ..Sample::after(None, vec![], Instant::now()) };
+        assert!(sample.text().contains("backfill: 2.sql:3\n"));
+        assert_eq!(sample.json()["backfills"][0], "2.sql:3");
     }
 
     #[test]

@@ -5,13 +5,13 @@ use std::time::Duration;
 use replicator_proto::replicator::v1::NodeState;
 
 use super::{NodeSurvey, answers, not_ready};
-use crate::{ClusterArgs, sql::live::LiveTables};
+use crate::{ClusterArgs, output, sql::live::LiveTables};
 
 /// How long the module may delay the status.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// Returns a line for each unfinished statement, or none if the module doesn't answer the caller.
-pub(super) async fn lines(cluster: &ClusterArgs, nodes: &[NodeSurvey]) -> Vec<String> {
+pub(crate) async fn lines(cluster: &ClusterArgs, nodes: &[NodeSurvey]) -> Vec<String> {
     let mut lines = Vec::new();
     let ask = async {
         let mut ready = answers(nodes).filter(|(_, status)| not_ready(status).is_none());
@@ -27,4 +27,8 @@ pub(super) async fn lines(cluster: &ClusterArgs, nodes: &[NodeSurvey]) -> Vec<St
     };
     let _ = tokio::time::timeout(ANSWER_MAX, ask).await;
     lines
+}
+
+pub(crate) fn text(lines: &[String]) -> String {
+    lines.iter().map(|line| format!("backfill: {}\n", output::escape(line))).collect()
 }
