@@ -293,6 +293,8 @@ fn code_on_the_page_about_tables_is_from_the_shop() {
     let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
     let files = ["src/lib.rs", "src/collections.rs", "migrations/001_shop.sql"];
     let shop = files.map(|file| read(&format!("statemachine/examples/shop-tables/{file}"))).concat();
+    // The shop has no backfill, so that example is a file which the service's tests run.
+    let shop = shop + &read("statemachine/service/tests/service/tables/cents.sql");
     let page = read("docs/guide/tables.md");
     let code: Vec<_> = blocks(&page).into_iter().filter(|(kind, _)| ["rust", "sql"].contains(kind)).collect();
     assert!(code.len() >= 4);

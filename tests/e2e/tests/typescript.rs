@@ -362,3 +362,23 @@ fn dev_follows_sources_migrations_and_the_page() {
         Ok(())
     });
 }
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn backfill_that_begins_anew_is_named_as_a_loss() {
+    scenario(async |s| {
+        let app = Folder::new(s, "mine").await?;
+        let module = app.0.join("target/mine.wasm");
+        app.run("module build").await?.exits(0)?;
+        let cluster = s.cluster(1, &module).await?;
+        let backfill = "alter table counter add old int;\n-- replicator: in steps\nupdate counter set old = 1;";
+        app.write("migrations/002_old.sql", backfill)?;
+        app.run("module build").await?.exits(0)?;
+        let (module, risk) = (module.display().to_string(), "002_old.sql:3 begins anew");
+        cluster.replicator(&["module", "activate", &module]).await?.exits(0)?;
+        cluster.replicator(&["module", "rollback"]).await?.exits(0)?;
+        let tried = cluster.replicator(&["module", "activate", &module, "--dry-run"]).await?.exits(0)?;
+        ensure!(tried.stdout.contains(risk), "{tried:?}");
+        Ok(())
+    });
+}

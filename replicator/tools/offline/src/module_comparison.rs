@@ -358,8 +358,10 @@ impl ModuleComparison {
         }
         let kept;
         (kept, self.takeover) = take_over(&mut old, self.new.0, modules)?;
+        let risks = crate::check::find_risks(&kept, &mut old)?;
         self.stranded = StrandedRuns::find(&mut { old })?.unwrap_or(waiting);
         self.losses = Losses::between(&{ written }, &kept)?;
+        self.losses.list.extend(risks);
         let Some(at) = kept.first_difference(reached) else {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         };

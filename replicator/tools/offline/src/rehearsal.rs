@@ -60,8 +60,11 @@ pub fn rehearse(
     let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let new = (hash, machine.stats().module_description);
     let stranded = StrandedRuns::find(&mut machine)?.unwrap_or(waiting);
+    let risks = crate::check::find_risks(&kept, &mut machine)?;
     drop(machine);
-    Ok(Rehearsal { position, old, new, pause, stranded, losses: Losses::between(&written, &kept)? })
+    let mut losses = Losses::between(&written, &kept)?;
+    losses.list.extend(risks);
+    Ok(Rehearsal { position, old, new, pause, stranded, losses })
 }
 
 /// Replaces the machine's module. Returns the state that the new module writes, and how long the replacement took.

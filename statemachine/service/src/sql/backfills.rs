@@ -57,21 +57,6 @@ pub(super) fn add_all(connection: &Connection, number: u64, migration: &Migratio
     added.collect()
 }
 
-/// Adds the statements in steps of a migration that has run before. Returns whether it has any.
-pub(super) fn add_again(connection: &Connection, number: u64, migration: &Migration) -> Result<bool> {
-    let added = add_all(connection, number, migration)?;
-    for Backfill { sql, place, .. } in all(connection)?.iter().filter(|it| it.number == Some(number as i64)) {
-        if !Stepped::new(connection, sql)?.can_skip_finished() {
-            return Err(Error::new(format!(
-                "{place} begins anew after the rollback, and would change its finished rows again: give it a condition \
-                 on a column that it sets, such as `where cents is null`, and add the line `-- replicator: replaces {}`",
-                MigrationText::of(migration).checksum().trim_end_matches(" up")
-            )));
-        }
-    }
-    Ok(!added.is_empty())
-}
-
 fn add(connection: &Connection, number: u64, place: &str, sql: &str) -> Result<Seen> {
     let stepped = Stepped::new(connection, sql)?;
     let (target, primary) = (&stepped.table, schema::primary_key(connection, &stepped.table)?);
@@ -154,6 +139,11 @@ pub(super) fn remove(connection: &Connection, column: &str, value: i64) -> Resul
 /// Returns the unfinished statements of migrations.
 pub(super) fn unfinished(connection: &Connection) -> Result<Vec<Backfill>> {
     Ok(all(connection)?.into_iter().filter(|backfill| backfill.number.is_some()).collect())
+}
+
+/// Returns the places of the unfinished statements of the migration with this `number`.
+pub(super) fn places(connection: &Connection, number: u64) -> Result<Vec<String>> {
+    Ok(all(connection)?.into_iter().filter(|it| it.number == Some(number as i64)).map(|it| it.place).collect())
 }
 
 fn of_operators(connection: &Connection) -> Result<Vec<Backfill>> {

@@ -57,7 +57,7 @@ pub(super) struct FileImport {
     /// Whether the rows of the current database may be lost.
     #[serde(default)]
     replace: bool,
-    /// Earlier tools don't give this, and don't expect migrations to cascade. So the default is to refuse.
+    /// Whether a migration that cascades refuses the import. True by default, as the commands of 0.6 expect no cascade.
     refuse_losses: Option<bool>,
 }
 

@@ -5,6 +5,9 @@ use statemachine::TopicId;
 use super::{Error, Migration, Result, script};
 use crate::context::hex;
 
+/// The line that Drizzle generates before the first rebuild of a table in a file.
+const DRIZZLE_REBUILD: &str = "PRAGMA foreign_keys=OFF;--> statement-breakpoint";
+
 /// The parts of a migration. Each keeps the line numbers of the file, and is the same for all line endings: it gets
 /// into the schema, and so into the state.
 pub(super) struct MigrationText {
@@ -72,7 +75,11 @@ impl MigrationText {
             (part, start) = (next, at);
         }
         append(part, &whole[start..], "");
-        let [up, in_steps, down] = parts;
+        let [mut up, in_steps, down] = parts;
+        if up.contains(DRIZZLE_REBUILD) {
+            // Drizzle turns the keys on between two rebuilds. Only its own transaction makes that pragma do nothing.
+            up.insert_str(0, "begin;");
+        }
         Self { up, in_steps, down, whole, uses_environment, replaced, unknown_mark }
     }
 

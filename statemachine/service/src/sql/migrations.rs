@@ -13,9 +13,9 @@ use super::{
     migration_text::MigrationText,
     operator::bind,
     orphans::Orphans,
-    rules::Author,
+    rules::{Author, Seen},
     runner::{Prepared, Runner, run_to_end},
-    statistics,
+    schema, script, statistics,
 };
 
 /// `breaks` says why versions without the migration can't use the database any more. It is null if they can.
@@ -26,8 +26,8 @@ const CREATE: &str = "create table if not exists rsm_migrations (
 const ASSUMED: &str = "was applied before an import";
 /// Follows the `name` of a migration that the active version lacks. Earlier SDKs couldn't write a further column.
 const WITHDRAWN: &str = " (withdrawn)";
-/// The line that Drizzle generates before the first rebuild of a table in a file.
-const DRIZZLE_REBUILD: &str = "PRAGMA foreign_keys=OFF;--> statement-breakpoint";
+/// How many texts in double quotes are named for each file.
+const TEXTS_NAMED_MAX: usize = 5;
 
 /// How an import runs migrations. A swap has the default.
 #[derive(Default)]
@@ -36,6 +36,23 @@ pub(super) struct MigrateOptions<'a> {
     pub(super) assumed: usize,
     pub(super) refuses_losses: bool,
     pub(super) after_each: Option<&'a mut dyn FnMut() -> Result<()>>,
+}
+
+/// What the operator must hear about the migrations of a swap or an import.
+#[derive(Default)]
+pub(super) struct MigrationNotes {
+    /// What may have harmed data, although only its author can tell. Commands treat each risk as a loss.
+    pub(super) risks: Vec<String>,
+    /// The places of the unfinished backfills that a rollback has dropped.
+    pub(super) dropped: Vec<String>,
+}
+
+impl MigrationNotes {
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let advice = "it begins anew when its file is active again, unless that version was built with 0.6 or earlier";
+        let dropped = self.dropped.iter().map(move |place| format!("{place} was dropped before its end: {advice}"));
+        dropped.chain(self.risks.iter().cloned())
+    }
 }
 
 /// A migration that the database has had.
@@ -51,15 +68,19 @@ pub(super) struct Applied {
 }
 
 /// Runs the migrations that the database lacks. After an error, the database must be dropped.
-pub(super) fn migrate(database: &Database, migrations: &[Migration], mut options: MigrateOptions<'_>) -> Result<()> {
+pub(super) fn migrate(
+    database: &Database,
+    migrations: &[Migration],
+    mut options: MigrateOptions<'_>,
+) -> Result<MigrationNotes> {
     let connection = &*database.connection;
     database.execute_own(CREATE)?;
     backfills::check_unedited(connection, migrations)?;
     let applied = applied(connection, migrations)?;
     let due = find_due(&applied, migrations)?;
-    let has_restarted = follow_rollbacks(connection, &applied, migrations)?;
-    if due.is_empty() && !has_restarted {
-        return Ok(());
+    let mut notes = follow_rollbacks(connection, &applied, migrations)?;
+    if due.is_empty() && notes.risks.is_empty() {
+        return Ok(notes);
     }
     backfills::check_operators_finished(connection)?;
     let mut runner = Runner::new(database, Some(Orphans::new(connection)?), options.refuses_losses);
@@ -71,7 +92,11 @@ pub(super) fn migrate(database: &Database, migrations: &[Migration], mut options
         backfills::advance(database, usize::MAX)?; // A migration may depend on all earlier ones.
         database.set_foreign_keys(false)?;
         database.begin().map_err(named)?;
-        let breaks = if place < options.assumed { Some(ASSUMED.into()) } else { run(&mut runner, migration, &text)? };
+        let breaks = if place < options.assumed {
+            Some(ASSUMED.into())
+        } else {
+            run(&mut runner, migration, &text, &mut notes.risks)?
+        };
         let row = params![migration.number as i64, migration.name, text.checksum(), breaks];
         write_list(connection, "replace into rsm_migrations values (?, ?, ?, ?)", row).map_err(named)?;
         full_text::delete_words_securely(connection).map_err(named)?;
@@ -86,22 +111,40 @@ pub(super) fn migrate(database: &Database, migrations: &[Migration], mut options
     }
     runner.losses.check(connection)?;
     backfills::advance(database, backfills::STEPS_IN_SWAP)?;
-    statistics::update_all(database)
+    statistics::update_all(database).map(|()| notes)
 }
 
 /// Drops the backfills of the migrations that this version lacks. Begins anew those of the migrations that the last
-/// version has lacked, as it may have written rows of the old kind. Returns whether a backfill has begun.
-fn follow_rollbacks(connection: &Connection, applied: &[Applied], migrations: &[Migration]) -> Result<bool> {
-    let mut has_begun = false;
-    for Applied { number, name, place, .. } in applied.iter().filter(|it| it.is_withdrawn != it.place.is_none()) {
-        backfills::remove(connection, "number", *number as i64)?;
-        if let Some(place) = *place {
-            has_begun |= backfills::add_again(connection, *number, &migrations[place])?;
+/// version has lacked, as it may have written rows of the old kind.
+fn follow_rollbacks(connection: &Connection, applied: &[Applied], migrations: &[Migration]) -> Result<MigrationNotes> {
+    let mut notes = MigrationNotes::default();
+    for Applied { number, name, place, checksum, .. } in
+        applied.iter().filter(|it| it.is_withdrawn != it.place.is_none())
+    {
+        let places = || backfills::places(connection, *number);
+        let (unfinished, remove) = (places()?, || backfills::remove(connection, "number", *number as i64));
+        remove()?;
+        match place.map(|place| backfills::add_all(connection, *number, &migrations[place])) {
+            None => notes.dropped.extend(unfinished),
+            Some(Ok(_)) => notes.risks.extend(places()?.iter().map(|place| {
+                format!(
+                    "{place} begins anew after the rollback, and also changes newer rows that meet its condition. To \
+                     prevent that, narrow or remove the statement, and add the line `-- replicator: replaces {}`",
+                    checksum.trim_end_matches(" up")
+                )
+            })),
+            // A later migration may have dropped the statement's columns. That must not block all further swaps.
+            Some(Err(error)) => {
+                remove()?;
+                notes
+                    .risks
+                    .push(format!("{error}, so this file's backfills leave out the rows from after the rollback"));
+            }
         }
         let row = params![name, if place.is_none() { WITHDRAWN } else { "" }, *number as i64];
         write_list(connection, "update rsm_migrations set name = ? || ? where number = ?", row)?;
     }
-    Ok(has_begun)
+    Ok(notes)
 }
 
 fn write_list(connection: &Connection, sql: &str, values: &[&dyn ToSql]) -> Result<usize> {
@@ -161,23 +204,63 @@ fn find_due(applied: &[Applied], migrations: &[Migration]) -> Result<Vec<usize>>
 }
 
 /// Runs a migration. Returns why earlier versions can't use the database any more, if they can't.
-fn run(runner: &mut Runner<'_>, migration: &Migration, text: &MigrationText) -> Result<Option<String>> {
+fn run(
+    runner: &mut Runner<'_>,
+    migration: &Migration,
+    text: &MigrationText,
+    risks: &mut Vec<String>,
+) -> Result<Option<String>> {
     let (database, connection, name) = (runner.database, &*runner.database.connection, &migration.name);
     text.check(name).map_err(|error| error.at(name))?;
     let mut compatibility = Compatibility::new(connection)?;
     // The libraries with which applications have run their migrations take texts in double quotes.
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true)?;
-    // Drizzle turns the keys on between two rebuilds, and relies on its own transaction to make that pragma do nothing.
-    let begin = if text.up.contains(DRIZZLE_REBUILD) { "begin;" } else { "" };
-    let ran = runner.run(&format!("{begin}{}", text.up), &mut |Prepared { mut statement, seen, .. }| {
+    runner.quoted_texts = Some(Vec::new());
+    let mut may_expect_keys = !script::has_word(&text.up, "foreign_keys");
+    let ran = runner.run(&text.up, &mut |Prepared { mut statement, sql, seen, line }| {
         compatibility.expect(connection, seen)?;
-        database.guard(|| bind(&mut statement, &[]).and_then(|()| run_to_end(&mut statement)))
+        bind(&mut statement, &[])?;
+        let changes = database.count_changes(|| database.guard(|| run_to_end(&mut statement)))?;
+        if may_expect_keys
+            && changes > 0
+            && let Some(child) = find_skipped_cascade(database, sql, seen)?
+        {
+            may_expect_keys = false;
+            risks.push(format!(
+                "{name}:{line} doesn't cascade to {child}, as it would in D1 or sqlx. To choose, begin the file with \
+                 `pragma foreign_keys = on` or `off`"
+            ));
+        }
+        Ok(())
     });
     ran.map_err(|(line, error)| error.at(format_args!("{name}:{line}")))?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
+    if let Some(texts) = runner.quoted_texts.take().filter(|texts| !texts.is_empty()) {
+        let named = texts.iter().take(TEXTS_NAMED_MAX).map(|(line, word)| format!("\"{word:.40}\" (line {line})"));
+        risks.push(format!(
+            "{name} has words in double quotes that name no column, and so become texts, such as {}. Correct a \
+             misspelt column, and put texts in single quotes",
+            Vec::from_iter(named).join(", ")
+        ));
+    }
     runner.losses.end_script(connection, &format!(" in {name}"))?;
     for seen in backfills::add_all(connection, migration.number, migration)? {
         compatibility.expect(connection, &seen)?;
     }
     compatibility.find_break(connection)
+}
+
+/// Returns a table with rows that `sql` would write only with foreign keys. `seen` is what it does without them.
+fn find_skipped_cascade(database: &Database, sql: &str, seen: &Seen) -> Result<Option<String>> {
+    if seen.deleted.is_empty() && seen.updated.is_empty() && !script::has_word(sql, "replace") {
+        return Ok(None); // Preparing a long `insert` twice would only cost fuel.
+    }
+    database.set_foreign_keys(true)?;
+    let with_keys = Seen::during(|| database.connection.prepare(sql)).1;
+    database.set_foreign_keys(false)?;
+    for table in with_keys.written().difference(&seen.written()) {
+        if schema::is_ordinary(&database.connection, table)? && schema::has_rows(&database.connection, table)? {
+            return Ok(Some((*table).to_owned()));
+        }
+    }
+    Ok(None)
 }

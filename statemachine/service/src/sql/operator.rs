@@ -131,7 +131,9 @@ fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
         let applied = migrations::applied(connection, own)?;
         Ok(json!({
             "migrations": Vec::from_iter(applied.iter().map(|applied| &applied.name)),
-            "warnings": Vec::from_iter(applied.iter().filter_map(|applied| applied.warning(own))),
+            "warnings": Vec::from_iter(applied.iter().filter_map(|it| it.warning(own)).chain(store.notes.warnings())),
+            "risks": store.notes.risks,
+            "dropped": store.notes.dropped,
             "interrupted": backfills::describe_interrupted(connection)?,
             "unfinished": Vec::from_iter(unfinished.iter().map(|it| &it.place)),
             "rows_left": unfinished.first().filter(|_| counts).and_then(|it| it.count_left(connection).ok()),

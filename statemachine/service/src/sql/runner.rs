@@ -4,9 +4,7 @@
 //! follows them, because they decide whether `pragma foreign_keys` counts. For example, the deletion in `pragma
 //! foreign_keys = on; begin; pragma foreign_keys = off; delete from parent; commit` cascades.
 
-use std::collections::BTreeMap;
-
-use rusqlite::{Connection, Statement, config::DbConfig};
+use rusqlite::{Statement, config::DbConfig};
 
 use super::{
     Error, Result, backfills,
@@ -25,6 +23,8 @@ pub(super) struct Runner<'a> {
     /// None if SQLite checks all foreign keys itself.
     pub(super) orphans: Option<Orphans>,
     pub(super) losses: Losses,
+    /// The line of each statement that has a text in double quotes, with its first one. None if they are errors.
+    pub(super) quoted_texts: Option<Vec<(usize, String)>>,
     transaction: ScriptTransaction,
 }
 
@@ -41,7 +41,8 @@ type Execute<'a> = &'a mut dyn FnMut(Prepared<'_>) -> Result<()>;
 
 impl<'a> Runner<'a> {
     pub(super) fn new(database: &'a Database, orphans: Option<Orphans>, refuses_losses: bool) -> Self {
-        Self { database, orphans, losses: Losses::new(refuses_losses), transaction: ScriptTransaction::default() }
+        let (losses, transaction) = (Losses::new(refuses_losses), ScriptTransaction::default());
+        Self { database, orphans, losses, quoted_texts: None, transaction }
     }
 
     /// Prepares each statement, and lets `execute` run it. An error comes with its line.
@@ -53,7 +54,7 @@ impl<'a> Runner<'a> {
         let (database, mut line, mut counted) = (self.database, 1, 0);
         for (start, sql) in script::statements(text).filter(|(_, sql)| !database.puts_off(sql)) {
             (line, counted) = (line + text[counted..start].matches('\n').count(), start);
-            call::written_by(author, || match Seen::during(|| prepare(&database.connection, sql)) {
+            call::written_by(author, || match Seen::during(|| self.prepare(sql, line)) {
                 (Ok(statement), seen) => {
                     self.run_one(Prepared { statement, sql, seen: &seen, line }, execute).map_err(|error| (line, error))
                 }
@@ -68,6 +69,19 @@ impl<'a> Runner<'a> {
         // Replacing the connection frees its journal.
         CALL.with(|call| call.has_changed_schema.set(call.keeps_journal.take() || call.has_changed_schema.get()));
         Ok(())
+    }
+
+    /// Prepares a statement. It has a text in double quotes if SQLite takes it only while such texts are allowed.
+    fn prepare(&mut self, sql: &str, line: usize) -> rusqlite::Result<Statement<'a>> {
+        let connection = &*self.database.connection;
+        let Some(texts) = &mut self.quoted_texts else { return connection.prepare(sql) };
+        // `alter table` reads the existing views and triggers while it runs, and these may have such texts.
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, script::begins_with(sql, &["alter"]))?;
+        connection.prepare(sql).or_else(|strict| {
+            let word = Error::from(strict).to_string().split('"').nth(1).unwrap_or_default().to_owned();
+            connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true)?;
+            connection.prepare(sql).inspect(|_| texts.push((line, word)))
+        })
     }
 
     fn run_one(&mut self, prepared: Prepared<'_>, execute: Execute<'_>) -> Result<()> {
@@ -104,40 +118,6 @@ pub(super) fn run_to_end(statement: &mut Statement<'_>) -> Result<()> {
     let mut rows = statement.raw_query();
     while rows.next()?.is_some() {}
     Ok(())
-}
-
-/// Prepares a statement. Even if the connection takes texts in double quotes, [copied columns](copied_columns) are never
-/// texts: the rebuild of a table would fill a misspelt column with its name.
-fn prepare<'c>(connection: &'c Connection, sql: &str) -> rusqlite::Result<Statement<'c>> {
-    if connection.db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML)? && script::has_word(sql, "select") {
-        let mut strict = sql.to_owned();
-        for (at, name) in copied_columns(sql).into_iter().rev().filter(|(_, name)| name.starts_with('"')) {
-            strict.replace_range(at..at + name.len(), &format!("`{}`", schema::unquoted(name).replace('`', "``")));
-        }
-        (strict != sql).then(|| connection.prepare(&strict)).transpose()?;
-    }
-    connection.prepare(sql)
-}
-
-/// Returns, by their offsets, the tokens that are a whole column of any `select … from`, or the first argument of
-/// `coalesce` or `ifnull`.
-fn copied_columns(sql: &str) -> BTreeMap<usize, &str> {
-    let mut copied = BTreeMap::new();
-    for &[(start, word), (_, next), argument] in Vec::from_iter(script::tokens(sql)).array_windows() {
-        if next == "(" && script::begins_with(word, &["coalesce", "ifnull"]) {
-            copied.extend([argument]);
-        } else if word.eq_ignore_ascii_case("select") {
-            let own = script::outer_tokens(&sql[start..]);
-            let own = Vec::from_iter(own.take_while(|(at, word)| *at == 0 || !word.eq_ignore_ascii_case("select")));
-            let from = own.iter().position(|(_, word)| word.eq_ignore_ascii_case("from")).unwrap_or(0);
-            for &[(_, before), (at, token), (_, after)] in own[..=from].array_windows() {
-                let is_whole = script::begins_with(before, &["select", "distinct", ","])
-                    && script::begins_with(after, &[",", "as", "from"]);
-                copied.extend(is_whole.then_some((start + at, token)));
-            }
-        }
-    }
-    copied
 }
 
 /// Whether a statement has failed because SQLite creates its table itself. The output of `.schema` has such statements.

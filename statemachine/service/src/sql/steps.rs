@@ -83,15 +83,6 @@ impl<'a> Stepped<'a> {
         Ok(Self { sql, seen, alias: alias.unwrap_or_else(|| quoted(&table)), table, key, head })
     }
 
-    /// Whether a second run can leave out the finished rows: the statement deletes, or its condition names a column that
-    /// it sets.
-    pub(super) fn can_skip_finished(&self) -> bool {
-        let find = |word: &str| script::outer_tokens(self.sql).find(|(_, token)| token.eq_ignore_ascii_case(word));
-        let condition = find("where").map_or("", |(at, _)| &self.sql[at..]);
-        let mut set = self.seen.updated.iter().filter(|(table, _)| *table == self.table);
-        find("set").is_none() || set.any(|(_, column)| script::has_name(script::tokens(condition), column))
-    }
-
     /// Returns the [`Progress::after`] that covers all rows that the table has now.
     pub(super) fn start(&self, connection: &Connection) -> Result<String> {
         let highest = self.find_key(connection, &format!("order by {} desc limit 1", self.columns(" desc, ")))?;

@@ -12,7 +12,7 @@ use super::{
     dependencies, full_text, hidden_table,
     import::Staging,
     in_place,
-    migrations::{self, MigrateOptions},
+    migrations::{self, MigrateOptions, MigrationNotes},
     operator,
     pages::Pages,
     statements::Fault,
@@ -31,6 +31,7 @@ pub(super) struct Store {
     coming: stream::Reader,
     pub(super) staging: Staging,
     pub(super) backfill_timer: BackfillTimer,
+    pub(super) notes: MigrationNotes,
 }
 
 thread_local! {
@@ -185,8 +186,8 @@ impl Tables {
 
 impl Store {
     fn new(definition: Definition) -> Self {
-        let (coming, staging, backfill_timer) = Default::default();
-        Self { definition, database: None, coming, staging, backfill_timer }
+        let (coming, staging, backfill_timer, notes) = Default::default();
+        Self { definition, database: None, coming, staging, backfill_timer, notes }
     }
 
     fn check_fit(&self, is_excused: impl Fn(&Fault) -> bool) -> Result<()> {
@@ -207,7 +208,7 @@ impl Store {
         self.disconnect();
         let database = Database::open(File::new(file.into()))?;
         database.execute_own(hidden_table::DROP)?;
-        migrations::migrate(&database, self.definition.written_migrations(), options)?;
+        self.notes = migrations::migrate(&database, self.definition.written_migrations(), options)?;
         let file = database.file_for_next_connection()?;
         drop(database);
         self.connect(file)

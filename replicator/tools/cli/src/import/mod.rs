@@ -134,7 +134,7 @@ impl ImportArgs {
             format!("imported a database of {} at log index {log_index}{history}", output::bytes(bytes as u64))
         })?;
         if writer.knows_steps {
-            writer.finish_migrations().await?;
+            writer.finish_migrations(&[]).await?;
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
-use replicator_offline::{OfflineError, has_workflows};
+use replicator_offline::{Loss, OfflineError, has_workflows};
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::LogIndex;
 use serde_json::Value;
@@ -164,7 +164,7 @@ impl SwitchArgs {
     }
 
     /// Passes on what the active module says about its migrations, and waits for those that run in steps.
-    async fn finish_migrations(&self) -> anyhow::Result<()> {
+    async fn finish_migrations(&self, named: &[Loss]) -> anyhow::Result<()> {
         let args = WriteArgs { yes: self.yes, max_pause: None };
         let mut writer = match TableWriter::connect(&self.cluster, None, &args).await {
             Ok(writer) => writer,
@@ -175,7 +175,7 @@ impl SwitchArgs {
                 return Ok(());
             }
         };
-        if writer.knows_steps { writer.finish_migrations().await.map(drop) } else { Ok(()) }
+        if writer.knows_steps { writer.finish_migrations(named).await.map(drop) } else { Ok(()) }
     }
 
     /// Shows what would be lost, and fails if the operator doesn't accept that. None if the losses are unknown.
@@ -255,10 +255,12 @@ impl SwitchArgs {
         }
         print_activation(&self.cluster, &done, json)?;
         remark.iter().for_each(|remark| output::print_remark(self.cluster.format(), remark));
+        let mut named = Vec::new();
         if let Some(check) = check {
+            named = check.rehearsal.losses.list;
             check.replica.release_log().await;
         }
-        Ok(self.finish_migrations().await?)
+        Ok(self.finish_migrations(&named).await?)
     }
 }
 

@@ -138,7 +138,8 @@ fn default_folder() -> anyhow::Result<PathBuf> {
 pub(super) fn losses_text(losses: &Losses) -> String {
     let lines: String = losses.list.iter().map(|loss| format!("  {}\n", output::escape(&loss.to_string()))).collect();
     let doubt = "  The schemas differ, so a conversion may have moved some of this to another place.\n";
-    let may_have_moved = |loss: &Loss| !matches!(loss.kind, LossKind::Table | LossKind::Column | LossKind::Rows);
+    let may_have_moved =
+        |loss: &Loss| !matches!(loss.kind, LossKind::Table | LossKind::Column | LossKind::Rows | LossKind::Risk);
     if losses.migrates && losses.list.iter().any(may_have_moved) { lines + doubt } else { lines }
 }
 

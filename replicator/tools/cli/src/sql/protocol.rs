@@ -133,7 +133,7 @@ impl FileHistory {
 }
 
 /// The answer to [`Call::Migrations`].
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Migrations {
     #[serde(rename = "migrations")]
@@ -141,6 +141,8 @@ pub(crate) struct Migrations {
     pub(crate) warnings: Vec<String>,
     /// The places of the statements that still need steps.
     pub(crate) unfinished: Vec<String>,
+    /// The places of the unfinished statements that the last swap has dropped.
+    dropped: Vec<String>,
     /// One message for each interrupted `sql --in-steps`, which says how to finish or abandon it.
     interrupted: Vec<String>,
     /// How many rows the first unfinished statement has yet to visit, if they were counted.
@@ -150,7 +152,7 @@ pub(crate) struct Migrations {
 }
 
 /// What the module's own steps have done since its last swap.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub(super) struct BackfillTimer {
     pub(super) visited: u64,
     pub(super) changes: u64,
@@ -159,6 +161,13 @@ pub(super) struct BackfillTimer {
 }
 
 impl Migrations {
+    /// Returns a statement that was unfinished `before`, and that a swap has taken away. A module of an earlier SDK
+    /// doesn't tell that, so all statements count if such a module has taken over.
+    pub(super) fn find_dropped<'a>(&self, before: &'a Self) -> Option<&'a String> {
+        let is_unknown = before.timer.is_some() && self.timer.is_none();
+        before.unfinished.iter().find(|place| is_unknown || self.dropped.contains(place))
+    }
+
     /// Returns the warnings, and a note on each unfinished statement.
     pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
         self.warnings.iter().cloned().chain(self.unfinished_notes())
@@ -283,6 +292,16 @@ mod tests {
     use replicator_machine::TrapKind;
 
     use super::*;
+
+    #[test]
+    fn dropped_backfill_differs_from_a_finished_one() {
+        let timer = Some(BackfillTimer { visited: 0, changes: 0, failure: None });
+        let (finished, places) = (Migrations { timer, ..Migrations::default() }, vec!["2.sql:3".to_owned()]);
+        let before = Migrations { unfinished: places.clone(), ..finished.clone() };
+        assert_eq!(finished.find_dropped(&before), None);
+        assert_eq!(Migrations::default().find_dropped(&before), places.first());
+        assert_eq!(Migrations { dropped: places.clone(), ..finished }.find_dropped(&before), places.first());
+    }
 
     #[test]
     fn answers_keep_integers_and_name_refusals() {

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use replicator_offline::check::STEP_ROWS;
+use replicator_offline::{Loss, check::STEP_ROWS};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -83,13 +83,18 @@ impl TableWriter<'_> {
     }
 
     /// Waits for the statements of migrations that run in steps, and then prints the module's warnings about its
-    /// migrations. Returns the number of changed rows, and the last log index.
-    pub(crate) async fn finish_migrations(&mut self) -> anyhow::Result<(u64, u64)> {
-        let mut changes = 0;
+    /// migrations, except those `named` as losses. Returns the number of changed rows, and the last log index.
+    pub(crate) async fn finish_migrations(&mut self, named: &[Loss]) -> anyhow::Result<(u64, u64)> {
+        let (mut changes, mut before) = (0, Migrations::default());
         loop {
             let (migrations, log_index) = self.tables.migrations(true).await?;
+            if let Some(place) = migrations.find_dropped(&before) {
+                anyhow::bail!("{place} wasn't seen to end, as another version has become active meanwhile");
+            }
+            before = migrations.clone();
             let Some(place) = migrations.unfinished.first() else {
-                migrations.notes().for_each(|note| output::print_remark(self.cluster.format(), &note));
+                let notes = migrations.notes().filter(|note| named.iter().all(|loss| loss.what != *note));
+                notes.for_each(|note| output::print_remark(self.cluster.format(), &note));
                 return Ok((changes, log_index));
             };
             output::print_remark(self.cluster.format(), &format!("{place} runs in steps, while the service goes on"));

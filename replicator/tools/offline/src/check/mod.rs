@@ -30,7 +30,7 @@ use replicator_types::User;
 
 use crate::{DearestCall, History, OfflineError, Progress};
 
-pub(crate) use self::tables::finish_backfills;
+pub(crate) use self::tables::{find_risks, finish_backfills};
 pub use self::{
     floats::FloatFunction,
     tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS},

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Finding, Report};
-use crate::{History, OfflineError, Progress, client_response, rehearse};
+use crate::{History, Loss, LossKind, ModuleState, OfflineError, Progress, client_response, rehearse};
 
 /// The user for whom a service describes its tables, and runs any SQL.
 pub const SQL_OPERATOR: &str = "operator:sql";
@@ -27,6 +27,8 @@ enum Answer {
         faults: Vec<Fault>,
         #[serde(default)]
         scans: Vec<Scan>,
+        #[serde(default)]
+        risks: Vec<String>,
     },
     Error(String),
 }
@@ -122,22 +124,33 @@ pub(super) fn check_statements(
     if !has_tables(interface) {
         return Ok(());
     }
+    judge(describe(machine)?, report);
+    Ok(())
+}
+
+/// Asks a module that has just taken over a `state` which statements of its migrations may have harmed data.
+pub(crate) fn find_risks(state: &ModuleState, machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
+    let answer = state.database().map(|_| describe(machine)).transpose()?;
+    let Some(Answer::Ok { risks, .. }) = answer else { return Ok(Vec::new()) };
+    Ok(risks.into_iter().map(|what| Loss { what, kind: LossKind::Risk, count: 1, moved_to: None }).collect())
+}
+
+fn describe(machine: &mut Machine) -> Result<Answer, OfflineError> {
     let operator = User::try_from(SQL_OPERATOR.to_owned()).expect("the name is short");
-    let answer = match machine.query_as(Some(&operator), None, TABLES_QUERY).map_err(OfflineError::Query)? {
+    Ok(match machine.query_as(Some(&operator), None, TABLES_QUERY).map_err(OfflineError::Query)? {
         QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } => {
             serde_json::from_slice(&reply).unwrap_or_else(|error| Answer::Error(error.to_string()))
         }
         other => Answer::Error(format!("{other:?}")),
-    };
-    judge(answer, report);
-    Ok(())
+    })
 }
 
 fn judge(answer: Answer, report: &mut Report) {
     match answer {
-        Answer::Ok { migrations, statements, faults, scans } if faults.is_empty() => {
+        Answer::Ok { migrations, statements, faults, scans, risks } if faults.is_empty() => {
             let last = migrations.last().map_or("no migration", String::as_str);
             report.add("statements", Finding::Ok, format!("all {statements} fit the tables after {last}"));
+            risks.into_iter().for_each(|risk| report.add("migrations", Finding::Warn, risk));
             for Scan { sql, at, tables, is_selective } in scans {
                 let (tables, sql) = (tables.join(" and "), sql.split_whitespace().collect::<Vec<_>>().join(" "));
                 let finding = if is_selective { Finding::Warn } else { Finding::Ok };

@@ -35,6 +35,8 @@ pub enum LossKind {
     Column,
     /// Rows that a migration deletes.
     Rows,
+    /// Statements of migrations that may harm data, as the module says. [`Loss::what`] has its words.
+    Risk,
 }
 
 impl LossKind {
@@ -49,6 +51,7 @@ impl LossKind {
             Self::Table => "table",
             Self::Column => "column",
             Self::Rows => "rows",
+            Self::Risk => "risk",
         }
     }
 }
@@ -75,6 +78,7 @@ impl fmt::Display for Loss {
             LossKind::Table => ["row of this table, which is dropped", "rows of this table, which is dropped"],
             LossKind::Column => ["value of this column, which is dropped", "values of this column, which is dropped"],
             LossKind::Rows => ["row", "rows"],
+            LossKind::Risk => return write!(f, "perhaps some data, as {}", self.what),
         };
         write!(f, "{}: {} {}", self.what, self.count, if self.count == 1 { one } else { many })?;
         self.moved_to.iter().try_for_each(|table| write!(f, "; the table {table} has gained as many rows"))

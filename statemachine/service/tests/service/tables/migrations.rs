@@ -236,6 +236,7 @@ fn only_the_up_part_runs() {
         let warnings = |machine: &mut Machine<_>| {
             machine.operate(false, br#"{"$migrations": {}}"#).unwrap()["warnings"].to_string()
         };
+        machine = swap(machine, &[FIRST, &file]).unwrap(); // The first swap has warned of the double quotes.
         assert_eq!(warnings(&mut machine), "[]");
         crate::tables::erasure::import_after(
             &mut machine,
@@ -463,14 +464,43 @@ fn timer_makes_some_steps_in_each_tick_and_tells_why_it_makes_none() {
     assert_eq!(machine.rows("select sum(x) from child"), json!([[50_000]]));
 }
 
+/// Returns the risks of the last swap, on a line each.
+pub(crate) fn risks(machine: &mut Machine<Versioned>) -> String {
+    let answer = tick(machine, 0);
+    assert_eq!(answer["risks"], answer["warnings"], "earlier commands print only the warnings");
+    Vec::<String>::deserialize(&answer["risks"]).unwrap().join("\n")
+}
+
+const ORDERS: &str = "create table orders (id integer primary key, euros)";
+const CENTS: &str = include_str!("cents.sql");
+
+/// Returns a service that has taken an order after the rollback of [`CENTS`].
+fn rolled_back() -> Machine<Versioned> {
+    let mut machine = swap(first(), &[FIRST, ORDERS, CENTS]).unwrap();
+    assert_eq!(risks(&mut machine), "");
+    machine = swap(machine, &[FIRST, ORDERS]).unwrap();
+    machine.write("insert into orders (euros) values (7)").unwrap();
+    machine
+}
+
 #[test]
-fn backfill_that_would_change_finished_rows_again_needs_a_condition_after_a_rollback() {
-    let file = format!("alter table parent add n default 0;\n{IN_STEPS}update parent set n = n + 1 where id > 0");
-    let rolled_back = || swap(swap(first(), &[FIRST, &file]).unwrap(), &[FIRST]).unwrap();
-    let why = refusal(rolled_back(), &[FIRST, &file]);
-    assert!(why.contains("would change its finished rows again"), "{why}");
-    let mended = format!("{}\n{file} and n = 0", why.rsplit('`').nth(1).unwrap());
-    assert_eq!(swap(rolled_back(), &[FIRST, &mended]).unwrap().rows("select n from parent"), json!([[1], [1]]));
+fn backfill_that_begins_anew_is_named_with_the_way_to_prevent_it() {
+    let mut machine = swap(rolled_back(), &[FIRST, ORDERS, CENTS]).unwrap();
+    let risk = risks(&mut machine);
+    assert!(risk.starts_with("3.sql:3 begins anew"), "{risk}");
+    assert_eq!(machine.rows("select cents from orders"), json!([[700]]));
+    let without = format!("{}\n{}", CENTS.lines().next().unwrap(), risk.rsplit('`').nth(1).unwrap());
+    machine = swap(rolled_back(), &[FIRST, ORDERS, &without]).unwrap();
+    assert_eq!((&*risks(&mut machine), machine.rows("select cents from orders")), ("", json!([[null]])));
+}
+
+#[test]
+fn backfill_that_can_not_begin_anew_is_named_once_and_blocks_no_swap() {
+    let drop = "alter table orders drop euros";
+    let mut machine = swap(rolled_back(), &[FIRST, ORDERS, ABSENT, drop]).unwrap();
+    machine = swap(machine, &[FIRST, ORDERS, CENTS, drop]).unwrap();
+    assert!(risks(&mut machine).starts_with("3.sql:3: no such column: euros, so"));
+    assert_eq!(risks(&mut swap(machine, &[FIRST, ORDERS, CENTS, drop]).unwrap()), "");
 }
 
 #[test]
@@ -479,6 +509,7 @@ fn rollback_drops_a_backfill_and_frees_its_table() {
         drop table child; alter table new rename to child";
     let mut machine = swap(filling(4_100), &[FIRST, ABSENT, hotfix]).unwrap();
     assert_eq!(tick(&mut machine, 1)["migrations"], json!(["1.sql", "3.sql", "2.sql"]));
+    assert_eq!(tick(&mut machine, 0)["dropped"], json!(["2.sql:3"]));
     assert_eq!(machine.rows("select sum(x) from child"), json!([[4_000]]));
     machine = swap(machine, &[FIRST, FILL, hotfix]).unwrap();
     tick(&mut machine, 1);

@@ -4,7 +4,7 @@ use serde_json::json;
 use service::sql::rusqlite::Connection;
 
 use crate::tables::{
-    migrations::{FIRST, first, refusal, swap},
+    migrations::{FIRST, first, refusal, risks, swap},
     numbers,
 };
 
@@ -36,6 +36,21 @@ fn migration_and_script_cascade_where_plain_sqlite_does() {
 }
 
 #[test]
+fn skipped_cascade_is_named_unless_the_file_has_chosen() {
+    let renew = "delete from parent; insert into parent values (1, 'b')";
+    for (file, is_named) in [
+        (renew, true),
+        ("replace into parent values (1, 'b')", true),
+        (&format!("pragma foreign_keys = off; {renew}"), false),
+        (&format!("delete from child; {renew}"), false),
+        ("update parent set name = 'b'; delete from parent where id = 9", false),
+    ] {
+        let risk = risks(&mut swap(first(), &[FIRST, file]).unwrap());
+        assert_eq!(risk.starts_with("2.sql:1 doesn't cascade to child"), is_named, "{file}: {risk}");
+    }
+}
+
+#[test]
 fn second_rebuild_in_a_file_of_drizzle_keeps_the_children() {
     let file = "PRAGMA foreign_keys=OFF; PRAGMA foreign_keys=ON; create table new (id integer primary key, name text);
         insert into new select * from parent; drop table parent; alter table new rename to parent;";
@@ -51,7 +66,7 @@ fn orphan_is_blamed_on_its_migration_unless_a_later_one_mends_it() {
 }
 
 #[test]
-fn migration_takes_texts_in_double_quotes_but_copies_no_misspelt_column() {
+fn migration_takes_texts_in_double_quotes_and_names_them() {
     let texts = r#"insert into parent select "id" + 2, iif(id = 1, "x", "y") from parent where name = "a""#;
     assert_eq!(
         swap(first(), &[FIRST, texts]).unwrap().rows("select name from parent where id > 2"),
@@ -61,9 +76,13 @@ fn migration_takes_texts_in_double_quotes_but_copies_no_misspelt_column() {
         r#"create table t as select "id", "nme" from parent"#,
         r#"create table t as select coalesce("nme", 0) from parent"#,
         r#"update parent set name = (select "nme" from child)"#,
+        r#"create table t as select lower("nme") from parent"#,
+        r#"delete from child where "nme" is not null"#,
     ] {
-        assert!(refusal(first(), &[FIRST, misspelt]).contains("no such column: nme"), "{misspelt}");
+        let risk = risks(&mut swap(first(), &[FIRST, misspelt]).unwrap());
+        assert!(risk.starts_with("2.sql") && risk.contains(r#""nme" (line 1)"#), "{misspelt}: {risk}");
     }
+    assert_eq!(risks(&mut swap(first(), &[FIRST, r#"update "parent" set "name" = lower("name")"#]).unwrap()), "");
     assert!(first().write(r#"delete from parent where "nme" != 'a'"#).unwrap_err().contains("no such column"));
 }
 

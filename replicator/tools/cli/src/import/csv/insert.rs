@@ -19,7 +19,7 @@ pub(crate) fn insert_into<'a>(table: &Table, values: impl Iterator<Item = (&'a C
     Rows { insert, columns, header_line: 1, ..Rows::default() }
 }
 
-/// Returns the expression for a column's default. There, a name with or without quotes is a text.
+/// Returns the expression for a column's default. SQLite reads `default tea` and `default "tea"` as texts.
 pub(crate) fn default_of(column: &Column) -> Option<String> {
     let default = column.default.as_deref()?;
     let keywords = ["null", "true", "false", "current_time", "current_date", "current_timestamp"];
