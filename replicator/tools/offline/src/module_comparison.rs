@@ -19,7 +19,7 @@ use replicator_types::{LogIndex, ModuleHash, Position};
 use crate::{
     DearestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, ShownEntry, StateDifferences,
     StrandedRuns, Tally, client_response, history::first_entry, rehearsal::take_over, replay::READ_BYTES_MAX,
-    spool::Spool, state::active_module,
+    spool::Spool, state::active_module, workflows::WaitingRuns,
 };
 
 /// From this size of the state on, the new module takes it over a second time only if that can show something new.
@@ -352,14 +352,14 @@ impl ModuleComparison {
     ) -> Result<StateComparison, OfflineError> {
         let written = ModuleState::of(&mut old, modules, &mut |_| {})?;
         let was_nearly_all = self.state_bytes >= LARGE_STATE_BYTES.max(written.bytes() - written.bytes() / 20);
-        let waiting = StrandedRuns::all_waiting(&mut old)?;
-        if was_nearly_all && waiting.count == 0 && written.first_difference(reached).is_none() {
+        let waiting = WaitingRuns::list(&mut old)?;
+        if was_nearly_all && waiting.all.count == 0 && written.first_difference(reached).is_none() {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         }
         let kept;
         (kept, self.takeover) = take_over(&mut old, self.new.0, modules)?;
         let risks = crate::check::find_risks(&kept, &mut old)?;
-        self.stranded = StrandedRuns::find(&mut { old })?.unwrap_or(waiting);
+        self.stranded = waiting.check(&mut { old })?;
         self.losses = Losses::between(&{ written }, &kept)?;
         self.losses.list.extend(risks);
         let Some(at) = kept.first_difference(reached) else {

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use replicator_machine::{Machine, ModuleSource};
 use replicator_types::{LogIndex, ModuleHash, Position};
 
-use crate::{History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StrandedRuns};
+use crate::{
+    History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StrandedRuns, workflows::WaitingRuns,
+};
 
 /// The result of [`rehearse`].
 #[derive(Debug)]
@@ -49,7 +51,7 @@ pub fn rehearse(
         return Err(OfflineError::SameModule(hash));
     }
     let written = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
-    let waiting = StrandedRuns::all_waiting(&mut machine)?;
+    let waiting = WaitingRuns::list(&mut machine)?;
     // Migrations run at the time of the activation, however long ago the last entry was.
     machine.skip_time(UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as i64));
     let began = Instant::now();
@@ -59,7 +61,7 @@ pub fn rehearse(
     crate::check::finish_backfills(&interface, &mut machine)?;
     let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let new = (hash, machine.stats().module_description);
-    let stranded = StrandedRuns::find(&mut machine)?.unwrap_or(waiting);
+    let stranded = waiting.check(&mut machine)?;
     let risks = crate::check::find_risks(&kept, &mut machine)?;
     drop(machine);
     let mut losses = Losses::between(&written, &kept)?;

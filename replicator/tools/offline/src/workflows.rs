@@ -52,14 +52,45 @@ struct Batch {
     /// The id of the last run. None if there was none.
     last: Option<String>,
     faults: Vec<String>,
-    /// Modules that were built with release 0.6 report none.
-    #[serde(default)]
-    changes: Vec<Change>,
+    /// None from a module that was built with release 0.6.
+    changes: Option<Vec<Change>>,
+}
+
+/// The runs of the module that is about to be replaced.
+pub(crate) struct WaitingRuns {
+    pub(crate) all: StrandedRuns,
+    unbegun: StrandedRuns,
+}
+
+impl WaitingRuns {
+    pub(crate) fn list(machine: &mut Machine) -> Result<Self, OfflineError> {
+        let all = StrandedRuns::all_waiting(machine)?;
+        // A module that doesn't know this query has no such runs.
+        let query = json!({ "$unbegun_runs": { "limit": EXAMPLES_MAX } });
+        let runs: Vec<Value> = if all.count > 0 { ask(machine, &query).unwrap_or_default() } else { Vec::new() };
+        let describe =
+            |run: &Value| format!("run {} awaits its first step, which needs a module built after 0.6", run["id"]);
+        let count = runs.first().and_then(|run| run["total"].as_u64()).unwrap_or(0) as usize;
+        Ok(Self {
+            all,
+            unbegun: StrandedRuns { count, examples: runs.iter().map(describe).collect(), ..Default::default() },
+        })
+    }
+
+    /// Checks the runs with the module that the machine has now.
+    pub(crate) fn check(self, machine: &mut Machine) -> Result<StrandedRuns, OfflineError> {
+        if !has_workflows(&machine.stats().module_description) {
+            return Ok(self.all);
+        }
+        let Batch { changes, .. } =
+            ask(machine, &json!({ "$check_runs": { "after": "", "limit": 0, "replays": false } }))?;
+        StrandedRuns::find(machine, if changes.is_some() { StrandedRuns::default() } else { self.unbegun })
+    }
 }
 
 impl StrandedRuns {
     /// Returns all waiting runs of the machine's module, as a module without workflows would strand them.
-    pub(crate) fn all_waiting(machine: &mut Machine) -> Result<Self, OfflineError> {
+    fn all_waiting(machine: &mut Machine) -> Result<Self, OfflineError> {
         if !has_workflows(&machine.stats().module_description) {
             return Ok(Self::default());
         }
@@ -81,12 +112,9 @@ impl StrandedRuns {
         }
     }
 
-    /// Replays all waiting runs with the machine's module. None if that has no workflows.
-    pub(crate) fn find(machine: &mut Machine) -> Result<Option<Self>, OfflineError> {
-        if !has_workflows(&machine.stats().module_description) {
-            return Ok(None);
-        }
-        let (mut stranded, mut after, mut limit) = (Self::default(), String::new(), BATCH_RUNS);
+    /// Replays all waiting runs with the machine's module, and adds the findings to `stranded`.
+    fn find(machine: &mut Machine, mut stranded: Self) -> Result<Self, OfflineError> {
+        let (mut after, mut limit) = (String::new(), BATCH_RUNS);
         loop {
             let query =
                 |replays: bool| json!({ "$check_runs": { "after": after, "limit": limit, "replays": replays } });
@@ -98,15 +126,15 @@ impl StrandedRuns {
                 }
                 Err(OfflineError::Runs(why)) => {
                     let Batch { last, .. } = ask(machine, &query(false))?;
-                    Batch { faults: vec![format!("run {}: {why}", json!(last))], last, changes: Vec::new() }
+                    Batch { faults: vec![format!("run {}: {why}", json!(last))], last, changes: None }
                 }
                 batch => batch?,
             };
             stranded.count += faults.len();
             stranded.examples.extend(faults);
             stranded.examples.truncate(EXAMPLES_MAX);
-            changes.iter().for_each(|change| stranded.add_change(change));
-            let Some(last) = last else { return Ok(Some(stranded)) };
+            changes.iter().flatten().for_each(|change| stranded.add_change(change));
+            let Some(last) = last else { return Ok(stranded) };
             let FuelUse { used, limit: fuel } = FuelUse::of(machine.last_call_fuel(), machine);
             let has_room = used + used / limit as u64 <= fuel;
             (after, limit) = (last, BATCH_RUNS.min(limit + usize::from(has_room)));

@@ -10,6 +10,7 @@ import { beginAnew, end, formOf, inheritCancellation, workflows } from "./runs.j
 import { change, findRun, hasMessage, hasMessages, journalOf, select } from "./tables.js";
 
 /** @import { Run } from "./tables.js" */
+/** @typedef {{number: number, name: string, value: string}} Message */
 
 const MESSAGES_AT_ONCE = 50;
 const NEXT_MESSAGE = `select number, name, value from rsm_messages
@@ -64,8 +65,34 @@ export class Activation {
 
   /** Executes and stores a new stretch. @type {(after: string, value: unknown) => void} */
   advance(after, value) {
+    this.#store(this.execution.advance(after, value));
+  }
+
+  /**
+   * Gives a signal to a wait on trial. If the step makes no call, and passes a value to a promise that is decided, the
+   * wait has lost a race. Such a step has changed only variables, so a replay without it takes it back.
+   * @type {(wait: string, message: Message) => void}
+   */
+  #trySignal(wait, { number, name, value }) {
     const { execution } = this;
-    const stretch = execution.advance(after, value);
+    const { run, outcome, failedTrials, waits } = execution;
+    const waitsBefore = waits.size;
+    native.takeLateValue();
+    const stretch = execution.advance(wait, value);
+    const isLate = native.takeLateValue() && execution.outcome === outcome && !execution.isOver;
+    if (isLate && stretch.calls.length === 0) {
+      change("insert into rsm_messages values (?, ?, ?, ?)", run.id, number, name, value);
+      this.execution = new Activation(run, journalOf(run.id)).execution;
+      this.execution.failedTrials = [...failedTrials, name];
+      return;
+    }
+    if (isLate && waits.size < waitsBefore) execution.warn(`has given the signal ${name} to a callback after its race`);
+    this.#store(stretch);
+  }
+
+  /** @param {import("./execution.js").Stretch} stretch */
+  #store(stretch) {
+    const { execution } = this;
     if (execution.isOver) return;
     const json = JSON.stringify(stretch);
     execution.countStretch(native.encodeUtf8(json).length);
@@ -84,16 +111,16 @@ export class Activation {
 
   /** Gives the run the messages that it waits for, oldest first. A cancellation goes before them, as they may fail. */
   deliverMessages() {
-    const { execution } = this;
-    const { run, waits } = execution;
-    if (execution.isOver || !hasMessages(run.id)) return;
-    while (!execution.isOver && this.delivered < MESSAGES_AT_ONCE) {
+    const { run } = this.execution;
+    if (this.execution.isOver || !hasMessages(run.id)) return;
+    while (!this.execution.isOver && this.delivered < MESSAGES_AT_ONCE) {
+      const { waits, stopping } = this.execution;
       /** @type {string[]} */
       const signals = [];
       for (const { takesSignal, message = "" } of waits.values())
         if (takesSignal && !signals.includes(message) && hasMessage(run.id, message) && takesSignal())
           signals.push(message);
-      /** @type {{number: number, name: string, value: string}[]} */
+      /** @type {Message[]} */
       const [message] = select(NEXT_MESSAGE, run.id, JSON.stringify(signals));
       if (!message) return;
       change("delete from rsm_messages where run = ? and number = ?", run.id, message.number);
@@ -104,8 +131,9 @@ export class Activation {
         const isNewer = wait.message === message.name && (!receiver || parseInt(id) > parseInt(receiver));
         if (isNewer && wait.takesSignal?.() !== false) receiver = id;
       });
-      if (receiver) this.advance(receiver, message.value);
-      else if (message.name === CANCEL_MESSAGE && execution.stopping.takesCancellation) this.advance(CANCEL, undefined);
+      if (waits.get(receiver)?.takesSignal?.() === "on trial") this.#trySignal(receiver, message);
+      else if (receiver) this.advance(receiver, message.value);
+      else if (message.name === CANCEL_MESSAGE && stopping.takesCancellation) this.advance(CANCEL, undefined);
     }
   }
 

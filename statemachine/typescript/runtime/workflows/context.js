@@ -7,6 +7,7 @@ import { hashOf } from "./hashes.js";
 import { CANCEL_MESSAGE, CHILD, send } from "./messages.js";
 import { native } from "./native.js";
 import { formOf, nameOf, start, workflows } from "./runs.js";
+import { noteSignal } from "./successors.js";
 import { findRun, hasMessage } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
@@ -101,7 +102,11 @@ export function withRuns(plain) {
     /** @type {(workflow: Declaration, args: unknown, options?: StartOptions) => string} */
     start: (workflow, args, options) => startAs(native.user(), workflow, args, options),
     /** @type {(id: string, signal: Signal, value: unknown) => boolean} */
-    signal: (id, signal, value) => send(id, asSignal(signal).name, signal.type.stringify(value)),
+    signal(id, signal, value) {
+      const isSent = send(id, asSignal(signal).name, signal.type.stringify(value));
+      if (isSent) noteSignal(id, signal.name);
+      return isSent;
+    },
     /** @type {(id: string) => boolean} */
     cancelRun: (id) => send(id, CANCEL_MESSAGE, ""),
     /** @type {(workflow: Declaration, id: string) => object | null} */
@@ -137,7 +142,7 @@ function waitFor(execution, signal, options = {}) {
   checkOptions("the second argument of cx.waitFor()", options, ["timeoutMs"]);
   const [{ name, type }, { run }] = [asSignal(signal), execution];
   const { promise, resolve, reject } = Promise.withResolvers();
-  const takesSignal = execution.form.watchSignal(execution, promise);
+  const takesSignal = execution.form.watchSignal(execution, promise, name);
   /** @type {Wait} */
   const wait = {
     kind: "signal",

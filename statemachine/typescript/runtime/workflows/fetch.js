@@ -21,6 +21,7 @@ import { Request, Response, contentOf, signalOf } from "./web/messages.js";
 const OWN_HEADERS = "accept-encoding connection content-length expect host te trailer transfer-encoding upgrade".split(
   " ",
 );
+const OWN_OPTIONS = new Map(["timeoutMs", "atMostOnce", "secretsIn"].map((name) => [name.toLowerCase(), name]));
 const KEY = "idempotency-key";
 const DOUBT_MAX_MS = 23 * 3_600_000;
 const TOO_LATE = "the result is unknown after 23 hours, and the server may have forgotten the idempotency key";
@@ -35,11 +36,25 @@ export function fetch(input, options) {
     reject(error);
   };
   try {
-    begin(currentFor("fetch()", "cx.fetch()"), new Request(input, options), resolve, fail);
+    const execution = currentFor("fetch()", "cx.fetch()");
+    if (options && !execution.replaying && execution.form.isStrict) checkSpelling(execution, options);
+    begin(execution, new Request(input, options), resolve, fail);
   } catch (error) {
     fail(error);
   }
   return promise;
+}
+
+/**
+ * Fails at a misspelt option of the cluster. Other unknown options pass, as libraries hand their own to `fetch`.
+ * @type {(execution: Execution, options: object) => void}
+ */
+function checkSpelling(execution, options) {
+  for (const name in options) {
+    const meant = OWN_OPTIONS.get(name.replaceAll("_", "").toLowerCase());
+    if (meant && meant !== name && execution.stopping.storedPhase !== "stopping")
+      throw execution.fail(`fetch() has no option ${name}, but ${meant}`);
+  }
 }
 
 /**

@@ -16,8 +16,8 @@
  * @property {Record<string, (execution: Execution) => unknown>} members The form's own members of a run's `cx`.
  * @property {(call: string, workflow: Declaration, args: unknown, options: StartOptions) => void} checkStart
  * @property {(existing: Run, wanted: NewRun) => boolean} replaces Whether a new run takes the id of an existing one now.
- * @property {(execution: Execution, promise: Promise<unknown>) => () => boolean} watchSignal Returns `takesSignal` for
- *   the wait that settles `promise`.
+ * @property {(execution: Execution, promise: Promise<unknown>, name: string) => () => boolean | "on trial"} watchSignal
+ *   Returns `takesSignal` for the wait that settles `promise`.
  * @property {(run: Run, args: string, delivered: number) => void} [beginInCall] Executes a run's first step at the end
  *   of the current call. Without this function, a timer does that.
  */
@@ -36,6 +36,7 @@
  * @property {(wait: Wait) => void} [onWaitBegun]
  * @property {(wait: Wait, value: unknown) => void} onWaitEnded
  * @property {(error: unknown) => void} onError Gets an error that the workflow's code hasn't caught.
+ * @property {(ending: unknown) => void} [onStrayEnding] Gets a `Refusal` or `Cancelled` that no promise handles.
  * @property {() => void} endStretch
  */
 

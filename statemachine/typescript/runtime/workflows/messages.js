@@ -14,7 +14,7 @@ const MESSAGES_MAX = 1_000;
 export const [CANCEL_MESSAGE, CHILD] = ["$cancel", "$child:"];
 /** The name of a row that says what a stopped run has left undone. It stays as long as the run's result. */
 export const NOTE = "#note";
-/** The name of the row with the run that gets this id next. The signals after that row are for the next run. */
+/** The name of the row with the run that may get this id next (successors.js), and then the signals after that row. */
 export const NEXT_RUN = "#next";
 /** The name of the row that says how full a run's journal is, in percent, if that is more than half. */
 export const LARGE = "#large";

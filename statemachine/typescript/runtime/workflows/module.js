@@ -5,12 +5,13 @@ import "./index.js";
 import { checkOptions } from "../errors.js";
 import { declareWorkflow } from "../functions.js";
 import { awaitChild } from "./context.js";
-import { CHILD, NEXT_RUN, store } from "./messages.js";
+import { CHILD } from "./messages.js";
 import { native } from "./native.js";
 import { watchRaces } from "./races.js";
 import { hasStopped, nameOf, start } from "./runs.js";
 import { Stopping } from "./stopping.js";
-import { findRun, hasMessage } from "./tables.js";
+import { askForSuccessor } from "./successors.js";
+import { findRun } from "./tables.js";
 
 export { Cancelled } from "../errors.js";
 export { signal } from "../functions.js";
@@ -26,7 +27,7 @@ const stoppingOf = (execution) => /** @type {Stopping} */ (execution.stopping);
 const form = {
   Stopping,
   isStrict: true,
-  watchSignal: (execution, promise) => watchRaces(promise, stoppingOf(execution).roots),
+  watchSignal: (execution, promise, name) => watchRaces(execution, promise, name, stoppingOf(execution).roots),
   members: {
     undo: (execution) => (/** @type {unknown} */ action) => stoppingOf(execution).addCleanUp("cx.undo()", action),
     atEnd: (execution) => (/** @type {unknown} */ action) => stoppingOf(execution).addCleanUp("cx.atEnd()", action),
@@ -42,17 +43,15 @@ const form = {
     if (unknown !== undefined) throw new TypeError(`the workflow ${nameOf(workflow)} has no argument ${unknown}`);
   },
 
-  replaces(existing, { again, workflow, user, args }) {
+  replaces(existing, wanted) {
     const isWaiting = existing.status === "waiting";
-    if (again === false || (isWaiting && !hasStopped(existing))) return false;
-    if (again === undefined)
+    if (wanted.again === undefined && (!isWaiting || hasStopped(existing)))
       throw new TypeError(
         `the run ${JSON.stringify(existing.id)} ${isWaiting ? "has stopped" : "has ended"}. Say what its id means: ` +
           "{ id, again: true } for one run at a time, or { id, again: false } for only one",
       );
-    if (isWaiting && !hasMessage(existing.id, NEXT_RUN))
-      store(existing.id, NEXT_RUN, JSON.stringify({ workflow, user, args }));
-    return !isWaiting;
+    if (wanted.again && isWaiting) askForSuccessor(existing.id, wanted, hasStopped(existing));
+    return wanted.again === true && !isWaiting;
   },
 };
 

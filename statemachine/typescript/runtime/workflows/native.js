@@ -8,6 +8,7 @@
  * @property {() => boolean} isMarked
  * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups. quickjs/clean-up.patch
  * @property {(promise: unknown) => Follower[]} followers quickjs/promises.c
+ * @property {() => boolean} takeLateValue Whether a decided promise has got a value since the last call.
  * @property {(prefix: string) => void} retryFailed Makes the failed timers due whose calls begin with `prefix`.
  * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.
  * @property {(part: () => void) => void} callAlone Keeps the callers out of the stacks of errors.
@@ -25,9 +26,9 @@
  */
 
 /**
- * What the value of a promise passes to. `next` is null if that promise is decided already. `held` is null unless a
- * callback or an async function gets the value, and has the promises whose resolving functions that code can call.
- * @typedef {[next: unknown, held: unknown[] | null]} Follower
+ * What the value of a promise passes to. `next` is null if that promise is decided already. `hasCode` says whether a
+ * callback or an async function gets the value first.
+ * @typedef {[next: unknown, hasCode: boolean]} Follower
  */
 
 /** @type {Native & import("../native.js").Native & import("../engine.js").Engine} */

@@ -3,47 +3,47 @@
 // The value of a wait passes from promise to promise. After `await Promise.race([isApproved(), cx.sleep(DAY)])` has
 // timed out, it would pass from `cx.waitFor` to `isApproved`, and from there to the race, which is decided. If every way
 // ends like that, the wait has lost. The signal then stays in its table, for this wait's next `await` or another wait.
+//
+// A way may also end at a callback that nobody awaits. Only running it shows whether it handles the signal, or belongs to
+// a race that is written by hand. So it gets the signal *on trial* (activation.js).
 
 import { native } from "./native.js";
 
-/** @import { Follower } from "./native.js" */
+/** @import { Execution } from "./execution.js" */
 
 /**
- * Returns how many races `promise` has lost, or 0 if its value still reaches one of the `roots` or a callback.
- * @type {(promise: Promise<unknown>, roots: unknown[]) => number}
+ * Follows the value of `promise`. Returns undefined if it reaches one of the `roots`.
+ * @type {(promise: Promise<unknown>, roots: unknown[]) => {lostRaces: number, hasCallback: boolean} | undefined}
  */
-function countLostRaces(promise, roots) {
-  /** Each way has the promises that the callbacks on it hold. @type {Follower[]} */
-  const ways = [[promise, null]];
-  const visited = new Set();
-  let lost = 0;
+function findEnds(promise, roots) {
+  /** @type {import("./native.js").Follower[]} */
+  const ways = [[promise, false]];
+  const [visited, ends] = [new Set(), { lostRaces: 0, hasCallback: false }];
   for (let way = ways.pop(); way; way = ways.pop()) {
-    const { 0: next, 1: held } = way;
-    if (next === null) lost++;
+    const { 0: next, 1: hasCode } = way;
+    if (next === null) ends.lostRaces++;
     if (next === null || visited.has(next)) continue;
-    if (roots.includes(next)) return 0;
+    if (roots.includes(next)) return undefined;
     visited.add(next);
     const followers = native.followers(next);
-    for (const { 0: promise, 1: more } of followers)
-      ways.push([promise, held && more ? [...held, ...more] : (held ?? more)]);
-    if (followers.length > 0 || !held) continue;
-    // Nobody awaits this callback. It works on its own, unless it settles a promise by hand, as timeouts in packages do.
-    if (held.length === 0) return 0;
-    for (const promise of held) ways.push([promise, null]);
+    followers.forEach((follower) => ways.push([follower[0], hasCode || follower[1]]));
+    ends.hasCallback ||= hasCode && followers.length === 0;
   }
-  return lost;
+  return ends;
 }
 
 /**
- * Returns a function that tells whether the wait of `promise` takes a pending signal now.
- * @type {(promise: Promise<unknown>, roots: unknown[]) => () => boolean}
+ * Returns a function that tells whether the wait of `promise` takes the pending signal `name` now.
+ * @type {(execution: Execution, promise: Promise<unknown>, name: string, roots: unknown[]) => () => boolean | "on trial"}
  */
-export function watchRaces(promise, roots) {
+export function watchRaces(execution, promise, name, roots) {
   let lostBefore = 0;
   return () => {
-    const lost = countLostRaces(promise, roots);
-    lostBefore ||= lost;
+    const ends = findEnds(promise, roots);
+    if (!ends) return true;
+    if (ends.hasCallback) return !execution.failedTrials.includes(name) && "on trial";
+    lostBefore ||= ends.lostRaces;
     // A promise that has been raced again since the signal came is being polled, and has lost only for lack of it.
-    return lost === 0 || lost > lostBefore;
+    return ends.lostRaces === 0 || ends.lostRaces > lostBefore;
   };
 }

@@ -1,19 +1,9 @@
 // Starts runs and ends them. activation.js executes their steps in between.
 
 import { START, wakeCall } from "./execution.js";
-import {
-  CANCEL_MESSAGE,
-  CHILD,
-  LARGE,
-  NEXT_RUN,
-  NOTE,
-  OWN_ROWS,
-  deleteRows,
-  readRows,
-  send,
-  unreadSignals,
-} from "./messages.js";
+import { CANCEL_MESSAGE, CHILD, LARGE, NOTE, OWN_ROWS, deleteRows, send, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
+import { decideSuccessor, noteNewRound } from "./successors.js";
 import { change, findRun, hasMessages, select } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
@@ -98,7 +88,11 @@ export function beginAnew(run, { workflow, args }, delivered) {
   /** @type {Run} */
   const next = { ...run, workflow, waits: {}, is_cancelled: findRun(run.id)?.is_cancelled ?? 0 };
   dropJournal(run);
-  for (const name of next.is_cancelled ? [NOTE, LARGE] : [NOTE, LARGE, NEXT_RUN]) deleteRows(run.id, name);
+  deleteRows(run.id, LARGE);
+  if (!next.is_cancelled) {
+    deleteRows(run.id, NOTE);
+    noteNewRound(run.id);
+  }
   scheduleFirstStep(next, args, delivered);
   const update = "update rsm_runs set workflow = ?, waits = ? where id = ? and status = 'waiting'";
   change(update, workflow, JSON.stringify(next.waits), run.id);
@@ -144,13 +138,13 @@ export function end(run, status, result) {
   if (run.parent !== null) send(run.parent, CHILD + run.id, JSON.stringify([status, result]));
   native.every(HOUR_MS, `{"${FORGET}":{}}`);
   if (!hasMessages(run.id)) return;
-  const [[signal], [next]] = [unreadSignals(run.id), readRows(run.id, NEXT_RUN)];
+  const [next, [signal]] = [decideSuccessor(run.id), unreadSignals(run.id)];
   if (signal && status === "done")
     native.log(`run ${JSON.stringify(run.id)} has ended without taking the signal ${signal}`);
   change(`delete from rsm_messages where ${OWN_ROWS} and name != '${NOTE}'`, run.id);
   if (!next) return;
   change("delete from rsm_messages where run = ? and name glob '[$#]*'", run.id);
-  create(run.id, JSON.parse(next), null);
+  create(run.id, next, null);
 }
 
 /** @type {(run: Run) => void} */

@@ -7,11 +7,13 @@
 // 2. The code goes on to `await ship()`, and stays there. That request isn't sent.
 // 3. Now nothing is under way, so the run is *cleaning up*: `refund` runs, and may wait like any other code.
 
-import { Cancelled } from "../errors.js";
+import { Cancelled, Refusal } from "../errors.js";
 import { t } from "../types.js";
 import { isEnding } from "./execution.js";
 import { NOTE, cancelChildren, store, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
+import { decideSuccessor } from "./successors.js";
+import { hasMessages } from "./tables.js";
 
 /** @import { Execution, Wait } from "./execution.js" */
 
@@ -31,7 +33,7 @@ export class Stopping {
   #hasCleanUpEnded = false;
   /** The oldest first. @type {{isUndo: boolean, action: () => unknown}[]} */
   #cleanUps = [];
-  /** The labels of the work that may have had an effect since the last clean-up was added. @type {string[]} */
+  /** The work that may have had an effect, by the step of its result, unless that has added a clean-up. @type {string[]} */
   #withoutUndo = [];
   /** @type {string[]} */
   #notes = [];
@@ -88,7 +90,7 @@ export class Stopping {
     this.#execution.checkCurrent();
     if (typeof action !== "function") throw new TypeError(`${call} takes a function, such as () => refund(payment)`);
     this.#cleanUps.push({ isUndo: call === "cx.undo()", action: () => action() });
-    this.#withoutUndo = [];
+    delete this.#withoutUndo[this.#execution.step];
   }
 
   /** @type {(kind: Wait["kind"], label: string) => boolean} */
@@ -102,7 +104,7 @@ export class Stopping {
   /** @type {(wait: Wait, value: unknown) => void} */
   onWaitEnded(wait, value) {
     if (this.#hasCleanUpBegun) native.enterCleanUp();
-    else if (wait.hadEffect?.(/** @type {never} */ (value))) this.#withoutUndo.push(wait.label);
+    else if (wait.hadEffect?.(/** @type {never} */ (value))) this.#withoutUndo[this.#execution.step] = wait.label;
   }
 
   /** An error is a fault, but it can't keep a cancelled run from its clean-ups. @param {unknown} error */
@@ -111,6 +113,18 @@ export class Stopping {
     if (this.#hasCleanUpBegun) this.#execution.fail(description.replace(/^(\S+:\d+: )?/, "$1a clean-up has failed: "));
     else if (this.#isCancelled) this.#note(`has thrown after its cancellation: ${description.split("\n", 1)[0]}`);
     else this.#execution.fail(description);
+  }
+
+  /** A refusal that nobody awaits may be meant to end the run, or to be caught later. @param {unknown} ending */
+  onStrayEnding(ending) {
+    // The outdated form has ignored it, so it may be in the journal of a run whose source has moved.
+    if (!(ending instanceof Refusal) || this.#execution.replaying) return;
+    const [description] = native.describeError(ending).split("\n");
+    if (this.storedPhase === "stopping") this.#note(`has ignored a refusal after it had stopped: ${description}`);
+    else
+      this.#execution.fail(
+        `${description}. Nothing awaits this branch: await it, as in Promise.all, or catch the refusal`,
+      );
   }
 
   endStretch() {
@@ -154,10 +168,10 @@ export class Stopping {
   #conclude() {
     const execution = this.#execution;
     execution.reportUnhandled();
-    if (this.#isCancelled && execution.outcome && !execution.nextRound)
-      this.#note("has ended before its cancellation could stop it");
+    if (this.#isCancelled && execution.outcome)
+      this.#note(`has ended ${execution.nextRound ? "a round " : ""}before its cancellation could stop it`);
     execution.outcome ??= { error: new Cancelled() };
-    if (!this.#hasReturned) for (const label of this.#withoutUndo) this.#note(`has no cx.undo() after ${label}`);
+    if (!this.#hasReturned) this.#withoutUndo.forEach((label) => this.#note(`has no cx.undo() right after ${label}`));
     this.#hasCleanUpBegun = true;
   }
 
@@ -181,7 +195,8 @@ export class Stopping {
 
   #noteUnreadSignals() {
     const { run, nextRound } = this.#execution;
-    if (nextRound && this.#hasReturned) return;
+    if (this.#execution.replaying || (nextRound && this.#hasReturned) || !hasMessages(run.id)) return;
+    decideSuccessor(run.id);
     for (const name of unreadSignals(run.id)) this.#note(`has ended without taking the signal ${name}`, false);
   }
 

@@ -39,7 +39,7 @@ test("the log says what a stopped run has left undone, and the tables forget it 
   await answer("refund");
   expect(await service.logs()).toEqual([
     `run "it" has stopped before POST ${SERVER}mail`,
-    `run "it" has no cx.undo() after POST ${SERVER}ship`,
+    `run "it" has no cx.undo() right after POST ${SERVER}ship`,
   ]);
   expect(await service.sql`select * from rsm_messages`).toHaveLength(2);
   await service.advance({ hours: 26 });
@@ -103,6 +103,19 @@ for (const isCancelled of [false, true]) {
     await answer("unlock");
     await answer("unlock");
     expect([(await ann.notes()).at(-1), (await ann.find()).status]).toEqual(["second 3", "done"]);
+  });
+}
+
+for (const ms of [0, 1]) {
+  test(`only a signal that comes with a start gets a new run if the old one ends without it: ${ms} ms`, async () => {
+    const { service, ann, answer, pending } = await begun("digest");
+    await ann.tell({ value: 1 });
+    await service.advance({ seconds: 1 });
+    await ann.begin({ name: "digest", again: true });
+    await service.advance({ ms });
+    await ann.tell({ value: 2 });
+    await answer("mail/1");
+    expect(await pending()).toEqual(ms ? [] : ["mail/2"]);
   });
 }
 

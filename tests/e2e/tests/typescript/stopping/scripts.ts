@@ -40,6 +40,21 @@ export const races: Record<string, (next: () => Promise<number>) => () => Promis
       const finish = (value) => [clearTimeout(timeout), resolve(value)];
       next().then((value) => finish(value));
     }),
+  deferred: (next) => () => {
+    const result = Promise.withResolvers();
+    setTimeout(result.resolve, 1_000);
+    next().then((value) => result.resolve(value));
+    return result.promise;
+  },
+  observed: (next) => () => {
+    const promise = next();
+    promise.then(() => clearTimeout(0));
+    return Promise.race([promise, nap(1_000)]);
+  },
+  reusedByHand(next) {
+    const once = next();
+    return races.byHand(() => once);
+  },
   pTimeout: (next) => () => pTimeout(next(), { milliseconds: 1_000, message: false }),
 };
 
@@ -52,6 +67,8 @@ export const mistakes: Record<string, (cx: WorkflowContext) => unknown> = {
   "there is no cx.isCancelled": (cx) => cx.isCancelled,
   "a workflow is no timer": (cx) => cx.every(1, scripted, {}),
   'the run "it" hasn\'t ended': (cx) => child(cx, "paying", "", { id: "it" }),
+  "no option atmostOnce": () => fetch(SERVER, { atmostOnce: true }).catch(String),
+  "Nothing awaits this branch": (cx) => [cx.sleep(0).then(() => refuse("fraud")), cx.sleep(1)][1],
   "a clean-up has failed: Refusal": (cx) => cx.atEnd(() => refuse("no")),
   "a clean-up waits for the stopped code"(cx) {
     const limit = pLimit(1);
@@ -95,13 +112,15 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     }
   },
   async pausing(cx) {
-    let resume;
-    const listen = async () => {
-      for (;;) resume(note(await cx.waitFor(number)));
-    };
-    await new Promise((resolve) => [(resume = resolve), listen()]);
+    await new Promise((resolve) => {
+      const listen = async () => {
+        for (;;) resolve(note(await cx.waitFor(number)));
+      };
+      listen();
+    });
     await cx.sleep(MINUTE_MS);
   },
+  digest: (cx) => cx.waitFor(number).then((value) => post(`mail/${value}`)),
   wide: () => Promise.race(Array.from({ length: 210 }, () => fetch(SERVER))).then(({ status }) => status),
   mistaken: (cx, which) => mistakes[which](cx),
 };

@@ -1,0 +1,52 @@
+// The run that follows another one with its id, because `cx.start` with `again: true` came just before that one's end.
+//
+// For example, a customer's queue is sending its last mail when a request starts it again, and signals a task. The old
+// run will never read that signal, so a new one follows. Until then, the row `NEXT_RUN` among the messages describes it.
+
+import { NEXT_RUN, deleteRows, readRows, store } from "./messages.js";
+import { change, hasMessage } from "./tables.js";
+
+/**
+ * @typedef {object} Successor
+ * @property {import("./form.js").NewRun} run
+ * @property {number} time When it was last asked for.
+ * @property {boolean} isCertain Whether the old run had stopped by then.
+ * @property {string[]} signals The names of the signals that came with a start. If one stays unread, the run is needed.
+ */
+
+/** @type {(id: string) => Successor | undefined} */
+const read = (id) => readRows(id, NEXT_RUN).map((json) => JSON.parse(json))[0];
+
+/** @type {(id: string, successor: Successor) => void} */
+function write(id, successor) {
+  const json = JSON.stringify(successor);
+  if (!change("update rsm_messages set value = ? where run = ? and name = ?", json, id, NEXT_RUN))
+    store(id, NEXT_RUN, json);
+}
+
+/** @type {(id: string, run: Successor["run"], isCertain: boolean) => void} */
+export function askForSuccessor(id, run, isCertain) {
+  const known = read(id);
+  write(id, { run: known?.isCertain ? known.run : run, time: Date.now(), isCertain, signals: known?.signals ?? [] });
+}
+
+/** Notes a signal if it comes with a start. @type {(id: string, name: string) => void} */
+export function noteSignal(id, name) {
+  const known = read(id);
+  if (known?.time === Date.now() && !known.signals.includes(name))
+    write(id, { ...known, signals: [...known.signals, name] });
+}
+
+/** Notes that a run goes on with another round, which serves the starts so far. @type {(id: string) => void} */
+export function noteNewRound(id) {
+  const known = read(id);
+  if (known?.isCertain) write(id, { ...known, isCertain: false });
+}
+
+/** Returns the successor of a run that is ending, and drops a needless one. @type {(id: string) => Successor["run"] | undefined} */
+export function decideSuccessor(id) {
+  const known = read(id);
+  if (!known || known.isCertain || known.signals.some((name) => hasMessage(id, name))) return known?.run;
+  deleteRows(id, NEXT_RUN);
+  return undefined;
+}
