@@ -72,6 +72,7 @@ mod orphans;
 mod pages;
 mod parameters;
 mod query;
+mod quoted_texts;
 mod row_dump;
 mod row_import;
 mod rows;
@@ -90,6 +91,7 @@ mod surrogates;
 mod tables;
 mod traces;
 mod trap_site;
+mod trial_use;
 mod varint;
 mod vfs;
 

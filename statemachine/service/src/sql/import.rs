@@ -58,6 +58,7 @@ pub(super) struct FileImport {
     #[serde(default)]
     replace: bool,
     /// Whether a migration that cascades refuses the import. True by default, as the commands of 0.6 expect no cascade.
+    /// Risks refuse it only if this is given, as those commands have no way to accept them.
     refuse_losses: Option<bool>,
 }
 
@@ -142,7 +143,8 @@ pub(super) fn file(
         let needed = &schema::names(&store.database().connection)? & &schema::names(&fresh.connection)?;
         call::select(None); // This closes the connection to the file.
         let (assumed, refuses_losses) = (history.assumed, refuse_losses.unwrap_or(true));
-        store.replace(file.take(), MigrateOptions { assumed, refuses_losses, after_each: None })?;
+        let refuses_risks = refuse_losses == Some(true);
+        store.replace(file.take(), MigrateOptions { assumed, refuses_losses, refuses_risks, after_each: None })?;
         if let Some(table) = needed.difference(&schema::names(&store.database().connection)?).next() {
             return Err(Error::new(format!("the file lacks {table}, which the module's migrations create")));
         }

@@ -16,6 +16,9 @@ use super::{
     script,
 };
 
+/// Maximum length of a refusal's lines as JSON, so that they fit the panic buffer.
+const LINES_BYTES_MAX: usize = 3_600;
+
 #[derive(Default)]
 pub(super) struct Losses {
     /// Whether losses refuse the request.
@@ -80,12 +83,24 @@ impl Losses {
 
     /// Refuses the request if a table has lost something.
     pub(super) fn check(&mut self, connection: &Connection) -> Result<()> {
+        self.check_with_risks(connection, &[])
+    }
+
+    /// Also refuses the request if there are `risks`. One refusal names both, as the tool asks only once.
+    pub(super) fn check_with_risks(&mut self, connection: &Connection, risks: &[String]) -> Result<()> {
         self.end_script(connection, "")?;
-        if !self.lost.is_empty() {
-            let message = Error::new(format!("foreign keys or triggers also remove {}", self.lost.join(", ")));
-            refuse(&json!({ "message": shortened(&message), "is_unasked": self.is_unasked }));
+        let lost =
+            (!self.lost.is_empty()).then(|| format!("foreign keys or triggers also remove {}", self.lost.join(", ")));
+        let mut lines = Vec::from_iter(lost.iter().chain(risks).map(|line| shortened(&Error::new(line))));
+        let count = lines.len();
+        if count == 0 {
+            return Ok(());
         }
-        Ok(())
+        while json!(lines).to_string().len() > LINES_BYTES_MAX {
+            lines.pop();
+        }
+        lines.extend((lines.len() < count).then(|| format!("and {} more", count - lines.len())));
+        refuse(&json!({ "message": lines.join("\n"), "is_unasked": self.is_unasked && lost.is_some() }))
     }
 }
 

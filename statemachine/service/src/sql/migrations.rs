@@ -13,9 +13,10 @@ use super::{
     migration_text::MigrationText,
     operator::bind,
     orphans::Orphans,
+    quoted_texts::QuotedTexts,
     rules::{Author, Seen},
-    runner::{Prepared, Runner, run_to_end},
-    schema, script, statistics,
+    runner::{Prepared, Runner, foreign_keys_setting, run_to_end},
+    schema, script, statistics, trial_use,
 };
 
 /// `breaks` says why versions without the migration can't use the database any more. It is null if they can.
@@ -26,8 +27,8 @@ const CREATE: &str = "create table if not exists rsm_migrations (
 const ASSUMED: &str = "was applied before an import";
 /// Follows the `name` of a migration that the active version lacks. Earlier SDKs couldn't write a further column.
 const WITHDRAWN: &str = " (withdrawn)";
-/// How many texts in double quotes are named for each file.
-const TEXTS_NAMED_MAX: usize = 5;
+/// Takes the place of [`WITHDRAWN`] if the rollback has dropped an unfinished backfill.
+const INTERRUPTED: &str = " (withdrawn unfinished)";
 
 /// How an import runs migrations. A swap has the default.
 #[derive(Default)]
@@ -35,6 +36,7 @@ pub(super) struct MigrateOptions<'a> {
     /// How many of the first migrations are only listed as applied.
     pub(super) assumed: usize,
     pub(super) refuses_losses: bool,
+    pub(super) refuses_risks: bool,
     pub(super) after_each: Option<&'a mut dyn FnMut() -> Result<()>>,
 }
 
@@ -48,10 +50,9 @@ pub(super) struct MigrationNotes {
 }
 
 impl MigrationNotes {
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+    pub(super) fn describe_dropped(&self) -> impl Iterator<Item = String> {
         let advice = "it begins anew when its file is active again, unless that version was built with 0.6 or earlier";
-        let dropped = self.dropped.iter().map(move |place| format!("{place} was dropped before its end: {advice}"));
-        dropped.chain(self.risks.iter().cloned())
+        self.dropped.iter().map(move |place| format!("{place} was dropped before its end: {advice}"))
     }
 }
 
@@ -65,6 +66,8 @@ pub(super) struct Applied {
     pub(super) place: Option<usize>,
     /// Whether the last version has lacked the migration.
     is_withdrawn: bool,
+    /// Whether a backfill was unfinished when the migration was withdrawn.
+    is_interrupted: bool,
 }
 
 /// Runs the migrations that the database lacks. After an error, the database must be dropped.
@@ -84,6 +87,7 @@ pub(super) fn migrate(
     }
     backfills::check_operators_finished(connection)?;
     let mut runner = Runner::new(database, Some(Orphans::new(connection)?), options.refuses_losses);
+    let unusable = find_unusable(database)?;
     // A later migration may still mend the keys. This is the first one since which they are broken, and their fault.
     let mut broken = None;
     for place in due {
@@ -109,27 +113,45 @@ pub(super) fn migrate(
         let orphan = Error::from(fault.map_err(|error| error.at(name))?);
         return Err(Error::new(format!("{name}: {orphan} (migrations cascade only after `pragma foreign_keys = on`)")));
     }
-    runner.losses.check(connection)?;
+    notes.risks.extend(find_unusable(database)?.into_iter().filter(|it| !unusable.contains(it)));
+    runner.losses.check_with_risks(connection, if options.refuses_risks { &notes.risks } else { &[] })?;
     backfills::advance(database, backfills::STEPS_IN_SWAP)?;
     statistics::update_all(database).map(|()| notes)
+}
+
+/// Describes each view that can't be used, and each table with such a trigger.
+fn find_unusable(database: &Database) -> Result<Vec<String>> {
+    database.set_foreign_keys(false)?;
+    let select = "select distinct lower(tbl_name) from sqlite_schema where type in ('view', 'trigger')";
+    let describe = |name: &String| {
+        let error = call::written_by(Author::Inspection, || trial_use::find_error(&database.connection, name))?;
+        Some(format!("statements with {name} will fail in a view or trigger: {}", Error::from(error)))
+    };
+    Ok(schema::texts(&database.connection, select, [])?.iter().filter_map(describe).collect())
 }
 
 /// Drops the backfills of the migrations that this version lacks. Begins anew those of the migrations that the last
 /// version has lacked, as it may have written rows of the old kind.
 fn follow_rollbacks(connection: &Connection, applied: &[Applied], migrations: &[Migration]) -> Result<MigrationNotes> {
     let mut notes = MigrationNotes::default();
-    for Applied { number, name, place, checksum, .. } in
+    for Applied { number, name, place, checksum, is_interrupted, .. } in
         applied.iter().filter(|it| it.is_withdrawn != it.place.is_none())
     {
         let places = || backfills::places(connection, *number);
         let (unfinished, remove) = (places()?, || backfills::remove(connection, "number", *number as i64));
         remove()?;
+        let mark = if unfinished.is_empty() { WITHDRAWN } else { INTERRUPTED };
         match place.map(|place| backfills::add_all(connection, *number, &migrations[place])) {
             None => notes.dropped.extend(unfinished),
+            Some(Ok(added)) if added.is_empty() && *is_interrupted => notes.risks.push(format!(
+                "{name} no longer has the backfill that a rollback dropped before its end, so some old rows stay \
+                 unchanged. Keep the statement, or run it with `replicator sql --write --in-steps`"
+            )),
             Some(Ok(_)) => notes.risks.extend(places()?.iter().map(|place| {
                 format!(
                     "{place} begins anew after the rollback, and also changes newer rows that meet its condition. To \
-                     prevent that, narrow or remove the statement, and add the line `-- replicator: replaces {}`",
+                     prevent that, narrow the condition to the older rows, and add the line \
+                     `-- replicator: replaces {}`",
                     checksum.trim_end_matches(" up")
                 )
             })),
@@ -141,7 +163,7 @@ fn follow_rollbacks(connection: &Connection, applied: &[Applied], migrations: &[
                     .push(format!("{error}, so this file's backfills leave out the rows from after the rollback"));
             }
         }
-        let row = params![name, if place.is_none() { WITHDRAWN } else { "" }, *number as i64];
+        let row = params![name, if place.is_none() { mark } else { "" }, *number as i64];
         write_list(connection, "update rsm_migrations set name = ? || ? where number = ?", row)?;
     }
     Ok(notes)
@@ -156,11 +178,13 @@ pub(super) fn applied(connection: &Connection, migrations: &[Migration]) -> Resu
     let mut rows = connection.prepare("select number, name, checksum, breaks from rsm_migrations")?;
     let rows = rows.query_and_then([], |row| {
         let (number, name): (_, String) = (row.get::<_, i64>(0)? as u64, row.get(1)?);
-        let (is_withdrawn, name) = (name.ends_with(WITHDRAWN), name.trim_end_matches(WITHDRAWN).to_owned());
+        let is_interrupted = name.ends_with(INTERRUPTED);
+        let is_withdrawn = is_interrupted || name.ends_with(WITHDRAWN);
+        let name = name.trim_end_matches(WITHDRAWN).trim_end_matches(INTERRUPTED).to_owned();
         // A file's number changes when another file gets the same. And earlier SDKs took a date's year for the number.
         let by_name = || migrations.iter().position(|own| own.name == name);
         let place = migrations.iter().position(|own| own.number == number).or_else(by_name);
-        Ok(Applied { number, name, checksum: row.get(2)?, breaks: row.get(3)?, place, is_withdrawn })
+        Ok(Applied { number, name, checksum: row.get(2)?, breaks: row.get(3)?, place, is_withdrawn, is_interrupted })
     })?;
     let mut applied: Vec<Applied> = rows.collect::<Result<_>>()?;
     applied.sort_by_key(|applied| (applied.place.unwrap_or(usize::MAX), applied.number));
@@ -213,13 +237,15 @@ fn run(
     let (database, connection, name) = (runner.database, &*runner.database.connection, &migration.name);
     text.check(name).map_err(|error| error.at(name))?;
     let mut compatibility = Compatibility::new(connection)?;
-    // The libraries with which applications have run their migrations take texts in double quotes.
-    runner.quoted_texts = Some(Vec::new());
-    let mut may_expect_keys = !script::has_word(&text.up, "foreign_keys");
+    runner.quoted_texts = Some(QuotedTexts::default());
+    let mut may_expect_keys = true;
     let ran = runner.run(&text.up, &mut |Prepared { mut statement, sql, seen, line }| {
         compatibility.expect(connection, seen)?;
         bind(&mut statement, &[])?;
         let changes = database.count_changes(|| database.guard(|| run_to_end(&mut statement)))?;
+        // A pragma chooses only for the later statements, and only if it has taken effect.
+        may_expect_keys &=
+            foreign_keys_setting(sql) != Some(connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?);
         if may_expect_keys
             && changes > 0
             && let Some(child) = find_skipped_cascade(database, sql, seen)?
@@ -233,15 +259,7 @@ fn run(
         Ok(())
     });
     ran.map_err(|(line, error)| error.at(format_args!("{name}:{line}")))?;
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
-    if let Some(texts) = runner.quoted_texts.take().filter(|texts| !texts.is_empty()) {
-        let named = texts.iter().take(TEXTS_NAMED_MAX).map(|(line, word)| format!("\"{word:.40}\" (line {line})"));
-        risks.push(format!(
-            "{name} has words in double quotes that name no column, and so become texts, such as {}. Correct a \
-             misspelt column, and put texts in single quotes",
-            Vec::from_iter(named).join(", ")
-        ));
-    }
+    risks.extend(runner.quoted_texts.take().unwrap_or_default().finish(connection, name)?);
     runner.losses.end_script(connection, &format!(" in {name}"))?;
     for seen in backfills::add_all(connection, migration.number, migration)? {
         compatibility.expect(connection, &seen)?;

@@ -126,12 +126,14 @@ fn parse(request: &[u8]) -> Result<(OperatorCall, &[u8])> {
 fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
     let (database, own) = (store.database(), &store.definition.migrations);
     let (connection, statements) = (&*database.connection, &store.definition.statements);
-    let describe_migrations = |counts: bool| -> Result<Json> {
+    // Commands print the warnings of `$migrations` after a swap. `$tables` comes at any time, so it warns of no risk.
+    let describe_migrations = |counts: bool, risks: &[String]| -> Result<Json> {
         let unfinished = backfills::unfinished(connection)?;
         let applied = migrations::applied(connection, own)?;
+        let warnings = applied.iter().filter_map(|it| it.warning(own)).chain(store.notes.describe_dropped());
         Ok(json!({
             "migrations": Vec::from_iter(applied.iter().map(|applied| &applied.name)),
-            "warnings": Vec::from_iter(applied.iter().filter_map(|it| it.warning(own)).chain(store.notes.warnings())),
+            "warnings": Vec::from_iter(warnings.chain(risks.iter().cloned())),
             "risks": store.notes.risks,
             "dropped": store.notes.dropped,
             "interrupted": backfills::describe_interrupted(connection)?,
@@ -142,9 +144,9 @@ fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
     };
     match call {
         OperatorCall::Sql(script) => script.run(database),
-        OperatorCall::Migrations { counts } => Ok(ok(&describe_migrations(counts)?)),
+        OperatorCall::Migrations { counts } => Ok(ok(&describe_migrations(counts, &store.notes.risks)?)),
         OperatorCall::Tables {} => {
-            let mut answer = describe_migrations(false)?;
+            let mut answer = describe_migrations(false, &[])?;
             answer["tables"] = json!(schema::tables(connection)?);
             answer["statements"] = json!(statements.len());
             answer["faults"] = json!(*database.statements.faults.borrow());

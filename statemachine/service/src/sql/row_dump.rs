@@ -1,20 +1,17 @@
-//! Adapts the output of `.dump --data-only`, which also has the rows of tables that aren't the application's.
+//! Decides what a dump of rows, or a set of files, may fill.
 //!
-//! For example, a row of the full-text table `f` comes twice: as `INSERT INTO f VALUES('tea')`, which lacks its rowid,
-//! and as `INSERT INTO f_content VALUES(7,'tea')`, which only SQLite may run. A trigger may add it a third time. So
-//! both statements are left out, and at the end `f` gets exactly the rows of `f_content`.
+//! Such rows already show the work of their source's triggers. For example, if a trigger counts comments in
+//! `post.comments`, then importing both tables would count each comment twice. So no table may get rows from the import
+//! and also be written by its triggers. The rows of virtual tables are refused too, as a dump lacks their rowids.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::{
-    Error, Result, bookkeeping,
-    rules::Seen,
-    schema::{self, VirtualTable, quoted},
-    script,
-};
+use super::{Error, Result, bookkeeping, rules::Seen, schema, script};
 
+const ADVICE: &str = "Import the SQLite file itself or its full dump. Or import only the other tables, as with \
+    `.dump --data-only TABLE…`";
 /// The statements with which a dump makes room for its counters.
 const COUNTER_RESETS: [&str; 4] = [
     "pragma writable_schema = on",
@@ -26,54 +23,73 @@ const COUNTER_RESETS: [&str; 4] = [
 const MERGE_COUNTERS: &str = "delete from sqlite_sequence
     where rowid not in (select id from (select rowid as id, max(seq) from sqlite_sequence group by name))";
 
-/// Returns the statements of a `dump` that run, in their old lines, and the statements that must follow them.
-pub(super) fn adapt(connection: &Connection, dump: &str) -> Result<(String, Vec<String>)> {
-    let statements = Vec::from_iter(script::statements(dump));
-    let mut dumped = BTreeSet::new();
-    dumped.extend(statements.iter().filter_map(|(_, sql)| Some(inserted_table(sql)?.0)));
-    let (own, mut ending) = (schema::names(connection)?, Vec::new());
-    let mut skipped = schema::texts(connection, "select lower(name) from pragma_table_list where type = 'shadow'", [])?;
-    let is_foreign = |it: &&String| it.starts_with("sqlite_stat") || bookkeeping::is_list(it) && !own.contains(*it);
-    skipped.extend(dumped.iter().filter(is_foreign).cloned());
-    match connection.prepare(MERGE_COUNTERS) {
-        Ok(_) => ending.push(MERGE_COUNTERS.to_owned()),
-        Err(_) => skipped.push("sqlite_sequence".to_owned()),
-    }
-    // For each shadow table with texts: how a statement begins that gives them to their full-text table.
-    let mut heads = BTreeMap::new();
-    for VirtualTable { name, module, content } in schema::virtual_tables(connection)? {
-        let (table, texts) = (quoted(&name), format!("{name}_content"));
-        let is_dumped = |suffix| dumped.contains(&format!("{name}{suffix}"));
-        let has_rows = is_dumped("") || is_dumped("_idx");
-        if module != "fts5" || !has_rows || !is_dumped("_config") {
-            continue;
-        } else if content.is_some() {
-            ending.push(format!("insert into {table} ({table}) values ('rebuild')"));
-        } else if own.contains(&texts) && !schema::has_rows(connection, &texts)? {
-            let columns = Vec::from_iter(schema::columns(connection, &name)?.iter().map(|it| quoted(&it.name)));
-            ending.push(format!("delete from {table}"));
-            heads.insert(texts, format!("insert into {table} (rowid, {})", columns.join(", ")));
-        } else {
-            let why = "has rows already, or keeps no texts";
-            return Err(Error::new(format!("the full-text table {name} {why}: dump only the other tables")));
+/// The tables that an import has written so far. *Invariant:* no table is in both sets.
+#[derive(Default)]
+pub(super) struct WrittenTables {
+    filled: BTreeSet<String>,
+    /// The tables that triggers or foreign keys may have written.
+    indirect: BTreeSet<String>,
+}
+
+impl WrittenTables {
+    /// Lets `insert` run a statement, and checks the invariant. Both return how many rows the statement changed itself.
+    pub(super) fn during(
+        &mut self,
+        connection: &Connection,
+        seen: &Seen,
+        insert: impl FnOnce() -> Result<u64>,
+    ) -> Result<u64> {
+        self.filled.extend(seen.target.clone().filter(|table| seen.inserted.contains(table)));
+        self.check()?; // Otherwise a collision with a trigger's row would hide the cause.
+        let (before, changes) = (connection.total_changes(), insert()?);
+        if connection.total_changes() - before > changes {
+            self.indirect.extend(seen.written_indirectly.iter().cloned());
         }
-        skipped.push(name);
+        self.check().map(|()| changes)
     }
+
+    fn check(&self) -> Result<()> {
+        let Some(table) = self.filled.intersection(&self.indirect).next() else { return Ok(()) };
+        Err(Error::new(format!("the import fills {table}, which its triggers or cascades write too. {ADVICE}")))
+    }
+}
+
+/// Returns the statements of a `dump` that run, in their old lines. Statistics and lists of migrations are left
+/// out. Call [`merge_counters`] after the statements.
+pub(super) fn adapt(connection: &Connection, dump: &str) -> Result<String> {
+    let select = "select lower(name) from pragma_table_list where type in ('virtual', 'shadow')";
+    let (own, refused) = (schema::names(connection)?, schema::texts(connection, select, [])?);
+    let is_foreign = |it: &str| {
+        it.starts_with("sqlite_stat") || it == "sqlite_sequence" || bookkeeping::is_list(it) && !own.contains(it)
+    };
     let (mut adapted, mut copied) = (String::with_capacity(dump.len()), 0);
-    for (start, sql) in statements {
-        let is_skipped = match inserted_table(sql) {
-            Some((table, values)) => {
-                ending.extend(heads.get(&table).map(|head| format!("{head} {values}")));
-                skipped.contains(&table)
+    for (start, sql) in script::statements(dump) {
+        let replacement = match inserted_table(sql) {
+            Some((table, _)) if refused.contains(&table) => {
+                let what = "which is a virtual table or a part of one";
+                return Err(Error::new(format!("the dump has rows of {table}, {what}. {ADVICE}")));
             }
-            None => COUNTER_RESETS.iter().any(|reset| script::are_alike(sql, reset)),
+            Some((table, rest)) if table == "sqlite_sequence" && has_counters(connection) => {
+                // With `--preserve-rowids`, the dump names its columns, and its rowids collide with the database's.
+                let Some((columns, values)) = rest.split_once(") VALUES") else { continue };
+                format!("with dumped {columns}) as (values {values}) insert into {table} select name, seq from dumped")
+            }
+            Some((table, _)) if is_foreign(&table) => sql.matches('\n').collect(),
+            None if COUNTER_RESETS.iter().any(|reset| script::are_alike(sql, reset)) => sql.matches('\n').collect(),
+            _ => continue,
         };
-        if is_skipped {
-            adapted.extend([&dump[copied..start]].into_iter().chain(sql.matches('\n')));
-            copied = start + sql.len();
-        }
+        adapted.extend([&dump[copied..start], &replacement]);
+        copied = start + sql.len();
     }
-    Ok((adapted + &dump[copied..], ending))
+    Ok(adapted + &dump[copied..])
+}
+
+pub(super) fn merge_counters(connection: &Connection) -> Result<()> {
+    if has_counters(connection) { Ok(connection.execute_batch(MERGE_COUNTERS)?) } else { Ok(()) }
+}
+
+fn has_counters(connection: &Connection) -> bool {
+    connection.prepare("select 1 from sqlite_sequence").is_ok()
 }
 
 /// Returns the table of an `insert into` in lower case, and the rest of the statement.

@@ -21,7 +21,7 @@ use super::{
     operator_script::Script,
     orphans::{self, Orphan},
     pages::Pages,
-    row_dump,
+    row_dump::{self, WrittenTables},
     rules::Seen,
     runner::{Prepared, Runner, run_to_end},
     schema::quoted,
@@ -164,10 +164,10 @@ impl ImportProgress {
     ) -> Result<()> {
         let (database, connection) = (runner.database, &*runner.database.connection);
         // Triggers may put back what they have removed, so a table's deletion and insertion are watched as one.
-        let mut full = BTreeSet::from_iter(replaced);
+        let (mut full, mut written) = (BTreeSet::from_iter(replaced), WrittenTables::default());
         for StagedFile { sql, end } in files {
             let Some(sql) = sql else {
-                self.run_dump(runner, lines, *end)?;
+                self.run_dump(runner, &mut written, lines, *end)?;
                 continue;
             };
             let table = target(connection, sql)?.0;
@@ -176,26 +176,39 @@ impl ImportProgress {
                 Seen::during(|| delete.iter().chain([sql]).try_for_each(|sql| connection.prepare(sql).map(drop)));
             prepared?;
             runner.watch((sql, &seen), || {
-                delete.iter().try_for_each(|delete| connection.execute_batch(delete))?;
-                self.insert(database, (sql, &table), lines, (*end, u32::MAX))
+                let mut insert = || {
+                    let deleted = delete.as_ref().map_or(Ok(0), |delete| connection.execute(delete, []))?;
+                    let earlier = self.changes;
+                    self.insert(database, (sql, &table), lines, (*end, u32::MAX))?;
+                    Ok(deleted as u64 + self.changes - earlier)
+                };
+                // A single file has new rows, which triggers may complete like those of a request.
+                if files.len() == 1 { insert() } else { written.during(connection, &seen, insert) }.map(drop)
             })?;
         }
         runner.losses.check(connection)
     }
 
     /// Runs the statements up to the offset `end`, which may only add rows.
-    fn run_dump(&mut self, runner: &mut Runner<'_>, lines: &mut Pages, end: usize) -> Result<()> {
+    fn run_dump(
+        &mut self,
+        runner: &mut Runner<'_>,
+        written: &mut WrittenTables,
+        lines: &mut Pages,
+        end: usize,
+    ) -> Result<()> {
         let mut text = vec![0; end.min(lines.len()).saturating_sub(self.offset)];
         self.offset += lines.read(self.offset, &mut text);
         lines.free_before(self.offset);
         let dump = String::from_utf8(text).map_err(|error| Error::new(error.to_string()))?;
-        let (text, ending) = row_dump::adapt(&runner.database.connection, &dump)?;
+        let text = row_dump::adapt(&runner.database.connection, &dump)?;
         drop(dump);
         let (database, earlier) = (runner.database, self.rowids.len());
         self.rowids.resize(earlier + text.lines().count(), NO_ROWID);
         let ran = runner.run(&text, &mut |Prepared { mut statement, sql, seen, line }| {
             bind(&mut statement, &[])?;
-            let changes = database.count_changes(|| run_to_end(&mut statement))?;
+            let insert = || database.count_changes(|| run_to_end(&mut statement));
+            let changes = written.during(&database.connection, seen, insert)?;
             let table = seen.target.as_ref().filter(|_| changes > 0);
             let changes_old_rows =
                 table.is_some_and(|table| !seen.inserted.contains(table) || row_dump::overwrites(sql, seen));
@@ -211,7 +224,7 @@ impl ImportProgress {
         });
         ran.unwrap_or_else(|(line, error)| refuse_row(earlier + line - 1, &error));
         runner.check_committed().unwrap_or_else(|error| refuse_row(self.rowids.len() - 1, &error));
-        ending.iter().try_for_each(|sql| database.connection.execute_batch(sql))?;
+        row_dump::merge_counters(&database.connection)?;
         database.set_foreign_keys(false)
     }
 

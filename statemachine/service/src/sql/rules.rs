@@ -37,6 +37,8 @@ pub(super) struct Seen {
     pub(super) with_changed_triggers: BTreeSet<String>,
     /// The table whose rows the statement changes itself, and not by triggers or foreign keys.
     pub(super) target: Option<String>,
+    /// The tables that triggers write, and those besides `target` that foreign keys write.
+    pub(super) written_indirectly: BTreeSet<String>,
     /// Whether a trigger or a view takes part.
     pub(super) has_trigger: bool,
     pub(super) has_pragma: bool,
@@ -89,8 +91,10 @@ impl Seen {
             }
             _ => {}
         }
-        if let (None, Some(table)) = (&self.target, written_table(action)) {
-            self.target = Some(lower(table)).filter(|table| !table.starts_with("sqlite_"));
+        if let Some(table) = written_table(action).map(lower).filter(|table| !table.starts_with("sqlite_"))
+            && (*self.target.get_or_insert_with(|| table.clone()) != table || accessor.is_some())
+        {
+            self.written_indirectly.insert(table);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! follows them, because they decide whether `pragma foreign_keys` counts. For example, the deletion in `pragma
 //! foreign_keys = on; begin; pragma foreign_keys = off; delete from parent; commit` cascades.
 
-use rusqlite::{Statement, config::DbConfig};
+use rusqlite::Statement;
 
 use super::{
     Error, Result, backfills,
@@ -13,6 +13,7 @@ use super::{
     losses::Losses,
     missing_modules,
     orphans::{Orphan, Orphans},
+    quoted_texts::QuotedTexts,
     rules::{Author, Seen},
     schema, script,
 };
@@ -23,8 +24,8 @@ pub(super) struct Runner<'a> {
     /// None if SQLite checks all foreign keys itself.
     pub(super) orphans: Option<Orphans>,
     pub(super) losses: Losses,
-    /// The line of each statement that has a text in double quotes, with its first one. None if they are errors.
-    pub(super) quoted_texts: Option<Vec<(usize, String)>>,
+    /// None if texts in double quotes are errors.
+    pub(super) quoted_texts: Option<QuotedTexts>,
     transaction: ScriptTransaction,
 }
 
@@ -54,6 +55,9 @@ impl<'a> Runner<'a> {
         let (database, mut line, mut counted) = (self.database, 1, 0);
         for (start, sql) in script::statements(text).filter(|(_, sql)| !database.puts_off(sql)) {
             (line, counted) = (line + text[counted..start].matches('\n').count(), start);
+            if let Some(texts) = &mut self.quoted_texts {
+                call::written_by(author, || texts.inspect_new_column(&database.connection, sql, line));
+            }
             call::written_by(author, || match Seen::during(|| self.prepare(sql, line)) {
                 (Ok(statement), seen) => {
                     self.run_one(Prepared { statement, sql, seen: &seen, line }, execute).map_err(|error| (line, error))
@@ -71,17 +75,10 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// Prepares a statement. It has a text in double quotes if SQLite takes it only while such texts are allowed.
     fn prepare(&mut self, sql: &str, line: usize) -> rusqlite::Result<Statement<'a>> {
         let connection = &*self.database.connection;
         let Some(texts) = &mut self.quoted_texts else { return connection.prepare(sql) };
-        // `alter table` reads the existing views and triggers while it runs, and these may have such texts.
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, script::begins_with(sql, &["alter"]))?;
-        connection.prepare(sql).or_else(|strict| {
-            let word = Error::from(strict).to_string().split('"').nth(1).unwrap_or_default().to_owned();
-            connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true)?;
-            connection.prepare(sql).inspect(|_| texts.push((line, word)))
-        })
+        texts.prepare(connection, sql, line)
     }
 
     fn run_one(&mut self, prepared: Prepared<'_>, execute: Execute<'_>) -> Result<()> {

@@ -11,6 +11,8 @@ mod rows;
 mod sqlite;
 #[path = "../../../../../statemachine/service/src/sql/surrogates.rs"]
 mod surrogates;
+#[path = "../../../../../statemachine/service/src/sql/trial_use.rs"]
+mod trial_use;
 mod upload;
 
 use std::path::PathBuf;
@@ -134,7 +136,8 @@ impl ImportArgs {
             format!("imported a database of {} at log index {log_index}{history}", output::bytes(bytes as u64))
         })?;
         if writer.knows_steps {
-            writer.finish_migrations(&[]).await?;
+            let named = writer.named_losses.clone();
+            writer.finish_migrations(|risk| named.contains(risk)).await?;
         }
         Ok(())
     }

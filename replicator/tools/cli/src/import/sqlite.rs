@@ -14,6 +14,7 @@ use rusqlite::{
     Batch, Connection, config::DbConfig, fallible_iterator::FallibleIterator as _, limits::Limit, params_from_iter,
 };
 
+use super::trial_use;
 use crate::export::journals_of;
 
 const PAGE_FORMAT: &str = "pragma page_size = 4096; pragma auto_vacuum = none;";
@@ -76,19 +77,7 @@ pub(super) fn find_flaws(scratch: &Path) -> anyhow::Result<Vec<String>> {
     let objects =
         "select name, lower(sql) from sqlite_schema where type in ('table', 'view') and name not glob 'sqlite_*'";
     for (name, sql) in text_pairs(&database, objects)? {
-        let columns =
-            text_pairs(&database, &format!("select name, type from pragma_table_info('{}')", name.replace('\'', "''")));
-        let set = Vec::from_iter(columns.iter().flatten().map(|(column, _)| quoted(column) + " = null")).join(", ");
-        let table = quoted(&name);
-        // Preparing a change also prepares its triggers.
-        let uses = [
-            format!("select * from {table}"),
-            format!("insert into {table} default values"),
-            format!("update {table} set {set}"),
-            format!("delete from {table}"),
-        ];
-        let mut uses = uses.iter().take(if sql.starts_with("create table") { uses.len() } else { 1 });
-        if let Some(error) = uses.find_map(|sql| database.prepare(sql).err()) {
+        if let Some(error) = trial_use::find_error(&database, &name) {
             flaws.push(format!("statements with {name} will fail: {error}"));
         } else if sql.starts_with("create virtual") && (sql.contains("fts3") || sql.contains("fts4")) {
             flaws.push(format!("modules can't read {name}, only drop it: they have FTS5, and neither FTS3 nor FTS4"));

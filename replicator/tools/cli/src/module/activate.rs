@@ -175,7 +175,8 @@ impl SwitchArgs {
                 return Ok(());
             }
         };
-        if writer.knows_steps { writer.finish_migrations(named).await.map(drop) } else { Ok(()) }
+        let is_named = |risk: &str| named.iter().any(|loss| loss.what == risk);
+        if writer.knows_steps { writer.finish_migrations(is_named).await.map(drop) } else { Ok(()) }
     }
 
     /// Shows what would be lost, and fails if the operator doesn't accept that. None if the losses are unknown.

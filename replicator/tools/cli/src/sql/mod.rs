@@ -110,7 +110,7 @@ impl SqlArgs {
         writer.require("work in steps")?;
         let (changes, log_index) = match self.in_steps || self.sql.is_some() {
             true => writer.run_in_steps(Some(self.text()?), &parameters, self.resume).await?,
-            false => writer.finish_migrations(&[]).await?,
+            false => writer.finish_migrations(|_| true).await?,
         };
         Ok((ResultSet { changes, ..ResultSet::default() }, log_index))
     }

@@ -139,6 +139,8 @@ pub(crate) struct Migrations {
     #[serde(rename = "migrations")]
     pub(crate) applied: Vec<String>,
     pub(crate) warnings: Vec<String>,
+    /// The warnings that the last swap or import has treated as losses.
+    pub(super) risks: Vec<String>,
     /// The places of the statements that still need steps.
     pub(crate) unfinished: Vec<String>,
     /// The places of the unfinished statements that the last swap has dropped.

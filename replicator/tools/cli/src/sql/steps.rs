@@ -6,7 +6,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use replicator_offline::{Loss, check::STEP_ROWS};
+use indicatif::ProgressBar;
+use replicator_offline::check::STEP_ROWS;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -53,7 +54,7 @@ impl TableWriter<'_> {
                 let (answer, log_index) = self.step(&mut rows, call).await?;
                 let progress: Progress = serde_json::from_value(answer)?;
                 progress.total.inspect(|total| bar.set_length(*total));
-                bar.inc(rows.into());
+                advance(&bar, rows.into());
                 (number, changes) = (number + 1, changes + progress.changes);
                 if progress.after.is_none() {
                     return anyhow::Ok(log_index);
@@ -83,8 +84,8 @@ impl TableWriter<'_> {
     }
 
     /// Waits for the statements of migrations that run in steps, and then prints the module's warnings about its
-    /// migrations, except those `named` as losses. Returns the number of changed rows, and the last log index.
-    pub(crate) async fn finish_migrations(&mut self, named: &[Loss]) -> anyhow::Result<(u64, u64)> {
+    /// migrations, except each risk that `is_named`. Returns the number of changed rows, and the last log index.
+    pub(crate) async fn finish_migrations(&mut self, is_named: impl Fn(&str) -> bool) -> anyhow::Result<(u64, u64)> {
         let (mut changes, mut before) = (0, Migrations::default());
         loop {
             let (migrations, log_index) = self.tables.migrations(true).await?;
@@ -93,7 +94,7 @@ impl TableWriter<'_> {
             }
             before = migrations.clone();
             let Some(place) = migrations.unfinished.first() else {
-                let notes = migrations.notes().filter(|note| named.iter().all(|loss| loss.what != *note));
+                let notes = migrations.notes().filter(|note| !(migrations.risks.contains(note) && is_named(note)));
                 notes.for_each(|note| output::print_remark(self.cluster.format(), &note));
                 return Ok((changes, log_index));
             };
@@ -122,7 +123,7 @@ impl TableWriter<'_> {
             let (now, _) = self.tables.migrations(false).await?;
             let Some(timer) = now.timer else { return Ok((0, false)) };
             if timer.visited != visited {
-                bar.inc(timer.visited.saturating_sub(visited));
+                advance(&bar, timer.visited.saturating_sub(visited));
                 (visited, last_step) = (timer.visited, Instant::now());
             }
             let has_ended = now.unfinished != before.unfinished;
@@ -130,5 +131,24 @@ impl TableWriter<'_> {
                 return Ok((timer.changes.saturating_sub(start.changes), has_ended));
             }
         }
+    }
+}
+
+/// Moves a bar, but not beyond its length, if that is known. The last step has fewer `rows` than it was allowed.
+fn advance(bar: &ProgressBar, rows: u64) {
+    bar.set_position((bar.position() + rows).min(bar.length().filter(|length| *length > 0).unwrap_or(u64::MAX)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_step_ends_at_the_length_of_the_bar() {
+        let bar = ProgressBar::hidden();
+        advance(&bar, 2_000);
+        bar.set_length(2_001);
+        advance(&bar, 2_000);
+        assert_eq!(bar.position(), 2_001);
     }
 }

@@ -57,6 +57,8 @@ pub(crate) struct TableWriter<'a> {
     /// Whether a statement in steps was unfinished when the command began.
     pub(super) has_unfinished: bool,
     refuses_losses: bool,
+    /// The losses that the operator has accepted, on a line each.
+    pub(crate) named_losses: String,
 }
 
 impl<'a> TableWriter<'a> {
@@ -74,8 +76,16 @@ impl<'a> TableWriter<'a> {
         let knows_files = migrations.as_ref().is_some_and(|it| it.timer.is_some());
         let (knows_steps, has_unfinished) =
             (migrations.is_some(), migrations.is_some_and(|it| it.unfinished_notes().next().is_some()));
-        let writer =
-            Self { cluster, args, tables, knows_steps, knows_files, has_unfinished, refuses_losses: knows_steps };
+        let writer = Self {
+            cluster,
+            args,
+            tables,
+            knows_steps,
+            knows_files,
+            has_unfinished,
+            refuses_losses: knows_steps,
+            named_losses: String::new(),
+        };
         args.max_pause.map(|_| writer.require("--max-pause")).transpose()?;
         Ok(writer)
     }
@@ -101,7 +111,7 @@ impl<'a> TableWriter<'a> {
             match executed.as_ref().err().and_then(anyhow::Error::downcast_ref) {
                 Some(Refusal::Losses { message, is_unasked }) if self.refuses_losses => {
                     let further = if effort == Effort::Step { " in the next step, and perhaps more later" } else { "" };
-                    self.accept_losses(&format!("{message}{further}"), *is_unasked)?;
+                    self.accept_losses(&call, &format!("{message}{further}"), *is_unasked)?;
                 }
                 Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed && self.knows_steps => {
                     is_rehearsed = true;
@@ -121,17 +131,18 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Names losses. Where nobody can be asked, only those of a `delete` or an `update` are accepted.
-    fn accept_losses(&mut self, losses: &str, is_unasked: bool) -> anyhow::Result<()> {
-        output::print_remark(self.cluster.format(), losses);
+    /// Names losses. Where nobody can be asked, only risks and the losses of a `delete` or an `update` are accepted.
+    fn accept_losses(&mut self, call: &Call, losses: &str, is_unasked: bool) -> anyhow::Result<()> {
+        losses.lines().for_each(|loss| output::print_remark(self.cluster.format(), loss));
         let may_ask = !self.args.yes && self.cluster.format() == Format::Table;
         let answer = may_ask.then(|| ask("Go on?")).transpose()?.flatten();
         if !answer.unwrap_or(self.args.yes || !is_unasked) {
+            ensure!(!matches!(call, Call::ImportFile { .. }), "its migrations may lose data. --yes accepts that");
             bail!(
                 "other tables would lose data. --yes accepts that; to rebuild a table, begin with `pragma foreign_keys = off`"
             );
         }
-        self.refuses_losses = false;
+        (self.refuses_losses, self.named_losses) = (false, losses.to_owned());
         Ok(())
     }
 

@@ -130,6 +130,19 @@ fn cascade_of_a_missing_migration_is_named_first() {
     let script = format!("{first} insert into a values (1); insert into b values (1)");
     assert!(prices(&migrations, &script, json!({})).contains("also remove 1 row of b in 2.sql"));
     assert_eq!(prices(&migrations, &script, json!({ "refuse_losses": false })), "[[7]]");
+    let risky = [migrations[0], migrations[1], r#"update item set name = "nme""#];
+    let both = prices(&risky, &script, json!({ "refuse_losses": true }));
+    assert!(both.contains(r"of b in 2.sql\n3.sql has words") && both.contains(r#""is_unasked":true"#), "{both}");
+}
+
+#[test]
+fn risks_of_missing_migrations_are_named_first_to_commands_that_can_accept_them() {
+    let migrations = [&[SHOP[0], SHOP[2]][..], &[r#"update item set name = "nme""#; 20]].concat();
+    let refusal = prices(&migrations, SHOP[0], json!({ "refuse_losses": true }));
+    assert!(["3.sql has words", " more", r#""is_unasked":false"#].iter().all(|it| refusal.contains(it)), "{refusal}");
+    for fields in [json!({}), json!({ "refuse_losses": false })] {
+        assert_eq!(prices(&migrations, SHOP[0], fields), "[[7]]");
+    }
 }
 
 #[test]
@@ -179,24 +192,58 @@ fn single_file_may_have_a_child_before_its_parent() {
     assert_eq!(machine.rows("select count(*) from staff"), json!([[2]]));
 }
 
-#[test]
-fn dump_of_all_rows_keeps_counters_and_the_rowids_of_full_text_tables() {
-    let schema = "create table t (id integer primary key autoincrement, a);
-        create table other (id integer primary key autoincrement); insert into other values (3);
-        create virtual table f using fts5 (a); create virtual table e using fts5 (a, content = t);
-        create trigger g after insert on t begin insert into f (rowid, a) values (new.id, new.a); end";
-    let dump =
-        "INSERT INTO t VALUES(7,'tea'); INSERT INTO d1_migrations VALUES(1); INSERT INTO rsm_migrations VALUES(1);
-        INSERT INTO f VALUES('tea'); INSERT INTO f_content VALUES(7,'tea'); INSERT INTO f_config VALUES('version',4);
-        INSERT INTO e VALUES('tea'); INSERT INTO e_data VALUES(1,x'0101'); INSERT INTO e_config VALUES('version',4);
-        INSERT INTO sqlite_stat1 VALUES('t',NULL,'1');
-        PRAGMA writable_schema=ON; CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq); DELETE FROM sqlite_sequence;
-        INSERT INTO sqlite_sequence VALUES('t',9); PRAGMA writable_schema=OFF;\n";
-    let run =
-        |machine: &mut _| import(machine, "$import_rows", dump.as_bytes(), json!({ "files": [{ "end": dump.len() }] }));
+fn import_dump(schema: &str, dump: &str) -> Result<Machine<Versioned>, String> {
     let mut machine = service(&[schema]);
-    run(&mut machine).unwrap();
-    assert_eq!(machine.rows("select f.rowid, e.rowid from f('tea'), e('tea')"), json!([[7, 7]]));
-    assert_eq!(machine.rows("select * from sqlite_sequence order by name"), json!([["other", 3], ["t", 9]]));
-    assert!(run(&mut service(&[schema, "insert into f values ('old')"])).unwrap_err().contains("f has rows already"));
+    import(&mut machine, "$import_rows", dump.as_bytes(), json!({ "files": [{ "end": dump.len() }] })).map(|_| machine)
+}
+
+#[test]
+fn dump_of_all_rows_keeps_counters() {
+    let schema = "create table t (id integer primary key autoincrement, a);
+        create table other (id integer primary key autoincrement); insert into other values (3)";
+    for counter in [" VALUES('t',9)", "(rowid,name,seq) VALUES(1,'t',9)"] {
+        let dump = format!(
+            "INSERT INTO t VALUES(7,'tea'); INSERT INTO d1_migrations VALUES(1); INSERT INTO rsm_migrations VALUES(1);
+            INSERT INTO sqlite_stat1 VALUES('t',NULL,'1');
+            PRAGMA writable_schema=ON; CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);
+            DELETE FROM sqlite_sequence; INSERT INTO sqlite_sequence{counter}; PRAGMA writable_schema=OFF;\n"
+        );
+        let counters = import_dump(schema, &dump).unwrap().rows("select * from sqlite_sequence order by name");
+        assert_eq!(counters, json!([["other", 3], ["t", 9]]));
+        import_dump("create table t (id, a)", &dump).unwrap();
+    }
+}
+
+#[test]
+fn dump_fills_a_virtual_table_only_by_triggers() {
+    let schema = "create table t (id integer primary key, a); create virtual table F using fts5 (a);
+        create trigger g after insert on t begin insert into f (rowid, a) values (new.id, new.a); end";
+    let dump = "INSERT INTO t VALUES(7,'tea'); INSERT INTO t VALUES(8,'milk');";
+    assert_eq!(import_dump(schema, dump).unwrap().rows("select rowid from f('tea')"), json!([[7]]));
+    for row in ["F VALUES('tea')", "'F_config' VALUES('version',4)"] {
+        let error = import_dump(schema, &format!("{dump} INSERT INTO {row};")).err().unwrap();
+        assert!(error.contains("virtual table") && error.contains("SQLite file itself"), "{error}");
+    }
+}
+
+#[test]
+fn table_is_filled_by_the_import_or_by_its_triggers_but_not_by_both() {
+    let schema = "create table p (id primary key, n); create table c (p);
+        create trigger counts after insert on c begin
+          insert into p values (new.p, 1) on conflict do update set n = n + 1; end;
+        create trigger completes after insert on p when new.n is null begin update p set n = 0; end";
+    let (parent, child) = ("insert into p values (1, 1);", "insert into c values (1);");
+    for dump in [[parent, child], [child, parent], ["insert into p values (1, null);", ""]] {
+        let error = import_dump(schema, &dump.concat()).err().unwrap();
+        assert!(error.contains("fills p, which its triggers") && error.contains("SQLite file itself"), "{error}");
+    }
+    for dump in [parent, child] {
+        assert_eq!(import_dump(schema, dump).unwrap().rows("select n from p"), json!([[1]]));
+    }
+    let run = |data: &[u8], fields| import(&mut service(&[schema, parent]), "$import_rows", data, fields);
+    let sql = "insert into p values (?, ?)";
+    let files = |second| json!({ "replace": true, "files": [{ "sql": sql, "end": 6 }, { "sql": second, "end": 10 }] });
+    assert!(run(b"[1,1]\n[1]\n", files("insert into c values (?)")).unwrap_err().contains("fills p"));
+    run(b"[1,1]\n[2]\n", files("insert into p values (?, 0)")).unwrap();
+    run(b"[2,null]\n", json!({ "sql": sql })).unwrap();
 }

@@ -489,9 +489,20 @@ fn backfill_that_begins_anew_is_named_with_the_way_to_prevent_it() {
     let risk = risks(&mut machine);
     assert!(risk.starts_with("3.sql:3 begins anew"), "{risk}");
     assert_eq!(machine.rows("select cents from orders"), json!([[700]]));
+    assert!(risk.contains("narrow the condition") && !risk.contains("remove"), "{risk}");
+    let tables = machine.operate(false, br#"{"$tables": {}}"#).unwrap();
+    assert_eq!((&tables["warnings"], &tables["risks"]), (&json!([]), &json!([risk])));
     let without = format!("{}\n{}", CENTS.lines().next().unwrap(), risk.rsplit('`').nth(1).unwrap());
     machine = swap(rolled_back(), &[FIRST, ORDERS, &without]).unwrap();
     assert_eq!((&*risks(&mut machine), machine.rows("select cents from orders")), ("", json!([[null]])));
+}
+
+#[test]
+fn removal_of_a_backfill_that_a_rollback_has_interrupted_is_named() {
+    let mut machine = swap(swap(filling(4_100), &[FIRST]).unwrap(), &[FIRST]).unwrap();
+    let mark = machine.rows("select '-- replicator: replaces ' || checksum from rsm_migrations where number = 2");
+    let without = format!("{}\n{}", FILL.lines().next().unwrap(), mark[0][0].as_str().unwrap());
+    assert!(risks(&mut swap(machine, &[FIRST, &without]).unwrap()).starts_with("2.sql no longer has the backfill"));
 }
 
 #[test]

@@ -40,6 +40,9 @@ fn skipped_cascade_is_named_unless_the_file_has_chosen() {
     let renew = "delete from parent; insert into parent values (1, 'b')";
     for (file, is_named) in [
         (renew, true),
+        (&format!("{renew}; pragma foreign_keys = off"), true),
+        (&format!("begin; pragma foreign_keys = on; {renew}; commit"), true),
+        (&format!("pragma foreign_keys = on; {renew}"), false),
         ("replace into parent values (1, 'b')", true),
         (&format!("pragma foreign_keys = off; {renew}"), false),
         (&format!("delete from child; {renew}"), false),
@@ -78,12 +81,37 @@ fn migration_takes_texts_in_double_quotes_and_names_them() {
         r#"update parent set name = (select "nme" from child)"#,
         r#"create table t as select lower("nme") from parent"#,
         r#"delete from child where "nme" is not null"#,
+        r#"create index i on parent (name) where "nme" is null"#,
+        r#"create index i on parent ("nme")"#,
+        r#"create table t (name check ("nme" != ''))"#,
+        r#"create table t (name, g as (lower("nme")))"#,
+        r#"alter table parent add g as (lower("nme")); alter table parent rename name to n"#,
+        r#"alter table main."parent" add column g check (parent.id or "nme" != '') -- a note"#,
     ] {
         let risk = risks(&mut swap(first(), &[FIRST, misspelt]).unwrap());
         assert!(risk.starts_with("2.sql") && risk.contains(r#""nme" (line 1)"#), "{misspelt}: {risk}");
+        assert!(risk.contains("At most one word of each statement"), "{risk}");
     }
+    let right = r#"alter table "parent" add "g" default "x" check ("g" != "name"); create index i on parent ("g")"#;
+    assert_eq!(risks(&mut swap(first(), &[FIRST, right]).unwrap()), "");
     assert_eq!(risks(&mut swap(first(), &[FIRST, r#"update "parent" set "name" = lower("name")"#]).unwrap()), "");
     assert!(first().write(r#"delete from parent where "nme" != 'a'"#).unwrap_err().contains("no such column"));
+}
+
+#[test]
+fn view_or_trigger_that_fails_at_each_use_is_named_once() {
+    let view = r#"create view v as select * from parent where name = "x""#;
+    for file in [
+        view,
+        r#"create trigger t after update of name on parent begin select "x"; end"#,
+        r#"create view v as select 1; create trigger t instead of delete on v begin select "x"; end"#,
+    ] {
+        let mut machine = swap(first(), &[FIRST, file]).unwrap();
+        assert!(risks(&mut machine).contains(r#"will fail in a view or trigger: no such column: "x""#), "{file}");
+        assert_eq!(risks(&mut swap(machine, &[FIRST, file, "alter table parent add b"]).unwrap()), "");
+        assert_eq!(risks(&mut swap(first(), &[FIRST, &file.replace('"', "'")]).unwrap()), "");
+    }
+    assert_eq!(risks(&mut swap(first(), &[FIRST, view, "drop view v"]).unwrap()), "");
 }
 
 #[test]

@@ -1,0 +1,70 @@
+//! Finds the words in double quotes that a migration takes for texts, as the libraries of other applications do.
+//!
+//! For example, `lower("nmae")` is the text `nmae` if no column has that name. SQLite tells which statements have such
+//! a word: it refuses them while such texts are forbidden, and names one word of each.
+
+use rusqlite::{Connection, Statement, config::DbConfig};
+
+use super::{
+    Error, Result,
+    schema::{self, quoted},
+    script,
+};
+
+/// How many words are named for each file.
+const NAMED_MAX: usize = 5;
+
+/// The line of each statement that has such words, with one of them.
+#[derive(Default)]
+pub(super) struct QuotedTexts(Vec<(usize, String)>);
+
+impl QuotedTexts {
+    /// Prepares a statement, and notes if it has such a word.
+    pub(super) fn prepare<'a>(
+        &mut self,
+        connection: &'a Connection,
+        sql: &str,
+        line: usize,
+    ) -> rusqlite::Result<Statement<'a>> {
+        // `alter table` reads the existing schema while it runs, which may have such texts.
+        allow(connection, script::begins_with(sql, &["alter"]))?;
+        connection.prepare(sql).or_else(|strict| {
+            let word = Error::from(strict).to_string().split('"').nth(1).unwrap_or_default().to_owned();
+            allow(connection, true)?;
+            connection.prepare(sql).inspect(|_| self.0.push((line, word)))
+        })
+    }
+
+    /// Notes if `sql` adds a column with such a word. SQLite never refuses that, so this tries a `create table`.
+    pub(super) fn inspect_new_column(&mut self, connection: &Connection, sql: &str, line: usize) {
+        let tokens = Vec::from_iter(script::tokens(if script::begins_with(sql, &["alter"]) { sql } else { "" }));
+        let around_add = tokens.windows(3).find(|three| three[1].1.eq_ignore_ascii_case("add"));
+        let Some(&[(_, table), _, (at, next)]) = around_add else { return };
+        let added = &sql[at + if next.eq_ignore_ascii_case("column") { next.len() } else { 0 }..];
+        if added.contains('"') && added.contains('(') {
+            // The statement itself reports all other errors.
+            let old = schema::columns(connection, &schema::unquoted(table)).unwrap_or_default();
+            let old = Vec::from_iter(old.iter().map(|column| quoted(&column.name))).join(", ");
+            _ = self.prepare(connection, &format!("create temp table {table} ({old}, {added}\n)"), line);
+        }
+    }
+
+    /// Restores the connection's settings after the migration `name`. Returns its risk, if it has such words.
+    pub(super) fn finish(self, connection: &Connection, name: &str) -> Result<Option<String>> {
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, true)?;
+        let named = self.0.iter().take(NAMED_MAX).map(|(line, word)| format!("\"{word:.40}\" (line {line})"));
+        Ok((!self.0.is_empty()).then(|| {
+            format!(
+                "{name} has words in double quotes that name no column, and so become texts, such as {}. At most one \
+                 word of each statement is named: put texts in single quotes, and see if a misspelt column remains",
+                Vec::from_iter(named).join(", ")
+            )
+        }))
+    }
+}
+
+fn allow(connection: &Connection, is_allowed: bool) -> rusqlite::Result<()> {
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, is_allowed)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, is_allowed).map(drop)
+}
