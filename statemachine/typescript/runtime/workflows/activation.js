@@ -4,10 +4,10 @@ import { Refusal } from "../errors.js";
 import { asType, t } from "../types.js";
 import { createContext } from "./context.js";
 import { CANCEL, Execution, START, TOP_LEVEL_ADVICE, wakeCall } from "./execution.js";
-import { CANCEL_MESSAGE, LARGE, deleteRows, store } from "./messages.js";
+import { CANCEL_MESSAGE, LARGE, deleteRows, forgetRows, hasMessages, store } from "./messages.js";
 import { native } from "./native.js";
 import { beginAnew, end, formOf, inheritCancellation, workflows } from "./runs.js";
-import { change, findRun, hasMessage, hasMessages, journalOf, select } from "./tables.js";
+import { change, findRun, hasMessage, journalOf, select } from "./tables.js";
 
 /** @import { Run } from "./tables.js" */
 /** @typedef {{number: number, name: string, value: string}} Message */
@@ -16,7 +16,7 @@ const MESSAGES_AT_ONCE = 50;
 const NEXT_MESSAGE = `select number, name, value from rsm_messages
   where run = ? and (name glob '$*' or name in (select value from json_each(?)))
   order by name != '${CANCEL_MESSAGE}', number limit 1`;
-/** The arguments of the timer that wakes a run. Without `wait`, the run only begins, or looks for messages. */
+/** The arguments of the timer that wakes a run. Without `wait`, the run only looks for messages. */
 export const WAKE = {
   run: t.string,
   since: t.int,
@@ -29,6 +29,8 @@ export function wake(_, { run: id, since, wait = "", isRepeated = false }) {
   const run = findRun(id);
   if (run?.status !== "waiting" || run.started_ms !== since) return;
   if (run.parent !== null && !run.is_cancelled && inheritCancellation(run)) run.is_cancelled = 1;
+  // The timer of this call needs no cancelling.
+  if (wait in run.waits) run.waits[wait].timer = null;
   const first = run.waits[START];
   const activation = new Activation(run, first ? [] : journalOf(id));
   if (first) activation.advance(START, first.args);
@@ -50,14 +52,15 @@ export class Activation {
    * @param {Set<string>} [changes] Gets the past calls that the code now makes with other values.
    */
   constructor(run, journal, changes) {
+    forgetRows();
     const workflow = workflows.get(run.workflow);
     if (!workflow) throw new Error(`run ${JSON.stringify(run.id)}: the module has no workflow ${run.workflow}`);
     this.execution = new Execution(run, workflow, formOf(workflow), createContext);
     this.execution.changes = changes;
-    for (const { stretch, bytes } of journal) {
+    journal.forEach(({ stretch, bytes }) => {
       this.execution.replay(JSON.parse(stretch));
       this.execution.countStretch(bytes);
-    }
+    });
     this.execution.waits.forEach(({ label }, id) => {
       if (!(id in run.waits)) throw this.execution.fail(`the code waits for "${label}", which the run has given up`);
     });
@@ -156,7 +159,7 @@ export class Activation {
       throw execution.fail(
         `the run waits for a promise that no fetch, timer, signal or child will settle. ${TOP_LEVEL_ADVICE}`,
       );
-    for (const id of Object.keys(run.waits)) {
+    for (const id in run.waits) {
       run.waits[id].phase = execution.stopping.storedPhase;
       if (waits.has(id)) continue;
       const { timer } = run.waits[id];

@@ -24,8 +24,14 @@ const ARGUMENTS_MAX = {
   ...{ start: 3, signal: 3, cancelRun: 1, findRun: 2, run: 3, sleep: 1, waitFor: 2, undo: 1, atEnd: 1 },
 };
 const EXECUTION = Symbol("execution");
-/** The properties of a run's `cx` in each form. @type {Map<Form, PropertyDescriptorMap>} */
-const runProperties = new Map();
+/** The prototype of a run's `cx` in each form. @type {Map<Form, object>} */
+const runPrototypes = new Map();
+/** Lets `{ ...cx }` copy the members of the prototype. Own properties would slow each step. @type {ProxyHandler<object>} */
+const AS_OWN = {
+  ownKeys: (cx) => [...Object.keys(Object.getPrototypeOf(cx)), ...Reflect.ownKeys(cx)],
+  getOwnPropertyDescriptor: (cx, name) =>
+    Object.getOwnPropertyDescriptor(cx, name) ?? Object.getOwnPropertyDescriptor(Object.getPrototypeOf(cx), name),
+};
 
 /** Makes a function of `cx` refuse further arguments. @type {(name: string, member: unknown) => unknown} */
 function withoutExtras(name, member) {
@@ -116,7 +122,7 @@ export function withRuns(plain) {
   if (!native.outdatedForm)
     for (const [name, member] of Object.entries(more)) Reflect.set(more, name, withoutExtras(name, member));
   const cx = Object.freeze(Object.defineProperties(more, Object.getOwnPropertyDescriptors(plain)));
-  for (const form of forms) runProperties.set(form, propertiesOfRun(cx, form));
+  for (const form of forms) runPrototypes.set(form, Object.defineProperties({}, propertiesOfRun(cx, form)));
   return cx;
 }
 
@@ -195,8 +201,8 @@ export function awaitChild(execution, { workflow, args, begin, resolve, reject, 
 
 /** Returns the `cx` of a run. @type {(execution: Execution) => object} */
 export function createContext(execution) {
-  const cx = Object.defineProperties({}, runProperties.get(execution.form) ?? {});
-  return Object.defineProperty(cx, EXECUTION, { value: execution });
+  const cx = Object.create(runPrototypes.get(execution.form) ?? null);
+  return new Proxy(Object.defineProperty(cx, EXECUTION, { value: execution }), AS_OWN);
 }
 
 /** Derives the properties of a run's `cx` from that of other calls. @type {(cx: object, form: Form) => PropertyDescriptorMap} */
@@ -227,11 +233,12 @@ function propertiesOfRun(cx, form) {
   };
   for (const name of Object.keys(cx))
     members[name] ??= (execution) => journalled(execution, `cx.${name}`, Reflect.get(cx, name));
-  /** The members are own properties, so that `{ ...cx }` has them. @type {PropertyDescriptorMap} */
+  /** @type {PropertyDescriptorMap} */
   const properties = {};
   for (const [name, read] of Object.entries(members)) {
     properties[name] = {
       enumerable: true,
+      configurable: true,
       get() {
         const member = read(Reflect.get(this, EXECUTION));
         return form.isStrict ? withoutExtras(name, member) : member;
@@ -239,6 +246,7 @@ function propertiesOfRun(cx, form) {
     };
   }
   properties.isCancelled ??= {
+    configurable: true,
     get() {
       throw new TypeError("there is no cx.isCancelled, as a cancelled run stops by itself. Clean up in cx.undo()");
     },

@@ -208,6 +208,7 @@ export class Execution {
   /** As in Node.js, an error must have its handler when the jobs end. Otherwise half of a branch would take effect. */
   reportUnhandled() {
     const errors = native.takeUnhandled();
+    if (errors.length === 0) return;
     if (!errors.every(isEnding)) this.stopping.onError(errors.find((error) => !isEnding(error)));
     else errors.forEach((ending) => this.stopping.onStrayEnding?.(ending));
   }

@@ -22,8 +22,22 @@ export const LARGE = "#large";
 export const OWN_ROWS = `run = ?1
   and number <= coalesce((select number from rsm_messages where run = ?1 and name = '${NEXT_RUN}'), number)`;
 
+/** The id of the current call's run, while that is known to have no rows. Most runs never have one. */
+let withoutRows = "";
+
+/** Makes `hasMessages` read the table again. */
+export const forgetRows = () => void (withoutRows = "");
+
+/** @type {(id: string) => boolean} */
+export function hasMessages(id) {
+  if (id !== withoutRows && select("select 1 from rsm_messages where run = ? limit 1", id).length === 0)
+    withoutRows = id;
+  return id !== withoutRows;
+}
+
 /** Adds a row, and wakes nobody. @type {(id: string, name: string, value: string) => void} */
 export function store(id, name, value) {
+  forgetRows();
   const number = "select coalesce(max(number), 0) + 1 from rsm_messages where run = ?";
   change(`insert into rsm_messages values (?, (${number}), ?, ?)`, id, id, name, value);
 }

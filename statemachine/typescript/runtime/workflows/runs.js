@@ -1,10 +1,20 @@
 // Starts runs and ends them. activation.js executes their steps in between.
 
 import { START, wakeCall } from "./execution.js";
-import { CANCEL_MESSAGE, CHILD, LARGE, NOTE, OWN_ROWS, deleteRows, send, unreadSignals } from "./messages.js";
+import {
+  CANCEL_MESSAGE,
+  CHILD,
+  LARGE,
+  NOTE,
+  OWN_ROWS,
+  deleteRows,
+  hasMessages,
+  send,
+  unreadSignals,
+} from "./messages.js";
 import { native } from "./native.js";
 import { decideSuccessor, noteNewRound } from "./successors.js";
-import { change, findRun, hasMessages, select } from "./tables.js";
+import { change, findRun, select } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
 /** @import { Form, NewRun } from "./form.js" */
@@ -43,7 +53,9 @@ export const hasStopped = (run) => run.is_cancelled === 1 || phaseOf(run) !== un
  *   origin: {id: string, user: string | null, parent?: string, again?: boolean}) => string}
  */
 export function start(declaration, args, { id, user, parent, again }) {
-  const [workflow, json, existing] = [nameOf(declaration), declaration.args.stringify(args ?? {}), findRun(id)];
+  const workflow = nameOf(declaration);
+  const json = declaration.args.stringify(args ?? {});
+  const existing = findRun(id);
   if (!id || !id.isWellFormed() || native.encodeUtf8(id).length > ID_BYTES_MAX) {
     throw new TypeError(`the id of a run must be a text of 1 to ${ID_BYTES_MAX} bytes`);
   }
@@ -68,7 +80,12 @@ function create(id, { workflow, user, args }, parent) {
     `insert into rsm_runs values (?1, ?2, 'waiting', ?3, ?4, ?5, null, null, ?6, 0) on conflict do update
        set (workflow, status, user, parent, started_ms, ended_ms, result, waits, is_cancelled)
          = (?2, 'waiting', ?3, ?4, ?5, null, null, ?6, 0)`,
-    ...[id, workflow, user, parent, started_ms, JSON.stringify(run.waits)],
+    id,
+    workflow,
+    user,
+    parent,
+    started_ms,
+    JSON.stringify(run.waits),
   );
 }
 
@@ -76,7 +93,7 @@ function create(id, { workflow, user, args }, parent) {
 function scheduleFirstStep(run, args, delivered) {
   const beginInCall = workflows.get(run.workflow)?.form?.beginInCall;
   if (beginInCall) beginInCall(run, args, delivered);
-  else run.waits[START] = { label: "its first step", timer: native.after(0, wakeCall(run)), args };
+  else run.waits[START] = { label: "its first step", timer: native.after(0, wakeCall(run, START)), args };
 }
 
 /**
@@ -149,7 +166,7 @@ export function end(run, status, result) {
 
 /** @type {(run: Run) => void} */
 function dropJournal(run) {
-  for (const { timer } of Object.values(run.waits)) if (timer) native.cancel(timer);
+  Object.values(run.waits).forEach(({ timer }) => timer && native.cancel(timer));
   change("delete from rsm_steps where run = ?", run.id);
 }
 

@@ -10,10 +10,9 @@
 import { Cancelled, Refusal } from "../errors.js";
 import { t } from "../types.js";
 import { isEnding } from "./execution.js";
-import { NOTE, cancelChildren, store, unreadSignals } from "./messages.js";
+import { NOTE, cancelChildren, hasMessages, store, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
 import { decideSuccessor } from "./successors.js";
-import { hasMessages } from "./tables.js";
 
 /** @import { Execution, Wait } from "./execution.js" */
 
@@ -131,7 +130,8 @@ export class Stopping {
     const execution = this.#execution;
     if (execution.outcome) this.#stop();
     while (this.phase === "stopping" || this.#hasCleanUpEnded) {
-      [this.phase, this.#hasCleanUpEnded] = ["stopping", false];
+      this.phase = "stopping";
+      this.#hasCleanUpEnded = false;
       this.#dropIdleWaits();
       if (execution.waits.size > 0) return;
       if (!this.#hasCleanUpBegun) this.#conclude();

@@ -95,6 +95,3 @@ export const journalOf = (id) =>
 /** Whether a message with this name waits for a run. @type {(id: string, name: string) => boolean} */
 export const hasMessage = (id, name) =>
   select("select 1 from rsm_messages where run = ? and name = ? limit 1", id, name).length > 0;
-
-/** @type {(id: string) => boolean} */
-export const hasMessages = (id) => select("select 1 from rsm_messages where run = ? limit 1", id).length > 0;

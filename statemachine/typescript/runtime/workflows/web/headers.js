@@ -1,10 +1,18 @@
 // `Headers` of the Fetch standard. A single value stays the same string, by which a literal with a secret is known.
 
+const NAMES_MAX = 200;
+/** The valid names so far, with their lower case, because regular expressions are slow. @type {Map<string, string>} */
+const names = new Map();
+
 /** @type {(name: unknown) => string} */
 function normalName(name) {
-  if (!/^[\w!#$%&'*+.^`|~-]+$/.test(`${name}`))
-    throw new TypeError(`${JSON.stringify(name)} is an invalid header name`);
-  return String(name).toLowerCase();
+  const text = `${name}`;
+  const known = names.get(text);
+  if (known) return known;
+  if (!/^[\w!#$%&'*+.^`|~-]+$/.test(text)) throw new TypeError(`${JSON.stringify(name)} is an invalid header name`);
+  if (names.size >= NAMES_MAX) names.clear();
+  names.set(text, text.toLowerCase());
+  return text.toLowerCase();
 }
 
 /** @type {(name: string, value: unknown) => string} */

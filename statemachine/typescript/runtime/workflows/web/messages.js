@@ -32,6 +32,15 @@ const STREAM = Object.freeze({
 /** The property with the content of a `body`, so that another message can be made of it. */
 const CONTENT = Symbol("content");
 
+/** The last URL of a request, and its normal form. Each replay makes all past requests again, often to one URL. */
+let last = { url: "a:", normal: "a:" };
+
+/** @type {(url: string) => string} */
+function normalUrl(url) {
+  if (url !== last.url) last = { url, normal: new URL(url).toString() };
+  return last.normal;
+}
+
 /** Exists because libraries ask whether a body is one. */
 export class FormData {
   constructor() {
@@ -143,7 +152,7 @@ export class Request extends Message {
     /** @type {string} */
     const url = model?.url ?? String(input);
     // `URL` would encode a placeholder, and the node parses the URL anyway.
-    this.url = url.includes("{secret:") ? url : new URL(url).toString();
+    this.url = url.includes("{secret:") ? url : normalUrl(url);
     /** @type {string} */
     this.method = method.toUpperCase();
     this.#signal = signal ?? model?.signal;
