@@ -50,7 +50,10 @@ impl WrittenTables {
 
     fn check(&self) -> Result<()> {
         let Some(table) = self.filled.intersection(&self.indirect).next() else { return Ok(()) };
-        Err(Error::new(format!("the import fills {table}, which its triggers or cascades write too. {ADVICE}")))
+        Err(Error::new(format!(
+            "the import fills {table}, which its triggers or cascades may write too. {ADVICE}. To let them do that, \
+             import one file at a time, or run the dump with `replicator sql --write`"
+        )))
     }
 }
 
