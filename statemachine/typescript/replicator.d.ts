@@ -437,9 +437,10 @@ declare module "replicator/workflows" {
   export interface WorkflowContext extends Context {
     readonly runId: string;
     sleep(ms: number): Promise<void>;
+    /** Returns the next value of a signal. With `always`, the wait takes it even after it has lost a race. */
+    waitFor<T>(signal: Signal<T>, options?: { timeoutMs?: undefined; always?: boolean }): Promise<T>;
     /** Returns the next value of a signal, or undefined after the timeout. */
-    waitFor<T>(signal: Signal<T>): Promise<T>;
-    waitFor<T>(signal: Signal<T>, options: { timeoutMs?: number }): Promise<T | undefined>;
+    waitFor<T>(signal: Signal<T>, options: { timeoutMs?: number; always?: boolean }): Promise<T | undefined>;
     /** Starts a child, which stops with this run. Returns its result, or throws its `Refusal` or `Cancelled`. */
     run<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>, options?: StartOptions): Promise<R>;
     /** Adds a clean-up for the case that the run is cancelled or refuses. The newest clean-up runs first. */

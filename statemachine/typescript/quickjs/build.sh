@@ -4,7 +4,7 @@ set -euo pipefail
 source=$1 out=$2 here=$(cd "$(dirname "$0")" && pwd)
 mkdir -p "$out"
 patch --quiet --fuzz 0 --output "$out/corrected-quickjs.c" "$source/quickjs/quickjs.c" "$here/corrections.patch"
-for name in marks clean-up late-values; do
+for name in marks clean-up; do
   patch --quiet --fuzz 0 --no-backup-if-mismatch "$out/corrected-quickjs.c" "$here/$name.patch"
 done
 flags=(

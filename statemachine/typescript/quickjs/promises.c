@@ -47,10 +47,3 @@ JSValue engine_followers(JSContext *ctx, JSValue promise) {
 void engine_set_cleaning_up(JSRuntime *rt, bool is_cleaning_up) {
     rt->is_cleaning_up = is_cleaning_up;
 }
-
-// Returns whether a value has come too late for a promise since the last call of this function. late-values.patch
-bool engine_take_late_value(JSRuntime *rt) {
-    bool has_late_value = rt->has_late_value;
-    rt->has_late_value = false;
-    return has_late_value;
-}

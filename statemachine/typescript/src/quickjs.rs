@@ -35,7 +35,6 @@ unsafe extern "C" {
     pub fn engine_mark(rt: *mut JSRuntime) -> *mut bool;
     pub fn engine_followers(ctx: *mut JSContext, promise: JSValue) -> JSValue;
     pub fn engine_set_cleaning_up(rt: *mut JSRuntime, is_cleaning_up: bool);
-    pub fn engine_take_late_value(rt: *mut JSRuntime) -> bool;
     pub fn engine_renew_arenas(rt: *mut JSRuntime);
     pub fn engine_collect(rt: *mut JSRuntime);
     pub fn engine_fix_heap(rt: *mut JSRuntime);

@@ -11,7 +11,7 @@ use crate::{
     faults,
     js::{Result, Thrown, Value, context},
     literals,
-    quickjs::{engine_call_alone, engine_followers, engine_mark, engine_set_cleaning_up, engine_take_late_value},
+    quickjs::{engine_call_alone, engine_followers, engine_mark, engine_set_cleaning_up},
     runtime,
 };
 
@@ -48,8 +48,6 @@ pub(crate) fn install(native: &Value) {
             }),
             // SAFETY: the context is valid, and the call only borrows its argument, which may be of any type.
             (c"followers", |arguments| unsafe { Value::checked(engine_followers(context(), arguments.get(0).raw())) }),
-            // SAFETY: the runtime is never freed.
-            (c"takeLateValue", |_| Ok(unsafe { engine_take_late_value(runtime::runtime()) }.into())),
             (c"retryFailed", |arguments| {
                 let prefix = arguments.text(0)?;
                 with_entry("cancel runs", |cx| cx.retry_failed_timers(&prefix)).map(|()| Value::UNDEFINED)

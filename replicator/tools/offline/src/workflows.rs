@@ -68,8 +68,12 @@ impl WaitingRuns {
         // A module that doesn't know this query has no such runs.
         let query = json!({ "$unbegun_runs": { "limit": EXAMPLES_MAX } });
         let runs: Vec<Value> = if all.count > 0 { ask(machine, &query).unwrap_or_default() } else { Vec::new() };
-        let describe =
-            |run: &Value| format!("run {} awaits its first step, which needs a module built after 0.6", run["id"]);
+        let describe = |run: &Value| {
+            format!(
+                "run {} awaits its first step, which needs a module built after 0.6; try again, or cancel it",
+                run["id"]
+            )
+        };
         let count = runs.first().and_then(|run| run["total"].as_u64()).unwrap_or(0) as usize;
         Ok(Self {
             all,

@@ -68,34 +68,8 @@ export class Activation {
 
   /** Executes and stores a new stretch. @type {(after: string, value: unknown) => void} */
   advance(after, value) {
-    this.#store(this.execution.advance(after, value));
-  }
-
-  /**
-   * Gives a signal to a wait on trial. If the step makes no call, and passes a value to a promise that is decided, the
-   * wait has lost a race. Such a step has changed only variables, so a replay without it takes it back.
-   * @type {(wait: string, message: Message) => void}
-   */
-  #trySignal(wait, { number, name, value }) {
     const { execution } = this;
-    const { run, outcome, failedTrials, waits } = execution;
-    const waitsBefore = waits.size;
-    native.takeLateValue();
-    const stretch = execution.advance(wait, value);
-    const isLate = native.takeLateValue() && execution.outcome === outcome && !execution.isOver;
-    if (isLate && stretch.calls.length === 0) {
-      change("insert into rsm_messages values (?, ?, ?, ?)", run.id, number, name, value);
-      this.execution = new Activation(run, journalOf(run.id)).execution;
-      this.execution.failedTrials = [...failedTrials, name];
-      return;
-    }
-    if (isLate && waits.size < waitsBefore) execution.warn(`has given the signal ${name} to a callback after its race`);
-    this.#store(stretch);
-  }
-
-  /** @param {import("./execution.js").Stretch} stretch */
-  #store(stretch) {
-    const { execution } = this;
+    const stretch = execution.advance(after, value);
     if (execution.isOver) return;
     const json = JSON.stringify(stretch);
     execution.countStretch(native.encodeUtf8(json).length);
@@ -134,8 +108,7 @@ export class Activation {
         const isNewer = wait.message === message.name && (!receiver || parseInt(id) > parseInt(receiver));
         if (isNewer && wait.takesSignal?.() !== false) receiver = id;
       });
-      if (waits.get(receiver)?.takesSignal?.() === "on trial") this.#trySignal(receiver, message);
-      else if (receiver) this.advance(receiver, message.value);
+      if (receiver) this.advance(receiver, message.value);
       else if (message.name === CANCEL_MESSAGE && stopping.takesCancellation) this.advance(CANCEL, undefined);
     }
   }

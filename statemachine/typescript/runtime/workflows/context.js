@@ -28,7 +28,10 @@ const EXECUTION = Symbol("execution");
 const runPrototypes = new Map();
 /** Lets `{ ...cx }` copy the members of the prototype. Own properties would slow each step. @type {ProxyHandler<object>} */
 const AS_OWN = {
-  ownKeys: (cx) => [...Object.keys(Object.getPrototypeOf(cx)), ...Reflect.ownKeys(cx)],
+  ownKeys: (cx) => [...new Set([...Object.keys(Object.getPrototypeOf(cx)), ...Reflect.ownKeys(cx)])],
+  preventExtensions: (cx) =>
+    !Object.isExtensible(cx) ||
+    Reflect.preventExtensions(Object.defineProperties(cx, Object.getOwnPropertyDescriptors(Object.getPrototypeOf(cx)))),
   getOwnPropertyDescriptor: (cx, name) =>
     Object.getOwnPropertyDescriptor(cx, name) ?? Object.getOwnPropertyDescriptor(Object.getPrototypeOf(cx), name),
 };
@@ -143,26 +146,25 @@ function sleep(execution, ms) {
   return promise;
 }
 
-/** @type {(execution: Execution, signal: Signal, options?: {timeoutMs?: number}) => Promise<unknown>} */
+/** @type {(execution: Execution, signal: Signal, options?: {timeoutMs?: number, always?: boolean}) => Promise<unknown>} */
 function waitFor(execution, signal, options = {}) {
-  checkOptions("the second argument of cx.waitFor()", options, ["timeoutMs"]);
+  checkOptions("the second argument of cx.waitFor()", options, execution.form.waitOptions);
   const [{ name, type }, { run }] = [asSignal(signal), execution];
   const { promise, resolve, reject } = Promise.withResolvers();
-  const takesSignal = execution.form.watchSignal(execution, promise, name);
   /** @type {Wait} */
   const wait = {
     kind: "signal",
     label: `cx.waitFor ${name}`,
     message: name,
-    takesSignal,
     interrupt: reject,
     end: (json) => resolve(json === undefined ? undefined : type.parse(json, name)),
     take() {
       if (!hasMessage(run.id, name)) return { value: undefined };
-      run.waits[id].timer = native.after(takesSignal() ? 0 : POSTPONED_MS, wakeCall(run, id));
+      run.waits[id].timer = native.after(wait.takesSignal?.() ? 0 : POSTPONED_MS, wakeCall(run, id));
       return undefined;
     },
   };
+  wait.takesSignal = options.always ? () => true : execution.form.watchSignal(execution, promise, wait);
   const id = waitAtMost(execution, wait, options.timeoutMs ?? Infinity);
   return promise;
 }

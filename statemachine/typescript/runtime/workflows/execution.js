@@ -38,7 +38,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {(value: never) => boolean} [hadEffect] Whether the event's value shows that something may have changed.
  * @property {number} [delay] The milliseconds of a timeout.
  * @property {string} [message] The name of the message that ends the wait.
- * @property {() => boolean | "on trial"} [takesSignal] Only for waits for a signal.
+ * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
  * @property {(isRepeated: boolean) => {value: unknown} | undefined} [take] Reads the event when the timer
  *   is due, or sets another timer.
@@ -111,8 +111,6 @@ export class Execution {
   hasChanged = false;
   /** While a version is checked: the past requests and writes that have other values. @type {Set<string> | undefined} */
   changes;
-  /** The signals whose trials have failed since the last step (races.js). @type {string[]} */
-  failedTrials = [];
   #journalBytes = 0;
   /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */
   #replaced = new Set();
@@ -178,7 +176,6 @@ export class Execution {
   /** Executes a new stretch, and returns its record. @type {(after: string, value: unknown) => Stretch} */
   advance(after, value) {
     this.replaying = null;
-    this.failedTrials = [];
     const seed = native.id();
     /** @type {Stretch} */
     const stretch = { time: Date.now(), after, value, calls: [] };

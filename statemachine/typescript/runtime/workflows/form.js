@@ -16,8 +16,9 @@
  * @property {Record<string, (execution: Execution) => unknown>} members The form's own members of a run's `cx`.
  * @property {(call: string, workflow: Declaration, args: unknown, options: StartOptions) => void} checkStart
  * @property {(existing: Run, wanted: NewRun) => boolean} replaces Whether a new run takes the id of an existing one now.
- * @property {(execution: Execution, promise: Promise<unknown>, name: string) => () => boolean | "on trial"} watchSignal
- *   Returns `takesSignal` for the wait that settles `promise`.
+ * @property {string[]} waitOptions The options of `cx.waitFor`.
+ * @property {(execution: Execution, promise: Promise<unknown>, wait: Wait) => () => boolean} watchSignal Returns
+ *   `takesSignal` for the `wait` that settles `promise`.
  * @property {(run: Run, args: string, delivered: number) => void} [beginInCall] Executes a run's first step at the end
  *   of the current call. Without this function, a timer does that.
  */

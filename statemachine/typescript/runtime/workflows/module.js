@@ -7,7 +7,6 @@ import { declareWorkflow } from "../functions.js";
 import { awaitChild } from "./context.js";
 import { CHILD } from "./messages.js";
 import { native } from "./native.js";
-import { watchRaces } from "./races.js";
 import { hasStopped, nameOf, start } from "./runs.js";
 import { Stopping } from "./stopping.js";
 import { askForSuccessor } from "./successors.js";
@@ -27,7 +26,8 @@ const stoppingOf = (execution) => /** @type {Stopping} */ (execution.stopping);
 const form = {
   Stopping,
   isStrict: true,
-  watchSignal: (execution, promise, name) => watchRaces(execution, promise, name, stoppingOf(execution).roots),
+  waitOptions: ["timeoutMs", "always"],
+  watchSignal: (execution, promise, wait) => stoppingOf(execution).races.watch(promise, wait),
   members: {
     undo: (execution) => (/** @type {unknown} */ action) => stoppingOf(execution).addCleanUp("cx.undo()", action),
     atEnd: (execution) => (/** @type {unknown} */ action) => stoppingOf(execution).addCleanUp("cx.atEnd()", action),

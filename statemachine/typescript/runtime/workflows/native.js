@@ -8,7 +8,6 @@
  * @property {() => boolean} isMarked
  * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups. quickjs/clean-up.patch
  * @property {(promise: unknown) => Follower[]} followers quickjs/promises.c
- * @property {() => boolean} takeLateValue Whether a decided promise has got a value since the last call.
  * @property {(prefix: string) => void} retryFailed Makes the failed timers due whose calls begin with `prefix`.
  * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.
  * @property {(part: () => void) => void} callAlone Keeps the callers out of the stacks of errors.

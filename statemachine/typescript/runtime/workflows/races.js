@@ -4,12 +4,13 @@
 // timed out, it would pass from `cx.waitFor` to `isApproved`, and from there to the race, which is decided. If every way
 // ends like that, the wait has lost. The signal then stays in its table, for this wait's next `await` or another wait.
 //
-// A way may also end at a callback that nobody awaits. Only running it shows whether it handles the signal, or belongs to
-// a race that is written by hand. So it gets the signal *on trial* (activation.js).
+// A way may also end at a callback that nobody awaits. That may be a handler, or a part of a race that is written by
+// hand, and nothing tells which. It gets the signal. The difference matters only if the run then waits for that signal
+// anew, so this is a fault, unless the author has said `always`.
 
 import { native } from "./native.js";
 
-/** @import { Execution } from "./execution.js" */
+/** @import { Execution, Wait } from "./execution.js" */
 
 /**
  * Follows the value of `promise`. Returns undefined if it reaches one of the `roots`.
@@ -32,18 +33,52 @@ function findEnds(promise, roots) {
   return ends;
 }
 
-/**
- * Returns a function that tells whether the wait of `promise` takes the pending signal `name` now.
- * @type {(execution: Execution, promise: Promise<unknown>, name: string, roots: unknown[]) => () => boolean | "on trial"}
- */
-export function watchRaces(execution, promise, name, roots) {
-  let lostBefore = 0;
-  return () => {
-    const ends = findEnds(promise, roots);
-    if (!ends) return true;
-    if (ends.hasCallback) return !execution.failedTrials.includes(name) && "on trial";
-    lostBefore ||= ends.lostRaces;
-    // A promise that has been raced again since the signal came is being polled, and has lost only for lack of it.
-    return ends.lostRaces === 0 || ends.lostRaces > lostBefore;
-  };
+/** The waits for signals of one execution. */
+export class Races {
+  /** The promises of the function and of the clean-ups, which the run itself awaits. @type {Promise<unknown>[]} */
+  roots = [];
+  #execution;
+  /** The signals that a callback has got, without the run going on in that step. @type {{name?: string, step: number}[]} */
+  #doubts = [];
+
+  /** @param {Execution} execution */
+  constructor(execution) {
+    this.#execution = execution;
+  }
+
+  /**
+   * Returns a function that tells whether `wait` takes a pending signal now.
+   * @type {(promise: Promise<unknown>, wait: Wait) => () => boolean}
+   */
+  watch(promise, wait) {
+    const { end } = wait;
+    const begunIn = this.#execution.step;
+    wait.end = (json) => {
+      // Only a step between the wait's beginning and its signal can have ended a race.
+      const { step } = this.#execution;
+      if (json !== undefined && step > begunIn + 1 && findEnds(promise, this.roots)?.hasCallback)
+        this.#doubts.push({ name: wait.message, step });
+      end(json);
+    };
+    let lostBefore = 0;
+    return () => {
+      const ends = findEnds(promise, this.roots);
+      if (!ends || ends.hasCallback) return true;
+      lostBefore ||= ends.lostRaces;
+      // A promise that has been raced again since the signal came is being polled, and has lost only for lack of it.
+      return ends.lostRaces === 0 || ends.lostRaces > lostBefore;
+    };
+  }
+
+  /** Fails if a new wait may be missing its signal. @param {Wait} wait */
+  check({ message }) {
+    if (this.#doubts.length === 0) return;
+    const { step, replaying } = this.#execution;
+    this.#doubts = this.#doubts.filter((doubt) => doubt.step !== step && !(replaying && doubt.name === message));
+    if (this.#doubts.some((doubt) => doubt.name === message))
+      this.#execution.fail(
+        `the last signal ${message} went to a callback that nothing awaited. For a race, use Promise.race or ` +
+          "timeoutMs, and send it again. For a handler, give its cx.waitFor { always: true }",
+      );
+  }
 }

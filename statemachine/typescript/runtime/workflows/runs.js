@@ -5,6 +5,7 @@ import {
   CANCEL_MESSAGE,
   CHILD,
   LARGE,
+  NEXT_RUN,
   NOTE,
   OWN_ROWS,
   deleteRows,
@@ -13,7 +14,7 @@ import {
   unreadSignals,
 } from "./messages.js";
 import { native } from "./native.js";
-import { decideSuccessor, noteNewRound } from "./successors.js";
+import { decideSuccessor, noteBeginning } from "./successors.js";
 import { change, findRun, select } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
@@ -108,7 +109,7 @@ export function beginAnew(run, { workflow, args }, delivered) {
   deleteRows(run.id, LARGE);
   if (!next.is_cancelled) {
     deleteRows(run.id, NOTE);
-    noteNewRound(run.id);
+    noteBeginning(run.id);
   }
   scheduleFirstStep(next, args, delivered);
   const update = "update rsm_runs set workflow = ?, waits = ? where id = ? and status = 'waiting'";
@@ -158,9 +159,10 @@ export function end(run, status, result) {
   const [next, [signal]] = [decideSuccessor(run.id), unreadSignals(run.id)];
   if (signal && status === "done")
     native.log(`run ${JSON.stringify(run.id)} has ended without taking the signal ${signal}`);
-  change(`delete from rsm_messages where ${OWN_ROWS} and name != '${NOTE}'`, run.id);
+  change(`delete from rsm_messages where ${OWN_ROWS} and name not in ('${NOTE}', '${NEXT_RUN}')`, run.id);
   if (!next) return;
-  change("delete from rsm_messages where run = ? and name glob '[$#]*'", run.id);
+  change("delete from rsm_messages where run = ? and name glob '[$#]*' and name != ?", run.id, NEXT_RUN);
+  noteBeginning(run.id);
   create(run.id, next, null);
 }
 

@@ -12,6 +12,7 @@ import { t } from "../types.js";
 import { isEnding } from "./execution.js";
 import { NOTE, cancelChildren, hasMessages, store, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
+import { Races } from "./races.js";
 import { decideSuccessor } from "./successors.js";
 
 /** @import { Execution, Wait } from "./execution.js" */
@@ -24,8 +25,6 @@ const isWork = ({ kind }) => kind === "write" || kind === "child";
 export class Stopping {
   /** After its clean-ups, a run is stopping again. @type {"running" | import("./tables.js").Phase} */
   phase = "running";
-  /** The promises of the function and of the clean-ups, which the run itself awaits. @type {Promise<unknown>[]} */
-  roots = [];
   #execution;
   #isCancelled = false;
   #hasCleanUpBegun = false;
@@ -40,6 +39,7 @@ export class Stopping {
   /** @param {Execution} execution */
   constructor(execution) {
     this.#execution = execution;
+    this.races = new Races(execution);
   }
 
   get isOver() {
@@ -68,7 +68,7 @@ export class Stopping {
     const { returns } = execution.workflow;
     if (isCancelled) this.cancel();
     const result = call();
-    this.roots.push(result);
+    this.races.roots.push(result);
     result.then(
       (value) => {
         // A result of the wrong type is an error like any other, so the run can still be cancelled.
@@ -98,6 +98,11 @@ export class Stopping {
     // Libraries set a timeout beside each request.
     if (kind !== "deadline" && (kind !== "timeout" || this.#hasCleanUpBegun)) this.#note(`has stopped before ${label}`);
     return false;
+  }
+
+  /** @param {Wait} wait */
+  onWaitBegun(wait) {
+    this.races.check(wait);
   }
 
   /** @type {(wait: Wait, value: unknown) => void} */
@@ -180,7 +185,7 @@ export class Stopping {
     // A clean-up may free a lock or abort a signal, which must not wake the stopped code.
     native.enterCleanUp();
     const all = this.#runCleanUps();
-    this.roots.push(all);
+    this.races.roots.push(all);
     all.then(
       () => (this.#hasCleanUpEnded = true),
       (error) => this.onError(error),
@@ -197,7 +202,9 @@ export class Stopping {
     const { run, nextRound } = this.#execution;
     if (this.#execution.replaying || (nextRound && this.#hasReturned) || !hasMessages(run.id)) return;
     decideSuccessor(run.id);
-    for (const name of unreadSignals(run.id)) this.#note(`has ended without taking the signal ${name}`, false);
+    // The end of a run that is done logs this anyway.
+    for (const name of unreadSignals(run.id))
+      this.#note(`has ended without taking the signal ${name}`, !this.#hasReturned);
   }
 
   /** Keeps a fact for `workflows --show`. @type {(text: string, isLogged?: boolean) => void} */

@@ -4,7 +4,7 @@
 // run will never read that signal, so a new one follows. Until then, the row `NEXT_RUN` among the messages describes it.
 
 import { NEXT_RUN, deleteRows, readRows, store } from "./messages.js";
-import { change, hasMessage } from "./tables.js";
+import { change, select } from "./tables.js";
 
 /**
  * @typedef {object} Successor
@@ -12,6 +12,8 @@ import { change, hasMessage } from "./tables.js";
  * @property {number} time When it was last asked for.
  * @property {boolean} isCertain Whether the old run had stopped by then.
  * @property {string[]} signals The names of the signals that came with a start. If one stays unread, the run is needed.
+ * @property {number | null} [inherited] The number of the first such signal that the old run has itself inherited. If
+ *   the run hasn't even taken that one, no further run follows.
  */
 
 /** @type {(id: string) => Successor | undefined} */
@@ -22,6 +24,12 @@ function write(id, successor) {
   const json = JSON.stringify(successor);
   if (!change("update rsm_messages set value = ? where run = ? and name = ?", json, id, NEXT_RUN))
     store(id, NEXT_RUN, json);
+}
+
+/** Returns the number of the oldest signal that needs a successor. @type {(id: string, known: Successor) => number | null} */
+function firstUnread(id, { signals }) {
+  const first = "select min(number) first from rsm_messages where run = ? and name in (select value from json_each(?))";
+  return Object(select(first, id, JSON.stringify(signals))[0]).first;
 }
 
 /** @type {(id: string, run: Successor["run"], isCertain: boolean) => void} */
@@ -37,16 +45,18 @@ export function noteSignal(id, name) {
     write(id, { ...known, signals: [...known.signals, name] });
 }
 
-/** Notes that a run goes on with another round, which serves the starts so far. @type {(id: string) => void} */
-export function noteNewRound(id) {
+/** Notes that a new round or a successor begins, which serves the starts so far. @type {(id: string) => void} */
+export function noteBeginning(id) {
   const known = read(id);
-  if (known?.isCertain) write(id, { ...known, isCertain: false });
+  if (known) write(id, { ...known, isCertain: false, inherited: firstUnread(id, known) });
 }
 
 /** Returns the successor of a run that is ending, and drops a needless one. @type {(id: string) => Successor["run"] | undefined} */
 export function decideSuccessor(id) {
   const known = read(id);
-  if (!known || known.isCertain || known.signals.some((name) => hasMessage(id, name))) return known?.run;
+  if (!known || known.isCertain) return known?.run;
+  const first = firstUnread(id, known);
+  if (first !== null && first !== known.inherited) return known.run;
   deleteRows(id, NEXT_RUN);
   return undefined;
 }

@@ -44,6 +44,7 @@ function runChild(execution, workflow, args) {
 native.outdatedForm = {
   Stopping,
   isStrict: false,
+  waitOptions: ["timeoutMs"],
   watchSignal: (_, promise) => countUses(promise),
   members: {
     isCancelled(execution) {

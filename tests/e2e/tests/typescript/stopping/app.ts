@@ -7,7 +7,7 @@ import { program } from "./program.mjs";
 import { Script, scripted } from "./scripts";
 
 const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, depth }) => {
-  const waitFor = (timeoutMs) => cx.waitFor(number, { timeoutMs });
+  const waitFor = (timeoutMs) => cx.waitFor(number, { timeoutMs, always: true });
   const run = (id, seed, depth) => cx.run(random, { seed, depth }, { id });
   return program({ ...cx, now: Date.now, note, setTimeout, fetch, waitFor, run }, cx.runId, seed, depth);
 });

@@ -2,7 +2,7 @@ import { expect, start, test } from "replicator/test";
 
 import app from "./app";
 import { SERVER } from "./effects";
-import { mistakes, races } from "./scripts";
+import { mistakes, races, racesByHand } from "./scripts";
 
 async function begun(name: string, text?: string) {
   const service = start(app);
@@ -139,6 +139,34 @@ for (const way of Object.keys(races)) {
     expect([await pending(), (await ann.find()).result]).toEqual([[], [7, null]]);
   });
 }
+
+for (const way of Object.keys(racesByHand)) {
+  test(`a run fails rather than miss a signal that a callback has taken: ${way}`, async () => {
+    const { service, ann, answer } = await begun("racing", way);
+    await service.advance({ seconds: 2 });
+    await ann.tell({ value: 7 });
+    await expect(answer("remind")).rejects.toThrow("went to a callback that nothing awaited");
+  });
+}
+
+test("handlers get their signals, with `always` even after a race", async () => {
+  const { service, ann, answer } = await begun("flagging");
+  await service.advance({ seconds: 2 });
+  await ann.tell({ value: 1 });
+  await answer("charge").then(() => answer("charge"));
+  await ann.tell({ value: 2 });
+  await answer("charge");
+  expect(await ann.find()).toMatchObject({ result: [1, 2] });
+});
+
+test("runs follow each other for as long as they take their tasks", async () => {
+  for (const [name, paths] of Object.entries({ digest: ["mail/1", "mail/2", "mail/3"], deaf: ["mail", "mail"] })) {
+    const { ann, answer } = await begun(name);
+    for (const value of [1, 2, 3]) await ann.begin({ name, again: true }).then(() => ann.tell({ value }));
+    for (const path of paths) await answer(path);
+    expect(await ann.find()).toMatchObject({ status: "done" });
+  }
+});
 
 test("a listener that nobody awaits gets each signal", async () => {
   const { service, ann } = await begun("pausing");

@@ -34,6 +34,11 @@ export const races: Record<string, (next: () => Promise<number>) => () => Promis
     };
     return () => Promise.race([values().next(), nap(1_000)]).then((step) => step?.value);
   },
+  pTimeout: (next) => () => pTimeout(next(), { milliseconds: 1_000, message: false }),
+};
+
+/** Races in which a callback gets the signal, as a handler would. */
+export const racesByHand: typeof races = {
   byHand: (next) => () =>
     new Promise((resolve) => {
       const timeout = setTimeout(resolve, 1_000);
@@ -51,11 +56,12 @@ export const races: Record<string, (next: () => Promise<number>) => () => Promis
     promise.then(() => clearTimeout(0));
     return Promise.race([promise, nap(1_000)]);
   },
-  reusedByHand(next) {
-    const once = next();
-    return races.byHand(() => once);
-  },
-  pTimeout: (next) => () => pTimeout(next(), { milliseconds: 1_000, message: false }),
+  guarded: (next) => () =>
+    new Promise((resolve) => {
+      let isOver = false;
+      setTimeout(() => resolve(void (isOver = true)), 1_000);
+      next().then((value) => isOver || resolve(value));
+    }),
 };
 
 export const mistakes: Record<string, (cx: WorkflowContext) => unknown> = {
@@ -104,7 +110,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     note(`${text} ${await cx.waitFor(number)}`);
   },
   async racing(cx, way) {
-    const attempt = races[way](() => cx.waitFor(number));
+    const attempt = (races[way] ?? racesByHand[way])(() => cx.waitFor(number));
     for (;;) {
       const value = await attempt();
       if (value) return [value, (await cx.waitFor(number, { timeoutMs: 0 })) ?? null];
@@ -120,6 +126,16 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     });
     await cx.sleep(MINUTE_MS);
   },
+  async flagging(cx) {
+    const [values, { waitFor }] = [[], Object.freeze(cx)];
+    const handle = (value) => values.push(value);
+    await Promise.race([waitFor(number, { always: true }).then(handle), cx.sleep(1)]);
+    await post("charge");
+    waitFor(number).then(handle);
+    await post("charge").then(() => post("charge"));
+    return values;
+  },
+  deaf: () => post("mail"),
   digest: (cx) => cx.waitFor(number).then((value) => post(`mail/${value}`)),
   wide: () => Promise.race(Array.from({ length: 210 }, () => fetch(SERVER))).then(({ status }) => status),
   mistaken: (cx, which) => mistakes[which](cx),
