@@ -13,13 +13,14 @@ import { native } from "./native.js";
 /** @import { Execution, Wait } from "./execution.js" */
 
 /**
- * Follows the value of `promise`. Returns undefined if it reaches one of the `roots`.
- * @type {(promise: Promise<unknown>, roots: unknown[]) => {lostRaces: number, hasCallback: boolean} | undefined}
+ * Follows the value of `promise`. Returns undefined if it reaches one of the `roots`. `callbacks` has the promises of
+ * the callbacks that nobody awaits.
+ * @type {(promise: Promise<unknown>, roots: unknown[]) => {lostRaces: number, callbacks: unknown[]} | undefined}
  */
 function findEnds(promise, roots) {
   /** @type {import("./native.js").Follower[]} */
   const ways = [[promise, false]];
-  const [visited, ends] = [new Set(), { lostRaces: 0, hasCallback: false }];
+  const [visited, ends] = [new Set(), { lostRaces: 0, callbacks: /** @type {unknown[]} */ ([]) }];
   for (let way = ways.pop(); way; way = ways.pop()) {
     const { 0: next, 1: hasCode } = way;
     if (next === null) ends.lostRaces++;
@@ -28,7 +29,7 @@ function findEnds(promise, roots) {
     visited.add(next);
     const followers = native.followers(next);
     followers.forEach((follower) => ways.push([follower[0], hasCode || follower[1]]));
-    ends.hasCallback ||= hasCode && followers.length === 0;
+    if (hasCode && followers.length === 0) ends.callbacks.push(next);
   }
   return ends;
 }
@@ -52,32 +53,46 @@ export class Races {
    */
   watch(promise, wait) {
     const { end } = wait;
-    const begunIn = this.#execution.step;
     wait.end = (json) => {
-      // Only a step between the wait's beginning and its signal can have ended a race.
-      const { step } = this.#execution;
-      if (json !== undefined && step > begunIn + 1 && findEnds(promise, this.roots)?.hasCallback)
-        this.#doubts.push({ name: wait.message, step });
+      if (json !== undefined) this.#addDoubt(wait, findEnds(promise, this.roots)?.callbacks ?? []);
       end(json);
     };
     let lostBefore = 0;
     return () => {
       const ends = findEnds(promise, this.roots);
-      if (!ends || ends.hasCallback) return true;
+      if (!ends || ends.callbacks.length > 0) return true;
       lostBefore ||= ends.lostRaces;
       // A promise that has been raced again since the signal came is being polled, and has lost only for lack of it.
       return ends.lostRaces === 0 || ends.lostRaces > lostBefore;
     };
   }
 
-  /** Fails if a new wait may be missing its signal. @param {Wait} wait */
-  check({ message }) {
+  /** @type {(wait: Wait, callbacks: unknown[]) => void} */
+  #addDoubt({ message: name }, callbacks) {
+    if (callbacks.length === 0) return;
+    const doubt = { name, step: this.#execution.step };
+    this.#doubts.push(doubt);
+    // Awaiting a callback later ends the doubt. Both `await` and `then` read the promise's constructor.
+    const get = () => {
+      this.#doubts = this.#doubts.filter((other) => other !== doubt);
+      return Promise;
+    };
+    for (const promise of callbacks) {
+      const earlier = Object.getOwnPropertyDescriptor(promise, "constructor")?.get;
+      Object.defineProperty(promise, "constructor", { get: () => (earlier?.(), get()), configurable: true });
+    }
+  }
+
+  /** Fails if a new wait may be missing its signal. Without a `wait`, checks for the next round. @param {Wait} [wait] */
+  check(wait) {
     if (this.#doubts.length === 0) return;
     const { step, replaying } = this.#execution;
-    this.#doubts = this.#doubts.filter((doubt) => doubt.step !== step && !(replaying && doubt.name === message));
-    if (this.#doubts.some((doubt) => doubt.name === message))
+    const earlier = this.#doubts.filter((doubt) => doubt.step !== step);
+    const missed = earlier.find(({ name }) => !wait || name === wait.message);
+    this.#doubts = earlier.filter(({ name }) => name !== missed?.name);
+    if (missed && !replaying)
       this.#execution.fail(
-        `the last signal ${message} went to a callback that nothing awaited. For a race, use Promise.race or ` +
+        `the last signal ${missed.name} went to a callback that nothing awaited. For a race, use Promise.race or ` +
           "timeoutMs, and send it again. For a handler, give its cx.waitFor { always: true }",
       );
   }

@@ -73,6 +73,7 @@ export class Stopping {
       (value) => {
         // A result of the wrong type is an error like any other, so the run can still be cancelled.
         if (returns !== t.void && !execution.nextRound) returns.stringify(value);
+        if (execution.nextRound && !this.#isCancelled) this.races.check();
         execution.outcome = { value };
       },
       (error) => (isEnding(error) ? (execution.outcome = { error }) : this.onError(error)),
@@ -102,7 +103,7 @@ export class Stopping {
 
   /** @param {Wait} wait */
   onWaitBegun(wait) {
-    this.races.check(wait);
+    if (!this.#hasCleanUpBegun) this.races.check(wait);
   }
 
   /** @type {(wait: Wait, value: unknown) => void} */

@@ -11,9 +11,10 @@ import { change, select } from "./tables.js";
  * @property {import("./form.js").NewRun} run
  * @property {number} time When it was last asked for.
  * @property {boolean} isCertain Whether the old run had stopped by then.
- * @property {string[]} signals The names of the signals that came with a start. If one stays unread, the run is needed.
- * @property {number | null} [inherited] The number of the first such signal that the old run has itself inherited. If
- *   the run hasn't even taken that one, no further run follows.
+ * @property {[name: string, number: number][]} signals The last message of each name that came with a start. If one
+ *   stays unread, the run is needed.
+ * @property {number} [inherited] How many signals up to those the old run has itself inherited. If it takes none of
+ *   them, no further run follows.
  */
 
 /** @type {(id: string) => Successor | undefined} */
@@ -26,10 +27,10 @@ function write(id, successor) {
     store(id, NEXT_RUN, json);
 }
 
-/** Returns the number of the oldest signal that needs a successor. @type {(id: string, known: Successor) => number | null} */
-function firstUnread(id, { signals }) {
-  const first = "select min(number) first from rsm_messages where run = ? and name in (select value from json_each(?))";
-  return Object(select(first, id, JSON.stringify(signals))[0]).first;
+/** Counts the signals that need a successor. @type {(id: string, known: Successor) => number} */
+function countUnread(id, { signals }) {
+  const unread = "select 1 from rsm_messages where run = ? and name = ? and number <= ?";
+  return signals.reduce((count, signal) => count + select(unread, id, ...signal).length, 0);
 }
 
 /** @type {(id: string, run: Successor["run"], isCertain: boolean) => void} */
@@ -38,25 +39,30 @@ export function askForSuccessor(id, run, isCertain) {
   write(id, { run: known?.isCertain ? known.run : run, time: Date.now(), isCertain, signals: known?.signals ?? [] });
 }
 
-/** Notes a signal if it comes with a start. @type {(id: string, name: string) => void} */
+/** Notes whether the signal that was just stored comes with a start. @type {(id: string, name: string) => void} */
 export function noteSignal(id, name) {
   const known = read(id);
-  if (known?.time === Date.now() && !known.signals.includes(name))
-    write(id, { ...known, signals: [...known.signals, name] });
+  if (!known) return;
+  /** @type {{number: number}[]} */
+  const [{ number }] = select("select max(number) number from rsm_messages where run = ?", id);
+  const isWithStart = known.time === Date.now();
+  // A message may get the number of one that was read.
+  const signals = known.signals.filter((last) => last[0] !== name || (!isWithStart && last[1] < number));
+  write(id, { ...known, signals: isWithStart ? [...signals, [name, number]] : signals });
 }
 
 /** Notes that a new round or a successor begins, which serves the starts so far. @type {(id: string) => void} */
 export function noteBeginning(id) {
   const known = read(id);
-  if (known) write(id, { ...known, isCertain: false, inherited: firstUnread(id, known) });
+  if (known) write(id, { ...known, isCertain: false, inherited: countUnread(id, known) });
 }
 
 /** Returns the successor of a run that is ending, and drops a needless one. @type {(id: string) => Successor["run"] | undefined} */
 export function decideSuccessor(id) {
   const known = read(id);
   if (!known || known.isCertain) return known?.run;
-  const first = firstUnread(id, known);
-  if (first !== null && first !== known.inherited) return known.run;
+  const unread = countUnread(id, known);
+  if (unread > 0 && unread !== known.inherited) return known.run;
   deleteRows(id, NEXT_RUN);
   return undefined;
 }

@@ -159,6 +159,24 @@ test("handlers get their signals, with `always` even after a race", async () => 
   expect(await ann.find()).toMatchObject({ result: [1, 2] });
 });
 
+test("a callback that is awaited later has seen its signal, but a new round misses that of any other", async () => {
+  const { ann, answer } = await begun("prefetching");
+  for (const value of [1, 2]) await ann.tell({ value });
+  await answer("ask");
+  expect(await ann.find()).toMatchObject({ result: [1, 2] });
+  await ann.begin({ name: "forgetting", again: true });
+  await ann.tell({ value: 3 });
+  await expect(answer("remind")).rejects.toThrow("went to a callback that nothing awaited");
+});
+
+test("a repeated signal starts no run, although the first came with a start", async () => {
+  const { service, ann, answer, pending } = await begun("digest");
+  await ann.begin({ name: "digest", again: true });
+  for (let left = 2; left > 0; left--) await ann.tell({ value: 1 }).then(() => service.advance({ seconds: 1 }));
+  await answer("mail/1");
+  expect(await pending()).toEqual([]);
+});
+
 test("runs follow each other for as long as they take their tasks", async () => {
   for (const [name, paths] of Object.entries({ digest: ["mail/1", "mail/2", "mail/3"], deaf: ["mail", "mail"] })) {
     const { ann, answer } = await begun(name);

@@ -135,6 +135,16 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     await post("charge").then(() => post("charge"));
     return values;
   },
+  async prefetching(cx) {
+    const first = (async () => await cx.waitFor(number))();
+    await post("ask");
+    return [await first, await cx.waitFor(number)];
+  },
+  async forgetting(cx) {
+    cx.waitFor(number).then(String);
+    await post("remind");
+    cx.start(scripted, { name: "deaf" }, { id: cx.runId });
+  },
   deaf: () => post("mail"),
   digest: (cx) => cx.waitFor(number).then((value) => post(`mail/${value}`)),
   wide: () => Promise.race(Array.from({ length: 210 }, () => fetch(SERVER))).then(({ status }) => status),
