@@ -109,7 +109,7 @@ export function beginAnew(run, { workflow, args }, delivered) {
   deleteRows(run.id, LARGE);
   if (!next.is_cancelled) {
     deleteRows(run.id, NOTE);
-    noteBeginning(run.id);
+    noteBeginning(run.id, "round");
   }
   scheduleFirstStep(next, args, delivered);
   const update = "update rsm_runs set workflow = ?, waits = ? where id = ? and status = 'waiting'";
@@ -162,7 +162,7 @@ export function end(run, status, result) {
   change(`delete from rsm_messages where ${OWN_ROWS} and name not in ('${NOTE}', '${NEXT_RUN}')`, run.id);
   if (!next) return;
   change("delete from rsm_messages where run = ? and name glob '[$#]*' and name != ?", run.id, NEXT_RUN);
-  noteBeginning(run.id);
+  noteBeginning(run.id, "successor");
   create(run.id, next, null);
 }
 

@@ -103,7 +103,7 @@ export class Stopping {
 
   /** @param {Wait} wait */
   onWaitBegun(wait) {
-    if (!this.#hasCleanUpBegun) this.races.check(wait);
+    this.races.check(wait);
   }
 
   /** @type {(wait: Wait, value: unknown) => void} */
@@ -179,6 +179,7 @@ export class Stopping {
     execution.outcome ??= { error: new Cancelled() };
     if (!this.#hasReturned) this.#withoutUndo.forEach((label) => this.#note(`has no cx.undo() right after ${label}`));
     this.#hasCleanUpBegun = true;
+    this.races.forgetDoubts();
   }
 
   #beginCleanUps() {

@@ -51,10 +51,14 @@ export function noteSignal(id, name) {
   write(id, { ...known, signals: isWithStart ? [...signals, [name, number]] : signals });
 }
 
-/** Notes that a new round or a successor begins, which serves the starts so far. @type {(id: string) => void} */
-export function noteBeginning(id) {
+/**
+ * Notes that a successor or a new round begins, which serves the starts so far.
+ * @type {(id: string, what: "successor" | "round") => void}
+ */
+export function noteBeginning(id, what) {
   const known = read(id);
-  if (known) write(id, { ...known, isCertain: false, inherited: countUnread(id, known) });
+  if (known)
+    write(id, { ...known, isCertain: false, ...(what === "successor" && { inherited: countUnread(id, known) }) });
 }
 
 /** Returns the successor of a run that is ending, and drops a needless one. @type {(id: string) => Successor["run"] | undefined} */

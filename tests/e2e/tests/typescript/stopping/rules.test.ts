@@ -142,10 +142,10 @@ for (const way of Object.keys(races)) {
 
 for (const way of Object.keys(racesByHand)) {
   test(`a run fails rather than miss a signal that a callback has taken: ${way}`, async () => {
-    const { service, ann, answer } = await begun("racing", way);
+    const { service, ann, answer } = await begun(way === "guarded" ? "racingAtEnd" : "racing", way);
     await service.advance({ seconds: 2 });
     await ann.tell({ value: 7 });
-    await expect(answer("remind")).rejects.toThrow("went to a callback that nothing awaited");
+    await expect(answer("remind")).rejects.toThrow("a callback that nothing awaited");
   });
 }
 
@@ -166,7 +166,7 @@ test("a callback that is awaited later has seen its signal, but a new round miss
   expect(await ann.find()).toMatchObject({ result: [1, 2] });
   await ann.begin({ name: "forgetting", again: true });
   await ann.tell({ value: 3 });
-  await expect(answer("remind")).rejects.toThrow("went to a callback that nothing awaited");
+  await expect(answer("remind")).rejects.toThrow("a callback that nothing awaited");
 });
 
 test("a repeated signal starts no run, although the first came with a start", async () => {
@@ -184,6 +184,13 @@ test("runs follow each other for as long as they take their tasks", async () => 
     for (const path of paths) await answer(path);
     expect(await ann.find()).toMatchObject({ status: "done" });
   }
+});
+
+test("a signal wins a race that is awaited only later", async () => {
+  const { service, ann } = await begun("timely");
+  await ann.tell({ value: 7 });
+  await service.advance({ minutes: 3 });
+  expect(await ann.find()).toMatchObject({ result: 7 });
 });
 
 test("a listener that nobody awaits gets each signal", async () => {

@@ -37,8 +37,12 @@ export const races: Record<string, (next: () => Promise<number>) => () => Promis
   pTimeout: (next) => () => pTimeout(next(), { milliseconds: 1_000, message: false }),
 };
 
-/** Races in which a callback gets the signal, as a handler would. */
+/** Races in which something that nobody awaits gets the signal, as a handler would. */
 export const racesByHand: typeof races = {
+  abandoned: (next) => () => {
+    next();
+    return Promise.race([next(), nap(1_000)]);
+  },
   byHand: (next) => () =>
     new Promise((resolve) => {
       const timeout = setTimeout(resolve, 1_000);
@@ -137,6 +141,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
   },
   async prefetching(cx) {
     const first = (async () => await cx.waitFor(number))();
+    first.catch(String);
     await post("ask");
     return [await first, await cx.waitFor(number)];
   },
@@ -144,6 +149,12 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     cx.waitFor(number).then(String);
     await post("remind");
     cx.start(scripted, { name: "deaf" }, { id: cx.runId });
+  },
+  racingAtEnd: (cx, way) => cx.atEnd(() => scripts.racing(cx, way)),
+  async timely(cx) {
+    const answer = Promise.race([cx.waitFor(number), cx.sleep(MINUTE_MS)]);
+    await cx.sleep(2 * MINUTE_MS);
+    return answer;
   },
   deaf: () => post("mail"),
   digest: (cx) => cx.waitFor(number).then((value) => post(`mail/${value}`)),
