@@ -26,7 +26,10 @@ const ARGUMENTS_MAX = {
 const EXECUTION = Symbol("execution");
 /** The prototype of a run's `cx` in each form. @type {Map<Form, object>} */
 const runPrototypes = new Map();
-/** Lets `{ ...cx }` copy the members of the prototype. Own properties would slow each step. @type {ProxyHandler<object>} */
+/**
+ * Lets `{ ...cx }` copy the members of the prototype. Own properties would slow each step.
+ * @type {ProxyHandler<object>}
+ */
 const AS_OWN = {
   ownKeys: (cx) => [...new Set([...Object.keys(Object.getPrototypeOf(cx)), ...Reflect.ownKeys(cx)])],
   preventExtensions: (cx) =>
@@ -207,7 +210,10 @@ export function createContext(execution) {
   return new Proxy(Object.defineProperty(cx, EXECUTION, { value: execution }), AS_OWN);
 }
 
-/** Derives the properties of a run's `cx` from that of other calls. @type {(cx: object, form: Form) => PropertyDescriptorMap} */
+/**
+ * Derives the properties of a run's `cx` from that of other calls.
+ * @type {(cx: object, form: Form) => PropertyDescriptorMap}
+ */
 function propertiesOfRun(cx, form) {
   /** @type {(execution: Execution, label: string, perform: (...args: never[]) => unknown) => unknown} */
   const journalled =

@@ -109,7 +109,10 @@ export class Execution {
   journalShare = 0;
   /** Whether the last call had other arguments when it was recorded. */
   hasChanged = false;
-  /** While a version is checked: the past requests and writes that have other values. @type {Set<string> | undefined} */
+  /**
+   * While a version is checked: the past requests and writes that have other values.
+   * @type {Set<string> | undefined}
+   */
   changes;
   #journalBytes = 0;
   /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */

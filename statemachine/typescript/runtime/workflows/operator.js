@@ -62,13 +62,19 @@ function listSteps({ id }) {
   return run ? { ...describe(run), steps, omitted_steps, left_undone: readRows(id, NOTE) } : null;
 }
 
-/** Returns the runs whose journals are more than half full, the fullest first. @type {(args: {limit: number}) => object} */
+/**
+ * Returns the runs whose journals are more than half full, the fullest first.
+ * @type {(args: {limit: number}) => object}
+ */
 function listLargeRuns({ limit }) {
   const large = "select id, workflow, cast(value as integer) percent from rsm_messages cross join rsm_runs on id = run";
   return select(`${large} where name = ? order by percent desc limit ?`, LARGE, limit);
 }
 
-/** Returns the runs that haven't begun, which an engine of release 0.6 can't begin. @type {(args: {limit: number}) => object} */
+/**
+ * Returns the runs that haven't begun, which an engine of release 0.6 can't begin.
+ * @type {(args: {limit: number}) => object}
+ */
 function listUnbegunRuns({ limit }) {
   const first = `select id from rsm_runs where ended_ms is null and waits glob '{"${START}"*'`;
   const next = `select run from rsm_messages where name = '${NEXT_RUN}' and value ->> 'isCertain'`;

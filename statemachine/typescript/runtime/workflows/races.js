@@ -40,7 +40,10 @@ export class Races {
   /** The promises of the function and of the clean-ups, which the run itself awaits. @type {Promise<unknown>[]} */
   roots = [];
   #execution;
-  /** The signals that a callback has got, without the run going on in that step. @type {{name?: string, step: number}[]} */
+  /**
+   * The taken signals that nothing has awaited, and whose steps began no wait.
+   * @type {{name?: string, step: number}[]}
+   */
   #doubts = [];
 
   /** @param {Execution} execution */
@@ -89,7 +92,10 @@ export class Races {
     this.#doubts = [];
   }
 
-  /** Fails if a new wait may be missing its signal. Without a `wait`, checks for the next round. @param {Wait} [wait] */
+  /**
+   * Fails if a new wait may be missing its signal. Without a `wait`, checks for the next round.
+   * @param {Wait} [wait]
+   */
   check(wait) {
     if (this.#doubts.length === 0) return;
     const { step, replaying } = this.#execution;
@@ -98,8 +104,8 @@ export class Races {
     this.#doubts = earlier.filter(({ name }) => name !== missed?.name);
     if (missed && !replaying)
       this.#execution.fail(
-        `the last signal ${missed.name} went to a wait or a callback that nothing awaited. If the code has used it, give that ` +
-          "cx.waitFor { always: true }. Otherwise await each wait, and use Promise.race or timeoutMs for timeouts",
+        `the signal ${missed.name} went to a wait or a callback that nothing awaited. If the code uses it, give that ` +
+          "cx.waitFor { always: true }. Else await it, by Promise.race or with timeoutMs, and send it again",
       );
   }
 }

@@ -71,7 +71,10 @@ export function start(declaration, args, { id, user, parent, again }) {
   return id;
 }
 
-/** Stores a new run, perhaps in place of an ended one. @type {(id: string, wanted: NewRun, parent: string | null) => void} */
+/**
+ * Stores a new run, perhaps in place of an ended one.
+ * @type {(id: string, wanted: NewRun, parent: string | null) => void}
+ */
 function create(id, { workflow, user, args }, parent) {
   const started_ms = Date.now();
   /** @type {Run} */

@@ -31,7 +31,10 @@ export class Stopping {
   #hasCleanUpEnded = false;
   /** The oldest first. @type {{isUndo: boolean, action: () => unknown}[]} */
   #cleanUps = [];
-  /** The work that may have had an effect, by the step of its result, unless that has added a clean-up. @type {string[]} */
+  /**
+   * The work that may have had an effect, by the step of its result, unless that has added a clean-up.
+   * @type {string[]}
+   */
   #withoutUndo = [];
   /** @type {string[]} */
   #notes = [];

@@ -61,7 +61,10 @@ export function noteBeginning(id, what) {
     write(id, { ...known, isCertain: false, ...(what === "successor" && { inherited: countUnread(id, known) }) });
 }
 
-/** Returns the successor of a run that is ending, and drops a needless one. @type {(id: string) => Successor["run"] | undefined} */
+/**
+ * Returns the successor of a run that is ending, and drops a needless one.
+ * @type {(id: string) => Successor["run"] | undefined}
+ */
 export function decideSuccessor(id) {
   const known = read(id);
   if (!known || known.isCertain) return known?.run;

@@ -144,7 +144,8 @@ impl SwitchArgs {
         Ok(self.check_runs(&check)?)
     }
 
-    /// Names what changes in the past of waiting runs. Fails if the module can't continue them all, unless the operator accepts that.
+    /// Names what changes in the past of waiting runs. Fails if the module can't continue them all, unless the
+    /// operator accepts that.
     fn check_runs(&self, LossCheck { rehearsal, .. }: &LossCheck) -> anyhow::Result<()> {
         changed_past_text(&rehearsal.stranded)
             .iter()

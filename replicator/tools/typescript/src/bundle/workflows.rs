@@ -56,7 +56,8 @@ impl Workflows {
     pub(crate) fn check(&self) -> Result<Vec<String>> {
         ensure!(
             !self.has_current_form || self.finalizers.is_empty(),
-            "{}That runs at the end of the run. If it must run sooner, as in a loop, see docs/reference/workflows.md#finally.\n\
+            "{}That runs at the end of the run. If it must run sooner, as in a loop, \
+             see docs/reference/workflows.md#finally.\n\
              If skipping it does no harm, or no such run gets there, put the comment `// harmless` on its line",
             self.finalizers
         );
