@@ -82,7 +82,9 @@ fn each_order_is_charged_and_refunded_at_most_once_through_kills_and_swaps() {
         let mut lines = BufReader::new(vendors.stdout.take().context("no output")?).lines();
         let ports = lines.next_line().await?.context("the servers have ended")?;
         let (stripe, resend) = ports.split_once(' ').context("no ports")?;
-        let (mut code, mut settings) = (app.read("app.ts")?.replace("3_600_000", "2_000"), String::new());
+        // Two ninths of the orders wait for their cancellation, however late it comes. Another ninth races it.
+        let sleep = "sleep(order % 9 === 3 || order % 9 === 6 ? HOUR_MS : 2_000)";
+        let (mut code, mut settings) = (app.read("app.ts")?.replace("sleep(HOUR_MS)", sleep), String::new());
         for (name, port, options) in [
             ("stripe", stripe, json!({ "protocol": "http", "host": "127.0.0.1", "port": stripe })),
             ("resend", resend, json!({ "baseUrl": format!("http://127.0.0.1:{resend}") })),
