@@ -102,8 +102,7 @@ pub(crate) fn describe(error: &Value) -> String {
 
 /// Like [`describe`], with a place for exceptions that have none.
 pub(crate) fn describe_at(error: &Value, default_place: Option<&str>) -> String {
-    // SAFETY: the function only reads the value.
-    let is_error = unsafe { JS_IsError(error.raw()) };
+    let is_error = is_error(error);
     let stack = if is_error { text_of(error.get("stack")).unwrap_or_default() } else { String::new() };
     let mut frames: Vec<_> = stack.lines().filter_map(Frame::parse).collect();
     frames.dedup_by_key(|frame| frame.place);
@@ -127,6 +126,13 @@ pub(crate) fn describe_at(error: &Value, default_place: Option<&str>) -> String 
         }
     }
     text
+}
+
+/// Whether a value is an `Error`, or inherits from it as a `DOMException` does.
+fn is_error(value: &Value) -> bool {
+    // SAFETY: the function only reads the value.
+    let is_built_in = unsafe { JS_IsError(value.raw()) };
+    is_built_in || Value::global().get("Error").is_ok_and(|class| value.is_instance_of(&class))
 }
 
 /// Returns a short text for a value in an error.
