@@ -212,7 +212,7 @@ check: ## Check the formatting, lints and layers of the Rust code, before each c
 
 check-format-and-layers:
 	$(CARGO) fmt --all --check
-	$(CARGO) fmt $(ENGINE) --check
+	$(CARGO) fmt $(ENGINE) -p typescript-engine -p typescript-crypto --check
 	$(CARGO) fmt $(COMPILER) --check
 	tests/layers.sh
 
@@ -236,7 +236,7 @@ verify: check target api-docs ## Also check the lints of tests, other languages,
 fix: ## Format the code, and apply automatic fixes of clippy
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
-	$(CARGO) fmt $(ENGINE)
+	$(CARGO) fmt $(ENGINE) -p typescript-engine -p typescript-crypto
 	$(CARGO) fmt $(COMPILER)
 
 bench: modules ## Run benchmarks: the machine (guest calls, session table, digest), the log, and the comparison of two modules

@@ -334,9 +334,7 @@ declare module "replicator" {
   ): Workflow<Shape<F>, void>;
 
   export type Run<R> = { user: string | null } & (
-    | { status: "waiting" | "cancelled" }
-    | { status: "done"; result: R }
-    | { status: "refused"; error: Json }
+    { status: "waiting" | "cancelled" } | { status: "done"; result: R } | { status: "refused"; error: Json }
   );
 
   export interface Signal<T> {
@@ -377,7 +375,7 @@ declare module "replicator" {
 
   /** Declares a method for `/v1/webhook/NAME`. A `Refusal` may have a text or a response. */
   export function webhook(
-    run: (cx: Context, request: WebhookRequest) => Returned<WebhookResponse | string | void>,
+    run: (cx: Context, request: WebhookRequest) => Returned<WebhookResponse | Response | string | void>,
     options?: { unsigned?: boolean },
   ): Webhook;
 

@@ -4,6 +4,7 @@ import { engine } from "./engine.js";
 import { Refusal, checkOptions } from "./errors.js";
 import { inspect } from "./globals/inspect.js";
 import { URL, URLSearchParams } from "./globals/url.js";
+import { Response, contentOf } from "./globals/web/messages.js";
 import { native } from "./native.js";
 import { t } from "./types.js";
 
@@ -159,6 +160,12 @@ export function withWebhook(run) {
 
 /** @type {(given: unknown, isRefused: boolean) => object} */
 function completeResponse(given, isRefused) {
+  if (given instanceof Response) {
+    return completeResponse(
+      { status: given.status, headers: given.headers, body: contentOf(given) ?? undefined },
+      isRefused,
+    );
+  }
   const response = /** @type {WebhookResponse} */ (typeof given === "string" ? { body: given } : (given ?? {}));
   const { status, headers, body, json } = response;
   // An empty list, a `Map` or an `Error` has no keys, so it would pass as an empty response.

@@ -18,7 +18,7 @@ import { declared, settings } from "./service.js";
  */
 
 /**
- * The `fingerprint` of a URL is its text. An object whose change was reported has none.
+ * The `fingerprint` of a URL or of headers is their text. An object whose change was reported has none.
  * @typedef {{object: object, owner: Owner, fingerprint?: number | string}} Watched
  */
 
@@ -59,7 +59,7 @@ export function changedVariables() {
     item.fingerprint = undefined;
     const { variable, library = "" } = item.owner;
     const isLazy = LAZY.includes(library) || IMMUTABLE.includes(library);
-    if (variable && (!isLazy || isUrl(item))) variables.add(variable);
+    if (variable && (!isLazy || isStore(item))) variables.add(variable);
     else if (!LAZY.includes(library)) packages.add(library);
   }
   const now = globalProperties();
@@ -85,17 +85,20 @@ function libraryOf(file) {
 }
 
 /**
- * URLs are the only objects of the runtime in which an author can store values.
+ * URLs and headers are the only objects of the runtime in which an author can store values.
  * @type {(item: Watched) => boolean}
  */
-function isUrl({ object, owner }) {
+function isStore({ object, owner }) {
   if (owner.library !== RUNTIME) return false;
-  return [URL.prototype, URLSearchParams.prototype].includes(Object.getPrototypeOf(object));
+  return [Headers.prototype, URL.prototype, URLSearchParams.prototype].includes(Object.getPrototypeOf(object));
 }
+
+/** @type {(store: object) => string} */
+const textOf = (store) => String(store instanceof Headers ? [...store] : store);
 
 /** @type {(item: Watched) => number | string} */
 function fingerprintOf({ object, fingerprint }) {
-  return typeof fingerprint === "string" ? String(object) : engine.fingerprint(object);
+  return typeof fingerprint === "string" ? textOf(object) : engine.fingerprint(object);
 }
 
 /** A breadth-first walk of all objects and variables. */
@@ -111,7 +114,7 @@ class Walk {
 
   run() {
     this.addRoots();
-    for (let stage; (stage = this.queues.findIndex((queue) => queue.length > 0)) >= 0; ) {
+    for (let stage; (stage = this.queues.findIndex((queue) => queue.length > 0)) >= 0;) {
       for (const item of this.queues[stage].splice(0)) this.visit(item);
     }
     return this.visited;
@@ -166,7 +169,7 @@ class Walk {
     this.visited.push(item);
     /** @type {object[]} */
     const children = [];
-    item.fingerprint = isUrl(item) ? String(object) : engine.fingerprint(object, children);
+    item.fingerprint = isStore(item) ? textOf(object) : engine.fingerprint(object, children);
     for (const child of children) this.add(child, owner);
     if (typeof object !== "function") return;
     const file = !owner.library && fileOf(object);

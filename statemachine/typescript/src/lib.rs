@@ -9,6 +9,7 @@ mod binding;
 mod call;
 mod commands;
 mod context;
+mod crypto;
 mod date_text;
 mod dates;
 mod decode;

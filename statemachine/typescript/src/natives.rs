@@ -2,8 +2,6 @@
 
 use std::cell::RefCell;
 
-use sha2::{Digest as _, Sha256, Sha384, Sha512};
-
 use crate::{
     binding::{Arguments, add_functions},
     call::{self, Phase},
@@ -26,7 +24,6 @@ pub(crate) fn install(native: &Value) {
             (c"randomBytes", call::random_bytes),
             (c"encodeUtf8", |arguments| Ok(arguments.text(0)?.as_bytes().into())),
             (c"decodeUtf8", decode_utf8),
-            (c"digest", digest),
             (c"location", |_| Ok(faults::location().as_deref().into())),
         ],
     );
@@ -53,15 +50,5 @@ fn decode_utf8(arguments: &Arguments<'_>) -> Result<Value> {
         Ok(text) => Ok(text.into()),
         Err(_) if arguments.get(1).is_true() => Err(Thrown::type_error("the bytes aren't valid UTF-8")),
         Err(_) => Ok((&*String::from_utf8_lossy(&bytes)).into()),
-    }
-}
-
-fn digest(arguments: &Arguments<'_>) -> Result<Value> {
-    let bytes = arguments.bytes(1)?;
-    match &*arguments.text(0)? {
-        "SHA-256" => Ok(Sha256::digest(bytes)[..].into()),
-        "SHA-384" => Ok(Sha384::digest(bytes)[..].into()),
-        "SHA-512" => Ok(Sha512::digest(bytes)[..].into()),
-        other => Err(Thrown::type_error(format!("{other} isn't available: use SHA-256, SHA-384 or SHA-512"))),
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     binding::add_functions,
-    call, context, definition, faults,
+    call, context, crypto, definition, faults,
     js::{CONTEXT, Result, Thrown, Value, context},
     loader, natives,
     quickjs::*,
@@ -52,6 +52,7 @@ pub(crate) fn start() {
         natives::install,
         definition::install,
         web::install,
+        crypto::install,
         variables::install,
         workflows::install,
         recorded_rows::install,

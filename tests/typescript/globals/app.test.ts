@@ -21,6 +21,9 @@ test("digest gives the hash of FIPS 180", async () => {
   expect(hash).toBe("ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
 });
 
+const importing = (format: string, text: string, name: string) =>
+  `crypto.subtle.importKey("${format}", new TextEncoder().encode("${text}"), { name: "${name}", hash: "SHA-256" }, true, [])`;
+
 test("what is missing says what to use instead", async () => {
   const { write } = start(app).anonymous;
   for (const [code, advice] of [
@@ -30,10 +33,16 @@ test("what is missing says what to use instead", async () => {
     ["fetch('https://a.example')", "cx.fetch()"],
     ["process.env.KEY", "configuration"],
     ["Buffer.from('a')", "Uint8Array"],
-    ["performance.now()", "stands still"],
+    ["AbortSignal.timeout(1)", "timeoutMs"],
+    ["clearTimeout('1')", "cx.cancel()"],
+    ["Atomics.add()", "one thread"],
     ["new WeakRef({})", "WeakMap"],
-    ["crypto.subtle.importKey()", "only digest()"],
-    ["crypto.subtle.digest('SHA-1', new Uint8Array())", "lacks SHA-1"],
+    ["crypto.subtle.encrypt()", "@noble/ciphers"],
+    ["crypto.subtle.digest('MD5', new Uint8Array())", "lacks the hash MD5"],
+    ["crypto.subtle.generateKey({ name: 'RSA-PSS', hash: 'SHA-256' }, true, ['sign'])", "sign with ECDSA"],
+    [importing("raw", "a password", "PBKDF2"), "accounts"],
+    [importing("raw", "{secret:tokens}", "HMAC"), "it is a placeholder"],
+    [importing("spki", "-----BEGIN PUBLIC KEY-----", "Ed25519"), "it is PEM"],
     ["'a'.localeCompare('B')", "no locales"],
     ["'I'.toLocaleLowerCase('tr')", 'rules of "tr"'],
     ["console.time()", "stands still"],
@@ -66,6 +75,7 @@ test("Intl names the locale or option that it lacks", async () => {
 });
 
 test("packages can test for what is missing", async () => {
-  const code = "[typeof Intl.Segmenter, typeof process, typeof setTimeout, 'fetch' in globalThis, 'Collator' in Intl]";
+  const code =
+    "[typeof Intl.Segmenter, typeof process, typeof setImmediate, 'Buffer' in globalThis, 'Collator' in Intl]";
   expect(await start(app).anonymous.read({ code })).toBe("undefined,undefined,undefined,false,false");
 });

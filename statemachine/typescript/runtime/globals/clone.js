@@ -2,6 +2,7 @@
 //
 // An object is copied by its built-in class. Its prototype and its overridden methods don't count.
 
+import { copyKey } from "./crypto/key.js";
 import { web } from "./webidl.js";
 
 /** @typedef {Map<object, object>} Copies The objects that were copied so far, so that cycles and shared parts stay. */
@@ -9,7 +10,7 @@ import { web } from "./webidl.js";
 /** The classes that an error keeps. Others become `Error`. */
 const ERRORS = [EvalError, RangeError, ReferenceError, SyntaxError, TypeError, URIError];
 /** The tags of web APIs that are ordinary objects here. Their contents aren't properties, so a copy would be empty. */
-const WEB_TAGS = /^(URL|URLSearchParams( Iterator)?|Text..coder|Intl\..*)$/;
+const WEB_TAGS = /^(URL|URLSearchParams( Iterator)?|Text..coder|Headers|Request|Response|Intl\..*)$/;
 
 /** @type {(value: unknown, options?: { transfer?: Iterable<ArrayBuffer> }) => unknown} */
 export function structuredClone(value, options) {
@@ -68,7 +69,7 @@ function create(value, type, copies) {
     case "Object": {
       const tag = source[Symbol.toStringTag];
       if (typeof tag === "string" && WEB_TAGS.test(tag)) throw uncloneable(`a ${tag}`);
-      return {};
+      return tag === "CryptoKey" ? copyKey(value) : {};
     }
     case "Array":
       return [];

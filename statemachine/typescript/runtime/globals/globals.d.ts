@@ -22,10 +22,68 @@ declare const crypto: {
   randomUUID(): `${string}-${string}-${string}-${string}-${string}`;
   /** Fills an array with numbers that nobody can guess, and that are equal on all replicas. Not for queries. */
   getRandomValues<T extends ArrayBufferView>(array: T): T;
-  readonly subtle: {
-    digest(hash: "SHA-256" | "SHA-384" | "SHA-512", data: ArrayBuffer | ArrayBufferView): Promise<ArrayBuffer>;
-  };
+  readonly subtle: SubtleCrypto;
 };
+
+/** Hashes and signatures: HMAC, ECDSA with P-256 or P-384, and Ed25519. RSA only verifies. */
+interface SubtleCrypto {
+  digest(hash: AlgorithmIdentifier, data: BufferSource): Promise<ArrayBuffer>;
+  sign(algorithm: AlgorithmIdentifier, key: CryptoKey, data: BufferSource): Promise<ArrayBuffer>;
+  verify(algorithm: AlgorithmIdentifier, key: CryptoKey, signature: BufferSource, data: BufferSource): Promise<boolean>;
+  importKey(
+    format: KeyFormat,
+    key: BufferSource | JsonWebKey,
+    algorithm: AlgorithmIdentifier,
+    extractable: boolean,
+    usages: readonly KeyUsage[],
+  ): Promise<CryptoKey>;
+  exportKey(format: "jwk", key: CryptoKey): Promise<JsonWebKey>;
+  exportKey(format: Exclude<KeyFormat, "jwk">, key: CryptoKey): Promise<ArrayBuffer>;
+  /** Not for queries. The key comes from the log's random numbers, so whoever has the log can compute it. */
+  generateKey(
+    algorithm: Algorithm & { name: "HMAC" },
+    extractable: boolean,
+    usages: readonly KeyUsage[],
+  ): Promise<CryptoKey>;
+  generateKey(
+    algorithm: AlgorithmIdentifier,
+    extractable: boolean,
+    usages: readonly KeyUsage[],
+  ): Promise<CryptoKeyPair>;
+}
+
+type AlgorithmIdentifier = string | Algorithm;
+type BufferSource = ArrayBuffer | ArrayBufferView;
+type KeyFormat = "jwk" | "pkcs8" | "raw" | "spki";
+type KeyUsage = "sign" | "verify";
+
+interface Algorithm {
+  name: string;
+  hash?: AlgorithmIdentifier;
+  namedCurve?: string;
+  length?: number;
+  saltLength?: number;
+}
+
+interface JsonWebKey extends Partial<
+  Record<"kty" | "alg" | "use" | "crv" | "x" | "y" | "d" | "n" | "e" | "k", string>
+> {
+  key_ops?: string[];
+  ext?: boolean;
+}
+
+declare class CryptoKey {
+  private constructor();
+  readonly type: "secret" | "public" | "private";
+  readonly algorithm: Algorithm;
+  readonly extractable: boolean;
+  readonly usages: KeyUsage[];
+}
+
+interface CryptoKeyPair {
+  publicKey: CryptoKey;
+  privateKey: CryptoKey;
+}
 
 declare function atob(base64: string): string;
 declare function btoa(bytes: string): string;
@@ -100,7 +158,7 @@ interface Uint8ArrayConstructor {
   fromHex(text: string): Uint8Array;
 }
 
-// These exist only in services with workflows. `fetch` and the timeouts work only within a workflow.
+// `fetch` and the timeouts work only within a workflow. Other calls use `cx.fetch` and `cx.after`.
 
 declare function fetch(url: string | URL | Request, options?: RequestInit): Promise<Response>;
 declare function setTimeout<A extends unknown[]>(callback: (...args: A) => void, ms?: number, ...args: A): number;
@@ -155,6 +213,8 @@ declare class Request extends HttpMessage {
 
 declare class Response extends HttpMessage {
   constructor(body?: BodyInit | null, options?: { status?: number; statusText?: string; headers?: HeadersInit });
+  static json(value: unknown, options?: { status?: number; headers?: HeadersInit }): Response;
+  static redirect(url: string | URL, status?: number): Response;
   readonly ok: boolean;
   readonly status: number;
   /** Empty in the answer to `fetch`, as with HTTP/2. */

@@ -5,14 +5,23 @@
 import { fromAsync } from "./array.js";
 import { structuredClone } from "./clone.js";
 import { console } from "./console.js";
-import { crypto } from "./crypto.js";
+import { crypto } from "./crypto/index.js";
+import { CryptoKey } from "./crypto/key.js";
 import { Date } from "./date.js";
 import { Intl } from "./intl/index.js";
 import { advice, define, removeMisleading } from "./missing.js";
 import { TextDecoder, TextEncoder } from "./text.js";
 import { URL, URLSearchParams } from "./url.js";
+import { clearTimeout, fetch, setTimeout } from "./waiting.js";
+import * as web from "./web/index.js";
+import { setTag } from "./webidl.js";
 
-const globals = { console, crypto, Date, Intl, structuredClone, TextDecoder, TextEncoder, URL, URLSearchParams };
+/** The log's clock. Libraries measure the time between their attempts with it. */
+const performance = { timeOrigin: 0, now: () => Date.now() };
+
+Object.values(web).forEach(setTag);
+const classes = { ...web, CryptoKey, Date, TextDecoder, TextEncoder, URL, URLSearchParams };
+const globals = { ...classes, clearTimeout, console, crypto, fetch, Intl, performance, setTimeout, structuredClone };
 for (const [name, value] of Object.entries(globals)) define(globalThis, name, value);
 define(globalThis, "$advice", advice);
 define(Array, "fromAsync", fromAsync);

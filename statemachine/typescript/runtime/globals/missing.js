@@ -3,19 +3,16 @@
 // Missing globals stay undefined, because packages test `typeof process` and then do without. `advice` explains the
 // error of a program that uses one anyway.
 
-const CLOCK = "The clock stands still during a call. Date.now() is the log's time, and `module check` reports fuel";
+const CLOCK = "the clock stands still during a call. Date.now() is the log's time, and `module check` reports fuel";
 
 /** Names of missing globals, and the advice for them. @type {[string, string][]} */
 const MISSING = [
   ["Temporal", "Use Date. Intl.DateTimeFormat and packages such as Luxon know time zones, and so does cx.at()"],
-  ["setTimeout setImmediate", "A call can't wait. Use cx.after(), which calls a timer of the service"],
+  ["setImmediate", "A call can't wait. Use cx.after(), which calls a timer of the service"],
   ["setInterval", "Use cx.every() or cx.at(), which call a timer of the service"],
-  ["clearTimeout clearInterval clearImmediate", "Use cx.cancel()"],
-  [
-    "fetch Request Response Headers FormData XMLHttpRequest AbortController AbortSignal",
-    "A call can't wait for another server. Use cx.fetch(), which gives the answer to a timer, or a workflow()",
-  ],
-  ["WebSocket EventSource EventTarget BroadcastChannel", "Clients follow live queries, and the events of cx.emit()"],
+  ["clearInterval clearImmediate", "Use cx.cancel()"],
+  ["XMLHttpRequest", "Use cx.fetch(), which gives the answer to a timer, or fetch() in a workflow()"],
+  ["WebSocket EventSource BroadcastChannel", "Clients follow live queries, and the events of cx.emit()"],
   ["process Deno Bun", "A service has no environment. Its settings are its configuration (--app-config)"],
   ["require module exports", "Use import and export"],
   ["__dirname __filename localStorage sessionStorage indexedDB", "A service has no files. Keep its data in tables"],
@@ -23,9 +20,8 @@ const MISSING = [
   ["ReadableStream WritableStream TransformStream", "A call gets and returns whole values. Use Uint8Array"],
   ["window document navigator location alert", "The service runs on the nodes. Code for browsers belongs to its page"],
   ["global self", "Use globalThis"],
-  ["performance", CLOCK],
   ["WeakRef FinalizationRegistry", "Results mustn't depend on garbage collections. Use WeakMap, or a plain reference"],
-  ["Worker WebAssembly", "A service runs JavaScript on one thread. Write a service that computes much in Rust"],
+  ["Atomics Worker WebAssembly", "A service runs JavaScript on one thread. Write a service that computes much in Rust"],
 ];
 
 /** The missing member of `Intl` that was read last, and the line that read it. Only `advice` uses them. */
@@ -57,10 +53,10 @@ export function advice(error) {
 
 /** Removes the built-ins of QuickJS that answer differently from browsers, or makes them throw. */
 export function removeMisleading() {
-  for (const name of ["performance", "WeakRef", "FinalizationRegistry"]) Reflect.deleteProperty(globalThis, name);
+  for (const name of ["WeakRef", "FinalizationRegistry"]) Reflect.deleteProperty(globalThis, name);
   const order = "Compare with < and >, after toLowerCase() if case shouldn't count, or sort in SQL or in the page";
   refuse(String.prototype, "localeCompare", `a service has no locales for sorting. ${order}`);
-  for (const name of ["time", "timeLog", "timeEnd"]) refuse(console, name, CLOCK.replace("The", "the"));
+  for (const name of ["time", "timeLog", "timeEnd"]) refuse(console, name, CLOCK);
   for (const name of ["count", "countReset"]) refuse(console, name, "a service counts in its tables");
   refuseSpecialCasing("toLocaleLowerCase", /^(az|lt|tr)\b/i);
   refuseSpecialCasing("toLocaleUpperCase", /^(az|el|hy|lt|tr)\b/i);

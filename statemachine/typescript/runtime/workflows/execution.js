@@ -73,13 +73,6 @@ export let current = null;
 /** @type {(execution: Execution | null) => void} */
 const setCurrent = (execution) => void (current = execution);
 
-/** @type {(name: string, advice: string) => Execution} */
-export function currentFor(name, advice) {
-  if (!current)
-    throw new TypeError(`${name} works only in a workflow(), because other calls can't wait. Use ${advice}`);
-  return current;
-}
-
 /**
  * Returns the call of the timer that wakes a run. `since` tells the run from a later one with its id, because a deleted
  * row leaves its timers.

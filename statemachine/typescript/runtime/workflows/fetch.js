@@ -4,13 +4,14 @@
 // neither an abort nor a cancellation ends the wait. And if the node gives up without knowing the result, a request
 // with an `Idempotency-Key` is sent again, for as long as payment providers remember such keys.
 
+import { setReceived } from "../globals/web/headers.js";
+import { Request, Response, contentOf, signalOf } from "../globals/web/messages.js";
 import { completeRequest } from "../http.js";
-import { currentFor, wakeCall } from "./execution.js";
+import { wakeCall } from "./execution.js";
 import { native } from "./native.js";
 import { pack, unpack } from "./values.js";
-import { setReceived } from "./web/headers.js";
-import { Request, Response, contentOf, signalOf } from "./web/messages.js";
 
+/** @import { RequestOptions } from "../globals/web/messages.js" */
 /** @import { Execution } from "./execution.js" */
 /**
  * @typedef {{status?: number, error?: string, mayHaveArrived: boolean, headers: string, body: string |
@@ -27,8 +28,8 @@ const DOUBT_MAX_MS = 23 * 3_600_000;
 const TOO_LATE = "the result is unknown after 23 hours, and the server may have forgotten the idempotency key";
 const PAUSE_MS = 60_000;
 
-/** @type {(input: unknown, options?: import("./web/messages.js").RequestOptions) => Promise<Response>} */
-export function fetch(input, options) {
+/** @type {(execution: Execution, input: unknown, options?: RequestOptions) => Promise<Response>} */
+export function fetch(execution, input, options) {
   const { promise, resolve, reject } = Promise.withResolvers();
   const fail = (/** @type {unknown} */ error) => {
     // A library may turn the error into a result, so the log gets it too.
@@ -36,7 +37,6 @@ export function fetch(input, options) {
     reject(error);
   };
   try {
-    const execution = currentFor("fetch()", "cx.fetch()");
     if (options && !execution.replaying && execution.form.isStrict) checkSpelling(execution, options);
     begin(execution, new Request(input, options), resolve, fail);
   } catch (error) {
@@ -62,7 +62,8 @@ function checkSpelling(execution, options) {
  *   void) => void}
  */
 function begin(execution, request, resolve, reject) {
-  const { method, url, headers, settings } = request;
+  const { method, url, headers, settings, redirect } = request;
+  if (redirect !== "follow") throw new TypeError(`the node follows redirects, so \`redirect\` can't be "${redirect}"`);
   const signal = signalOf(request);
   signal?.throwIfAborted();
   const body = contentOf(request) ?? undefined;

@@ -4,8 +4,8 @@
 
 import { Declaration } from "../functions.js";
 import { URLSearchParams } from "../globals/url.js";
+import { Headers } from "../globals/web/headers.js";
 import { native } from "./native.js";
-import { Headers } from "./web/headers.js";
 
 /** @import { Type } from "../types.js" */
 

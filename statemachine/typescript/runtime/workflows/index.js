@@ -7,27 +7,19 @@
 // (operator.js).
 
 import { Declaration } from "../functions.js";
-import { define } from "../globals/missing.js";
-import { setTag } from "../globals/webidl.js";
+import { provideWaits } from "../globals/waiting.js";
 import { t } from "../types.js";
 import { WAKE, wake } from "./activation.js";
 import { withRuns } from "./context.js";
+import { current } from "./execution.js";
 import { fetch } from "./fetch.js";
 import { native } from "./native.js";
 import { operatorFunctions } from "./operator.js";
 import { FORGET, forgetEndedRuns, workflows } from "./runs.js";
 import { journalStatements } from "./statements.js";
-import { clearTimeout, setTimeout } from "./timeouts.js";
-import { AbortController, AbortSignal, CustomEvent, Event, EventTarget } from "./web/events.js";
-import { Headers } from "./web/headers.js";
-import { FormData, Request, Response } from "./web/messages.js";
+import * as timeouts from "./timeouts.js";
 
-const classes = { AbortController, AbortSignal, CustomEvent, Event, EventTarget, FormData, Headers, Request, Response };
-Object.values(classes).forEach(setTag);
-// Libraries measure the time between their attempts with this clock.
-const performance = { timeOrigin: 0, now: () => Date.now() };
-for (const [name, value] of Object.entries({ ...classes, clearTimeout, fetch, performance, setTimeout }))
-  define(globalThis, name, value);
+provideWaits({ ...timeouts, fetch, current: () => current });
 native.joinSchemes();
 journalStatements();
 

@@ -39,6 +39,7 @@ const proxy = new Proxy({ number: 0 }, {});
 const helper = Object.assign(() => 0, { number: 0 });
 const long = Array.from({ length: 20_000 }, () => ({ number: 0 }));
 const [keys, url, { resolve }] = [new Map([[0, 0]]), new URL("https://a.example"), Promise.withResolvers()];
+const headers = new Headers();
 const [WORD, BASE] = [/\w/g, new URL("https://a.example/?b=c")];
 Reflect.set(globalThis, "known", []);
 
@@ -60,6 +61,7 @@ export const WAYS: Record<string, (number: number) => unknown> = {
   "app.ts: helper": (number) => (helper.number = number),
   "app.ts: long": (number) => (long[19_999].number = number),
   "app.ts: keys": (number) => keys.set(number, 0).delete(0),
+  "app.ts: headers": (number) => headers.set("number", `${number}`),
   "app.ts: url": (number) => url.searchParams.set("number", `${number}`),
   "app.ts: resolve": (number) => resolve(number),
   "app.ts: import.meta": (number) => Reflect.set(import.meta, "number", number),

@@ -40,6 +40,19 @@ fn code_on_the_page_is_from_the_auction() {
 }
 
 #[test]
+fn code_about_tokens_is_from_a_tested_service() {
+    let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
+    let files = ["tokens.ts", "migrations/002_keys.sql"];
+    let tested = files.map(|file| read(&format!("tests/e2e/tests/typescript/packages/{file}"))).concat();
+    let page = read("docs/guide/tokens.md");
+    let code = blocks(&page);
+    assert_eq!(code.len(), 3);
+    for (_, block) in code {
+        assert!(tested.contains(block.trim()), "{files:?} lack: {block}");
+    }
+}
+
+#[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
 fn globals_work_or_say_what_is_missing() {
     scenario(async |s| {

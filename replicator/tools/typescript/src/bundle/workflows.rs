@@ -1,7 +1,7 @@
 //! Finds out which forms of `workflow` a service uses, and which of its code doesn't fit them.
 //!
 //! For example, a service that imports "replicator/workflows" gets that part of the runtime, and may have no `finally`
-//! around an `await`. A service without workflows is spared their code and their globals.
+//! around an `await`. A service without workflows is spared their code.
 
 use std::fmt::Write as _;
 
@@ -22,7 +22,7 @@ pub(crate) struct Workflows {
     has_current_form: bool,
     /// File and line of the first import of `workflow` from "replicator".
     outdated_import: Option<String>,
-    /// The author's calls of globals that only workflows have, as `FILE:LINE: NAME()`.
+    /// The author's calls of globals that work only in workflows, as `FILE:LINE: NAME()`.
     waiting_calls: Vec<String>,
     /// A paragraph for each piece of the author's code that a stopped run would skip.
     finalizers: String,
@@ -46,7 +46,7 @@ impl Workflows {
         }
     }
 
-    /// Returns the modules of the runtime that must run before the packages, which may need their globals.
+    /// Returns the modules of the runtime that implement the forms, and that run before the author's files.
     pub(crate) fn modules(&self) -> impl Iterator<Item = &'static str> {
         let outdated = self.outdated_import.is_some().then_some(OUTDATED_MODULE);
         self.has_current_form.then_some(MODULE).into_iter().chain(outdated)

@@ -41,3 +41,16 @@ test("a cache from a package is the author's variable, but a schema isn't", asyn
   await service.anonymous.is_range({ text: "~1.3" });
   expect(await operator.$variables()).toEqual({ variables: ["app.ts: cachedCount"], packages: ["semver"] });
 });
+
+test("jose's tokens work in requests and webhooks until the log's time ends them", async () => {
+  const [partner, shop] = [start(app), start(app)];
+  const token = await partner.as("ann").ticket();
+  await shop.sql`insert into signing_key values ('partner', ${JSON.stringify(await partner.anonymous.public_key())})`;
+  expect(await shop.anonymous.redeem({ token })).toContain("ann");
+  const answer = await shop.webhook("link", { body: token });
+  expect([answer.status, answer.headers["content-type"]]).toEqual([201, "application/json"]);
+  expect(answer.text()).toContain("ann");
+  expect((await shop.webhook("link", { body: token.replace(".e", ".f") })).status).toBe(400);
+  await shop.advance({ hours: 2 });
+  await expect(shop.anonymous.redeem({ token })).rejects.toThrow("has expired");
+});

@@ -7,15 +7,18 @@ import { z } from "zod";
 
 import * as drizzle from "./drizzle";
 import * as kysely from "./kysely";
+import * as tokens from "./tokens";
 
 const Contact = z.object({ email: z.email(), age: z.coerce.number().int() });
 const cachedCount = memoize(() => sql`select count(*) from book`.one(t.int));
 
 export default service({
   app: "packages",
+  webhooks: tokens.webhooks,
   methods: {
     ...drizzle.methods,
     ...kysely.methods,
+    ...tokens.methods,
     validate: request({ contact: t.json }, t.boolean, (_, { contact }) => Contact.safeParse(contact).success),
     is_range: request({ text: t.string }, t.boolean, (_, { text }) => semver.validRange(text) !== null),
     stale_count: request({}, t.int, () => cachedCount()),

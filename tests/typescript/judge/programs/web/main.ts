@@ -3,5 +3,6 @@
 export * from "./clone";
 export * from "./console";
 export * from "./large";
+export * from "./messages";
 export * from "./text";
 export * from "./url";

@@ -1,4 +1,4 @@
-// The classes that a service gets with its first workflow.
+// The classes of the Fetch standard, and aborts.
 
 const outcome = (action: () => unknown) =>
   Promise.resolve()
@@ -37,6 +37,15 @@ export async function responses() {
 export async function requests() {
   const request = new Request("https://a.example/ä", { method: "post", body: new URLSearchParams({ a: "b c" }) });
   return [request.url, request.method, [...request.headers], JSON.stringify(request), await request.text()];
+}
+
+export function redirectsAndCredentials() {
+  const requests = [
+    new Request("https://a.example"),
+    new Request("https://a.example", { redirect: "manual", credentials: "omit" }).clone(),
+  ];
+  const { status, headers } = Response.redirect("https://a.example/ä", 303);
+  return [requests.map(({ redirect, credentials }) => [redirect, credentials]), status, [...headers]];
 }
 
 export function abortCallsHandlersInTheirOrder() {

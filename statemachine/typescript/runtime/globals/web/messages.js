@@ -1,20 +1,20 @@
 // `Request` and `Response` of the Fetch standard, with whole bodies. The log has no streams, so what needs one throws.
 
-import { URL, URLSearchParams } from "../../globals/url.js";
-import { native } from "../native.js";
+import { native } from "../../native.js";
+import { URL, URLSearchParams } from "../url.js";
 import { AbortSignal } from "./events.js";
 import { Headers } from "./headers.js";
 
 /** @typedef {{timeoutMs?: number, atMostOnce?: boolean, secretsIn?: string[]}} Settings */
 /**
- * @typedef {Settings & {method?: string, headers?: unknown, body?: unknown, signal?: AbortSignal, redirect?: string}}
- *   RequestOptions
+ * @typedef {Settings & {method?: string, headers?: unknown, body?: unknown, signal?: AbortSignal, redirect?: string,
+ *   credentials?: string}} RequestOptions
  */
 
 /** @type {() => never} */
 function refuseStream() {
   throw new TypeError(
-    "a workflow has no streams, blobs or multipart forms: send and read whole texts or bytes, and turn `stream` off",
+    "a service has no streams, blobs or multipart forms: send and read whole texts or bytes, and turn `stream` off",
   );
 }
 
@@ -146,7 +146,8 @@ export class Request extends Message {
       headers = model?.headers,
       body,
       signal,
-      redirect = "follow",
+      redirect = model?.redirect ?? "follow",
+      credentials = model?.credentials ?? "same-origin",
     } = options ?? {};
     super(body ?? (model && contentOf(model)), headers, false);
     /** @type {string} */
@@ -155,14 +156,16 @@ export class Request extends Message {
     this.url = url.includes("{secret:") ? url : normalUrl(url);
     /** @type {string} */
     this.method = method.toUpperCase();
+    /** @type {string} */
+    this.redirect = redirect;
+    /** Has no effect, as a node keeps no cookies. @type {string} */
+    this.credentials = credentials;
     this.#signal = signal ?? model?.signal;
     const { timeoutMs, atMostOnce, secretsIn } = model ? { ...model.settings, ...options } : (options ?? {});
     /** @type {Settings} */
     this.settings = { timeoutMs, atMostOnce, secretsIn };
     if (contentOf(this) !== null && (this.method === "GET" || this.method === "HEAD"))
       throw new TypeError("GET and HEAD can't have a body");
-    if (redirect !== "follow")
-      throw new TypeError(`the node follows redirects, so \`redirect\` can't be "${redirect}"`);
   }
 
   get signal() {
@@ -204,6 +207,12 @@ export class Response extends Message {
     const response = new Response(JSON.stringify(value), options, true);
     if (!response.headers.has("content-type")) response.headers.set("content-type", "application/json");
     return response;
+  }
+
+  /** @type {(url: string, status?: number) => Response} */
+  static redirect(url, status = 302) {
+    if (![301, 302, 303, 307, 308].includes(status)) throw new RangeError(`${status} is no status of a redirect`);
+    return new Response(null, { status, headers: { location: new URL(url) } });
   }
 
   clone() {

@@ -1,6 +1,6 @@
 // Events and aborts of the DOM standard, for targets that have no parent.
 
-import { setDeadline } from "../timeouts.js";
+import { setDeadline } from "../waiting.js";
 
 /** @typedef {((event: Event) => unknown) | {handleEvent(event: Event): unknown}} Listener */
 
@@ -12,7 +12,7 @@ export class Event {
   target = null;
   /** @type {EventTarget | null} */
   currentTarget = null;
-  /** The clock stands still during a step. */
+  /** The clock stands still during a call. */
   timeStamp = 0;
 
   /** @param {string} type */

@@ -1,0 +1,1 @@
+create table signing_key (name text primary key, jwk text not null);
