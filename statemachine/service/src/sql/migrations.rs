@@ -64,10 +64,8 @@ pub(super) struct Applied {
     breaks: Option<String>,
     /// The migration's place among those of the module, if it has it.
     pub(super) place: Option<usize>,
-    /// Whether the last version has lacked the migration.
-    is_withdrawn: bool,
-    /// Whether a backfill was unfinished when the migration was withdrawn.
-    is_interrupted: bool,
+    /// [`WITHDRAWN`] or [`INTERRUPTED`], if the last version has lacked the migration.
+    withdrawal: Option<&'static str>,
 }
 
 /// Runs the migrations that the database lacks. After an error, the database must be dropped.
@@ -134,8 +132,8 @@ fn find_unusable(database: &Database) -> Result<Vec<String>> {
 /// version has lacked, as it may have written rows of the old kind.
 fn follow_rollbacks(connection: &Connection, applied: &[Applied], migrations: &[Migration]) -> Result<MigrationNotes> {
     let mut notes = MigrationNotes::default();
-    for Applied { number, name, place, checksum, is_interrupted, .. } in
-        applied.iter().filter(|it| it.is_withdrawn != it.place.is_none())
+    for Applied { number, name, place, checksum, withdrawal, .. } in
+        applied.iter().filter(|it| it.withdrawal.is_some() != it.place.is_none())
     {
         let places = || backfills::places(connection, *number);
         let (unfinished, remove) = (places()?, || backfills::remove(connection, "number", *number as i64));
@@ -143,7 +141,7 @@ fn follow_rollbacks(connection: &Connection, applied: &[Applied], migrations: &[
         let mark = if unfinished.is_empty() { WITHDRAWN } else { INTERRUPTED };
         match place.map(|place| backfills::add_all(connection, *number, &migrations[place])) {
             None => notes.dropped.extend(unfinished),
-            Some(Ok(added)) if added.is_empty() && *is_interrupted => notes.risks.push(format!(
+            Some(Ok(added)) if added.is_empty() && *withdrawal == Some(INTERRUPTED) => notes.risks.push(format!(
                 "{name} no longer has the backfill that a rollback dropped before its end, so some old rows stay \
                  unchanged. Keep the statement, or run it with `replicator sql --write --in-steps`"
             )),
@@ -178,13 +176,12 @@ pub(super) fn applied(connection: &Connection, migrations: &[Migration]) -> Resu
     let mut rows = connection.prepare("select number, name, checksum, breaks from rsm_migrations")?;
     let rows = rows.query_and_then([], |row| {
         let (number, name): (_, String) = (row.get::<_, i64>(0)? as u64, row.get(1)?);
-        let is_interrupted = name.ends_with(INTERRUPTED);
-        let is_withdrawn = is_interrupted || name.ends_with(WITHDRAWN);
+        let withdrawal = [INTERRUPTED, WITHDRAWN].into_iter().find(|mark| name.ends_with(mark));
         let name = name.trim_end_matches(WITHDRAWN).trim_end_matches(INTERRUPTED).to_owned();
         // A file's number changes when another file gets the same. And earlier SDKs took a date's year for the number.
         let by_name = || migrations.iter().position(|own| own.name == name);
         let place = migrations.iter().position(|own| own.number == number).or_else(by_name);
-        Ok(Applied { number, name, checksum: row.get(2)?, breaks: row.get(3)?, place, is_withdrawn, is_interrupted })
+        Ok(Applied { number, name, checksum: row.get(2)?, breaks: row.get(3)?, place, withdrawal })
     })?;
     let mut applied: Vec<Applied> = rows.collect::<Result<_>>()?;
     applied.sort_by_key(|applied| (applied.place.unwrap_or(usize::MAX), applied.number));
