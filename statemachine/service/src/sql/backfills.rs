@@ -141,7 +141,7 @@ pub(super) fn unfinished(connection: &Connection) -> Result<Vec<Backfill>> {
     Ok(all(connection)?.into_iter().filter(|backfill| backfill.number.is_some()).collect())
 }
 
-/// Returns the places of the unfinished statements of the migration with this `number`.
+/// Returns `MIGRATION:LINE` for each unfinished statement of the migration with this `number`.
 pub(super) fn places(connection: &Connection, number: u64) -> Result<Vec<String>> {
     Ok(all(connection)?.into_iter().filter(|it| it.number == Some(number as i64)).map(|it| it.place).collect())
 }

@@ -45,7 +45,7 @@ pub(super) struct MigrateOptions<'a> {
 pub(super) struct MigrationNotes {
     /// What may have harmed data, although only its author can tell. Commands treat each risk as a loss.
     pub(super) risks: Vec<String>,
-    /// The places of the unfinished backfills that a rollback has dropped.
+    /// `MIGRATION:LINE` of each unfinished backfill that a rollback has dropped.
     pub(super) dropped: Vec<String>,
 }
 

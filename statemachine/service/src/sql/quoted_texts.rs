@@ -14,12 +14,12 @@ use super::{
 /// How many words are named for each file.
 const NAMED_MAX: usize = 5;
 
-/// The line of each statement that has such words, with one of them.
+/// The line of each statement that takes words in double quotes for texts, with one of these words.
 #[derive(Default)]
 pub(super) struct QuotedTexts(Vec<(usize, String)>);
 
 impl QuotedTexts {
-    /// Prepares a statement, and notes if it has such a word.
+    /// Prepares a statement, and notes if it takes a word in double quotes for a text.
     pub(super) fn prepare<'a>(
         &mut self,
         connection: &'a Connection,
@@ -35,7 +35,8 @@ impl QuotedTexts {
         })
     }
 
-    /// Notes if `sql` adds a column with such a word. SQLite never refuses that, so this tries a `create table`.
+    /// Notes if `sql` adds a column that takes a word in double quotes for a text. SQLite never refuses that, so this
+    /// tries a `create table`.
     pub(super) fn inspect_new_column(&mut self, connection: &Connection, sql: &str, line: usize) {
         let tokens = Vec::from_iter(script::tokens(if script::begins_with(sql, &["alter"]) { sql } else { "" }));
         let around_add = tokens.windows(3).find(|three| three[1].1.eq_ignore_ascii_case("add"));
@@ -49,7 +50,8 @@ impl QuotedTexts {
         }
     }
 
-    /// Restores the connection's settings after the migration `name`. Returns its risk, if it has such words.
+    /// Restores the connection's settings after the migration `name`. Returns the migration's risk, if it has taken
+    /// words in double quotes for texts.
     pub(super) fn finish(self, connection: &Connection, name: &str) -> Result<Option<String>> {
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, true)?;

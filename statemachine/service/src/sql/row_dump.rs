@@ -1,6 +1,6 @@
 //! Decides what a dump of rows, or a set of files, may fill.
 //!
-//! Such rows already show the work of their source's triggers. For example, if a trigger counts comments in
+//! Imported rows already show the work of their source's triggers. For example, if a trigger counts comments in
 //! `post.comments`, then importing both tables would count each comment twice. So no table may get rows from the import
 //! and also be written by its triggers. The rows of virtual tables are refused too, as a dump lacks their rowids.
 
