@@ -18,8 +18,13 @@ use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{
     DearestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, ShownEntry, StateDifferences,
-    StrandedRuns, Tally, client_response, history::first_entry, rehearsal::take_over, replay::READ_BYTES_MAX,
-    spool::Spool, state::active_module, workflows::WaitingRuns,
+    StrandedRuns, Tally, client_response,
+    history::first_entry,
+    rehearsal::{assess_takeover, take_over},
+    replay::READ_BYTES_MAX,
+    spool::Spool,
+    state::active_module,
+    workflows::WaitingRuns,
 };
 
 /// From this size of the state on, the new module takes it over a second time only if that can show something new.
@@ -358,10 +363,7 @@ impl ModuleComparison {
         }
         let kept;
         (kept, self.takeover) = take_over(&mut old, self.new.0, modules)?;
-        let risks = crate::check::find_risks(&kept, &mut old)?;
-        self.stranded = waiting.check(&mut { old })?;
-        self.losses = Losses::between(&{ written }, &kept)?;
-        self.losses.list.extend(risks);
+        (self.losses, self.stranded) = assess_takeover(old, &{ written }, waiting, &kept)?;
         let Some(at) = kept.first_difference(reached) else {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         };

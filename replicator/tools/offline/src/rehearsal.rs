@@ -61,12 +61,24 @@ pub fn rehearse(
     crate::check::finish_backfills(&interface, &mut machine)?;
     let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let new = (hash, machine.stats().module_description);
-    let stranded = waiting.check(&mut machine)?;
-    let risks = crate::check::find_risks(&kept, &mut machine)?;
-    drop(machine);
-    let mut losses = Losses::between(&written, &kept)?;
-    losses.list.extend(risks);
+    let (losses, stranded) = assess_takeover(machine, &written, waiting, &kept)?;
     Ok(Rehearsal { position, old, new, pause, stranded, losses })
+}
+
+/// Finds what a swap loses, risks and strands. `written` and `waiting` come from the old module, and `kept` from the
+/// new one, which `machine` runs now.
+pub(crate) fn assess_takeover(
+    mut machine: Machine,
+    written: &ModuleState,
+    waiting: WaitingRuns,
+    kept: &ModuleState,
+) -> Result<(Losses, StrandedRuns), OfflineError> {
+    let stranded = waiting.check(&mut machine)?;
+    let risks = crate::check::find_risks(kept, &mut machine)?;
+    drop(machine); // Frees its memory for the comparison.
+    let mut losses = Losses::between(written, kept)?;
+    losses.list.extend(risks);
+    Ok((losses, stranded))
 }
 
 /// Replaces the machine's module. Returns the state that the new module writes, and how long the replacement took.
