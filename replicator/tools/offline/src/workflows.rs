@@ -65,9 +65,9 @@ pub(crate) struct WaitingRuns {
 impl WaitingRuns {
     pub(crate) fn list(machine: &mut Machine) -> Result<Self, OfflineError> {
         let all = StrandedRuns::all_waiting(machine)?;
-        // A module that doesn't know this query has no such runs.
         let query = json!({ "$unbegun_runs": { "limit": EXAMPLES_MAX } });
-        let runs: Vec<Value> = if all.count > 0 { ask(machine, &query).unwrap_or_default() } else { Vec::new() };
+        let may_have_unbegun = all.count > 0 && knows_unbegun_runs(machine)?;
+        let runs: Vec<Value> = if may_have_unbegun { ask(machine, &query)? } else { Vec::new() };
         let describe = |run: &Value| {
             format!(
                 "run {} awaits its first step, which needs a module built after 0.6; try again, or cancel it",
@@ -86,10 +86,15 @@ impl WaitingRuns {
         if !has_workflows(&machine.stats().module_description) {
             return Ok(self.all);
         }
-        let Batch { changes, .. } =
-            ask(machine, &json!({ "$check_runs": { "after": "", "limit": 0, "replays": false } }))?;
-        StrandedRuns::find(machine, if changes.is_some() { StrandedRuns::default() } else { self.unbegun })
+        let stranded = if knows_unbegun_runs(machine)? { StrandedRuns::default() } else { self.unbegun };
+        StrandedRuns::find(machine, stranded)
     }
+}
+
+/// Whether the machine's module can have runs that await their first step. One that was built with release 0.6 can't.
+fn knows_unbegun_runs(machine: &mut Machine) -> Result<bool, OfflineError> {
+    let batch: Batch = ask(machine, &json!({ "$check_runs": { "after": "", "limit": 0, "replays": false } }))?;
+    Ok(batch.changes.is_some())
 }
 
 impl StrandedRuns {
