@@ -3,13 +3,15 @@
 
 use crate::StateMachine;
 
+/// The version of this SDK. Tools learn from it which bugs a module has.
+pub const SDK_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Size of the buffer for a description, in bytes. Enough for two names of 64 bytes and 50 schemas.
 const CAPACITY: usize = 1024;
 const NAME_BYTES_MAX: usize = 64;
 
 /// The text `app=NAME version=VERSION schema=N accepts_from=N,N`, followed by ` ticks=1` if the machine wants ticks, by
 /// ` timers=1` if it has timers, by ` users=1` if it wants the users of its calls, and by ` sessionless=1` if some of
-/// its callers may have no session.
+/// its callers may have no session. It ends with ` sdk=VERSION`.
 #[derive(Debug)]
 pub struct Description {
     bytes: [u8; CAPACITY],
@@ -79,7 +81,8 @@ pub const fn describe<M: StateMachine>() -> Description {
     description = if M::TICKS { description.text(" ticks=1") } else { description };
     description = if M::TIMERS { description.text(" timers=1") } else { description };
     description = if M::USERS { description.text(" users=1") } else { description };
-    if M::SESSIONLESS { description.text(" sessionless=1") } else { description }
+    description = if M::SESSIONLESS { description.text(" sessionless=1") } else { description };
+    description.text(" sdk=").text(SDK_VERSION)
 }
 
 const fn check_names(app: &[u8], version: &[u8]) {
@@ -146,7 +149,7 @@ mod tests {
     fn a_description_holds_every_constant() {
         static DESCRIPTION: Description = describe::<Full>();
         let names = "app=full version=1.2.0-rc.1 schema=4294967295 accepts_from=0,10,4294967295";
-        let expected = format!("{names} ticks=1 timers=1 users=1 sessionless=1");
+        let expected = format!("{names} ticks=1 timers=1 users=1 sessionless=1 sdk={SDK_VERSION}");
         assert_eq!(std::str::from_utf8(DESCRIPTION.as_bytes()), Ok(expected.as_str()));
     }
 
@@ -157,7 +160,7 @@ mod tests {
             (text::<First>(), "schema=1 accepts_from=1,2,3"),
             (text::<Between>(), "schema=2 accepts_from=1,2,3"),
         ] {
-            assert!(told.ends_with(expected), "{told}");
+            assert!(told.ends_with(&format!("{expected} sdk={SDK_VERSION}")), "{told}");
         }
     }
 

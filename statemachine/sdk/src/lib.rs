@@ -93,7 +93,7 @@ pub mod testing;
 
 pub use context::{Context, HEADER_BYTES, Kind, SessionId, USER_BYTES_MAX};
 #[doc(hidden)]
-pub use describe::{Description, describe};
+pub use describe::{Description, SDK_VERSION, describe};
 pub use output::{Output, TopicId};
 pub use parts::{changed, depends_on};
 pub use piped::{Piped, RecordReader};

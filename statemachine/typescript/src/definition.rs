@@ -120,8 +120,10 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let timer_words = if timers.is_empty() && !tables.has_steps() { "" } else { " ticks=1 timers=1" };
     let has_workflows = functions.iter().any(|function| function.name == "$runs");
     let workflows = if has_workflows { " workflows=1" } else { "" };
-    let description =
-        format!("app={app} version={version} schema=1 accepts_from=1{timer_words} users=1 sessionless=1{workflows}");
+    let built_with = format!("sdk={} typescript={}", statemachine::SDK_VERSION, env!("CARGO_PKG_VERSION"));
+    let description = format!(
+        "app={app} version={version} schema=1 accepts_from=1{timer_words} users=1 sessionless=1{workflows} {built_with}"
+    );
     let interface = interface.to_string();
     let definition = Definition { functions, context, refusal, has_accounts, timers, tables, description, interface };
     DEFINITION.set(Some(Box::leak(Box::new(definition))));
