@@ -27,6 +27,12 @@ for session in "$dir"/*.session; do
 done
 [ "$(add --session "$dir/log.session")" = $(($(<"$dir/log.answer") + 1)) ] || fail "the session doesn't continue"
 [[ $("$replicator" fetches -o json) =~ \"held\":\ *false ]] || fail "fetches are held, though the log releases them"
+asks_for_rebuild() { [[ $("$replicator" status -o json) = *"rebuild the module"* ]]; }
+if has_tables; then
+  eventually asks_for_rebuild || fail "status doesn't know the bugs of the stored TypeScript engine"
+else
+  ! asks_for_rebuild || fail "status asks to rebuild the counter"
+fi
 if [ "$kind" = workflows ]; then
   # Reviews 1 and 2 are in the image, and 3 and 4 only in the log.
   end_reviews 1 3
@@ -35,6 +41,7 @@ if [ "$kind" = workflows ]; then
   XDG_STATE_HOME=$dir "$replicator" module activate "$dir"/notes/target/*.wasm &>"$dir/activate.log" </dev/null ||
     fail "a new build of the stored source is refused: $(<"$dir/activate.log")"
   end_reviews 4 2
+  ! asks_for_rebuild || fail "status asks to rebuild a new module"
 fi
 "$replicator" status --verify >/dev/null || fail "the replicas differ"
 stop KILL "${nodes[@]}"

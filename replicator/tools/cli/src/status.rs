@@ -1,9 +1,8 @@
 //! `replicator status`: shows the state of all nodes in a table.
 
-pub(crate) mod backfills;
 mod clusters;
 mod finding;
-mod journals;
+mod module_notes;
 mod outage;
 mod placement;
 mod problems;
@@ -28,9 +27,10 @@ pub use self::survey::survey;
 pub(super) use self::{
     clusters::describe_mixed_clusters,
     finding::{find_nodes, warn_if_old},
+    module_notes::ModuleNotes,
     outage::why_no_writes,
     placement::placement_lines,
-    problems::problem_lines,
+    problems::{advice_json, problem_lines},
     survey::{Surveyor, longest_round_trip},
     work::work_lines,
 };
@@ -112,15 +112,10 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     if let Some(verdict) = &verdict {
         json["verified"] = verdict.json();
     }
-    let backfills = backfills::lines(&args.cluster, &nodes).await;
-    json["backfills"] = json!(backfills);
+    let notes = ModuleNotes::ask(&args.cluster, &client, &nodes, None).await;
+    notes.add_to(&mut json);
     let silent = nodes.len() - answers(&nodes).count();
-    let text = text(&nodes) + &backfills::text(&backfills);
-    let journals = journals::advice(&client, &nodes).await;
-    if let Some(advice) = json["advice"].as_array_mut() {
-        advice.extend(journals.iter().map(|message| json!({ "node_id": null, "message": message })));
-    }
-    let text = journals.iter().fold(text, |text, line| format!("{text}advice: {}\n", output::escape(line)));
+    let text = text(&nodes) + &notes.text();
     args.cluster.print(json, || match &verdict {
         Some(verdict @ ReplicaComparison::Equal { .. }) if silent == 0 => format!("{text}{verdict}"),
         Some(verdict @ ReplicaComparison::Equal { .. }) => format!("{text}{verdict}; {silent} did not answer"),

@@ -14,7 +14,7 @@ use super::{
     backup::health,
     output::{self, Format},
     run_until_signal,
-    status::{self, NodeSurvey},
+    status::{self, ModuleNotes, NodeSurvey},
 };
 
 /// The time-out for each node, so that a dead one doesn't delay the others. The time for its distance is added.
@@ -30,7 +30,7 @@ async fn watch(client: &Client, period: Duration, cluster: &ClusterArgs) -> Resu
     let began = Instant::now();
     let mut asked = client.endpoints();
     let mut surveyor = status::Surveyor::new(NODE_MAX);
-    let mut before = None;
+    let mut before: Option<Sample> = None;
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -38,8 +38,8 @@ async fn watch(client: &Client, period: Duration, cluster: &ClusterArgs) -> Resu
         let nodes = surveyor.survey(client, &asked).await;
         // Keep asking every node that was ever seen, even if no other node names it any more.
         asked = nodes.iter().map(|node| node.endpoint.clone()).collect();
-        let backfills = status::backfills::lines(cluster, &nodes).await;
-        let sample = Sample { backfills, ..Sample::after(before.as_ref(), nodes, began) };
+        let notes = ModuleNotes::ask(cluster, client, &nodes, before.as_ref().map(|before| &before.notes)).await;
+        let sample = Sample { notes, ..Sample::after(before.as_ref(), nodes, began) };
         match cluster.output.output {
             Format::Json => output::print_json_line(&sample.json())?,
             Format::Table => draw(&sample.text(), before.is_none())?,
@@ -92,8 +92,7 @@ struct Sample {
     rows: Vec<Row>,
     /// Why the cluster takes no writes. None if it takes them.
     write_refusal: Option<String>,
-    /// A line for each unfinished statement in steps.
-    backfills: Vec<String>,
+    notes: ModuleNotes,
     /// The time since the command started.
     since: Duration,
 }
@@ -122,7 +121,7 @@ impl Sample {
         let mut rows: Vec<Row> = nodes.into_iter().map(row).collect();
         // A dead node keeps its place in the table.
         rows.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
-        Self { rows, write_refusal, backfills: Vec::new(), since: at.duration_since(began) }
+        Self { rows, write_refusal, notes: ModuleNotes::default(), since: at.duration_since(began) }
     }
 
     fn answers(&self) -> impl Iterator<Item = &StatusResponse> {
@@ -156,14 +155,16 @@ impl Sample {
             json
         });
         let nodes: Vec<Value> = nodes.collect();
-        json!({
+        let mut json = json!({
             "elapsed_ms": u64::try_from(self.since.as_millis()).unwrap_or(u64::MAX),
             "primary_node_id": self.primary(),
             "write_refusal": self.write_refusal,
             "backup_stores": health::stores(self.answers()),
-            "backfills": self.backfills,
+            "advice": status::advice_json(self.answers()),
             "nodes": nodes,
-        })
+        });
+        self.notes.add_to(&mut json);
+        json
     }
 
     fn text(&self) -> String {
@@ -207,7 +208,7 @@ impl Sample {
         }
         let backups = health::lines(&health::stores(self.answers()));
         let work: String = self.answers().flat_map(status::work_lines).chain(backups).map(|line| line + "\n").collect();
-        let work = work + &status::backfills::text(&self.backfills);
+        let work = work + &self.notes.text();
         let placement: String = status::placement_lines(self.answers()).into_iter().map(|line| line + "\n").collect();
         let refusal = self.write_refusal.iter().map(|why| format!("{yellow}no writes:{yellow:#} {why}\n"));
         let refusal = refusal.collect::<String>();
@@ -253,7 +254,8 @@ mod tests {
 
     #[test]
     fn backfills_are_shown() {
-        let sample = Sample { backfills: vec!["2.sql:3".into()], ..Sample::after(None, vec![], Instant::now()) };
+        let mut sample = Sample::after(None, vec![], Instant::now());
+        sample.notes.backfills.push("2.sql:3".into());
         assert!(sample.text().contains("backfill: 2.sql:3\n"));
         assert_eq!(sample.json()["backfills"][0], "2.sql:3");
     }

@@ -24,7 +24,6 @@ pub(super) fn find_cluster_fault(nodes: &[NodeSurvey]) -> Option<String> {
 
 /// Returns an object with the `faults` and the `advice` of all nodes. A node that doesn't answer is a fault too.
 pub(super) fn problems_json(nodes: &[NodeSurvey]) -> Value {
-    let problem = |node: Option<&String>, message: &str| json!({ "node_id": node, "message": message });
     let names = names(nodes);
     let mut found: Vec<Value> = find_cluster_fault(nodes).iter().map(|fault| problem(None, fault)).collect();
     for NodeSurvey { endpoint, status } in nodes {
@@ -35,11 +34,16 @@ pub(super) fn problems_json(nodes: &[NodeSurvey]) -> Value {
     }
     let stores = health::stores(answers(nodes).map(|(_, status)| status));
     found.extend(health::faults(&stores).map(|fault| problem(None, &fault)));
-    let mut advice = Vec::new();
-    for (_, status) in answers(nodes) {
-        advice.extend(status.advice.iter().map(|text| problem(Some(&status.node_id), text)));
-    }
-    json!({ "faults": found, "advice": advice })
+    json!({ "faults": found, "advice": advice_json(answers(nodes).map(|(_, status)| status)) })
+}
+
+/// Lists the advice of all nodes.
+pub(crate) fn advice_json<'a>(nodes: impl Iterator<Item = &'a StatusResponse>) -> Value {
+    nodes.flat_map(|status| status.advice.iter().map(|text| problem(Some(&status.node_id), text))).collect()
+}
+
+pub(super) fn problem(node: Option<&String>, message: &str) -> Value {
+    json!({ "node_id": node, "message": message })
 }
 
 #[cfg(test)]
