@@ -126,8 +126,12 @@ fn message(error: &NodeError) -> String {
     }
 }
 
+/// The advice is to split the work, and not to do less of it, which would weaken a password hash.
 fn too_expensive(call: &str) -> String {
-    format!("the {call} needs more computing time than one {call} may use, and had no effect; ask for less at once")
+    format!(
+        "the {call} needs more computing time than one {call} may use, and had no effect; split the work into several \
+         calls. No safe password hash fits into a call: use accounts or a login provider"
+    )
 }
 
 fn trap_message(trap: &Trap) -> String {

@@ -165,14 +165,16 @@ pub(crate) fn read<T: DeserializeOwned>(answer: &[u8]) -> anyhow::Result<T> {
     struct Answer<T> {
         ok: T,
     }
-    if let Some(why) = serde_json::from_slice::<serde_json::Value>(answer).unwrap_or_default()["error"].as_str() {
+    let json: serde_json::Value = serde_json::from_slice(answer).unwrap_or_default();
+    if let Some(why) = json["error"].as_str() {
         bail!("{why}");
     }
     match serde_json::from_slice(answer) {
         Ok(Answer { ok }) => Ok(ok),
-        Err(_) => {
+        Err(_) if json.get("invalid").is_some() => {
             bail!("the module doesn't show its timers; build it with the SDK of release 0.5 or later, and activate it")
         }
+        Err(_) => bail!("only services list their timers; this module takes bytes, and manages its timers itself"),
     }
 }
 
@@ -225,5 +227,11 @@ mod tests {
     fn module_of_an_earlier_sdk_gets_advice() {
         let error = read::<TimerList>(br#"{"invalid":"there is no method \"$timers\""}"#).unwrap_err();
         assert!(error.to_string().contains("SDK of release 0.5"), "{error}");
+    }
+
+    #[test]
+    fn module_of_bytes_is_not_told_to_rebuild() {
+        let error = read::<TimerList>(b"\x0a\x02no").unwrap_err();
+        assert!(error.to_string().starts_with("only services"), "{error}");
     }
 }
