@@ -14,6 +14,7 @@ use replicator_environment::{CallGuard, ConnectionOrigin, contain_panics};
 use replicator_node::NodeError;
 use replicator_tls::Caller;
 use replicator_types::{LoginHash, User};
+use replicator_web::credentials::loggable_path;
 use tonic::{
     Code, Status,
     body::Body,
@@ -181,7 +182,9 @@ fn report_refusal<B>(origin: &ConnectionOrigin, request: &http::Request<B>, refu
     if refused.code() != Code::ResourceExhausted && origin.is_first_refusal() {
         // Leave out the port, so that repeated refusals of the same caller are folded into one log line with a count.
         let from = origin.address.map(|from| tracing::field::display(from.ip()));
-        tracing::warn!(from, method = request.uri().path(), "refused: {}", refused.message());
+        let path = request.uri().path();
+        let method = loggable_path(path);
+        tracing::warn!(from, method, "refused: {}", refused.message().replace(path, &method));
     }
 }
 

@@ -41,6 +41,7 @@ pub use self::{
     expiry::{CertificateExpiry, CertificateUse},
     public::WebTrust,
     subject::{Role, Subject},
+    token::has_token_form,
 };
 use self::{
     identity::Identity,
@@ -422,6 +423,7 @@ mod tests {
         let hour = Duration::from_hours(1);
         let (token, subject) = ann.token(hour).unwrap();
         assert_eq!(n1.bearer(&token), Caller::Known(subject.clone()));
+        assert!(has_token_form(&token));
         assert!(subject.until_s < ann.own().unwrap().until_s);
         assert_eq!(ann.token(72 * hour).unwrap().1.until_s, ann.own().unwrap().until_s, "not longer than that");
 

@@ -4,6 +4,8 @@
 //! its key. So the token names the certificate's holder, expires with the certificate at the latest, and is revoked
 //! with it.
 
+use std::collections::BTreeMap;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::{
     rand::SystemRandom,
@@ -52,6 +54,16 @@ pub(crate) fn make(own: &OwnCertificate, until_s: i64) -> Result<String, String>
     let signed = format!("{header}.{claims}");
     let signature = key.sign(&random, signed.as_bytes()).map_err(|_| "the key can't sign".to_owned())?;
     Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
+}
+
+/// Whether a text has the form of a certificate's token, valid or not. Other parties' tokens may hold certificates too,
+/// but they claim more than their end.
+#[must_use]
+pub fn has_token_form(text: &str) -> bool {
+    let part =
+        |index| text.split('.').nth(index).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok()).unwrap_or_default();
+    serde_json::from_slice::<Header>(&part(0)).is_ok()
+        && serde_json::from_slice::<BTreeMap<String, i64>>(&part(1)).is_ok_and(|claims| claims.keys().eq(["exp"]))
 }
 
 /// Checks a token's signature, and returns its certificates and when it expires. The caller must verify the

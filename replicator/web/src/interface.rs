@@ -70,6 +70,12 @@ impl Method {
     }
 }
 
+/// Returns the end of a message about an unknown name: `, but a, b`, or nothing if there are no `names`.
+pub(crate) fn list_instead<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    let names = names.map(String::as_str).collect::<Vec<_>>().join(", ");
+    if names.is_empty() { names } else { format!(", but {names}") }
+}
+
 /// The JSON values of a call's arguments, by name.
 #[derive(Default)]
 struct Arguments<'a>(BTreeMap<&'a str, String>);
@@ -213,8 +219,8 @@ impl Interface {
     }
 
     fn known_method(&self, name: &str) -> anyhow::Result<&Method> {
-        let known = || self.methods.iter().map(|method| method.name.as_str()).collect::<Vec<_>>().join(", ");
-        self.method(name).with_context(|| format!("{} has no method {name:?}, but {}", self.app, known()))
+        let known = || list_instead(self.methods.iter().map(|method| &method.name));
+        self.method(name).with_context(|| format!("{} has no method {name:?}{}", self.app, known()))
     }
 
     fn is_flag(&self, argument: &Argument) -> bool {

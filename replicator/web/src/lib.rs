@@ -3,6 +3,7 @@
 
 pub mod browsers;
 pub mod client;
+pub mod credentials;
 pub mod fetches;
 pub mod http;
 pub mod interface;

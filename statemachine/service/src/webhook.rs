@@ -10,6 +10,7 @@ use crate::{
 /// An HTTP request to `/v1/webhook/METHOD`. A method marked `#[webhook]` gets it, and returns a [`Response`].
 ///
 /// The request is in the log. So the node leaves out cookies, the signature that it has checked, and its own tokens.
+/// All else is logged, passwords too: let people log in with accounts or a provider instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Webhook {

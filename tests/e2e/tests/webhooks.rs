@@ -134,6 +134,37 @@ fn signature_admits_a_webhook_to_a_private_application_and_stays_out_of_the_log(
 }
 
 #[test]
+fn credentials_reach_no_file_and_mistyped_webhooks_are_named() {
+    scenario(async |s| {
+        let cluster = shop(s, "", &[("slack_command", "slack")], &[]).await?;
+        let [bearer, cookie] = ["a", "b"].map(|first| format!("{first}q7uJ1wVl4Qa6Sm3Xb0Gc8Ef5Ir2Ko9z-_AbCdEfGh0"));
+        let headers = format!(
+            "Authorization: Bearer the-senders-own\r\nAUTHORIZATION: bearer {bearer}\r\n\
+             cookie: replicator-login={cookie}\r\nx-copy: {cookie}\r\n"
+        );
+        for credential in [&*bearer, &cookie, SECRET] {
+            let request = format!("GET /v1/webhook/picked_up?hub.mode=subscribe&hub.challenge={credential}");
+            let answer = proxied(&cluster, &request, &headers, credential).await?;
+            ensure!(answer == (200, "*".repeat(credential.len())), "{answer:?}");
+            let request = format!("POST /v1/webhook/register?email={credential}&country=CH");
+            let answer = proxied(&cluster, &request, &format!("{headers}name: {credential}\r\n"), "").await?;
+            ensure!(!answer.1.contains("invalid") && !answer.1.contains("failed"), "{answer:?}");
+        }
+        let logged = cluster.replicator(&["log", "requests", "-o", "json"]).await?.exits(0)?.stdout;
+        ensure!(logged.contains("the-senders-own"), "{logged}");
+        ensure!(contains(cluster.dir(), "the method gets asterisks")?, "the node doesn't tell its operator");
+        for credential in [&*bearer, &cookie, SECRET] {
+            ensure!(!contains(cluster.dir(), credential)?, "a file of the cluster has {credential}");
+        }
+        for verb in ["GET", "POST", "PUT"] {
+            let answer = proxied(&cluster, &format!("{verb} /v1/webhook/picked"), "", "").await?;
+            ensure!(answer.0 == 400 && answer.1.contains("no webhook") && answer.1.contains("picked_up"), "{answer:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "a further case: make test-all"]
 fn public_application_takes_unsigned_webhooks_only_where_it_says_so() {
     scenario(async |s| {

@@ -27,6 +27,8 @@ pub struct AppliedState {
     pub(crate) replacements: u64,
     /// Whether sessions that many callers share are hidden from the module.
     pub(crate) hides_shared_sessions: bool,
+    /// Whether the module's description has the word `sdk`.
+    pub(crate) module_names_sdk: bool,
     pub sessions: u64,
     /// The logins of browsers. Empty before feature level 3.
     pub(crate) logins: LoginTable,
@@ -212,6 +214,9 @@ impl ApplyLoop {
         state.traps = traps;
         state.fuel = machine.fuel();
         state.longest_copy = machine.longest_copy();
+        if state.module != stats.module_description {
+            state.module_names_sdk = replicator_machine::description::word(&stats.module_description, "sdk").is_some();
+        }
         state.module = stats.module_description;
         state.fullness = stats.fullness;
         state.level = machine.level().unwrap_or_default();

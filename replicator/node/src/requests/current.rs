@@ -40,6 +40,8 @@ pub struct CurrentState {
     pub sessions_max: u64,
     /// Whether the module doesn't learn of sessions that many callers share.
     pub hides_shared_sessions: bool,
+    /// Whether the module names the SDK that has built it, as none did before release 0.7.
+    pub module_names_sdk: bool,
     pub rules: RulesVersion,
 }
 
@@ -61,6 +63,7 @@ impl CurrentState {
             request_bytes_max: limits.request_bytes.into(),
             sessions_max: limits.sessions.into(),
             hides_shared_sessions: state.hides_shared_sessions,
+            module_names_sdk: state.module_names_sdk,
             rules: RulesVersion { activation: active.from, contacts: contact.count() },
         })
     }

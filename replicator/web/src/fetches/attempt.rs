@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use hyper::{
     Method, Request, Response,
-    header::{AUTHORIZATION, COOKIE, LOCATION},
+    header::{AUTHORIZATION, COOKIE, HeaderValue, LOCATION},
 };
 use replicator_environment::{Network, catch_panic};
 use replicator_node::config::FetchHost;
@@ -13,7 +13,10 @@ use tokio::time::Instant;
 use url::Url;
 
 use super::{filling::FilledSecrets, message::FetchRequest};
-use crate::client::{WebClient, WebError, parse_url};
+use crate::{
+    client::{WebClient, WebError, parse_url},
+    credentials::Credentials,
+};
 
 /// How many redirects of one request are followed.
 const REDIRECTS_MAX: usize = 5;
@@ -62,6 +65,7 @@ impl Hosts {
         let (began, mut index) = (Instant::now(), self.find(&request.server()?)?);
         // The server may have acted on a request that it redirects, whatever the next server answers.
         let follows_redirects = matches!(request.method, Method::GET | Method::HEAD) && !request.is_at_most_once;
+        let hides_secrets = !request.gets_repeated_secrets;
         let mut request = self.fill_in(index, request, key).await?;
         let arrived = |error| WebError { may_have_arrived: true, ..error };
         for redirects in 0..=REDIRECTS_MAX {
@@ -69,12 +73,33 @@ impl Hosts {
                 self.0[index].1.send(request.clone(), time_max.saturating_sub(began.elapsed()), body_bytes_max);
             let response = sending.await.map_err(|error| if redirects > 0 { arrived(error) } else { error })?;
             let is_redirect = follows_redirects && matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308);
-            let Some(location) = response.headers().get(LOCATION).filter(|_| is_redirect) else { return Ok(response) };
+            let Some(location) = response.headers().get(LOCATION).filter(|_| is_redirect) else {
+                return Ok(match request.extensions().get::<FilledSecrets>() {
+                    Some(FilledSecrets(secrets)) if hides_secrets => overwrite_secrets(response, secrets),
+                    _ => response,
+                });
+            };
             let url = redirect(&mut request, &String::from_utf8_lossy(location.as_bytes()));
             index = url.and_then(|url| self.find(&url)).map_err(arrived)?;
         }
         Err(arrived(WebError::invalid(format!("there were more than {REDIRECTS_MAX} redirects"))))
     }
+}
+
+/// Overwrites the `secrets` of a request where the server has repeated them, because the response is logged.
+fn overwrite_secrets(mut response: Response<Bytes>, secrets: &[String]) -> Response<Bytes> {
+    let (credentials, mut is_changed) = (Credentials::in_answer(secrets), false);
+    let mut overwrite = |bytes: &[u8]| credentials.overwrite(bytes).inspect(|_| is_changed = true);
+    for value in response.headers_mut().values_mut() {
+        if let Some(bytes) = overwrite(value.as_bytes()) {
+            *value = HeaderValue::from_bytes(&bytes).expect("a header may have asterisks");
+        }
+    }
+    let response = response.map(|body| overwrite(&body).map_or(body, Bytes::from));
+    if is_changed {
+        tracing::warn!("a server has repeated a secret in its answer: the module gets asterisks");
+    }
+    response
 }
 
 /// Returns the host and port of a URL, as the configuration names them.

@@ -7,20 +7,20 @@ use hyper::{
     Method, Request,
     header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue},
 };
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use replicator_node::config::{FetchHost, SecretError, SecretPlace};
 use url::Url;
 
 use super::message::FetchRequest;
-use crate::client::{WebError, parse_url};
+use crate::{
+    client::{WebError, parse_url},
+    credentials::ENCODED_IN_FETCH,
+};
 
 /// The header by which a server recognises the repetition of a request.
 const KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 /// The beginning of a placeholder such as `{secret:sms}`.
 const PLACEHOLDER: &str = "{secret:";
-/// The characters of a secret that must be encoded in a URL or a form.
-const ENCODED: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@');
 
 impl From<SecretError> for WebError {
     fn from(error: SecretError) -> Self {
@@ -134,7 +134,7 @@ fn escaping_for(content_type: &str) -> fn(&str) -> String {
 }
 
 fn encode(secret: &str) -> String {
-    utf8_percent_encode(secret, ENCODED).to_string()
+    utf8_percent_encode(secret, ENCODED_IN_FETCH).to_string()
 }
 
 /// Fills the secrets of a host into the parts of one request.
@@ -165,6 +165,9 @@ impl Filler<'_> {
         let mut filled = decode(&self.fill(user, &SecretPlace::Header(AUTHORIZATION), encode)?);
         if !filled.contains(&b':') {
             filled.push(b':');
+        }
+        if user.contains(PLACEHOLDER) {
+            self.filled.0.push(BASE64_STANDARD.encode(&filled));
         }
         Ok((filled != b":").then_some(filled))
     }
@@ -294,7 +297,8 @@ mod tests {
             let error = filled(&request).unwrap_err();
             assert!(error.is_final && error.why.contains("`secrets_over_http = true`"), "{error}");
             let sent = filled_with("secrets_over_http = true", &request).unwrap();
-            assert_eq!(sent.extensions().get::<FilledSecrets>().unwrap().0, ["a+b/c"]);
+            let expected: &[&str] = if rest.starts_with("u:") { &["a+b/c", "dTphK2IvYw=="] } else { &["a+b/c"] };
+            assert_eq!(sent.extensions().get::<FilledSecrets>().unwrap().0, expected);
         }
     }
 

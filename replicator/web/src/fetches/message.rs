@@ -29,6 +29,8 @@ pub(super) struct FetchRequest {
     pub(super) has_secrets_in_body: bool,
     /// Whether the request must not be repeated once it may have arrived.
     pub(super) is_at_most_once: bool,
+    /// Whether the module gets the secrets that the server repeats in its answer ([`crate::credentials`]).
+    pub(super) gets_repeated_secrets: bool,
 }
 
 impl FetchRequest {
@@ -44,6 +46,7 @@ impl FetchRequest {
             timeout: TIMEOUT,
             has_secrets_in_body: false,
             is_at_most_once: false,
+            gets_repeated_secrets: false,
         };
         for line in head.split('\n') {
             // The names that begin with a colon are the format's own.
@@ -112,6 +115,7 @@ mod tests {
             timeout: Duration::from_secs(5),
             has_secrets_in_body: true,
             is_at_most_once: false,
+            gets_repeated_secrets: false,
         };
         assert_eq!(request, expected);
         let plain = parse(":url: https://a.example\n\n").unwrap();

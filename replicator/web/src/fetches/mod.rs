@@ -156,7 +156,7 @@ impl Fetches {
 
     /// Returns the answer to a request for the module, like [`Sender::send`].
     async fn send(&self, id: FetchId, fetch: &PendingFetch, is_taken_over: bool) -> (Bytes, Option<Turn<'_>>) {
-        let request = match FetchRequest::parse(&fetch.request) {
+        let mut request = match FetchRequest::parse(&fetch.request) {
             Ok(request) => request,
             Err(why) => return (encode_error(&why, false), None),
         };
@@ -176,6 +176,7 @@ impl Fetches {
                 Err(_) => tokio::time::sleep(LOG_AGAIN).await,
             }
         };
+        request.gets_repeated_secrets = !state.module_names_sdk;
         let body_bytes_max = usize::try_from(state.request_bytes_max).unwrap_or(usize::MAX);
         self.sender.send(id, &request, may_have_arrived, &mark_sent, body_bytes_max).await
     }

@@ -8,19 +8,15 @@ mod secrets;
 mod signature;
 mod standard;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use replicator_calls::current_state;
 use replicator_node::config::{SignatureScheme, WebhookConfig};
 use replicator_types::User;
 use tonic::{
     Status,
     body::Body,
-    codegen::http::{
-        HeaderMap, HeaderValue, Method, StatusCode,
-        header::{AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION},
-        request::Parts,
-        uri::PathAndQuery,
-    },
+    codegen::http::{HeaderMap, HeaderValue, Method, StatusCode, request::Parts, uri::PathAndQuery},
 };
 
 use self::{secrets::Secrets, signature::Signed};
@@ -31,9 +27,10 @@ use super::{
 };
 use crate::{
     DEADLINE_MAX,
-    interface::Interface,
+    credentials::{Configured, Credentials, WebhookSender},
+    interface::{Interface, list_instead},
     memory::memory_of,
-    users::{AdmittedCaller, WrongSignatures, bearer_token},
+    users::{AdmittedCaller, WrongSignatures},
 };
 
 impl HttpApi {
@@ -50,6 +47,10 @@ impl HttpApi {
         let marked = interface.webhooks.iter().find(|webhook| webhook.name == name);
         // Any page can make a browser send a GET, so it must not reach the methods for clients.
         if marked.is_none() && parts.method != Method::POST {
+            // A caller with a signature isn't admitted yet, and must not learn the names.
+            if self.users.webhooks_of(&name).next().is_none() {
+                check_name(interface, &name)?;
+            }
             return Err(HttpError::method_not_allowed("POST"));
         }
         let wrong = self.users.wrong_signatures(parts.extensions.get(), &parts.headers);
@@ -74,12 +75,16 @@ impl HttpApi {
             return answer_challenge(&secrets, &wrong, &name, &parts.headers);
         }
         let mut caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
-        let mut headers = parts.headers.clone();
-        if marked.is_some() {
-            remove_credentials(&mut headers, caller.user.take().as_ref());
-        }
-        if is_signed {
-            let webhook = self.check_signature(&secrets, &wrong, &name, parts, &body)?;
+        let signer = is_signed.then(|| self.check_signature(&secrets, &wrong, &name, parts, &body)).transpose()?;
+        let sender = WebhookSender { user: caller.user.as_ref(), signing_secret: signer.map(|(_, secret)| secret) };
+        let credentials =
+            Credentials::in_webhook(&parts.headers, &sender, self.configured_credentials(time_max).await?);
+        let mut headers = match marked {
+            Some(_) => credentials.remove_from(&parts.headers),
+            None => credentials.empty_in(&parts.headers),
+        };
+        caller.user.take_if(|_| marked.is_some());
+        if let Some((webhook, _)) = signer {
             // With a signature, a reader of the log could send the webhook again. The header stays, because a method
             // may require it as an argument.
             let signatures = self.users.webhooks_of(&name).flat_map(WebhookConfig::signature_headers);
@@ -93,10 +98,15 @@ impl HttpApi {
             caller = AdmittedCaller { user: user.ok(), ..AdmittedCaller::default() };
         }
         let query = parts.uri.query().unwrap_or_default();
+        let (new_query, new_body) = (credentials.overwrite_text(query), credentials.overwrite(&body));
+        let (query, body) = (new_query.as_deref().unwrap_or(query), new_body.as_deref().unwrap_or(&body));
         let call = match marked {
-            Some(_) => message::request(&name, &parts.method, query, &headers, &body),
-            None => request_by_names(interface, &name, query, &headers, &body)?,
+            Some(_) => message::request(&name, &parts.method, query, &headers, body),
+            None => request_by_names(interface, &name, query, &headers, body)?,
         };
+        if new_query.is_some() || new_body.is_some() {
+            tracing::warn!(method = name, "a webhook has a credential in its URL or body: the method gets asterisks");
+        }
         let caller = self.caller(caller, parts);
         let executed = self.sessions.execute(caller, call.into(), time_max).await?;
         let answer = match marked {
@@ -106,19 +116,28 @@ impl HttpApi {
         Ok(self.with_position(answer, executed.log_index))
     }
 
-    /// Returns the `[[webhook]]` whose secret has signed a request. This doesn't wait between checking the limit and
-    /// counting a wrong signature, so concurrent requests get no more guesses than others.
+    /// Returns the configuration by which ambiguous credentials are recognised. None if the module may rely on them.
+    async fn configured_credentials(&self, time_max: Duration) -> Result<Option<Configured<'_>>, Status> {
+        if !current_state(&self.node, Instant::now() + time_max).await?.module_names_sdk {
+            return Ok(None);
+        }
+        let access = &self.node.config().access;
+        Ok(Some(Configured { providers: &access.logins, secrets: secrets::read_all(&access.webhooks).await }))
+    }
+
+    /// Returns the `[[webhook]]` and the secret that have signed a request. This doesn't wait between checking the
+    /// limit and counting a wrong signature, so concurrent requests get no more guesses than others.
     ///
     /// # Errors
     /// If the signature isn't valid. Access control has left this decision to the signature.
     fn check_signature<'a>(
         &self,
-        secrets: &Secrets<'a>,
+        secrets: &'a Secrets<'_>,
         wrong: &WrongSignatures<'_>,
         name: &str,
         parts: &Parts,
         body: &[u8],
-    ) -> Result<&'a WebhookConfig, HttpError> {
+    ) -> Result<(&'a WebhookConfig, &'a str), HttpError> {
         let (site, headers) = (&self.users.site(&parts.headers), &parts.headers);
         let target = parts.uri.path_and_query().map_or("", PathAndQuery::as_str);
         let (limit, now_s) = (wrong.check(), self.node.environment.clock.now_us() / 1_000_000);
@@ -158,14 +177,15 @@ fn refuse(wrong: &WrongSignatures<'_>, method: &str, why: String) -> HttpError {
     Status::unauthenticated(why).into()
 }
 
-/// Removes the headers that must not be logged. `user` is the caller whom access control has identified.
-fn remove_credentials(headers: &mut HeaderMap, user: Option<&User>) {
-    // A sender's own token may look like a login secret, so only the tokens of certificates and providers are removed.
-    if bearer_token(headers).is_some() && user.is_some_and(|user| !user.as_str().starts_with("login:")) {
-        headers.remove(AUTHORIZATION);
+/// Fails unless a name that no webhook has is that of a method for clients.
+fn check_name(interface: &Interface, name: &str) -> Result<(), HttpError> {
+    if interface.method(name).is_some() {
+        return Ok(());
     }
-    headers.remove(COOKIE);
-    headers.remove(PROXY_AUTHORIZATION);
+    let webhooks = interface.webhooks.iter().map(|webhook| &webhook.name);
+    let known = list_instead(webhooks.chain(interface.methods.iter().map(|method| &method.name)));
+    let why = format!("{} has no webhook and no method {name:?}{known}", interface.app);
+    Err(HttpError::invalid(StatusCode::BAD_REQUEST, why))
 }
 
 /// Builds the request for a method that isn't marked as a webhook. The argument `body` gets the whole body. Others get
@@ -177,6 +197,7 @@ fn request_by_names(
     headers: &HeaderMap,
     body: &[u8],
 ) -> Result<String, HttpError> {
+    check_name(interface, method)?;
     let is_argument = |name: &str| interface.method(method).is_some_and(|method| method.argument(name).is_some());
     let headers = headers.iter().map(|(name, value)| (name.as_str().replace('-', "_"), Some(text_of(value))));
     let body = ("body".to_owned(), Some(String::from_utf8_lossy(body).into_owned()));
@@ -205,19 +226,5 @@ mod tests {
         let expected = json!({ "paid": { "body": "{\"id\": 1}", "stripe_signature": "t=1", "shop": "7" } });
         assert_eq!(serde_json::from_str::<serde_json::Value>(&request).unwrap(), expected);
         assert!(request_by_names(&interface, "other", "", &headers, b"").is_err());
-    }
-
-    #[test]
-    fn only_the_senders_own_token_is_logged() {
-        let kept = |user: Option<User>| {
-            let mut headers = HeaderMap::new();
-            for name in [AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION] {
-                headers.insert(name, HeaderValue::from_static("Bearer s3cret"));
-            }
-            remove_credentials(&mut headers, user.as_ref());
-            headers.keys().cloned().collect::<Vec<_>>()
-        };
-        assert_eq!([kept(None), kept(Some(User::of_login(&[1; 32])))], [[AUTHORIZATION], [AUTHORIZATION]]);
-        assert!(kept(User::of_certificate("shop", "ann").ok()).is_empty());
     }
 }

@@ -6,7 +6,7 @@ use replicator_types::User;
 use tonic::{
     Status,
     codegen::http::{
-        Extensions, HeaderMap, Method, Request,
+        Extensions, HeaderMap, HeaderValue, Method, Request,
         header::{AUTHORIZATION, COOKIE},
     },
 };
@@ -36,7 +36,12 @@ pub fn user_of(extensions: &Extensions) -> Option<User> {
 /// Returns the bearer token of a call. None if the header `Authorization` contains something else: browsers may send the
 /// password of a proxy, too (`Basic …`).
 pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
-    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    bearer_in(headers.get(AUTHORIZATION)?)
+}
+
+/// [`bearer_token`] for one line of the header.
+pub(crate) fn bearer_in(authorization: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = authorization.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 

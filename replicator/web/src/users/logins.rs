@@ -250,3 +250,12 @@ fn secret_user(secret: &str) -> Option<User> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(secret).ok()?;
     (bytes.len() == SECRET_BYTES).then(|| User::of_login(&Sha256::digest(secret).into()))
 }
+
+/// Returns the random part of a login secret or of a stored login. None if `login` has the form of neither.
+pub(crate) fn login_secret_in(login: &str) -> Option<&str> {
+    let secret = match login.strip_prefix(STORED) {
+        Some(stored) => stored.get(..base64::encoded_len(SECRET_BYTES, false)?)?,
+        None => login,
+    };
+    secret_user(secret).map(|_| secret)
+}

@@ -75,6 +75,21 @@ pub(super) fn issuer_of(token: &str) -> Option<String> {
     insecure_decode_claims::<IssuerClaim>(token).ok().map(|issued| issued.iss)
 }
 
+/// Whether a token says that one of the `providers` has issued it for this application. Only the issuers' hosts are
+/// compared, as the path may name a tenant.
+pub(crate) fn is_token_for(providers: &[LoginConfig], token: &str) -> bool {
+    fn host(url: &str) -> &str {
+        url.split('/').nth(2).unwrap_or(url)
+    }
+    let Some(issuer) = issuer_of(token) else { return false };
+    let Some(named) = insecure_decode_claims::<Claims>(token).ok().and_then(|mut claims| claims.remove("aud")) else {
+        return false;
+    };
+    let audiences = named.as_array().map_or(std::slice::from_ref(&named), Vec::as_slice);
+    let issuers = providers.iter().filter(|provider| host(&provider.issuer) == host(&issuer));
+    issuers.flat_map(|provider| &provider.audience).any(|own| audiences.iter().any(|audience| audience == own))
+}
+
 impl Provider {
     pub(super) fn new(config: LoginConfig) -> Self {
         Self {

@@ -14,6 +14,7 @@ use super::{
     profile::{Claims, extra_scopes},
     redirect::{encoded, form},
 };
+use crate::credentials::Credentials;
 
 /// The provider's answer: a token, or an error.
 #[derive(Default, Deserialize)]
@@ -83,7 +84,8 @@ impl Provider {
             }
         }
         let unknown = || format!("{} takes no client secret in a way that this program supports", self.issuer());
-        self.token_in(&answer.ok_or_else(unknown)?)
+        let tokens = self.token_in(&answer.ok_or_else(unknown)?);
+        tokens.map_err(|why| Credentials::in_answer(&[secret]).overwrite_text(&why).unwrap_or(why))
     }
 
     /// Reads the application's client secret. It is read for each login, because some secrets expire.

@@ -10,10 +10,7 @@ use replicator_node::config::{SignatureScheme, WebhookConfig};
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
 use super::{signature::Signed, standard::StandardKey};
-use crate::http::arguments::text_of;
-
-/// From this length on, a secret is taken to be random. Slack's and Twilio's have exactly so many characters.
-const LONG_SECRET_CHARS: usize = 32;
+use crate::{credentials::LONG_SECRET_CHARS, http::arguments::text_of};
 
 #[derive(Default)]
 pub(super) struct Secrets<'a> {
@@ -50,13 +47,13 @@ impl<'a> Secrets<'a> {
         self.usable(false).next().is_some()
     }
 
-    /// Returns the table whose secret has signed the request, or why there is none.
+    /// Returns the table and the secret that have signed the request, or why there is none.
     pub(super) fn find_signer(
         &self,
         request: &Signed<'_>,
         may_guess: bool,
         now_s: i64,
-    ) -> Result<&'a WebhookConfig, String> {
+    ) -> Result<(&'a WebhookConfig, &str), String> {
         let mut refusal = "the signature is missing".to_owned();
         for (webhook, secret) in self.usable(may_guess) {
             let lines = webhook.signature_headers().flat_map(|name| request.headers.get_all(name));
@@ -64,7 +61,7 @@ impl<'a> Secrets<'a> {
             let signature = lines.take(lines_max).map(text_of).collect::<Vec<_>>().join(" ");
             let request = Signed { endpoint_id: webhook.endpoint_id.as_deref(), ..*request };
             match request.check(webhook.scheme, &signature, secret, now_s) {
-                Ok(()) => return Ok(webhook),
+                Ok(()) => return Ok((webhook, secret)),
                 Err(why) => refusal = why,
             }
         }
@@ -77,6 +74,16 @@ impl<'a> Secrets<'a> {
             StandardKey::parse(secret, webhook.endpoint_id.as_deref()).ok()?.respond(webhook.challenge(headers)?)
         })
     }
+}
+
+/// Reads the secrets of all tables, to keep them out of the log. An unreadable one matters only to its own method.
+pub(super) async fn read_all(webhooks: &[WebhookConfig]) -> Vec<String> {
+    if webhooks.is_empty() {
+        return Vec::new();
+    }
+    let webhooks = webhooks.to_vec();
+    let read = move || webhooks.iter().filter_map(|webhook| webhook.read_secret().ok()).collect();
+    tokio::task::spawn_blocking(read).await.unwrap_or_default()
 }
 
 fn read_secret(webhook: &WebhookConfig) -> io::Result<String> {

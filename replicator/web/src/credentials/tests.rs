@@ -1,0 +1,100 @@
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use serde_json::{Value, json};
+
+use super::*;
+
+const LOGIN: &str = "Zq8vK2xWm5Rb7Tn4Yc1Hd9Fg6Js3Lp0A-_aBcDeFgH0";
+const LONG: &str = "whsec_Zq8vK2xWm5Rb7Tn4+c1Hd9Fg6/s3Lp0A";
+const SHORT: &str = "ann:a-password";
+const STRANGER: WebhookSender<'_> = WebhookSender { user: None, signing_secret: None };
+const SIGNER: WebhookSender<'_> = WebhookSender { user: None, signing_secret: Some(SHORT) };
+
+fn token(claims: &Value) -> String {
+    let encode = |part: &Value| BASE64_URL_SAFE_NO_PAD.encode(part.to_string());
+    format!("{}.{}.c2ln", encode(&json!({ "alg": "ES256", "x5c": ["AAAA"] })), encode(claims))
+}
+
+fn headers(lines: &[(&str, &str)]) -> HeaderMap {
+    lines.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+}
+
+/// Says whether `text` is logged from the headers of either kind of method, and from a body that isn't UTF-8.
+fn is_logged(text: &str, line: (&str, &str), sender: &WebhookSender<'_>, names_sdk: bool) -> [bool; 3] {
+    let providers =
+        [LoginConfig { issuer: "https://id.example".into(), audience: vec!["shop".into()], ..LoginConfig::default() }];
+    let configured = names_sdk.then(|| Configured { providers: &providers, secrets: vec![LONG.into(), SHORT.into()] });
+    let sent = headers(&[(line.0, &format!("{}{text}", line.1)), (line.0, "a=b")]);
+    let credentials = Credentials::in_webhook(&sent, sender, configured);
+    let body = [b"\xffa=Bearer%20", text.as_bytes(), b". "].concat();
+    let logged = credentials.overwrite(&body).unwrap_or(body);
+    let [all, named] = [credentials.remove_from(&sent), credentials.empty_in(&sent)].map(|kept| format!("{kept:?}"));
+    [all, named, String::from_utf8_lossy(&logged).into_owned()].map(|logged| logged.contains(text))
+}
+
+#[test]
+fn no_module_gets_cookies_or_tokens_that_only_a_node_takes() {
+    let user = User::of_openid("https://id.example", "7").unwrap();
+    for names_sdk in [false, true] {
+        for (text, line, sender) in [
+            (LOGIN, ("Cookie", "a=b; replicator-login="), &STRANGER),
+            (LOGIN, ("cookie", "__Host-replicator-login=stored:"), &STRANGER),
+            (&token(&json!({ "exp": 1 })), ("x-token", ""), &STRANGER),
+            ("a-verified-token", ("authorization", "Bearer "), &WebhookSender { user: Some(&user), ..STRANGER }),
+        ] {
+            assert_eq!(is_logged(text, line, sender, names_sdk), [false; 3], "{line:?}");
+        }
+    }
+}
+
+#[test]
+fn only_modules_that_name_no_sdk_get_ambiguous_credentials() {
+    for (text, line, sender) in [
+        (LOGIN, ("AUTHORIZATION", "bEARER  "), &STRANGER),
+        (&token(&json!({ "iss": "https://id.example", "aud": "shop" })), ("authorization", "Bearer "), &STRANGER),
+        (&token(&json!({ "iss": "id.example", "aud": ["a", "shop"] })), ("x-forwarded-access-token", ""), &SIGNER),
+        (LONG, ("x-key", ""), &STRANGER),
+        ("whsec_Zq8vK2xWm5Rb7Tn4%2Bc1Hd9Fg6%2Fs3Lp0A", ("referer", "/?key="), &STRANGER),
+        (&BASE64_STANDARD.encode(SHORT), ("x-original-authorization", "Basic "), &SIGNER),
+    ] {
+        assert_eq!(is_logged(text, line, sender, true), [false; 3], "{line:?}");
+        assert_eq!(is_logged(text, line, sender, false), [true; 3], "{line:?}");
+    }
+}
+
+#[test]
+fn senders_own_tokens_and_guesses_of_short_secrets_stay() {
+    for text in [
+        "known-to-both",
+        SHORT,
+        &format!("{LOGIN}A"),
+        &token(&json!({ "iss": "https://id.example", "aud": "https://shop.example/push" })),
+        &token(&json!({ "iss": "https://other.example", "aud": "shop", "exp": 1 })),
+    ] {
+        assert_eq!(is_logged(text, ("authorization", "Bearer "), &STRANGER, true), [true; 3], "{text}");
+    }
+    assert_eq!(is_logged(LOGIN, ("x-signature", ""), &STRANGER, true), [true; 3]);
+    assert_eq!(is_logged("theme=dark", ("cookie", "replicator-login=a; "), &STRANGER, true), [false, true, true]);
+    assert_eq!(is_logged("s3cret", ("proxy-authorization", ""), &STRANGER, true), [false, true, true]);
+}
+
+#[test]
+fn added_header_does_not_change_a_signed_body() {
+    for line in [("authorization", "Bearer "), ("cookie", "replicator-login=")] {
+        assert_eq!(is_logged(LOGIN, line, &SIGNER, true), [false, false, true]);
+    }
+}
+
+#[test]
+fn answer_keeps_its_length_and_short_words() {
+    let credentials = Credentials::in_answer(&["abcdef/ghijkl".to_owned(), "key".to_owned()]);
+    let answer = credentials.overwrite_text(r#"{"key":"ä abcdef\/ghijkl"}"#);
+    assert_eq!(answer.unwrap(), r#"{"key":"ä **************"}"#);
+}
+
+#[test]
+fn logged_path_has_names_but_no_tokens() {
+    assert_eq!(loggable_path(&format!("/v1/webhook/paid/{LOGIN}")), "/v1/webhook/paid/*");
+    for (method, _) in crate::access::METHODS {
+        assert_eq!(loggable_path(method), method);
+    }
+}
