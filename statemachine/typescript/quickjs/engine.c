@@ -1,50 +1,23 @@
 // QuickJS, and the few functions that need its private types. build.sh compiles this file with the source from the
-// crate rquickjs-sys, after applying the patches in this folder to it.
+// crate rquickjs-sys, after applying the patches in `corrections` and `hooks` to it.
 
+#include "cutils.h"
 #include "quickjs.h"
 
-// Puts `push_constant` between the compiler and its function `emit_push_const`. The first token of the arguments tells
-// that function's definition from its calls.
+// The functions that the hooks call.
 struct JSParseState;
-static int push_constant(struct JSParseState *s, JSValue value, bool as_atom);
-#define emit_push_const(...) EMIT_PUSH_CONST_##__VA_ARGS__)
-#define EMIT_PUSH_CONST_JSParseState original_push_constant(JSParseState
-#define EMIT_PUSH_CONST_s push_constant(s
-
-// QuickJS polls for interrupts at each jump and call, but here fuel ends a script. So the interpreter notes the target
-// of the jump instead, which costs less. Otherwise a loop without calls would have no line in `engine_find_frame`.
-// `sf` and `pc` are variables of the interpreter; other functions see these constants.
-static struct JSStackFrame *const sf = NULL;
-static uint8_t *const pc = NULL;
-static inline void note_jump(struct JSStackFrame *frame, uint8_t *target);
-#define js_poll_interrupts(...) POLL_##__VA_ARGS__)
-#define POLL_JSContext original_poll_interrupts(JSContext
-#define POLL_ctx (note_jump(sf, pc), false
-// The poll at the beginning of each call serves effects.c.
-static inline void note_call(JSValue function);
-#define POLL_caller_ctx (note_call(func_obj), false
-
-// Puts `next_mapped_token` between the parser and its function `next_token`.
-static int next_mapped_token(struct JSParseState *s);
-#define next_token(...) NEXT_TOKEN_##__VA_ARGS__)
-#define NEXT_TOKEN_JSParseState original_next_token(JSParseState
-#define NEXT_TOKEN_s next_mapped_token(s
-
-// Puts `join_strings` in front of each concatenation.
-static JSValue join_strings(JSContext *ctx, JSValue left, JSValue right);
-#define JS_ConcatString(...) CONCAT_##__VA_ARGS__)
-#define CONCAT_JSContext original_join_strings(JSContext
-#define CONCAT_ctx join_strings(ctx
-
-// QuickJS uses `dbuf_printf` only for the stacks of errors. With the C library's `printf`, they took a third of a refusal.
-#include "cutils.h"
 static void append_format(DynBuf *buffer, const char *format, ...);
-#define dbuf_printf append_format
+static JSValue join_scheme(JSContext *ctx, JSValue left, JSValue right);
+static bool keep_literal(JSValue text);
+static int next_token(struct JSParseState *s);
+static inline void note_call(JSValue function);
+static void note_match(JSContext *ctx, JSValue text, uint8_t **captures, int count);
 
-#include "corrected-quickjs.c"
+#include "quickjs.c"
 
 #include "collector.c"
 #include "effects.c"
+#include "last-match.c"
 #include "promises.c"
 #include "variables.c"
 
@@ -55,35 +28,31 @@ int engine_source_line(size_t offset, int line);
 bool engine_keep_literal(JSValue value);
 JSValue engine_join_scheme(const JSValue *scheme, const JSValue *key);
 
-static JSValue join_strings(JSContext *ctx, JSValue left, JSValue right) {
+// Joins a scheme and the placeholder of a secret, and frees both. Returns undefined for any other two values.
+static JSValue join_scheme(JSContext *ctx, JSValue left, JSValue right) {
     bool are_strings = JS_VALUE_GET_TAG(left) == JS_TAG_STRING && JS_VALUE_GET_TAG(right) == JS_TAG_STRING;
     bool may_be_key = are_strings && JS_VALUE_GET_STRING(right)->len && string_get(JS_VALUE_GET_STRING(right), 0) == '{';
     JSValue joined = may_be_key ? engine_join_scheme(&left, &right) : JS_UNDEFINED;
-    if (JS_IsUndefined(joined)) return original_join_strings(ctx, left, right);
+    if (JS_IsUndefined(joined)) return joined;
     JS_FreeValue(ctx, left);
     JS_FreeValue(ctx, right);
     return joined;
 }
 
-// Compiles a constant. A literal with a placeholder for a secret isn't interned, so no other string has its address.
-static int push_constant(JSParseState *s, JSValue value, bool as_atom) {
-    return original_push_constant(s, value, as_atom && !(engine_is_loading() && engine_keep_literal(js_dup(value))));
+// Notes a literal that has a placeholder for a secret. Returns false for any other literal.
+static bool keep_literal(JSValue text) {
+    return engine_is_loading() && engine_keep_literal(js_dup(text));
 }
 
-// Reads a token, and gives it its line in the author's TypeScript. So the bytecode has these lines, and needs no map.
-static int next_mapped_token(JSParseState *s) {
+// Reads a token, and gives it its line in the author's TypeScript.
+static int next_token(JSParseState *s) {
     bool follows_using = token_is_pseudo_keyword(s, JS_ATOM_using);
-    int result = original_next_token(s);
+    int result = next_unmapped_token(s);
     s->token.line_num = engine_source_line(s->token.ptr - s->buf_start, s->token.line_num);
     s->line_num = engine_source_line(s->token.ptr - s->buf_start, s->line_num);
     // At these two places, the parser compares lines to see that there is no line break.
     if (!s->got_lf && (follows_using || s->token.val == TOK_ARROW)) s->last_line_num = s->token.line_num;
     return result;
-}
-
-static inline void note_jump(JSStackFrame *frame, uint8_t *target) {
-    // The byte before `cur_pc` belongs to the current instruction.
-    if (frame) frame->cur_pc = target + 1;
 }
 
 // Like `dbuf_printf`, for formats with only %s and %d.
@@ -159,7 +128,7 @@ bool engine_is_template(JSValue value) {
     return !object->extensible && find_own_property1(object, JS_ATOM_raw);
 }
 
-// Returns the flag that says whether the running code is marked. marks.patch
+// Returns the flag that says whether the running code is marked. hooks/marks.patch
 bool *engine_mark(JSRuntime *rt) {
     return &rt->is_marked;
 }

@@ -43,7 +43,7 @@ JSValue engine_followers(JSContext *ctx, JSValue promise) {
     return list;
 }
 
-// Says whether the running code is a workflow's clean-up. clean-up.patch
+// Says whether the running code is a workflow's clean-up. hooks/clean-up.patch
 void engine_set_cleaning_up(JSRuntime *rt, bool is_cleaning_up) {
     rt->is_cleaning_up = is_cleaning_up;
 }

@@ -12,7 +12,7 @@ use crate::{
     binding::Arguments,
     faults,
     js::{self, Result, Thrown, Value},
-    workflows,
+    runtime, workflows,
 };
 
 /// What the script runs for.
@@ -48,6 +48,7 @@ pub(crate) fn phase() -> Phase {
 pub(crate) fn begin(phase: Phase, time_us: i64) {
     PHASE.set(phase);
     TIME_US.set(time_us);
+    runtime::forget_match();
 }
 
 pub(crate) fn has_tables() -> bool {

@@ -32,6 +32,8 @@ unsafe extern "C" {
     pub fn engine_watch_calls(ctx: *mut JSContext, is_wanted: bool);
     pub fn engine_were_calls_harmless(listed: JSValue) -> bool;
     pub fn engine_call_alone(ctx: *mut JSContext, function: JSValue) -> JSValue;
+    pub fn engine_add_match_getters(ctx: *mut JSContext);
+    pub fn engine_forget_match(ctx: *mut JSContext);
     pub fn engine_mark(rt: *mut JSRuntime) -> *mut bool;
     pub fn engine_followers(ctx: *mut JSContext, promise: JSValue) -> JSValue;
     pub fn engine_set_cleaning_up(rt: *mut JSRuntime, is_cleaning_up: bool);

@@ -43,6 +43,7 @@ pub(crate) fn start() {
         JS_SetMaxStackSize(runtime, STACK_BYTES);
         JS_SetHostPromiseRejectionTracker(runtime, Some(track_rejection), ptr::null_mut());
         CONTEXT.set(JS_NewContext(runtime));
+        engine_add_match_getters(context());
     }
     let (native, global) = (Value::object(), Value::global());
     for install in [
@@ -131,6 +132,11 @@ fn outcome(value: Value) -> Result<Value> {
         )),
         _ => Ok(value),
     }
+}
+
+/// Empties `RegExp.$1` and its relatives. quickjs/last-match.c says why.
+pub(crate) fn forget_match() {
+    unsafe { engine_forget_match(context()) }
 }
 
 /// Frees the cycles that a call for a log entry has left. quickjs/collector.c says how.

@@ -38,6 +38,7 @@ pub(crate) fn install(native: &Value) {
             (c"leaveStretch", |_| {
                 mark().set(false);
                 set_cleaning_up(false);
+                runtime::forget_match();
                 Ok(STRETCH.take().map(|stretch| stretch.drawn_bytes as f64).into())
             }),
             (c"mark", |_| Ok(mark().replace(true).into())),
@@ -79,18 +80,19 @@ pub(crate) fn install(native: &Value) {
 fn enter_stretch(arguments: &Arguments<'_>) -> Result<Value> {
     let (time_us, text) = (arguments.number(0)? as i64 * 1_000, arguments.text(1)?);
     let random = ChaCha12Rng::from_seed(std::array::from_fn(|at| text.as_bytes().get(at).copied().unwrap_or(0)));
+    runtime::forget_match();
     HAS_STRETCHES.set(true);
     STRETCH.set(Some(Stretch { time_us, random, drawn_bytes: 0, is_replay: arguments.get(2).is_true() }));
     Ok(Value::UNDEFINED)
 }
 
-/// Tells QuickJS whether a workflow's clean-ups are running (quickjs/clean-up.patch).
+/// Tells QuickJS whether a workflow's clean-ups are running (quickjs/hooks/clean-up.patch).
 fn set_cleaning_up(is_cleaning_up: bool) {
     // SAFETY: the runtime is never freed.
     unsafe { engine_set_cleaning_up(runtime::runtime(), is_cleaning_up) }
 }
 
-/// Returns QuickJS's flag that is set while an outdated workflow's clean-up code runs (quickjs/marks.patch).
+/// Returns QuickJS's flag that is set while an outdated workflow's clean-up code runs (quickjs/hooks/marks.patch).
 fn mark() -> &'static Cell<bool> {
     // SAFETY: the runtime is never freed, there is one thread, and a `Cell` has the layout of its content.
     unsafe { &*engine_mark(runtime::runtime()).cast() }

@@ -1,7 +1,10 @@
 // Replaces QuickJS's `Array.fromAsync`, which closes an iterator that has ended or failed, and doesn't wait for it.
+// QuickJS has that function as bytecode, which no patch can correct.
+
+const { asyncIterator, iterator } = Symbol;
 
 /**
- * @this {unknown}
+ * @this {any}
  * @param {any} items
  * @param {(item: unknown, index: number) => unknown} [map]
  * @param {unknown} [receiver]
@@ -9,11 +12,10 @@
  */
 export async function fromAsync(items, map = undefined, receiver = undefined) {
   if (map !== undefined && typeof map !== "function") throw new TypeError("the mapper is not a function");
-  const iterateAsync = items[Symbol.asyncIterator];
-  const iterate = iterateAsync ?? items[Symbol.iterator] ?? null;
-  const length = iterate === null ? Math.trunc(items.length) : 0;
-  // `Array.from` makes an instance of a subclass, if that is `this`.
-  const result = Reflect.apply(Array.from, this, [iterate === null ? { length } : []]);
+  const iterateAsync = items[asyncIterator];
+  const iterate = iterateAsync ?? items[iterator] ?? null;
+  const length = iterate === null ? Math.min(Math.max(Math.trunc(items.length) || 0, 0), Number.MAX_SAFE_INTEGER) : 0;
+  const result = Reflect.construct(isConstructor(this) ? this : Array, iterate === null ? [length] : []);
   let count = 0;
   /** @type {(value: unknown) => void} */
   const add = (value) =>
@@ -25,9 +27,21 @@ export async function fromAsync(items, map = undefined, receiver = undefined) {
     }
   } else {
     const open = () => Reflect.apply(iterate, items, []);
-    const iterable = Object({ [iterateAsync ? Symbol.asyncIterator : Symbol.iterator]: open });
+    const iterable = Object({ [iterateAsync ? asyncIterator : iterator]: open });
     for await (const item of iterable) add(map ? await Reflect.apply(map, receiver, [item, count]) : item);
   }
   result.length = count;
   return result;
+}
+
+// No built-in function is an instance of `AsyncFunction`.
+Object.setPrototypeOf(fromAsync, Function.prototype);
+
+/** Tells whether `new` accepts a value, without running any of its code. @param {any} value */
+function isConstructor(value) {
+  try {
+    return Boolean(new new Proxy(value, { construct: () => ({}) })());
+  } catch {
+    return false;
+  }
 }

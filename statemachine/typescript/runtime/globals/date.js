@@ -8,7 +8,9 @@ const { getTime, toISOString, toString, toTimeString, [Symbol.toPrimitive]: conv
 
 export const Date = native.wrapDate(globalThis.Date, (object) => {
   const convert = Reflect.get(object, Symbol.toPrimitive);
-  return convert ? convert.call(object, "default") : convertOrdinarily.call(object, "number");
+  const value = convert == null ? convertOrdinarily.call(object, "number") : convert.call(object, "default");
+  if (Object(value) === value) throw new TypeError("Symbol.toPrimitive must not return an object");
+  return value;
 });
 
 /** @type {(text: string) => string} */

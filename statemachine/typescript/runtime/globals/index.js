@@ -25,4 +25,5 @@ const globals = { ...classes, clearTimeout, console, crypto, fetch, Intl, perfor
 for (const [name, value] of Object.entries(globals)) define(globalThis, name, value);
 define(globalThis, "$advice", advice);
 define(Array, "fromAsync", fromAsync);
+Object.defineProperty(Math, "random", { enumerable: false });
 removeMisleading();

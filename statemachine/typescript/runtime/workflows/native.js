@@ -4,9 +4,10 @@
  * @typedef {object} Native
  * @property {(timeMs: number, seed: string, isReplay: boolean) => void} enterStretch A replay writes no log lines.
  * @property {() => number} leaveStretch Returns how many random bytes were drawn.
- * @property {() => void} mark Marks the running branch. quickjs/marks.patch
+ * @property {() => void} mark Marks the running branch. quickjs/hooks/marks.patch
  * @property {() => boolean} isMarked
- * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups. quickjs/clean-up.patch
+ * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups.
+ *   quickjs/hooks/clean-up.patch
  * @property {(promise: unknown) => Follower[]} followers quickjs/promises.c
  * @property {(prefix: string) => void} retryFailed Makes the failed timers due whose calls begin with `prefix`.
  * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.

@@ -4,8 +4,9 @@
 // Then its sleeps and its waits for signals throw `Cancelled`. The function's end drops all other waits.
 //
 // A branch *cleans up* from the moment that it gets `Cancelled`, or reads a true `cx.isCancelled`. The engine marks that
-// branch, and promises pass the mark on to all code that follows from it (quickjs/marks.patch). The requests, pauses and
-// children that a marked branch begins are work, so a refund outlasts the function, and a sibling's pause doesn't.
+// branch, and promises pass the mark on to all code that follows from it (quickjs/hooks/marks.patch). The requests,
+// pauses and children that a marked branch begins are work, so a refund outlasts the function, and a sibling's pause
+// doesn't.
 
 import { Cancelled } from "../../errors.js";
 import { isEnding } from "../execution.js";
