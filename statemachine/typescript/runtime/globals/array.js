@@ -40,7 +40,7 @@ Object.setPrototypeOf(fromAsync, Function.prototype);
 /** Tells whether `new` accepts a value, without running any of its code. @param {any} value */
 function isConstructor(value) {
   try {
-    return Boolean(new new Proxy(value, { construct: () => ({}) })());
+    return Boolean(Reflect.construct(new Proxy(value, { construct: () => ({}) }), []));
   } catch {
     return false;
   }
