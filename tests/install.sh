@@ -64,6 +64,13 @@ command -v actionlint >/dev/null || from_conda actionlint actionlint
 command -v minio >/dev/null || from_conda minio-server minio
 command -v mdbook >/dev/null || from_conda mdbook=0.5 mdbook
 command -v mdbook-mermaid >/dev/null || from_conda mdbook-mermaid=0.17 mdbook-mermaid
+# The judge of TypeScript compares with a current Node.js. All other tests keep the system's, so this one gets no link.
+if ! node tests/typescript/judge/current-node.mjs 2>/dev/null; then
+  command -v micromamba >/dev/null || { echo "set JUDGE_NODE to a current Node.js, or install micromamba"; exit 1; }
+  micromamba create --quiet --yes --prefix "$(realpath "$tools")/current-node" --channel conda-forge \
+    nodejs=26.10.0 icu=78.3
+  node tests/typescript/judge/current-node.mjs
+fi
 rustup target list --installed | grep -qx wasm32-wasip1 || rustup target add wasm32-wasip1
 
 python3 -m venv "$tools/python"

@@ -2,6 +2,13 @@ import { expect, start, test } from "replicator/test";
 
 import app from "./app";
 
+test("RegExp.$1 has the last match of the same call", async () => {
+  const { write, read } = start(app).anonymous;
+  // The runtime uses regular expressions to log an object.
+  expect(await write({ code: "/pin (.+)/.test('pin 1234'), console.log({ key: 1 }), RegExp.$1" })).toBe("1234");
+  for (const call of [read, write]) expect(await call({ code: "RegExp.$1 + RegExp.input" })).toBe("");
+});
+
 test("random values differ, and queries get none", async () => {
   const { write, read } = start(app).anonymous;
   const uuid = "crypto.randomUUID()";

@@ -55,8 +55,8 @@ function readConfig(folder) {
     module: ts.ModuleKind.Preserve,
     lib: ["lib.esnext.d.ts", "lib.webworker.d.ts", "lib.webworker.iterable.d.ts"],
   };
-  // Node.js 20 has neither decorators nor `using`.
-  const target = Math.min(config.options.target ?? Infinity, ts.ScriptTarget.ES2022);
+  // Node.js has no decorators, which tsc leaves as they are only for the target ESNext.
+  const target = Math.min(config.options.target ?? Infinity, ts.ScriptTarget.ES2024);
   // The declarations of packages would take most of tsc's time.
   const unchecked = folder.match(/packages[^/]*$/) && { noCheck: true, noResolve: true };
   return { ...config, options: { ...defaults, ...config.options, ...unchecked, target, types: [], noEmit: false } };

@@ -12,6 +12,7 @@ export function show(result) {
     if (Object.is(value, -0)) return { $number: "-0" };
     if (type === "function") return { $function: value.name };
     if (type !== "object") return Number.isFinite(value) ? value : { [`$${type}`]: String(value) };
+    if (value instanceof BigInt) return { $boxed: value.valueOf() };
     if (value instanceof Map) return { $map: [...value] };
     if (value instanceof Set) return { $set: [...value] };
     if (value instanceof ArrayBuffer) return { $buffer: [...new Uint8Array(value)] };

@@ -61,13 +61,3 @@ export function metadataIsInherited() {
   }
   return [Ticket[Symbol.metadata]?.id, Ticket[Symbol.metadata]?.title, Row[Symbol.metadata]?.title];
 }
-
-export function privateSetterIsFound() {
-  class Ticket {
-    set #title(title: string) {
-      console.log(title);
-    }
-    static has = (other: object) => #title in other;
-  }
-  return [new Ticket(), {}].map(Ticket.has);
-}

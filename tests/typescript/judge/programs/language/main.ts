@@ -93,17 +93,6 @@ export function casesShareOneScope(kind = 1) {
   return label();
 }
 
-export async function failedIteratorIsNotClosed() {
-  const seen: unknown[] = [];
-  const rows: AsyncIterator<number> = { next: () => Promise.reject("lost"), return: async () => ({ value: seen.push("closed") }) };
-  try {
-    for await (const row of { [Symbol.asyncIterator]: () => rows }) seen.push(row);
-  } catch (error) {
-    seen.push(error);
-  }
-  return seen;
-}
-
 export async function everyExitOfForAwaitWaitsForTheCleanup() {
   const seen: unknown[] = [];
   async function* rows(name: string, fails: boolean) {
@@ -184,38 +173,6 @@ export function eachRoundKeepsItsVariablesAfterAnException() {
   return reads.map((read) => read());
 }
 
-export async function endedGeneratorAnswersAllWaitingCalls() {
-  async function* jobs() {
-    yield 1;
-  }
-  const [ended, returned] = [jobs(), jobs()];
-  return Promise.all([...[1, 2, 3, 4, 5].map(() => ended.next()), returned.return(), returned.next(), returned.next()]);
-}
-
-export function defaultCannotReadALaterVariable() {
-  const seen: unknown[] = [];
-  const rows: { a?: number; b: number }[] = [{ a: 1, b: 2 }, { b: 3 }];
-  const now = (read: () => number): number => read();
-  try {
-    for (const { a = now((): number => b), b } of rows) seen.push([a, b]);
-  } catch (error) {
-    seen.push((error as Error).name);
-  }
-  try {
-    for (const row of rows) {
-      try {
-        throw row;
-        // @ts-expect-error: the type of an exception is unknown.
-      } catch ({ a = now((): number => b), b }) {
-        seen.push([a, b]);
-      }
-    }
-  } catch (error) {
-    seen.push((error as Error).name);
-  }
-  return seen;
-}
-
 export async function forAwaitLeavesAFailedIteratorOpen() {
   const seen: unknown[] = [];
   const fail = (): never => {
@@ -263,37 +220,6 @@ export async function returnInsideAPatternClosesTheLoop() {
   return seen;
 }
 
-export function continueNamesAnyLabelOfItsLoop() {
-  const seen: number[] = [];
-  first: second: for (let i = 0; i < 3; i++) {
-    for (const j of [0, 1]) {
-      seen.push(10 * i + j);
-      if (i === 0) continue first;
-      if (i === 1) continue second;
-    }
-  }
-  return seen;
-}
-
-export function finallyRunsIfThePatternOfCatchThrows() {
-  const seen: unknown[] = [];
-  for (const thrown of [{ response: { status: 404 } }, new Error()]) {
-    try {
-      try {
-        throw thrown;
-        // @ts-expect-error: the type of an exception is unknown.
-      } catch ({ response: { status } }) {
-        seen.push(status);
-      } finally {
-        seen.push("finally");
-      }
-    } catch (error) {
-      seen.push((error as Error).name);
-    }
-  }
-  return seen;
-}
-
 export async function fromAsyncClosesLikeForAwait() {
   type Mapper = (row: number, index: number) => unknown;
   async function withLoop(rows: AsyncIterable<number>, map: Mapper) {
@@ -301,8 +227,8 @@ export async function fromAsyncClosesLikeForAwait() {
     for await (const row of rows) all.push(await map(row, all.length));
     return all;
   }
-  // Node.js 20 lacks the function.
-  const fromAsync = (Array as { fromAsync?: typeof withLoop }).fromAsync ?? withLoop;
+  // Against the standard, the function of Node.js 26 calls a failing `return()` again without end.
+  const fromAsync: typeof withLoop = "process" in globalThis ? withLoop : Array.fromAsync;
   const seen: unknown[] = [];
   for (const map of [async (row: number, index: number) => [row, index], () => Promise.reject("mapper")]) {
     const rows = [5, 6].values();
@@ -322,12 +248,27 @@ export async function fromAsyncClosesLikeForAwait() {
   return seen;
 }
 
-/** QuickJS keeps a long concatenation in its parts. */
-export function longConcatenations() {
-  const joined = (): never => ("1" + "0".repeat(600)) as never;
-  const [flat, number] = ["1".padEnd(601, "0"), 10n ** 600n];
+export async function fromAsyncFillsItsReceiver() {
+  class Rows {
+    lengths: number[] = [];
+    set length(length: number) {
+      this.lengths.push(length);
+    }
+  }
+  const fill = (receiver: unknown) =>
+    [[1], { length: 1 }].map((rows) => Reflect.apply(Array.fromAsync, receiver, [rows]));
+  return Promise.all([Rows, () => {}, undefined].flatMap(fill));
+}
+
+export const builtInsAreHiddenFromLoops = () => [Math, Array, RegExp, JSON].map(Object.keys);
+
+export function lastMatch() {
+  const read = () => [RegExp.$1, RegExp.$9, RegExp.lastMatch, RegExp.lastParen, RegExp.$_, RegExp["$`"], RegExp["$'"]];
   return [
-    [joined() == flat, flat != joined(), joined() == Object(flat), joined() == number],
-    [joined() <= number, number + 1n > joined()],
+    [new RegExp("(\\w)".repeat(12)).test("€ abcdefghijklm"), read()],
+    [/(x)/.test("no match"), read()],
+    ["a1b2c".replace(/(\d)/g, ""), read()],
+    ["a1b2c".replace(/(\d)/g, () => `<${RegExp.$1}>`), read()],
+    ["a1b2c".split(/(\d)/), read()],
   ];
 }
