@@ -3,6 +3,7 @@
 /**
  * @typedef {object} Native
  * @property {(line: string) => void} log Writes a line to the log of every node.
+ * @property {(line: string) => void} logOnce Acts as `log`, unless the line was logged already. See src/lacks.rs.
  * @property {(count: number) => Uint8Array} randomBytes Unpredictable bytes. Throws in queries and during the build.
  * @property {(text: string) => Uint8Array} encodeUtf8 A lone surrogate becomes U+FFFD.
  * @property {(bytes: Uint8Array, isFatal: boolean) => string} decodeUtf8 Keeps a byte order mark.

@@ -18,6 +18,7 @@ mod effects;
 mod encode;
 mod faults;
 mod js;
+mod lacks;
 mod literals;
 mod loader;
 mod natives;

@@ -7,7 +7,7 @@ use crate::{
     call::{self, Phase},
     dates, faults,
     js::{Result, Thrown, Value},
-    workflows,
+    lacks, workflows,
 };
 
 thread_local! {
@@ -21,6 +21,7 @@ pub(crate) fn install(native: &Value) {
         native,
         &[
             (c"log", log),
+            (c"logOnce", lacks::log_once),
             (c"randomBytes", call::random_bytes),
             (c"encodeUtf8", |arguments| Ok(arguments.text(0)?.as_bytes().into())),
             (c"decodeUtf8", decode_utf8),
@@ -35,13 +36,18 @@ pub(crate) fn take_logs() -> Vec<String> {
 
 fn log(arguments: &Arguments<'_>) -> Result<Value> {
     let line = arguments.text(0)?;
-    match call::phase() {
-        _ if workflows::is_replaying() => {}
-        Phase::Build | Phase::Tool => LOGS.with_borrow_mut(|logs| logs.push(line.into_owned())),
-        // `rsm_init` has no output.
-        _ => drop(call::try_with_context(|cx| cx.log(&line))),
+    if !workflows::is_replaying() {
+        write_log(&line);
     }
     Ok(Value::UNDEFINED)
+}
+
+pub(crate) fn write_log(line: &str) {
+    match call::phase() {
+        Phase::Build | Phase::Tool => LOGS.with_borrow_mut(|logs| logs.push(line.to_owned())),
+        // `rsm_init` has no output.
+        _ => drop(call::try_with_context(|cx| cx.log(line))),
+    }
 }
 
 fn decode_utf8(arguments: &Arguments<'_>) -> Result<Value> {

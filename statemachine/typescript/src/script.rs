@@ -19,7 +19,7 @@ use crate::{
     encode::{self, Typed},
     faults,
     js::{self, Thrown, Value},
-    runtime, statement,
+    lacks, runtime, statement,
     types::{Path, Type},
     workflows,
 };
@@ -67,6 +67,7 @@ impl Script {
             if workflows::take_new_runs() {
                 run_to_end(|| runtime::call_hook("beginRuns", &[]))?;
             }
+            lacks::log_delayed();
             Ok(result)
         });
         workflows::take_stretches();
